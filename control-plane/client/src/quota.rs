@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
+use tonic::{Status, Streaming};
 
 /// The client of an allocator: an edge with its buckets, or a voter with its own allocator.
 pub trait AllocatorClient: Sync {
@@ -49,15 +49,23 @@ pub async fn keep_asking(
     let voters = voters.into();
     let asking = async {
         let mut tour = Tour::new(voters.clone());
+        let mut pause = RETURN_PAUSE_MIN;
         while let Some(voter) = tour.voter() {
             let began = Instant::now();
             let nearest = voters.now().first().filter(|_| !tour.is_at_nearest()).cloned();
-            tokio::select! {
-                status = exchange(&dialer, &voter, &client) => {
-                    tracing::debug!(voter = %voter.address, %status, "voter no longer grants credit; trying another");
+            let (voter, status) = tokio::select! {
+                status = exchange(&dialer, &voter, &client) => (voter, status),
+                (nearest, stream) = until_accepted(&dialer, nearest, pause) => {
+                    client.lost();
+                    let returned = Instant::now();
+                    let status = exchange_on(stream, &client).await;
+                    // A voter that accepts edges and drops them must not keep them away from the others.
+                    let has_lasted = returned.elapsed() > RETURN_PAUSE_MAX;
+                    pause = if has_lasted { RETURN_PAUSE_MIN } else { RETURN_PAUSE_MAX.min(2 * pause) };
+                    (nearest, status)
                 }
-                () = is_back(&dialer, nearest.as_ref()) => {}
-            }
+            };
+            tracing::debug!(voter = %voter.address, %status, "voter no longer grants credit; trying another");
             client.lost();
             sleep(tour.ended(began.elapsed(), random())).await;
         }
@@ -78,31 +86,48 @@ pub async fn keep_asking(
     stop.run_until_cancelled(running).await;
 }
 
-/// Returns once the nearest voter can be reached again. Only a voter of the edge's own region assigns it a share, so
-/// the edge returns there soon.
-async fn is_back(dialer: &Dialer, voter: Option<&VoterAddress>) {
+/// Both directions of a stream that a voter has accepted.
+type Stream = (mpsc::Sender<v1::QuotaAsks>, Streaming<v1::QuotaGrants>);
+
+/// Returns once the nearest voter accepts this edge again. That must be soon: only a voter of the edge's own region
+/// assigns it a share, and the way to the leader through a distant voter can take longer than a request may wait.
+async fn until_accepted(
+    dialer: &Dialer,
+    voter: Option<VoterAddress>,
+    pause: Duration,
+) -> (VoterAddress, Stream) {
     let Some(voter) = voter else { return std::future::pending().await };
     loop {
-        sleep(NEAREST_DIALLED_EACH).await;
-        if dialer.connect(voter).await.is_ok() {
-            return;
+        sleep(pause).await;
+        if let Ok(stream) = open(dialer, &voter).await {
+            return (voter, stream);
         }
     }
 }
 
 /// Exchanges messages with one voter until that ends, and returns why it did.
 pub async fn exchange(dialer: &Dialer, voter: &VoterAddress, client: &impl AllocatorClient) -> Status {
+    match open(dialer, voter).await {
+        Ok(stream) => exchange_on(stream, client).await,
+        Err(status) => status,
+    }
+}
+
+async fn open(dialer: &Dialer, voter: &VoterAddress) -> Result<Stream, Status> {
     let (send, sent) = mpsc::channel(UNSENT_MAX);
     let mut service = QuotaClient::new(dialer.channel(voter)).max_decoding_message_size(MESSAGE_BYTES_MAX);
     // The first message goes out with the call.
     let first = v1::QuotaAsks { asks: Vec::new(), seen: 0, heard: 0 };
     let _ = send.try_send(first);
-    let silent = || Status::deadline_exceeded("the voter does not answer");
-    let mut grants = match timeout(OPENED_WITHIN, service.exchange(ReceiverStream::new(sent))).await {
-        Ok(Ok(response)) => response.into_inner(),
-        Ok(Err(status)) => return status,
-        Err(_) => return silent(),
-    };
+    let opened = timeout(OPENED_WITHIN, service.exchange(ReceiverStream::new(sent))).await;
+    Ok((send, opened.map_err(|_| silent())??.into_inner()))
+}
+
+fn silent() -> Status {
+    Status::deadline_exceeded("the voter does not answer")
+}
+
+async fn exchange_on((send, mut grants): Stream, client: &impl AllocatorClient) -> Status {
     let mut tick = interval(EACH);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut seen, mut heard) = (0, 0);
@@ -204,8 +229,9 @@ fn unsigned(credit: Credit) -> u64 {
     credit.max(0).unsigned_abs()
 }
 
-/// While another voter answers.
-const NEAREST_DIALLED_EACH: Duration = Duration::from_secs(30);
+/// How often the nearest voter is asked while another one answers.
+const RETURN_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RETURN_PAUSE_MAX: Duration = Duration::from_secs(30);
 const EACH: Duration = Duration::from_millis(100);
 /// Two nearby processes would exchange thousands of messages a second while a bucket fills.
 const PAUSE: Duration = Duration::from_millis(5);

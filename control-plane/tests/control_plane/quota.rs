@@ -1,12 +1,15 @@
 //! Which edges get credit from a voter.
 
 use crate::world::{World, edge, eventually, name, tenant};
-use client::quota::{AllocatorClient, exchange};
+use client::quota::{AllocatorClient, exchange, keep_asking};
 use identity::Role;
 use quota::{Ask, Grant, LimitId, Share, Subject, units};
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use types::intent::Limit;
 
 /// An edge that wants nothing.
@@ -55,6 +58,37 @@ async fn a_voter_without_a_leader_sends_its_edges_away() {
     }
     eventually("the edge is sent away", async || asking.is_finished()).await;
     assert_eq!(asking.await.unwrap().message(), "the voter ended the stream");
+}
+
+/// An edge that publishes whether its voter assigns it a share, which only one of its own region does.
+struct AtHome(watch::Sender<Option<bool>>);
+
+impl AllocatorClient for AtHome {
+    fn asks(&self) -> Vec<Ask> {
+        Vec::new()
+    }
+
+    async fn is_urgent(&self) {
+        std::future::pending::<()>().await;
+    }
+
+    fn granted(&self, _: Vec<Grant>, share: Option<Share>) {
+        self.0.send_replace(Some(share.is_some()));
+    }
+
+    fn lost(&self) {}
+}
+
+#[tokio::test]
+async fn an_edge_returns_to_its_own_voter_as_soon_as_that_accepts_it() {
+    let mut world = World::of(3, |_| {}).await;
+    world.kill(0).await;
+    let ((publish, at_home), voters) = (watch::channel(None), vec![world.address(0), world.address(1)]);
+    tokio::spawn(keep_asking(world.dialer(&edge(1)), voters, AtHome(publish), CancellationToken::new()));
+    eventually("another voter serves the edge", async || *at_home.borrow() == Some(false)).await;
+    world.start_again(0).await;
+    let returned = eventually("the edge has returned", async || *at_home.borrow() == Some(true));
+    tokio::time::timeout(Duration::from_secs(20), returned).await.expect("it stays with the other voter");
 }
 
 /// A voter whose edges want more of many limits at once than there is.
