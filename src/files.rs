@@ -1,8 +1,8 @@
-//! Replaces files atomically.
+//! Reads the files that operators bring, and replaces files atomically.
 
 use std::ffi::OsString;
-use std::fs::OpenOptions;
-use std::io::{self, Write};
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -11,6 +11,26 @@ use std::path::Path;
 pub enum Readers {
     Owner,
     Everybody,
+}
+
+/// Reads a file, or standard input for `-`. It is UTF-8, or UTF-16 with a byte order mark, as PowerShell writes it.
+pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<String> {
+    let source: Box<dyn Read> =
+        if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
+    let mut bytes = Vec::new();
+    if source.take(bytes_max).read_to_end(&mut bytes)? as u64 == bytes_max {
+        return Err(io::Error::other(format!("it is too large ({bytes_max} bytes or more)")));
+    }
+    let utf16 = |text: &[u8], unit: fn([u8; 2]) -> u16| {
+        let (units, []) = text.as_chunks() else { return None };
+        char::decode_utf16(units.iter().copied().map(unit)).map(Result::ok).collect()
+    };
+    let text = match &bytes[..] {
+        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
+        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, text @ ..] | text => str::from_utf8(text).ok().map(str::to_owned),
+    };
+    text.ok_or_else(|| io::Error::other("it is not valid UTF-8"))
 }
 
 /// Writes to a temporary file and renames it, so that neither a reader nor a power cut sees half of it.
@@ -35,6 +55,16 @@ pub fn write_whole(path: &Path, content: &[u8], readers: Readers) -> io::Result<
 mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn text_is_read_as_editors_save_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |bytes: &[u8]| std::fs::write(&file, bytes).and_then(|()| read_text(file.path(), 8)).ok();
+        for bytes in [&b"ok"[..], b"\xef\xbb\xbfok", b"\xff\xfeo\0k\0", b"\xfe\xff\0o\0k"] {
+            assert_eq!(read(bytes).as_deref(), Some("ok"), "{bytes:?}");
+        }
+        assert_eq!([read(b"\xff\xfeo"), read(b"\xff"), read(b"too long")], [None, None, None]);
+    }
 
     #[test]
     fn a_file_is_replaced_and_leaves_nothing_beside_it() {

@@ -1,6 +1,7 @@
 //! `rhumb apply`: changes resources to what a file says, after showing the changes.
 
 use crate::failure::Problems;
+use crate::files;
 use crate::operator::ClusterOptions;
 use crate::operator::cluster::Cluster;
 use crate::operator::confirm::confirm;
@@ -12,7 +13,6 @@ use crate::stdout;
 use anyhow::Context;
 use clap::Args;
 use serde::Serialize;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use types::intent::Kind;
 
@@ -132,15 +132,7 @@ fn shown(path: &Path) -> String {
 
 fn read(path: &Path) -> anyhow::Result<Document> {
     let shown = shown(path);
-    let mut text = String::new();
-    let read = if path == Path::new("-") {
-        std::io::stdin().take(FILE_BYTES_MAX).read_to_string(&mut text)
-    } else {
-        std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text))
-    };
-    if read.with_context(|| format!("cannot read {shown}"))? as u64 == FILE_BYTES_MAX {
-        anyhow::bail!("{shown} is too large ({FILE_BYTES_MAX} bytes or more); split it");
-    }
+    let text = files::read_text(path, FILE_BYTES_MAX).with_context(|| format!("cannot read {shown}"))?;
     Document::parse(&text).map_err(|problems| {
         let problems = problems.into_iter().map(|problem| format!("{shown}: {problem}")).collect();
         Problems { problems, next: vec!["nothing was changed; correct the file and try again".to_owned()] }
