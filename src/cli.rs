@@ -85,9 +85,9 @@ enum Command {
     ///
     /// The cluster keeps its name and certificates. Edges and agents follow it after `rhumb cluster confirm-restore`.
     Restore(Box<operator::restore::Restore>),
-    /// Drain and undrain nodes
+    /// Add a server such as vLLM; remove, drain and undrain nodes
     #[command(subcommand)]
-    Node(operator::region::Node),
+    Node(operator::node::Node),
     /// Show usage and costs
     ///
     /// Shows the current month (UTC) by model unless options say otherwise. The latest seconds are missing, or more if

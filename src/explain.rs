@@ -205,7 +205,9 @@ fn route_shown(page: &Value) -> String {
     text += &table(head.map(str::to_owned), rows("candidates").into_iter().map(candidate));
     let vetoes = rows("vetoes");
     if !vetoes.is_empty() {
-        let veto = |row: Value| [of(&row["node"]), of(&row["why"])];
+        let veto = |row: Value| {
+            [of(&row["node"]), of(&row[if row["problem"].is_null() { "why" } else { "problem" }])]
+        };
         text.push('\n');
         text += &table(["EXCLUDED", "REASON"].map(str::to_owned), vetoes.into_iter().map(veto));
     }

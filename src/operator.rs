@@ -1,9 +1,9 @@
 //! Commands that read and change a cluster through its control plane.
 //!
 //! [`context`] says which cluster, and [`cluster`] reads and writes its resources. One file per noun: [`tenant`],
-//! [`key`], [`model`] with [`price`], [`deployment`], [`region`] with [`drain`], [`usage`], [`cluster_version`],
-//! [`member`], [`status`], [`backup`], [`restore`]. [`limits`] are the same for tenants and keys, and [`history`] is what
-//! a new tenant inherits.
+//! [`key`], [`model`] with [`price`], [`deployment`], [`region`] and [`node`] with [`drain`], [`usage`],
+//! [`cluster_version`], [`member`], [`status`], [`backup`], [`restore`]. [`limits`] are the same for tenants and keys, and
+//! [`history`] is what a new tenant inherits.
 //! [`get`] and [`apply`] use files: [`document`] reads and writes them, [`difference`] compares them with the cluster.
 //! [`confirm`] asks before a change, and [`unconfirmed`] names the edges that do not use it yet.
 
@@ -23,6 +23,7 @@ pub mod key;
 pub mod limits;
 pub mod member;
 pub mod model;
+pub mod node;
 pub mod price;
 pub mod region;
 pub mod restore;

@@ -14,6 +14,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("identity", "proto/identity", false, &["types"]),
     ("proto", "proto", false, &["types"]),
     ("routing", "edge/routing", true, &["types"]),
+    ("stock", "edge/stock", true, &["types", "openai"]),
     ("quota", "quota", true, &["types"]),
     ("client", "control-plane/client", false, &["types", "proto", "identity", "quota"]),
     ("state", "control-plane/state", true, &["types"]),
@@ -27,7 +28,12 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         // Backups go to the same object stores as usage records.
         &["types", "proto", "identity", "client", "quota", "state", "metering", "raft", "usage"],
     ),
-    ("edge", "edge", false, &["types", "openai", "proto", "identity", "routing", "quota", "client", "usage"]),
+    (
+        "edge",
+        "edge",
+        false,
+        &["types", "openai", "proto", "identity", "routing", "stock", "quota", "client", "usage"],
+    ),
     ("region-agent", "region-agent", false, &["types", "openai", "proto", "identity", "client"]),
     ("engine", "engine", false, &["types", "openai"]),
     ("models", "models", false, &["types", "engine"]),
@@ -47,6 +53,8 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "proto",
             "identity",
             "routing",
+            // `rhumb node add` reads a server as edges do.
+            "stock",
             "client",
             "state",
             "metering",

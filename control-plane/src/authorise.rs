@@ -70,6 +70,8 @@ const TABLE: &[Rule] = &[
     rule("Signal", "Report", &[Role::RegionAgent]),
     rule("Signal", "Pictures", &[Role::Edge, Role::Operator]),
     rule("Signal", "Heard", VOTERS),
+    rule("Servers", "Report", &[Role::Edge]),
+    rule("Servers", "List", &[Role::Operator]),
     // Edges call any voter, voters call the leader.
     rule("Quota", "Exchange", &[Role::Edge, Role::ControlPlane]),
     rule("Identity", "Renew", &Role::ALL),
@@ -116,6 +118,8 @@ mod tests {
             ("Signal", "Report", &[RegionAgent]),
             ("Signal", "Pictures", &[Edge, Operator]),
             ("Signal", "Heard", &[ControlPlane]),
+            ("Servers", "Report", &[Edge]),
+            ("Servers", "List", &[Operator]),
             ("Quota", "Exchange", &[ControlPlane, Edge]),
             ("Identity", "Renew", &[ControlPlane, Edge, RegionAgent, Operator]),
             ("Metering", "RollUp", &[Edge]),

@@ -4,7 +4,7 @@
 //! - [`intent`]: operators read and write the intent
 //! - [`watch`]: edges and agents subscribe to it. [`watch::subscriber`] sends one subscriber the updates that
 //!   [`watch::updates`] makes from the changes, as far as [`watch::interest`] includes them
-//! - [`signal`]: current load of the nodes
+//! - [`signal`]: current load of the nodes; [`servers`]: the state of those without an agent
 //! - [`quota`](mod@quota): credit for limits
 //! - [`usage`]: roll-ups from edges, queries from operators
 //! - [`renew`]: signs new certificates
@@ -33,6 +33,7 @@ mod parts;
 mod quota;
 mod renew;
 mod restored;
+mod servers;
 mod signal;
 mod usage;
 mod watch;
@@ -223,6 +224,7 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         .add_service(UsageService::new(metering.clone(), metrics.clone()).service())
         .add_service(watch.service())
         .add_service(signal.service())
+        .add_service(servers::Servers::default().service())
         .add_service(quota.service())
         .add_service(renew.service())
         .prepare();

@@ -94,6 +94,7 @@ impl v1::watch_server::Watch for Watch {
         authorise(&name, &subscription.interest)?;
         let edge = self.edge(&name, &subscription);
         let Subscription { interest, resume } = subscription;
+        let interest = Interest { sees_keys: name.role == Role::Edge, ..interest };
         // One update is being sent and one waits. A slow subscriber gets larger updates, not more of them.
         let (sender, updates) = mpsc::channel(1);
         let subscriber = Subscriber {
@@ -152,7 +153,7 @@ fn parse(cluster: &str, subscribe: v1::Subscribe) -> Result<Subscription, Status
         incarnation: Incarnation(position.incarnation),
         revision: Revision(position.revision),
     });
-    Ok(Subscription { interest: Interest { kinds, region }, resume })
+    Ok(Subscription { interest: Interest { kinds, region, sees_keys: false }, resume })
 }
 
 /// Agents run on many hosts, so they may read only what their own region runs, and nothing about tenants.
@@ -202,7 +203,7 @@ mod tests {
     fn an_agent_may_read_only_its_own_region_and_no_keys() {
         let refused = |name: &str, kinds: &[Kind], region: Option<&str>| {
             let region = region.map(|region| region.parse().unwrap());
-            let interest = Interest { kinds: kinds.iter().copied().collect(), region };
+            let interest = Interest { kinds: kinds.iter().copied().collect(), region, sees_keys: false };
             authorise(&name.parse().unwrap(), &interest).err().map(|status| status.code())
         };
         let agent = "spiffe://c1/us-east/region-agent/n1";

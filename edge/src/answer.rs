@@ -95,6 +95,7 @@ impl Edge {
             answers: view.n,
             max_tokens: view.max_tokens,
             size: Size::of_json(&body),
+            has_policy_fields: view.has_policy_fields,
             is_passed_through: false,
             traceparent,
         };
@@ -135,6 +136,7 @@ impl Edge {
             answers: 1,
             max_tokens: Some(0),
             size: Size::of(&content_type, &body),
+            has_policy_fields: true,
             is_passed_through: true,
             traceparent: traceparent_of(client),
         };

@@ -23,7 +23,7 @@ use crate::tables::tenants::Residency;
 use bytes::Bytes;
 use resume::Resumed;
 use routing::round::{GaveUp, RESTARTS_MAX, Round};
-use routing::{NoRoute, Purpose, RouteRequest, is_elsewhere, route};
+use routing::{Family, NoRoute, Purpose, RouteRequest, is_elsewhere, route};
 use std::time::{Duration, Instant};
 use types::{NodeKey, header};
 
@@ -156,7 +156,8 @@ impl<'a> Attempts<'a> {
             // The table only changes under this lock, so both belong together.
             let mut health = edge.health();
             let table = edge.routing_table()?;
-            let request = route_request(admitted, &residency, self.round.tokens(), tried, purpose);
+            let request =
+                route_request(admitted, &residency, self.round.tokens(), tried, purpose, self.round.family());
             let mut choice = route(&table, &mut health, &edge.region, request, now, fastrand::u64(..))?;
             if !table.nodes.contains_key(&choice.node) {
                 let tried: Vec<_> = tried.iter().cloned().chain([choice.node]).collect();
@@ -176,9 +177,14 @@ impl<'a> Attempts<'a> {
             predicted: choice.predicted.into(),
         });
         let replicas = self.round.failed_replicas().iter();
-        let (path, body, from) = match resumed {
-            Some(resumed) => (header::RESUME_PATH, resumed.body.clone(), Some(resumed.position)),
-            None => (admitted.endpoint.path(), self.body.clone(), None),
+        let (path, body, from, interrupted) = match resumed {
+            Some(Resumed::OnAgent { body, position }) => {
+                (header::RESUME_PATH, body.clone(), Some(*position), None)
+            }
+            Some(Resumed::OnServer(answer)) => {
+                (admitted.endpoint.path(), self.body.clone(), None, Some(answer.clone()))
+            }
+            None => (admitted.endpoint.path(), self.body.clone(), None, None),
         };
         Ok(Attempt {
             admitted,
@@ -192,12 +198,13 @@ impl<'a> Attempts<'a> {
             body,
             preemptions_left: self.preemptions_left(),
             from,
+            interrupted,
         })
     }
 
     /// Returns a check that tells whether another healthy node could take the next attempt of this round.
     pub(crate) fn is_elsewhere(&self) -> impl Fn() -> bool + use<'a> {
-        self.is_elsewhere_than(self.round.tried().to_vec(), self.round.purpose())
+        self.is_elsewhere_than(self.round.tried().to_vec(), self.round.purpose(), self.round.family())
     }
 
     /// The same for an attempt that avoids the `tried` nodes, the last of which is the one in question.
@@ -205,11 +212,12 @@ impl<'a> Attempts<'a> {
         &self,
         tried: Vec<NodeKey>,
         purpose: Purpose,
+        family: Family,
     ) -> impl Fn() -> bool + use<'a> {
         let (edge, admitted, tokens) = (self.edge, self.admitted, self.round.tokens());
         move || {
             let residency = edge.tenants.residency(&admitted.tenant);
-            let request = route_request(admitted, &residency, tokens, &tried, purpose);
+            let request = route_request(admitted, &residency, tokens, &tried, purpose, family);
             let mut health = edge.health();
             let Ok(table) = edge.routing_table() else { return false };
             is_elsewhere(&table, &mut health, &edge.region, request, edge.clock.now(), fastrand::u64(..))
@@ -224,6 +232,7 @@ fn route_request<'a>(
     prompt_tokens: u64,
     tried: &'a [NodeKey],
     purpose: Purpose,
+    family: Family,
 ) -> RouteRequest<'a> {
     RouteRequest {
         version: admitted.version,
@@ -233,5 +242,6 @@ fn route_request<'a>(
         prefix: &admitted.prefix,
         tried,
         purpose,
+        family,
     }
 }

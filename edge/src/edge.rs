@@ -13,6 +13,7 @@ use crate::quota::estimate::Estimates;
 use crate::quota::store::Store;
 use crate::random;
 use crate::request::refusal::Refusal;
+use crate::servers::Servers;
 use crate::tables::tenants::TenantTable;
 use crate::usage_log::Recorder;
 use arc_swap::ArcSwapOption;
@@ -39,6 +40,7 @@ pub(crate) struct Edge {
     pub(crate) node_changed: Notify,
     pub(crate) refusals: Refusals,
     pub(crate) health: Mutex<Health>,
+    pub(crate) servers: Servers,
     pub(crate) budgets: Mutex<Budgets>,
     pub(crate) resume_buffer: Arc<ResumeBuffer>,
     pub(crate) decisions: DecisionLog,
@@ -72,6 +74,7 @@ impl Edge {
             node_changed: Notify::new(),
             refusals: Refusals::default(),
             health: Mutex::new(Health::new(random::seed())),
+            servers: Servers::default(),
             budgets: Mutex::default(),
             resume_buffer: ResumeBuffer::new(RESUME_BYTES_MAX),
             decisions: DecisionLog::default(),
@@ -105,6 +108,7 @@ impl Edge {
             Some(before) => table.succeeding(before),
             None => table,
         });
+        self.servers.follow(&table);
         {
             let mut health = self.health();
             health.follow(&table);

@@ -13,7 +13,7 @@
 //!
 //! - [`start`] and [`shutdown`] run an edge with its [`config`]; [`mod@edge`] is the state that requests share.
 //! - [`intent`] receives what operators configured, and [`tables`] holds it in the form that requests need.
-//! - [`probe`] finds out which nodes are up.
+//! - [`probe`] finds out which nodes are up, and [`servers`] keeps what is known of those without an agent.
 //! - [`admin`] and [`metrics`] show operators what the edge does.
 //! - [`clock`] and [`random`] are the only sources of time and randomness for decisions.
 
@@ -33,6 +33,7 @@ mod random;
 mod request;
 mod request_record;
 mod response;
+mod servers;
 mod shutdown;
 mod start;
 mod tables;

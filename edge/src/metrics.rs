@@ -20,6 +20,7 @@ pub(crate) struct Metrics {
     pub(crate) resume_gap_seconds: Histogram,
     pub(crate) resume_expected_seconds: Histogram,
     pub(crate) not_resumable: IntCounterVec,
+    pub(crate) usage_estimated: IntCounter,
     pub(crate) preempted: IntCounter,
     pub(crate) suspicions: IntCounterVec,
     pub(crate) hedges: IntCounterVec,
@@ -170,6 +171,10 @@ impl Metrics {
                 "rhumb_edge_streams_not_resumable_total",
                 "Streams that could no longer be resumed if they broke, by reason.",
                 "reason",
+            ),
+            usage_estimated: counter(
+                "rhumb_edge_usage_estimated_total",
+                "Answers whose tokens were estimated, because the server did not count them.",
             ),
             preempted: counter(
                 "rhumb_edge_preempted_total",

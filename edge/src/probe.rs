@@ -1,68 +1,109 @@
 //! Probes each node once a second for its load. Nodes that serve nothing yet, or that have requests of this edge, are
 //! probed more often. Servers without an agent are not, because they may belong to others and count every request.
 
+pub(crate) mod server;
+
 use crate::Edge;
+use crate::servers::{Fault, Server};
 use client::follow::chain;
 use routing::{Health, Node, NodeHealth};
+use server::ServerProbe;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use types::intent::{NodeKind, OpenAiServer};
-use types::{LoadFrame, LoadState, ModelVersion, NodeKey};
+use types::intent::NodeKind;
+use types::{Condition, LoadFrame, ModelVersion, NodeKey};
 
-/// The task that probes one node. Dropping this ends it.
+/// The tasks that probe one node. Dropping this ends them.
 struct Probe {
-    kind: NodeKind,
-    _task: AbortOnDropHandle<()>,
+    target: Arc<Target>,
+    _tasks: JoinSet<()>,
 }
 
 /// The load of each model version on a node.
 type Frames = Vec<(ModelVersion, LoadFrame)>;
 
-/// Probes the nodes of the routing table, and follows its changes.
+/// A node to probe.
+struct Target {
+    key: NodeKey,
+    node: Node,
+    /// `None` for an agent.
+    server: Option<Arc<Server>>,
+}
+
+impl Target {
+    fn server_probe<'a>(&'a self, edge: &'a Edge) -> Option<ServerProbe<'a>> {
+        Some(ServerProbe { edge, key: &self.key, node: &self.node, server: self.server.as_ref()? })
+    }
+
+    /// Whether the table still has the node like this. A server that was removed and added again is another one.
+    fn is_current(&self, edge: &Edge, node: &Node) -> bool {
+        let server = edge.servers.of(&self.key, &node.kind);
+        node.kind == self.node.kind
+            && server.as_ref().map(Arc::as_ptr) == self.server.as_ref().map(Arc::as_ptr)
+    }
+}
+
+/// Probes the nodes of the routing table, and follows its changes. Probes of unchanged nodes continue.
 pub(crate) async fn probe_all(edge: Arc<Edge>) {
-    let mut probes = BTreeMap::new();
+    let mut probes: BTreeMap<NodeKey, Probe> = BTreeMap::new();
+    let dead_turn = Arc::new(Mutex::new(()));
     loop {
         if let Some(table) = edge.routing_table.load_full() {
-            follow(&edge, &mut probes, &table.nodes);
+            probes.retain(|key, probe| {
+                table.nodes.get(key).is_some_and(|node| probe.target.is_current(&edge, node))
+            });
+            for (key, node) in &table.nodes {
+                probes.entry(key.clone()).or_insert_with(|| start(&edge, key, node, &dead_turn));
+            }
         }
         edge.table_changed.notified().await;
     }
 }
 
-/// Starts and ends probes, so that they match `nodes`. Probes of unchanged nodes continue.
-fn follow(edge: &Arc<Edge>, probes: &mut BTreeMap<NodeKey, Probe>, nodes: &BTreeMap<NodeKey, Node>) {
-    probes.retain(|key, probe| nodes.get(key).is_some_and(|node| node.kind == probe.kind));
-    for (key, node) in nodes {
-        probes.entry(key.clone()).or_insert_with(|| Probe {
-            kind: node.kind.clone(),
-            _task: AbortOnDropHandle::new(tokio::spawn(probe(
-                edge.clone(),
-                key.clone(),
-                Arc::new(node.clone()),
-            ))),
-        });
-    }
+fn start(edge: &Arc<Edge>, key: &NodeKey, node: &Node, dead_turn: &Arc<Mutex<()>>) -> Probe {
+    let server = edge.servers.of(key, &node.kind);
+    let target = Arc::new(Target { key: key.clone(), node: node.clone(), server });
+    let mut tasks = JoinSet::new();
+    tasks.spawn(probe(edge.clone(), target.clone(), dead_turn.clone()));
+    let (worker, edge, watched) = (edge.workers.by_turn(0), edge.clone(), target.clone());
+    let watch = async move {
+        if let Some(server) = watched.server_probe(&edge) {
+            tokio::join!(Box::pin(server.keep_observing()), Box::pin(server.keep_testing()));
+        }
+    };
+    tasks.spawn_on(watch, worker);
+    Probe { target, _tasks: tasks }
 }
 
-async fn probe(edge: Arc<Edge>, key: NodeKey, node: Arc<Node>) {
-    let mut took = Duration::ZERO;
+/// Nodes that have been dead for a while take turns by `dead_turn`, so that thousands of them cost no more than a few.
+async fn probe(edge: Arc<Edge>, target: Arc<Target>, dead_turn: Arc<Mutex<()>>) {
+    let (mut took, mut alive_at) = (Duration::ZERO, Instant::now());
     // Each worker has its own connections. Probes take turns between workers, so that requests find a connection open.
     for turn in 0.. {
         let asked = Instant::now();
         // Other servers may use a thread for each connection, so they are not made to hold several idle ones.
-        let turn = if matches!(node.kind, NodeKind::Agent(_)) { turn } else { 0 };
-        let answered = ask(&edge, edge.workers.by_turn(turn), &key, &node, patience(took)).await;
+        let turn = if target.server.is_none() { turn } else { 0 };
+        let answered = ask(&edge, edge.workers.by_turn(turn), &target, patience(took)).await;
         if answered.is_some() {
-            took = asked.elapsed();
+            (took, alive_at) = (asked.elapsed(), asked);
+        } else if alive_at.elapsed() > DEAD_AFTER {
+            let _turn = dead_turn.lock().await;
+            tokio::time::sleep(DEAD_TURN).await;
         }
         let serves = answered.is_some_and(|frames| frames.iter().any(|(_, frame)| frame.replicas > 0));
-        let in_flight = edge.health().node(&key).map_or(0, |node| node.in_flight);
-        tokio::time::sleep_until(asked + interval(&node.kind, serves, in_flight)).await;
+        tokio::time::sleep_until(asked + interval(&target.node.kind, serves, in_flight(&edge, &target)))
+            .await;
     }
+}
+
+fn in_flight(edge: &Edge, target: &Target) -> u32 {
+    edge.health().node(&target.key).map_or(0, |node| node.in_flight)
 }
 
 fn interval(kind: &NodeKind, serves: bool, in_flight: u32) -> Duration {
@@ -76,41 +117,43 @@ fn interval(kind: &NodeKind, serves: bool, in_flight: u32) -> Duration {
 /// Sends one probe. Each time that `patience` passes without an answer, the node counts as having missed a probe, so
 /// that a silent node is found quickly. The probe itself continues, because a late answer still shows that the node
 /// is up.
-async fn ask(
-    edge: &Arc<Edge>,
-    on: &Handle,
-    key: &NodeKey,
-    node: &Arc<Node>,
-    patience: Duration,
-) -> Option<Frames> {
+async fn ask(edge: &Arc<Edge>, on: &Handle, target: &Arc<Target>, patience: Duration) -> Option<Frames> {
     let asked = Instant::now();
-    let load = {
-        let (edge, node) = (edge.clone(), node.clone());
-        AbortOnDropHandle::new(on.spawn(async move { load(&edge, &node).await }))
+    let mut load = {
+        let (edge, target) = (edge.clone(), target.clone());
+        AbortOnDropHandle::new(on.spawn(async move { load(&edge, &target).await }))
     };
-    let answer = tokio::time::timeout(ANSWER_MAX, load);
-    tokio::pin!(answer);
-    loop {
-        let late = || format!("no answer within {} ms", asked.elapsed().as_millis());
-        let answered = tokio::select! {
-            biased;
-            answered = &mut answer => match answered {
-                Ok(Ok(answered)) => answered,
-                Ok(Err(_)) => Err("the probe ended unexpectedly".to_owned()),
-                Err(_) => Err(late()),
-            },
-            () = tokio::time::sleep(patience) => {
-                record(edge, key, Err(&late()), patience);
-                continue;
-            }
+    // It ends before the probe's own timeout does, so that a late answer is never taken for an error.
+    while asked.elapsed() + patience < ANSWER_MAX {
+        let Ok(answered) = tokio::time::timeout(patience, &mut load).await else {
+            record_late(edge, target, asked.elapsed());
+            continue;
         };
-        record(edge, key, answered.as_ref().map_err(String::as_str), asked.elapsed());
+        let answered = answered.unwrap_or_else(|_| Err(down("the probe ended unexpectedly".to_owned())));
+        if let Some(server) = &target.server {
+            let mut facts = server.facts();
+            (facts.probe_fault, facts.is_probe_late) = (answered.as_ref().err().cloned(), false);
+        }
+        record(edge, target, answered.as_ref(), asked.elapsed());
         return answered.ok();
     }
+    None
+}
+
+fn record_late(edge: &Edge, target: &Target, waited: Duration) {
+    if let Some(server) = &target.server {
+        server.facts().is_probe_late = true;
+        // Many servers cannot answer while they compute. Whether its requests advance decides then.
+        if in_flight(edge, target) > 0 {
+            return;
+        }
+    }
+    record(edge, target, Err(&down(format!("no answer within {} ms", waited.as_millis()))), waited);
 }
 
 /// Updates the node's health with the answer to a probe, or with the lack of one.
-fn record(edge: &Edge, key: &NodeKey, answered: Result<&Frames, &str>, took: Duration) {
+fn record(edge: &Edge, target: &Target, answered: Result<&Frames, &Fault>, took: Duration) {
+    let key = &target.key;
     let now = edge.clock.now();
     let (was_down, is_down) = {
         let mut health = edge.health();
@@ -125,7 +168,7 @@ fn record(edge: &Edge, key: &NodeKey, answered: Result<&Frames, &str>, took: Dur
     if is_down != was_down {
         match answered {
             Ok(_) => tracing::info!(node = %key, "node answers probes again"),
-            Err(reason) => tracing::warn!(node = %key, reason, "node does not answer probes"),
+            Err(fault) => tracing::warn!(node = %key, reason = fault.detail, "node does not answer probes"),
         }
         edge.node_changed.notify_waiters();
     }
@@ -136,38 +179,15 @@ fn patience(took: Duration) -> Duration {
     (2 * took).clamp(PATIENCE, PATIENCE_MAX)
 }
 
-/// Returns the reason if the node does not answer, or not with a valid load.
-async fn load(edge: &Edge, node: &Node) -> Result<Frames, String> {
-    match &node.kind {
-        NodeKind::Agent(_) => agent_load(edge, node).await,
-        NodeKind::OpenAi(server) => server_load(edge, node, server).await,
+async fn load(edge: &Edge, target: &Target) -> Result<Frames, Fault> {
+    match target.server_probe(edge) {
+        Some(server) => server.frames().await,
+        None => agent_load(edge, &target.node).await.map_err(down),
     }
 }
 
-/// A server without an agent does not report its load. The probe shows only that it answers, and how fast. Its models
-/// and its number of slots come from its configuration.
-async fn server_load(edge: &Edge, node: &Node, server: &OpenAiServer) -> Result<Frames, String> {
-    let sent = edge.upstreams.send(node, "GET", "/v1/models", &[], bytes::Bytes::new(), ANSWER_MAX);
-    let mut answer = sent.await.map_err(|error| chain(&error))?;
-    // Some servers have no list of models. An answer that says so is enough.
-    let status = answer.status();
-    let is_well = matches!(status, 200..300 | 404 | 405 | 429);
-    let body = answer.read_all(MODELS_BYTES_MAX, ANSWER_MAX).await.map_err(|error| chain(&error))?;
-    if body.is_some() {
-        edge.upstreams.release(answer).await;
-    }
-    if !is_well {
-        return Err(match status {
-            401 | 403 => format!("status {status}: the server does not accept this edge's key"),
-            _ => format!("status {status}"),
-        });
-    }
-    let table = edge.routing_table.load_full().ok_or("this edge has no routing table yet")?;
-    let frame =
-        LoadFrame { state: LoadState::Serving, replicas: 1, slots: server.slots, ..LoadFrame::default() };
-    let models = server.models.iter().filter_map(|name| table.models.get(name));
-    let versions = models.flat_map(|model| [Some(model.version), model.former]);
-    Ok(versions.flatten().map(|version| (version, frame)).collect())
+fn down(detail: String) -> Fault {
+    Fault { condition: Condition::Down, detail }
 }
 
 async fn agent_load(edge: &Edge, node: &Node) -> Result<Frames, String> {
@@ -202,23 +222,20 @@ const PATIENCE_MAX: Duration = Duration::from_secs(2);
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Enough for about two hundred model versions on one node.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
-/// Enough for the model list of an aggregator with all prices. A longer list is not read to its end.
-const MODELS_BYTES_MAX: usize = 4 << 20;
+/// A node that only missed a few probes does not wait behind the dead ones.
+const DEAD_AFTER: Duration = Duration::from_secs(5);
+/// Two hundred probes a second for all dead nodes together. Fifty of them are probed as often as one.
+const DEAD_TURN: Duration = Duration::from_millis(5);
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::intent::Agent;
+    use types::intent::{Agent, OpenAiServer};
 
     #[test]
     fn only_agents_are_probed_more_than_once_a_second() {
         let agent = Agent { ingress: ([127, 0, 0, 1], 7443).into(), server_name: "n".to_owned() };
-        let server = OpenAiServer {
-            base_url: "http://vllm:8000/v1".parse().unwrap(),
-            models: vec!["m".parse().unwrap()],
-            slots: 1,
-            secret: None,
-        };
+        let server = OpenAiServer::new("http://vllm:8000/v1".parse().unwrap(), vec!["m".parse().unwrap()]);
         let intervals = |kind: &NodeKind| {
             [(false, 0), (true, 0), (true, 1)].map(|(serves, in_flight)| interval(kind, serves, in_flight))
         };

@@ -276,6 +276,9 @@ impl Drop for Record<'_> {
         metrics.requests.with_label_values(&[self.ended.as_str()]).inc();
         metrics.prompt_tokens.inc_by(self.prompt_tokens);
         metrics.completion_tokens.inc_by(completion_tokens);
+        if self.delivered.is_prompt_estimated || self.delivered.is_answer_estimated {
+            metrics.usage_estimated.inc();
+        }
         if self.client_retries > 0 {
             metrics.client_retries.inc();
         }

@@ -100,6 +100,9 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let sender = client::usage::RollUpSender::new(dialer.clone(), voters.clone());
     let shipping = tokio::spawn(keep_shipping(usage_recorder, sender, drained.clone()));
     background.spawn(receive_reports(edge.clone(), dialer.clone(), voters.clone(), stop.clone()));
+    let reporter = edge.clone();
+    let statuses = move || reporter.server_statuses();
+    background.spawn(client::signal::report_servers(dialer.clone(), voters.clone(), statuses, stop.clone()));
     let signer = client::renew::Signer::Voters { dialer, voters };
     background.spawn(client::renew::keep_renewed(signer, identity, config.identity, stop.clone()));
     tracing::info!(region = %config.region, edge = %config.name, "edge started");

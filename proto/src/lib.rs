@@ -11,6 +11,7 @@ pub mod limit_id;
 pub mod resource;
 pub mod restore;
 pub mod roll_up;
+pub mod servers;
 pub mod signal;
 pub mod write;
 

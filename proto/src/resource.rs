@@ -3,12 +3,14 @@
 use crate::bad::{BadMessage, parse, parse_all, required};
 use crate::v1;
 use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::str::FromStr;
 use types::intent::{
     Agent, Deployment, Drain, EngineSettings, Key, Limits, Model, NearAction, NearLimit, Node, NodeKey,
     NodeKind, OnStale, OpenAiServer, Placement, Policy, Region, Resource, Resume, Revision, Stored, Tenant,
     Version, Zone,
 };
-use types::{KeyHash, ModelName, Money, PerMillion, Price, Priority, UnixMs};
+use types::{KeyHash, ModelName, Money, PerMillion, Price, Priority, ServerKey, UnixMs};
 
 impl From<&Resource> for v1::Resource {
     fn from(resource: &Resource) -> Self {
@@ -45,6 +47,9 @@ impl From<&Resource> for v1::Resource {
                 }
                 .into(),
                 near_limit: policy.near_limit.map(near_limit_wire),
+                engine_priority: choice_wire(policy.engine_priority),
+                prompt_cache: choice_wire(policy.prompt_cache),
+                aliases: aliases_wire(&policy.aliases),
             }),
             Resource::Tenant(tenant) => Wire::Tenant(v1::Tenant {
                 name: tenant.name.to_string(),
@@ -168,6 +173,9 @@ impl TryFrom<v1::Resource> for Resource {
                     .map(near_limit)
                     .transpose()
                     .map_err(|bad| bad.within("near_limit"))?,
+                engine_priority: choice("engine_priority", policy.engine_priority)?,
+                prompt_cache: choice("prompt_cache", policy.prompt_cache)?,
+                aliases: aliases("aliases", &policy.aliases)?.into(),
             })),
             Wire::Tenant(tenant) => Ok(Self::Tenant(Tenant {
                 name: parse("name", &tenant.name)?,
@@ -266,6 +274,8 @@ fn node(node: &Node) -> v1::Node {
                 models: server.models.iter().map(ToString::to_string).collect(),
                 slots: server.slots,
                 secret: server.secret.as_ref().map(ToString::to_string),
+                served_as: aliases_wire(&server.served_as),
+                key: server.key.as_ref().map(|key| key.reveal().unwrap_or_default().to_owned()),
             });
         }
     }
@@ -278,7 +288,33 @@ fn openai_server(wire: v1::OpenAiServer) -> Result<OpenAiServer, BadMessage> {
         models: parse_all("models", &wire.models)?,
         slots: wire.slots,
         secret: wire.secret.map(|secret| parse("secret", &secret)).transpose()?,
+        served_as: aliases("served_as", &wire.served_as)?.into(),
+        key: match wire.key.as_deref() {
+            None => None,
+            Some("") => Some(ServerKey::Hidden),
+            Some(key) => Some(key.parse().map_err(|bad| BadMessage::malformed("key", bad))?),
+        },
     })
+}
+
+/// The default takes no bytes, so voters that do not know the field compute the same checksum.
+fn choice_wire<T: Default + PartialEq + Display>(choice: T) -> Option<String> {
+    (choice != T::default()).then(|| choice.to_string())
+}
+
+fn choice<T: Default + FromStr<Err: Display>>(field: &str, wire: Option<String>) -> Result<T, BadMessage> {
+    wire.map_or_else(|| Ok(T::default()), |text| parse(field, &text))
+}
+
+fn aliases_wire<T: Display>(aliases: &BTreeMap<ModelName, T>) -> Vec<v1::Alias> {
+    aliases.iter().map(|(from, to)| v1::Alias { from: from.to_string(), to: to.to_string() }).collect()
+}
+
+fn aliases<T: FromStr<Err: Display>>(
+    field: &str,
+    wire: &[v1::Alias],
+) -> Result<BTreeMap<ModelName, T>, BadMessage> {
+    wire.iter().map(|alias| Ok((parse(field, &alias.from)?, parse(field, &alias.to)?))).collect()
 }
 
 /// Returns `None` if no limit is set, which saves the bytes of an empty message.

@@ -84,7 +84,13 @@ fn resource() -> impl Strategy<Value = Resource> {
                 let key = types::NodeKey { region, node: "vllm".parse().unwrap() };
                 let base_url = "https://vllm.example.com/v1".parse().unwrap();
                 let secret = has_secret.then(|| "RHUMB_SECRET_VLLM".parse().unwrap());
-                let kind = NodeKind::OpenAi(OpenAiServer { base_url, models, slots, secret });
+                let mut server = OpenAiServer { slots, secret, ..OpenAiServer::new(base_url, models) };
+                let renamed =
+                    server.models.iter().skip(1).map(|name| (name.clone(), "/data/a+b".parse().unwrap()));
+                server.served_as = renamed.collect::<std::collections::BTreeMap<_, _>>().into();
+                server.key =
+                    [None, Some(types::ServerKey::Hidden), "sk-1".parse().ok()][slots as usize % 3].clone();
+                let kind = NodeKind::OpenAi(server);
                 Resource::Node(Box::new(Node { key, zone, kind }))
             }
         ),
@@ -94,11 +100,36 @@ fn resource() -> impl Strategy<Value = Resource> {
             priority,
             prop::sample::select(Resume::ALL.to_vec()),
             prop::sample::select(OnStale::ALL.to_vec()),
-            prop::option::of(near_limit())
+            prop::option::of(near_limit()),
+            prop::sample::select(types::intent::EnginePriority::ALL.to_vec()),
+            prop::sample::select(types::intent::PromptCache::ALL.to_vec()),
+            prop::collection::btree_map(name(), name(), 0..3).prop_map(types::intent::Rare::from),
         )
-            .prop_map(|(name, regions, priority, resume, on_stale, near_limit)| {
-                Resource::Policy(Policy { name, regions, priority, resume, on_stale, near_limit })
-            }),
+            .prop_map(
+                |(
+                    name,
+                    regions,
+                    priority,
+                    resume,
+                    on_stale,
+                    near_limit,
+                    engine_priority,
+                    prompt_cache,
+                    aliases,
+                )| {
+                    Resource::Policy(Policy {
+                        name,
+                        regions,
+                        priority,
+                        resume,
+                        on_stale,
+                        near_limit,
+                        engine_priority,
+                        prompt_cache,
+                        aliases,
+                    })
+                }
+            ),
         (name(), prop::option::of(name()), limits(), prop::collection::btree_map(name(), limits(), 0..3))
             .prop_map(|(name, policy, limits, model_limits)| {
                 let (limits, model_limits) = (limits.into(), model_limits.into());

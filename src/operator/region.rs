@@ -1,4 +1,4 @@
-//! `rhumb region` and `rhumb node`: lists regions, and drains regions and nodes.
+//! `rhumb region`: lists and drains regions.
 
 use crate::moment;
 use crate::operator::ClusterOptions;
@@ -8,7 +8,7 @@ use crate::table::table;
 use clap::Subcommand;
 use serde::Serialize;
 use types::RegionName;
-use types::intent::{Drain, DrainScope, NodeKey, Resource, ResourceId, Stored};
+use types::intent::{Drain, DrainScope, Resource, ResourceId, Stored};
 
 #[derive(Debug, Subcommand)]
 pub enum Region {
@@ -35,26 +35,6 @@ pub enum Region {
     },
 }
 
-#[derive(Debug, Subcommand)]
-pub enum Node {
-    /// Send new requests to other nodes; running ones finish
-    Drain {
-        /// REGION/NODE
-        name: NodeKey,
-        #[command(flatten)]
-        how: DrainOptions,
-        #[command(flatten)]
-        at: ClusterOptions,
-    },
-    /// Send requests to a drained node again
-    Undrain {
-        /// REGION/NODE
-        name: NodeKey,
-        #[command(flatten)]
-        at: ClusterOptions,
-    },
-}
-
 /// What `--json` prints of a region.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct Row {
@@ -76,15 +56,6 @@ impl Region {
             }
             Self::Drain { name, how, at } => drain::begin(DrainScope::Region(name), how, &at),
             Self::Undrain { name, at } => drain::lift(DrainScope::Region(name), &at),
-        }
-    }
-}
-
-impl Node {
-    pub fn run(self) -> anyhow::Result<()> {
-        match self {
-            Self::Drain { name, how, at } => drain::begin(DrainScope::Node(name), how, &at),
-            Self::Undrain { name, at } => drain::lift(DrainScope::Node(name), &at),
         }
     }
 }

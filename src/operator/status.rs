@@ -1,6 +1,7 @@
 //! `rhumb status`: the state of a cluster as its control plane knows it, or of the sandbox.
 
 mod report;
+pub mod servers;
 
 use crate::operator::ClusterOptions;
 use crate::operator::cluster::Cluster;
@@ -9,6 +10,7 @@ use crate::say::say;
 use clap::Args;
 use client::Operator;
 use report::{Answer, Report};
+use servers::Servers;
 use std::process::ExitCode;
 use types::intent::Kind;
 
@@ -43,11 +45,15 @@ async fn ask(operator: &Operator) -> Report {
         resources = stored.inspect_err(|status| failed("regions and nodes", status.message())).ok();
         reports = heard.inspect_err(|status| failed("the load of nodes", status.message())).ok();
     }
+    let servers = Servers::of(
+        resources.as_deref().unwrap_or_default(),
+        client::operator::status::servers(&asked).await,
+    );
     let answers = asked.into_iter().map(|asked| Answer {
         voter: asked.voter,
         reply: asked.reply.map_err(|status| status.message().to_owned()),
     });
-    Report::of(&answers.collect::<Vec<_>>(), resources.as_deref(), reports.as_deref())
+    Report::of(&answers.collect::<Vec<_>>(), resources.as_deref(), reports.as_deref(), servers)
 }
 
 const KINDS: [Kind; 3] = [Kind::Region, Kind::Node, Kind::Drain];

@@ -15,8 +15,8 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use types::intent::{
-    BadNearLimit, Change, Expect, Kind, Limits, NearLimit, OnStale, Operation, Policy, Resource, ResourceId,
-    Resume, Stored, Tenant as Intent,
+    BadNearLimit, Change, EnginePriority, Expect, Kind, Limits, NearLimit, OnStale, Operation, Policy,
+    PromptCache, Resource, ResourceId, Resume, Stored, Tenant as Intent,
 };
 use types::{ModelName, PolicyName, Priority, RegionName, TenantName, UnixMs};
 
@@ -99,6 +99,17 @@ pub struct PolicyOptions {
     /// nothing
     #[arg(long, value_name = "PERCENT:WHAT")]
     near_limit: Option<Near>,
+    /// Another name by which the tenant's clients may request a model; NAME= removes it. Can be repeated
+    #[arg(long, value_name = "NAME=MODEL", value_parser = alias)]
+    alias: Vec<(ModelName, Option<ModelName>)>,
+    /// The `priority` that servers without an agent get: none (omit), by the request's class (class), or what the client
+    /// sent (client) [default: omit]
+    #[arg(long, value_name = "HOW")]
+    engine_priority: Option<EnginePriority>,
+    /// Whether vLLM and SGLang cache the tenant's prompts separately (tenant), or with those of others (shared) [default:
+    /// tenant]
+    #[arg(long, value_name = "HOW")]
+    prompt_cache: Option<PromptCache>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,6 +129,9 @@ struct Row {
     resume: Resume,
     on_stale: OnStale,
     near_limit: Option<NearLimit>,
+    aliases: BTreeMap<ModelName, ModelName>,
+    engine_priority: EnginePriority,
+    prompt_cache: PromptCache,
     /// Missing limits do not apply.
     limits: Limits,
     model_limits: BTreeMap<ModelName, Limits>,
@@ -272,8 +286,16 @@ impl PolicyOptions {
 
     /// The policy with the values from the command line replaced.
     fn over(&self, policy: Policy) -> Policy {
+        let mut aliases = BTreeMap::clone(&policy.aliases);
+        for (name, model) in self.alias.clone() {
+            aliases.remove(&name);
+            aliases.extend(model.map(|model| (name, model)));
+        }
         Policy {
             name: policy.name,
+            aliases: aliases.into(),
+            engine_priority: self.engine_priority.unwrap_or(policy.engine_priority),
+            prompt_cache: self.prompt_cache.unwrap_or(policy.prompt_cache),
             regions: self.regions.clone().or(policy.regions),
             priority: self.priority.unwrap_or(policy.priority),
             resume: self.resume.unwrap_or(policy.resume),
@@ -285,6 +307,11 @@ impl PolicyOptions {
             },
         }
     }
+}
+
+fn alias(text: &str) -> anyhow::Result<(ModelName, Option<ModelName>)> {
+    let Some((name, model)) = text.split_once('=') else { anyhow::bail!("write it as NAME=MODEL") };
+    Ok((name.parse()?, (!model.is_empty()).then(|| model.parse()).transpose()?))
 }
 
 impl FromStr for Near {
@@ -360,8 +387,17 @@ fn rows(known: &Resources) -> Vec<Row> {
                     _ => None,
                 }
             });
-            let Policy { name: _, regions, priority, resume, on_stale, near_limit } =
-                policy.unwrap_or_else(|| Policy::named(policy_name(&tenant.name)));
+            let Policy {
+                name: _,
+                regions,
+                priority,
+                resume,
+                on_stale,
+                near_limit,
+                engine_priority,
+                prompt_cache,
+                aliases,
+            } = policy.unwrap_or_else(|| Policy::named(policy_name(&tenant.name)));
             let keys = all_keys.iter().filter(|key| key.tenant == tenant.name).cloned().collect();
             let Intent { name, policy, limits, model_limits } = tenant.clone();
             Some(Row {
@@ -372,6 +408,9 @@ fn rows(known: &Resources) -> Vec<Row> {
                 resume,
                 on_stale,
                 near_limit,
+                aliases: BTreeMap::clone(&aliases),
+                engine_priority,
+                prompt_cache,
                 limits: *limits,
                 model_limits: BTreeMap::clone(&model_limits),
                 created_unix_ms: stored.created_unix_ms,
@@ -428,13 +467,16 @@ impl Row {
             .model_limits
             .iter()
             .map(|(model, limits)| (format!("limits for {model}"), limits::shown(limits)));
+        let aliases = self.aliases.iter().map(|(name, model)| (format!("alias {name}"), model.to_string()));
         let others = [
             ("near a limit".to_owned(), or_none(self.near_limit.map(|near| near.to_string()))),
             ("limits on stale".to_owned(), self.on_stale.to_string()),
+            ("engine priority".to_owned(), self.engine_priority.to_string()),
+            ("prompt cache".to_owned(), self.prompt_cache.to_string()),
             ("created".to_owned(), crate::moment::shown(self.created_unix_ms)),
             ("revision".to_owned(), self.revision.to_string()),
         ];
-        let rows = facts.into_iter().chain(of_models).chain(others);
+        let rows = facts.into_iter().chain(of_models).chain(aliases).chain(others);
         let facts: String = rows.map(|(name, value)| format!("{name:20} {value}\n")).collect();
         format!("{facts}\n{}", key::shown(&self.keys))
     }

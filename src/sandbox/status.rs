@@ -1,5 +1,6 @@
 //! `rhumb status`: the health of each region and of the control plane, measured now.
 
+use crate::operator::status::servers::Servers;
 use crate::operator::{cluster, context};
 use crate::sandbox::control::{self, ControlError, Question};
 use crate::sandbox::layout::{Host, Layout, Role};
@@ -16,8 +17,8 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use types::intent::{DrainScope, ResourceId};
-use types::{ApiKey, RegionName};
+use types::intent::{DrainScope, Kind, ResourceId};
+use types::{ApiKey, RegionName, ServerStatus};
 
 /// What `rhumb status --json` prints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -31,6 +32,8 @@ pub struct Status {
     /// The newest revision of any voter.
     pub revision: Option<u64>,
     pub regions: Vec<RegionStatus>,
+    /// Nodes without an agent; empty if no voter answers.
+    servers: Servers,
 }
 
 /// What the voters report, taken together.
@@ -41,6 +44,7 @@ pub struct ControlPlane {
     pub revision: Option<u64>,
     /// Drained regions; empty without a leader.
     pub drained: BTreeSet<RegionName>,
+    servers: Servers,
 }
 
 /// Counts of what is ready.
@@ -127,9 +131,16 @@ async fn measure(layout: &Layout, paths: &Paths, key: &ApiKey) -> Status {
 async fn control_plane(paths: &Paths, voters: usize) -> anyhow::Result<ControlPlane> {
     let (dialer, addresses) = context::dial(&paths.context())?;
     let operator = Operator::new(dialer, addresses);
-    let replies = tokio::time::timeout(VOTERS_MAX, operator.status()).await.unwrap_or_default();
-    let replies: Vec<StatusReply> = replies.into_iter().flatten().collect();
+    let asked = tokio::time::timeout(VOTERS_MAX, operator.ask_voters()).await.unwrap_or_default();
+    let replies: Vec<StatusReply> = asked.iter().filter_map(|voter| voter.reply.clone().ok()).collect();
     let mut found = ControlPlane::of(&replies, voters);
+    if let Some(voter) = asked
+        .iter()
+        .find(|voter| voter.reply.as_ref().is_ok_and(|reply| Some(reply.revision) == found.revision))
+    {
+        let stored = voter.resources(&[Kind::Node, Kind::Drain]).await.unwrap_or_default();
+        found.servers = Servers::of(&stored, client::operator::status::servers(&asked).await);
+    }
     if found.leader.is_some() {
         found.drained = drained(&operator).await.unwrap_or_default();
     }
@@ -160,6 +171,7 @@ impl ControlPlane {
             incarnation: newest.map(|reply| reply.incarnation),
             revision: newest.map(|reply| reply.revision),
             drained: BTreeSet::new(),
+            servers: Servers::default(),
         }
     }
 }
@@ -172,10 +184,15 @@ async fn region(host: &Host, key: &ApiKey) -> RegionStatus {
 
 impl Status {
     pub fn of(mut regions: Vec<RegionStatus>, control_plane: ControlPlane, layout: &Layout) -> Self {
-        let ControlPlane { leader, incarnation, revision, drained } = control_plane;
+        let ControlPlane { leader, incarnation, revision, drained, servers } = control_plane;
         for region in &mut regions {
             if matches!(region.state, State::Serving | State::Idle) && drained.contains(&region.name) {
                 region.state = State::Drained;
+            }
+            for server in servers.in_use() {
+                if server.node.region == region.name {
+                    region.add_server(server);
+                }
             }
         }
         let is_well =
@@ -183,7 +200,7 @@ impl Status {
         let healthy = !regions.is_empty() && regions.iter().all(is_well) && leader.is_some();
         let leader =
             layout.hosts().find(|host| leader.is_some() && host.voter == leader).map(|host| host.region);
-        Self { healthy, leader, incarnation, revision, regions }
+        Self { healthy, leader, incarnation, revision, regions, servers }
     }
 
     fn table(&self) -> String {
@@ -194,7 +211,11 @@ impl Status {
                 region.state.as_str().to_owned(),
                 format!("{}/{}", region.voters, region.wanted.voters),
                 format!("{}/1", region.edges),
-                format!("{}/1", region.nodes),
+                format!(
+                    "{}/{}",
+                    region.nodes,
+                    1 + self.servers.in_use().filter(|server| server.node.region == region.name).count()
+                ),
                 format!("{}/{}", region.replicas, region.wanted.replicas),
                 region.queued.to_string(),
                 region.running.to_string(),
@@ -211,7 +232,11 @@ impl Status {
             self.regions.iter().any(|region| matches!(region.state, State::Serving | State::Degraded));
         // Every region can be healthy and drained, so that no requests are served.
         let note = if serves { "" } else { "No region accepts requests.\n" };
-        format!("{}\nThe control plane {control_plane}.\n{note}", table(head.map(str::to_owned), rows))
+        let servers = self.servers.text().map(|text| text + "\n").unwrap_or_default();
+        format!(
+            "{}\n{servers}The control plane {control_plane}.\n{note}",
+            table(head.map(str::to_owned), rows)
+        )
     }
 }
 
@@ -233,6 +258,15 @@ impl RegionStatus {
             ..down
         }
         .judged()
+    }
+
+    fn add_server(&mut self, server: &ServerStatus) {
+        self.nodes += usize::from(!server.state.is_fault());
+        self.queued += u64::from(server.queued.unwrap_or(0));
+        self.running += u64::from(server.running.unwrap_or(0));
+        if matches!(self.state, State::Serving | State::Idle | State::Drained) {
+            self.state = if server.state.is_fault() { State::Degraded } else { State::Serving };
+        }
     }
 
     fn down(host: &Host) -> Self {
@@ -291,7 +325,13 @@ mod tests {
 
     fn status(regions: Vec<RegionStatus>, leader: Option<u64>, drained: &[&str]) -> Status {
         let drained = drained.iter().map(|name| name.parse().unwrap()).collect();
-        let control_plane = ControlPlane { leader, incarnation: Some(5), revision: Some(7), drained };
+        let control_plane = ControlPlane {
+            leader,
+            incarnation: Some(5),
+            revision: Some(7),
+            drained,
+            servers: Servers::default(),
+        };
         Status::of(regions, control_plane, &layout())
     }
 
@@ -366,6 +406,7 @@ mod tests {
             "leader": "us-east",
             "incarnation": 5,
             "revision": 7,
+            "servers": [],
             "regions": [{
                 "name": "us-east",
                 "state": "serving",

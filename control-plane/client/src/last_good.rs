@@ -15,6 +15,7 @@ use proto::{BadMessage, v1};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use types::intent::{Incarnation, Kind, Position, Revision, Stored};
 
@@ -351,7 +352,8 @@ fn next_varint(file: &mut impl Read, field: &mut Vec<u8>) -> Result<Option<u64>,
 pub fn write_durably(path: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(".unfinished");
-    let mut file = File::create(&unfinished)?;
+    // Snapshots of edges have the API keys of servers.
+    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
     write(&mut file)?;
     file.sync_all()?;
     std::fs::rename(&unfinished, path)?;

@@ -1,12 +1,15 @@
-//! Load reports: region agents send them to a voter, voters send them to edges.
+//! Load reports: region agents send them to a voter, voters send them to edges. For servers without an agent, edges
+//! report to a voter what operators need to know.
 //!
 //! Nothing is stored or retried: a lost report is replaced by the next one a second later.
 
 use crate::addresses::{Tour, VoterAddress, random};
 use crate::dial::Dialer;
 use crate::voter_list::VoterList;
+use proto::servers::report_interval;
 use proto::signal::NodeReport;
 use proto::v1;
+use proto::v1::servers_client::ServersClient;
 use proto::v1::signal_client::SignalClient;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -14,6 +17,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
+use types::ServerStatus;
 
 /// Sends a report each second to the first voter that accepts it.
 pub async fn report(
@@ -67,6 +71,33 @@ pub async fn reports(
         std::future::pending::<()>().await;
     };
     stop.run_until_cancelled(receiving).await;
+}
+
+/// Tells a voter regularly how the servers without an agent are. Sends nothing while there are none.
+pub async fn report_servers(
+    dialer: Dialer,
+    voters: VoterList,
+    make: impl Fn() -> Vec<ServerStatus> + Send,
+    stop: CancellationToken,
+) {
+    let reporting = async move {
+        let mut tour = Tour::new(voters);
+        while let Some(voter) = tour.voter() {
+            let (began, mut client) = (Instant::now(), ServersClient::new(dialer.channel(&voter)));
+            loop {
+                let servers = make();
+                let pause = report_interval(servers.len());
+                let has_any = !servers.is_empty();
+                let sent = timeout(SILENCE_MAX, client.report(v1::ServerStatuses::from(servers)));
+                if has_any && !matches!(sent.await, Ok(Ok(_))) {
+                    break;
+                }
+                sleep(pause).await;
+            }
+            sleep(tour.ended(began.elapsed(), random())).await;
+        }
+    };
+    stop.run_until_cancelled(reporting).await;
 }
 
 async fn report_to(

@@ -30,12 +30,12 @@ pub(crate) fn resources() -> Vec<Resource> {
             }),
         })),
         Resource::Policy(Policy {
-            name: "gold".parse().unwrap(),
             regions: Some(vec![region()]),
             priority: types::Priority::Interactive,
             resume: Resume::Approximate,
             on_stale: OnStale::Floor,
             near_limit: Some(NearLimit { from_percent: 80, action: NearAction::LowerClass }),
+            ..Policy::named("gold".parse().unwrap())
         }),
         Resource::Tenant(Tenant {
             name: "acme".parse().unwrap(),

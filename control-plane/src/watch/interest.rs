@@ -1,8 +1,9 @@
 //! Decides which resources and events one subscriber receives. Pure.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use types::RegionName;
-use types::intent::{Event, Kind, Resource, ResourceId};
+use types::intent::{Event, Kind, Resource, ResourceId, Stored};
 
 /// The kinds that a subscriber asked for. With a region, also only the zones, nodes and drains of that region, and the
 /// deployments placed in it. Regions, models, versions and everything else without a region go to all subscribers.
@@ -10,6 +11,8 @@ use types::intent::{Event, Kind, Resource, ResourceId};
 pub(crate) struct Interest {
     pub(crate) kinds: BTreeSet<Kind>,
     pub(crate) region: Option<RegionName>,
+    /// Whether it receives the API keys of servers.
+    pub(crate) sees_keys: bool,
 }
 
 impl Interest {
@@ -28,13 +31,18 @@ impl Interest {
     /// a resource that it never had, because earlier forms are not known here.
     pub(crate) fn filter(&self, event: &Event) -> Option<Event> {
         match event {
-            Event::Put(stored) if self.includes(&stored.resource) => Some(event.clone()),
+            Event::Put(stored) if self.includes(&stored.resource) => Some(Event::Put(self.shown(stored))),
             Event::Put(stored) => {
                 let id = stored.resource.id();
                 self.may_include(&id).then_some(Event::Delete(id))
             }
             Event::Delete(id) => self.may_include(id).then_some(Event::Delete(id.clone())),
         }
+    }
+
+    /// The resource as the subscriber receives it.
+    pub(crate) fn shown(&self, stored: &Arc<Stored>) -> Arc<Stored> {
+        if self.sees_keys { stored.clone() } else { stored.redacted() }
     }
 
     /// Whether the subscriber could receive a resource with this id.
@@ -52,12 +60,14 @@ impl Interest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Arc;
-    use types::UnixMs;
-    use types::intent::{Deployment, Drain, EngineSettings, Model, Placement, Region, Revision, Stored};
+    use types::intent::{
+        Deployment, Drain, EngineSettings, Model, Node, NodeKind, OpenAiServer, Placement, Region, Revision,
+    };
+    use types::{ServerKey, UnixMs};
 
     fn interest(kinds: &[Kind], region: Option<&str>) -> Interest {
         Interest {
+            sees_keys: false,
             kinds: kinds.iter().copied().collect(),
             region: region.map(|region| region.parse().unwrap()),
         }
@@ -75,6 +85,21 @@ mod tests {
             placements: regions.iter().map(place).collect(),
             engine: EngineSettings::default(),
         }))
+    }
+
+    #[test]
+    fn only_edges_receive_the_keys_of_servers() {
+        let node = |key| {
+            let server = OpenAiServer {
+                key: Some(key),
+                ..OpenAiServer::new("https://a".parse().unwrap(), Vec::new())
+            };
+            let (key, zone) = ("us-east/vllm".parse().unwrap(), "a".parse().unwrap());
+            put(Resource::Node(Box::new(Node { key, zone, kind: NodeKind::OpenAi(server) })))
+        };
+        let (event, agent) = (node("sk-1".parse().unwrap()), interest(&[Kind::Node], None));
+        assert_eq!(agent.filter(&event), Some(node(ServerKey::Hidden)));
+        assert_eq!(Interest { sees_keys: true, ..agent }.filter(&event), Some(event));
     }
 
     #[test]

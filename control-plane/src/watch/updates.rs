@@ -42,7 +42,7 @@ pub(crate) fn snapshot(state: &State, interest: &Interest) -> Option<Snapshot> {
         position: state.position(),
         shrink_revision: state.head().shrink_revision.max(moved),
         restore: state.restored().filter(|restore| restore.is_confirmed).map(Into::into),
-        resources: shown.into_iter().cloned().collect(),
+        resources: shown.into_iter().map(|stored| interest.shown(stored)).collect(),
     })
 }
 
@@ -105,7 +105,11 @@ mod tests {
     };
 
     fn interest(kinds: &[Kind], region: Option<&str>) -> Interest {
-        Interest { kinds: kinds.iter().copied().collect(), region: region.map(|name| name.parse().unwrap()) }
+        Interest {
+            kinds: kinds.iter().copied().collect(),
+            region: region.map(|name| name.parse().unwrap()),
+            sees_keys: false,
+        }
     }
 
     fn tenant(name: &str, limit: u64) -> Resource {
@@ -275,7 +279,7 @@ mod tests {
     #[test]
     fn a_snapshot_and_its_updates_give_the_later_snapshot() {
         let mut state = world();
-        let all = Interest { kinds: BTreeSet::from(Kind::ALL), region: None };
+        let all = Interest { kinds: BTreeSet::from(Kind::ALL), region: None, sees_keys: false };
         let _ = write(&mut state, 3, vec![tenant("a", 1), tenant("b", 1)]);
         let before = snapshot(&state, &all).unwrap();
         let changes = [

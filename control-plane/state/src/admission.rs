@@ -3,26 +3,47 @@
 
 use crate::check::FAULTS_MAX;
 use crate::state::State;
-use types::intent::{Fault, Operation, Reason, Resource, Write};
+use types::ClusterVersion;
+use types::intent::{EnginePriority, Fault, Operation, PromptCache, Reason, Resource, Write};
 
-/// Refuses free text with characters that nobody sees and that change how the rest is shown: they could make a terminal
-/// print a reason backwards, or as a line of its own. Text that is stored already may stay.
 pub fn check(state: &State, write: &Write) -> Vec<Fault> {
     let fault = |resource: &Resource| {
-        let (id, now) = (resource.id(), free_text(resource)?);
-        let before = state.get(&id).and_then(|stored| free_text(&stored.resource));
-        let (field, text) = now;
-        if before == Some(now) || !text.chars().any(is_invisible_control) {
-            return None;
-        }
-        let text = "contains invisible characters that change the order of the text".to_owned();
-        Some(Fault { subject: id.to_string(), field: field.to_owned(), reason: Reason::Malformed { text } })
+        let (field, text) = invisible_text(state, resource).or_else(|| too_new(state, resource))?;
+        Some(Fault {
+            subject: resource.id().to_string(),
+            field: field.to_owned(),
+            reason: Reason::Malformed { text },
+        })
     };
     let puts = write.changes.iter().filter_map(|change| match &change.operation {
         Operation::Put(resource) => Some(resource),
         Operation::Delete(_) => None,
     });
     puts.filter_map(fault).take(FAULTS_MAX).collect()
+}
+
+/// Refuses free text with characters that nobody sees and that change how the rest is shown: they could make a terminal
+/// print a reason backwards, or as a line of its own. Text that is stored already may stay.
+fn invisible_text(state: &State, resource: &Resource) -> Option<(&'static str, String)> {
+    let now @ (field, text) = free_text(resource)?;
+    let before = state.get(&resource.id()).and_then(|stored| free_text(&stored.resource));
+    let is_refused = before != Some(now) && text.chars().any(is_invisible_control);
+    is_refused.then(|| (field, "contains invisible characters that change the order of the text".to_owned()))
+}
+
+/// Refuses fields that voters of an older release would drop.
+fn too_new(state: &State, resource: &Resource) -> Option<(&'static str, String)> {
+    let field = match resource {
+        Resource::Node(node) if node.server()?.key.is_some() => "key",
+        Resource::Node(node) if !node.server()?.served_as.is_empty() => "served_as",
+        Resource::Policy(policy) if !policy.aliases.is_empty() => "aliases",
+        Resource::Policy(policy) if policy.engine_priority != EnginePriority::default() => "engine_priority",
+        Resource::Policy(policy) if policy.prompt_cache != PromptCache::default() => "prompt_cache",
+        _ => return None,
+    };
+    let needed = ClusterVersion::ADAPTS_REQUESTS;
+    let advice = "update all voters and edges, then run `rhumb cluster raise-version`";
+    (state.version() < needed).then(|| (field, format!("needs version {needed} of the cluster; {advice}")))
 }
 
 /// The field that may hold any text, and its value. All other fields have a form of their own.

@@ -17,13 +17,13 @@ use crate::references;
 use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use types::ModelVersion;
 use types::base_url::is_host_name;
 use types::intent::{
     Agent, Change, Deployment, Drain, EngineSettings, Expect, Fault, Key, Kind, Model, Node, NodeKind,
     OpenAiServer, Operation, Policy, Reason, Region, Removal, Resource, ResourceId, Stored, Version, Write,
     is_large_loss,
 };
-use types::{BaseUrl, ModelVersion};
 
 /// The faults that were found so far.
 #[derive(Debug, Default)]
@@ -50,6 +50,7 @@ pub(crate) fn write(state: &State, write: &Write) -> Result<(), Vec<Fault>> {
             Operation::Put(resource) => {
                 fields(&mut faults, resource);
                 immutable_fields(&mut faults, state, resource);
+                hidden_key(&mut faults, state, resource);
                 Some(resource)
             }
             Operation::Delete(_) => None,
@@ -185,19 +186,31 @@ fn server_fields(faults: &mut Faults, subject: &str, server: &OpenAiServer) {
             Reason::Malformed { text: "is not the address of a host".to_owned() },
         );
     }
-    if server.secret.is_some() && !is_confidential(&server.base_url) {
-        let text = "would be sent unencrypted; use https:// in base_url, or a private IP address".to_owned();
-        faults.add(subject, "secret", Reason::Malformed { text });
+    for (field, is_set) in [("secret", server.secret.is_some()), ("key", server.key.is_some())] {
+        if is_set && !server.base_url.is_confidential() {
+            let text =
+                "would be sent unencrypted; use https:// in base_url, or a private IP address".to_owned();
+            faults.add(subject, field, Reason::Malformed { text });
+        }
+    }
+    if server.secret.is_some() && server.key.is_some() {
+        faults.add(
+            subject,
+            "key",
+            Reason::Malformed { text: "cannot be used together with secret".to_owned() },
+        );
+    }
+    if server.served_as.keys().any(|model| !server.models.contains(model)) {
+        let text = "names a model that is not in models".to_owned();
+        faults.add(subject, "served_as", Reason::Malformed { text });
     }
 }
 
-/// Whether nobody else can read what is sent to this address. A name other than `localhost` may lead to any address.
-fn is_confidential(url: &BaseUrl) -> bool {
-    let is_private = |ip: IpAddr| match ip.to_canonical() {
-        IpAddr::V4(ip) => ip.is_loopback() || ip.is_private(),
-        IpAddr::V6(ip) => ip.is_loopback() || ip.is_unique_local(),
-    };
-    url.is_tls() || url.host() == "localhost" || url.host().parse().is_ok_and(is_private)
+fn hidden_key(faults: &mut Faults, state: &State, resource: &Resource) {
+    if state.with_stored_key(resource).is_none() {
+        let text = "none is stored for this node at this base_url; set it with `rhumb node add --key-file`";
+        faults.add(&resource.id().to_string(), "key", Reason::Malformed { text: text.to_owned() });
+    }
 }
 
 fn agent_fields(faults: &mut Faults, subject: &str, node: &Agent) {
@@ -221,6 +234,9 @@ fn policy_fields(faults: &mut Faults, subject: &str, policy: &Policy) {
         faults.add(subject, "regions", Reason::Missing);
     }
     duplicates(faults, subject, "regions", policy.regions.iter().flatten());
+    if policy.aliases.len() > ALIASES_MAX {
+        faults.add(subject, "aliases", Reason::TooMany { most: ALIASES_MAX as u64 });
+    }
     limits::policy_fields(faults, subject, policy);
 }
 
@@ -442,3 +458,5 @@ const STEP_TIME_MS_MAX: u64 = 60_000;
 const KV_TOKENS_MAX: u64 = 1 << 40;
 /// Ten minutes. Clients, and the proxies before an edge, do not wait longer.
 const TIME_OUT_SECONDS_MAX: u64 = 600;
+/// More names than any provider has models.
+const ALIASES_MAX: usize = 256;

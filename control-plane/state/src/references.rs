@@ -35,6 +35,10 @@ pub fn of(resource: &Resource) -> Vec<Reference> {
                 field: format!("regions[{at}]"),
                 to: ResourceId::Region(region.clone()),
             })
+            .chain(policy.aliases.iter().map(|(alias, model)| Reference {
+                field: format!("aliases.{alias}"),
+                to: ResourceId::Model(model.clone()),
+            }))
             .collect(),
         Resource::Tenant(tenant) => {
             let named = |field: &str, to| Reference { field: field.to_owned(), to };

@@ -6,13 +6,14 @@ use crate::losses::Losses;
 use crate::references::Referrers;
 use crate::removals::Removals;
 use crate::session::{Known, Session, Sessions};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::intent::{
     ClientId, Event, Fault, Incarnation, Kind, Operation, Position, Removal, Resource, ResourceId, Restore,
     Revision, Stored, Write,
 };
-use types::{ClusterVersion, UnixMs};
+use types::{ClusterVersion, ServerKey, UnixMs};
 
 /// The replicated state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -155,8 +156,21 @@ impl State {
         WriteReply { position: self.position(), faults }
     }
 
+    /// Replaces a hidden key by the stored one. Returns `None` if there is none for this address: otherwise a change of
+    /// `base_url` would send the key to any server.
+    pub(crate) fn with_stored_key<'a>(&self, resource: &'a Resource) -> Option<Cow<'a, Resource>> {
+        let Resource::Node(node) = resource else { return Some(Cow::Borrowed(resource)) };
+        let Some(server) = node.server().filter(|server| server.key == Some(ServerKey::Hidden)) else {
+            return Some(Cow::Borrowed(resource));
+        };
+        let Resource::Node(before) = &self.get(&resource.id())?.resource else { return None };
+        let key = before.server().filter(|before| before.base_url == server.base_url)?.key.clone()?;
+        Some(Cow::Owned(Resource::Node(Box::new(node.with_key(key)?))))
+    }
+
     /// Returns `None` if the same resource exists already.
     fn put(&mut self, resource: &Resource, revision: Revision, at: UnixMs) -> Option<Event> {
+        let resource = self.with_stored_key(resource)?;
         let id = resource.id();
         let before = self.get(&id).cloned();
         if before.as_ref().is_some_and(|before| before.resource == *resource) {
@@ -166,7 +180,7 @@ impl State {
         if let Some(before) = &before {
             self.referrers.remove(&before.resource);
         }
-        let stored = Arc::new(Stored { resource: resource.clone(), revision, created_unix_ms });
+        let stored = Arc::new(Stored { resource: resource.into_owned(), revision, created_unix_ms });
         self.insert(stored.clone());
         Some(Event::Put(stored))
     }

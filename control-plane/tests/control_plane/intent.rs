@@ -177,7 +177,7 @@ fn malformed() -> Vec<Invalid> {
         base_url: text("http://vllm:8000/v1"),
         models: vec![text("m")],
         slots: 8,
-        secret: None,
+        ..Default::default()
     };
     let openai = |server| Wire::Node(v1::Node { openai: Some(server), ..node.clone() });
     let deployment = v1::Deployment { model: text("m"), version: digest.clone(), placements: vec![], engine };

@@ -51,6 +51,7 @@ fn request(prefix: &[u64]) -> RouteRequest<'_> {
         prefix,
         tried: &[],
         purpose: Purpose::First,
+        family: routing::Family::Agents,
     }
 }
 

@@ -69,6 +69,11 @@ impl Budgets {
         self.retries.take(prompt_tokens, now)
     }
 
+    /// Pays for a resume that does not wait in the queue. Returns false if the budget is spent.
+    pub fn take_resume(&mut self, class: Priority, tokens: u64, now: Monotonic) -> bool {
+        self.resumes.take(class, tokens, now)
+    }
+
     /// Whether [`Self::set_resume_rate`] is due.
     pub fn needs_resume_rate(&self, now: Monotonic) -> bool {
         self.rate_set.is_none_or(|set| now.since(set) > RATE_AGE_MAX)

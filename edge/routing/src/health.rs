@@ -8,6 +8,7 @@
 
 use crate::breaker::{Outcome, Permit};
 use crate::index::Index;
+use crate::liveness::Observation;
 use crate::node::NodeHealth;
 use crate::recent::Recent;
 use crate::request::Cost;
@@ -103,6 +104,7 @@ impl Health {
             node.in_flight += 1;
             node.in_flight_prefill_tokens = node.in_flight_prefill_tokens.saturating_add(cost.prefill_tokens);
             node.versions.entry(cost.version).or_default().begin(cost.prefill_tokens, now);
+            node.liveness.request_sent(now);
             permit = node.breaker.admit(now).ok();
         }
         match self.slot(slot).is_some_and(|node| node.serves_only.is_some()) {
@@ -113,19 +115,14 @@ impl Health {
     }
 
     /// Records that the answer to a request has begun.
-    pub fn answer_begun(
-        &mut self,
-        key: &NodeKey,
-        held: &mut InFlight,
-        _first_token_after: Duration,
-        now: Monotonic,
-    ) {
+    pub fn answer_begun(&mut self, key: &NodeKey, held: &mut InFlight, after: Duration, now: Monotonic) {
         let version = held.cost.version;
         self.change(key, now, |node| {
             let was_closed = node.breaker.is_closed();
             if let Some(permit) = &held.permit {
                 node.breaker.begun(permit);
             }
+            node.liveness.answer_begun(after);
             held.prefilled(node);
             changed(node, was_closed, version)
         });
@@ -165,6 +162,22 @@ impl Health {
             for (version, frame) in frames {
                 node.receive(*version, *frame, now);
             }
+            Changed::Node
+        });
+    }
+
+    /// Records the hash of engine and weights for each version whose answers a server without an agent can continue.
+    pub fn server_listed(&mut self, key: &NodeKey, weights: Vec<(ModelVersion, u64)>, now: Monotonic) {
+        self.change(key, now, |node| {
+            node.weights = weights;
+            Changed::Node
+        });
+    }
+
+    /// Records the load and the progress of a server without an agent. Call it about once a second.
+    pub fn server_observed(&mut self, key: &NodeKey, seen: &Observation, now: Monotonic) {
+        self.change(key, now, |node| {
+            node.observe(seen, now);
             Changed::Node
         });
     }

@@ -3,8 +3,7 @@
 use crate::geography;
 use crate::node::{NodeHealth, NodeState};
 use crate::pool::{Member, Membership, Pool};
-use crate::predict::Load;
-use crate::signals::{Readiness, Signals};
+use crate::signals::Readiness;
 use crate::table::RoutingTable;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ModelVersion, Monotonic, RegionName};
@@ -208,26 +207,12 @@ fn membership(slot: u32, node: &NodeHealth, version: ModelVersion, now: Monotoni
         position: node.position as u32,
         hash: node.hash,
         state: node.state(),
-        // A server without an agent cannot continue an answer.
-        resumes: node.serves_only.is_none(),
+        family: node.family(version),
         is_ready: readiness == Readiness::Ready,
         slow_since: node.slow_since,
         rtt_us: node.rtt_us,
-        load: load(node, version, now),
+        load: node.load(version, now),
     })
-}
-
-fn load(node: &NodeHealth, version: ModelVersion, now: Monotonic) -> Load {
-    let received = node.versions.get(&version).map(|signals| Signals::load(signals, now)).unwrap_or_default();
-    match node.serves_only {
-        None => received,
-        // It reports no load, so an answered probe does not mean that it is idle. All its versions share its slots.
-        Some(_) => Load {
-            outstanding: node.in_flight.into(),
-            queued_tokens: node.in_flight_prefill_tokens,
-            ..received
-        },
-    }
 }
 
 /// Far more versions than operators deploy at the same time.

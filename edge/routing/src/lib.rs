@@ -11,7 +11,8 @@
 //! - [`mod@route`]: chooses the node for one attempt; [`mod@region`] chooses the region and [`pick`] the node in it, by
 //!   the time that [`predict`] expects. [`mod@explain`] shows what a decision is based on.
 //! - [`health`]: everything that is known about the nodes; [`node`] is one node, [`signals`] the load of one model
-//!   version on it, [`breaker`] ejects nodes that keep failing, and [`ejection`] limits how many.
+//!   version on it, [`breaker`] ejects nodes that keep failing, and [`ejection`] limits how many. [`liveness`] finds
+//!   servers that hang.
 //! - [`index`] and [`pool`]: sums over nodes, so that a decision does not have to look at each of them.
 //! - [`shift`] and [`slow_start`]: how fast traffic moves between regions and returns to recovered nodes.
 //! - [`recent`]: which node has which prompt prefix. [`geography`]: distances between regions.
@@ -28,6 +29,7 @@ mod hash;
 pub mod health;
 mod hedge;
 mod index;
+mod liveness;
 pub mod node;
 mod pick;
 mod pool;
@@ -49,8 +51,9 @@ pub use breaker::{Breaker, Outcome};
 pub use budgets::Budgets;
 pub use explain::{Candidate, Explanation, RegionSeen, explain};
 pub use health::{Health, InFlight};
+pub use liveness::Observation;
 pub use node::{NodeHealth, NodeState};
-pub use request::{Choice, Cost, NoRoute, Prediction, Purpose, Reason, RouteRequest, Veto};
+pub use request::{Choice, Cost, Family, NoRoute, Prediction, Purpose, Reason, RouteRequest, Veto};
 pub use resume_queue::{Ticket, Turn};
 pub use route::{is_elsewhere, route};
 pub use signals::Readiness;

@@ -1,6 +1,9 @@
 //! The state of one node, as this edge sees it.
 
-use crate::breaker::Breaker;
+use crate::breaker::{Breaker, Refused};
+use crate::liveness::{Liveness, Observation};
+use crate::predict::Load;
+use crate::request::Family;
 use crate::signals::{LOAD_AGE_MAX, LoadReport, Readiness, Signals};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,6 +30,10 @@ pub struct NodeHealth {
     /// The versions that the routing table assigns to a server without an agent; `None` if the node reports them
     /// itself.
     pub(crate) serves_only: Option<Vec<ModelVersion>>,
+    /// The hash of engine and weights for each version whose answers a server without an agent can continue.
+    pub(crate) weights: Vec<(ModelVersion, u64)>,
+    pub(crate) liveness: Liveness,
+    engine_load: EngineLoad,
     pub(crate) versions: BTreeMap<ModelVersion, Signals>,
     /// The smoothed round trip time.
     pub(crate) rtt_us: Option<u64>,
@@ -44,13 +51,23 @@ pub struct NodeHealth {
     load_complete_at: Option<Monotonic>,
 }
 
+/// What the metrics of a server without an agent add to this edge's own count of requests.
+#[derive(Debug, Clone, Copy, Default)]
+struct EngineLoad {
+    /// Requests of other edges and other clients.
+    others: u32,
+    /// Known only while requests wait: then the engine runs as many as it can.
+    slots: Option<u32>,
+    kv_free_tokens: Option<u64>,
+}
+
 /// Whether a node looks healthy. Unhealthy nodes are avoided, not excluded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeState {
     Good,
     /// It answers probes again, but only since recently.
     Recovering,
-    /// Its circuit breaker is not closed.
+    /// Its circuit breaker is not closed, or it hangs.
     Broken,
     /// It does not answer probes.
     Silent,
@@ -70,6 +87,9 @@ impl NodeHealth {
             region: 0,
             position: 0,
             serves_only: None,
+            weights: Vec::new(),
+            liveness: Liveness::default(),
+            engine_load: EngineLoad::default(),
             versions: BTreeMap::new(),
             rtt_us: None,
             slow_since: None,
@@ -90,13 +110,66 @@ impl NodeHealth {
     pub fn state(&self) -> NodeState {
         if self.is_down() {
             NodeState::Silent
-        } else if !self.breaker.is_closed() {
+        } else if !self.breaker.is_closed() || self.hangs() {
             NodeState::Broken
         } else if self.probes_good.is_some() {
             NodeState::Recovering
         } else {
             NodeState::Good
         }
+    }
+
+    /// True if a server without an agent has work, but makes no tokens.
+    pub fn hangs(&self) -> bool {
+        self.liveness.next_trial().is_some()
+    }
+
+    /// If it hangs: how long a request waits there before a second attempt starts.
+    pub fn trial_time(&self) -> Option<Duration> {
+        self.hangs().then(|| self.liveness.trial_time())
+    }
+
+    /// Whether a node that is [`NodeState::Broken`] may get a trial now.
+    pub(crate) fn would_admit(&self, now: Monotonic) -> Result<(), Refused> {
+        match self.liveness.next_trial() {
+            Some(until) if now < until => Err(Refused { until }),
+            _ => self.breaker.would_admit(now),
+        }
+    }
+
+    /// The nodes whose answers it can continue.
+    pub(crate) fn family(&self, version: ModelVersion) -> Option<Family> {
+        if self.serves_only.is_none() {
+            return Some(Family::Agents);
+        }
+        self.weights.iter().find(|(known, _)| *known == version).map(|(_, weights)| Family::Servers(*weights))
+    }
+
+    pub(crate) fn load(&self, version: ModelVersion, now: Monotonic) -> Load {
+        let received = self.versions.get(&version).map(|signals| signals.load(now)).unwrap_or_default();
+        if self.serves_only.is_none() {
+            return received;
+        }
+        // All versions of a server share its slots.
+        let EngineLoad { others, slots, kv_free_tokens } = self.engine_load;
+        Load {
+            outstanding: u64::from(self.in_flight) + u64::from(others),
+            queued_tokens: self.in_flight_prefill_tokens,
+            // Requests of others do not count against the limit for this edge.
+            slots: slots.map_or(received.slots + u64::from(others), u64::from),
+            kv_free_tokens,
+            ..received
+        }
+    }
+
+    pub(crate) fn observe(&mut self, seen: &Observation, now: Monotonic) {
+        self.liveness.observe(seen, self.in_flight, self.in_flight_prefill_tokens, now);
+        let all = seen.running.unwrap_or(0).saturating_add(seen.waiting.unwrap_or(0));
+        self.engine_load = EngineLoad {
+            others: all.saturating_sub(self.in_flight),
+            slots: seen.running.filter(|_| seen.waiting > Some(0)).map(|running| running.max(1)),
+            kv_free_tokens: seen.kv_free_tokens,
+        };
     }
 
     pub fn readiness(&self, version: ModelVersion, now: Monotonic) -> Readiness {
@@ -153,6 +226,11 @@ impl NodeHealth {
     pub(crate) fn answered(&mut self, now: Monotonic) {
         if self.is_down() && self.was_up {
             self.probes_good = Some(0);
+            // Servers do not say that they were restarted, so what is held against them may concern another process.
+            if self.serves_only.is_some() {
+                self.liveness = Liveness::default();
+                self.breaker.replaced(now);
+            }
         }
         self.probes_missed = 0;
         self.was_up = true;
@@ -248,6 +326,7 @@ impl NodeHealth {
         self.versions.retain(|_, signals| !signals.is_idle());
         self.load_complete_at = None;
         self.paused.clear();
+        (self.weights, self.liveness, self.engine_load) = Default::default();
         // Time zero lies in the past, so it may be tried at once.
         self.breaker.replaced(Monotonic::default());
     }

@@ -9,7 +9,7 @@ use crate::hash::mix;
 use crate::node::NodeState;
 use crate::pool::{Member, Pool};
 use crate::predict::{Usual, predict};
-use crate::request::{Prediction, Reason};
+use crate::request::{Family, Prediction, Reason};
 use crate::slow_start::{self, NODE_RAMP, WHOLE};
 use types::Monotonic;
 
@@ -25,8 +25,8 @@ pub(crate) struct Criteria<'a> {
     /// Nodes that this request was already sent to. Another replica there might work, but when a host fails, its
     /// engines die one after the other and would use up all attempts.
     pub(crate) tried: &'a [u32],
-    /// Only nodes that can continue an answer that another node began.
-    pub(crate) resume: bool,
+    /// For a resume: the nodes that can continue the answer.
+    pub(crate) family: Option<Family>,
     /// Hashes of nodes that may be used although their breakers are open.
     pub(crate) readmitted: &'a [u64],
     pub(crate) random: u64,
@@ -61,8 +61,9 @@ pub(crate) fn pick<'p>(
     let first_block = criteria.prefix.first().copied();
     let (mut holder, mut hashed, mut hashed_next) = (None, Draw::NONE, Draw::NONE);
     let (mut one, mut one_next, mut other) = (Draw::NONE, Draw::NONE, Draw::NONE);
-    // Nodes that are still warming up and were skipped this time. They are better than none.
-    let mut warming = Draw::NONE;
+    // Nodes that are still warming up and were skipped this time. They are better than none, and one with a free slot is
+    // better than a queue.
+    let (mut warming, mut warming_free) = (Draw::NONE, Draw::NONE);
     for member in pool.reachable(at_home) {
         if !is_eligible(member, criteria) {
             continue;
@@ -86,6 +87,9 @@ pub(crate) fn pick<'p>(
         let score = mix(member.hash, criteria.random);
         if weight < WHOLE && mix(score, 3) % WHOLE >= weight {
             warming.offer(member, score);
+            if member.load.outstanding(usual) < member.load.slots {
+                warming_free.offer(member, score);
+            }
             continue;
         }
         if one.member.is_none() || score > one.score {
@@ -115,6 +119,7 @@ pub(crate) fn pick<'p>(
         Some(second) => better_of(first, second, usual, mean, |member| predicted(member, 0)),
         None => first,
     };
+    let better = warming_free.member.filter(|_| predicted(better, 0).slot_us > 0).unwrap_or(better);
     let balanced = predicted(better, 0);
     let holds = [holder, hashed.member, hashed_next.member];
     for (index, member) in holds.into_iter().enumerate() {
@@ -162,7 +167,9 @@ pub(crate) fn is_eligible(member: &Member, criteria: &Criteria<'_>) -> bool {
         NodeState::Broken => criteria.readmitted.contains(&member.hash),
         NodeState::Recovering | NodeState::Silent => false,
     };
-    is_well && (!criteria.resume || member.resumes) && !criteria.tried.contains(&member.slot)
+    is_well
+        && criteria.family.is_none_or(|family| member.family == Some(family))
+        && !criteria.tried.contains(&member.slot)
 }
 
 /// A few extra requests matter less than a cached prompt. Twice as many are accepted for a conversation that is known

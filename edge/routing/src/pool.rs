@@ -5,6 +5,7 @@
 
 use crate::node::NodeState;
 use crate::predict::{Load, Usual, slot_us, slot_us_least};
+use crate::request::Family;
 use crate::shift::ShiftBudget;
 use crate::slow_start;
 use std::collections::BTreeSet;
@@ -47,8 +48,8 @@ pub(crate) struct Member {
     /// A hash of the node's name, from which random choices are derived.
     pub(crate) hash: u64,
     pub(crate) state: NodeState,
-    /// It can continue answers that other nodes began.
-    pub(crate) resumes: bool,
+    /// The nodes whose answers it can continue.
+    pub(crate) family: Option<Family>,
     /// It has reported a ready replica.
     pub(crate) is_ready: bool,
     pub(crate) slow_since: Option<Monotonic>,
@@ -61,13 +62,14 @@ pub(crate) struct Member {
 pub(crate) struct Sums {
     pub(crate) members: u64,
     pub(crate) broken: u64,
-    pub(crate) cannot_resume: u64,
+    pub(crate) servers: u64,
     /// Members that have reported a ready replica and answer probes.
     pub(crate) ready: u64,
     pub(crate) good: u64,
     known: u64,
     known_outstanding: u64,
     known_queued: u64,
+    reported_queued: u64,
     /// This edge's own requests at nodes without a recent load report.
     unknown_outstanding: u64,
     unknown_queued: u64,
@@ -206,7 +208,7 @@ impl Sums {
         };
         sum(&mut self.members, 1);
         sum(&mut self.broken, u64::from(member.state == NodeState::Broken));
-        sum(&mut self.cannot_resume, u64::from(!member.resumes));
+        sum(&mut self.servers, u64::from(member.family != Some(Family::Agents)));
         sum(&mut self.ready, u64::from(member.is_ready && member.state != NodeState::Silent));
         if member.state != NodeState::Good {
             return;
@@ -217,6 +219,7 @@ impl Sums {
             sum(&mut self.known, 1);
             sum(&mut self.known_outstanding, load.outstanding);
             sum(&mut self.known_queued, load.queued_tokens);
+            sum(&mut self.reported_queued, load.reported_tokens);
         } else {
             sum(&mut self.unknown_outstanding, load.outstanding);
             sum(&mut self.unknown_queued, load.queued_tokens);
@@ -271,7 +274,7 @@ impl Sums {
 
     /// The part of the wait that follows from reported values alone, because a guess must never reject a request.
     pub(crate) fn measured_wait_us(&self) -> u64 {
-        let queue_us = self.known_queued.saturating_mul(1_000_000).checked_div(self.rate).unwrap_or(0);
+        let queue_us = self.reported_queued.saturating_mul(1_000_000).checked_div(self.rate).unwrap_or(0);
         let slot_us = match self.step_us.checked_div(self.stepped) {
             Some(step_us) if self.slots > 0 => {
                 slot_us_least(self.known_outstanding, self.slots, step_us.max(1))

@@ -12,6 +12,8 @@ pub(crate) struct Load {
     pub(crate) outstanding: u64,
     /// Prompt tokens that are not prefilled yet, counted the same way.
     pub(crate) queued_tokens: u64,
+    /// Those of them that the node has reported. The rest is guessed from the length of bodies.
+    pub(crate) reported_tokens: u64,
     /// Sequences that can run at the same time; 0 if unknown.
     pub(crate) slots: u64,
     /// Prompt tokens per second of all replicas together; 0 if not measured.
@@ -42,6 +44,7 @@ impl Load {
             is_known: true,
             outstanding: u64::from(frame.running) + u64::from(frame.queued) + begun,
             queued_tokens: frame.queued_prefill_tokens.saturating_add(begun_tokens),
+            reported_tokens: frame.queued_prefill_tokens,
             slots: frame.slots.into(),
             prefill_rate: frame.prefill_tokens_per_s.into(),
             replicas: frame.replicas.into(),
@@ -146,6 +149,7 @@ mod tests {
     #[test]
     fn each_part_has_its_own_cause() {
         let load = Load {
+            reported_tokens: 0,
             is_known: true,
             outstanding: 5,
             queued_tokens: 500,
@@ -183,6 +187,7 @@ mod tests {
             more in 0_u64..100_000,
         ) {
             let load = Load {
+                reported_tokens: 0,
                 is_known: true, outstanding, queued_tokens: queued, slots, prefill_rate: rate, replicas: 1,
                 step_us: 0, kv_free_tokens: kv, gpu_free_mib: 0,
             };
@@ -201,6 +206,7 @@ mod tests {
         #[test]
         fn no_reported_values_cause_an_overflow(a: u64, b: u64, c: u64, d: u64) {
             let load = Load {
+                reported_tokens: 0,
                 is_known: true, outstanding: a >> 20, queued_tokens: b, slots: c >> 32, prefill_rate: d >> 32,
                 replicas: a >> 40, step_us: b >> 32, kv_free_tokens: Some(c), gpu_free_mib: d >> 40,
             };

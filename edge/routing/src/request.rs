@@ -17,6 +17,24 @@ pub struct RouteRequest<'a> {
     /// Nodes that earlier attempts of this request were sent to.
     pub tried: &'a [NodeKey],
     pub purpose: Purpose,
+    /// For a resume: the nodes that can continue the answer.
+    pub family: Family,
+}
+
+/// Nodes that can continue each other's answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Family {
+    #[default]
+    Agents,
+    /// Servers without an agent whose engine and weights have this hash.
+    Servers(u64),
+}
+
+impl RouteRequest<'_> {
+    /// Whether a node of this family may get the attempt. `None` is a node that cannot continue any answer.
+    pub(crate) fn accepts(&self, family: Option<Family>) -> bool {
+        self.purpose != Purpose::Resume || family == Some(self.family)
+    }
 }
 
 /// What an attempt is for.
@@ -125,7 +143,7 @@ pub enum Veto {
     Full,
     /// The node does not answer probes, or has only just started to answer again.
     Down,
-    /// Its circuit breaker is open.
+    /// Its circuit breaker is open, or it hangs.
     BreakerOpen { until: Monotonic },
     /// An earlier attempt of this request went there.
     Tried,

@@ -6,7 +6,7 @@
 //! and report their results.
 
 use crate::budgets::Budgets;
-use crate::request::Purpose;
+use crate::request::{Family, Purpose};
 use crate::table::Waits;
 use std::time::Duration;
 use types::{ModelVersion, Monotonic, NodeKey, RegionName, ReplicaId};
@@ -26,6 +26,9 @@ pub struct Round {
     /// Replicas that agents should avoid.
     failed_replicas: Vec<ReplicaId>,
     deadline: Monotonic,
+    family: Family,
+    /// How long a server needs to generate the answer so far again.
+    replay: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,6 +98,17 @@ impl Round {
         round
     }
 
+    /// Makes this the resume of an answer that a server without an agent began `age` ago. Another one may have to
+    /// generate all of it again.
+    #[must_use]
+    pub fn on_servers(self, weights: u64, age: Duration) -> Self {
+        Self { family: Family::Servers(weights), replay: age.min(REPLAY_MAX), ..self }
+    }
+
+    pub fn family(&self) -> Family {
+        self.family
+    }
+
     /// Continues an answer that was preempted. Its node is healthy, and may well be the best one to continue.
     pub fn preempted(tokens: u64, waits: Waits, now: Monotonic) -> Self {
         Self::new(Kind::Preempted, tokens, waits, now)
@@ -102,8 +116,18 @@ impl Round {
 
     fn new(kind: Kind, tokens: u64, waits: Waits, now: Monotonic) -> Self {
         let (tried, failed_replicas) = (Vec::new(), Vec::new());
-        let mut round =
-            Self { kind, waits, tokens, tried, attempts: 0, worked_on: 0, failed_replicas, deadline: now };
+        let mut round = Self {
+            kind,
+            waits,
+            tokens,
+            tried,
+            attempts: 0,
+            worked_on: 0,
+            failed_replicas,
+            deadline: now,
+            family: Family::Agents,
+            replay: Duration::ZERO,
+        };
         round.start_timer(now);
         round
     }
@@ -111,7 +135,7 @@ impl Round {
     /// Gives the next attempts the whole time of a round, for example after a wait in a queue.
     pub fn start_timer(&mut self, now: Monotonic) {
         let times = if self.is_preempted() { PREEMPTED_TIMES } else { 1 };
-        self.deadline = now + times * self.wait();
+        self.deadline = now + times * self.wait() + LATE_TIMES * self.replay;
     }
 
     /// Replaces the time of the round, for answers that take longer than others to begin.
@@ -176,8 +200,10 @@ impl Round {
         now: Monotonic,
     ) -> Result<(), GaveUp> {
         self.record_failure(stage, replica);
-        let is_exhausted = self.attempts >= ATTEMPTS_WITH_DEAD_NODES_MAX
-            || !self.is_resume() && self.worked_on >= ATTEMPTS_MAX;
+        // A replay that differs costs a whole prompt, and will probably differ again.
+        let is_costly = !self.is_resume() || self.family != Family::Agents;
+        let is_exhausted =
+            self.attempts >= ATTEMPTS_WITH_DEAD_NODES_MAX || is_costly && self.worked_on >= ATTEMPTS_MAX;
         if is_exhausted || !self.is_in_time(now) {
             return Err(GaveUp::Exhausted);
         }
@@ -223,6 +249,10 @@ impl Round {
         match self.kind {
             // It waits at the node on purpose. A second attempt would only wait twice.
             Kind::Preempted => None,
+            // Servers report no rates, so there is no prediction.
+            Kind::Resume if self.family != Family::Agents => {
+                Some((RESUME_LATE_MAX + LATE_TIMES * self.replay, PaidBy::Resumes))
+            }
             // The client already sees the answer stand still, and this node may hang like the last one.
             Kind::Resume => {
                 let late = (LATE_TIMES * predicted).clamp(RESUME_LATE_MIN, RESUME_LATE_MAX);
@@ -235,6 +265,11 @@ impl Round {
                 Some((late, PaidBy::Retries))
             }
         }
+    }
+
+    /// The budget that pays for a second attempt beside one at a server that hangs.
+    pub fn rescue_paid_by(&self) -> PaidBy {
+        if self.is_resume() { PaidBy::Resumes } else { PaidBy::Retries }
     }
 
     /// The nodes to avoid in a second attempt. The slow node is listed twice, so that any other one is preferred even if
@@ -280,6 +315,8 @@ const LATE_SHARE: u32 = 3;
 const RESUME_LATE_MIN: Duration = Duration::from_millis(300);
 /// A sixth of the time that an answer may usually stand still, however long the queue at the node is.
 const RESUME_LATE_MAX: Duration = Duration::from_secs(5);
+/// Twice this is the timeout of OpenAI's SDKs.
+const REPLAY_MAX: Duration = Duration::from_secs(300);
 
 /// How long to wait before looking again for a node for a second attempt. By then, another probe may have found one.
 pub const SECOND_AGAIN_AFTER: Duration = Duration::from_millis(500);

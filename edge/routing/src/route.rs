@@ -9,12 +9,12 @@ use crate::breaker::Breaker;
 use crate::ejection;
 use crate::hash::{mix, permille};
 use crate::health::Health;
-use crate::node::NodeState;
+use crate::node::{NodeHealth, NodeState};
 use crate::pick::{Criteria, pick};
 use crate::pool::{FAR_NODES_MAX, Member, Pool};
 use crate::predict::predict;
 use crate::region::{self, RegionChoice, View};
-use crate::request::{Choice, Cost, NoRoute, Prediction, Purpose, Reason, RouteRequest, Veto};
+use crate::request::{Choice, Cost, Family, NoRoute, Prediction, Purpose, Reason, RouteRequest, Veto};
 use crate::signals::Readiness;
 use crate::table::RoutingTable;
 use std::time::Duration;
@@ -110,11 +110,13 @@ impl Context {
                 None => there.rtt_us.iter().copied().max().unwrap_or(0),
             };
             let mut view = View::of(region, at_home, pool, rtt_us, &request, now);
-            let is_barred = request.purpose == Purpose::Resume && pool.sums.cannot_resume > 0;
+            let is_barred = request.purpose == Purpose::Resume
+                && (pool.sums.servers > 0 || request.family != Family::Agents);
             if !request.tried.is_empty() || is_barred {
                 let tries = request.tried.iter().filter(|key| key.region == there.name).count();
                 view.tries = tries.saturating_sub(REGION_TRIES_FREE);
-                view.good = untried_good(health, pool, region, at_home, &tried, is_barred);
+                view.good =
+                    untried_good(health, pool, region, at_home, &tried, is_barred.then_some(request.family));
             }
             views.push(view);
         }
@@ -132,19 +134,21 @@ impl Context {
     }
 }
 
-/// Healthy nodes of a region that the request has not tried. `is_barred` means that this is a resume and some nodes
-/// cannot continue an answer.
+/// Healthy nodes of a region that the request has not tried. `family` is set if this is a resume and some nodes may be
+/// unable to continue the answer.
 fn untried_good(
     health: &Health,
     pool: &Pool,
     region: usize,
     at_home: bool,
     tried: &[u32],
-    is_barred: bool,
+    family: Option<Family>,
 ) -> u64 {
-    if is_barred || !at_home && pool.members.len() > FAR_NODES_MAX {
+    if family.is_some() || !at_home && pool.members.len() > FAR_NODES_MAX {
         let is_good = |member: &&Member| {
-            member.state == NodeState::Good && (!is_barred || member.resumes) && !tried.contains(&member.slot)
+            member.state == NodeState::Good
+                && (family.is_none() || member.family == family)
+                && !tried.contains(&member.slot)
         };
         return pool.reachable(at_home).filter(is_good).count() as u64;
     }
@@ -199,7 +203,7 @@ pub(crate) fn decide(
         prefix: request.prefix,
         holder: health.recent.holder(request.prefix),
         tried: &context.tried,
-        resume: request.purpose == Purpose::Resume,
+        family: (request.purpose == Purpose::Resume).then_some(request.family),
         readmitted: &readmitted,
         random: mix(random, 3),
         now,
@@ -244,7 +248,7 @@ fn trial(
     for view in near {
         let admits = |member: &&Member| {
             member.state == NodeState::Broken
-                && health.slot(member.slot).is_some_and(|node| node.breaker.would_admit(now).is_ok())
+                && health.slot(member.slot).is_some_and(|node| node.would_admit(now).is_ok())
                 && !context.tried.contains(&member.slot)
         };
         let broken = pools[view.region].reachable(view.at_home).filter(admits);
@@ -266,7 +270,9 @@ fn readmitted(health: &Health, pool: &Pool, now: Monotonic) -> Vec<u64> {
         (member.hash, breaker)
     });
     let ejected = ejection::ejected(breakers, now);
-    let broken = pool.members.iter().filter(|member| member.state == NodeState::Broken);
+    // A node that fails often may still serve some requests, but one that hangs serves none.
+    let hangs = |member: &Member| health.slot(member.slot).is_some_and(NodeHealth::hangs);
+    let broken = pool.members.iter().filter(|member| member.state == NodeState::Broken && !hangs(member));
     broken.map(|member| member.hash).filter(|hash| !ejected.contains(hash)).collect()
 }
 
@@ -287,13 +293,13 @@ fn last_resort(
     for (place, view) in context.views.iter().enumerate() {
         for member in pools[view.region].reachable(view.at_home) {
             let tries = context.tried.iter().filter(|slot| **slot == member.slot).count();
-            if request.purpose == Purpose::Resume && !member.resumes {
+            if !request.accepts(member.family) {
                 continue;
             }
             if reason == Reason::Panic && (member.state == NodeState::Good || tries > 0) {
                 continue;
             }
-            let admits = health.slot(member.slot).is_some_and(|node| node.breaker.would_admit(now).is_ok());
+            let admits = health.slot(member.slot).is_some_and(|node| node.would_admit(now).is_ok());
             let rank = match (member.state, tries) {
                 (NodeState::Recovering, 0) => 0,
                 (NodeState::Broken, 0) if admits => 1,
@@ -349,7 +355,7 @@ pub(crate) fn veto(
         Readiness::Ready | Readiness::Unknown => {}
     }
     let node = health.slot(slot)?;
-    if request.purpose == Purpose::Resume && node.serves_only.is_some() {
+    if !request.accepts(node.family(request.version)) {
         return Some(Veto::NotReady);
     }
     if node.is_full(request.version, now) {
@@ -358,7 +364,7 @@ pub(crate) fn veto(
     match node.state() {
         NodeState::Silent | NodeState::Recovering => return Some(Veto::Down),
         NodeState::Broken => {
-            let until = node.breaker.would_admit(now).err().map_or(now, |refused| refused.until);
+            let until = node.would_admit(now).err().map_or(now, |refused| refused.until);
             return Some(Veto::BreakerOpen { until });
         }
         NodeState::Good => {}

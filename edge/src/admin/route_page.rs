@@ -78,6 +78,8 @@ struct Candidacy {
 struct Vetoed {
     node: String,
     why: &'static str,
+    /// What is wrong with a server without an agent, and what to do about it.
+    problem: Option<String>,
 }
 
 /// The decision, and everything that it is based on, as JSON.
@@ -106,6 +108,7 @@ pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, Canno
             prefix: &[],
             tried: &[],
             purpose: Purpose::First,
+            family: routing::Family::Agents,
         };
         (version, explain(&table, &mut health, &edge.region, request, now, fastrand::u64(..)))
     };
@@ -125,7 +128,10 @@ pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, Canno
         vetoes: vetoes
             .into_iter()
             .take(CANDIDATES_SHOWN_MAX)
-            .map(|(node, veto)| Vetoed { node: node.to_string(), why: veto.as_str() })
+            .map(|(node, veto)| {
+                let problem = edge.server_status(&node).and_then(|status| status.problem());
+                Vetoed { node: node.to_string(), why: veto.as_str(), problem }
+            })
             .collect(),
     };
     Ok(serde_json::to_string(&page).expect("strings and numbers always serialise"))

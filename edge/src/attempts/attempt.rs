@@ -1,17 +1,20 @@
 //! One attempt: sends a request to one node and waits for the first event of the answer.
 
 pub(crate) mod pass_through;
+mod server;
 
 use crate::attempts::lease::Lease;
+use crate::attempts::resume::Interrupted;
 use crate::decision_log::{Decision, Event};
 use crate::network::upstream::{Upstream, UpstreamError};
 use crate::request::admit::Admitted;
-use crate::response::plain_stream::{self, Counted};
-use crate::response::progress::Exactness;
+use crate::response::plain_stream;
+use crate::response::progress::{Exactness, NotResumable, Origin};
 use crate::response::stream::{Kind, Stream, StreamError};
 use bytes::Bytes;
 use routing::round::{ATTEMPT_TIME_MIN, Stage};
 use routing::{Outcome, Purpose};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use types::intent::{NodeKind, Resume};
 use types::{Failure, LoadFrame, PrefixHash, ReplicaId, StreamPosition, header};
@@ -33,8 +36,10 @@ pub(crate) struct Attempt<'a> {
     pub(crate) body: Bytes,
     /// How often nodes may preempt the answer for requests of a higher class.
     pub(crate) preemptions_left: u32,
-    /// The position at which this attempt continues an answer.
+    /// The position at which this attempt continues the answer of an agent.
     pub(crate) from: Option<StreamPosition>,
+    /// The answer of a server without an agent that this attempt continues.
+    pub(crate) interrupted: Option<Arc<Interrupted>>,
 }
 
 /// An answer that has begun, or continues on another node.
@@ -49,6 +54,8 @@ pub(crate) struct Answering<'a> {
     /// How long one step of the engine took when the answer began.
     pub(crate) step: Option<Duration>,
     pub(crate) replica: Option<ReplicaId>,
+    /// For an answer that a server without an agent has begun: which servers can continue it.
+    pub(crate) origin: Option<Result<Origin, NotResumable>>,
 }
 
 /// A node's failure to begin an answer.
@@ -79,6 +86,7 @@ struct Head {
     exactness: Exactness,
     step: Option<Duration>,
     replica: Option<ReplicaId>,
+    origin: Option<Result<Origin, NotResumable>>,
 }
 
 impl<'a> Attempt<'a> {
@@ -97,8 +105,8 @@ impl<'a> Attempt<'a> {
             () = edge.until_lost(&self.lease.node, is_elsewhere) => Err(Failed::Node(NodeFailed::silent(None))),
         };
         let (lease, (stream, head)) = self.opened(outcome)?;
-        let Head { start, prompt_tokens, exactness, step, replica } = head;
-        Ok(Answering { lease, stream, start, prompt_tokens, exactness, step, replica })
+        let Head { start, prompt_tokens, exactness, step, replica, origin } = head;
+        Ok(Answering { lease, stream, start, prompt_tokens, exactness, step, replica, origin })
     }
 
     /// Records the result of the attempt, and returns the lease if it failed.
@@ -138,25 +146,16 @@ impl<'a> Attempt<'a> {
     }
 
     async fn send(&self) -> Result<(Stream, Head), Failed> {
-        let edge = self.lease.edge;
-        let is_silent = self.is_silent_to_the_end();
-        let deadline = if is_silent { Instant::now() + WHOLE_ANSWER_MAX } else { self.deadline };
-        let left = deadline.saturating_duration_since(Instant::now());
-        // The agent gets a little less time, so that its error arrives before this attempt times out.
-        let headers = self.headers(left.saturating_sub(ATTEMPT_TIME_MIN / 2));
-        let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        let (entry, body) = (&self.lease.entry, self.body.clone());
-        let sent = edge.upstreams.send(entry, "POST", self.path, &headers, body, left).await;
-        let sent = sent.map_err(if is_silent { Failed::after_sending } else { Failed::from })?;
-        let (sent, head, kind) = match &self.lease.entry.kind {
-            NodeKind::Agent(_) => {
+        let deadline =
+            if self.is_silent_to_the_end() { Instant::now() + WHOLE_ANSWER_MAX } else { self.deadline };
+        let (mut stream, head) = match &self.lease.server {
+            Some(server) => self.ask_server(server, deadline).await?,
+            None => {
+                let sent = self.post(self.path, self.body.clone(), deadline).await?;
                 let (sent, head) = self.check_head(sent).await?;
-                let kind = Kind::Proven(head.start);
-                (sent, head, kind)
+                (Stream::new(sent, Kind::Proven(head.start)), head)
             }
-            NodeKind::OpenAi(_) => self.check_plain_head(sent).await?,
         };
-        let mut stream = Stream::new(sent, kind);
         let left = deadline.saturating_duration_since(Instant::now());
         let advanced = tokio::time::timeout(left, stream.advance()).await;
         match advanced.unwrap_or(Err(UpstreamError::Stalled(left).into())) {
@@ -164,6 +163,17 @@ impl<'a> Attempt<'a> {
             Err(StreamError::Refused { status, body }) => Err(Failed::Request { status, body }),
             Err(error) => Err(Failed::Node(NodeFailed::broken(&error, head.replica))),
         }
+    }
+
+    /// Sends a body, and waits for the head of the response.
+    async fn post(&self, path: &str, body: Bytes, deadline: Instant) -> Result<Upstream, Failed> {
+        let left = deadline.saturating_duration_since(Instant::now());
+        // The agent gets a little less time, so that its error arrives before this attempt times out.
+        let headers = self.headers(left.saturating_sub(ATTEMPT_TIME_MIN / 2));
+        let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        let sent =
+            self.lease.edge.upstreams.send(&self.lease.entry, "POST", path, &headers, body, left).await;
+        sent.map_err(if self.is_silent_to_the_end() { Failed::after_sending } else { Failed::from })
     }
 
     /// The headers of the internal protocol, and for servers without an agent those that name the request.
@@ -270,36 +280,7 @@ impl<'a> Attempt<'a> {
             ));
         }
         let step = load.map(|load| Duration::from_micros(load.step_us.into()));
-        Ok((sent, Head { start, prompt_tokens, exactness, step, replica }))
-    }
-
-    /// Checks the head of a response from a server without an agent.
-    async fn check_plain_head(&self, mut sent: Upstream) -> Result<(Upstream, Head, Kind), Failed> {
-        let status = sent.status();
-        let outcome = match plain_stream::Head::of(status) {
-            plain_stream::Head::Answer => {
-                let prompt_tokens = self.admitted.usual_prompt;
-                let counted = Counted::new(prompt_tokens);
-                let kind = match self.admitted.stream {
-                    true => Kind::Counted(counted),
-                    // Only agents read the header that requests a stream, and the edge does not edit bodies.
-                    false => Kind::Json(counted, Vec::new()),
-                };
-                let (start, exactness) = (kind.start(), Exactness::Exact);
-                let head = Head { start, prompt_tokens, exactness, step: None, replica: None };
-                return Ok((sent, head, kind));
-            }
-            plain_stream::Head::Refusal => {
-                let body = sent.read_all(REFUSAL_BYTES_MAX, REFUSAL_DEADLINE).await?;
-                return Err(Failed::Request { status, body: body.ok_or_else(|| Failed::too_long(None))? });
-            }
-            plain_stream::Head::NoRoom | plain_stream::Head::NotHere => Outcome::Unknown,
-            plain_stream::Head::Fault => Outcome::Failed,
-        };
-        let retry_after =
-            plain_stream::retry_after(sent.header("retry-after"), sent.header("retry-after-ms"));
-        let (reason, stage) = (format!("the server answered {status}"), Stage::NoHead);
-        Err(Failed::Node(NodeFailed { reason, stage, replica: None, outcome, retry_after }))
+        Ok((sent, Head { start, prompt_tokens, exactness, step, replica, origin: None }))
     }
 
     /// The position at which the node starts the stream, and whether it has the same tokens before it as the edge.

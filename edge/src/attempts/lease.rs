@@ -3,7 +3,9 @@
 
 use crate::Edge;
 use crate::network::upstream::Upstream;
+use crate::servers::Server;
 use routing::{Choice, InFlight, Node, Outcome};
+use std::sync::Arc;
 use std::time::Instant;
 use types::{LoadFrame, ModelVersion, NodeKey};
 
@@ -13,6 +15,8 @@ pub(crate) struct Lease<'a> {
     pub(crate) node: NodeKey,
     /// The node when it was chosen. The routing table may have lost it since.
     pub(super) entry: Node,
+    /// `None` for an agent.
+    pub(crate) server: Option<Arc<Server>>,
     version: ModelVersion,
     sent: Instant,
     /// `None` after the lease was returned.
@@ -24,11 +28,15 @@ impl<'a> Lease<'a> {
     pub(super) fn take(edge: &'a Edge, health: &mut routing::Health, choice: &Choice, entry: Node) -> Self {
         let (node, version) = (choice.node.clone(), choice.cost.version);
         let held = Some(health.begin(&node, choice.cost, edge.clock.now()));
-        Self { edge, node, entry, version, sent: Instant::now(), held }
+        let server = edge.servers.of(&node, &entry.kind);
+        Self { edge, node, entry, server, version, sent: Instant::now(), held }
     }
 
     /// Records that the node has delivered a first event.
     pub(super) fn begun(&mut self) {
+        if let Some(server) = &self.server {
+            server.facts().request_fault = None;
+        }
         if let Some(held) = &mut self.held {
             let (edge, after) = (self.edge, self.sent.elapsed());
             edge.health().answer_begun(&self.node, held, after, edge.clock.now());

@@ -2,10 +2,11 @@
 
 use super::resume::{QueuePlace, Resumed};
 use super::{Answering, Attempt, Attempts, Failed};
-use routing::Turn;
 use routing::round::{PaidBy, SECOND_AGAIN_AFTER};
+use routing::{Family, NodeHealth, Turn};
 use std::pin::pin;
 use std::time::{Duration, Instant};
+use types::NodeKey;
 
 impl<'a> Attempts<'a> {
     /// Makes an attempt, and a second one if the first is late. `resumed` is the answer to continue, if there is one.
@@ -17,8 +18,8 @@ impl<'a> Attempts<'a> {
         let (edge, version) = (self.edge, self.admitted.version);
         if attempt.is_silent_to_the_end() {
             // It sends nothing before the answer is complete. That says nothing about first tokens, and a second
-            // attempt would take as long.
-            let opened = attempt.open(self.is_elsewhere()).await;
+            // attempt would take as long, unless the server hangs.
+            let opened = self.race(attempt, None, resumed).await;
             // It may have used up the whole time for a first token.
             self.round.start_timer(edge.clock.now());
             return opened;
@@ -26,10 +27,7 @@ impl<'a> Attempts<'a> {
         let (began, region) = (Instant::now(), attempt.lease.node.region.clone());
         let second =
             self.round.second_after(attempt.predicted, &region, version, &edge.budgets(), edge.clock.now());
-        let opened = match second {
-            None => attempt.open(self.is_elsewhere()).await,
-            Some((after, paid_by)) => self.race(attempt, after, paid_by, resumed).await,
-        };
+        let opened = self.race(attempt, second, resumed).await;
         if opened.is_ok() && resumed.is_none() {
             // This also counts an attempt that lost to its hedge. Otherwise slow ones would vanish from the statistics.
             edge.budgets().first_token(&region, version, began.elapsed(), edge.clock.now());
@@ -40,15 +38,16 @@ impl<'a> Attempts<'a> {
     async fn race(
         &mut self,
         attempt: Attempt<'a>,
-        after: Duration,
-        paid_by: PaidBy,
+        late: Option<(Duration, PaidBy)>,
         resumed: Option<&Resumed>,
     ) -> Result<Answering<'a>, Failed> {
+        let server = attempt.lease.server.is_some().then(|| attempt.lease.node.clone());
+        let is_whole = attempt.is_silent_to_the_end();
         let mut first = pin!(attempt.open(self.is_elsewhere()));
         let second = tokio::select! {
             biased;
             opened = &mut first => return opened,
-            second = self.second(after, paid_by, resumed) => second,
+            second = self.second(late, server.as_ref(), is_whole, resumed) => second,
         };
         let Some(second) = second else { return first.await };
         let hedges = &self.edge.metrics.hedges;
@@ -77,23 +76,43 @@ impl<'a> Attempts<'a> {
         opened
     }
 
-    /// Waits until the first attempt is late and another node is available. Returns `None` if there is no budget or no
-    /// time left.
+    /// Waits until the first attempt is `late` or its `server` hangs, and another node is available. Returns `None` if
+    /// there is no budget or no time left.
     async fn second(
         &mut self,
-        after: Duration,
-        paid_by: PaidBy,
+        mut late: Option<(Duration, PaidBy)>,
+        server: Option<&NodeKey>,
+        is_whole: bool,
         resumed: Option<&Resumed>,
     ) -> Option<Attempt<'a>> {
-        tokio::time::sleep(after).await;
-        while self.round.is_in_time(self.edge.clock.now()) {
+        let (edge, began) = (self.edge, Instant::now());
+        while late.is_some() || server.is_some() {
+            let until_late = late.and_then(|(after, _)| after.checked_sub(began.elapsed()));
+            let pause = until_late.filter(|left| server.is_none() || *left < SECOND_AGAIN_AFTER);
+            tokio::time::sleep(pause.unwrap_or(SECOND_AGAIN_AFTER)).await;
+            let trial_time =
+                server.and_then(|node| edge.health().node(node).and_then(NodeHealth::trial_time));
+            let hung = trial_time.map(|after| (after, self.round.rescue_paid_by()));
+            let Some((_, paid_by)) =
+                hung.into_iter().chain(late).find(|(after, _)| began.elapsed() >= *after)
+            else {
+                continue;
+            };
+            if is_whole {
+                // The time for a first token does not apply to it, and may be over.
+                self.round.start_timer(edge.clock.now());
+            }
+            if !self.round.is_in_time(edge.clock.now()) {
+                break;
+            }
             // At the same node, a second attempt would only wait in the same queue.
             let tried = self.round.avoid_in_second_attempt();
-            if self.is_elsewhere_than(tried.clone(), self.round.purpose())() {
-                let is_paid = self.pay_for_second(paid_by);
-                return is_paid.then(|| self.choose(&tried, paid_by.purpose(), resumed).ok()).flatten();
+            if self.is_elsewhere_than(tried.clone(), self.round.purpose(), self.round.family())() {
+                if self.pay_for_second(paid_by) {
+                    return self.choose(&tried, paid_by.purpose(), resumed).ok();
+                }
+                late = None;
             }
-            tokio::time::sleep(SECOND_AGAIN_AFTER).await;
         }
         None
     }
@@ -109,6 +128,7 @@ impl<'a> Attempts<'a> {
                 is_paid
             }
             PaidBy::Retries => self.pay_for_retry(),
+            PaidBy::Resumes if self.round.family() != Family::Agents => self.pay_for_resume_on_server(),
             // If there is a queue, streams that have not been resumed at all go first.
             PaidBy::Resumes => QueuePlace::enter(edge, self.admitted.priority, self.round.tokens())
                 .is_some_and(|place| place.turn() == Some(Turn::Now)),

@@ -6,18 +6,31 @@ use crate::attempts::attempt::{Answering, Failed};
 use crate::attempts::resume_buffer::Kept;
 use crate::decision_log::Event;
 use crate::request::refusal::Refusal;
-use crate::response::progress::{Delivered, NotResumable, Progress};
+use crate::response::progress::{Delivered, NotResumable, Origin, Progress};
 use bytes::Bytes;
-use routing::round::{PREEMPTIONS_MAX, RESUMES_MAX, Round};
+use routing::round::{PREEMPTIONS_MAX, RESUMES_MAX, Round, SECOND_AGAIN_AFTER};
 use routing::{NoRoute, Purpose, Ticket, Turn};
+use std::sync::Arc;
 use std::time::Duration;
+use stock::Transcript;
 use types::intent::Resume;
 use types::{NodeKey, Priority, ReplicaId, ResumeLine, StreamPosition};
 
 /// An answer to continue, in the form that nodes expect.
-pub(crate) struct Resumed {
-    pub(super) body: Bytes,
-    pub(super) position: StreamPosition,
+pub(crate) enum Resumed {
+    OnAgent {
+        body: Bytes,
+        position: StreamPosition,
+    },
+    /// The request depends on the server that gets it.
+    OnServer(Arc<Interrupted>),
+}
+
+/// The answer of a server without an agent, as far as the client has it.
+pub(crate) struct Interrupted {
+    pub(super) origin: Origin,
+    pub(super) transcript: Transcript,
+    pub(super) delivered: Delivered,
 }
 
 /// Why an answer cannot continue on another node.
@@ -74,7 +87,12 @@ impl<'a> Attempts<'a> {
         node: Option<&NodeKey>,
         replica: Option<&ReplicaId>,
     ) -> Round {
-        Round::resume(tokens(progress), self.admitted.waits, node, replica, self.edge.clock.now())
+        let round =
+            Round::resume(tokens(progress), self.admitted.waits, node, replica, self.edge.clock.now());
+        match progress.transcript() {
+            Some((origin, _)) => round.on_servers(origin.weights, origin.began.elapsed()),
+            None => round,
+        }
     }
 
     /// The round that continues a preempted answer. It does not use the resume budget or the queue for broken streams:
@@ -96,25 +114,26 @@ impl<'a> Attempts<'a> {
         if progress.delivered().joins.count >= RESUMES_MAX {
             return Err(Unsaved::TooOften);
         }
-        // Before the body is copied, because the queue may be long.
-        if !self.round.is_preempted() {
-            self.wait_in_queue().await?;
-        }
-        let position = progress.position();
-        let line = ResumeLine {
-            path: self.admitted.endpoint.path().to_owned(),
-            token_ids: kept.token_ids(),
-            hash: position.hash(),
-            seed: self.admitted.seed,
+        let resumed = match progress.transcript() {
+            None => self.for_agents(kept, progress).await?,
+            Some(_) if !self.pay_for_resume_on_server() => return Err(Unsaved::Budget),
+            Some((origin, transcript)) => Resumed::OnServer(Arc::new(Interrupted {
+                origin: origin.clone(),
+                transcript: transcript.clone(),
+                delivered: progress.delivered(),
+            })),
         };
-        let body = Bytes::from([&line.to_line()[..], &self.body].concat());
-        let resumed = Resumed { body, position };
         self.round.start_timer(self.edge.clock.now());
         self.last = None;
         loop {
             let tried = self.round.tried().to_vec();
             let attempt = match self.choose(&tried, Purpose::Resume, Some(&resumed)) {
                 Ok(attempt) => attempt,
+                // An agent would queue the request. For servers, the edge has to.
+                Err(Refusal::NoRoute(NoRoute::Full)) if self.round.is_in_time(self.edge.clock.now()) => {
+                    tokio::time::sleep(SECOND_AGAIN_AFTER).await;
+                    continue;
+                }
                 Err(Refusal::NoRoute(refused)) if self.last.is_none() => {
                     return Err(Unsaved::NoRoute(refused));
                 }
@@ -127,6 +146,33 @@ impl<'a> Attempts<'a> {
                 Err(Failed::Request { .. }) => return Err(self.unsaved()),
             }
         }
+    }
+
+    async fn for_agents(&mut self, kept: &Kept, progress: &Progress) -> Result<Resumed, Unsaved> {
+        // Before the body is copied, because the queue may be long.
+        if !self.round.is_preempted() {
+            self.wait_in_queue().await?;
+        }
+        let position = progress.position();
+        let line = ResumeLine {
+            path: self.admitted.endpoint.path().to_owned(),
+            token_ids: kept.token_ids(),
+            hash: position.hash(),
+            seed: self.admitted.seed,
+        };
+        let body = Bytes::from([&line.to_line()[..], &self.body].concat());
+        Ok(Resumed::OnAgent { body, position })
+    }
+
+    /// Such a resume skips the queue, whose pace is that of the agents.
+    pub(super) fn pay_for_resume_on_server(&self) -> bool {
+        let edge = self.edge;
+        let is_paid =
+            edge.budgets().take_resume(self.admitted.priority, self.round.tokens(), edge.clock.now());
+        if !is_paid {
+            edge.metrics.budget_refused.with_label_values(&["resume"]).inc();
+        }
+        is_paid
     }
 
     /// Waits until the remaining nodes can prefill one more prompt of this size.

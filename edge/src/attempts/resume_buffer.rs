@@ -81,7 +81,8 @@ impl Kept {
         Ok(())
     }
 
-    fn hold(&mut self, bytes: usize) -> Result<(), Full> {
+    /// Reserves more space.
+    pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), Full> {
         // Counted until the drop even if this fails, so that the sum stays right.
         self.held += bytes;
         let before = self.buffer.held.fetch_add(bytes, Relaxed);

@@ -27,18 +27,19 @@ use tokio::sync::OnceCell;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use types::intent::{NodeKind, OpenAiServer};
-use types::{BaseUrl, DialMap, SecretName};
+use types::{BaseUrl, DialMap, SecretName, ServerKey};
 
 /// The connections to all servers without an agent.
 pub(super) struct Plain {
     dial_map: DialMap,
     authority: PathBuf,
-    servers: ArcSwap<HashMap<ServerKey, Arc<Server>>>,
+    servers: ArcSwap<HashMap<Account, Arc<Server>>>,
     tls: OnceCell<TlsConnector>,
     workers: usize,
 }
 
-type ServerKey = (BaseUrl, Option<SecretName>);
+/// Nodes that agree in these share their connections.
+type Account = (BaseUrl, Option<SecretName>, Option<ServerKey>);
 
 struct Server {
     url: BaseUrl,
@@ -99,7 +100,7 @@ enum BadAnswer {
 
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("the environment variable {0} of this edge is missing or not a valid token")]
-struct NoSecret(SecretName);
+pub(super) struct NoSecret(SecretName);
 
 /// The server may also speak plain HTTP there.
 #[derive(Debug, thiserror::Error)]
@@ -119,7 +120,7 @@ impl Plain {
             NodeKind::OpenAi(server) => Some(key(server)),
             NodeKind::Agent(_) => None,
         });
-        let server = |key: ServerKey| {
+        let server = |key: Account| {
             let known = before.get(&key).cloned();
             (key.clone(), known.unwrap_or_else(|| Arc::new(Server::new(key, self.workers))))
         };
@@ -199,13 +200,14 @@ async fn connector(authority: PathBuf) -> io::Result<TlsConnector> {
     tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
 }
 
-fn key(server: &OpenAiServer) -> ServerKey {
-    (server.base_url.clone(), server.secret.clone())
+fn key(server: &OpenAiServer) -> Account {
+    (server.base_url.clone(), server.secret.clone(), server.key.clone())
 }
 
 impl Server {
-    fn new((url, secret): ServerKey, workers: usize) -> Self {
-        let headers = fixed_headers(&url, secret, |name| std::env::var(name).ok());
+    fn new((url, secret, key): Account, workers: usize) -> Self {
+        let of_secret = secret.map(|name| read_secret(name, |name| std::env::var(name).ok())).transpose();
+        let headers = of_secret.map(|of_secret| fixed_headers(&url, of_secret.or(key).as_ref()));
         let idle = std::iter::repeat_with(Mutex::default).take(workers).collect();
         Self { url, headers, idle }
     }
@@ -236,22 +238,14 @@ impl Server {
     }
 }
 
-fn fixed_headers(
-    url: &BaseUrl,
-    secret: Option<SecretName>,
-    read: impl Fn(&str) -> Option<String>,
-) -> Result<String, NoSecret> {
-    let mut headers = format!(
-        "host: {}\r\nuser-agent: rhumb\r\naccept: */*\r\naccept-encoding: identity\r\n",
-        url.authority()
-    );
-    let Some(name) = secret else { return Ok(headers) };
-    let is_token = |value: &String| !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_graphic());
-    // Keys from files end with a line break.
-    let value = read(name.as_str()).map(|value| value.trim().to_owned());
-    let Some(value) = value.filter(is_token) else { return Err(NoSecret(name)) };
-    headers += &format!("authorization: Bearer {value}\r\n");
-    Ok(headers)
+fn read_secret(name: SecretName, read: impl Fn(&str) -> Option<String>) -> Result<ServerKey, NoSecret> {
+    read(name.as_str()).and_then(|value| value.parse().ok()).ok_or(NoSecret(name))
+}
+
+fn fixed_headers(url: &BaseUrl, key: Option<&ServerKey>) -> String {
+    let key = key.and_then(ServerKey::reveal).map(|key| format!("authorization: Bearer {key}\r\n"));
+    let (host, key) = (url.authority(), key.unwrap_or_default());
+    format!("host: {host}\r\nuser-agent: rhumb\r\naccept: */*\r\naccept-encoding: identity\r\n{key}")
 }
 
 /// Why a request got no answer.
@@ -429,8 +423,11 @@ impl Connection {
         headers: &[(&'static str, &str)],
         length: usize,
     ) {
-        // As in SDKs, the base URL of a server already contains `/v1`.
-        let path = path.strip_prefix("/v1").unwrap_or(path);
+        // As in SDKs, the base URL of a server already contains `/v1`. Other pages, such as `/metrics`, lie beside it.
+        let (base, path) = match path.strip_prefix("/v1") {
+            Some(path) => (base, path),
+            None => (base.strip_suffix("/v1").unwrap_or(base), path),
+        };
         let out = &mut self.written;
         for part in [method, " ", base, path, " HTTP/1.1\r\n", fixed] {
             out.extend_from_slice(part.as_bytes());
@@ -590,8 +587,10 @@ mod tests {
     #[test]
     fn invalid_secrets_are_refused() {
         let url: BaseUrl = "http://vllm:8000/v1".parse().unwrap();
-        let name = || Some("RHUMB_SECRET_VLLM".parse().unwrap());
-        let with = |value: Option<&str>| fixed_headers(&url, name(), |_| value.map(str::to_owned));
+        let name = || "RHUMB_SECRET_VLLM".parse().unwrap();
+        let with = |value: Option<&str>| {
+            read_secret(name(), |_| value.map(str::to_owned)).map(|key| fixed_headers(&url, Some(&key)))
+        };
         assert!(with(Some("sk-1")).unwrap().ends_with("\r\nauthorization: Bearer sk-1\r\n"));
         assert_eq!(with(Some("sk-1\n")).unwrap(), with(Some("sk-1")).unwrap());
         for unusable in [None, Some(""), Some("two words"), Some("a\r\nx: y"), Some("schlüssel")] {
@@ -601,6 +600,6 @@ mod tests {
                 "the environment variable RHUMB_SECRET_VLLM of this edge is missing or not a valid token"
             );
         }
-        assert!(!fixed_headers(&url, None, |_| Some("x".to_owned())).unwrap().contains("authorization"));
+        assert!(!fixed_headers(&url, None).contains("authorization"));
     }
 }

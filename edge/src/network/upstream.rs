@@ -77,6 +77,11 @@ impl UpstreamError {
         !matches!(self, Self::Connect(_) | Self::Undialled(_))
     }
 
+    /// Whether this edge lacks the server's API key.
+    pub(crate) fn is_missing_key(&self) -> bool {
+        matches!(self, Self::Connect(cause) if cause.is::<plain::NoSecret>())
+    }
+
     /// Whether the node itself ended the stream. The node is then up, but its engine may have failed.
     pub(crate) fn is_from_node(&self) -> bool {
         match self {

@@ -14,8 +14,8 @@ use crate::request_record::Record;
 use crate::tables::tenants::Caller;
 use openai::Endpoint;
 use routing::{Model, RoutingTable, Waits};
-use types::intent::{NearAction, Resume};
-use types::{ModelVersion, Price, Priority, RequestId, TenantName, UnixMs};
+use types::intent::{EnginePriority, NearAction, PromptCache, Resume};
+use types::{ModelName, ModelVersion, Price, Priority, RequestId, TenantName, UnixMs};
 
 /// The parameters of a request that the edge needs to know.
 pub(crate) struct Parameters<'a> {
@@ -28,6 +28,8 @@ pub(crate) struct Parameters<'a> {
     /// The most tokens that an answer may have, if the client set a limit.
     pub(crate) max_tokens: Option<u64>,
     pub(crate) size: Size,
+    /// Whether the body may have `priority` or `cache_salt`.
+    pub(crate) has_policy_fields: bool,
     /// Whether the edge passes the request and its answer through without parsing them.
     pub(crate) is_passed_through: bool,
     /// The client's own header, for servers that trace requests.
@@ -37,12 +39,19 @@ pub(crate) struct Parameters<'a> {
 /// An admitted request: what all its attempts have in common.
 pub(crate) struct Admitted {
     pub(crate) endpoint: Endpoint,
+    pub(crate) model: ModelName,
+    /// Whether the body names the model by an alias of the tenant.
+    pub(crate) is_aliased: bool,
     pub(crate) version: ModelVersion,
     /// The price of the version at admission. Later changes do not apply to this request.
     pub(crate) price: Option<Price>,
     pub(crate) waits: Waits,
     pub(crate) priority: Priority,
     pub(crate) resume: Resume,
+    pub(crate) engine_priority: EnginePriority,
+    pub(crate) prompt_cache: PromptCache,
+    /// Whether the body may have `priority` or `cache_salt`.
+    pub(crate) has_policy_fields: bool,
     /// Estimated from the length of the body.
     pub(crate) prompt_tokens: u64,
     /// What a server usually counts for such a prompt. It is billed if the server does not report it.
@@ -91,10 +100,11 @@ pub(crate) async fn admit(
     body: &[u8],
     record: &mut Record<'_>,
 ) -> Result<Admitted, Refusal> {
-    let Parameters { model, answers, max_tokens, size, .. } = parameters;
+    let Parameters { answers, max_tokens, size, .. } = parameters;
     let mut admitted = prepare(edge, caller, &parameters, body, record)?;
     let tokens = edge.estimates.expected(admitted.version, size, max_tokens, answers);
     admitted.usual_prompt = tokens.usual_prompt;
+    let model = admitted.model.as_str();
     let reservation = reserve(edge, caller, ExpectedUse { model, tokens, price: admitted.price }).await?;
     client.tell_limits(degrade(edge, caller, &mut admitted, &reservation));
     // With several answers, their lengths are known only as a sum.
@@ -104,7 +114,7 @@ pub(crate) async fn admit(
         id: record.id,
         tenant: caller.tenant.clone(),
         key: caller.key_id(),
-        model: model.parse().map_err(|_| Refusal::UnknownModel { model: shown(model) })?,
+        model: admitted.model.clone(),
         version: admitted.version,
         class: admitted.priority,
         started_unix_ms: record.started,
@@ -123,16 +133,21 @@ fn prepare(
     record: &mut Record<'_>,
 ) -> Result<Admitted, Refusal> {
     let table = edge.routing_table()?;
-    let model = model(&table, caller, parameters.model)?;
+    let (name, model) = model(&table, caller, parameters.model)?;
     let version = routing::version(&mut edge.health(), model, caller.regions(), edge.clock.now());
     record.version_chosen(version);
     Ok(Admitted {
         endpoint: parameters.endpoint,
+        is_aliased: name.as_str() != parameters.model,
+        model: name,
         version,
         price: table.prices.get(&version).copied(),
         waits: model.waits,
         priority: caller.priority(),
         resume: caller.resume(),
+        engine_priority: caller.engine_priority(),
+        prompt_cache: caller.prompt_cache(),
+        has_policy_fields: parameters.has_policy_fields,
         prompt_tokens: parameters.size.tokens(),
         usual_prompt: parameters.size.tokens(),
         prefix: prefix::keys(&caller.tenant, parameters.endpoint, body),
@@ -165,14 +180,22 @@ fn degrade(edge: &Edge, caller: &Caller, admitted: &mut Admitted, reservation: &
     left
 }
 
-/// Looks up a model by name, if the API key may use it. Tenants do not learn what exists outside of their regions: the
-/// answer is the same as for a model that does not exist.
-pub(crate) fn model(table: &RoutingTable, caller: &Caller, name: &str) -> Result<Model, Refusal> {
-    if !caller.may_use(name) {
+/// Looks up a model by name or alias, if the API key may use it. Tenants do not learn what exists outside of their
+/// regions: the answer is the same as for a model that does not exist.
+pub(crate) fn model(
+    table: &RoutingTable,
+    caller: &Caller,
+    name: &str,
+) -> Result<(ModelName, Model), Refusal> {
+    let resolved = caller.resolve(name);
+    if !caller.may_use(resolved) {
         return Err(Refusal::ModelNotAllowed { model: shown(name) });
     }
-    let model = table.models.get(name).filter(|model| table.is_placed(model, caller.regions()));
-    model.copied().ok_or_else(|| Refusal::UnknownModel { model: shown(name) })
+    let model =
+        table.models.get_key_value(resolved).filter(|(_, model)| table.is_placed(model, caller.regions()));
+    model
+        .map(|(name, model)| (name.clone(), *model))
+        .ok_or_else(|| Refusal::UnknownModel { model: shown(name) })
 }
 
 /// Shortens a model's name for error messages.

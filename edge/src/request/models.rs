@@ -8,7 +8,8 @@ use crate::request_record::Record;
 use crate::tables::tenants::Caller;
 use openai::models::{Model, ModelList};
 use serde::Serialize;
-use types::UnixMs;
+use std::collections::BTreeSet;
+use types::{ModelName, UnixMs};
 
 pub(crate) async fn list(
     edge: &Edge,
@@ -17,11 +18,9 @@ pub(crate) async fn list(
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     let table = edge.routing_table()?;
-    let models = table
-        .models
-        .iter()
-        .filter(|(name, model)| caller.may_use(name.as_str()) && table.is_placed(model, caller.regions()));
-    let models = models.map(|(name, model)| Model::new(name.as_str(), seconds(model.created))).collect();
+    let names: BTreeSet<_> = table.models.keys().chain(caller.aliases()).map(ModelName::as_str).collect();
+    let listed = |name| Some(Model::new(name, seconds(admit::model(&table, caller, name).ok()?.1.created)));
+    let models = names.into_iter().filter_map(listed).collect();
     answer(client, record, &ModelList::new(models)).await
 }
 
@@ -32,7 +31,7 @@ pub(crate) async fn show(
     record: &mut Record<'_>,
     name: &str,
 ) -> Result<(), Stop> {
-    let model = admit::model(&*edge.routing_table()?, caller, name)?;
+    let (_, model) = admit::model(&*edge.routing_table()?, caller, name)?;
     answer(client, record, &Model::new(name, seconds(model.created))).await
 }
 

@@ -12,7 +12,7 @@ use crate::attempts::resume::Unsaved;
 use crate::decision_log::{Decision, Event};
 use crate::response::alarm::Alarm;
 use crate::response::progress::{NotResumable, Progress};
-use crate::response::stream::{Kind, StreamError};
+use crate::response::stream::StreamError;
 use openai::BrokenAnswer;
 use routing::{Outcome, Purpose};
 use std::pin::pin;
@@ -52,20 +52,26 @@ enum Next<'a> {
 }
 
 impl<'a, 'b> Delivery<'a, 'b> {
-    pub(crate) fn begin(attempts: &'b mut Attempts<'a>, answering: Box<Answering<'a>>) -> Result<Self, Lost> {
+    pub(crate) fn begin(
+        attempts: &'b mut Attempts<'a>,
+        mut answering: Box<Answering<'a>>,
+    ) -> Result<Self, Lost> {
         let admitted = attempts.admitted;
-        let is_proven = matches!(answering.stream.kind(), Kind::Proven(_));
-        let kept = if is_proven { attempts.keep() } else { Err(NotResumable::Plain) };
+        let origin = answering.origin.take();
+        let kept = if let Some(Err(reason)) = origin { Err(reason) } else { attempts.keep() };
         if let Err(reason) = &kept {
             not_resumable(attempts, *reason);
         }
         let Answering { start, prompt_tokens, .. } = *answering;
         let progress = match admitted.stream {
             true => Progress::streamed(admitted.endpoint, admitted.include_usage, start, prompt_tokens, kept),
-            false if !is_proven => Progress::json(admitted.endpoint, start, prompt_tokens),
+            false if origin.is_some() => Progress::json(admitted.endpoint, start, prompt_tokens),
             false => Progress::whole(admitted.endpoint, start, prompt_tokens, kept),
         };
-        let progress = progress.finishing_alone(is_proven && admitted.answers <= 1);
+        let progress = match origin {
+            None => progress.finishing_alone(admitted.answers <= 1),
+            Some(origin) => progress.finishing_alone(origin.is_ok()).of_server(origin.ok()),
+        };
         let (patience, waiting_since) = (Patience::default(), Instant::now());
         let mut delivery =
             Self { attempts, answering, progress, patience, waiting_since, alarm: Alarm::default() };
@@ -101,8 +107,8 @@ impl<'a, 'b> Delivery<'a, 'b> {
                 let round = if broke.is_preemption() {
                     self.attempts.preempted_round(&self.progress)
                 } else {
-                    // If the node reported the failure itself, only its replica is lost.
-                    let node = (!broke.is_from_node()).then_some(&lease.node);
+                    // If an agent reported the failure itself, only its replica is lost.
+                    let node = (lease.server.is_some() || !broke.is_from_node()).then_some(&lease.node);
                     self.attempts.resume_round(&self.progress, node, replica.as_ref())
                 };
                 // Boxed, because the future is large and rarely needed.
@@ -166,15 +172,21 @@ impl<'a, 'b> Delivery<'a, 'b> {
         let mut waited = WATCHED_AFTER;
         while began.elapsed() < stall_max {
             let silence_max = patience.silence_max(*step, stall_max);
-            let is_elsewhere = attempts.is_elsewhere_than(vec![lease.node.clone()], Purpose::Resume);
+            let round = attempts.resume_round(progress, Some(&lease.node), replica.as_ref());
+            let is_elsewhere =
+                attempts.is_elsewhere_than(vec![lease.node.clone()], Purpose::Resume, round.family());
             let suspected = tokio::select! {
                 biased;
                 advanced = &mut advanced => return came(advanced),
-                () = edge.until_down(&lease.node, is_elsewhere) => "the node stopped answering probes",
+                () = edge.until_down(&lease.node, &is_elsewhere) => "the node stopped answering probes",
                 () = sleep(silence_max.saturating_sub(waited)) => "the stream was silent for too long",
             };
+            // An agent may have another replica, but a server would only get the same request twice.
+            if lease.server.is_some() && !is_elsewhere() {
+                waited = silence_max.saturating_sub(RESUME_AGAIN_AFTER);
+                continue;
+            }
             decision.add(Event::Suspected { position, why: suspected });
-            let round = attempts.resume_round(progress, Some(&lease.node), replica.as_ref());
             let mut resumed = Box::pin(attempts.resume(round, progress));
             let (resumed, broke) = tokio::select! {
                 biased;
@@ -238,7 +250,8 @@ impl<'a, 'b> Delivery<'a, 'b> {
     }
 
     fn take_over(&mut self) -> Result<(), Lost> {
-        let no_more = self.progress.take(self.answering.stream.take())?;
+        let batch = self.answering.stream.take(self.progress.transcript_mut());
+        let no_more = self.progress.take(batch)?;
         if let Some(reason) = no_more {
             not_resumable(self.attempts, reason);
         }

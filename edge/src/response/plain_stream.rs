@@ -1,7 +1,7 @@
-//! Counts the tokens of answers from servers without an agent. Such answers have only the fields of the OpenAI API: no
-//! event ids, hashes or load reports. So they cannot be resumed.
+//! Counts the tokens of answers from servers without an agent.
 //!
-//! The numbers come from the answer's `usage` if there is one. Otherwise each chunk with text counts as one token.
+//! The numbers come from the answer's `usage` if there is one, or else from its token ids. Without both, each chunk with
+//! text counts as one token.
 
 use crate::response::lenient::{Field, Object};
 use crate::response::stream::StreamError;
@@ -58,8 +58,8 @@ impl Head {
             // Not a fault: otherwise requests for a missing model could open the server's circuit breaker for all
             // clients.
             404 | 405 => Self::NotHere,
-            // These concern this edge's key, not the client's, or the server's own slowness.
-            401 | 403 | 407 | 408 => Self::Fault,
+            // These concern this edge's account, not the client's, or the server's own slowness.
+            401..=403 | 407 | 408 => Self::Fault,
             400..500 => Self::Refusal,
             _ => Self::Fault,
         }
@@ -88,6 +88,21 @@ impl Counted {
     /// The tokens of the prompt, if the server has reported them.
     pub(crate) fn reported_prompt(&self) -> Option<u64> {
         self.has_prompt.then_some(self.prompt_tokens)
+    }
+
+    /// Whether the server has counted the tokens of the answer.
+    pub(crate) fn is_exact(&self) -> bool {
+        self.has_completion
+    }
+
+    /// Takes the numbers of token ids that the server has sent so far.
+    pub(crate) fn ids(&mut self, prompt: Option<u64>, completion: Option<u64>) {
+        if let (Some(prompt), false) = (prompt, self.has_prompt) {
+            (self.has_prompt, self.prompt_tokens) = (true, prompt);
+        }
+        if let Some(completion) = completion {
+            (self.has_completion, self.completion_tokens) = (true, completion.max(self.completion_tokens));
+        }
     }
 
     /// Counts one chunk of a stream. Returns whether it has content: a chunk that only opens the answer does not show

@@ -2,12 +2,15 @@
 
 use crate::attempts::resume_buffer::Kept;
 use crate::response::stream::Batch;
+use crate::servers::Run;
 use openai::chunk::{CHAT_CHUNK, TEXT_COMPLETION};
 use openai::sse::{self, DONE};
 use openai::{Assembler, BrokenAnswer, ChatChunk, CompletionChunk, Endpoint, Usage};
 use serde::Deserialize;
 use std::borrow::Cow;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use stock::Transcript;
 use types::StreamPosition;
 
 pub(crate) struct Progress {
@@ -16,18 +19,37 @@ pub(crate) struct Progress {
     position: StreamPosition,
     prompt_tokens: u64,
     is_prompt_estimated: bool,
+    is_answer_estimated: bool,
     cached_tokens: u64,
     witness: Option<u64>,
     /// What another node would need to continue the answer.
     kept: Result<Kept, NotResumable>,
+    /// For a server without an agent, `kept` only reserves the memory of this.
+    transcript: Option<Box<KeptTranscript>>,
     form: Form,
     /// The chunk with the first `finish_reason`.
     finish: Option<Vec<u8>>,
     /// Whether the answer is complete after that chunk, so that the edge can write the rest itself.
     finishes_alone: bool,
     has_usage: bool,
+    /// Servers without an agent put the usage in different places, so the edge never adds one to their streams.
+    writes_usage: bool,
     is_complete: bool,
     joins: Joins,
+}
+
+struct KeptTranscript {
+    origin: Origin,
+    transcript: Transcript,
+    reserved_bytes: usize,
+}
+
+/// The server without an agent that began an answer.
+#[derive(Debug, Clone)]
+pub(crate) struct Origin {
+    pub(crate) run: Arc<Run>,
+    pub(crate) weights: u64,
+    pub(crate) began: Instant,
 }
 
 /// What the client has received, including the events that wait to be written.
@@ -36,6 +58,8 @@ pub(crate) struct Delivered {
     pub(crate) prompt_tokens: u64,
     /// No server has counted the tokens of the prompt.
     pub(crate) is_prompt_estimated: bool,
+    /// The same for the tokens of the answer.
+    pub(crate) is_answer_estimated: bool,
     /// Prompt tokens that the engine reports as cached.
     pub(crate) cached_tokens: u64,
     pub(crate) completion_tokens: u64,
@@ -58,9 +82,9 @@ pub(crate) struct Joins {
 /// Whether a resumed answer has the same tokens as the original would have had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exactness {
-    /// The hashes of both streams prove the same tokens.
+    /// The tokens so far are proven to be the same, and the engines are configured alike.
     Exact,
-    /// The new node tokenized the same text differently.
+    /// Only the text so far is known to be the same, or the engines differ in their configuration.
     Approximate,
 }
 
@@ -71,8 +95,10 @@ pub(crate) enum NotResumable {
     Policy,
     /// The client wants several answers, but only one sequence of tokens can be resumed.
     SeveralAnswers,
-    /// Servers without an agent do not send token ids.
+    /// The server has no agent, and is not an engine whose streams the edge can read.
     Plain,
+    /// The request has images or audio, which token ids do not describe.
+    Media,
     /// The edge's resume buffer is full, or the answer is too long to be resumed.
     Buffer,
 }
@@ -100,14 +126,17 @@ impl Progress {
             include_usage,
             position: start,
             prompt_tokens,
-            is_prompt_estimated: matches!(kept, Err(NotResumable::Plain)),
+            is_prompt_estimated: false,
+            is_answer_estimated: false,
             cached_tokens: 0,
             witness: None,
             kept,
+            transcript: None,
             form: Form::Events(Vec::new()),
             finish: None,
             finishes_alone: false,
             has_usage: false,
+            writes_usage: true,
             is_complete: false,
             joins: Joins::default(),
         }
@@ -130,20 +159,42 @@ impl Progress {
         Self { form, ..Self::streamed(endpoint, false, start, prompt_tokens, Err(NotResumable::Plain)) }
     }
 
-    /// Sets whether the edge can complete the answer itself after a `finish_reason`. This needs a single answer from an
-    /// agent: of several answers, the others may still continue, and servers without an agent may send a reason early.
+    /// Makes this the answer of a server without an agent. With an `origin`, another server can continue it.
+    pub(crate) fn of_server(self, origin: Option<Origin>) -> Self {
+        let kept = |origin| {
+            Box::new(KeptTranscript { origin, transcript: Transcript::default(), reserved_bytes: 0 })
+        };
+        Self {
+            transcript: origin.filter(|_| self.kept.is_ok()).map(kept),
+            is_prompt_estimated: true,
+            writes_usage: false,
+            ..self
+        }
+    }
+
+    /// Sets whether the edge can complete the answer itself after a `finish_reason`. This needs a single answer from a
+    /// known engine: of several answers, the others may still continue, and other servers may send a reason early.
     pub(crate) fn finishing_alone(self, finishes_alone: bool) -> Self {
         Self { finishes_alone, ..self }
     }
 
     /// Adds events from a stream. Returns the reason if the answer can no longer be resumed because of them.
     pub(crate) fn take(&mut self, batch: Batch) -> Result<Option<NotResumable>, BrokenAnswer> {
-        let Batch { position, token_ids, mut events, prompt_tokens, cached_tokens, witness, finish_at } =
-            batch;
+        let Batch {
+            position,
+            token_ids,
+            mut events,
+            prompt_tokens,
+            cached_tokens,
+            is_estimated,
+            witness,
+            finish_at,
+        } = batch;
         if let Form::Json(json) = &mut self.form {
             json.append(&mut events);
         }
         self.is_prompt_estimated &= prompt_tokens.is_none();
+        self.is_answer_estimated = is_estimated;
         self.prompt_tokens = prompt_tokens.unwrap_or(self.prompt_tokens);
         self.cached_tokens = cached_tokens.max(self.cached_tokens);
         self.witness = witness.or(self.witness);
@@ -151,9 +202,9 @@ impl Progress {
             data_of(&events).try_for_each(|data| answer.add(data))?;
         }
         self.position = position;
-        let is_full = self.kept.as_mut().is_ok_and(|kept| kept.add(&token_ids).is_err());
-        if is_full {
-            self.kept = Err(NotResumable::Buffer);
+        let no_more = self.keep(&token_ids).err();
+        if let Some(reason) = no_more {
+            (self.kept, self.transcript) = (Err(reason), None);
         }
         let after_finish = match (finish_at, &self.finish) {
             (Some(at), None) => {
@@ -175,7 +226,29 @@ impl Progress {
                 waiting.append(&mut events);
             }
         }
-        Ok(is_full.then_some(NotResumable::Buffer))
+        Ok(no_more)
+    }
+
+    /// Keeps the new ids of an agent, or reserves the memory that the transcript has grown by.
+    fn keep(&mut self, token_ids: &[u32]) -> Result<(), NotResumable> {
+        let Ok(kept) = &mut self.kept else { return Ok(()) };
+        let Some(KeptTranscript { transcript, reserved_bytes, .. }) = self.transcript.as_deref_mut() else {
+            return kept.add(token_ids).map_err(|_| NotResumable::Buffer);
+        };
+        if let more @ 1.. = transcript.bytes().saturating_sub(*reserved_bytes) {
+            *reserved_bytes += more;
+            kept.hold(more).map_err(|_| NotResumable::Buffer)?;
+        }
+        if transcript.is_complete() { Ok(()) } else { Err(NotResumable::Plain) }
+    }
+
+    /// What a server without an agent needs to continue the answer.
+    pub(crate) fn transcript(&self) -> Option<(&Origin, &Transcript)> {
+        self.transcript.as_ref().map(|kept| (&kept.origin, &kept.transcript))
+    }
+
+    pub(crate) fn transcript_mut(&mut self) -> Option<&mut Transcript> {
+        self.transcript.as_mut().map(|kept| &mut kept.transcript)
     }
 
     /// Records that another stream continues the answer.
@@ -196,9 +269,7 @@ impl Progress {
 
     /// Completes the answer after its last token. The edge can write the usage and `[DONE]` itself if they are missing.
     pub(crate) fn finish(&mut self) {
-        // For servers without an agent, the edge only has an estimate, so it does not add a usage.
-        let is_plain = matches!(self.kept, Err(NotResumable::Plain));
-        let is_owed = self.include_usage && !self.has_usage && !is_plain;
+        let is_owed = self.include_usage && !self.has_usage && self.writes_usage;
         if let (true, Form::Events(events), Some(finish)) = (is_owed, &mut self.form, &self.finish) {
             let usage = Usage::new(self.prompt_tokens, self.position.position());
             if let Some(mut data) = usage_chunk(self.endpoint, finish, usage) {
@@ -242,9 +313,25 @@ impl Progress {
     }
 
     pub(crate) fn delivered(&self) -> Delivered {
-        let Self { prompt_tokens, is_prompt_estimated, cached_tokens, witness, joins, .. } = *self;
+        let Self {
+            prompt_tokens,
+            is_prompt_estimated,
+            is_answer_estimated,
+            cached_tokens,
+            witness,
+            joins,
+            ..
+        } = *self;
         let completion_tokens = self.completion_tokens();
-        Delivered { prompt_tokens, is_prompt_estimated, cached_tokens, completion_tokens, witness, joins }
+        Delivered {
+            prompt_tokens,
+            is_prompt_estimated,
+            is_answer_estimated,
+            cached_tokens,
+            completion_tokens,
+            witness,
+            joins,
+        }
     }
 
     /// Returns the events that wait to be written to the client.
@@ -275,6 +362,7 @@ types::text_enum! { NotResumable {
     Policy: "policy",
     SeveralAnswers: "several-answers",
     Plain: "plain",
+    Media: "media",
     Buffer: "buffer",
 } }
 

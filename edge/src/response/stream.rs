@@ -4,12 +4,15 @@
 
 use crate::network::upstream::{Upstream, UpstreamError};
 use crate::response::plain_stream::Counted;
+use crate::servers::Server;
 use memchr::memmem::Finder;
 use openai::sse::{self, DONE, Event};
 use routing::Outcome;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
+use stock::adapt::with_model;
+use stock::{Audience, Differs, Reader, Transcript};
 use types::header::{FAILURE_COMMENT, LOAD_COMMENT, WITNESS_COMMENT};
-use types::{EventId, Failure, LoadFrame, PrefixHash, StreamBroken, StreamPosition};
+use types::{EventId, Failure, LoadFrame, ModelName, PrefixHash, StreamBroken, StreamPosition};
 
 pub(crate) struct Stream {
     upstream: Upstream,
@@ -19,13 +22,19 @@ pub(crate) struct Stream {
     last_load: Option<LoadFrame>,
     /// The failure that the node reported. No more events follow.
     reported: Option<Failure>,
+    /// `None` for an agent.
+    server: Option<Arc<Server>>,
+    /// The name to put into each chunk, if the server has another one for the model.
+    model: Option<ModelName>,
 }
 
 /// The kind of answer, and how far it has been read.
 pub(crate) enum Kind {
     /// A stream from an agent. The ids of its events prove that none is missing.
     Proven(StreamPosition),
-    /// A stream from a server without an agent.
+    /// A stream from a known engine without an agent. Another server can continue it.
+    Stock(Counted, Box<Reader>),
+    /// A stream from any other server.
     Counted(Counted),
     /// A whole answer from a server without an agent.
     Json(Counted, Vec<u8>),
@@ -41,6 +50,8 @@ pub(crate) struct Batch {
     /// Set if the server reported a better number than the head.
     pub(crate) prompt_tokens: Option<u64>,
     pub(crate) cached_tokens: u64,
+    /// The position counts chunks, because the server has not counted tokens.
+    pub(crate) is_estimated: bool,
     /// The number of tokens that the agent counted in this stream. It comes at the end.
     pub(crate) witness: Option<u64>,
     /// The offset in `events` of the event with the `finish_reason`.
@@ -54,6 +65,8 @@ pub(crate) enum StreamError {
     Upstream(#[from] UpstreamError),
     #[error("an event does not continue the stream")]
     Chain(#[from] StreamBroken),
+    #[error(transparent)]
+    Differs(#[from] Differs),
     #[error("an event has no id")]
     NoId,
     #[error("the node reported {0}")]
@@ -77,7 +90,7 @@ impl StreamError {
         match self {
             Self::Upstream(error) => error.is_from_node(),
             Self::EngineError | Self::NotServed(_) | Self::Refused { .. } | Self::Reported(_) => true,
-            Self::Chain(_) | Self::NoId | Self::WrongFormat | Self::TooLong => false,
+            Self::Chain(_) | Self::Differs(_) | Self::NoId | Self::WrongFormat | Self::TooLong => false,
         }
     }
 
@@ -90,7 +103,7 @@ impl StreamError {
     pub(crate) fn outcome(&self) -> Outcome {
         match self {
             Self::Reported(failure) if !failure.is_fault() => Outcome::Unknown,
-            Self::NotServed(_) | Self::Refused { .. } => Outcome::Unknown,
+            Self::Differs(_) | Self::NotServed(_) | Self::Refused { .. } => Outcome::Unknown,
             _ => Outcome::Failed,
         }
     }
@@ -99,11 +112,29 @@ impl StreamError {
 impl Stream {
     pub(crate) fn new(upstream: Upstream, kind: Kind) -> Self {
         let batch = Batch::at(kind.start());
-        Self { upstream, kind, batch, is_done: false, last_load: None, reported: None }
+        Self {
+            upstream,
+            kind,
+            batch,
+            is_done: false,
+            last_load: None,
+            reported: None,
+            server: None,
+            model: None,
+        }
     }
 
-    pub(crate) fn kind(&self) -> &Kind {
-        &self.kind
+    pub(crate) fn of_server(
+        upstream: Upstream,
+        mut kind: Kind,
+        server: Arc<Server>,
+        model: &ModelName,
+    ) -> Self {
+        let model = server.config.served_as.contains_key(model).then(|| model.clone());
+        if let (Kind::Stock(_, reader), Some(model)) = (&mut kind, &model) {
+            reader.rename_model(model.as_str());
+        }
+        Self { server: Some(server), model, ..Self::new(upstream, kind) }
     }
 
     /// Waits until at least one more event has been read, or the stream is complete. Comments do not end the wait.
@@ -129,8 +160,11 @@ impl Stream {
         self.last_load
     }
 
-    /// Returns the events since the last call.
-    pub(crate) fn take(&mut self) -> Batch {
+    /// Returns the events since the last call, and adds them to the transcript if the answer has one.
+    pub(crate) fn take(&mut self, transcript: Option<&mut Transcript>) -> Batch {
+        if let Kind::Stock(_, reader) = &mut self.kind {
+            reader.commit(transcript);
+        }
         let next = Batch::at(self.batch.position);
         std::mem::replace(&mut self.batch, next)
     }
@@ -152,23 +186,27 @@ impl Stream {
                 self.batch.witness = comment.and_then(witness_of_comment).or(self.batch.witness);
             }
             let Some(data) = data else { continue };
-            if data == DONE {
-                advanced = true;
-                self.is_done = true;
-                break;
-            }
-            match &mut self.kind {
+            let is_done = data == DONE;
+            let read = match &mut self.kind {
+                Kind::Stock(counted, reader) => self.batch.read_stock(reader, counted, data),
+                _ if is_done => Ok(true),
                 Kind::Proven(_) => {
-                    self.batch.prove(id, data)?;
-                    advanced = true;
+                    self.batch.prove(id, data).map(|()| true).inspect(|_| self.batch.add(data))
                 }
-                Kind::Counted(counted) => {
-                    advanced |= counted.chunk(data)?;
+                Kind::Counted(counted) | Kind::Json(counted, _) => counted.chunk(data).inspect(|_| {
+                    let renamed = self.model.as_ref().and_then(|model| with_model(data, model.as_str()));
                     self.batch.count(counted);
-                }
-                Kind::Json(..) => {}
+                    self.batch.add(renamed.as_deref().unwrap_or(data));
+                }),
+            };
+            match (&self.server, &read) {
+                (Some(server), Ok(true)) => server.note_output(),
+                (Some(server), Ok(false)) if self.kind.is_replaying() => server.note_output(),
+                (Some(server), Err(StreamError::EngineError)) => drop(server.note_error(500, data)),
+                _ => {}
             }
-            self.batch.add(data);
+            advanced |= read? || is_done;
+            self.is_done = is_done;
         }
         // Events before the failure are delivered first.
         match self.reported {
@@ -183,7 +221,8 @@ impl Stream {
             return if json.len() <= JSON_BYTES_MAX { Ok(()) } else { Err(StreamError::TooLong) };
         }
         counted.whole(json)?;
-        self.batch.events = std::mem::take(json);
+        let renamed = self.model.as_ref().and_then(|model| with_model(json, model.as_str()));
+        self.batch.events = renamed.unwrap_or_else(|| std::mem::take(json));
         self.batch.count(counted);
         self.is_done = true;
         Ok(())
@@ -194,7 +233,16 @@ impl Batch {
     pub(crate) fn at(position: StreamPosition) -> Self {
         let (token_ids, events) = (Vec::new(), Vec::new());
         let (prompt_tokens, witness, finish_at) = (None, None, None);
-        Self { position, token_ids, events, prompt_tokens, cached_tokens: 0, witness, finish_at }
+        Self {
+            position,
+            token_ids,
+            events,
+            prompt_tokens,
+            cached_tokens: 0,
+            is_estimated: false,
+            witness,
+            finish_at,
+        }
     }
 
     fn prove(&mut self, id: Option<&[u8]>, data: &[u8]) -> Result<(), StreamError> {
@@ -209,10 +257,32 @@ impl Batch {
         Ok(())
     }
 
+    /// Adds an event of a stock engine. Returns whether it had a token for the client.
+    fn read_stock(
+        &mut self,
+        reader: &mut Reader,
+        counted: &mut Counted,
+        data: &[u8],
+    ) -> Result<bool, StreamError> {
+        let (before, mut has_content) = (reader.completion_tokens(), false);
+        let emit = |chunk: &str, audience| {
+            has_content |= counted.chunk(chunk.as_bytes())?;
+            if audience == Audience::Client {
+                self.add(chunk.as_bytes());
+            }
+            Ok::<_, StreamError>(())
+        };
+        if data == DONE { reader.end(emit) } else { reader.read(data, emit) }?;
+        counted.ids(reader.prompt_tokens(), reader.completion_tokens());
+        self.count(counted);
+        Ok(reader.has_caught_up() && (has_content || reader.completion_tokens() > before))
+    }
+
     fn count(&mut self, counted: &Counted) {
         self.position = counted_position(counted);
         self.prompt_tokens = counted.reported_prompt();
         self.cached_tokens = counted.cached_tokens;
+        self.is_estimated = !counted.is_exact();
     }
 
     fn add(&mut self, data: &[u8]) {
@@ -224,11 +294,18 @@ impl Batch {
 }
 
 impl Kind {
+    /// Whether the server is still generating again what the client already has.
+    fn is_replaying(&self) -> bool {
+        matches!(self, Self::Stock(_, reader) if !reader.has_caught_up())
+    }
+
     /// The position at which the answer begins or continues.
     pub(crate) fn start(&self) -> StreamPosition {
         match self {
             Self::Proven(start) => *start,
-            Self::Counted(counted) | Self::Json(counted, _) => counted_position(counted),
+            Self::Stock(counted, _) | Self::Counted(counted) | Self::Json(counted, _) => {
+                counted_position(counted)
+            }
         }
     }
 }
@@ -239,7 +316,7 @@ fn finishes(data: &[u8]) -> bool {
     reasons.any(|at| data.get(at + FINISHES.needle().len()).is_some_and(|first| *first != b'"'))
 }
 
-/// A position that only counts tokens. Without token ids, no other node can continue from it.
+/// A position that only counts tokens. No agent can continue from it.
 fn counted_position(counted: &Counted) -> StreamPosition {
     static NO_TOKENS: LazyLock<PrefixHash> = LazyLock::new(|| PrefixHash::of_prompt(&[]));
     StreamPosition::at(counted.completion_tokens, *NO_TOKENS)

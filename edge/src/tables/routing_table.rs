@@ -176,10 +176,11 @@ mod tests {
             key: key.parse().unwrap(),
             zone: "a".parse().unwrap(),
             kind: NodeKind::OpenAi(intent::OpenAiServer {
-                base_url: "http://vllm:8000/v1".parse().unwrap(),
-                models: models.iter().map(|model| model.parse().unwrap()).collect(),
                 slots: 8,
-                secret: None,
+                ..intent::OpenAiServer::new(
+                    "http://vllm:8000/v1".parse().unwrap(),
+                    models.iter().map(|model| model.parse().unwrap()).collect(),
+                )
             }),
         }))
     }

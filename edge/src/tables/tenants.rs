@@ -14,8 +14,11 @@ use std::mem;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use subtle::ConstantTimeEq;
-use types::intent::{Key, Kind, Limits, NearLimit, OnStale, Policy, Resource, ResourceId, Resume, Stored};
-use types::{ApiKey, KeyId, Priority, RegionName, TenantName, UnixMs};
+use types::intent::{
+    EnginePriority, Key, Kind, Limits, NearLimit, OnStale, Policy, PromptCache, Resource, ResourceId, Resume,
+    Stored,
+};
+use types::{ApiKey, KeyId, ModelName, Priority, RegionName, TenantName, UnixMs};
 
 #[derive(Debug, Default)]
 pub(crate) struct TenantTable {
@@ -275,6 +278,24 @@ impl Caller {
             each(&|| Subject::Model(name.clone()), limits);
         }
         each(&|| Subject::Key(self.key.id), &self.key.limits);
+    }
+
+    pub(crate) fn engine_priority(&self) -> EnginePriority {
+        self.policy().map_or(EnginePriority::default(), |policy| policy.engine_priority)
+    }
+
+    pub(crate) fn prompt_cache(&self) -> PromptCache {
+        self.policy().map_or(PromptCache::default(), |policy| policy.prompt_cache)
+    }
+
+    /// The tenant's own names for models.
+    pub(crate) fn aliases(&self) -> impl Iterator<Item = &ModelName> {
+        self.policy().into_iter().flat_map(|policy| policy.aliases.keys())
+    }
+
+    /// The model that a name stands for. Scopes, limits and usage all go by that model.
+    pub(crate) fn resolve<'a>(&'a self, name: &'a str) -> &'a str {
+        self.policy().and_then(|policy| policy.aliases.get(name)).map_or(name, ModelName::as_str)
     }
 
     /// The key that the request was sent with.

@@ -49,6 +49,7 @@ struct Stage {
     replies: Mutex<VecDeque<Reply>>,
     seen: Mutex<Vec<Seen>>,
     cue: Notify,
+    asked: Notify,
     left: Notify,
     probed: Notify,
 }
@@ -83,6 +84,10 @@ impl Server {
         self.stage.cue.notify_one();
     }
 
+    pub async fn until_asked(&self) {
+        tokio::time::timeout(SOON, self.stage.asked.notified()).await.expect("no request");
+    }
+
     pub async fn until_left(&self) {
         tokio::time::timeout(SOON, self.stage.left.notified())
             .await
@@ -99,10 +104,11 @@ impl Server {
             key: key.parse().unwrap(),
             zone: "a".parse().unwrap(),
             kind: NodeKind::OpenAi(OpenAiServer {
-                base_url: format!("http://{}/base/v1", self.address).parse().unwrap(),
-                models: vec!["m".parse().unwrap()],
                 slots,
-                secret: None,
+                ..OpenAiServer::new(
+                    format!("http://{}/base/v1", self.address).parse().unwrap(),
+                    vec!["m".parse().unwrap()],
+                )
             }),
         }))
     }
@@ -185,6 +191,7 @@ async fn serve(stage: Arc<Stage>, mut stream: TcpStream, connection: usize) -> O
         let reply = stage.replies.lock().unwrap().pop_front();
         let reply = reply.unwrap_or_else(|| Reply::events(&[OPENING, ONE, TWO, DONE]));
         stream.write_all(&reply.bytes).await.ok()?;
+        stage.asked.notify_one();
         if let Some((after, rest)) = reply.rest {
             tokio::time::sleep(after).await;
             stream.write_all(&rest).await.ok()?;

@@ -246,6 +246,7 @@ async fn a_prompt_costs_what_the_server_counted_for_others_like_it() {
     server.will([Reply::json(200, "", counted), Reply::unended(&[ONE]).then_hang()]);
     // As long as the stream's.
     assert_eq!(world.ask(r#", "stream":null"#).await.status, 200);
+    assert_eq!(tokens(&world).await.0, "7");
     let (_, _, mut answer) = world.begin("anyone", STREAM).await;
     answer.frame().await.unwrap().unwrap();
     drop(answer);
@@ -358,10 +359,12 @@ async fn connections_are_reused_and_dead_ones_cause_no_errors() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_leaves_closes_the_servers_connection() {
     let (world, server) = world().await;
-    for reply in [Reply::unended(&[ONE]).then_hang(), Reply::unended(&[]).then_hang()] {
-        server.will([reply]);
-        let begun = tokio::time::timeout(Duration::from_millis(200), world.begin("anyone", STREAM)).await;
-        drop(begun);
+    for has_token in [false, true] {
+        server.will([Reply::unended(if has_token { &[ONE] } else { &[] }).then_hang()]);
+        tokio::select! {
+            _ = world.begin("anyone", STREAM) => {}
+            () = server.until_asked(), if !has_token => {}
+        }
         server.until_left().await;
     }
 }

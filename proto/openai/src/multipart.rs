@@ -52,6 +52,14 @@ pub fn field<'a>(content_type: &str, body: &'a [u8], name: &str) -> Result<Optio
     }
 }
 
+/// The form with another value for a field. `None` if it does not have the field, or is invalid.
+pub fn with_field(content_type: &str, body: &[u8], name: &str, value: &str) -> Option<Vec<u8>> {
+    let old = field(content_type, body, name).ok()??;
+    // The value is borrowed from `body`, so the difference is its offset.
+    let start = old.as_ptr() as usize - body.as_ptr() as usize;
+    Some([&body[..start], value.as_bytes(), &body[start + old.len()..]].concat())
+}
+
 fn boundary(content_type: &str) -> Option<&str> {
     let mut found = None;
     for parameter in content_type.split(';').skip(1) {

@@ -1,6 +1,6 @@
 //! The fields of a request that the edge needs for routing, admission and forwarding.
 //!
-//! The edge never edits a body. All other fields reach the engine unchanged, which validates them.
+//! The engine validates all other fields.
 
 use crate::depth;
 use crate::error::{BadRequest, parse};
@@ -21,6 +21,8 @@ pub struct RequestView {
     /// Number of answers.
     pub n: u64,
     pub seed: Option<i64>,
+    /// Whether it has `priority` or `cache_salt`, which are subject to the tenant's policy.
+    pub has_policy_fields: bool,
 }
 
 impl RequestView {
@@ -38,6 +40,7 @@ impl RequestView {
             max_tokens: wire.max_completion_tokens.or(wire.max_tokens),
             n,
             seed: wire.seed,
+            has_policy_fields: wire.priority.is_some() || wire.cache_salt.is_some(),
         })
     }
 }
@@ -67,6 +70,8 @@ struct Wire<'a> {
     max_completion_tokens: Option<u64>,
     n: Option<u64>,
     seed: Option<i64>,
+    priority: Option<IgnoredAny>,
+    cache_salt: Option<IgnoredAny>,
     // Not needed, but named here so that duplicates are rejected.
     #[serde(rename = "messages")]
     _messages: Option<IgnoredAny>,

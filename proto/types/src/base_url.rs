@@ -3,6 +3,7 @@
 use crate::text::text_form;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -62,6 +63,17 @@ impl BaseUrl {
     /// The prefix of all endpoints, such as `/v1`. May be empty.
     pub fn path(&self) -> &str {
         &self.text[usize::from(self.authority_end)..]
+    }
+
+    /// Whether nobody else can read what is sent to this address. A name other than `localhost` may lead to any address.
+    ///
+    /// Voters judge old logs by this, so it must never change.
+    pub fn is_confidential(&self) -> bool {
+        let is_private = |ip: IpAddr| match ip.to_canonical() {
+            IpAddr::V4(ip) => ip.is_loopback() || ip.is_private(),
+            IpAddr::V6(ip) => ip.is_loopback() || ip.is_unique_local(),
+        };
+        self.is_tls() || self.host() == "localhost" || self.host().parse().is_ok_and(is_private)
     }
 
     fn scheme(&self) -> &'static str {

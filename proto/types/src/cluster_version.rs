@@ -9,7 +9,8 @@ use std::fmt;
 /// | Version | Since | What it adds |
 /// |---|---|---|
 /// | 1 | 9206a04 | |
-/// | 2 | the commit that added this table | checksums of the state; removals are remembered; members can change; restores are confirmed |
+/// | 2 | 07dd50e | checksums of the state; removals are remembered; members can change; restores are confirmed |
+/// | 3 | the commit that added this row | `served_as` and `key` of nodes; `aliases`, `engine_priority` and `prompt_cache` of policies |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -19,8 +20,10 @@ impl ClusterVersion {
     pub const REMEMBERS_REMOVALS: Self = Self(2);
     /// From this version on, operators can confirm that subscribers follow a restored cluster.
     pub const CONFIRMS_RESTORES: Self = Self(2);
+    /// From this version on, nodes and policies have the fields for stock engines.
+    pub const ADAPTS_REQUESTS: Self = Self(3);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(2);
+    pub const NEWEST: Self = Self(3);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

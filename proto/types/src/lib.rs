@@ -29,6 +29,8 @@ pub mod money;
 pub mod name;
 pub mod resume;
 pub mod roll_up;
+pub mod server_key;
+pub mod server_status;
 mod text;
 pub mod time;
 pub mod units;
@@ -49,8 +51,12 @@ pub use limit_id::{CREDIT_PER_TOKEN, Draw, LimitId, Subject};
 pub use load::{LoadFrame, LoadState};
 pub use majority::loss_of_voters;
 pub use money::{BadAmount, Money, PerMillion, Price};
-pub use name::{BadName, ModelName, NodeName, PolicyName, RegionName, SecretName, TenantName, ZoneName};
+pub use name::{
+    BadName, ModelName, NodeName, PolicyName, RegionName, SecretName, ServedName, TenantName, ZoneName,
+};
 pub use resume::{BadResume, ResumeLine};
+pub use server_key::{BadServerKey, ServerKey};
+pub use server_status::{Condition, ServerStatus};
 pub use time::{Monotonic, UnixMs};
 pub use units::{Place, Priority};
 pub use version::{BadVersion, ModelVersion};

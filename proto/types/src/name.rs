@@ -74,6 +74,8 @@ names! {
     TenantName, "tenant", "[a-z][a-z0-9-]{0,31}", is_label;
     /// The name that clients request. A deployment maps it to a model version.
     ModelName, "model", "[A-Za-z0-9][A-Za-z0-9._:/-]{0,127}", is_model;
+    /// What a server without an agent calls a model, such as the path of its weights.
+    ServedName, "served", "[^[:cntrl:]]{1,512}", is_served;
     /// An environment variable of an edge. The prefix ensures that no other variable can be sent to a server.
     SecretName, "secret", "RHUMB_SECRET_[A-Z0-9_]{1,64}", is_secret;
 }
@@ -88,6 +90,10 @@ fn is_model(name: &str) -> bool {
     name.len() <= 128
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._:/-".contains(&byte))
+}
+
+fn is_served(name: &str) -> bool {
+    (1..=512).contains(&name.len()) && !name.contains(char::is_control)
 }
 
 fn is_secret(name: &str) -> bool {

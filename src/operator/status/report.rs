@@ -1,5 +1,6 @@
 //! What `rhumb status` prints about a cluster, from what its voters answered.
 
+use super::servers::Servers;
 use crate::moment;
 use crate::table::table;
 use client::VoterAddress;
@@ -10,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::time::Duration;
 use types::intent::{Drain, DrainScope, NodeKey, NodeKind, Resource, Stored};
-use types::{ClusterVersion, LoadState, RegionName, loss_of_voters};
+use types::{ClusterVersion, Condition, LoadState, RegionName, loss_of_voters};
 
 /// A voter's answer, or why there is none.
 pub struct Answer {
@@ -36,6 +37,8 @@ pub struct Report {
     /// Null if no voter answers.
     regions: Option<Vec<Region>>,
     nodes: Option<Vec<Node>>,
+    /// More about the nodes without an agent.
+    servers: Servers,
     drains: Option<Vec<Drain>>,
 }
 
@@ -92,7 +95,7 @@ enum State {
     Degraded,
     /// The agent has not reported for some seconds.
     Down,
-    /// Only edges know: servers without an agent do not report.
+    /// No voter has a report about it.
     Unknown,
 }
 
@@ -115,7 +118,12 @@ struct Voters<'a> {
 
 impl Report {
     /// `resources` and `reports` are `None` if no voter could tell.
-    pub fn of(answers: &[Answer], resources: Option<&[Stored]>, reports: Option<&[NodeReport]>) -> Self {
+    pub fn of(
+        answers: &[Answer],
+        resources: Option<&[Stored]>,
+        reports: Option<&[NodeReport]>,
+        servers: Servers,
+    ) -> Self {
         let voters = Voters::of(answers);
         let current = answers.iter().filter(|answer| voters.is_current(answer));
         let listed: Vec<Voter> = current.map(|answer| voters.voter(answer)).collect();
@@ -127,7 +135,8 @@ impl Report {
             };
             stored.iter().filter_map(drain).collect()
         });
-        let nodes = resources.map(|stored| nodes(stored, drains.as_deref().unwrap_or_default(), reports));
+        let nodes =
+            resources.map(|stored| nodes(stored, drains.as_deref().unwrap_or_default(), reports, &servers));
         let regions = resources.zip(nodes.as_deref()).map(|(stored, nodes)| regions(stored, nodes));
         let are_well = |regions: &Vec<Region>| {
             regions.iter().all(|region| !matches!(region.state, State::Degraded | State::Down))
@@ -149,6 +158,7 @@ impl Report {
             voters: listed,
             regions,
             nodes,
+            servers,
             drains,
         }
     }
@@ -156,7 +166,9 @@ impl Report {
     pub fn text(&self) -> String {
         let mut text = self.voters_table();
         if let (Some(regions), Some(nodes), Some(drains)) = (&self.regions, &self.nodes, &self.drains) {
-            for table in [regions_table(regions), nodes_table(nodes), drains_table(drains)] {
+            for table in
+                [regions_table(regions), nodes_table(nodes), self.servers.text(), drains_table(drains)]
+            {
                 text.extend(table.map(|table| format!("\n{table}")));
             }
         }
@@ -311,19 +323,29 @@ fn full_name(member: &MemberStatus) -> String {
     format!("{}/{}", member.region, member.name)
 }
 
-fn nodes(stored: &[Stored], drains: &[Drain], reports: Option<&[NodeReport]>) -> Vec<Node> {
+fn nodes(
+    stored: &[Stored],
+    drains: &[Drain],
+    reports: Option<&[NodeReport]>,
+    servers: &Servers,
+) -> Vec<Node> {
     let drained: BTreeSet<&DrainScope> = drains.iter().map(|drain| &drain.scope).collect();
     let heard: BTreeMap<&NodeKey, &NodeReport> =
         reports.unwrap_or_default().iter().map(|report| (&report.node, report)).collect();
     let node = |stored: &Stored| {
         let Resource::Node(node) = &stored.resource else { return None };
-        let report = heard.get(&node.key);
+        let (report, server) = (heard.get(&node.key), servers.get(&node.key));
         let loads = report.map(|report| report.loads.as_slice()).unwrap_or_default();
         let is_drained = drained.contains(&DrainScope::Node(node.key.clone()))
             || drained.contains(&DrainScope::Region(node.key.region.clone()));
         let state = match (&node.kind, report) {
             _ if is_drained => State::Drained,
-            (NodeKind::OpenAi(_), _) => State::Unknown,
+            (NodeKind::OpenAi(_), _) => match server.map(|server| server.state) {
+                None | Some(Condition::Unknown) => State::Unknown,
+                Some(Condition::Serving) => State::Serving,
+                Some(Condition::Down) => State::Down,
+                Some(_) => State::Degraded,
+            },
             (NodeKind::Agent(_), None) if reports.is_none() => State::Unknown,
             (NodeKind::Agent(_), None) => State::Down,
             (NodeKind::Agent(_), Some(_)) if loads.is_empty() => State::Idle,
@@ -336,8 +358,12 @@ fn nodes(stored: &[Stored], drains: &[Drain], reports: Option<&[NodeReport]>) ->
             name: node.key.clone(),
             state,
             replicas: sum(|load| load.replicas),
-            queued: sum(|load| load.queued),
-            running: sum(|load| load.running),
+            queued: server
+                .and_then(|server| server.queued)
+                .map_or_else(|| sum(|load| load.queued), u64::from),
+            running: server
+                .and_then(|server| server.running)
+                .map_or_else(|| sum(|load| load.running), u64::from),
         })
     };
     stored.iter().filter_map(node).collect()
@@ -483,8 +509,12 @@ mod tests {
     fn a_whole_cluster_is_healthy() {
         let answers = [1, 2, 3].map(|id| answer(id, Ok(reply(id, 1, 0))));
         let resources = [region("us-east"), node("us-east/n1")];
-        let report =
-            Report::of(&answers, Some(&resources), Some(&[report("us-east/n1", LoadState::Serving)]));
+        let report = Report::of(
+            &answers,
+            Some(&resources),
+            Some(&[report("us-east/n1", LoadState::Serving)]),
+            Servers::default(),
+        );
         assert!(report.healthy && report.consequence.is_none());
         assert_eq!(
             report.text(),
@@ -506,7 +536,7 @@ mod tests {
             let others = [1, 2].map(|id| answer(id, Ok(reply(id, 2, silent))));
             let answers: Vec<Answer> =
                 others.into_iter().chain([answer(3, Err("connection refused"))]).collect();
-            Report::of(&answers, Some(&[]), Some(&[]))
+            Report::of(&answers, Some(&[]), Some(&[]), Servers::default())
         };
         let report = lost(340);
         assert!(!report.healthy);
@@ -533,13 +563,18 @@ mod tests {
         };
         let others = [1, 2].map(|id| answer(id, Ok(removed(reply(id, 1, 340)))));
         let answers: Vec<Answer> = others.into_iter().chain([answer(3, Err("connection refused"))]).collect();
-        let report = Report::of(&answers, Some(&[]), Some(&[]));
+        let report = Report::of(&answers, Some(&[]), Some(&[]), Servers::default());
         assert!(report.healthy && report.voters.len() == 2, "{}", report.text());
     }
 
     #[test]
     fn a_stopped_control_plane_still_has_a_report() {
-        let report = Report::of(&[1, 2, 3].map(|id| answer(id, Err("connection refused"))), None, None);
+        let report = Report::of(
+            &[1, 2, 3].map(|id| answer(id, Err("connection refused"))),
+            None,
+            None,
+            Servers::default(),
+        );
         let json = serde_json::to_value(&report).unwrap();
         assert_eq!((&json["healthy"], &json["regions"]), (&false.into(), &serde_json::Value::Null));
         assert_eq!(json["voters"][2]["name"], "ap-south/c1");
@@ -552,7 +587,7 @@ mod tests {
         only.members[1].silent_ms = Some(50_000);
         let dead = [2, 3].map(|id| answer(id, Err("no answer")));
         let answers: Vec<Answer> = std::iter::once(answer(1, Ok(only))).chain(dead).collect();
-        let report = Report::of(&answers, Some(&[region("us-east")]), Some(&[]));
+        let report = Report::of(&answers, Some(&[region("us-east")]), Some(&[]), Servers::default());
         assert!(!report.healthy && report.leader.is_none() && report.regions.is_some());
         assert!(report.text().contains("has no leader"), "{}", report.text());
     }
@@ -580,7 +615,7 @@ mod tests {
         let resources = [node("us-east/n1"), node("us-east/n2"), node("us-east/n3")];
         let reports = [report("us-east/n3", LoadState::Starting)];
         let states = |reports| {
-            let nodes = nodes(&resources, std::slice::from_ref(&drain), reports);
+            let nodes = nodes(&resources, std::slice::from_ref(&drain), reports, &Servers::default());
             nodes.iter().map(|node| node.state).collect::<Vec<_>>()
         };
         assert_eq!(states(Some(&reports[..])), [State::Down, State::Drained, State::Degraded]);

@@ -333,6 +333,7 @@ impl Request {
             prefix: &self.prefix,
             tried,
             purpose,
+            family: routing::Family::Agents,
         }
     }
 }

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use identity::{Name, Role};
 use proto::signal::NodeReport;
 use proto::v1;
+use proto::v1::servers_client::ServersClient;
 use proto::v1::signal_client::SignalClient;
 use proto::v1::subscriber_message::Message;
 use proto::v1::update::Content;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
+use types::ServerStatus;
 use types::intent::{Kind, Stored};
 
 /// A voter that was asked for its status.
@@ -78,6 +80,18 @@ impl AskedVoter {
         // One invalid report must not hide all others.
         Ok(reports.filter_map(|report| NodeReport::try_from(report).ok()).collect())
     }
+}
+
+/// What edges report about servers without an agent, from all voters that answer.
+pub async fn servers(voters: &[AskedVoter]) -> Vec<ServerStatus> {
+    let list = async |voter: &AskedVoter| {
+        let mut client = ServersClient::new(voter.channel.clone())
+            .max_decoding_message_size(proto::servers::MESSAGE_BYTES_MAX);
+        let listed = timeout(ANSWER_MAX, client.list(v1::ListServersRequest {})).await.ok()?.ok()?;
+        Some(Vec::from(listed.into_inner()))
+    };
+    let lists = join_all(voters.iter().filter(|voter| voter.reply.is_ok()).map(list)).await;
+    ServerStatus::merge(lists.iter().flatten().flatten())
 }
 
 /// A voter that has moved answers at one of the addresses where it was asked.

@@ -88,10 +88,11 @@ pub fn node(region: &str) -> Resource {
 
 pub fn server(region: &str, models: &[&str]) -> OpenAiServer {
     OpenAiServer {
-        base_url: format!("http://vllm.{region}:8000/v1").parse().unwrap(),
-        models: models.iter().map(|model| model.parse().unwrap()).collect(),
         slots: 64,
-        secret: None,
+        ..OpenAiServer::new(
+            format!("http://vllm.{region}:8000/v1").parse().unwrap(),
+            models.iter().map(|model| model.parse().unwrap()).collect(),
+        )
     }
 }
 

@@ -1,11 +1,11 @@
 //! How writes change the tables.
 
-use crate::world::{World, delete, deployment, drain, id, key, put, tenant};
-use state::{Command, Head, Record, State, plan};
+use crate::world::{World, delete, deployment, drain, id, key, openai_node, put, server, tenant};
+use state::{Command, Head, Record, State, admission, plan};
 use types::intent::{
-    ClientId, Event, Expect, Incarnation, Limits, Reason, Resource, Restore, Revision, Write,
+    ClientId, Event, Expect, Incarnation, Limits, OpenAiServer, Reason, Resource, Restore, Revision, Write,
 };
-use types::{ClusterVersion, UnixMs};
+use types::{ClusterVersion, ServerKey, UnixMs};
 
 fn write(client: u8, sequence: u64, resource: Resource) -> Command {
     let changes = vec![put(Expect::Anything, resource)];
@@ -140,4 +140,30 @@ fn expired_drains_are_deleted() {
     world.write(lifts).unwrap();
     assert!(world.state.get(&id("drain/us-east")).is_none());
     assert!(world.state.get(&id("drain/eu-west/n1")).is_some());
+}
+
+#[test]
+fn a_servers_key_needs_version_3_and_survives_a_write_of_what_operators_see() {
+    let mut world = World::new();
+    let node = |url: &str, key: &ServerKey, slots| {
+        let (base_url, key) = (url.parse().unwrap(), Some(key.clone()));
+        openai_node("us-east", OpenAiServer { base_url, key, slots, ..server("us-east", &["house"]) })
+    };
+    let (key, hidden) = (&"sk-1".parse().unwrap(), &ServerKey::Hidden);
+    let first = node("https://a/v1", key, 1);
+    let Command::Write(asked) = write(9, 1, first.clone()) else { unreachable!() };
+    let _ = world.apply(Command::RaiseVersion(ClusterVersion::CHANGES_MEMBERS));
+    assert!(admission::check(&world.state, &asked)[0].to_string().contains("raise-version"));
+    let _ = world.apply(Command::RaiseVersion(ClusterVersion::ADAPTS_REQUESTS));
+    assert_eq!(admission::check(&world.state, &asked), []);
+
+    world.put(vec![first.clone()]).unwrap();
+    world.put(vec![node("https://a/v1", hidden, 2)]).unwrap();
+    let stored = world.state.get(&first.id()).unwrap();
+    assert_eq!(stored.resource, node("https://a/v1", key, 2));
+    assert_eq!(stored.redacted().resource, node("https://a/v1", hidden, 2));
+    assert!(!format!("{stored:?}").contains("sk-1"));
+    for leak in [node("https://b/v1", hidden, 2), node("http://a/v1", key, 2)] {
+        assert_eq!(world.put(vec![leak]).unwrap_err()[0].field, "key");
+    }
 }

@@ -58,6 +58,7 @@ fn request() -> RouteRequest<'static> {
         prefix: &[],
         tried: &[],
         purpose: Purpose::First,
+        family: Family::Agents,
     }
 }
 

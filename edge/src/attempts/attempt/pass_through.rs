@@ -84,7 +84,14 @@ impl<'a> Attempt<'a> {
         let internal = self.headers(left);
         let mut headers = vec![("content-type", request.content_type.as_str())];
         headers.extend(internal.iter().map(|(name, value)| (*name, value.as_str())));
-        let (entry, body) = (&self.lease.entry, self.body.clone());
+        let entry = &self.lease.entry;
+        let body = match &self.lease.server {
+            Some(server) => {
+                let engine = server.run().and_then(|run| run.engine());
+                self.adapted_body(server, engine, &request.content_type).await?
+            }
+            None => self.body.clone(),
+        };
         let sent = edge.upstreams.send(entry, "POST", request.path, &headers, body, left).await;
         let sent = sent.map_err(Failed::after_sending)?;
         if let NodeKind::Agent(_) = entry.kind {
@@ -106,12 +113,12 @@ impl<'a> Attempt<'a> {
         let has_no_room = status == 429
             || (is_server && status == 503)
             || failure.is_some_and(|failure| !failure.is_fault());
-        // These concern this edge's key, not the client's, or the server's own slowness.
-        let rejects_edge = is_server && matches!(status, 401 | 403 | 407 | 408);
+        // These concern this edge's account, not the client's, or the server's own slowness.
+        let rejects_edge = is_server && matches!(status, 401..=403 | 407 | 408);
         // Clients cannot follow a redirect inside the network. It does not count as a failure: otherwise requests for a
         // missing path could open the server's circuit breaker for all clients.
         let is_redirect = (300..400).contains(&status);
-        let did_nothing = has_no_room || matches!(status, 401 | 403 | 407 | 503);
+        let did_nothing = has_no_room || matches!(status, 401..=403 | 407 | 503);
         if reported.is_some() || has_no_room || rejects_edge || is_redirect || status >= 500 {
             return Err(Failed::Node(NodeFailed {
                 reason: format!("{} answered {status}", self.lease.node.region),

@@ -1,21 +1,22 @@
 //! The kinds of resources and their fields. Numbers are integers, so that all replicas compute the same results.
 
 use super::limits::Limits;
+use super::node::Node;
 use super::rare::Rare;
-use super::resource_id::{DrainScope, Kind, NodeKey, ResourceId};
+use super::resource_id::{DrainScope, Kind, ResourceId};
 use super::revision::Revision;
-use super::treatment::{NearLimit, OnStale};
+use super::treatment::{EnginePriority, NearLimit, OnStale, PromptCache};
 use crate::api_key::KeyHash;
-use crate::base_url::BaseUrl;
 use crate::id::KeyId;
 use crate::money::Price;
-use crate::name::{ModelName, PolicyName, RegionName, SecretName, TenantName, ZoneName};
+use crate::name::{ModelName, PolicyName, RegionName, TenantName, ZoneName};
+use crate::server_key::ServerKey;
 use crate::time::UnixMs;
 use crate::units::{Place, Priority};
 use crate::version::ModelVersion;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// An independent failure domain with a location.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,157 +37,6 @@ pub struct Zone {
     pub name: ZoneName,
 }
 
-/// A server that answers requests.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "NodeFields", into = "NodeFields")]
-pub struct Node {
-    pub key: NodeKey,
-    pub zone: ZoneName,
-    pub kind: NodeKind,
-}
-
-/// How a node is reached.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum NodeKind {
-    Agent(Agent),
-    OpenAi(OpenAiServer),
-}
-
-/// A host that is managed by a region agent.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Agent {
-    /// The address for connections from edges.
-    pub ingress: SocketAddr,
-    /// The name that its certificate must be valid for.
-    pub server_name: String,
-}
-
-/// An OpenAI-compatible server without a region agent, such as an existing vLLM or a hosted service.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OpenAiServer {
-    pub base_url: BaseUrl,
-    /// The models that it serves. The names must be the same as in Rhumb, because edges never edit a request body.
-    pub models: Vec<ModelName>,
-    /// How many requests each edge sends to it at once.
-    pub slots: u32,
-    /// Name of the edge's environment variable that holds the server's API key. Absent: requests are sent without a
-    /// key.
-    pub secret: Option<SecretName>,
-}
-
-/// All fields of a node as written in TOML or JSON. Which ones are required depends on `kind`.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NodeFields {
-    node: NodeKey,
-    zone: ZoneName,
-    /// `agent` if absent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    kind: Option<NodeKindName>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    ingress: Option<SocketAddr>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    server_name: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    base_url: Option<BaseUrl>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    models: Option<Vec<ModelName>>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    slots: Option<u32>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    secret: Option<SecretName>,
-}
-
-#[derive(Clone, Copy, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum NodeKindName {
-    Agent,
-    OpenAi,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum BadNode {
-    #[error("missing field `{0}`")]
-    Missing(&'static str),
-    #[error("a node of kind {kind} has no field `{field}`")]
-    Foreign { kind: &'static str, field: &'static str },
-}
-
-impl TryFrom<NodeFields> for Node {
-    type Error = BadNode;
-
-    fn try_from(fields: NodeFields) -> Result<Self, BadNode> {
-        let NodeFields { node: key, zone, kind, ingress, server_name, base_url, models, slots, secret } =
-            fields;
-        let refuse = |kind, fields: &[(&'static str, bool)]| match fields.iter().find(|(_, there)| *there) {
-            Some((field, _)) => Err(BadNode::Foreign { kind, field }),
-            None => Ok(()),
-        };
-        let kind = match kind.unwrap_or(NodeKindName::Agent) {
-            NodeKindName::Agent => {
-                let unexpected = [
-                    ("base_url", base_url.is_some()),
-                    ("models", models.is_some()),
-                    ("slots", slots.is_some()),
-                    ("secret", secret.is_some()),
-                ];
-                refuse("agent", &unexpected)?;
-                NodeKind::Agent(Agent {
-                    ingress: ingress.ok_or(BadNode::Missing("ingress"))?,
-                    server_name: server_name.ok_or(BadNode::Missing("server_name"))?,
-                })
-            }
-            NodeKindName::OpenAi => {
-                let unexpected = [("ingress", ingress.is_some()), ("server_name", server_name.is_some())];
-                refuse("openai", &unexpected)?;
-                NodeKind::OpenAi(OpenAiServer {
-                    base_url: base_url.ok_or(BadNode::Missing("base_url"))?,
-                    models: models.ok_or(BadNode::Missing("models"))?,
-                    slots: slots.unwrap_or(OpenAiServer::SLOTS),
-                    secret,
-                })
-            }
-        };
-        Ok(Self { key, zone, kind })
-    }
-}
-
-impl From<Node> for NodeFields {
-    fn from(node: Node) -> Self {
-        let Node { key: node, zone, kind } = node;
-        let mut fields = Self {
-            node,
-            zone,
-            kind: None,
-            ingress: None,
-            server_name: None,
-            base_url: None,
-            models: None,
-            slots: None,
-            secret: None,
-        };
-        match kind {
-            NodeKind::Agent(Agent { ingress, server_name }) => {
-                fields.ingress = Some(ingress);
-                fields.server_name = Some(server_name);
-            }
-            NodeKind::OpenAi(OpenAiServer { base_url, models, slots, secret }) => {
-                fields.kind = Some(NodeKindName::OpenAi);
-                fields.base_url = Some(base_url);
-                fields.models = Some(models);
-                fields.slots = Some(slots);
-                fields.secret = secret;
-            }
-        }
-        fields
-    }
-}
-
-impl OpenAiServer {
-    /// vLLM's default for concurrent sequences.
-    pub const SLOTS: u32 = 256;
-}
-
 /// How requests of the tenants that use this policy are treated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -205,6 +55,15 @@ pub struct Policy {
     /// What happens before a limit refuses requests. Absent: nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub near_limit: Option<NearLimit>,
+    /// What servers without an agent get as the `priority` of a request.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub engine_priority: EnginePriority,
+    /// Whose cached prompts a request may use at servers without an agent.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub prompt_cache: PromptCache,
+    /// More names that clients may request, and the model that each stands for.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub aliases: Rare<BTreeMap<ModelName, ModelName>>,
 }
 
 /// How a stream may continue after its engine failed.
@@ -359,6 +218,15 @@ pub struct Stored {
     pub created_unix_ms: UnixMs,
 }
 
+impl Stored {
+    /// The resource for everyone but edges: without the key of a server.
+    pub fn redacted(self: &Arc<Self>) -> Arc<Self> {
+        let Resource::Node(node) = &self.resource else { return self.clone() };
+        let Some(node) = node.with_key(ServerKey::Hidden) else { return self.clone() };
+        Arc::new(Self { resource: Resource::Node(Box::new(node)), ..**self })
+    }
+}
+
 impl Region {
     pub fn at(name: RegionName, place: Place) -> Self {
         let e6 = |degrees: f64| (degrees * 1e6).round() as i32;
@@ -379,6 +247,9 @@ impl Policy {
             resume: Resume::default(),
             on_stale: OnStale::default(),
             near_limit: None,
+            engine_priority: EnginePriority::default(),
+            prompt_cache: PromptCache::default(),
+            aliases: Rare::default(),
         }
     }
 }
@@ -446,6 +317,10 @@ impl Resource {
             Self::Drain(_) => Kind::Drain,
         }
     }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 #[cfg(test)]

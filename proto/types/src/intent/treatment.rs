@@ -1,4 +1,4 @@
-//! What a policy does with limits: near a limit, and while the quota allocator cannot be reached.
+//! The choices of a policy: what happens near a limit or without a quota allocator, and what engines are told.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -134,6 +134,49 @@ crate::text_enum! { OnStale {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("on_stale must be floor, hold or open")]
 pub struct BadOnStale;
+
+/// The field `priority`, by which vLLM and SGLang can order their queues.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum EnginePriority {
+    /// It is removed, so that no client can put itself first.
+    #[default]
+    Omit,
+    /// It is set by the class of the request.
+    Class,
+    /// It stays as the client wrote it.
+    Client,
+}
+
+/// The field `cache_salt`. The time to the first token reveals whether another request had the same prompt and salt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PromptCache {
+    /// Each tenant has its own salt.
+    #[default]
+    Tenant,
+    /// No salt is added, so all tenants with this setting share cached prompts.
+    Shared,
+}
+
+crate::text_enum! { EnginePriority {
+    Omit: "omit",
+    Class: "class",
+    Client: "client",
+} or BadEnginePriority }
+
+crate::text_enum! { PromptCache {
+    Tenant: "tenant",
+    Shared: "shared",
+} or BadPromptCache }
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("engine_priority must be omit, class or client")]
+pub struct BadEnginePriority;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("prompt_cache must be tenant or shared")]
+pub struct BadPromptCache;
 
 #[cfg(test)]
 mod tests {

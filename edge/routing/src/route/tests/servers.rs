@@ -1,15 +1,14 @@
-//! Servers without an agent: operators configure what they serve, and they report no load.
+//! Servers without an agent: operators configure what they serve, and edges observe how they are.
 
 use super::*;
+use crate::Observation;
 
 #[test]
 fn a_server_gets_only_its_models_and_no_more_than_its_slots() {
     let mut world = world();
     let server = OpenAiServer {
-        base_url: "http://vllm:8000/v1".parse().unwrap(),
-        models: vec!["m".parse().unwrap()],
         slots: 1,
-        secret: None,
+        ..OpenAiServer::new("http://vllm:8000/v1".parse().unwrap(), vec!["m".parse().unwrap()])
     };
     let node = key("eu-west/n1");
     world.table.nodes.get_mut(&node).unwrap().kind = NodeKind::OpenAi(server);
@@ -42,10 +41,8 @@ fn world_of_servers() -> World {
     world.table.models.insert("m".parse().unwrap(), model);
     for node in ["us-east/n1", "us-east/n2"] {
         let server = OpenAiServer {
-            base_url: "http://vllm:8000/v1".parse().unwrap(),
-            models: vec!["m".parse().unwrap()],
             slots: 2,
-            secret: None,
+            ..OpenAiServer::new("http://vllm:8000/v1".parse().unwrap(), vec!["m".parse().unwrap()])
         };
         world.table.nodes.get_mut(&key(node)).unwrap().kind = NodeKind::OpenAi(server);
     }
@@ -90,7 +87,7 @@ fn server_that_asks_for_a_pause_gets_it() {
 }
 
 #[test]
-fn the_load_of_a_server_is_this_edges_own_requests() {
+fn without_metrics_the_load_of_a_server_is_this_edges_own_requests() {
     let mut world = world_of_servers();
     let mut held = world.health.begin(&key("us-east/n1"), COST, at(0));
     for probe in 1..4 {
@@ -112,7 +109,7 @@ fn the_load_of_a_server_is_this_edges_own_requests() {
 }
 
 #[test]
-fn a_resume_avoids_servers_without_an_agent() {
+fn an_agents_answer_is_not_resumed_on_a_server() {
     let mut world = world_of_servers();
     world.table.nodes.get_mut(&key("us-east/n2")).unwrap().kind = agent().kind;
     world.follow();
@@ -121,4 +118,44 @@ fn a_resume_avoids_servers_without_an_agent() {
     for random in 0..50 {
         assert_eq!(world.node(resume, 0, random), "us-east/n2");
     }
+}
+
+#[test]
+fn a_servers_answer_is_resumed_only_where_the_weights_are_the_same() {
+    let mut world = world_of_servers();
+    world.health.server_listed(&key("us-east/n1"), vec![(VERSION, 1)], at(0));
+    world.health.server_listed(&key("us-east/n2"), vec![(VERSION, 2)], at(0));
+    let resume =
+        |weights| RouteRequest { purpose: Purpose::Resume, family: Family::Servers(weights), ..request() };
+    assert_eq!(world.spread(resume(2), at(0))["us-east/n2"], 1000);
+    assert_eq!(world.route(resume(3), 0, 0), Err(NoRoute::NotReady));
+}
+
+#[test]
+fn servers_that_hang_get_single_trials_however_many_they_are() {
+    let mut world = world_of_servers();
+    let stuck = Observation { has_worked: Some(false), running: Some(1), ..Observation::default() };
+    let mut trials = Vec::new();
+    for second in 0..20 {
+        for node in ["us-east/n1", "us-east/n2"] {
+            world.health.server_observed(&key(node), &stuck, at(second));
+        }
+        for random in (0..20).filter(|_| second >= 5) {
+            let node = world.route(request(), second, random).unwrap().node;
+            let held = world.health.begin(&node, COST, at(second));
+            world.health.end(&node, held, Outcome::Unknown, at(second));
+            trials.extend((node.region == world.here).then_some(second));
+        }
+    }
+    assert_eq!(trials, [14, 14]);
+}
+
+#[test]
+fn prompts_that_no_node_has_counted_reject_no_request() {
+    let mut world = World::of(table(&["us-east/n1"]));
+    world.receive_all(frame(), at(0));
+    let _held = world.health.begin(&key("us-east/n1"), Cost { prefill_tokens: 5_000_000, ..COST }, at(0));
+    assert!(world.route(request(), 0, 0).is_ok());
+    world.receive_all(LoadFrame { sequence: 1, queued_prefill_tokens: 5_000_000, ..frame() }, at(1));
+    assert!(matches!(world.route(request(), 1, 0), Err(NoRoute::Shed { .. })));
 }

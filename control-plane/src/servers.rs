@@ -1,0 +1,66 @@
+//! Keeps what edges report about servers without an agent, for `rhumb status`. Voters do not exchange these reports, so
+//! operators ask each of them.
+
+use crate::authorise::caller;
+use proto::servers::{MESSAGE_BYTES_MAX, report_interval};
+use proto::v1;
+use proto::v1::servers_server::ServersServer;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+use tonic::{Request, Response, Status};
+use types::ServerStatus;
+
+#[derive(Default)]
+pub(crate) struct Servers {
+    by_edge: Mutex<BTreeMap<String, Report>>,
+}
+
+struct Report {
+    servers: Vec<ServerStatus>,
+    expires: Instant,
+}
+
+impl Servers {
+    pub(crate) fn service(self) -> ServersServer<Self> {
+        ServersServer::new(self).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    fn current(&self) -> MutexGuard<'_, BTreeMap<String, Report>> {
+        let (mut reports, now) =
+            (self.by_edge.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        reports.retain(|_, report| now < report.expires);
+        reports
+    }
+}
+
+#[tonic::async_trait]
+impl v1::servers_server::Servers for Servers {
+    async fn report(
+        &self,
+        request: Request<v1::ServerStatuses>,
+    ) -> Result<Response<v1::ReportReply>, Status> {
+        let name = caller(&request)?;
+        let edge = format!("{}/{}", name.region, name.name);
+        let mut servers: Vec<ServerStatus> = request.into_inner().into();
+        servers.iter_mut().for_each(|server| server.edge.clone_from(&edge));
+        let mut reports = self.current();
+        reports.remove(&edge);
+        if reports.values().map(|report| report.servers.len()).sum::<usize>() + servers.len() > STATUSES_MAX {
+            return Err(Status::resource_exhausted("edges report too many servers to this voter"));
+        }
+        let expires = Instant::now() + MISSED_MAX * report_interval(servers.len());
+        reports.insert(edge, Report { servers, expires });
+        Ok(Response::new(v1::ReportReply {}))
+    }
+
+    async fn list(&self, _: Request<v1::ListServersRequest>) -> Result<Response<v1::ServerStatuses>, Status> {
+        let servers = ServerStatus::merge(self.current().values().flat_map(|report| &report.servers));
+        Ok(Response::new(servers.into()))
+    }
+}
+
+/// Some 50 MB: a thousand servers as two hundred edges see them.
+const STATUSES_MAX: usize = 200_000;
+/// After this many intervals without a report, the edge is gone or reports to another voter.
+const MISSED_MAX: u32 = 5;

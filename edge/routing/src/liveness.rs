@@ -1,0 +1,160 @@
+//! Decides whether a server without an agent hangs.
+//!
+//! Its web server may answer probes while its engine is stuck, and may be too busy for probes while the engine works. So
+//! only output counts: a server hangs if it has had work but made no token for much longer than its prompts usually take.
+//! That is a suspicion, not a proof. The server keeps the requests that it has, gets a single trial now and then, and is
+//! well again with its next token.
+
+use std::time::Duration;
+use types::Monotonic;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Liveness {
+    /// How long its answers usually take to begin.
+    usual: Duration,
+    /// Its metrics tell whether the engine computes.
+    shows_steps: bool,
+    silence: Silence,
+}
+
+/// What has happened since the last token.
+#[derive(Debug, Clone, Default)]
+struct Silence {
+    /// The time during which the server had work.
+    length: Duration,
+    /// The last observation, if the server had work then.
+    busy_at: Option<Monotonic>,
+    /// The prompt tokens that it had to compute at first. Later requests must not extend its time.
+    prompt_tokens: Option<u64>,
+    requests: u32,
+    trials: u32,
+    /// Set while the server hangs.
+    next_trial: Option<Monotonic>,
+}
+
+/// What an edge has seen of a server in the last second.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Observation {
+    /// Some answer to this edge has advanced.
+    pub has_output: bool,
+    /// Whether the engine has computed anything for any client; `None` if its metrics do not tell.
+    pub has_worked: Option<bool>,
+    /// A probe is overdue.
+    pub is_probe_late: bool,
+    /// The engine's own numbers, if it reports them.
+    pub running: Option<u32>,
+    pub waiting: Option<u32>,
+    pub kv_free_tokens: Option<u64>,
+}
+
+impl Liveness {
+    /// When the server may get its next request; `None` if it does not hang.
+    pub(crate) fn next_trial(&self) -> Option<Monotonic> {
+        self.silence.next_trial
+    }
+
+    /// How long a request waits at a server that hangs, before a second attempt starts. Without metrics, the server may
+    /// only be slower than was known, so each trial gets more time to show that.
+    pub(crate) fn trial_time(&self) -> Duration {
+        let doublings = if self.shows_steps { 0 } else { self.silence.trials.min(DOUBLINGS_MAX) };
+        self.usual + TRIAL_TIME * (1 << doublings)
+    }
+
+    pub(crate) fn request_sent(&mut self, now: Monotonic) {
+        self.silence.requests = self.silence.requests.saturating_add(1);
+        if self.silence.next_trial.is_some_and(|at| at <= now) {
+            self.silence.trials = self.silence.trials.saturating_add(1);
+            self.silence.next_trial = Some(now + TRIAL_PAUSE + 2 * self.trial_time());
+        }
+    }
+
+    /// Records that an answer began `after` its request. A whole answer begins when it is complete.
+    pub(crate) fn answer_begun(&mut self, after: Duration) {
+        // Metrics show the tokens of whole answers, and those of other requests while this one is queued.
+        let silent = if self.shows_steps { after.min(self.silence.length) } else { after };
+        self.usual = silent.max(self.usual - self.usual / DECAY_ANSWERS);
+        self.silence = Silence::default();
+    }
+
+    /// `in_flight` and `prompt_tokens` are this edge's requests there, and the prompts of those without an answer.
+    pub(crate) fn observe(&mut self, seen: &Observation, in_flight: u32, prompt_tokens: u64, now: Monotonic) {
+        self.shows_steps = seen.has_worked.is_some();
+        if seen.has_output || seen.has_worked == Some(true) {
+            self.silence = Silence::default();
+        }
+        let silence = &mut self.silence;
+        let busy_at = silence.busy_at.take();
+        if in_flight == 0 && !(self.shows_steps && seen.running > Some(0)) {
+            return;
+        }
+        silence.busy_at = Some(now);
+        silence.length += now.since(busy_at.unwrap_or(now));
+        let tokens = *silence.prompt_tokens.get_or_insert(prompt_tokens);
+        let prefill = Duration::from_millis(tokens.saturating_mul(PREFILL_MS_PER_TOKEN)).min(PREFILL_MAX);
+        // A single request may just be a long one.
+        let is_confirmed = silence.requests.max(in_flight) > 1 || self.shows_steps || seen.is_probe_late;
+        if is_confirmed && silence.length >= self.usual.max(prefill) + GRACE {
+            silence.next_trial.get_or_insert(now + TRIAL_PAUSE);
+        }
+    }
+}
+
+/// Observations come once a second, so a hang is found after about five.
+const GRACE: Duration = Duration::from_millis(3_900);
+/// A large model on one accelerator.
+const PREFILL_MS_PER_TOKEN: u64 = 1;
+const PREFILL_MAX: Duration = Duration::from_secs(120);
+/// The weight of a slow answer halves within 14 answers.
+const DECAY_ANSWERS: u32 = 20;
+const TRIAL_PAUSE: Duration = Duration::from_secs(10);
+const TRIAL_TIME: Duration = Duration::from_secs(1);
+/// Up to a minute.
+const DOUBLINGS_MAX: u32 = 6;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::at;
+
+    /// The second at which a server that is observed like this each second counts as hung, within two minutes.
+    fn hangs_at(
+        mut liveness: Liveness,
+        seen: Observation,
+        in_flight: u32,
+        prompt_tokens: u64,
+    ) -> Option<u64> {
+        (1..120).find(|second| {
+            liveness.observe(&seen, in_flight, prompt_tokens * second, at(*second));
+            liveness.next_trial().is_some()
+        })
+    }
+
+    #[test]
+    fn only_work_without_output_is_a_hang() {
+        let quiet = Observation::default();
+        let stuck = Observation { has_worked: Some(false), ..quiet };
+        for (what, seen, in_flight, tokens, expected) in [
+            ("idle", stuck, 0, 0, None),
+            ("two requests", quiet, 2, 50, Some(5)),
+            ("one long request", quiet, 1, 50, None),
+            ("one request and no probes", Observation { is_probe_late: true, ..quiet }, 1, 50, Some(5)),
+            ("one request and no steps", stuck, 1, 50, Some(5)),
+            ("requests of others", Observation { running: Some(3), ..stuck }, 0, 0, Some(5)),
+            ("queued behind others", Observation { has_worked: Some(true), ..quiet }, 9, 50, None),
+            ("other streams advance", Observation { has_output: true, ..stuck }, 9, 50, None),
+            ("a long prompt", stuck, 2, 60_000, Some(65)),
+        ] {
+            assert_eq!(hangs_at(Liveness::default(), seen, in_flight, tokens), expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn a_slow_server_gets_longer_trials_until_it_has_shown_its_pace() {
+        let (mut liveness, pace) = (Liveness::default(), Duration::from_secs(30));
+        (0..6).for_each(|second| liveness.observe(&Observation::default(), 2, 0, at(second)));
+        (0..5).for_each(|_| liveness.request_sent(liveness.next_trial().unwrap()));
+        assert!(liveness.trial_time() > pace);
+        liveness.answer_begun(pace);
+        assert_eq!(hangs_at(liveness, Observation::default(), 2, 0), Some(35));
+    }
+}

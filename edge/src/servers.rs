@@ -1,0 +1,181 @@
+//! What this edge knows of each server without an agent: its engine, its models, and what is wrong with it.
+//!
+//! Probes and requests write it. What routing needs of it goes on to [`routing::Health`].
+
+use crate::Edge;
+use arc_swap::ArcSwap;
+use routing::{NodeHealth, RoutingTable};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+use stock::{Engine, Gauges, Listing, SelfTest};
+use types::intent::{NodeKind, OpenAiServer};
+use types::{Condition, NodeKey, ServerStatus};
+
+#[derive(Default)]
+pub(crate) struct Servers(ArcSwap<BTreeMap<NodeKey, Arc<Server>>>);
+
+pub(crate) struct Server {
+    pub(crate) config: OpenAiServer,
+    has_output: AtomicBool,
+    facts: Mutex<Facts>,
+}
+
+#[derive(Default)]
+pub(crate) struct Facts {
+    /// `None` until a probe was answered.
+    pub(crate) run: Option<Arc<Run>>,
+    pub(crate) gauges: Gauges,
+    /// What the last probe found.
+    pub(crate) probe_fault: Option<Fault>,
+    pub(crate) is_probe_late: bool,
+    /// What the last request found, and when. Some faults do not affect the list of models.
+    pub(crate) request_fault: Option<(Fault, Instant)>,
+}
+
+/// What stays the same until the server is restarted or changes its models.
+#[derive(Debug)]
+pub(crate) struct Run {
+    pub(crate) listing: Listing,
+    pub(crate) self_test: OnceLock<SelfTest>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Fault {
+    pub(crate) condition: Condition,
+    pub(crate) detail: String,
+}
+
+impl Servers {
+    /// Keeps what is known of the servers that have not changed.
+    pub(crate) fn follow(&self, table: &RoutingTable) {
+        let servers =
+            table.nodes.iter().filter_map(|(key, node)| Some((key.clone(), self.of(key, &node.kind)?)));
+        self.0.store(Arc::new(servers.collect()));
+    }
+
+    /// `None` for an agent. For a node of an older routing table, nothing is known.
+    pub(crate) fn of(&self, key: &NodeKey, kind: &NodeKind) -> Option<Arc<Server>> {
+        let NodeKind::OpenAi(config) = kind else { return None };
+        let known = self.0.load().get(key).filter(|server| server.config == *config).cloned();
+        Some(known.unwrap_or_else(|| {
+            Arc::new(Server {
+                config: config.clone(),
+                has_output: AtomicBool::new(false),
+                facts: Mutex::default(),
+            })
+        }))
+    }
+}
+
+impl Edge {
+    pub(crate) fn server_statuses(&self) -> Vec<ServerStatus> {
+        self.servers.0.load_full().keys().filter_map(|key| self.server_status(key)).collect()
+    }
+
+    pub(crate) fn server_status(&self, key: &NodeKey) -> Option<ServerStatus> {
+        let server = self.servers.0.load().get(key)?.clone();
+        Some(server.status(key, self.health().node(key)?))
+    }
+}
+
+impl Server {
+    pub(crate) fn facts(&self) -> MutexGuard<'_, Facts> {
+        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn run(&self) -> Option<Arc<Run>> {
+        self.facts().run.clone()
+    }
+
+    /// Records that an answer has advanced.
+    pub(crate) fn note_output(&self) {
+        // All streams of the server do this for each token, and only a write makes their threads contend.
+        if !self.has_output.load(Relaxed) {
+            self.has_output.store(true, Relaxed);
+        }
+    }
+
+    /// Whether an answer has advanced since the last call.
+    pub(crate) fn take_output(&self) -> bool {
+        self.has_output.swap(false, Relaxed)
+    }
+
+    /// Records an error in the answer to a request, and returns what it says about the server.
+    pub(crate) fn note_error(&self, status: u16, body: &[u8]) -> Option<Condition> {
+        let condition = stock::condition::of_error(status, body)?;
+        let fault = Fault { condition, detail: format!("it answered a request with status {status}") };
+        self.facts().request_fault = Some((fault, Instant::now()));
+        Some(condition)
+    }
+
+    fn status(&self, key: &NodeKey, health: &NodeHealth) -> ServerStatus {
+        let facts = self.facts();
+        let (state, detail) = match self.fault(&facts, health) {
+            Some(Fault { condition, detail }) => (condition, detail),
+            None if facts.run.is_some() => (Condition::Serving, String::new()),
+            None => (Condition::Unknown, String::new()),
+        };
+        let percent = |part: f64| (part * 100.0).round() as u32;
+        ServerStatus {
+            state,
+            detail,
+            engine: facts.run.as_ref().and_then(|run| Some(run.listing.engine?.to_string())),
+            running: facts.gauges.running,
+            queued: facts.gauges.waiting,
+            kv_used_percent: facts.gauges.kv_used.map(percent),
+            prefix_hit_percent: facts.gauges.prefix_hits.map(percent),
+            ..ServerStatus::unknown(key.clone())
+        }
+    }
+
+    /// The fault that explains most.
+    fn fault(&self, facts: &Facts, health: &NodeHealth) -> Option<Fault> {
+        let recent = facts.request_fault.clone().filter(|(_, at)| at.elapsed() < FAULT_AGE_MAX);
+        // One request can cause an internal error. The circuit breaker tells whether many do.
+        let of_request = recent.map(|(fault, _)| fault).filter(|fault| fault.condition != Condition::Failing);
+        let fault = |condition, detail: &str| Some(Fault { condition, detail: detail.to_owned() });
+        match (facts.probe_fault.clone().or_else(|| self.missing_model(facts)), of_request) {
+            // Engines exit after they have run out of memory.
+            (_, Some(fault)) if fault.condition == Condition::OutOfMemory => Some(fault),
+            (Some(fault), _) | (None, Some(fault)) => Some(fault),
+            _ if health.is_down() => fault(Condition::Down, "it does not answer probes in time"),
+            _ if health.hangs() => fault(Condition::Hung, "it has requests but generates no tokens"),
+            _ if !health.breaker.is_closed() => fault(Condition::Failing, "its circuit breaker is open"),
+            _ => None,
+        }
+    }
+
+    fn missing_model(&self, facts: &Facts) -> Option<Fault> {
+        let listing = &facts.run.as_ref()?.listing;
+        let missing = self.served_names().find(|name| listing.lacks(name))?;
+        let detail = format!("it serves {}, not {missing:?}", listing.names());
+        Some(Fault { condition: Condition::WrongModel, detail })
+    }
+
+    /// The models that the node should serve, by the server's names.
+    pub(crate) fn served_names(&self) -> impl Iterator<Item = &str> {
+        self.config.models.iter().map(|model| self.config.served_name(model))
+    }
+}
+
+impl Run {
+    pub(crate) fn new(listing: Listing) -> Arc<Self> {
+        Arc::new(Self { listing, self_test: OnceLock::new() })
+    }
+
+    /// The engine, if requests may use its extensions.
+    pub(crate) fn engine(&self) -> Option<Engine> {
+        self.listing.engine.filter(|_| !self.self_test.get().is_some_and(|test| test.refuses_extensions))
+    }
+
+    /// Whether the two engines are known to have different versions or settings.
+    pub(crate) fn differs_from(&self, other: &Self) -> bool {
+        let [own, other] = [self, other].map(|run| run.self_test.get()?.fingerprint.as_ref());
+        own.zip(other).is_some_and(|(own, other)| own != other)
+    }
+}
+
+/// Longer than a circuit breaker keeps requests away, so a fault that lasts is seen again in time.
+const FAULT_AGE_MAX: Duration = Duration::from_secs(400);

@@ -1,0 +1,26 @@
+//! Tells from an error what is wrong with a server.
+
+use types::Condition;
+
+/// What an error says about the server; `None` if it is only busy, or the request is at fault. The body is never
+/// shown, because it may quote a prompt or a key.
+pub fn of_error(status: u16, body: &[u8]) -> Option<Condition> {
+    let text = String::from_utf8_lossy(&body[..body.len().min(READ_BYTES_MAX)]).to_lowercase();
+    let says = |phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
+    Some(match status {
+        401 | 403 | 407 => Condition::WrongKey,
+        402 => Condition::Unpaid,
+        429 if says(&["insufficient_quota"]) => Condition::Unpaid,
+        404 if says(&["model"]) => Condition::WrongModel,
+        300..400 | 404 | 405 => Condition::WrongUrl,
+        ..500 => return None,
+        _ if says(&["out of memory", "outofmemory", "failed to allocate"]) => Condition::OutOfMemory,
+        503 if says(&["loading", "starting", "warming"]) => Condition::Loading,
+        503 if says(&["draining", "shutting down"]) => Condition::Draining,
+        503 => return None,
+        _ => Condition::Failing,
+    })
+}
+
+/// Errors name their cause first.
+const READ_BYTES_MAX: usize = 2048;

@@ -1,0 +1,128 @@
+//! Edits some fields of a JSON object. All others keep their order and their bytes.
+
+use serde::de::{Deserializer, MapAccess, Visitor};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use std::borrow::Cow;
+use std::fmt;
+
+/// Names, and values as JSON.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Object<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
+
+/// A string that is copied only if it has escapes.
+#[derive(Deserialize)]
+pub(crate) struct Text<'a>(#[serde(borrow)] pub(crate) Cow<'a, str>);
+
+impl<'a> Object<'a> {
+    pub(crate) fn parse(json: &'a str) -> Option<Self> {
+        serde_json::from_str(json).ok()
+    }
+
+    /// The fields that are not null.
+    pub(crate) fn fields(&self) -> impl DoubleEndedIterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, json)| (&**name, &**json)).filter(|(_, json)| *json != "null")
+    }
+
+    /// A value as JSON, unless it is missing or null. Of two fields with one name, engines use the last.
+    pub(crate) fn json(&self, name: &str) -> Option<&str> {
+        self.0
+            .iter()
+            .rfind(|(known, _)| known == name)
+            .map(|(_, json)| &**json)
+            .filter(|json| *json != "null")
+    }
+
+    /// A value, unless it is missing or has another type.
+    pub(crate) fn get<'s, T: Deserialize<'s>>(&'s self, name: &str) -> Option<T> {
+        serde_json::from_str(self.json(name)?).ok()
+    }
+
+    /// Whether a field has a value other than false, zero or an empty one.
+    pub(crate) fn is_set(&self, name: &str) -> bool {
+        self.json(name).is_some_and(|json| !is_empty(json))
+    }
+
+    pub(crate) fn set(&mut self, name: &str, value: impl Serialize) {
+        self.set_json(name, to_json(value));
+    }
+
+    pub(crate) fn set_json(&mut self, name: &str, json: String) {
+        let at = self.0.iter().position(|(known, _)| known == name).unwrap_or(self.0.len());
+        self.remove(name);
+        self.0.insert(at, (name.to_owned().into(), json.into()));
+    }
+
+    /// Sets a field to null, if it exists.
+    pub(crate) fn clear(&mut self, name: &str) {
+        self.0.iter_mut().filter(|(known, _)| known == name).for_each(|(_, json)| *json = "null".into());
+    }
+
+    pub(crate) fn rename(&mut self, name: &str, to: &'static str) {
+        self.0.iter_mut().filter(|(known, _)| known == name).for_each(|(known, _)| *known = to.into());
+    }
+
+    pub(crate) fn remove(&mut self, name: &str) {
+        self.0.retain(|(known, _)| known != name);
+    }
+
+    pub(crate) fn to_json(&self) -> String {
+        let length: usize = self.0.iter().map(|(name, json)| name.len() + json.len() + r#""":,"#.len()).sum();
+        let mut out = String::with_capacity(length + "{}".len());
+        out.push('{');
+        for (at, (name, json)) in self.0.iter().enumerate() {
+            if at > 0 {
+                out.push(',');
+            }
+            match name {
+                // Only names without escapes are borrowed.
+                Cow::Borrowed(name) => out.extend(["\"", name, "\""]),
+                Cow::Owned(name) => out.push_str(&to_json(name)),
+            }
+            out.extend([":", json]);
+        }
+        out + "}"
+    }
+}
+
+pub(crate) fn to_json(value: impl Serialize) -> String {
+    serde_json::to_string(&value).expect("strings, numbers and lists of them always serialise")
+}
+
+pub(crate) fn list_to_json(objects: &[Object<'_>]) -> String {
+    format!("[{}]", objects.iter().map(Object::to_json).collect::<Vec<_>>().join(","))
+}
+
+pub(crate) fn is_empty(json: &str) -> bool {
+    matches!(json, "false" | "\"\"" | "[]" | "{}") || json.parse() == Ok(0.0)
+}
+
+impl<'de> Deserialize<'de> for Object<'de> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(ObjectVisitor)
+    }
+}
+
+struct ObjectVisitor;
+
+impl<'de> Visitor<'de> for ObjectVisitor {
+    type Value = Object<'de>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "an object with at most {FIELDS_MAX} fields")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Object<'de>, A::Error> {
+        let mut fields = Vec::with_capacity(8);
+        while let Some((Text(name), value)) = map.next_entry::<_, &RawValue>()? {
+            if fields.len() == FIELDS_MAX {
+                return Err(serde::de::Error::invalid_length(FIELDS_MAX + 1, &self));
+            }
+            fields.push((name, value.get().into()));
+        }
+        Ok(Object(fields))
+    }
+}
+
+/// Each edit looks at all fields. A chat request of vLLM has about eighty if all are used.
+pub(crate) const FIELDS_MAX: usize = 512;

@@ -1,0 +1,221 @@
+//! Reads the load of an engine from its Prometheus page. What the page lacks is unknown, never zero.
+
+use crate::listing::Engine;
+
+/// One reading of the page, summed over the engine's data-parallel ranks.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Gauges {
+    pub running: Option<u32>,
+    pub waiting: Option<u32>,
+    /// The part of the KV cache that is in use, from 0 to 1.
+    pub kv_used: Option<f64>,
+    /// The part of all prompt tokens that were found in the prefix cache, from 0 to 1.
+    pub prefix_hits: Option<f64>,
+    /// The size of the KV cache of one rank.
+    kv_tokens: Option<f64>,
+    steps: Option<f64>,
+    work: Option<f64>,
+    started: Option<f64>,
+}
+
+/// The metrics of one engine. Each list has the name in the newest version first.
+struct Names {
+    running: &'static [&'static str],
+    waiting: &'static [&'static str],
+    kv_used: &'static [&'static str],
+    /// A counter that grows with each step of the engine.
+    steps: &'static [&'static str],
+    /// A counter that grows only now and then while the engine works.
+    work: &'static [&'static str],
+    kv_tokens: fn(&Page<'_>) -> Option<f64>,
+    prefix_hits: fn(&Page<'_>) -> Option<f64>,
+}
+
+/// Recorded from vLLM 0.32. The names with `gpu_` are those of older versions.
+const VLLM: Names = Names {
+    running: &["vllm:num_requests_running"],
+    waiting: &["vllm:num_requests_waiting"],
+    kv_used: &["vllm:kv_cache_usage_perc", "vllm:gpu_cache_usage_perc"],
+    steps: &["vllm:generation_tokens_total"],
+    work: &["vllm:prompt_tokens_total"],
+    kv_tokens: |page| {
+        let setting = |label| page.label("vllm:cache_config_info", label);
+        setting("kv_cache_size_tokens").or_else(|| Some(setting("num_gpu_blocks")? * setting("block_size")?))
+    },
+    prefix_hits: |page| {
+        let hits = page.sum(&["vllm:prefix_cache_hits_total", "vllm:gpu_prefix_cache_hits_total"]);
+        let all = page.sum(&["vllm:prefix_cache_queries_total", "vllm:gpu_prefix_cache_queries_total"]);
+        hits.zip(all).map(|(hits, all)| hits / all).or_else(|| page.mean(&["vllm:gpu_prefix_cache_hit_rate"]))
+    },
+};
+
+/// Recorded from llama.cpp b9222 and b11549. Only older versions report their KV cache.
+const LLAMA_CPP: Names = Names {
+    running: &["llamacpp:requests_processing"],
+    waiting: &["llamacpp:requests_deferred"],
+    kv_used: &["llamacpp:kv_cache_usage_ratio"],
+    steps: &["llamacpp:n_decode_total"],
+    work: &["llamacpp:tokens_predicted_total"],
+    kv_tokens: |_| None,
+    prefix_hits: |page| {
+        let hits = page.sum(&["llamacpp:prompt_tokens_cached_total"])?;
+        Some(hits / (hits + page.sum(&["llamacpp:prompt_tokens_total"])?))
+    },
+};
+
+/// Written from SGLang's documentation ("Production Metrics"), not recorded.
+const SGLANG: Names = Names {
+    running: &["sglang:num_running_reqs"],
+    waiting: &["sglang:num_queue_reqs"],
+    kv_used: &["sglang:token_usage"],
+    steps: &[],
+    work: &["sglang:realtime_tokens_total", "sglang:generation_tokens_total"],
+    kv_tokens: |_| None,
+    prefix_hits: |page| page.mean(&["sglang:cache_hit_rate"]),
+};
+
+impl Gauges {
+    pub fn parse(engine: Engine, page: &[u8]) -> Self {
+        let names = match engine {
+            Engine::Vllm => VLLM,
+            Engine::LlamaCpp => LLAMA_CPP,
+            Engine::Sglang => SGLANG,
+        };
+        let text = String::from_utf8_lossy(page);
+        let page = Page(text.lines().filter_map(Sample::parse).collect());
+        let count = |names| page.sum(names).map(|count| count.min(REQUESTS_MAX) as u32);
+        let is_part = |part: &f64| (0.0..=1.0).contains(part);
+        Self {
+            running: count(names.running),
+            waiting: count(names.waiting),
+            kv_used: page.mean(names.kv_used).filter(is_part),
+            prefix_hits: (names.prefix_hits)(&page).filter(is_part),
+            kv_tokens: (names.kv_tokens)(&page).filter(|tokens| *tokens >= 1.0),
+            steps: page.sum(names.steps),
+            work: page.sum(names.work),
+            started: page.sum(&["process_start_time_seconds"]),
+        }
+    }
+
+    pub fn kv_free_tokens(&self) -> Option<u64> {
+        Some((self.kv_tokens? * (1.0 - self.kv_used?)) as u64)
+    }
+
+    /// Whether the engine has computed anything since an earlier reading; `None` if the pages do not tell.
+    pub fn has_worked_since(&self, before: &Self) -> Option<bool> {
+        let grew = |read: fn(&Self) -> Option<f64>| Some(read(self)? > read(before)?);
+        // A long prompt is counted when it is complete, but fills the cache piece by piece.
+        let prefills = grew(|gauges| gauges.kv_used) == Some(true) && self.running <= before.running;
+        if prefills || grew(|gauges| gauges.work) == Some(true) {
+            return Some(true);
+        }
+        grew(|gauges| gauges.steps)
+    }
+
+    /// Whether another process wrote this page than the earlier one.
+    pub fn has_restarted_since(&self, before: &Self) -> bool {
+        self.started.zip(before.started).is_some_and(|(now, before)| now != before)
+    }
+}
+
+struct Page<'a>(Vec<Sample<'a>>);
+
+struct Sample<'a> {
+    name: &'a str,
+    labels: &'a str,
+    value: f64,
+}
+
+impl<'a> Sample<'a> {
+    /// Reads `name{labels} value timestamp`, of which labels and timestamp are optional.
+    fn parse(line: &'a str) -> Option<Self> {
+        let (name, rest) = line.split_at(line.find(['{', ' ', '\t'])?);
+        // Most lines are comments or parts of histograms.
+        if name.starts_with('#') || name.ends_with("_bucket") {
+            return None;
+        }
+        let (labels, rest) = rest.rsplit_once('}').unwrap_or(("", rest));
+        let value: f64 = rest.split_ascii_whitespace().next()?.parse().ok()?;
+        (value.is_finite() && value >= 0.0).then_some(Self { name, labels, value })
+    }
+}
+
+impl Page<'_> {
+    /// The values of the first of these metrics that the page has.
+    fn values(&self, names: &[&str]) -> Option<Vec<f64>> {
+        names.iter().find_map(|name| {
+            let samples = self.0.iter().filter(|sample| sample.name == *name);
+            Some(samples.map(|sample| sample.value).collect::<Vec<_>>()).filter(|values| !values.is_empty())
+        })
+    }
+
+    fn sum(&self, names: &[&str]) -> Option<f64> {
+        Some(self.values(names)?.iter().sum())
+    }
+
+    fn mean(&self, names: &[&str]) -> Option<f64> {
+        self.values(names).map(|values| values.iter().sum::<f64>() / values.len() as f64)
+    }
+
+    /// The value of a label, if it is a number.
+    fn label(&self, name: &str, label: &str) -> Option<f64> {
+        let labels = self.0.iter().find(|sample| sample.name == name)?.labels;
+        let mut pairs = labels.split(['{', ',']).filter_map(|pair| pair.split_once('='));
+        pairs.find(|(known, _)| *known == label)?.1.trim_matches('"').parse().ok()
+    }
+}
+
+/// More than any engine holds. A wrong page may mislead routing, but must not overflow its sums.
+const REQUESTS_MAX: f64 = 1e6;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn vllm(page: &str) -> Gauges {
+        Gauges::parse(Engine::Vllm, page.as_bytes())
+    }
+
+    #[test]
+    fn ranks_are_added_up_under_new_and_old_names() {
+        let new = r#"# HELP vllm:num_requests_running 7
+vllm:num_requests_running{engine="0",model_name="/my} model"} 2.0
+vllm:num_requests_running{engine="1",model_name="/my} model"} 1.0 1700000000
+vllm:num_requests_waiting_by_reason{engine="0",reason="capacity"} 5.0
+vllm:kv_cache_usage_perc{engine="0"} 0.5
+vllm:kv_cache_usage_perc{engine="1"} 1.0
+vllm:prefix_cache_hits_total 2.5e+06
+vllm:prefix_cache_queries_total 1e+07
+vllm:cache_config_info{block_size="16",hash_block_size="None",kv_cache_size_tokens="1600",num_gpu_blocks="100"} 1.0"#;
+        let old =
+            new.replace("kv_cache", "gpu_cache").replace(":prefix", ":gpu_prefix").replace('\n', "\r\n");
+        for gauges in [vllm(new), vllm(&old)] {
+            assert_eq!((gauges.running, gauges.waiting), (Some(3), None));
+            assert_eq!((gauges.kv_free_tokens(), gauges.prefix_hits), (Some(400), Some(0.25)));
+        }
+        assert_eq!(Gauges::parse(Engine::LlamaCpp, new.as_bytes()), Gauges::default());
+    }
+
+    #[test]
+    fn a_prompt_that_fills_the_cache_is_work() {
+        let page = |running, kv, tokens| {
+            vllm(&format!(
+                "vllm:num_requests_running {running}\nvllm:kv_cache_usage_perc {kv}\nvllm:generation_tokens_total {tokens}"
+            ))
+        };
+        let later = [page(1, 0.1, 6), page(1, 0.2, 5), page(1, 0.1, 5), page(2, 0.2, 5), vllm("")];
+        let worked = later.map(|later| later.has_worked_since(&page(1, 0.1, 5)));
+        assert_eq!(worked, [Some(true), Some(true), Some(false), Some(false), None]);
+    }
+
+    proptest! {
+        #[test]
+        fn any_page_gives_bounded_values(
+            page in r#"((vllm:num_requests_running|vllm:kv_cache_usage_perc)[{}é",=]{0,4} (NaN|inf|-1|1e308|0\.5|.)\n){0,6}"#,
+        ) {
+            let gauges = vllm(&page);
+            prop_assert!(gauges.running <= Some(1_000_000) && gauges.kv_used <= Some(1.0));
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Adds to the request for a stream what the edge needs to count and resume it: token ids and usage.
+
+use crate::json::Object;
+use crate::listing::Engine;
+use crate::reader::Reader;
+use openai::Endpoint;
+use serde_json::value::RawValue;
+
+/// A client's request for a stream, on its way to a known engine.
+pub struct Request<'a> {
+    pub(crate) engine: Engine,
+    pub(crate) endpoint: Endpoint,
+    pub(crate) body: Object<'a>,
+    pub(crate) added: Added,
+}
+
+/// What the engine sends only because the edge asked for it. The client must not get it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Added {
+    pub(crate) ids: bool,
+    pub(crate) usage: bool,
+}
+
+/// What to send to a server, and the reader for its answer.
+pub struct Call {
+    pub endpoint: Endpoint,
+    pub body: String,
+    pub reader: Box<Reader>,
+}
+
+/// Why no other server could continue an answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The engine generates several sequences.
+    SeveralAnswers,
+    /// Token ids say nothing about images and audio.
+    Media,
+}
+
+impl<'a> Request<'a> {
+    /// Returns `None` if the body cannot be edited. It can still be sent as it is.
+    pub fn parse(engine: Engine, endpoint: Endpoint, body: &'a [u8]) -> Option<Self> {
+        let mut body: Object<'a> = serde_json::from_slice(body).ok()?;
+        let options = body.get::<Object<'_>>("stream_options");
+        let usage = !options.is_some_and(|options| options.is_set("include_usage"));
+        if usage {
+            // The client's other options had no effect without this one.
+            body.set_json("stream_options", r#"{"include_usage":true}"#.to_owned());
+        }
+        let ids = match engine {
+            Engine::Vllm if !body.is_set("return_token_ids") => {
+                body.set("return_token_ids", true);
+                true
+            }
+            // Ids come only with probabilities. Those after sampling need no pass over the whole vocabulary.
+            Engine::LlamaCpp if !body.is_set("logprobs") && !body.is_set("n_probs") => {
+                body.set("n_probs", 1);
+                body.set("post_sampling_probs", true);
+                true
+            }
+            _ => false,
+        };
+        Some(Self { engine, endpoint, body, added: Added { ids, usage } })
+    }
+
+    /// The call that begins the answer.
+    pub fn begin(&self) -> Call {
+        Call { endpoint: self.endpoint, body: self.body.to_json(), reader: Box::new(self.reader()) }
+    }
+
+    pub fn obstacle(&self) -> Option<Obstacle> {
+        let is_plural = |name| self.body.get::<u64>(name).is_some_and(|count| count > 1);
+        let is_several = ["n", "best_of", "n_cmpl"].into_iter().any(is_plural);
+        if is_several || self.body.is_set("use_beam_search") || self.has_several_prompts() {
+            return Some(Obstacle::SeveralAnswers);
+        }
+        self.has_media().then_some(Obstacle::Media)
+    }
+
+    pub(crate) fn reader(&self) -> Reader {
+        Reader::new(self.engine, self.added)
+    }
+
+    fn has_several_prompts(&self) -> bool {
+        let prompts: Vec<&RawValue> = self.body.get("prompt").unwrap_or_default();
+        // A list of numbers is one prompt.
+        prompts.len() > 1 && prompts[0].get().starts_with(['"', '[', '{'])
+    }
+
+    fn has_media(&self) -> bool {
+        #[derive(serde::Deserialize)]
+        struct Message<'a> {
+            #[serde(borrow)]
+            content: Option<&'a RawValue>,
+        }
+        let is_media = |part: &&RawValue| {
+            let kind = Object::parse(part.get()).map(|part| part.get::<String>("type").unwrap_or_default());
+            kind.is_some_and(|kind| !matches!(&*kind, "text" | "refusal" | "thinking"))
+        };
+        let messages: Vec<Message<'_>> = self.body.get("messages").unwrap_or_default();
+        let contents = messages.iter().filter_map(|message| Some(message.content?.get()));
+        let mut lists = contents.filter(|content| content.starts_with('['));
+        lists.any(|list| serde_json::from_str(list).is_ok_and(|parts: Vec<_>| parts.iter().any(is_media)))
+            || ["audio", "prompt_embeds"].into_iter().any(|name| self.body.is_set(name))
+    }
+}

@@ -1,0 +1,107 @@
+//! What a client has received of an answer: all that another server needs to continue it.
+
+use std::collections::BTreeMap;
+
+/// An answer from its start, or the part of it that some chunks have added.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Transcript {
+    /// The fields that name the answer in each chunk, as JSON.
+    pub(crate) names: Vec<(&'static str, String)>,
+    /// Empty if the engine does not report the ids of the prompt.
+    pub(crate) prompt: Vec<u32>,
+    /// The position of the first of `ids` in the answer.
+    from: usize,
+    pub(crate) ids: Vec<u32>,
+    pub(crate) content: String,
+    /// All other text, such as reasoning and tool calls.
+    pub(crate) other: BTreeMap<Channel, String>,
+    /// The end of the last chunk with content.
+    pub(crate) mark: Option<Mark>,
+    /// Some chunk had more than this can hold, such as audio.
+    pub(crate) is_incomplete: bool,
+}
+
+/// A text that clients join from the pieces in chunks.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Channel {
+    Content,
+    /// Another field of the delta, such as `reasoning`.
+    Field(String),
+    /// The tool call with this index.
+    ToolName(u32),
+    ToolArguments(u32),
+}
+
+/// A position from which an answer might be continued.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Mark {
+    pub(crate) ids: usize,
+    /// The last id released text. Otherwise it may be the first part of a character.
+    pub(crate) ends_character: bool,
+}
+
+impl Transcript {
+    /// An empty part that begins after this many ids.
+    pub(crate) fn after(from: usize) -> Self {
+        Self { from, ..Self::default() }
+    }
+
+    /// The number of ids from the start of the answer to the end of this part.
+    pub(crate) fn position(&self) -> usize {
+        self.from + self.ids.len()
+    }
+
+    pub(crate) fn add_text(&mut self, channel: Channel, text: &str) {
+        match channel {
+            Channel::Content => self.content += text,
+            _ if text.is_empty() => {}
+            _ if self.other.len() >= CHANNELS_MAX => self.is_incomplete = true,
+            _ => *self.other.entry(channel).or_default() += text,
+        }
+    }
+
+    /// Moves the contents of `part` here, and leaves it ready for the next chunks.
+    pub(crate) fn append(&mut self, part: &mut Self) {
+        // A server that continues an answer generates the last ids again if their text was not delivered.
+        self.ids.truncate(part.from);
+        self.ids.extend_from_slice(&part.ids);
+        self.content += &part.content;
+        self.names.append(&mut part.names);
+        if !part.prompt.is_empty() {
+            self.prompt = std::mem::take(&mut part.prompt);
+        }
+        while let Some((channel, text)) = part.other.pop_first() {
+            self.add_text(channel, &text);
+        }
+        self.mark = part.mark.or(self.mark);
+        self.is_incomplete |= part.is_incomplete;
+        part.clear();
+    }
+
+    /// Forgets the contents of a part. Its buffers stay, because this happens for each token.
+    pub(crate) fn clear(&mut self) {
+        (self.from, self.mark, self.prompt) = (self.position(), None, Vec::new());
+        self.ids.clear();
+        self.content.clear();
+        self.other.clear();
+    }
+
+    /// Whether it has everything that the client has.
+    pub fn is_complete(&self) -> bool {
+        !self.is_incomplete
+    }
+
+    /// Without ids, only the text of another server can be compared with it.
+    pub fn has_ids(&self) -> bool {
+        !self.ids.is_empty()
+    }
+
+    /// The memory that it holds.
+    pub fn bytes(&self) -> usize {
+        let other: usize = self.other.values().map(String::capacity).sum();
+        size_of::<u32>() * (self.prompt.capacity() + self.ids.capacity()) + self.content.capacity() + other
+    }
+}
+
+/// Enough for more than a hundred tool calls in one answer.
+const CHANNELS_MAX: usize = 256;

@@ -1,0 +1,120 @@
+//! The state of a server without an agent, as edges report it to operators.
+
+use crate::intent::NodeKey;
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+/// Numbers are `None` if the server does not report them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ServerStatus {
+    #[serde(rename = "name")]
+    pub node: NodeKey,
+    pub state: Condition,
+    /// What shows that it does not serve; empty if it does.
+    pub detail: String,
+    /// The edge that saw this, as `region/name`.
+    pub edge: String,
+    pub engine: Option<String>,
+    pub running: Option<u32>,
+    pub queued: Option<u32>,
+    pub kv_used_percent: Option<u32>,
+    pub prefix_hit_percent: Option<u32>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Condition {
+    Serving,
+    Loading,
+    Hung,
+    Draining,
+    OutOfMemory,
+    Unpaid,
+    WrongKey,
+    WrongModel,
+    WrongUrl,
+    Failing,
+    Down,
+    /// No edge has probed it yet.
+    Unknown,
+}
+
+crate::text_enum! { Condition {
+    Serving: "serving",
+    Loading: "loading",
+    Hung: "hung",
+    Draining: "draining",
+    OutOfMemory: "out-of-memory",
+    Unpaid: "unpaid",
+    WrongKey: "wrong-key",
+    WrongModel: "wrong-model",
+    WrongUrl: "wrong-url",
+    Failing: "failing",
+    Down: "down",
+    Unknown: "unknown",
+} }
+
+impl ServerStatus {
+    pub fn unknown(node: NodeKey) -> Self {
+        Self {
+            node,
+            state: Condition::Unknown,
+            detail: String::new(),
+            edge: String::new(),
+            engine: None,
+            running: None,
+            queued: None,
+            kv_used_percent: None,
+            prefix_hit_percent: None,
+        }
+    }
+
+    /// Keeps one report for each server. A fault counts even if only one edge sees it, because that edge may lack the key
+    /// or a route.
+    pub fn merge<'a>(reports: impl IntoIterator<Item = &'a Self>) -> Vec<Self> {
+        let rank = |report: &Self| {
+            let is_near = report.edge.split('/').next() == Some(report.node.region.as_str());
+            (report.state.is_fault(), report.state != Condition::Unknown, is_near)
+        };
+        let mut merged = BTreeMap::new();
+        for report in reports {
+            let kept = merged.entry(&report.node).or_insert(report);
+            if rank(report) > rank(kept) {
+                *kept = report;
+            }
+        }
+        merged.into_values().cloned().collect()
+    }
+
+    /// What is wrong and what to do about it, in one line.
+    pub fn problem(&self) -> Option<String> {
+        Some(format!("{} ({}); {}", self.state, self.detail, self.state.advice()?))
+    }
+}
+
+impl Condition {
+    pub fn is_fault(self) -> bool {
+        !matches!(self, Self::Serving | Self::Unknown)
+    }
+
+    /// What an operator can do.
+    pub fn advice(self) -> Option<&'static str> {
+        Some(match self {
+            Self::Serving | Self::Unknown => return None,
+            Self::Loading => "wait until it has loaded its model",
+            Self::Hung => "check its accelerator and restart it",
+            Self::Draining => "start it again after it has stopped",
+            Self::OutOfMemory => "restart it with a shorter context or fewer concurrent sequences",
+            Self::Unpaid => "add credit to the account at its provider",
+            Self::WrongKey => {
+                "set the key with `rhumb node add --key-file FILE`, or check the node's `secret`"
+            }
+            Self::WrongModel => "correct the node's `models`, or give the server's name as `served_as`",
+            Self::WrongUrl => "correct the node's `base_url`, which usually ends with /v1",
+            Self::Failing => "read the server's log",
+            Self::Down => {
+                "start it or correct the node's `base_url`; vLLM also refuses connections while it loads"
+            }
+        })
+    }
+}
