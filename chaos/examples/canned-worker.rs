@@ -1,12 +1,12 @@
 //! A worker without a model: every stream has the same events at the same pace.
 //!
 //! ```text
-//! canned-worker [engine] --listen ADDR [--events N] [--every-ms N] [--tokens N]
+//! canned-worker [engine] --listen ADDR [--events N] [--every-ms N] [--tokens N] [--owned-by vllm]
 //! ```
 //!
 //! It is a plain OpenAI server. For a region agent it also acts as an engine: it sends positions and hashes if an
 //! annotated stream is requested, and always reports free capacity. Each event has `--tokens` tokens. The bench
-//! `edge-vs-peers` runs it.
+//! `edge-vs-peers` runs it. With `--owned-by vllm`, its events have token ids as those of vLLM do.
 
 #![allow(clippy::unwrap_used, reason = "a measurement fails by panicking")]
 
@@ -28,6 +28,7 @@ struct Worker {
     tokens: u32,
     replica: String,
     served_name: String,
+    owned_by: String,
     slots: u32,
     frames: AtomicU64,
 }
@@ -48,6 +49,7 @@ async fn main() {
         tokens: number("--tokens", 1) as u32,
         replica: text("--replica"),
         served_name: text("--served-name"),
+        owned_by: text("--owned-by"),
         slots: number("--slots", 16_384) as u32,
         frames: AtomicU64::new(1),
     });
@@ -114,10 +116,12 @@ impl Worker {
     }
 
     fn whole(&self, path: &str, is_post: bool) -> String {
-        let name = &self.served_name;
+        let Self { served_name: name, owned_by, .. } = self;
         let body = match path {
             "/rhumb/v1/load" => self.frame().to_string(),
-            "/v1/models" => format!(r#"{{"object":"list","data":[{{"id":"{name}","object":"model"}}]}}"#),
+            "/v1/models" => format!(
+                r#"{{"object":"list","data":[{{"id":"{name}","object":"model","owned_by":"{owned_by}"}}]}}"#
+            ),
             _ if is_post => format!(
                 r#"{{"id":"chatcmpl-0","object":"chat.completion","created":1700000000,"model":"{name}","choices":[{{"index":0,"message":{{"role":"assistant","content":"word"}},"finish_reason":"stop"}}],"usage":{{"prompt_tokens":1,"completion_tokens":1,"total_tokens":2}}}}"#
             ),
@@ -154,8 +158,12 @@ impl Worker {
             ticks.tick().await;
             let id = is_annotated.then(|| position.release((0..self.tokens).map(token_id).collect()));
             let finish = if number == self.events { "\"stop\"" } else { "null" };
+            let ids = match &*self.owned_by {
+                "vllm" => format!(r#","token_ids":[{}]"#, token_id(number as u32)),
+                _ => String::new(),
+            };
             let data = format!(
-                r#"{{"id":"chatcmpl-0123456789abcdef0123456789abcdef","object":"chat.completion.chunk","created":1700000000,"model":"stub","choices":[{{"index":0,"delta":{{"content":" word"}},"logprobs":null,"finish_reason":{finish}}}]}}"#
+                r#"{{"id":"chatcmpl-0123456789abcdef0123456789abcdef","object":"chat.completion.chunk","created":1700000000,"model":"stub","choices":[{{"index":0,"delta":{{"content":" word"}},"logprobs":null,"finish_reason":{finish}{ids}}}]}}"#
             );
             client.write_all(chunk(id, &data).as_bytes()).await?;
         }

@@ -1,0 +1,217 @@
+"""Imitates what vLLM 0.32 sends, without a model: `python3 imitation.py PORT`.
+
+The next token follows from the tokens before it, so two imitations agree. It has the habits that make resumes hard:
+characters of several tokens, text that is held back for stop strings, a prompt that is repeated if it ends inside a
+character, and seeds, penalties and parsers that start again with each request.
+
+`POST /control` changes any of `Settings`, and returns the requests since its last call.
+"""
+
+import asyncio
+import codecs
+import contextlib
+import json
+import random
+import sys
+import time
+import zlib
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+WORDS = [" north", " by", " east", " the", " ship", " holds", " her", " course", ",", ' "aye"', "\n", " tide"]
+# Ids below 256 are bytes.
+VOCABULARY = [bytes([byte]) for byte in range(256)] + [word.encode() for word in WORDS]
+COMPASS = list("🧭".encode())
+CONTEXT = 1024
+
+
+@dataclass
+class Settings:
+    name: str = "m"
+    root: str = "example/weights"
+    owned_by: str = "vllm"
+    fingerprint: str = "vllm-0.32.0-00000000"
+    key: str | None = None
+    step: float = 0.001
+    # Tokens in each chunk.
+    group: int = 1
+    hangs: bool = False
+    # It refuses fields that old versions do not know.
+    is_old: bool = False
+    # Requests of other clients in its queue.
+    waiting: int = 0
+    # Status and message for all requests, or for all but the list of models.
+    error: tuple[int, str] | None = None
+    request_error: tuple[int, str] | None = None
+    # A text and how often it is repeated, instead of the metrics.
+    metrics: tuple[str, int] | None = None
+    # Added to the ids that it reports.
+    id_offset: int = 0
+
+
+def decode(ids: list[int]) -> str:
+    return b"".join(VOCABULARY[token] for token in ids).decode(errors="replace")
+
+
+def tokens(prompt: list[int], request: dict) -> Iterator[int]:
+    dice, answer = random.Random(request.get("seed")), []
+
+    def score(token: int) -> float:
+        logit = zlib.crc32(repr((last, token)).encode()) % 1000 / 300 + request.get("logit_bias", {}).get(str(token), 0)
+        count = answer.count(token)
+        logit -= request.get("frequency_penalty", 0) * count + request.get("presence_penalty", 0) * bool(count)
+        return logit + request.get("temperature", 1) * 4 * dice.random()
+
+    while True:
+        last = (prompt + answer)[-8:]
+        if last[-1] in COMPASS[:-1]:
+            answer.append(COMPASS[COMPASS.index(last[-1]) + 1])
+        else:
+            answer.append(max([COMPASS[0], *range(256, len(VOCABULARY))], key=score))
+        yield answer[-1]
+
+
+def steps(prompt: list[int], request: dict, limit: int) -> Iterator[tuple[int, str, str | None]]:
+    """Each token with the text that it releases, and the last one with the reason."""
+    stops = request.get("stop", [])
+    held = max((len(stop) - 1 for stop in stops), default=0)
+    decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
+    text, sent = decode(prompt) if prompt[-1] in COMPASS[:-1] else "", 0
+    for count, token in enumerate(tokens(prompt, request), 1):
+        text += decoder.decode(VOCABULARY[token])
+        ends = [text.index(stop) for stop in stops if stop in text]
+        reason = "stop" if ends else "length" if count == limit else None
+        end = min(ends, default=len(text)) if reason else max(sent, len(text) - held)
+        yield token, text[sent:end], reason
+        sent = end
+        if reason:
+            return
+
+
+def delta(request: dict, pieces: list[tuple[int, str]]) -> dict:
+    """Sorts pieces of text by their position, as a parser would: into reasoning, content, and two tool calls."""
+    fields, calls = {}, {}
+    for position, text in pieces:
+        if "tools" in request and position >= 4:
+            index = int(position >= 14)
+            call = calls.setdefault(index, {"index": index, "function": {"arguments": ""}})
+            call["function"]["arguments"] += text
+            if position in (4, 14):
+                call |= {"id": f"chatcmpl-tool-{random.getrandbits(64):x}", "type": "function"}
+                call["function"]["name"] = request["tools"][0]["function"]["name"]
+        elif text:
+            field = "reasoning" if "reasoning_effort" in request and position < 10 else "content"
+            fields[field] = fields.get(field, "") + text
+    return fields | ({"tool_calls": list(calls.values())} if calls else {})
+
+
+class Imitation:
+    def __init__(self) -> None:
+        self.settings, self.requests, self.running, self.generated = Settings(), [], 0, 0
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError), contextlib.closing(writer):
+            first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
+            headers = {name.lower(): value for name, value in (line.split(": ", 1) for line in lines)}
+            request = json.loads(await reader.readexactly(int(headers.get("content-length", 0))) or "{}")
+            if answer := await self.answer(first.split()[1], headers, request, writer):
+                status, body = answer
+                body = body if status == 200 else {"error": {"message": body, "code": status}}
+                body = (body if isinstance(body, str) else json.dumps(body)).encode()
+                writer.write(b"HTTP/1.0 %d X\r\ncontent-length: %d\r\n\r\n%s" % (status, len(body), body))
+                await writer.drain()
+
+    async def answer(self, path: str, headers: dict, request: dict, writer: asyncio.StreamWriter) -> tuple | None:
+        settings = self.settings
+        if path == "/control":
+            self.settings, requests, self.requests = Settings(**vars(settings) | request), self.requests, []
+            return 200, requests
+        if settings.error:
+            return settings.error
+        if settings.key and path.startswith("/v1") and headers.get("authorization") != f"Bearer {settings.key}":
+            return 401, "Unauthorized"
+        match path:
+            case "/v1/models":
+                model = {"id": settings.name, "owned_by": settings.owned_by, "root": settings.root}
+                return 200, {"object": "list", "data": [model | {"max_model_len": CONTEXT}]}
+            case "/metrics" if settings.metrics:
+                return 200, settings.metrics[0] * settings.metrics[1]
+            case "/metrics":
+                self.generated += settings.waiting
+                values = {"num_requests_running": self.running + 2 * bool(settings.waiting),
+                          "num_requests_waiting": settings.waiting, "generation_tokens_total": self.generated}
+                return 200, "".join(f'vllm:{name}{{engine="0"}} {value}.0\n' for name, value in values.items())
+            case "/detokenize" if max(request["tokens"]) < len(VOCABULARY):
+                return 200, {"prompt": decode(request["tokens"])}
+            case "/v1/chat/completions" | "/v1/completions":
+                if "x-request-id" in headers:
+                    self.requests.append(request)
+                if request.get("model") != settings.name:
+                    return 404, "The model does not exist."
+                if settings.is_old and (unknown := request.keys() & {"return_token_ids", "cache_salt"}):
+                    return 400, f"Extra inputs are not permitted: {unknown}"
+                self.running += 1
+                try:
+                    return settings.request_error or await self.generate(request, writer)
+                finally:
+                    self.running -= 1
+        return 404, "Not Found"
+
+    async def generate(self, request: dict, writer: asyncio.StreamWriter) -> tuple | None:
+        is_chat, settings = "messages" in request, self.settings
+        prompt = json.dumps(request["messages"]) if is_chat else request["prompt"]
+        prompt = list(f"{zlib.crc32(prompt.encode()):08x}".encode()) if isinstance(prompt, str) else prompt
+        if max(prompt) >= len(VOCABULARY):
+            return 400, "Token id is out of vocabulary"
+        limit = request.get("max_tokens", CONTEXT - len(prompt) if is_chat else 16)
+        names = {"id": f"cmpl-{random.getrandbits(64):x}", "created": int(time.time()), "model": settings.name,
+                 "object": "chat.completion.chunk" if is_chat else "text_completion"}
+        last = {"system_fingerprint": settings.fingerprint}
+        wants_usage = request.get("stream_options", {}).get("include_usage")
+
+        def send(choices: list[dict], **more: object) -> None:
+            if request.get("stream"):
+                chunk = json.dumps(names | {"choices": choices} | more, separators=(",", ":"), ensure_ascii=False)
+                writer.write(f"data: {chunk}\n\n".encode())
+
+        def shown(ids: list[int]) -> list[int] | None:
+            return [token + settings.id_offset for token in ids] if request.get("return_token_ids") else None
+
+        if request.get("stream"):
+            writer.write(b"HTTP/1.0 200 OK\r\ncontent-type: text/event-stream\r\n\r\n")
+        if is_chat:
+            send([{"index": 0, "delta": {"role": "assistant", "content": ""}}], prompt_token_ids=shown(prompt))
+        ids, pieces, whole = [], [], ""
+        for position, (token, text, reason) in enumerate(steps(prompt, request, limit)):
+            await asyncio.sleep(settings.step)
+            while self.settings.hangs:
+                await asyncio.sleep(0.05)
+            self.generated += 1
+            ids, pieces, whole = [*ids, token], [*pieces, (position, text)], whole + text
+            if len(ids) < settings.group and not reason:
+                continue
+            choice = {"delta": delta(request, pieces)} if is_chat else {
+                "text": "".join(text for _, text in pieces),
+                "prompt_token_ids": shown(prompt) if pieces[0][0] == 0 else None}
+            logprobs = {"content": [{"token": decode([token])} for token in ids]} if request.get("logprobs") else None
+            choice |= {"index": 0, "logprobs": logprobs, "finish_reason": reason, "token_ids": shown(ids)}
+            send([choice], **last if reason and not wants_usage else {})
+            ids, pieces = [], []
+            await writer.drain()
+        count = position + 1
+        usage = {"prompt_tokens": len(prompt), "completion_tokens": count, "total_tokens": len(prompt) + count}
+        if not request.get("stream"):
+            return 200, names | last | {"choices": [{"index": 0, "message": {"content": whole}}], "usage": usage}
+        if wants_usage:
+            send([], usage=usage, **last)
+        writer.write(b"data: [DONE]\n\n")
+        return None
+
+
+async def main() -> None:
+    server = await asyncio.start_server(Imitation().serve, "127.0.0.1", int(sys.argv[1]), backlog=1024)
+    await server.serve_forever()
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

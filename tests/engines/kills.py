@@ -1,0 +1,45 @@
+"""Kills engines under load, and compares each answer with an undisturbed one."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import peers
+from rig import Answer, Rig, ask
+
+
+def run(rig: Rig, kind: str, streams: int, at_once: int, kills: int) -> None:
+    engines = [rig.engine(kind) for _ in range(2)]
+    model, nodes = rig.model(*engines)
+    bodies = [{"messages": [{"role": "user", "content": f"{number}: what is an edge?"}], "max_tokens": 100,
+               "ignore_eos": True, "stream_options": {"include_usage": True}} for number in range(40)]
+    answers: list[tuple[int, Answer]] = []
+    with ThreadPoolExecutor(at_once) as pool:
+        runs = [list(pool.map(ask, [engine.address] * len(bodies), bodies)) for engine in engines]
+        expected = [one.joined() if one.joined() == other.joined() else None for one, other in zip(*runs, strict=True)]
+        for kill in range(kills):
+            # A server that was down gets requests again after ten good probes.
+            peers.eventually("both servers are in use", lambda: not any(
+                node in rig.run("route", "explain", "--model", model, "--from", "us-east").split("EXCLUDED")[-1]
+                for node in nodes))
+            chunks = threading.Semaphore(0)
+            numbers = [number % len(bodies) for number in range(streams // kills)]
+            running = [pool.submit(rig.ask, model, bodies[number], on_chunk=chunks.release) for number in numbers]
+            for _ in range(at_once * (30 + 10 * (kill % 5))):
+                assert chunks.acquire(timeout=60), "no stream advances"
+            victim = max(engines, key=lambda engine: running_at(engine.address))
+            victim.kill()
+            answers += zip(numbers, (one.result() for one in running), strict=True)
+            if kill + 1 < kills:
+                victim.start()
+    compared = [(answer, expected[number]) for number, answer in answers if expected[number]]
+    broken = sum(not answer.is_done for _, answer in answers)
+    differing = sum(answer.joined() != joined for answer, joined in compared)
+    pauses = [answer.longest_pause for _, answer in answers if answer.resumed]
+    print(f"    {len(answers)} streams, {at_once} at once, {kills} kills: {len(pauses)} resumed, {broken} broken, "
+          f"{differing} of {len(compared)} differ; longest pause of a resumed one {max(pauses, default=0):.2f} s")
+    assert pauses and compared and not broken and not differing
+
+
+def running_at(address: str) -> float:
+    names = ("vllm:num_requests_running", "llamacpp:requests_processing")
+    return sum(float(line.split()[-1]) for line in peers.get(address, "/metrics")[1].splitlines() if line.startswith(names))
