@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use stock::{Engine, Gauges, Listing, SelfTest};
 use types::intent::{NodeKind, OpenAiServer};
-use types::{Condition, NodeKey, ServerStatus};
+use types::{Condition, Monotonic, NodeKey, ServerStatus};
 
 #[derive(Default)]
 pub(crate) struct Servers(ArcSwap<BTreeMap<NodeKey, Arc<Server>>>);
@@ -76,7 +76,7 @@ impl Edge {
 
     pub(crate) fn server_status(&self, key: &NodeKey) -> Option<ServerStatus> {
         let server = self.servers.0.load().get(key)?.clone();
-        Some(server.status(key, self.health().node(key)?))
+        Some(server.status(key, self.health().node(key)?, self.clock.now()))
     }
 }
 
@@ -110,9 +110,9 @@ impl Server {
         Some(condition)
     }
 
-    fn status(&self, key: &NodeKey, health: &NodeHealth) -> ServerStatus {
+    fn status(&self, key: &NodeKey, health: &NodeHealth, now: Monotonic) -> ServerStatus {
         let facts = self.facts();
-        let (state, detail) = match self.fault(&facts, health) {
+        let (state, detail) = match self.fault(&facts, health, now) {
             Some(Fault { condition, detail }) => (condition, detail),
             None if facts.run.is_some() => (Condition::Serving, String::new()),
             None => (Condition::Unknown, String::new()),
@@ -131,7 +131,7 @@ impl Server {
     }
 
     /// The fault that explains most.
-    fn fault(&self, facts: &Facts, health: &NodeHealth) -> Option<Fault> {
+    fn fault(&self, facts: &Facts, health: &NodeHealth, now: Monotonic) -> Option<Fault> {
         let recent = facts.request_fault.clone().filter(|(_, at)| at.elapsed() < FAULT_AGE_MAX);
         // One request can cause an internal error. The circuit breaker tells whether many do.
         let of_request = recent.map(|(fault, _)| fault).filter(|fault| fault.condition != Condition::Failing);
@@ -142,7 +142,9 @@ impl Server {
             (Some(fault), _) | (None, Some(fault)) => Some(fault),
             _ if health.is_down() => fault(Condition::Down, "it does not answer probes in time"),
             _ if health.hangs() => fault(Condition::Hung, "it has requests but generates no tokens"),
-            _ if !health.breaker.is_closed() => fault(Condition::Failing, "its circuit breaker is open"),
+            _ if health.breaker.would_admit(now).is_err() => {
+                fault(Condition::Failing, "its circuit breaker is open")
+            }
             _ => None,
         }
     }

@@ -8,7 +8,8 @@ from rig import Answer, Rig, ask
 
 
 def run(rig: Rig, kind: str, streams: int, at_once: int, kills: int) -> None:
-    engines = [rig.engine(kind) for _ in range(2)]
+    # At its usual pace, the imitation would have finished its answers before the clients have read half of them.
+    engines = [rig.engine(step=0.03) if kind == "imitation" else rig.engine(kind) for _ in range(2)]
     model, nodes = rig.model(*engines)
     bodies = [{"messages": [{"role": "user", "content": f"{number}: what is an edge?"}], "max_tokens": 100,
                "ignore_eos": True, "stream_options": {"include_usage": True}} for number in range(40)]
@@ -17,8 +18,8 @@ def run(rig: Rig, kind: str, streams: int, at_once: int, kills: int) -> None:
         runs = [list(pool.map(ask, [engine.address] * len(bodies), bodies)) for engine in engines]
         expected = [one.joined() if one.joined() == other.joined() else None for one, other in zip(*runs, strict=True)]
         for kill in range(kills):
-            # A server that was down gets requests again after ten good probes.
-            peers.eventually("both servers are in use", lambda: not any(
+            # A server that was down gets requests again after ten good probes and one trial.
+            peers.eventually("both servers are in use", lambda: rig.ask(model).is_done and not any(
                 node in rig.run("route", "explain", "--model", model, "--from", "us-east").split("EXCLUDED")[-1]
                 for node in nodes))
             chunks = threading.Semaphore(0)
