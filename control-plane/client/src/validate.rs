@@ -118,7 +118,7 @@ impl Validator {
         let restore = restore_in(&update);
         if let Some(ours) = ours
             && ours.incarnation != position.incarnation
-            && !restore.as_ref().is_some_and(|restore| restore.takes_over(ours.incarnation))
+            && !restore.as_ref().is_some_and(|restore| restore.takes_over(ours.revision))
         {
             return Err(Refusal::Foreign { has: ours.incarnation, got: position.incarnation });
         }

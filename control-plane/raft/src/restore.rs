@@ -111,7 +111,9 @@ impl Group {
     ) -> Result<Self, RestoreError> {
         let (mut head, mut reader) = backup.next_snapshot().map_err(BadBackup::from)?;
         let before = head.last.unwrap_or_default();
-        let last = LogId::new_term_index(before.term + 1, before.index + SKIPPED);
+        // A backup does not know of restores that were made after it. The time in microseconds puts this one above them.
+        let index = (before.index + SKIPPED).max(crate::now().0.saturating_mul(1000));
+        let last = LogId::new_term_index(before.term + 1, index);
         let version = version_of(&head);
         head.last = Some(log_id_to_wire(&last));
         head.membership =

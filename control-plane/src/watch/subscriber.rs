@@ -178,7 +178,7 @@ impl Subscriber {
             let state = self.raft.state();
             (state.position().incarnation, state.restored().cloned())
         };
-        if restore.is_some_and(|restore| restore.keeps_waiting(incarnation)) {
+        if restore.is_some_and(|restore| restore.keeps_waiting(revision)) {
             return Err(Ended::Refused(Status::failed_precondition(UNCONFIRMED)));
         }
         if ours != incarnation {

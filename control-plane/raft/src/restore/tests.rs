@@ -105,6 +105,9 @@ fn restored_voters_have_everything_under_a_new_incarnation() {
         let machine = started::<Ledger>(voter);
         assert!(machine.state().records().eq(ledger.state().records()));
     }
+    let same = opened(backup_of(intent.capture(), ledger.capture())).unwrap();
+    let again = restore(same, &voters(&dir, &[7])).unwrap();
+    assert!(again.revision > position.revision, "followers of the first restore must accept the second");
 }
 
 #[test]

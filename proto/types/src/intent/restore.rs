@@ -23,18 +23,19 @@ impl Restore {
         Self { continues, revision, is_confirmed: false }
     }
 
-    /// Whether a subscriber with a state of this incarnation has to wait for an operator.
-    pub fn keeps_waiting(&self, incarnation: Incarnation) -> bool {
-        !self.is_confirmed && self.continues.contains(&incarnation)
+    /// Whether a subscriber at this revision has to wait for an operator.
+    pub fn keeps_waiting(&self, revision: Revision) -> bool {
+        !self.is_confirmed && revision < self.revision
     }
 
-    /// Whether a subscriber with a state of this incarnation follows.
-    pub fn takes_over(&self, incarnation: Incarnation) -> bool {
-        self.is_confirmed && self.continues.contains(&incarnation)
+    /// Whether a subscriber at this revision follows. Its incarnation may be one that this cluster has never heard of:
+    /// that of an earlier restore from the same backup.
+    pub fn takes_over(&self, revision: Revision) -> bool {
+        self.is_confirmed && revision < self.revision
     }
 }
 
-/// Subscribers were off for all of these restores, or have a newer state.
+/// Enough history for operators.
 const CONTINUES_MAX: usize = 16;
 
 #[cfg(test)]
@@ -44,12 +45,12 @@ mod tests {
     #[test]
     fn restored_cluster_continues_all_earlier_ones() {
         let first = Restore::of(Incarnation(1), None, Revision(100));
-        assert!(first.keeps_waiting(Incarnation(1)) && !first.takes_over(Incarnation(1)));
+        assert!(first.keeps_waiting(Revision(99)) && !first.takes_over(Revision(99)));
         let second = Restore::of(Incarnation(2), Some(first), Revision(200));
         let confirmed = Restore { is_confirmed: true, ..second };
-        for (incarnation, is_followed) in [(1, true), (2, true), (3, false)] {
-            assert_eq!(confirmed.takes_over(Incarnation(incarnation)), is_followed, "{incarnation}");
-            assert!(!confirmed.keeps_waiting(Incarnation(incarnation)));
+        for (revision, is_followed) in [(99, true), (150, true), (200, false)] {
+            assert_eq!(confirmed.takes_over(Revision(revision)), is_followed, "{revision}");
+            assert!(!confirmed.keeps_waiting(Revision(revision)));
         }
         let many = (0..100)
             .fold(None, |earlier, number| Some(Restore::of(Incarnation(number), earlier, Revision(number))));
