@@ -34,7 +34,8 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         false,
         &["types", "openai", "proto", "identity", "routing", "stock", "quota", "client", "usage"],
     ),
-    ("region-agent", "region-agent", false, &["types", "openai", "proto", "identity", "client"]),
+    // It reads the metrics of stock engines as edges do, to restart those that hang.
+    ("region-agent", "region-agent", false, &["types", "openai", "proto", "identity", "client", "stock"]),
     ("engine", "engine", false, &["types", "openai"]),
     ("models", "models", false, &["types", "engine"]),
     ("usage", "usage", false, &["types"]),

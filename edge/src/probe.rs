@@ -44,7 +44,7 @@ impl Target {
     /// Whether the table still has the node like this. A server that was removed and added again is another one.
     fn is_current(&self, edge: &Edge, node: &Node) -> bool {
         let server = edge.servers.of(&self.key, &node.kind);
-        node.kind == self.node.kind
+        (&node.kind, &node.via) == (&self.node.kind, &self.node.via)
             && server.as_ref().map(Arc::as_ptr) == self.server.as_ref().map(Arc::as_ptr)
     }
 }
@@ -161,14 +161,18 @@ fn record(edge: &Edge, target: &Target, answered: Result<&Frames, &Fault>, took:
         let was_down = is_down(&health);
         match answered {
             Ok(frames) => health.probe_answered(key, frames, took, now),
+            // It takes no new requests, but is alive: those that it has must not be given up.
+            Err(Fault { condition: Condition::Draining, .. }) => health.probe_answered(key, &[], took, now),
             Err(_) => health.probe_missed(key, now),
         }
         (was_down, is_down(&health))
     };
     if is_down != was_down {
         match answered {
-            Ok(_) => tracing::info!(node = %key, "node answers probes again"),
-            Err(fault) => tracing::warn!(node = %key, reason = fault.detail, "node does not answer probes"),
+            Err(fault) if is_down => {
+                tracing::warn!(node = %key, reason = fault.detail, "node does not answer probes");
+            }
+            _ => tracing::info!(node = %key, "node answers probes again"),
         }
         edge.node_changed.notify_waiters();
     }

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
-use stock::{Engine, Gauges, Listing, SelfTest};
+use stock::{Gauges, Listing, SelfTest};
 use types::intent::{NodeKind, OpenAiServer};
-use types::{Condition, Monotonic, NodeKey, ServerStatus};
+use types::{Condition, Engine, Monotonic, NodeKey, ServerStatus};
 
 #[derive(Default)]
 pub(crate) struct Servers(ArcSwap<BTreeMap<NodeKey, Arc<Server>>>);

@@ -1,16 +1,17 @@
 //! Converts resources.
 
+mod node;
+
 use crate::bad::{BadMessage, parse, parse_all, required};
 use crate::v1;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::str::FromStr;
 use types::intent::{
-    Agent, Deployment, Drain, EngineSettings, Key, Limits, Model, NearAction, NearLimit, Node, NodeKey,
-    NodeKind, OnStale, OpenAiServer, Placement, Policy, Region, Resource, Resume, Revision, Stored, Tenant,
-    Version, Zone,
+    Deployment, Drain, EngineSettings, Key, Limits, Model, NearAction, NearLimit, OnStale, Placement, Policy,
+    Region, Resource, Resume, Revision, Stored, Tenant, Version, Zone,
 };
-use types::{KeyHash, ModelName, Money, PerMillion, Price, Priority, ServerKey, UnixMs};
+use types::{KeyHash, ModelName, Money, PerMillion, Price, Priority, UnixMs};
 
 impl From<&Resource> for v1::Resource {
     fn from(resource: &Resource) -> Self {
@@ -24,7 +25,7 @@ impl From<&Resource> for v1::Resource {
             Resource::Zone(zone) => {
                 Wire::Zone(v1::Zone { region: zone.region.to_string(), name: zone.name.to_string() })
             }
-            Resource::Node(node) => Wire::Node(self::node(node)),
+            Resource::Node(node) => Wire::Node((&**node).into()),
             Resource::Policy(policy) => Wire::Policy(v1::Policy {
                 name: policy.name.to_string(),
                 regions: policy.regions.as_deref().map(names),
@@ -130,19 +131,7 @@ impl TryFrom<v1::Resource> for Resource {
                 region: parse("region", &zone.region)?,
                 name: parse("name", &zone.name)?,
             })),
-            Wire::Node(node) => Ok(Self::Node(Box::new(Node {
-                key: NodeKey { region: parse("region", &node.region)?, node: parse("name", &node.name)? },
-                zone: parse("zone", &node.zone)?,
-                kind: match node.openai {
-                    Some(server) => {
-                        NodeKind::OpenAi(openai_server(server).map_err(|bad| bad.within("openai"))?)
-                    }
-                    None => NodeKind::Agent(Agent {
-                        ingress: parse("ingress", &node.ingress)?,
-                        server_name: node.server_name,
-                    }),
-                },
-            }))),
+            Wire::Node(node) => Ok(Self::Node(Box::new(node.try_into()?))),
             Wire::Policy(policy) => Ok(Self::Policy(Policy {
                 name: parse("name", &policy.name)?,
                 regions: policy.regions.map(|regions| parse_all("regions", &regions.names)).transpose()?,
@@ -256,47 +245,6 @@ impl TryFrom<v1::Stored> for Stored {
     }
 }
 
-fn node(node: &Node) -> v1::Node {
-    let mut wire = v1::Node {
-        region: node.key.region.to_string(),
-        name: node.key.node.to_string(),
-        zone: node.zone.to_string(),
-        ..v1::Node::default()
-    };
-    match &node.kind {
-        NodeKind::Agent(agent) => {
-            wire.ingress = agent.ingress.to_string();
-            wire.server_name = agent.server_name.clone();
-        }
-        NodeKind::OpenAi(server) => {
-            wire.openai = Some(v1::OpenAiServer {
-                base_url: server.base_url.to_string(),
-                models: server.models.iter().map(ToString::to_string).collect(),
-                slots: server.slots,
-                secret: server.secret.as_ref().map(ToString::to_string),
-                served_as: aliases_wire(&server.served_as),
-                key: server.key.as_ref().map(|key| key.reveal().unwrap_or_default().to_owned()),
-            });
-        }
-    }
-    wire
-}
-
-fn openai_server(wire: v1::OpenAiServer) -> Result<OpenAiServer, BadMessage> {
-    Ok(OpenAiServer {
-        base_url: parse("base_url", &wire.base_url)?,
-        models: parse_all("models", &wire.models)?,
-        slots: wire.slots,
-        secret: wire.secret.map(|secret| parse("secret", &secret)).transpose()?,
-        served_as: aliases("served_as", &wire.served_as)?.into(),
-        key: match wire.key.as_deref() {
-            None => None,
-            Some("") => Some(ServerKey::Hidden),
-            Some(key) => Some(key.parse().map_err(|bad| BadMessage::malformed("key", bad))?),
-        },
-    })
-}
-
 /// The default takes no bytes, so voters that do not know the field compute the same checksum.
 fn choice_wire<T: Default + PartialEq + Display>(choice: T) -> Option<String> {
     (choice != T::default()).then(|| choice.to_string())
@@ -306,14 +254,14 @@ fn choice<T: Default + FromStr<Err: Display>>(field: &str, wire: Option<String>)
     wire.map_or_else(|| Ok(T::default()), |text| parse(field, &text))
 }
 
-fn aliases_wire<T: Display>(aliases: &BTreeMap<ModelName, T>) -> Vec<v1::Alias> {
+fn aliases_wire(aliases: &BTreeMap<impl Display, impl Display>) -> Vec<v1::Alias> {
     aliases.iter().map(|(from, to)| v1::Alias { from: from.to_string(), to: to.to_string() }).collect()
 }
 
-fn aliases<T: FromStr<Err: Display>>(
+fn aliases<K: FromStr<Err: Display> + Ord, T: FromStr<Err: Display>>(
     field: &str,
     wire: &[v1::Alias],
-) -> Result<BTreeMap<ModelName, T>, BadMessage> {
+) -> Result<BTreeMap<K, T>, BadMessage> {
     wire.iter().map(|alias| Ok((parse(field, &alias.from)?, parse(field, &alias.to)?))).collect()
 }
 

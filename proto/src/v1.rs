@@ -28,7 +28,7 @@ pub struct Node {
     pub ingress: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub server_name: ::prost::alloc::string::String,
-    /// Only for servers without a region agent. ingress and server_name are empty then.
+    /// Only for OpenAI-compatible servers. ingress and server_name are empty then.
     #[prost(message, optional, tag = "6")]
     pub openai: ::core::option::Option<OpenAiServer>,
 }
@@ -49,6 +49,43 @@ pub struct OpenAiServer {
     /// The server's API key. Only edges receive it; for others it is empty. In a write, empty keeps the stored key.
     #[prost(string, optional, tag = "6")]
     pub key: ::core::option::Option<::prost::alloc::string::String>,
+    /// From version 4 of the cluster on. base_url then names a host that cannot exist, so that older edges and agents
+    /// accept the node and take it for down.
+    #[prost(message, optional, tag = "7")]
+    pub hosted: ::core::option::Option<Hosted>,
+}
+/// A server on the host of a region agent.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Hosted {
+    #[prost(string, tag = "1")]
+    pub agent: ::prost::alloc::string::String,
+    #[prost(oneof = "hosted::Supervision", tags = "2, 3")]
+    pub supervision: ::core::option::Option<hosted::Supervision>,
+}
+/// Nested message and enum types in `Hosted`.
+pub mod hosted {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Supervision {
+        #[prost(message, tag = "2")]
+        Launch(super::Launch),
+        /// The address of an engine that something else starts.
+        #[prost(string, tag = "3")]
+        Attach(::prost::alloc::string::String),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Launch {
+    #[prost(string, tag = "1")]
+    pub engine: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub args: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// From the name of a variable to its value.
+    #[prost(message, repeated, tag = "3")]
+    pub env: ::prost::alloc::vec::Vec<Alias>,
+    #[prost(uint32, tag = "4")]
+    pub start_seconds: u32,
+    #[prost(uint32, tag = "5")]
+    pub hang_seconds: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Alias {

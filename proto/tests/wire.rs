@@ -5,9 +5,9 @@
 use proptest::prelude::*;
 use proto::v1;
 use types::intent::{
-    Agent, Change, ClientId, Deployment, Drain, EngineSettings, Expect, Fault, Key, Limits, Model,
-    NearAction, NearLimit, Node, NodeKind, OnStale, OpenAiServer, Operation, Placement, Policy, Reason,
-    Region, Resource, Resume, Revision, Stored, Tenant, Version, Write, Zone,
+    Agent, Change, ClientId, Deployment, Drain, EngineSettings, Expect, Fault, Hosted, Key, Launch, Limits,
+    Location, Model, NearAction, NearLimit, Node, NodeKind, OnStale, OpenAiServer, Operation, Placement,
+    Policy, Reason, Region, Resource, Resume, Revision, Stored, Supervision, Tenant, Version, Write, Zone,
 };
 use types::{KeyHash, KeyId, ModelVersion, Money, PerMillion, Price, Priority, UnixMs};
 
@@ -90,6 +90,19 @@ fn resource() -> impl Strategy<Value = Resource> {
                 server.served_as = renamed.collect::<std::collections::BTreeMap<_, _>>().into();
                 server.key =
                     [None, Some(types::ServerKey::Hidden), "sk-1".parse().ok()][slots as usize % 3].clone();
+                let launch = Launch {
+                    engine: types::Engine::ALL[slots as usize % 3],
+                    args: vec!["--seed".to_owned(), slots.to_string()],
+                    env: [("CUDA_VISIBLE_DEVICES".to_owned(), "0,1".to_owned())].into(),
+                    start_seconds: slots / 2,
+                    hang_seconds: slots / 3,
+                };
+                let supervisions =
+                    [Supervision::Launch(launch), Supervision::Attach(([127, 0, 0, 1], 8000).into())];
+                if let Some(supervision) = supervisions.into_iter().nth(slots as usize % 4) {
+                    server.location =
+                        Location::Hosted(Hosted { agent: "n1".parse().unwrap(), supervision }.into());
+                }
                 let kind = NodeKind::OpenAi(server);
                 Resource::Node(Box::new(Node { key, zone, kind }))
             }

@@ -5,6 +5,7 @@ use crate::metrics::Current;
 use crate::node::Node;
 use crate::replicas::placement::Desired;
 use crate::replicas::status::{NodeStatus, ReplicaStatus};
+use crate::servers::server::ServerPage;
 use axum::Router;
 use axum::extract::State;
 use axum::response::IntoResponse;
@@ -37,7 +38,9 @@ impl Pages {
     }
 
     fn health(&self, replicas: &NodeStatus) -> Health {
-        health(self.node.slots.is_draining(), self.intent.desired.borrow().as_deref(), replicas)
+        let is_serving =
+            replicas.is_serving() || self.node.servers.pages().iter().any(ServerPage::is_serving);
+        health(self.node.slots.is_draining(), is_serving, self.intent.desired.borrow().as_deref())
     }
 }
 
@@ -55,13 +58,13 @@ enum Health {
     Draining,
 }
 
-fn health(is_draining: bool, desired: Option<&Desired>, replicas: &NodeStatus) -> Health {
+fn health(is_draining: bool, is_serving: bool, desired: Option<&Desired>) -> Health {
     match desired {
         _ if is_draining => Health::Draining,
-        _ if replicas.is_serving() => Health::Serving,
+        _ if is_serving => Health::Serving,
         None => Health::NoIntent,
         Some(desired) if !desired.is_known => Health::Unknown,
-        Some(desired) if desired.replicas.is_empty() => Health::NoReplicas,
+        Some(desired) if desired.replicas.is_empty() && desired.servers.is_empty() => Health::NoReplicas,
         Some(_) => Health::Starting,
     }
 }
@@ -133,6 +136,7 @@ async fn replicas(State(pages): State<Pages>) -> impl IntoResponse {
         wanted: status.wanted,
         waiting: status.waiting_count(),
         replicas,
+        servers: pages.node.servers.pages(),
     };
     let json = serde_json::to_string(&page).expect("strings and numbers always serialise");
     ([(CONTENT_TYPE, "application/json")], json)
@@ -155,6 +159,8 @@ struct NodePage<'a> {
     waiting: u32,
     /// Includes draining ones.
     replicas: Vec<ReplicaPage>,
+    /// Stock engines.
+    servers: Vec<ServerPage>,
 }
 
 #[derive(Serialize)]

@@ -7,6 +7,7 @@ use crate::intent;
 use crate::node::Node;
 use crate::replicas::launch::Launcher;
 use crate::replicas::{Options, Replicas};
+use crate::servers;
 use client::follow::OpenError;
 use client::renew::{Signer, keep_renewed};
 use client::{Dialer, VoterList};
@@ -73,7 +74,9 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     });
     let status = replicas.status();
     let drain = CancellationToken::new();
-    let replicas = tokio::spawn(replicas.run(intent.desired.clone(), drain.clone()));
+    let replicas = replicas.run(intent.desired.clone(), drain.clone());
+    let servers = servers::run(node.clone(), Arc::new(config.clone()), intent.desired.clone(), drain.clone());
+    let engines = [tokio::spawn(replicas), tokio::spawn(servers)];
 
     let close = CancellationToken::new();
     let clients = TaskTracker::new();
@@ -94,7 +97,7 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     listeners.close();
 
     shutdown.cancelled().await;
-    finish(&config, &node, replicas, &drain).await;
+    finish(&config, &node, engines, &drain).await;
     close.cancel();
     // Edges and voters may keep idle connections open, which must not keep the agent from ending.
     let closed = async { tokio::join!(listeners.wait(), clients.wait()) };
@@ -119,7 +122,7 @@ pub fn load_identity(config: &Config) -> Result<Identity, StartError> {
 }
 
 /// Refuses new requests, lets running ones finish, and ends the engines.
-async fn finish(config: &Config, node: &Arc<Node>, replicas: JoinHandle<()>, drain: &CancellationToken) {
+async fn finish(config: &Config, node: &Arc<Node>, engines: [JoinHandle<()>; 2], drain: &CancellationToken) {
     info!(
         seconds = config.drain.as_secs(),
         in_flight = node.in_flight.len(),
@@ -129,8 +132,10 @@ async fn finish(config: &Config, node: &Arc<Node>, replicas: JoinHandle<()>, dra
     node.slots.drain();
     node.in_flight.close();
     drain.cancel();
-    if let Err(error) = replicas.await {
-        error!(%error, "the task that manages replicas ended unexpectedly");
+    for task in engines {
+        if let Err(error) = task.await {
+            error!(%error, "a task that manages engines ended unexpectedly");
+        }
     }
     // Answers that engines have finished may still be on their way to slow edges.
     if tokio::time::timeout_at(until, node.in_flight.wait()).await.is_err() {

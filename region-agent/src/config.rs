@@ -2,11 +2,12 @@
 
 use client::VoterAddress;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
-use types::{DialMap, NodeKey, NodeName, RegionName, ZoneName};
+use types::{DialMap, Engine, NodeKey, NodeName, RegionName, ZoneName};
 
 /// `region-agent.toml`. Operators read the comments of these fields in the file that `rhumb config` prints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +31,7 @@ pub struct File {
     pub control_plane: Vec<VoterAddress>,
     /// Directory for the last known intent, from which the agent runs engines if no voter can be reached.
     pub data: PathBuf,
-    /// Directory for the logs of engines: `engine-<number>.log`.
+    /// Directory for the logs of engines: `engine-<number>.log`, and `server-<node>.log` for stock engines.
     pub logs: PathBuf,
     /// Address of the first engine; others use the following ports. Keep it on loopback: engines check no credentials.
     pub engines_listen: SocketAddr,
@@ -45,6 +46,10 @@ pub struct File {
     /// The program to run engines with, if not the agent's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<PathBuf>,
+    /// The stock engines that this host may start, and the command for each. Nodes of these kinds add their `args` and
+    /// `env`, by which an operator of the cluster can run any code as this agent's user.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub commands: BTreeMap<Engine, Vec<String>>,
     /// Connect to other IP addresses than the configured ones, for example behind NAT. Ports and names stay the same.
     #[serde(default, skip_serializing_if = "DialMap::is_empty")]
     pub dial_map: DialMap,
@@ -68,6 +73,8 @@ pub struct Config {
     pub queue_max: usize,
     pub drain: Duration,
     pub program: PathBuf,
+    /// Program and first arguments.
+    pub commands: BTreeMap<Engine, Vec<String>>,
 }
 
 impl Config {
@@ -106,6 +113,9 @@ impl TryFrom<File> for Config {
         check.range("queue_max", file.queue_max as u64, 1, QUEUE_MAX);
         check.range("drain_seconds", file.drain_seconds, 0, DRAIN_SECONDS_MAX);
         let program = check.program(file.program);
+        for (engine, _) in file.commands.iter().filter(|(_, command)| command.is_empty()) {
+            check.problem(format!("commands.{engine}"), "must name a program");
+        }
         check.engines(file.engines_listen);
         check.listeners(file.ingress, file.admin, file.engines_listen);
         check.voters(&file.control_plane);
@@ -126,6 +136,7 @@ impl TryFrom<File> for Config {
                 queue_max: file.queue_max,
                 drain: Duration::from_secs(file.drain_seconds),
                 program,
+                commands: file.commands,
             }),
             _ => Err(ConfigError { problems: check.problems }),
         }

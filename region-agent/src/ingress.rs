@@ -7,6 +7,7 @@ use crate::forward::relay::Relay;
 use crate::load;
 use crate::metrics::{ConnectionRefused, Kind};
 use crate::node::Node;
+use crate::servers::proxy;
 use bytes::Bytes;
 use http::{Method, Request, Response};
 use http_body_util::{Either, Full};
@@ -44,10 +45,13 @@ impl Ingress {
 }
 
 impl Service for Node {
-    type Body = Either<Full<Bytes>, Relay>;
+    type Body = Either<Either<Full<Bytes>, Relay>, proxy::Body>;
 
-    async fn answer(self: Arc<Self>, _: Arc<Peer>, request: Request<Incoming>) -> Answer {
-        answer(&self, request).await
+    async fn answer(self: Arc<Self>, _: Arc<Peer>, request: Request<Incoming>) -> Response<Self::Body> {
+        match request.uri().path().starts_with(header::SERVERS_PATH) {
+            true => proxy::pass_on(&self, request).await.map(Either::Right),
+            false => answer(&self, request).await.map(Either::Left),
+        }
     }
 
     fn count(&self, event: Event) {

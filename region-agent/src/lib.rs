@@ -10,7 +10,9 @@
 //! The life of a replica: [`intent`] receives what this node should run. [`replicas`] plans the changes, and supervises
 //! a process for each replica.
 //!
-//! Around both: [`agent`] starts and stops everything, [`config`] holds the settings and [`node`] what all parts share.
+//! Stock engines, such as vLLM, are no replicas: [`servers`] runs them, and passes requests on as they are.
+//!
+//! Around all of it: [`agent`] starts and stops everything, [`config`] holds the settings and [`node`] what all parts share.
 //! [`load`] is what edges learn of this node; [`admin`] and [`metrics`] are for operators.
 
 mod admin;
@@ -25,6 +27,7 @@ mod load;
 mod metrics;
 pub mod node;
 pub mod replicas;
+mod servers;
 mod slots;
 
 pub use agent::{StartError, load_identity, run};

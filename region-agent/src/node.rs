@@ -2,6 +2,7 @@
 
 use crate::load;
 use crate::metrics::Metrics;
+use crate::servers::server::Servers;
 use crate::slots::Slots;
 use std::sync::Arc;
 use tokio_util::task::TaskTracker;
@@ -11,6 +12,7 @@ pub struct Node {
     pub region: RegionName,
     pub name: NodeName,
     pub slots: Arc<Slots>,
+    pub(crate) servers: Servers,
     pub metrics: Metrics,
     /// Holds a token for each request until its answer has ended. A drain waits for them.
     pub in_flight: TaskTracker,
@@ -24,6 +26,7 @@ impl Node {
             region,
             name,
             slots: Slots::new(waiting_max),
+            servers: Servers::default(),
             metrics: Metrics::new(),
             in_flight: TaskTracker::new(),
             boot: getrandom::u64().expect("the operating system has random numbers for a running process"),

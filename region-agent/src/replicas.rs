@@ -5,10 +5,11 @@
 //! ([`supervise`]) that follows its [`life`]: it starts the process ([`launch`]), probes it ([`probe`]) and publishes
 //! its [`status`]. The number is free again when the supervisor has ended.
 
+pub(crate) mod clock;
 pub mod launch;
 pub mod life;
 pub mod placement;
-mod probe;
+pub(crate) mod probe;
 pub mod status;
 mod supervise;
 

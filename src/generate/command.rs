@@ -10,6 +10,7 @@ use crate::stdout;
 use clap::{Args, Subcommand};
 use identity::authority::CERTIFICATE_LIFE;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -217,6 +218,7 @@ impl RegionAgent {
             voters,
             drain_seconds: DRAIN_SECONDS,
             program: None,
+            commands: BTreeMap::new(),
         }
         .file();
         usable(region_agent::refused(file.clone()))?;

@@ -4,9 +4,10 @@ use crate::generate::settings::{Setting, Source};
 use crate::generate::voter::Voter;
 use crate::generate::{DIAL_MAP, Site, VOTER_ADDRESS};
 use ::region_agent::{Config, File};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use types::{NodeName, ZoneName};
+use types::{Engine, NodeName, ZoneName};
 
 /// The agent of one node.
 #[derive(Debug, Clone)]
@@ -23,6 +24,8 @@ pub struct RegionAgent {
     pub drain_seconds: u64,
     /// The program to run engines with, if not the agent's own.
     pub program: Option<PathBuf>,
+    /// The stock engines that it may start.
+    pub commands: BTreeMap<Engine, Vec<String>>,
 }
 
 impl RegionAgent {
@@ -41,6 +44,7 @@ impl RegionAgent {
             queue_max: QUEUE_MAX,
             drain_seconds: self.drain_seconds,
             program: self.program,
+            commands: self.commands,
             control_plane: self.voters.iter().map(Voter::listed).collect(),
             dial_map,
         }
@@ -55,8 +59,17 @@ pub fn refused(file: File) -> Vec<String> {
 
 pub fn settings() -> Vec<Setting> {
     let files = &[include_str!("../../region-agent/src/config.rs"), VOTER_ADDRESS];
-    Source { files, examples: &[("program", "\"/usr/bin/rhumb\""), DIAL_MAP] }.settings()
+    Source { files, examples: &[("program", "\"/usr/bin/rhumb\""), ("commands", COMMANDS), DIAL_MAP] }
+        .settings()
 }
+
+/// The commands for stock engines that are on `PATH`.
+pub fn usual_commands() -> BTreeMap<Engine, Vec<String>> {
+    let value: toml::Value = COMMANDS.parse().expect("the example is TOML");
+    value.try_into().expect("the example is valid")
+}
+
+const COMMANDS: &str = r#"{ vllm = ["vllm", "serve"], "llama.cpp" = ["llama-server"], sglang = ["python3", "-m", "sglang.launch_server"] }"#;
 
 /// The default of [`File`], written to each file so that it stays when the default changes.
 pub const QUEUE_MAX: usize = 384;

@@ -133,6 +133,7 @@ fn agents() -> [::region_agent::File; 2] {
         logs: "/l".into(),
         voters: voters(),
         drain_seconds: 30,
+        commands: region_agent::usual_commands(),
         program: None,
     };
     let most = region_agent::RegionAgent {

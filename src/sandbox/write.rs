@@ -243,6 +243,7 @@ fn agent_file(
         voters: voters_from(layout, &instance.region),
         drain_seconds: DRAIN_SECONDS,
         program: Some(program.to_owned()),
+        commands: crate::generate::region_agent::usual_commands(),
     }
     .file()
 }

@@ -8,6 +8,7 @@ import sys
 import urllib.request
 import venv
 from pathlib import Path
+from typing import NamedTuple
 
 import peers
 
@@ -19,6 +20,16 @@ class NotInstalled(Exception):
     """This machine cannot install the engine."""
 
 
+class Command(NamedTuple):
+    # The `kind` of a node that an agent starts with it.
+    kind: str
+    program: list
+    # The arguments that come before those of the node.
+    first: list
+    args: list
+    env: dict[str, str]
+
+
 class Engine:
     """One server on a port of its own. It calls its model `m`."""
 
@@ -28,8 +39,9 @@ class Engine:
         self.start()
 
     def start(self) -> None:
-        command, environment = COMMANDS[self.kind](self.port)
-        self.process = peers.Process(command, self.log, environment)
+        command = COMMANDS[self.kind]()
+        listen = ["--host", "127.0.0.1", "--port", self.port]
+        self.process = peers.Process([*command.program, *command.first, *command.args, *listen], self.log, command.env)
         peers.eventually(f"{self.kind} is up", self.is_up, 600)
 
     def is_up(self) -> bool:
@@ -37,19 +49,23 @@ class Engine:
         return peers.get(self.address, "/v1/models")[0] == 200
 
     def control(self, **settings: object) -> list[dict]:
-        """Changes settings of the imitation. Returns the requests of clients since the last call."""
-        with urllib.request.urlopen(f"http://{self.address}/control", json.dumps(settings).encode(), 10) as answer:
-            return json.load(answer)
+        return control(self.address, **settings)
 
     def kill(self) -> None:
         self.process.end()
 
 
-def imitation(port: int) -> tuple[list, dict]:
-    return [sys.executable, Path(__file__).with_name("imitation.py"), port], {}
+def control(address: str, **settings: object) -> list[dict]:
+    """Changes settings of the imitation. Returns the requests of clients since the last call."""
+    with urllib.request.urlopen(f"http://{address}/control", json.dumps(settings).encode(), 10) as answer:
+        return json.load(answer)
 
 
-def llama_cpp(port: int) -> tuple[list, dict]:
+def imitation() -> Command:
+    return Command("vllm", [sys.executable, Path(__file__).with_name("imitation.py")], ["serve"], [], {})
+
+
+def llama_cpp() -> Command:
     program, weights = shutil.which("llama-server") or INTO / "llama.cpp/bin/llama-server", INTO / "house.gguf"
     if not os.path.exists(program):
         conda = next(filter(None, map(shutil.which, ["micromamba", "mamba", "conda"])), None)
@@ -61,11 +77,11 @@ def llama_cpp(port: int) -> tuple[list, dict]:
         install(python, MODEL / "to_gguf.py", weights)
     # With a KV cache of half precision, a token that was prefilled has other values than one that was generated.
     exact = ["--cache-type-k", "f32", "--cache-type-v", "f32", "--flash-attn", "off"]
-    return [program, "--model", weights, "--alias", "m", "--port", port, "--threads", 1, "--parallel", 8,
-            "--ctx-size", 8192, "--metrics", *exact], {}
+    args = ["--model", weights, "--alias", "m", "--threads", 1, "--parallel", 8, "--ctx-size", 8192, "--metrics", *exact]
+    return Command("llama.cpp", [program], [], args, {})
 
 
-def vllm(port: int) -> tuple[list, dict]:
+def vllm() -> Command:
     home = INTO / "vllm"
     if not any(home.glob("lib/*/site-packages/vllm-0.32.0+cpu.dist-info")):
         python = environment("vllm", "uv")
@@ -77,11 +93,11 @@ def vllm(port: int) -> tuple[list, dict]:
         info = next(home.glob("lib/*/site-packages")) / "vllm-0.32.0+cpu.dist-info"
         info.mkdir()
         (info / "METADATA").write_text("Metadata-Version: 2.1\nName: vllm\nVersion: 0.32.0+cpu\n")
-    command = [home / "bin/vllm", "serve", MODEL / "house", "--served-model-name", "m", "--host", "127.0.0.1",
-               "--port", port, "--dtype", "float32", "--enforce-eager", "--enable-auto-tool-choice",
-               "--tool-call-parser", "hermes"]
-    return command, {"VLLM_CPU_KVCACHE_SPACE": "1", "VLLM_CPU_OMP_THREADS_BIND": "nobind", "OMP_NUM_THREADS": "1",
-                     "VLLM_HOST_IP": "127.0.0.1", "VLLM_NO_USAGE_STATS": "1"}
+    args = [MODEL / "house", "--served-model-name", "m", "--dtype", "float32", "--enforce-eager",
+            "--enable-auto-tool-choice", "--tool-call-parser", "hermes"]
+    env = {"VLLM_CPU_KVCACHE_SPACE": "1", "VLLM_CPU_OMP_THREADS_BIND": "nobind", "OMP_NUM_THREADS": "1",
+           "VLLM_HOST_IP": "127.0.0.1", "VLLM_NO_USAGE_STATS": "1"}
+    return Command("vllm", [home / "bin/vllm"], ["serve"], args, env)
 
 
 def environment(name: str, *packages: str) -> Path:

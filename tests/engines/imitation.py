@@ -1,4 +1,4 @@
-"""Imitates what vLLM 0.32 sends, without a model: `python3 imitation.py PORT`.
+"""Imitates what vLLM 0.32 sends, without a model: `python3 imitation.py serve --port PORT`.
 
 The next token follows from the tokens before it, so two imitations agree. It has the habits that make resumes hard:
 characters of several tokens, text that is held back for stop strings, a prompt that is repeated if it ends inside a
@@ -7,12 +7,12 @@ character, and seeds, penalties and parsers that start again with each request.
 `POST /control` changes any of `Settings`, and returns the requests since its last call.
 """
 
+import argparse
 import asyncio
 import codecs
 import contextlib
 import json
 import random
-import sys
 import time
 import zlib
 from collections.abc import Iterator
@@ -209,7 +209,14 @@ class Imitation:
 
 
 async def main() -> None:
-    server = await asyncio.start_server(Imitation().serve, "127.0.0.1", int(sys.argv[1]), backlog=1024)
+    parser, imitation = argparse.ArgumentParser(), Imitation()
+    parser.add_argument("command", choices=["serve"])
+    parser.add_argument("--host", default="127.0.0.1")
+    parser.add_argument("--port", type=int, required=True)
+    parser.add_argument("--settings", type=json.loads, default={})
+    options = parser.parse_args()
+    imitation.settings = Settings(**options.settings)
+    server = await asyncio.start_server(imitation.serve, options.host, options.port, backlog=1024)
     await server.serve_forever()
 
 

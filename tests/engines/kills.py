@@ -18,10 +18,7 @@ def run(rig: Rig, kind: str, streams: int, at_once: int, kills: int) -> None:
         runs = [list(pool.map(ask, [engine.address] * len(bodies), bodies)) for engine in engines]
         expected = [one.joined() if one.joined() == other.joined() else None for one, other in zip(*runs, strict=True)]
         for kill in range(kills):
-            # A server that was down gets requests again after ten good probes and one trial.
-            peers.eventually("both servers are in use", lambda: rig.ask(model).is_done and not any(
-                node in rig.run("route", "explain", "--model", model, "--from", "us-east").split("EXCLUDED")[-1]
-                for node in nodes))
+            rig.until_in_use(model, nodes)
             chunks = threading.Semaphore(0)
             numbers = [number % len(bodies) for number in range(streams // kills)]
             running = [pool.submit(rig.ask, model, bodies[number], on_chunk=chunks.release) for number in numbers]

@@ -4,11 +4,13 @@ import contextlib
 import http.client
 import itertools
 import json
+import os
 import subprocess
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
+from unittest import mock
 
 import peers
 from cutter import Cutter, Plan
@@ -82,6 +84,11 @@ class Rig(contextlib.ExitStack):
     def __init__(self, binary: Path, folder: Path) -> None:
         super().__init__()
         self.folder, self.numbers = folder, itertools.count(1)
+        # Tests put the programs here that the agent starts.
+        self.programs = folder / "bin"
+        self.programs.mkdir()
+        path = f"{self.programs}:{os.environ['PATH']}"
+        self.enter_context(mock.patch.dict(os.environ, PATH=path, RHUMB_SECRET_TEST="sk-1"))
         self.sandbox = peers.Sandbox(folder / "data", "--regions", "us-east", "--rtt", "0", binary=binary)
         self.callback(self.sandbox.end)
         self.run, self.key = self.sandbox.run, self.sandbox.facts["api_key"]
@@ -136,8 +143,14 @@ class Rig(contextlib.ExitStack):
     def server(self, node: str) -> dict:
         return next(one for one in json.loads(self.attempt("status", "--json").stdout)["servers"] if one["name"] == node)
 
-    def until(self, node: str, **expected: object) -> None:
-        peers.eventually(f"{node} has {expected}", lambda: expected.items() <= self.server(node).items())
+    def until(self, node: str, seconds: int = 60, **expected: object) -> None:
+        peers.eventually(f"{node} has {expected}", lambda: expected.items() <= self.server(node).items(), seconds)
+
+    def until_in_use(self, model: str, nodes: list[str]) -> None:
+        """A server that was down gets requests again after ten good probes and one trial."""
+        explain = ("route", "explain", "--model", model, "--from", "us-east")
+        peers.eventually("the servers are in use", lambda: self.ask(model).is_done and not any(
+            node in self.run(*explain).split("EXCLUDED")[-1] for node in nodes))
 
     def metric(self, name: str) -> float:
         admin = self.sandbox.facts["regions"][0]["admin"].removeprefix("http://")

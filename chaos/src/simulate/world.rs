@@ -147,14 +147,13 @@ impl<'p> World<'p> {
             for number in 0..planned.nodes {
                 let node = format!("n{number}").parse().expect("a node's name");
                 let key = NodeKey { region: planned.name.clone(), node };
-                let entry = routing::Node {
-                    zone: "a".parse().expect("a zone's name"),
-                    kind: NodeKind::Agent(Agent {
+                let entry = routing::Node::new(
+                    "a".parse().expect("a zone's name"),
+                    NodeKind::Agent(Agent {
                         ingress: ([127, 0, 0, 1], 7443).into(),
                         server_name: "node".to_owned(),
                     }),
-                    drained: false,
-                };
+                );
                 table.nodes.insert(key.clone(), entry);
                 nodes.push(Node::new(key, region, plan.node));
             }

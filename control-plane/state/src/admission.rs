@@ -3,22 +3,29 @@
 
 use crate::check::FAULTS_MAX;
 use crate::state::State;
+use std::collections::BTreeMap;
 use types::ClusterVersion;
-use types::intent::{EnginePriority, Fault, Operation, PromptCache, Reason, Resource, Write};
+use types::intent::{
+    EnginePriority, Fault, Node, NodeKey, Operation, PromptCache, Reason, Resource, ResourceId, Write,
+};
 
 pub fn check(state: &State, write: &Write) -> Vec<Fault> {
+    let puts = write.changes.iter().filter_map(|change| match &change.operation {
+        Operation::Put(resource) => Some(resource),
+        Operation::Delete(_) => None,
+    });
+    let written_nodes: BTreeMap<_, _> =
+        puts.clone().filter_map(as_node).map(|node| (&node.key, node)).collect();
     let fault = |resource: &Resource| {
-        let (field, text) = invisible_text(state, resource).or_else(|| too_new(state, resource))?;
+        let (field, text) = invisible_text(state, resource)
+            .or_else(|| too_new(state, resource))
+            .or_else(|| host_is_no_agent(state, &written_nodes, as_node(resource)?))?;
         Some(Fault {
             subject: resource.id().to_string(),
             field: field.to_owned(),
             reason: Reason::Malformed { text },
         })
     };
-    let puts = write.changes.iter().filter_map(|change| match &change.operation {
-        Operation::Put(resource) => Some(resource),
-        Operation::Delete(_) => None,
-    });
     puts.filter_map(fault).take(FAULTS_MAX).collect()
 }
 
@@ -33,17 +40,42 @@ fn invisible_text(state: &State, resource: &Resource) -> Option<(&'static str, S
 
 /// Refuses fields that voters of an older release would drop.
 fn too_new(state: &State, resource: &Resource) -> Option<(&'static str, String)> {
-    let field = match resource {
-        Resource::Node(node) if node.server()?.key.is_some() => "key",
-        Resource::Node(node) if !node.server()?.served_as.is_empty() => "served_as",
-        Resource::Policy(policy) if !policy.aliases.is_empty() => "aliases",
-        Resource::Policy(policy) if policy.engine_priority != EnginePriority::default() => "engine_priority",
-        Resource::Policy(policy) if policy.prompt_cache != PromptCache::default() => "prompt_cache",
+    use ClusterVersion as Version;
+    let (field, needed) = match resource {
+        Resource::Node(node) if node.host().is_some() => ("kind", Version::HOSTS_SERVERS),
+        Resource::Node(node) if node.server()?.key.is_some() => ("key", Version::ADAPTS_REQUESTS),
+        Resource::Node(node) if !node.server()?.served_as.is_empty() => {
+            ("served_as", Version::ADAPTS_REQUESTS)
+        }
+        Resource::Policy(policy) if !policy.aliases.is_empty() => ("aliases", Version::ADAPTS_REQUESTS),
+        Resource::Policy(policy) if policy.engine_priority != EnginePriority::default() => {
+            ("engine_priority", Version::ADAPTS_REQUESTS)
+        }
+        Resource::Policy(policy) if policy.prompt_cache != PromptCache::default() => {
+            ("prompt_cache", Version::ADAPTS_REQUESTS)
+        }
         _ => return None,
     };
-    let needed = ClusterVersion::ADAPTS_REQUESTS;
     let advice = "update all voters and edges, then run `rhumb cluster raise-version`";
     (state.version() < needed).then(|| (field, format!("needs version {needed} of the cluster; {advice}")))
+}
+
+fn host_is_no_agent(
+    state: &State,
+    written: &BTreeMap<&NodeKey, &Node>,
+    node: &Node,
+) -> Option<(&'static str, String)> {
+    let key = node.host()?;
+    let stored = || as_node(&state.get(&ResourceId::Node(key.clone()))?.resource);
+    let host = written.get(&key).copied().or_else(stored)?;
+    host.server().map(|_| ("agent", format!("node/{key} is a server, not a region agent")))
+}
+
+fn as_node(resource: &Resource) -> Option<&Node> {
+    match resource {
+        Resource::Node(node) => Some(node),
+        _ => None,
+    }
 }
 
 /// The field that may hold any text, and its value. All other fields have a form of their own.

@@ -11,19 +11,20 @@
 //!
 //! All changes of a write are judged together, so one may refer to what another creates.
 
+mod hosted;
 mod limits;
 
 use crate::references;
 use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use types::ModelVersion;
 use types::base_url::is_host_name;
 use types::intent::{
-    Agent, Change, Deployment, Drain, EngineSettings, Expect, Fault, Key, Kind, Model, Node, NodeKind,
-    OpenAiServer, Operation, Policy, Reason, Region, Removal, Resource, ResourceId, Stored, Version, Write,
-    is_large_loss,
+    Agent, Change, Deployment, Drain, EngineSettings, Expect, Fault, Key, Kind, Location, Model, Node,
+    NodeKind, OpenAiServer, Operation, Policy, Reason, Region, Removal, Resource, ResourceId, Stored,
+    Version, Write, is_large_loss,
 };
+use types::{BaseUrl, ModelVersion};
 
 /// The faults that were found so far.
 #[derive(Debug, Default)]
@@ -178,20 +179,9 @@ fn server_fields(faults: &mut Faults, subject: &str, server: &OpenAiServer) {
     }
     duplicates(faults, subject, "models", server.models.iter());
     faults.range(subject, "slots", server.slots.into(), 1, SERVER_SLOTS_MAX);
-    let is_unspecified = server.base_url.host().parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
-    if is_unspecified {
-        faults.add(
-            subject,
-            "base_url",
-            Reason::Malformed { text: "is not the address of a host".to_owned() },
-        );
-    }
-    for (field, is_set) in [("secret", server.secret.is_some()), ("key", server.key.is_some())] {
-        if is_set && !server.base_url.is_confidential() {
-            let text =
-                "would be sent unencrypted; use https:// in base_url, or a private IP address".to_owned();
-            faults.add(subject, field, Reason::Malformed { text });
-        }
+    match &server.location {
+        Location::Url(url) => url_fields(faults, subject, server, url),
+        Location::Hosted(hosted) => hosted::fields(faults, subject, hosted),
     }
     if server.secret.is_some() && server.key.is_some() {
         faults.add(
@@ -203,6 +193,20 @@ fn server_fields(faults: &mut Faults, subject: &str, server: &OpenAiServer) {
     if server.served_as.keys().any(|model| !server.models.contains(model)) {
         let text = "names a model that is not in models".to_owned();
         faults.add(subject, "served_as", Reason::Malformed { text });
+    }
+}
+
+fn url_fields(faults: &mut Faults, subject: &str, server: &OpenAiServer, url: &BaseUrl) {
+    if url.host().parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
+        let text = "is not the address of a host".to_owned();
+        faults.add(subject, "base_url", Reason::Malformed { text });
+    }
+    for (field, is_set) in [("secret", server.secret.is_some()), ("key", server.key.is_some())] {
+        if is_set && !url.is_confidential() {
+            let text =
+                "would be sent unencrypted; use https:// in base_url, or a private IP address".to_owned();
+            faults.add(subject, field, Reason::Malformed { text });
+        }
     }
 }
 

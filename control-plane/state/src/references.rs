@@ -18,6 +18,7 @@ pub fn of(resource: &Resource) -> Vec<Reference> {
         Resource::Zone(zone) => one("region", ResourceId::Region(zone.region.clone())),
         Resource::Node(node) => {
             let mut references = one("zone", ResourceId::Zone(node.key.region.clone(), node.zone.clone()));
+            references.extend(node.host().into_iter().flat_map(|host| one("agent", ResourceId::Node(host))));
             if let NodeKind::OpenAi(server) = &node.kind {
                 references.extend(server.models.iter().enumerate().map(|(at, model)| Reference {
                     field: format!("models[{at}]"),

@@ -164,7 +164,7 @@ impl State {
             return Some(Cow::Borrowed(resource));
         };
         let Resource::Node(before) = &self.get(&resource.id())?.resource else { return None };
-        let key = before.server().filter(|before| before.base_url == server.base_url)?.key.clone()?;
+        let key = before.server().filter(|before| before.location == server.location)?.key.clone()?;
         Some(Cow::Owned(Resource::Node(Box::new(node.with_key(key)?))))
     }
 

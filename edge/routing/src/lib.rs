@@ -57,7 +57,7 @@ pub use request::{Choice, Cost, Family, NoRoute, Prediction, Purpose, Reason, Ro
 pub use resume_queue::{Ticket, Turn};
 pub use route::{is_elsewhere, route};
 pub use signals::Readiness;
-pub use table::{BadTable, Model, Node, Region, RoutingTable, Waits};
+pub use table::{BadTable, Model, Node, Region, RoutingTable, Via, Waits};
 pub use version::version;
 
 /// Points in time for tests.

@@ -3,10 +3,11 @@
 //! It is always replaced as a whole, so that one decision sees one consistent state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 use types::base_url::is_host_name;
-use types::intent::{self, NodeKind};
-use types::{ModelName, ModelVersion, NodeKey, Place, Price, RegionName, UnixMs, ZoneName};
+use types::intent::{self, Agent, NodeKind};
+use types::{ModelName, ModelVersion, NodeKey, NodeName, Place, Price, RegionName, UnixMs, ZoneName};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RoutingTable {
@@ -32,8 +33,24 @@ pub struct Region {
 pub struct Node {
     pub zone: ZoneName,
     pub kind: NodeKind,
+    /// For a server that an agent hosts.
+    pub via: Option<Arc<Via>>,
     /// New requests go to other nodes.
     pub drained: bool,
+}
+
+/// The way to a server through its agent.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Via {
+    pub agent: Agent,
+    /// The name by which the agent knows the server.
+    pub server: NodeName,
+}
+
+impl Node {
+    pub fn new(zone: ZoneName, kind: NodeKind) -> Self {
+        Self { zone, kind, via: None, drained: false }
+    }
 }
 
 /// The version that a model name refers to now.

@@ -62,14 +62,13 @@ mod tests {
             let region: RegionName = name.parse().unwrap();
             let place = Place { latitude: 0.0, longitude: 0.0 };
             table.regions.insert(region.clone(), Region { place, drained: false });
-            let node = Node {
-                zone: "a".parse().unwrap(),
-                kind: NodeKind::Agent(Agent {
+            let node = Node::new(
+                "a".parse().unwrap(),
+                NodeKind::Agent(Agent {
                     ingress: ([127, 0, 0, 1], 7443).into(),
                     server_name: "n".to_owned(),
                 }),
-                drained: false,
-            };
+            );
             table.nodes.insert(NodeKey { region, node: "n1".parse().unwrap() }, node);
         }
         let model =

@@ -337,6 +337,8 @@ impl From<UpstreamError> for Failed {
         let outcome = match error {
             // The model's time limit may be short, or the round was almost over. The node may be healthy.
             UpstreamError::Stalled(after) if after < BLAMED_AFTER => Outcome::Unknown,
+            // Probes keep requests away until it serves again. A circuit breaker would do so for longer.
+            UpstreamError::Unavailable { .. } => Outcome::Unknown,
             _ => Outcome::Failed,
         };
         let reason = client::follow::chain(&error);

@@ -39,7 +39,7 @@ pub(super) struct Plain {
 }
 
 /// Nodes that agree in these share their connections.
-type Account = (BaseUrl, Option<SecretName>, Option<ServerKey>);
+pub(super) type Account = (BaseUrl, Option<SecretName>, Option<ServerKey>);
 
 struct Server {
     url: BaseUrl,
@@ -117,7 +117,7 @@ impl Plain {
     pub(super) fn follow(&self, table: &RoutingTable) {
         let before = self.servers.load_full();
         let servers = table.nodes.values().filter_map(|node| match &node.kind {
-            NodeKind::OpenAi(server) => Some(key(server)),
+            NodeKind::OpenAi(server) => Some(account(server.base_url()?, server)),
             NodeKind::Agent(_) => None,
         });
         let server = |key: Account| {
@@ -130,14 +130,13 @@ impl Plain {
     /// Sends a request and waits for the head of the answer.
     pub(super) async fn send(
         &self,
-        server: &OpenAiServer,
+        key: Account,
         method: &str,
         path: &str,
         headers: &[(&'static str, &str)],
         body: &[u8],
         head_deadline: Duration,
     ) -> Result<Exchange, UpstreamError> {
-        let key = key(server);
         let known = self.servers.load().get(&key).cloned();
         // The server may be missing if the request still uses an older routing table.
         let server = known.unwrap_or_else(|| Arc::new(Server::new(key, self.workers)));
@@ -200,14 +199,22 @@ async fn connector(authority: PathBuf) -> io::Result<TlsConnector> {
     tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
 }
 
-fn key(server: &OpenAiServer) -> Account {
-    (server.base_url.clone(), server.secret.clone(), server.key.clone())
+pub(super) fn account(url: &BaseUrl, server: &OpenAiServer) -> Account {
+    (url.clone(), server.secret.clone(), server.key.clone())
+}
+
+/// The key to send to a server, if it has one.
+pub(super) fn api_key(
+    secret: Option<SecretName>,
+    key: Option<ServerKey>,
+) -> Result<Option<ServerKey>, NoSecret> {
+    let of_secret = secret.map(|name| read_secret(name, |name| std::env::var(name).ok())).transpose()?;
+    Ok(of_secret.or(key))
 }
 
 impl Server {
     fn new((url, secret, key): Account, workers: usize) -> Self {
-        let of_secret = secret.map(|name| read_secret(name, |name| std::env::var(name).ok())).transpose();
-        let headers = of_secret.map(|of_secret| fixed_headers(&url, of_secret.or(key).as_ref()));
+        let headers = api_key(secret, key).map(|key| fixed_headers(&url, key.as_ref()));
         let idle = std::iter::repeat_with(Mutex::default).take(workers).collect();
         Self { url, headers, idle }
     }

@@ -17,8 +17,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use types::DialMap;
 use types::intent::{Agent, NodeKind};
+use types::{Condition, DialMap, ServerKey, header};
 
 /// The connections to all nodes.
 pub(crate) struct Upstreams {
@@ -45,7 +45,7 @@ pub(crate) struct Upstream {
 enum Way {
     /// HTTP/2 to an agent.
     Agent { peer: Box<HttpPeer>, session: Box<HttpSession> },
-    /// HTTP/1.1 to a server without one.
+    /// HTTP/1.1 to a server that no agent hosts.
     Plain(Box<plain::Exchange>),
 }
 
@@ -59,6 +59,9 @@ pub(crate) enum UpstreamError {
     Connect(#[source] Cause),
     #[error("waited {} s for other requests that are connecting to the same node", .0.as_secs())]
     Undialled(Duration),
+    /// The agent that hosts a server did not pass the request on.
+    #[error("{detail}")]
+    Unavailable { condition: Condition, detail: String },
     #[error("the connection broke before the answer began")]
     NoHead(#[source] Cause),
     #[error("the stream broke")]
@@ -74,7 +77,7 @@ pub(crate) enum UpstreamError {
 impl UpstreamError {
     /// Returns false if the node cannot have received any part of the request.
     pub(crate) fn reached_the_node(&self) -> bool {
-        !matches!(self, Self::Connect(_) | Self::Undialled(_))
+        !matches!(self, Self::Connect(_) | Self::Undialled(_) | Self::Unavailable { .. })
     }
 
     /// Whether this edge lacks the server's API key.
@@ -131,13 +134,70 @@ impl Upstreams {
         body: Bytes,
         head_deadline: Duration,
     ) -> Result<Upstream, UpstreamError> {
-        let agent = match &node.kind {
-            NodeKind::Agent(agent) => agent,
-            NodeKind::OpenAi(server) => {
-                let sent = self.plain.send(server, method, path, headers, &body, head_deadline).await?;
-                return Ok(Upstream { way: Way::Plain(Box::new(sent)), framer: Framer::default() });
+        let server = match &node.kind {
+            NodeKind::Agent(agent) => {
+                return self.send_to_agent(agent, method, path, headers, body, head_deadline).await;
             }
+            NodeKind::OpenAi(server) => server,
         };
+        let Some(url) = server.base_url() else {
+            // Boxed, so that other requests do not carry a second copy of the large future for agents.
+            return Box::pin(self.send_via_agent(node, method, path, headers, body, head_deadline)).await;
+        };
+        let sent =
+            self.plain.send(plain::account(url, server), method, path, headers, &body, head_deadline).await?;
+        Ok(Upstream { way: Way::Plain(Box::new(sent)), framer: Framer::default() })
+    }
+
+    /// Sends a request to a server that an agent hosts. The agent passes request and answer on as they are, or says why
+    /// it cannot.
+    async fn send_via_agent(
+        &self,
+        node: &Node,
+        method: &str,
+        path: &str,
+        headers: &[(&'static str, &str)],
+        body: Bytes,
+        head_deadline: Duration,
+    ) -> Result<Upstream, UpstreamError> {
+        let unavailable =
+            |condition, detail: &str| UpstreamError::Unavailable { condition, detail: detail.to_owned() };
+        let (NodeKind::OpenAi(server), Some(via)) = (&node.kind, &node.via) else {
+            return Err(unavailable(Condition::AgentDown, "the node that it names is no region agent"));
+        };
+        let key = plain::api_key(server.secret.clone(), server.key.clone());
+        let key = key.map_err(|missing| UpstreamError::Connect(missing.into()))?;
+        let bearer = key.as_ref().and_then(ServerKey::reveal).map(|key| format!("Bearer {key}"));
+        let headers: Vec<_> = headers
+            .iter()
+            .copied()
+            .chain(bearer.as_deref().map(|bearer| ("authorization", bearer)))
+            .collect();
+        let path = format!("{}{}{path}", header::SERVERS_PATH, via.server);
+        let mut sent = self.send_to_agent(&via.agent, method, &path, &headers, body, head_deadline).await?;
+        match sent.header(header::CONDITION).map(|condition| condition.parse().unwrap_or(Condition::Failing))
+        {
+            Some(condition) => {
+                let detail = sent.read_all(DETAIL_BYTES_MAX, head_deadline).await?.unwrap_or_default();
+                self.release(sent).await;
+                Err(unavailable(condition, &String::from_utf8_lossy(&detail)))
+            }
+            None if sent.header(header::PROTOCOL).is_none() => {
+                Err(unavailable(Condition::AgentDown, "its agent is too old to host servers"))
+            }
+            None => Ok(sent),
+        }
+    }
+
+    async fn send_to_agent(
+        &self,
+        agent: &Agent,
+        method: &str,
+        path: &str,
+        headers: &[(&'static str, &str)],
+        body: Bytes,
+        head_deadline: Duration,
+    ) -> Result<Upstream, UpstreamError> {
         let mut peer = peer(agent, &self.dial_map);
         self.credential.show(&mut peer);
         // An idle connection may have broken unnoticed. That is no failure of the node, so the request is sent once
@@ -352,6 +412,8 @@ fn request_head(
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 const CONNECT_WITH_TLS_MAX: Duration = Duration::from_secs(3);
 const EARLY_ANSWER_MAX: Duration = Duration::from_secs(1);
+/// One line, with the path of a log.
+const DETAIL_BYTES_MAX: usize = 4096;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const IDLE_CONNECTIONS_MAX: usize = 1024;

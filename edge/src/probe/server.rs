@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use stock::{Gauges, Listing, SelfTest};
 use tokio::time::{Instant, sleep, sleep_until};
-use types::{Condition, LoadFrame, LoadState, NodeKey};
+use types::{BaseUrl, Condition, LoadFrame, LoadState, NodeKey};
 
 /// Asks one server about itself.
 #[derive(Clone, Copy)]
@@ -46,15 +46,15 @@ impl ServerProbe<'_> {
 
     /// Reads the list of models.
     pub(crate) async fn run(self) -> Result<Arc<Run>, Fault> {
-        let (status, body) = self.fetch("/v1/models", None, ANSWER_MAX).await.map_err(|error| Fault {
-            condition: if error.is_missing_key() { Condition::WrongKey } else { Condition::Down },
-            detail: chain(&error),
-        })?;
+        let listed = self.fetch("/v1/models", None, ANSWER_MAX).await;
+        let (status, body) = listed.map_err(|error| self.fault_of(&error))?;
         let listing = match status {
             200..300 => receive::read(&body, Listing::parse).await.unwrap_or_default(),
-            404 if self.lacks_v1().await => {
-                let detail = format!("its API is at {}/v1", self.server.config.base_url);
-                return Err(Fault { condition: Condition::WrongUrl, detail });
+            404 if let Some(url) = self.url_without_v1().await => {
+                return Err(Fault {
+                    condition: Condition::WrongUrl,
+                    detail: format!("its API is at {url}/v1"),
+                });
             }
             // Some servers have no list of models. An answer that says so is enough.
             404 | 405 => Listing::default(),
@@ -73,10 +73,21 @@ impl ServerProbe<'_> {
         Ok(facts.run.get_or_insert_with(|| Run::new(listing)).clone())
     }
 
-    async fn lacks_v1(self) -> bool {
+    fn fault_of(self, error: &UpstreamError) -> Fault {
+        let condition = match error {
+            UpstreamError::Unavailable { condition, .. } => *condition,
+            _ if error.is_missing_key() => Condition::WrongKey,
+            _ if self.node.via.is_some() && !error.reached_the_node() => Condition::AgentDown,
+            _ => Condition::Down,
+        };
+        Fault { condition, detail: chain(error) }
+    }
+
+    /// The server's base URL, if that lacks the `/v1` which the server needs.
+    async fn url_without_v1(self) -> Option<BaseUrl> {
+        let url = self.server.config.base_url().filter(|url| !url.path().ends_with("/v1"))?;
         // The first `/v1` of a path stands for the base URL.
-        !self.server.config.base_url.path().ends_with("/v1")
-            && matches!(self.fetch("/v1/v1/models", None, ANSWER_MAX).await, Ok((200, _)))
+        matches!(self.fetch("/v1/v1/models", None, ANSWER_MAX).await, Ok((200, _))).then(|| url.clone())
     }
 
     /// Tells routing each second how busy the server is, and whether it makes progress.

@@ -1,10 +1,11 @@
 //! Builds the routing table from a snapshot of the intent. This is pure, so that a snapshot is checked before it is
 //! used.
 
-use routing::{Model, Node, Region, RoutingTable};
+use routing::{Model, Node, Region, RoutingTable, Via};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use types::intent::{self, Deployment, Drain, DrainScope, Kind, NodeKind, Resource, ResourceId, Stored};
-use types::{ModelName, ModelVersion, RegionName, UnixMs};
+use types::{ModelName, ModelVersion, NodeKey, RegionName, UnixMs};
 
 /// The kinds of resources that the table is built from.
 pub(crate) const KINDS: [Kind; 7] =
@@ -31,6 +32,8 @@ struct Builder<'a> {
     versions: BTreeMap<ResourceId, &'a Resource>,
     deployments: Vec<&'a Deployment>,
     drains: Vec<&'a Drain>,
+    /// Servers, and the agents that host them.
+    hosted: Vec<(&'a NodeKey, NodeKey)>,
 }
 
 impl<'a> Builder<'a> {
@@ -41,8 +44,9 @@ impl<'a> Builder<'a> {
                 self.table.regions.insert(region.name.clone(), row);
             }
             Resource::Node(node) => {
-                let row = Node { zone: node.zone.clone(), kind: node.kind.clone(), drained: false };
+                let row = Node::new(node.zone.clone(), node.kind.clone());
                 self.table.nodes.insert(node.key.clone(), row);
+                self.hosted.extend(node.host().map(|host| (&node.key, host)));
             }
             Resource::Zone(_) => drop(self.zones.insert(stored.resource.id())),
             Resource::Model(model) => {
@@ -86,6 +90,7 @@ impl<'a> Builder<'a> {
                 }
             }
         }
+        reach_through_agents(&mut self.table.nodes, self.hosted);
         let mut others = Vec::new();
         let deployed: BTreeMap<ModelName, ModelVersion> = self
             .deployments
@@ -140,12 +145,24 @@ impl<'a> Builder<'a> {
     }
 }
 
+/// Gives hosted servers the address and the drain of their agent. A server whose host is no agent cannot be reached, and
+/// its probes say so.
+fn reach_through_agents(nodes: &mut BTreeMap<NodeKey, Node>, hosted: Vec<(&NodeKey, NodeKey)>) {
+    for (key, host) in hosted {
+        let Some(Node { kind: NodeKind::Agent(agent), drained, .. }) = nodes.get(&host).cloned() else {
+            continue;
+        };
+        let Some(server) = nodes.get_mut(key) else { continue };
+        server.via = Some(Arc::new(Via { agent, server: key.node.clone() }));
+        server.drained |= drained;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use routing::Waits;
     use std::time::Duration;
-    use types::NodeKey;
     use types::intent::{EngineSettings, Placement, Revision, Version, Zone};
 
     fn region(name: &str) -> Resource {

@@ -2,8 +2,8 @@
 //! cached prompts may be used.
 
 use crate::json::{FIELDS_MAX, Object};
-use crate::listing::Engine;
 use openai::multipart;
+use types::Engine;
 use types::intent::{EnginePriority, PromptCache};
 use types::{Priority, TenantName};
 

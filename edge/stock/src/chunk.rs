@@ -1,10 +1,10 @@
 //! Where engines put token ids and text in one choice of a chunk, and how to take them out.
 
 use crate::json::{Object, Text, is_empty, list_to_json};
-use crate::listing::Engine;
 use crate::transcript::Channel;
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use types::Engine;
 
 /// The field of a choice that has its token ids.
 pub(crate) fn ids_field(engine: Engine) -> Option<&'static str> {

@@ -34,7 +34,7 @@ pub mod resume;
 pub mod self_test;
 pub mod transcript;
 
-pub use listing::{Engine, ListedModel, Listing};
+pub use listing::{ListedModel, Listing};
 pub use metrics::Gauges;
 pub use reader::{Audience, Reader};
 pub use replay::Differs;

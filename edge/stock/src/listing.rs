@@ -2,21 +2,7 @@
 
 use crate::json::Object;
 use serde_json::{Value, json};
-
-/// An engine whose extensions of the OpenAI API are known. Other servers may refuse fields that they do not know, so
-/// they get none.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Engine {
-    Vllm,
-    LlamaCpp,
-    Sglang,
-}
-
-types::text_enum! { Engine {
-    Vllm: "vllm",
-    LlamaCpp: "llama.cpp",
-    Sglang: "sglang",
-} }
+use types::Engine;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Listing {

@@ -1,6 +1,6 @@
 //! Reads the load of an engine from its Prometheus page. What the page lacks is unknown, never zero.
 
-use crate::listing::Engine;
+use types::Engine;
 
 /// One reading of the page, summed over the engine's data-parallel ranks.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]

@@ -2,10 +2,10 @@
 
 use crate::chunk::{ids_field, parse_ids};
 use crate::json::{Object, Text};
-use crate::listing::Engine;
 use crate::transcript::Channel;
 use std::borrow::Cow;
 use std::ops::Range;
+use types::Engine;
 
 /// A chunk before and after it was edited.
 #[derive(Debug)]

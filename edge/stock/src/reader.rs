@@ -2,11 +2,11 @@
 
 use crate::chunk::{self, PROMPT_IDS};
 use crate::json::{Object, list_to_json};
-use crate::listing::Engine;
 use crate::pattern::Pattern;
 use crate::replay::{Differs, Replay};
 use crate::request::Added;
 use crate::transcript::{Channel, Mark, Transcript};
+use types::Engine;
 
 #[derive(Debug)]
 pub struct Reader {

@@ -1,10 +1,10 @@
 //! Adds to the request for a stream what the edge needs to count and resume it: token ids and usage.
 
 use crate::json::Object;
-use crate::listing::Engine;
 use crate::reader::Reader;
 use openai::Endpoint;
 use serde_json::value::RawValue;
+use types::Engine;
 
 /// A client's request for a stream, on its way to a known engine.
 pub struct Request<'a> {

@@ -5,7 +5,6 @@
 //! the answer is replayed from its start.
 
 use crate::json::{Object, to_json};
-use crate::listing::Engine;
 use crate::reader::Start;
 use crate::replay::Replay;
 use crate::request::{Call, Request};
@@ -13,6 +12,7 @@ use crate::transcript::Transcript;
 use openai::Endpoint;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use types::Engine;
 
 /// Where an answer is continued.
 struct Cut {

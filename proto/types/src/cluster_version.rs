@@ -10,7 +10,8 @@ use std::fmt;
 /// |---|---|---|
 /// | 1 | 9206a04 | |
 /// | 2 | 07dd50e | checksums of the state; removals are remembered; members can change; restores are confirmed |
-/// | 3 | the commit that added this row | `served_as` and `key` of nodes; `aliases`, `engine_priority` and `prompt_cache` of policies |
+/// | 3 | 699b696 | `served_as` and `key` of nodes; `aliases`, `engine_priority` and `prompt_cache` of policies |
+/// | 4 | COMMIT4 | servers under an agent |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -22,8 +23,10 @@ impl ClusterVersion {
     pub const CONFIRMS_RESTORES: Self = Self(2);
     /// From this version on, nodes and policies have the fields for stock engines.
     pub const ADAPTS_REQUESTS: Self = Self(3);
+    /// From this version on, agents can host servers.
+    pub const HOSTS_SERVERS: Self = Self(4);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(3);
+    pub const NEWEST: Self = Self(4);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

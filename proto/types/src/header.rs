@@ -46,3 +46,8 @@ pub const FAILURE_COMMENT: &str = "rhumb-failure ";
 
 /// The path for resuming a broken stream, see [`crate::ResumeLine`].
 pub const RESUME_PATH: &str = "/rhumb/v1/resume";
+
+/// Followed by the name of a server that the agent hosts, and by the path at that server.
+pub const SERVERS_PATH: &str = "/rhumb/v1/servers/";
+/// A [`crate::Condition`]: why the agent did not pass a request on to a server that it hosts. The body has the details.
+pub const CONDITION: &str = "rhumb-condition";

@@ -2,7 +2,7 @@
 //!
 //! | Module | Content |
 //! |---|---|
-//! | [`resource`], [`node`] | the kinds of resources and their fields |
+//! | [`resource`], [`node`], [`hosted`] | the kinds of resources and their fields |
 //! | [`resource_id`] | how a resource is named, for example `tenant/acme` |
 //! | [`limits`], [`treatment`] | limits, and the choices of a policy |
 //! | [`rare`] | memory-saving wrapper for fields that few resources set |
@@ -10,6 +10,7 @@
 //! | [`removal`] | what the control plane remembers of removed resources |
 //! | [`revision`], [`restore`] | versions of the whole configuration, and how they go on after a restore |
 
+pub mod hosted;
 pub mod limits;
 pub mod node;
 pub mod rare;
@@ -21,8 +22,9 @@ pub mod revision;
 pub mod treatment;
 pub mod write;
 
+pub use hosted::{Hosted, Launch, Supervision};
 pub use limits::{BadLimit, Limit, Limits};
-pub use node::{Agent, Node, NodeKind, OpenAiServer};
+pub use node::{Agent, Location, Node, NodeKind, OpenAiServer};
 pub use rare::Rare;
 pub use removal::Removal;
 pub use resource::{

@@ -5,6 +5,7 @@
 //! | [`name`], [`version`], [`id`], [`api_key`] | names that operators choose; versions, ids and keys that Rhumb generates |
 //! | [`time`], [`calendar`], [`units`], [`money`] | quantities |
 //! | [`intent`] | the resources that operators configure |
+//! | [`engine`], [`server_key`], [`server_status`] | servers of other makers |
 //! | [`limit_id`] | how a limit is named outside of its resource |
 //! | [`header`], [`event`], [`resume`], [`load`], [`failure`] | the protocol between edges and region agents |
 //! | [`base_url`], [`host_port`], [`dial_map`] | where to connect to |
@@ -16,6 +17,7 @@ pub mod base_url;
 pub mod calendar;
 pub mod cluster_version;
 pub mod dial_map;
+pub mod engine;
 pub mod event;
 pub mod failure;
 pub mod header;
@@ -42,6 +44,7 @@ pub use base_url::{BadBaseUrl, BaseUrl};
 pub use calendar::Month;
 pub use cluster_version::ClusterVersion;
 pub use dial_map::DialMap;
+pub use engine::Engine;
 pub use event::{EventId, PrefixHash, StreamBroken, StreamPosition};
 pub use failure::Failure;
 pub use host_port::{BadHostPort, HostPort};

@@ -35,6 +35,10 @@ pub enum Condition {
     WrongUrl,
     Failing,
     Down,
+    /// Its agent cannot start it, or it has exited.
+    Stopped,
+    /// Its agent does not answer.
+    AgentDown,
     /// No edge has probed it yet.
     Unknown,
 }
@@ -51,8 +55,15 @@ crate::text_enum! { Condition {
     WrongUrl: "wrong-url",
     Failing: "failing",
     Down: "down",
+    Stopped: "stopped",
+    AgentDown: "agent-down",
     Unknown: "unknown",
-} }
+} or UnknownCondition }
+
+/// A newer peer may know more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("not a state of a server")]
+pub struct UnknownCondition;
 
 impl ServerStatus {
     pub fn unknown(node: NodeKey) -> Self {
@@ -115,6 +126,8 @@ impl Condition {
             Self::Down => {
                 "start it or correct the node's `base_url`; vLLM also refuses connections while it loads"
             }
+            Self::Stopped => "read the engine's log on its host, and check the node's `args` or `address`",
+            Self::AgentDown => "start the region agent that the node names as `agent`, or update it",
         })
     }
 }

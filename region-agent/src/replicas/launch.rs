@@ -1,6 +1,8 @@
 //! Starts an engine as a child process that ends with its agent and writes its output to a log file.
 
 use crate::replicas::placement::ReplicaSpec;
+use std::ffi::OsStr;
+use std::fmt::Display;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -39,24 +41,10 @@ impl Launcher {
         replica: &ReplicaId,
     ) -> Result<Process, LaunchError> {
         let path = self.log_path(replica.number);
-        // Engines must start even if the disk is full.
-        let (stdout, stderr) = match open_log(&path, replica) {
-            Ok((stdout, stderr)) => (stdout.into(), stderr.into()),
-            Err(error) => {
-                warn!(%replica, log = %path.display(), %error, "cannot write the engine's log; starting the engine without one");
-                (Stdio::null(), Stdio::null())
-            }
-        };
-        let mut child = Command::new(&self.program)
+        let mut child = command(&self.program, &path, replica)
             .args(arguments(spec, address, replica))
-            // The agent's environment may hold secrets, which an engine does not need.
-            .env_clear()
-            .envs(ENVIRONMENT.iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
             .env("RHUMB_LIFELINE", "stdin")
             .stdin(Stdio::piped())
-            .stdout(stdout)
-            .stderr(stderr)
-            .kill_on_drop(true)
             // So that Ctrl-C at the terminal reaches only the agent, which lets its engines finish first.
             .process_group(0)
             .spawn()
@@ -69,6 +57,23 @@ impl Launcher {
     fn log_path(&self, number: u16) -> PathBuf {
         self.logs.join(format!("engine-{number}.log"))
     }
+}
+
+/// A command for any engine: it writes to `log`, and is killed when its `Child` is dropped.
+pub(crate) fn command(program: impl AsRef<OsStr>, log: &Path, name: &dyn Display) -> Command {
+    // Engines must start even if the disk is full.
+    let (stdout, stderr) = match open_log(log, name) {
+        Ok((stdout, stderr)) => (stdout.into(), stderr.into()),
+        Err(error) => {
+            warn!(engine = %name, log = %log.display(), %error, "cannot write the engine's log; starting the engine without one");
+            (Stdio::null(), Stdio::null())
+        }
+    };
+    let mut command = Command::new(program);
+    command.stdout(stdout).stderr(stderr).kill_on_drop(true);
+    // The agent's environment may hold secrets, which an engine does not need.
+    command.env_clear().envs(ENVIRONMENT.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+    command
 }
 
 fn arguments(spec: &ReplicaSpec, address: SocketAddr, replica: &ReplicaId) -> Vec<String> {
@@ -89,12 +94,12 @@ fn arguments(spec: &ReplicaSpec, address: SocketAddr, replica: &ReplicaId) -> Ve
 }
 
 /// Appends, to keep the last output of a process that crashed.
-fn open_log(path: &Path, replica: &ReplicaId) -> io::Result<(File, File)> {
+fn open_log(path: &Path, name: &dyn Display) -> io::Result<(File, File)> {
     if path.metadata().is_ok_and(|log| log.len() > LOG_MAX) {
         std::fs::rename(path, path.with_extension("log.1"))?;
     }
     let mut log = OpenOptions::new().create(true).append(true).open(path)?;
-    writeln!(log, "-- {replica} --")?;
+    writeln!(log, "-- {name} --")?;
     Ok((log.try_clone()?, log))
 }
 
@@ -114,8 +119,8 @@ const ENVIRONMENT: &[&str] = &[
 ];
 
 /// A longer log is replaced at the next start, and one old log is kept, so that an engine that crashes for weeks does
-/// not fill the disk. The output of one process is not bounded, because engines log changes of state and no requests.
-const LOG_MAX: u64 = 64 * 1024 * 1024;
+/// not fill the disk. The built-in engine logs changes of state and no requests, so it needs no bound while it runs.
+pub(crate) const LOG_MAX: u64 = 64 * 1024 * 1024;
 
 #[cfg(test)]
 mod tests {
@@ -178,11 +183,11 @@ mod tests {
     fn a_log_that_is_too_long_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("engine-0.log");
-        open_log(&path, &"us-east/n1/0-0".parse().unwrap()).unwrap();
-        open_log(&path, &"us-east/n1/0-1".parse().unwrap()).unwrap();
+        open_log(&path, &"us-east/n1/0-0").unwrap();
+        open_log(&path, &"us-east/n1/0-1").unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "-- us-east/n1/0-0 --\n-- us-east/n1/0-1 --\n");
         File::options().write(true).open(&path).unwrap().set_len(LOG_MAX + 1).unwrap();
-        open_log(&path, &"us-east/n1/0-2".parse().unwrap()).unwrap();
+        open_log(&path, &"us-east/n1/0-2").unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "-- us-east/n1/0-2 --\n");
         assert!(dir.path().join("engine-0.log.1").exists());
     }

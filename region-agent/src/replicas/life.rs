@@ -22,6 +22,22 @@ pub struct Life {
     pub is_failing: bool,
     /// The delay before the next restart.
     backoff: Duration,
+    patience: Patience,
+}
+
+/// When a process is killed.
+#[derive(Debug, Clone, Copy)]
+pub struct Patience {
+    /// The time that it may take to become ready.
+    pub start: Duration,
+    /// This many probes in a row.
+    pub missed_probes: u32,
+}
+
+impl Patience {
+    /// Loading many gigabytes of weights from a slow disk takes a minute or more, but a start that hangs must end. One
+    /// late answer can be caused by a busy host; after three the engine hangs.
+    pub const BUILT_IN_ENGINE: Self = Self { start: Duration::from_secs(120), missed_probes: 3 };
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,8 +118,14 @@ enum Phase {
 
 impl Life {
     /// Starts at once. `starts` counts earlier starts with the same number.
-    pub fn new(starts: u32, now: Monotonic) -> Self {
-        Self { phase: Phase::Resting { until: now }, starts, is_failing: false, backoff: BACKOFF_FIRST }
+    pub fn new(starts: u32, patience: Patience, now: Monotonic) -> Self {
+        Self {
+            phase: Phase::Resting { until: now },
+            starts,
+            is_failing: false,
+            backoff: BACKOFF_FIRST,
+            patience,
+        }
     }
 
     pub fn on(&mut self, event: Event, now: Monotonic) -> Action {
@@ -111,7 +133,7 @@ impl Life {
             (Phase::Resting { until }, Event::Woke) if now >= until => {
                 let start = self.starts;
                 self.starts += 1;
-                self.phase = Phase::Starting { deadline: now + START_MAX };
+                self.phase = Phase::Starting { deadline: now + self.patience.start };
                 Action::Start { start }
             }
             (Phase::Resting { .. }, Event::Drain) => {
@@ -134,7 +156,7 @@ impl Life {
             }
             (Phase::Serving { since, missed }, Event::ProbeMissed) => {
                 let missed = missed + 1;
-                if missed < MISSED_PROBES_MAX {
+                if missed < self.patience.missed_probes {
                     self.phase = Phase::Serving { since, missed };
                     return Action::Nothing;
                 }
@@ -195,10 +217,6 @@ impl Life {
     }
 }
 
-/// Loading many gigabytes of weights from a slow disk takes a minute or more, but a start that hangs must end.
-const START_MAX: Duration = Duration::from_secs(120);
-/// One late answer can be caused by a busy host; after three the engine hangs.
-const MISSED_PROBES_MAX: u32 = 3;
 const BACKOFF_FIRST: Duration = Duration::from_millis(200);
 /// So an engine that can never start costs the host one attempt every half minute.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -213,7 +231,7 @@ mod tests {
     }
 
     fn serving_since(millis: u64) -> Life {
-        let mut life = Life::new(0, at(millis));
+        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE, at(millis));
         assert_eq!(life.on(Event::Woke, at(millis)), Action::Start { start: 0 });
         assert_eq!(life.on(Event::Ready, at(millis)), Action::Announce);
         life
@@ -221,7 +239,7 @@ mod tests {
 
     #[test]
     fn each_restart_has_another_number_and_a_longer_delay() {
-        let mut life = Life::new(0, at(0));
+        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE, at(0));
         let mut now = at(0);
         for (start, rest_ms) in
             [200, 400, 800, 1600, 3200, 6400, 12_800, 25_600, 30_000, 30_000].into_iter().enumerate()
@@ -239,7 +257,7 @@ mod tests {
     #[test]
     fn a_minute_of_service_makes_the_next_delay_short_again() {
         for (served_ms, rest_ms) in [(59_999, 400), (60_000, 200)] {
-            let mut life = Life::new(0, at(0));
+            let mut life = Life::new(0, Patience::BUILT_IN_ENGINE, at(0));
             life.on(Event::Woke, at(0));
             life.on(Event::Exited, at(0));
             life.on(Event::Woke, at(200));
@@ -265,7 +283,7 @@ mod tests {
 
     #[test]
     fn a_start_that_hangs_is_killed_and_repeated() {
-        let mut life = Life::new(0, at(0));
+        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE, at(0));
         life.on(Event::Woke, at(0));
         assert_eq!(life.on(Event::Woke, at(119_999)), Action::Nothing);
         assert_eq!(life.on(Event::Woke, at(120_000)), Action::Kill(KillReason::NotReadyInTime));
@@ -275,7 +293,7 @@ mod tests {
 
     #[test]
     fn it_is_failing_from_its_exit_until_it_serves_again() {
-        let mut life = Life::new(0, at(0));
+        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE, at(0));
         life.on(Event::Woke, at(0));
         assert!(!life.is_failing);
         life.on(Event::Exited, at(1));
@@ -285,7 +303,7 @@ mod tests {
         life.on(Event::Ready, at(501));
         assert!(!life.is_failing);
 
-        let mut hangs = Life::new(0, at(0));
+        let mut hangs = Life::new(0, Patience::BUILT_IN_ENGINE, at(0));
         hangs.on(Event::Woke, at(0));
         hangs.on(Event::Woke, at(120_000));
         assert!(hangs.is_failing);
@@ -293,7 +311,7 @@ mod tests {
 
     #[test]
     fn starts_are_counted_on_from_earlier_replicas() {
-        let mut life = Life::new(3, at(0));
+        let mut life = Life::new(3, Patience::BUILT_IN_ENGINE, at(0));
         assert_eq!(life.on(Event::Woke, at(0)), Action::Start { start: 3 });
         assert_eq!(life.starts, 4);
     }
@@ -308,12 +326,12 @@ mod tests {
         assert_eq!(serving.on(Event::Exited, at(4)), Action::Finish);
         assert_eq!(serving.on(Event::Woke, at(999_999)), Action::Nothing);
 
-        let mut starting = Life::new(0, at(0));
+        let mut starting = Life::new(0, Patience::BUILT_IN_ENGINE, at(0));
         starting.on(Event::Woke, at(0));
         assert_eq!(starting.on(Event::Drain, at(1)), Action::Withdraw);
         assert_eq!(starting.on(Event::Ready, at(2)), Action::Nothing);
         assert_eq!(starting.on(Event::Exited, at(3)), Action::Finish);
 
-        assert_eq!(Life::new(0, at(0)).on(Event::Drain, at(0)), Action::Finish);
+        assert_eq!(Life::new(0, Patience::BUILT_IN_ENGINE, at(0)).on(Event::Drain, at(0)), Action::Finish);
     }
 }

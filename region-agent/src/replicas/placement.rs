@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
-use types::intent::{Deployment, NodeKey, Resource, Version};
-use types::{ModelName, ModelVersion};
+use types::intent::{Deployment, NodeKey, OpenAiServer, Resource, Supervision, Version};
+use types::{ModelName, ModelVersion, NodeName};
 
 /// The settings of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +33,8 @@ pub struct Desired {
     pub is_known: bool,
     /// One for each model, ordered by model.
     pub replicas: Vec<ReplicaSet>,
+    /// The stock engines that this node hosts, by the names of their own nodes.
+    pub servers: BTreeMap<NodeName, Supervision>,
 }
 
 /// The replicas of one model.
@@ -87,10 +89,15 @@ pub fn desired<'a>(
     node: &NodeKey,
 ) -> Result<Desired, BadIntent> {
     let mut is_known = false;
+    let mut servers = BTreeMap::new();
     let mut versions: BTreeMap<ModelVersion, &Version> = BTreeMap::new();
     let mut deployments: BTreeMap<&ModelName, &Deployment> = BTreeMap::new();
     for resource in resources {
         match resource {
+            Resource::Node(known) if known.host().as_ref() == Some(node) => {
+                let hosted = known.server().and_then(OpenAiServer::hosted);
+                servers.extend(hosted.map(|hosted| (known.key.node.clone(), hosted.supervision.clone())));
+            }
             Resource::Node(known) => is_known |= known.key == *node,
             Resource::Version(version) => {
                 versions.insert(version.version, version);
@@ -111,7 +118,7 @@ pub fn desired<'a>(
             }
         }
     }
-    Ok(Desired { is_known, replicas })
+    Ok(Desired { is_known, replicas, servers })
 }
 
 fn spec(
@@ -209,7 +216,7 @@ mod tests {
             spec: spec(*model, *variant),
             count: *count,
         };
-        Desired { is_known: true, replicas: sets.iter().map(set).collect() }
+        Desired { is_known: true, servers: BTreeMap::new(), replicas: sets.iter().map(set).collect() }
     }
 
     fn current(ports: &[(u16, u8, u8, Progress)]) -> BTreeMap<u16, Current> {

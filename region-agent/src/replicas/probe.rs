@@ -19,13 +19,17 @@ pub enum ProbeError {
     Broken(#[source] hyper::Error),
     #[error("cannot read the response")]
     Body(#[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("no response within {TIMEOUT:?}")]
+    #[error("no response in time")]
     Timeout,
 }
 
 /// Uses a new connection, so that a response proves that the engine still accepts them.
-pub async fn get(address: SocketAddr, path: &'static str) -> Result<Response<Bytes>, ProbeError> {
-    tokio::time::timeout(TIMEOUT, send(address, path)).await.map_err(|_| ProbeError::Timeout)?
+pub async fn get(
+    address: SocketAddr,
+    path: &'static str,
+    within: Duration,
+) -> Result<Response<Bytes>, ProbeError> {
+    tokio::time::timeout(within, send(address, path)).await.map_err(|_| ProbeError::Timeout)?
 }
 
 async fn send(address: SocketAddr, path: &'static str) -> Result<Response<Bytes>, ProbeError> {
@@ -55,7 +59,5 @@ async fn send(address: SocketAddr, path: &'static str) -> Result<Response<Bytes>
     }
 }
 
-/// An engine on loopback answers in a millisecond. The supervisor kills an engine after three missed probes, so one
-/// that hangs is found within 1.4 s, and edges resume its streams elsewhere.
-pub const TIMEOUT: Duration = Duration::from_millis(350);
-const BODY_MAX: usize = 64 * 1024;
+/// Enough for the metrics of sixty ranks of vLLM.
+const BODY_MAX: usize = 4 << 20;

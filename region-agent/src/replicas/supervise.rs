@@ -4,8 +4,9 @@
 use crate::engine::Engine;
 use crate::load;
 use crate::node::Node;
+use crate::replicas::clock::Clock;
 use crate::replicas::launch::{Launcher, Process};
-use crate::replicas::life::{Action, Event, Life, Stage};
+use crate::replicas::life::{Action, Event, Life, Patience, Stage};
 use crate::replicas::placement::ReplicaSpec;
 use crate::replicas::probe;
 use crate::replicas::status::NodeStatus;
@@ -20,7 +21,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
-use types::{Monotonic, ReplicaId, header};
+use types::{ReplicaId, header};
 
 pub struct Supervisor {
     pub node: Arc<Node>,
@@ -54,16 +55,15 @@ struct Probes {
 impl Supervisor {
     /// Returns when the replica was told to drain, has finished and has ended.
     pub async fn run(self, drain: CancellationToken) {
-        let epoch = Instant::now();
-        let now = || Monotonic::from_micros(u64::try_from(epoch.elapsed().as_micros()).unwrap_or(u64::MAX));
-        let mut life = Life::new(self.starts, now());
+        let clock = Clock::start();
+        let mut life = Life::new(self.starts, Patience::BUILT_IN_ENGINE, clock.now());
         let mut running: Option<Running> = None;
         let mut is_draining = false;
         loop {
             let event = tokio::select! {
                 () = drain.cancelled(), if !is_draining => Event::Drain,
                 event = next_event(running.as_mut(), life.stage()) => event,
-                () = sleep_until(life.wakes_at().map(|at| Instant::now() + at.since(now()))) => Event::Woke,
+                () = clock.sleep_until(life.wakes_at()) => Event::Woke,
             };
             is_draining |= event == Event::Drain;
             if event == Event::Exited
@@ -71,7 +71,7 @@ impl Supervisor {
             {
                 self.note_exit(ended);
             }
-            let action = life.on(event, now());
+            let action = life.on(event, clock.now());
             self.carry_out(action, event, &mut running).await;
             self.publish(&life, running.as_ref());
             if action == Action::Finish {
@@ -246,7 +246,10 @@ async fn is_ready(engine: &Engine) -> bool {
 
 /// `None` unless the status is 200.
 async fn get(engine: &Engine, path: &'static str) -> Option<Response<Bytes>> {
-    probe::get(engine.address, path).await.ok().filter(|response| response.status() == StatusCode::OK)
+    probe::get(engine.address, path, PROBE_EVERY)
+        .await
+        .ok()
+        .filter(|response| response.status() == StatusCode::OK)
 }
 
 /// Keeps the last load if this fails: only probes decide whether the engine is alive.
@@ -257,15 +260,9 @@ async fn read_load(engine: &Engine) {
     }
 }
 
-async fn sleep_until(at: Option<Instant>) {
-    match at {
-        Some(at) => tokio::time::sleep_until(at).await,
-        None => std::future::pending().await,
-    }
-}
-
 const READY_EVERY: Duration = Duration::from_millis(50);
-/// A missed probe is followed by the next at once.
-const PROBE_EVERY: Duration = probe::TIMEOUT;
+/// Also the timeout of a probe, so a missed one is followed by the next at once. An engine on loopback answers in a
+/// millisecond. One that hangs is found within 1.4 s, and edges resume its streams elsewhere.
+const PROBE_EVERY: Duration = Duration::from_millis(350);
 /// An idle engine ends in milliseconds.
 const STOP_MAX: Duration = Duration::from_secs(5);

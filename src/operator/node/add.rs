@@ -14,9 +14,9 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use stock::{Engine, Listing};
+use stock::Listing;
 use types::intent::{Kind, Model, Node, NodeKey, NodeKind, OpenAiServer, Resource, ResourceId};
-use types::{BadName, BaseUrl, ModelName, NodeName, RegionName, ServedName, ServerKey, ZoneName};
+use types::{BadName, BaseUrl, Engine, ModelName, NodeName, RegionName, ServedName, ServerKey, ZoneName};
 
 #[derive(Debug, Args)]
 pub struct Add {
@@ -117,7 +117,7 @@ impl Add {
 
     /// Whether the command is about a node that exists already.
     fn means(&self, node: &Node, url: &BaseUrl) -> bool {
-        node.server().is_some_and(|server| server.base_url == *url)
+        node.server().and_then(OpenAiServer::base_url) == Some(url)
             && self.region.as_ref().is_none_or(|region| *region == node.key.region)
             && self.name.as_ref().is_none_or(|name| *name == node.key.node)
     }

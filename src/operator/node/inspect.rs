@@ -8,7 +8,8 @@ use http::{Method, Request};
 use http_body_util::{BodyExt, Full, Limited};
 use std::path::Path;
 use std::time::Duration;
-use stock::{Engine, Listing};
+use stock::Listing;
+use types::Engine;
 use types::{BaseUrl, Condition, ServerKey};
 
 pub struct Inspector<'a> {

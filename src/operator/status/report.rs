@@ -336,8 +336,7 @@ fn nodes(
         let Resource::Node(node) = &stored.resource else { return None };
         let (report, server) = (heard.get(&node.key), servers.get(&node.key));
         let loads = report.map(|report| report.loads.as_slice()).unwrap_or_default();
-        let is_drained = drained.contains(&DrainScope::Node(node.key.clone()))
-            || drained.contains(&DrainScope::Region(node.key.region.clone()));
+        let is_drained = node.drain_scopes().any(|scope| drained.contains(&scope));
         let state = match (&node.kind, report) {
             _ if is_drained => State::Drained,
             (NodeKind::OpenAi(_), _) => match server.map(|server| server.state) {

@@ -3,7 +3,7 @@
 use crate::table::table;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
-use types::intent::{DrainScope, NodeKey, Resource, ResourceId, Stored};
+use types::intent::{NodeKey, Resource, ResourceId, Stored};
 use types::{Condition, ServerStatus};
 
 /// Ordered by name.
@@ -28,8 +28,7 @@ impl Servers {
         let server = |stored: &Stored| {
             let Resource::Node(node) = &stored.resource else { return None };
             let key = node.server().map(|_| &node.key)?;
-            let scopes = [DrainScope::Node(key.clone()), DrainScope::Region(key.region.clone())];
-            let drained = scopes.into_iter().any(|scope| ids.contains(&ResourceId::Drain(scope)));
+            let drained = node.drain_scopes().any(|scope| ids.contains(&ResourceId::Drain(scope)));
             let status = reports.remove(key).unwrap_or_else(|| ServerStatus::unknown(key.clone()));
             Some(Server { advice: status.state.advice(), status, drained })
         };

@@ -6,7 +6,7 @@ use crate::world::{
 };
 use state::admission;
 use state::check::CHANGES_MAX;
-use types::intent::{Agent, ClientId, Expect, NodeKind, OpenAiServer, Resource, Write};
+use types::intent::{Agent, ClientId, Expect, Location, NodeKind, OpenAiServer, Resource, Write};
 use types::{ModelVersion, PerMillion, Price};
 
 macro_rules! with {
@@ -23,7 +23,11 @@ fn of_servers(model: &str) -> ModelVersion {
 
 fn secret_to(base_url: &str) -> OpenAiServer {
     let secret = Some("RHUMB_SECRET_VLLM".parse().unwrap());
-    OpenAiServer { base_url: base_url.parse().unwrap(), secret, ..server("us-east", &["house"]) }
+    OpenAiServer {
+        location: Location::Url(base_url.parse().unwrap()),
+        secret,
+        ..server("us-east", &["house"])
+    }
 }
 
 #[test]
@@ -59,7 +63,7 @@ fn every_invalid_field_is_reported() {
             openai_node(
                 "us-east",
                 OpenAiServer {
-                    base_url: "http://0.0.0.0:1".parse().unwrap(),
+                    location: Location::Url("http://0.0.0.0:1".parse().unwrap()),
                     ..server("us-east", &["house"])
                 },
             ),

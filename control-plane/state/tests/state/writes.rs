@@ -3,7 +3,8 @@
 use crate::world::{World, delete, deployment, drain, id, key, openai_node, put, server, tenant};
 use state::{Command, Head, Record, State, admission, plan};
 use types::intent::{
-    ClientId, Event, Expect, Incarnation, Limits, OpenAiServer, Reason, Resource, Restore, Revision, Write,
+    ClientId, Event, Expect, Incarnation, Limits, Location, OpenAiServer, Reason, Resource, Restore,
+    Revision, Write,
 };
 use types::{ClusterVersion, ServerKey, UnixMs};
 
@@ -147,7 +148,10 @@ fn a_servers_key_needs_version_3_and_survives_a_write_of_what_operators_see() {
     let mut world = World::new();
     let node = |url: &str, key: &ServerKey, slots| {
         let (base_url, key) = (url.parse().unwrap(), Some(key.clone()));
-        openai_node("us-east", OpenAiServer { base_url, key, slots, ..server("us-east", &["house"]) })
+        openai_node(
+            "us-east",
+            OpenAiServer { location: Location::Url(base_url), key, slots, ..server("us-east", &["house"]) },
+        )
     };
     let (key, hidden) = (&"sk-1".parse().unwrap(), &ServerKey::Hidden);
     let first = node("https://a/v1", key, 1);

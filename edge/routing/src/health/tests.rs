@@ -43,11 +43,10 @@ fn key() -> NodeKey {
 
 fn table(port: u16) -> RoutingTable {
     let mut table = RoutingTable::default();
-    let node = Node {
-        zone: "a".parse().unwrap(),
-        kind: NodeKind::Agent(Agent { ingress: ([127, 0, 0, 1], port).into(), server_name: "n".to_owned() }),
-        drained: false,
-    };
+    let node = Node::new(
+        "a".parse().unwrap(),
+        NodeKind::Agent(Agent { ingress: ([127, 0, 0, 1], port).into(), server_name: "n".to_owned() }),
+    );
     table.nodes.insert(key(), node);
     table
 }

@@ -25,7 +25,7 @@ fn region(name: &str) -> RegionName {
 
 fn agent() -> Node {
     let agent = Agent { ingress: ([127, 0, 0, 1], 7443).into(), server_name: "n".to_owned() };
-    Node { zone: "a".parse().unwrap(), kind: NodeKind::Agent(agent), drained: false }
+    Node::new("a".parse().unwrap(), NodeKind::Agent(agent))
 }
 
 fn table(nodes: &[&str]) -> RoutingTable {

@@ -16,7 +16,8 @@ use routing::round::Stage;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use stock::adapt::Adapter;
-use stock::{Call, Engine, Obstacle, Request};
+use stock::{Call, Obstacle, Request};
+use types::Engine;
 use types::intent::Resume;
 
 impl Attempt<'_> {

@@ -1,0 +1,106 @@
+//! Converts nodes.
+
+use super::{aliases, aliases_wire};
+use crate::bad::{BadMessage, parse, parse_all, required};
+use crate::v1;
+use std::sync::Arc;
+use types::ServerKey;
+use types::intent::{Agent, Hosted, Launch, Location, Node, NodeKey, NodeKind, OpenAiServer, Supervision};
+
+impl From<&Node> for v1::Node {
+    fn from(node: &Node) -> Self {
+        let mut wire = Self {
+            region: node.key.region.to_string(),
+            name: node.key.node.to_string(),
+            zone: node.zone.to_string(),
+            ..Self::default()
+        };
+        match &node.kind {
+            NodeKind::Agent(agent) => {
+                wire.ingress = agent.ingress.to_string();
+                wire.server_name = agent.server_name.clone();
+            }
+            NodeKind::OpenAi(server) => {
+                wire.openai = Some(v1::OpenAiServer {
+                    base_url: server.base_url().map_or(NO_URL, |url| url.as_str()).to_owned(),
+                    models: server.models.iter().map(ToString::to_string).collect(),
+                    slots: server.slots,
+                    secret: server.secret.as_ref().map(ToString::to_string),
+                    served_as: aliases_wire(&server.served_as),
+                    key: server.key.as_ref().map(|key| key.reveal().unwrap_or_default().to_owned()),
+                    hosted: server.hosted().map(hosted_wire),
+                });
+            }
+        }
+        wire
+    }
+}
+
+impl TryFrom<v1::Node> for Node {
+    type Error = BadMessage;
+
+    fn try_from(wire: v1::Node) -> Result<Self, BadMessage> {
+        Ok(Self {
+            key: NodeKey { region: parse("region", &wire.region)?, node: parse("name", &wire.name)? },
+            zone: parse("zone", &wire.zone)?,
+            kind: match wire.openai {
+                Some(wire) => NodeKind::OpenAi(server(wire).map_err(|bad| bad.within("openai"))?),
+                None => NodeKind::Agent(Agent {
+                    ingress: parse("ingress", &wire.ingress)?,
+                    server_name: wire.server_name,
+                }),
+            },
+        })
+    }
+}
+
+fn server(wire: v1::OpenAiServer) -> Result<OpenAiServer, BadMessage> {
+    Ok(OpenAiServer {
+        location: match wire.hosted {
+            Some(wire) => Location::Hosted(Arc::new(hosted(wire).map_err(|bad| bad.within("hosted"))?)),
+            None => Location::Url(parse("base_url", &wire.base_url)?),
+        },
+        models: parse_all("models", &wire.models)?,
+        slots: wire.slots,
+        secret: wire.secret.map(|secret| parse("secret", &secret)).transpose()?,
+        served_as: aliases("served_as", &wire.served_as)?.into(),
+        key: match wire.key.as_deref() {
+            None => None,
+            Some("") => Some(ServerKey::Hidden),
+            Some(key) => Some(key.parse().map_err(|bad| BadMessage::malformed("key", bad))?),
+        },
+    })
+}
+
+fn hosted_wire(hosted: &Hosted) -> v1::Hosted {
+    use v1::hosted::Supervision as Wire;
+    let supervision = match &hosted.supervision {
+        Supervision::Attach(address) => Wire::Attach(address.to_string()),
+        Supervision::Launch(launch) => Wire::Launch(v1::Launch {
+            engine: launch.engine.to_string(),
+            args: launch.args.clone(),
+            env: aliases_wire(&launch.env),
+            start_seconds: launch.start_seconds,
+            hang_seconds: launch.hang_seconds,
+        }),
+    };
+    v1::Hosted { agent: hosted.agent.to_string(), supervision: Some(supervision) }
+}
+
+fn hosted(wire: v1::Hosted) -> Result<Hosted, BadMessage> {
+    use v1::hosted::Supervision as Wire;
+    let supervision = match required("supervision", wire.supervision)? {
+        Wire::Attach(address) => Supervision::Attach(parse("attach", &address)?),
+        Wire::Launch(launch) => Supervision::Launch(Launch {
+            engine: parse("launch.engine", &launch.engine)?,
+            args: launch.args,
+            env: launch.env.into_iter().map(|variable| (variable.from, variable.to)).collect(),
+            start_seconds: launch.start_seconds,
+            hang_seconds: launch.hang_seconds,
+        }),
+    };
+    Ok(Hosted { agent: parse("agent", &wire.agent)?, supervision })
+}
+
+/// Names below `invalid` never resolve (RFC 6761).
+const NO_URL: &str = "http://hosted.invalid";

@@ -1,0 +1,136 @@
+//! Passes a request of an edge to a hosted server, and the answer back, both as they are.
+
+use crate::forward::refusal::visible;
+use crate::forward::upload::Upload;
+use crate::node::Node;
+use crate::servers::server::Server;
+use bytes::Bytes;
+use http::header::HOST;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio_util::task::AbortOnDropHandle;
+use types::{Condition, header};
+
+pub(crate) type Body = UnsyncBoxBody<Bytes, hyper::Error>;
+
+pub(crate) async fn pass_on(node: &Node, request: Request<Incoming>) -> Response<Body> {
+    let target = request.uri().path().strip_prefix(header::SERVERS_PATH).unwrap_or_default().to_owned();
+    let (name, path) = target.split_at(target.find('/').unwrap_or(target.len()));
+    let mut response = match node.servers.get(name) {
+        _ if !is_allowed(request.method(), path) => {
+            text(StatusCode::NOT_FOUND, "agents do not pass this path on")
+        }
+        None => unavailable(Condition::Loading, "its agent has not started it yet"),
+        Some(server) => exchange(node, &server, path, request).await,
+    };
+    // By this an edge tells the server's 404 from that of an agent which is too old to host servers.
+    response.headers_mut().insert(header::PROTOCOL, HeaderValue::from_static(header::PROTOCOL_VERSION));
+    response
+}
+
+/// What edges need. Engines have further paths, which load adapters, pause the engine or write files.
+fn is_allowed(method: &Method, path: &str) -> bool {
+    match (method, path) {
+        (&Method::GET, "/v1/models" | "/metrics") => true,
+        (&Method::POST, "/v1/chat/completions" | "/v1/completions" | "/detokenize" | "/apply-template") => {
+            true
+        }
+        (&Method::POST, path) => openai::pass_through::path(path).is_some(),
+        _ => false,
+    }
+}
+
+async fn exchange(node: &Node, server: &Server, path: &str, request: Request<Incoming>) -> Response<Body> {
+    // Before the state is read, so that a drain either refuses this request or waits for it.
+    let tokens =
+        (request.method() == Method::POST).then(|| (node.in_flight.token(), server.in_flight.token()));
+    let state = server.state().clone();
+    let (Condition::Serving, Some(address)) = (state.condition, state.address) else {
+        return unavailable(state.condition, &state.detail);
+    };
+    let (head, body) = request.into_parts();
+    let Ok((body, _)) = Upload::new(body) else {
+        return text(StatusCode::PAYLOAD_TOO_LARGE, "the body is too long");
+    };
+    let mut forwarded = Request::new(body);
+    *forwarded.method_mut() = head.method;
+    *forwarded.uri_mut() = path.parse().expect("the allowed paths are URIs");
+    *forwarded.headers_mut() = only(&head.headers, &TO_SERVER);
+    forwarded.headers_mut().insert(HOST, visible(&address));
+
+    let (mut sender, connection) = match connect(address).await {
+        Ok(connected) => connected,
+        Err(error) => {
+            return unavailable(Condition::Stopped, &format!("its agent cannot connect to it: {error}"));
+        }
+    };
+    let connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    // No condition: the engine may have worked on the request, or died of it.
+    let Ok(answer) = sender.send_request(forwarded).await else {
+        return text(StatusCode::BAD_GATEWAY, "the engine closed the connection before it answered");
+    };
+    let (mut head, body) = answer.into_parts();
+    head.headers = only(&head.headers, &TO_EDGE);
+    // When the edge leaves, the body is dropped and the connection closes, which makes the engine stop.
+    let held = (connection, tokens);
+    let body = body.map_frame(move |frame| {
+        let _ = &held;
+        frame
+    });
+    Response::from_parts(head, body.boxed_unsync())
+}
+
+/// A connection for each request: on loopback that takes microseconds, and none can have been closed while idle.
+async fn connect(
+    address: SocketAddr,
+) -> std::io::Result<(http1::SendRequest<Upload>, http1::Connection<TokioIo<TcpStream>, Upload>)> {
+    let stream = tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await??;
+    stream.set_nodelay(true)?;
+    http1::handshake(TokioIo::new(stream)).await.map_err(std::io::Error::other)
+}
+
+fn only(headers: &HeaderMap, names: &[&str]) -> HeaderMap {
+    let kept = headers.iter().filter(|(name, _)| names.contains(&name.as_str()));
+    kept.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+fn unavailable(condition: Condition, detail: &str) -> Response<Body> {
+    let mut response = text(StatusCode::SERVICE_UNAVAILABLE, detail);
+    response.headers_mut().insert(header::CONDITION, HeaderValue::from_static(condition.as_str()));
+    response
+}
+
+fn text(status: StatusCode, text: &str) -> Response<Body> {
+    let mut response =
+        Response::new(Full::from(text.to_owned()).map_err(|never| match never {}).boxed_unsync());
+    *response.status_mut() = status;
+    response
+}
+
+const TO_SERVER: [&str; 4] = ["content-type", "authorization", "x-request-id", "traceparent"];
+const TO_EDGE: [&str; 5] =
+    ["content-type", "content-length", "content-disposition", "retry-after", "retry-after-ms"];
+/// Loopback connects at once unless the engine hangs and its backlog is full.
+const CONNECT_MAX: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_that_change_an_engine_are_not_passed_on() {
+        assert!(is_allowed(&Method::POST, "/v1/embeddings") && is_allowed(&Method::GET, "/metrics"));
+        for path in
+            ["", "/sleep", "/v1/load_lora_adapter", "/slots/0", "/v1/models", "/v1/completions/../../sleep"]
+        {
+            assert!(!is_allowed(&Method::POST, path), "{path}");
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The state of each hosted server: written by its supervisor, read by requests and by operators.
+
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio_util::task::TaskTracker;
+use types::{Condition, NodeName};
+
+#[derive(Default)]
+pub(crate) struct Servers(Mutex<BTreeMap<NodeName, Arc<Server>>>);
+
+pub(crate) struct Server {
+    pub(crate) name: NodeName,
+    /// Holds a token for each request until its answer has ended. Probes have none.
+    pub(crate) in_flight: TaskTracker,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct State {
+    #[serde(rename = "state")]
+    pub(crate) condition: Condition,
+    /// Why it does not serve.
+    pub(crate) detail: String,
+    #[serde(rename = "addr")]
+    pub(crate) address: Option<SocketAddr>,
+    /// `None` while no process runs, and for an attached engine.
+    pub(crate) pid: Option<u32>,
+    pub(crate) starts: u32,
+}
+
+/// A server on the agent's page `/replicas`.
+#[derive(Serialize)]
+pub(crate) struct ServerPage {
+    name: NodeName,
+    #[serde(flatten)]
+    state: State,
+    running: usize,
+}
+
+impl Servers {
+    pub(crate) fn add(&self, name: &NodeName) -> Arc<Server> {
+        let detail = "its agent starts it".to_owned();
+        let state = State { condition: Condition::Loading, detail, address: None, pid: None, starts: 0 };
+        let server =
+            Arc::new(Server { name: name.clone(), in_flight: TaskTracker::new(), state: Mutex::new(state) });
+        lock(&self.0).insert(name.clone(), server.clone());
+        server
+    }
+
+    pub(crate) fn remove(&self, name: &NodeName) {
+        lock(&self.0).remove(name);
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<Arc<Server>> {
+        lock(&self.0).get(name).cloned()
+    }
+
+    pub(crate) fn pages(&self) -> Vec<ServerPage> {
+        let page = |server: &Arc<Server>| ServerPage {
+            name: server.name.clone(),
+            state: server.state().clone(),
+            running: server.in_flight.len(),
+        };
+        lock(&self.0).values().map(page).collect()
+    }
+}
+
+impl Server {
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    pub(crate) fn set(&self, condition: Condition, detail: impl Into<String>) {
+        let mut state = self.state();
+        (state.condition, state.detail) = (condition, detail.into());
+    }
+}
+
+impl ServerPage {
+    pub(crate) fn is_serving(&self) -> bool {
+        self.state.condition == Condition::Serving
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // No change under these locks can panic half-way.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

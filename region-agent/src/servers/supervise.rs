@@ -1,0 +1,231 @@
+//! Supervises one hosted server until it is told to drain. An engine that the agent starts has the same
+//! [`Life`] as a replica, with more patience.
+
+use crate::config::Config;
+use crate::node::Node;
+use crate::replicas::clock::Clock;
+use crate::replicas::life::{Action, Event, KillReason, Life, Patience, Stage};
+use crate::replicas::probe;
+use crate::servers::process::{self, Process};
+use crate::servers::server::Server;
+use crate::servers::watchdog::Watchdog;
+use client::follow::chain;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use stock::Gauges;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+use tracing::{error, info, warn};
+use types::Condition;
+use types::intent::{Launch, Supervision};
+
+pub(super) struct Supervisor {
+    pub(super) node: Arc<Node>,
+    pub(super) config: Arc<Config>,
+    pub(super) server: Arc<Server>,
+    pub(super) drain: CancellationToken,
+}
+
+impl Supervisor {
+    /// Returns when the server was told to drain, has finished its requests and has ended.
+    pub(super) async fn run(self, supervision: Supervision) {
+        match supervision {
+            Supervision::Launch(launch) => self.keep_running(&launch).await,
+            Supervision::Attach(address) => {
+                self.drain.run_until_cancelled(self.watch(address)).await;
+                self.finish_requests().await;
+            }
+        }
+    }
+
+    /// Follows whether an attached engine is there. Edges find out all else themselves.
+    async fn watch(&self, address: SocketAddr) {
+        self.server.state().address = Some(address);
+        loop {
+            let next = Instant::now() + PROBE_EVERY;
+            let (condition, detail) = match probe::get(address, MODELS, PROBE_EVERY).await {
+                Err(error @ probe::ProbeError::Connect(_)) => (
+                    Condition::Stopped,
+                    format!("nothing listens at {address} on its host: {}", chain(&error)),
+                ),
+                // It may only be busy.
+                Ok(_) | Err(_) => (Condition::Serving, String::new()),
+            };
+            if self.server.state().condition != condition {
+                info!(server = %self.server.name, state = %condition, "attached engine changed its state");
+            }
+            self.server.set(condition, detail);
+            sleep_until(next).await;
+        }
+    }
+
+    async fn keep_running(&self, launch: &Launch) {
+        let start = Duration::from_secs(launch.start_seconds.into());
+        let (clock, patience) = (Clock::start(), Patience { start, missed_probes: launch.hang_seconds });
+        let mut life = Life::new(0, patience, clock.now());
+        let (mut process, mut watchdog) = (None, Watchdog::default());
+        loop {
+            let stage = life.stage();
+            let event = tokio::select! {
+                () = self.drain.cancelled(), if stage != Stage::Draining => Event::Drain,
+                event = self.next_event(process.as_mut(), &mut watchdog, launch, stage) => event,
+                () = clock.sleep_until(life.wakes_at()) => Event::Woke,
+            };
+            if event == Event::Exited
+                && let Some(ended) = process.take()
+            {
+                self.note_exit(ended, stage).await;
+            }
+            match (life.on(event, clock.now()), &mut process) {
+                (Action::Start { .. }, _) => (process, watchdog) = (self.start(launch), Watchdog::default()),
+                (Action::Announce, _) if event == Event::Ready => {
+                    info!(server = %self.server.name, "engine ready");
+                    self.server.set(Condition::Serving, "");
+                }
+                (Action::Kill(reason), Some(process)) => self.kill(process, reason, launch).await,
+                // Killing an engine breaks its streams at once, and edges resume them elsewhere.
+                (Action::Terminate, Some(process)) if !self.server.in_flight.is_empty() => {
+                    warn!(server = %self.server.name, "requests did not finish within drain_seconds; killing engine");
+                    process.stop(Duration::ZERO).await;
+                }
+                (Action::Terminate, Some(process)) => process.stop(STOP_MAX).await,
+                (Action::Finish, _) => return,
+                _ => {}
+            }
+        }
+    }
+
+    async fn next_event(
+        &self,
+        process: Option<&mut Process>,
+        watchdog: &mut Watchdog,
+        launch: &Launch,
+        stage: Stage,
+    ) -> Event {
+        let Some(Process { engine, address, .. }) = process else {
+            // Unless it rests, the process could not be started.
+            return if stage == Stage::Gone { std::future::pending().await } else { Event::Exited };
+        };
+        let progress = async {
+            match stage {
+                Stage::Starting => until_ready(*address).await,
+                Stage::Serving => self.probe(*address, watchdog, launch).await,
+                Stage::Draining => self.finish_requests().await,
+                Stage::Gone => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = engine.wait() => Event::Exited,
+            event = progress => event,
+        }
+    }
+
+    /// Takes a second for each probe, so that missed ones count seconds.
+    async fn probe(&self, address: SocketAddr, watchdog: &mut Watchdog, launch: &Launch) -> Event {
+        loop {
+            let next = Instant::now() + PROBE_EVERY;
+            // Nobody has to act if this fails: the engine runs without a log then.
+            let _ = process::bound_log(&self.log()).await;
+            let page = probe::get(address, "/metrics", PROBE_EVERY).await.ok();
+            let gauges = page.map(|page| Gauges::parse(launch.engine, page.body()));
+            let event = watchdog.judge(gauges, !self.server.in_flight.is_empty());
+            sleep_until(next).await;
+            if let Some(event) = event {
+                return event;
+            }
+        }
+    }
+
+    /// Refuses new requests, and waits for the running ones.
+    async fn finish_requests(&self) -> Event {
+        info!(server = %self.server.name, in_flight = self.server.in_flight.len(), "engine draining");
+        self.server.set(Condition::Draining, "its agent stops, or its node was changed");
+        self.server.in_flight.close();
+        let _ = tokio::time::timeout(self.config.drain, self.server.in_flight.wait()).await;
+        Event::Stop
+    }
+
+    fn start(&self, launch: &Launch) -> Option<Process> {
+        let (server, ip) = (&self.server, self.config.engines_first.ip());
+        let started = match self.config.commands.get(&launch.engine) {
+            Some(command) => Process::start(&server.name, command, launch, ip, &self.log())
+                .map_err(|error| format!("its agent cannot run `{}`: {error}", command.join(" "))),
+            None => {
+                Err(format!("`commands` in its agent's configuration has no entry for {}", launch.engine))
+            }
+        };
+        let process = started.inspect_err(|reason| {
+            error!(server = %server.name, reason, "cannot start engine");
+            server.set(Condition::Stopped, reason);
+        });
+        let process = process.ok()?;
+        info!(server = %server.name, pid = process.engine.id(), address = %process.address, "engine started");
+        self.node.metrics.engine_starts.inc();
+        let mut state = server.state();
+        (state.address, state.pid) = (Some(process.address), process.engine.id());
+        state.starts += 1;
+        // After a failure the reason stays, so that an engine which fails at each start does not seem to load forever.
+        if state.condition == Condition::Loading {
+            state.detail = format!("its agent has started it; log: {}", self.log().display());
+        }
+        Some(process)
+    }
+
+    async fn kill(&self, process: &mut Process, reason: KillReason, launch: &Launch) {
+        let reason = match reason {
+            KillReason::NotReadyInTime => {
+                format!("was not ready after start_seconds ({})", launch.start_seconds)
+            }
+            KillReason::MissedProbes => {
+                format!("computed nothing for hang_seconds ({})", launch.hang_seconds)
+            }
+        };
+        warn!(server = %self.server.name, reason, "killing engine");
+        self.stopped(&reason);
+        process.stop(Duration::ZERO).await;
+    }
+
+    async fn note_exit(&self, mut ended: Process, stage: Stage) {
+        let status =
+            ended.engine.wait().await.map_or_else(|error| error.to_string(), |status| status.to_string());
+        match stage {
+            Stage::Starting | Stage::Serving => {
+                warn!(server = %self.server.name, status, log = %self.log().display(), "engine ended; starting it again");
+                self.stopped(&format!("ended with {status}"));
+            }
+            Stage::Draining | Stage::Gone => info!(server = %self.server.name, status, "engine ended"),
+        }
+        self.node.metrics.engine_exits.inc();
+        self.server.state().pid = None;
+        ended.stop(Duration::ZERO).await;
+    }
+
+    fn stopped(&self, reason: &str) {
+        let detail = format!("it {reason}, and its agent starts it again; log: {}", self.log().display());
+        self.server.set(Condition::Stopped, detail);
+    }
+
+    fn log(&self) -> PathBuf {
+        self.config.logs.join(format!("server-{}.log", self.server.name))
+    }
+}
+
+/// vLLM opens its port last, and llama.cpp answers 503 while it loads. An engine that asks for a key is ready too.
+async fn until_ready(address: SocketAddr) -> Event {
+    while !probe::get(address, MODELS, PROBE_EVERY)
+        .await
+        .is_ok_and(|answer| !answer.status().is_server_error())
+    {
+        tokio::time::sleep(READY_EVERY).await;
+    }
+    Event::Ready
+}
+
+const MODELS: &str = "/v1/models";
+const PROBE_EVERY: Duration = Duration::from_secs(1);
+const READY_EVERY: Duration = Duration::from_millis(250);
+/// An idle vLLM needs some seconds to stop its workers.
+const STOP_MAX: Duration = Duration::from_secs(10);
