@@ -73,9 +73,11 @@ async fn request(
         Err(unreadable) => return refused(StatusCode::BAD_REQUEST, unreadable.body_text(), "invalid_query"),
     };
     let not_found = |message: &str| refused(StatusCode::NOT_FOUND, message, "request_not_found");
-    // SDKs show the id with a prefix, such as `chatcmpl-`; the header `x-request-id` has none.
-    let Ok(id) = id.rsplit_once('-').map_or(id.as_str(), |(_, id)| id).parse() else {
-        return not_found("not a valid request id");
+    // SDKs show the id with a prefix, such as `chatcmpl-` or `resp_`; the header `x-request-id` has none.
+    let Ok(id) = id.rsplit_once(['-', '_']).map_or(id.as_str(), |(_, id)| id).parse() else {
+        return not_found(
+            "not a request id of Rhumb; for answers of other servers, use the header x-request-id",
+        );
     };
     if let Some(page) = pages.edge.decisions.explain(id, &pages.name) {
         return json(StatusCode::OK, page);

@@ -36,7 +36,7 @@ impl Answer for Arc<Edge> {
             Err(Stop::Refused(refusal)) => {
                 let (status, error) = refusal.to_client();
                 match &refusal {
-                    Refusal::AttemptsFailed { .. } => record.failed(status),
+                    Refusal::AttemptsFailed { .. } | Refusal::ServersLimited { .. } => record.failed(status),
                     _ => record.refused(status),
                 }
                 if let Refusal::OverLimit(over) = &refusal {

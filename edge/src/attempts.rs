@@ -13,7 +13,7 @@ mod race;
 pub(crate) mod resume;
 
 use crate::Edge;
-use crate::attempts::attempt::{Answering, Attempt, Failed, NodeFailed, purpose_as_str};
+use crate::attempts::attempt::{Answering, Attempt, Failed, NodeFailed, Rejection, purpose_as_str};
 use crate::attempts::lease::Lease;
 use crate::decision_log::{Decision, Event};
 use crate::request::admit::Admitted;
@@ -22,9 +22,10 @@ use crate::request::stop::Stop;
 use crate::tables::tenants::Residency;
 use bytes::Bytes;
 use resume::Resumed;
-use routing::round::{GaveUp, RESTARTS_MAX, Round};
-use routing::{Family, NoRoute, Purpose, RouteRequest, is_elsewhere, route};
+use routing::round::{ATTEMPTS_MAX, GaveUp, RESTARTS_MAX, Round};
+use routing::{Family, NoRoute, Node, Purpose, RouteRequest, is_elsewhere, route};
 use std::time::{Duration, Instant};
+use types::intent::NodeKind;
 use types::{NodeKey, header};
 
 /// All attempts of one request.
@@ -39,10 +40,18 @@ pub(crate) struct Attempts<'a> {
     count: u32,
     /// The last failure of this round.
     last: Option<NodeFailed>,
+    /// Nodes that would answer the same again, so they get no further attempt to begin the answer.
+    rejected: Vec<Rejected>,
     restarts: u32,
     preemptions: u32,
     /// The longest time that a resume was expected to wait in the queue.
     expected_gap: Duration,
+}
+
+struct Rejected {
+    node: NodeKey,
+    rejection: Rejection,
+    retry_after: Option<Duration>,
 }
 
 impl<'a> Attempts<'a> {
@@ -57,6 +66,7 @@ impl<'a> Attempts<'a> {
             round: Round::first(admitted.prompt_tokens, admitted.waits, now),
             count: 0,
             last: None,
+            rejected: Vec::new(),
             restarts: 0,
             preemptions: 0,
             expected_gap: Duration::ZERO,
@@ -96,13 +106,20 @@ impl<'a> Attempts<'a> {
     pub(crate) fn failed(&mut self, failed: NodeFailed) -> Result<(), Stop> {
         let (edge, replica) = (self.edge, failed.replica.as_ref());
         let outcome = self.round.failed(failed.stage, replica, &mut edge.budgets(), edge.clock.now());
-        self.last = Some(failed);
+        self.remember(failed);
         let Err(gave_up) = outcome else { return Ok(()) };
         if gave_up == GaveUp::Budget {
             edge.metrics.budget_refused.with_label_values(&["retry"]).inc();
             self.decision.add(Event::Refused { why: "the retry budget is spent".to_owned() });
         }
         Err(self.exhausted().into())
+    }
+
+    fn remember(&mut self, failed: NodeFailed) {
+        if let (Some(rejection), Some(node)) = (failed.rejection, failed.node.clone()) {
+            self.rejected.push(Rejected { node, rejection, retry_after: failed.retry_after });
+        }
+        self.last = Some(failed);
     }
 
     /// Starts a whole answer over that could not be completed or resumed. The client pays once, for the answer that it
@@ -126,16 +143,45 @@ impl<'a> Attempts<'a> {
     }
 
     fn exhausted(&self) -> Refusal {
-        let last = self.last.as_ref();
-        Refusal::AttemptsFailed {
-            attempts: self.count,
-            retry_after: last.and_then(|failed| failed.retry_after),
+        let all = |kinds: &[Rejection]| {
+            self.rejected.len() == self.count as usize
+                && self.rejected.iter().all(|rejected| kinds.contains(&rejected.rejection))
+        };
+        let model = self.admitted.model.to_string();
+        // What every node says is the answer. Clients choose their fallbacks by its status.
+        if all(&[Rejection::NoModel, Rejection::NoPath]) && !self.has_unasked_server() {
+            match all(&[Rejection::NoModel]) {
+                true => Refusal::UnknownModel { model },
+                false => Refusal::NotServed { path: self.admitted.endpoint.path(), model },
+            }
+        } else if all(&[Rejection::RateLimit]) {
+            Refusal::ServersLimited {
+                retry_after: self.rejected.iter().filter_map(|one| one.retry_after).min(),
+            }
+        } else {
+            let retry_after = self.last.as_ref().and_then(|failed| failed.retry_after);
+            Refusal::AttemptsFailed { attempts: self.count, retry_after }
         }
+    }
+
+    /// Whether there were attempts to spare for a server of the model, which was full or down. It may answer next time.
+    fn has_unasked_server(&self) -> bool {
+        let Ok(table) = self.edge.routing_table() else { return false };
+        let residency = self.edge.tenants.residency(&self.admitted.tenant);
+        let is_unasked = |(key, node): (&NodeKey, &Node)| {
+            matches!(&node.kind, NodeKind::OpenAi(server) if server.models.contains(&self.admitted.model))
+                && residency.regions().is_none_or(|regions| regions.contains(&key.region))
+                && !table.is_drained(key)
+                && !self.round.tried().contains(key)
+        };
+        self.count < ATTEMPTS_MAX && table.nodes.iter().any(is_unasked)
     }
 
     /// Prepares the next attempt of this round.
     pub(crate) fn next_attempt(&mut self) -> Result<Attempt<'a>, Refusal> {
-        let tried = self.round.tried().to_vec();
+        // Listed twice, so that a node which only failed is preferred.
+        let rejected = self.rejected.iter().map(|rejected| &rejected.node);
+        let tried: Vec<_> = rejected.chain(self.round.tried()).cloned().collect();
         self.choose(&tried, self.round.purpose(), None).map_err(|refused| {
             self.decision.add(Event::Refused { why: refused.to_string() });
             // The failure of an attempt says more than the state of the routing table after it.
@@ -163,6 +209,10 @@ impl<'a> Attempts<'a> {
                 let tried: Vec<_> = tried.iter().cloned().chain([choice.node]).collect();
                 let request = RouteRequest { tried: &tried, ..request };
                 choice = route(&table, &mut health, &edge.region, request, now, fastrand::u64(..))?;
+            }
+            if purpose != Purpose::Resume && self.rejected.iter().any(|rejected| rejected.node == choice.node)
+            {
+                return Err(NoRoute::Tried.into());
             }
             let entry = table.nodes.get(&choice.node).ok_or(NoRoute::NoNodes)?.clone();
             (Lease::take(edge, &mut health, &choice, entry), choice)

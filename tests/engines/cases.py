@@ -117,12 +117,47 @@ def status_tells_faults_apart(rig: Rig) -> None:
         engine = rig.engine()
         model, [node] = rig.model(engine)
         engine.control(**settings)
-        assert {rig.ask(model).status for _ in range(2)} == {503}
+        assert {rig.ask(model).status for _ in range(2)} <= ({404, 503} if state == "wrong-model" else {503})
         rig.until(node, state=state)
         explained = ("route", "explain", "--model", model, "--from", "us-east")
         peers.eventually(f"the route shows {state}", lambda s=state, e=explained: f"{s} (" in rig.attempt(*e).stdout)
     for status in (rig.attempt("status"), rig.attempt("status", "--context", rig.sandbox.data / "operator.toml")):
         assert status.returncode == 1 and 'it serves "another", not "m"' in status.stdout, status
+
+
+def what_every_server_says_reaches_the_client(rig: Rig) -> None:
+    too_long = "request (9 tokens) exceeds the available context size"
+    for settings, body, expected, asked in [
+        ({"request_error": [404, "Not Found"]}, {"prompt": "Hi"}, (404, "unsupported_endpoint"), 2),
+        ({"request_error": [404, "The model does not exist."]}, {}, (404, "model_not_found"), 2),
+        ({"request_error": [429, "slow down"], "retry_after": 20}, {}, (429, "rate_limit_exceeded"), 2),
+        ({"request_error": [429, "insufficient_quota"]}, {}, (503, "upstream_failed"), 2),
+        ({"request_error": [424, "Request failed during generation"]}, {}, (503, "upstream_failed"), 3),
+        ({"request_error": [413, "too large"]}, {}, (413, 413), 1),
+        ({"request_error": [400, too_long]}, {}, (400, "context_length_exceeded"), 1),
+    ]:
+        engines = [rig.engine(), rig.engine()]
+        model = rig.model(*engines)[0]
+        for engine in engines:
+            engine.control(**settings)
+        answer = rig.ask(model, body)
+        assert (answer.status, answer.error) == expected, (settings, answer)
+        if "retry_after" in settings:
+            again = rig.ask(model)
+            assert (answer.retry_after, again.status) == ("20", 429) and 10 < int(again.retry_after) <= 20, again
+        assert sum(len(engine.control()) for engine in engines) == asked, settings
+
+
+def servers_with_habits_of_their_own_are_used(rig: Rig) -> None:
+    ollama, restricted = rig.engine(owned_by="library"), rig.engine(owned_by="openai")
+    model = rig.model(ollama)[0]
+    assert rig.ask(model, {"max_tokens": None, "max_completion_tokens": 3}).is_done
+    assert ollama.control()[0]["max_tokens"] == 3
+    model, [node] = rig.model(restricted)
+    restricted.control(list_error=[500, "the probe sees this"])
+    rig.until(node, state="failing")
+    restricted.control(list_error=[403, "Missing scopes: api.model.read"])
+    rig.until(node, state="serving")
 
 
 def a_server_is_added_by_any_form_of_its_url(rig: Rig) -> None:
@@ -215,6 +250,8 @@ CASES = [
     a_conversation_stays_at_its_server,
     useless_metrics_leave_the_load_unknown,
     status_tells_faults_apart,
+    what_every_server_says_reaches_the_client,
+    servers_with_habits_of_their_own_are_used,
     a_server_is_added_by_any_form_of_its_url,
     a_key_reaches_edges_and_nobody_else,
     the_policy_decides_rank_salt_and_aliases,

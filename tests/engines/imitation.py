@@ -40,9 +40,11 @@ class Settings:
     is_old: bool = False
     # Requests of other clients in its queue.
     waiting: int = 0
-    # Status and message for all requests, or for all but the list of models.
+    # Status and message for all requests, for all but the list of models, or for that list.
     error: tuple[int, str] | None = None
     request_error: tuple[int, str] | None = None
+    list_error: tuple[int, str] | None = None
+    retry_after: int | None = None
     # A text and how often it is repeated, instead of the metrics.
     metrics: tuple[str, int] | None = None
     # Added to the ids that it reports.
@@ -118,7 +120,8 @@ class Imitation:
                 status, body = answer
                 body = body if status == 200 else {"error": {"message": body, "code": status}}
                 body = (body if isinstance(body, str) else json.dumps(body)).encode()
-                writer.write(b"HTTP/1.0 %d X\r\ncontent-length: %d\r\n\r\n%s" % (status, len(body), body))
+                wait = b"retry-after: %d\r\n" % self.settings.retry_after if self.settings.retry_after else b""
+                writer.write(b"HTTP/1.0 %d X\r\n%scontent-length: %d\r\n\r\n%s" % (status, wait, len(body), body))
                 await writer.drain()
 
     async def answer(self, path: str, headers: dict, request: dict, writer: asyncio.StreamWriter) -> tuple | None:
@@ -131,6 +134,8 @@ class Imitation:
         if settings.key and path.startswith("/v1") and headers.get("authorization") != f"Bearer {settings.key}":
             return 401, "Unauthorized"
         match path:
+            case "/v1/models" if settings.list_error:
+                return settings.list_error
             case "/v1/models":
                 model = {"id": settings.name, "owned_by": settings.owned_by, "root": settings.root}
                 return 200, {"object": "list", "data": [model | {"max_model_len": CONTEXT}]}

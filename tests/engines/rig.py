@@ -26,6 +26,7 @@ class Answer:
     # `exact` or `approximate`, if it was resumed.
     resumed: str | None = None
     longest_pause: float = 0
+    retry_after: str | None = None
 
     def joined(self) -> dict:
         """All that a client makes of the chunks, without what differs between any two answers."""
@@ -60,7 +61,7 @@ def ask(address: str, body: dict, key: str = "none", on_chunk: Callable[[], obje
     with contextlib.closing(http.client.HTTPConnection(address, timeout=120)) as connection:
         connection.request("POST", path, json.dumps(body), headers)
         response = connection.getresponse()
-        answer, last = Answer(response.status), None
+        answer, last = Answer(response.status, retry_after=response.getheader("retry-after")), None
         for line in filter(None, (line.decode().strip() for line in response)):
             if line.startswith(": rhumb-resume "):
                 answer.resumed = line.split()[-1]

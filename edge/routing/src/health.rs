@@ -9,7 +9,7 @@
 use crate::breaker::{Outcome, Permit};
 use crate::index::Index;
 use crate::liveness::Observation;
-use crate::node::NodeHealth;
+use crate::node::{NodeHealth, Pause};
 use crate::recent::Recent;
 use crate::request::Cost;
 use crate::signals::Readiness;
@@ -209,10 +209,10 @@ impl Health {
     }
 
     /// Records that a server without an agent wants no requests for a version for some time.
-    pub fn pause_requested(&mut self, key: &NodeKey, version: ModelVersion, wait: Duration, now: Monotonic) {
+    pub fn pause_requested(&mut self, key: &NodeKey, pause: Pause, now: Monotonic) {
         self.change(key, now, |node| {
-            node.pause(version, wait, now);
-            Changed::Version(version)
+            node.pause(pause, now);
+            Changed::Version(pause.version)
         });
     }
 

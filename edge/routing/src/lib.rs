@@ -52,7 +52,7 @@ pub use budgets::Budgets;
 pub use explain::{Candidate, Explanation, RegionSeen, explain};
 pub use health::{Health, InFlight};
 pub use liveness::Observation;
-pub use node::{NodeHealth, NodeState};
+pub use node::{NodeHealth, NodeState, Pause};
 pub use request::{Choice, Cost, Family, NoRoute, Prediction, Purpose, Reason, RouteRequest, Veto};
 pub use resume_queue::{Ticket, Turn};
 pub use route::{is_elsewhere, route};

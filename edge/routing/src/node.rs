@@ -45,10 +45,19 @@ pub struct NodeHealth {
     /// Successful probes in a row since it was down; `None` if it is not recovering.
     probes_good: Option<u32>,
     was_up: bool,
-    /// Versions for which the server has asked to be left alone, and until when.
-    paused: Vec<(ModelVersion, Monotonic)>,
+    /// Versions for which the server has asked to be left alone.
+    paused: Vec<Pause>,
     /// When it last listed all versions that it serves. Only then does a missing version mean "not served here".
     load_complete_at: Option<Monotonic>,
+}
+
+/// A time in which a server wants no requests for a version.
+#[derive(Debug, Clone, Copy)]
+pub struct Pause {
+    pub version: ModelVersion,
+    pub until: Monotonic,
+    /// It answered 429, and not that it is overloaded.
+    pub is_rate_limit: bool,
 }
 
 /// What the metrics of a server without an agent add to this edge's own count of requests.
@@ -199,13 +208,20 @@ impl NodeHealth {
     /// queue and are never full.
     pub(crate) fn is_full(&self, version: ModelVersion, now: Monotonic) -> bool {
         matches!(&self.kind, Some(NodeKind::OpenAi(server)) if self.in_flight >= server.slots)
-            || self.paused.iter().any(|(paused, until)| *paused == version && now < *until)
+            || self.pause_of(version, now).is_some()
     }
 
-    /// Records that the server wants no requests for a version until then.
-    pub(crate) fn pause(&mut self, version: ModelVersion, wait: Duration, now: Monotonic) {
-        self.paused.retain(|(paused, until)| *paused != version && now < *until);
-        self.paused.push((version, now + wait.min(PAUSE_MAX)));
+    pub(crate) fn rate_limited_for(&self, version: ModelVersion, now: Monotonic) -> Option<Duration> {
+        self.pause_of(version, now).filter(|pause| pause.is_rate_limit).map(|pause| pause.until.since(now))
+    }
+
+    fn pause_of(&self, version: ModelVersion, now: Monotonic) -> Option<&Pause> {
+        self.paused.iter().find(|pause| pause.version == version && now < pause.until)
+    }
+
+    pub(crate) fn pause(&mut self, pause: Pause, now: Monotonic) {
+        self.paused.retain(|other| other.version != pause.version && now < other.until);
+        self.paused.push(Pause { until: pause.until.min(now + PAUSE_MAX), ..pause });
     }
 
     /// The smoothed round trip time; zero if it was not measured.
@@ -217,7 +233,7 @@ impl NodeHealth {
     pub(crate) fn expires(&self, now: Monotonic) -> Option<Monotonic> {
         let received = self.versions.values().flat_map(|signals| [signals.own, signals.reported]).flatten();
         let complete = self.load_complete_at.map(|at| at + LOAD_AGE_MAX);
-        let paused = self.paused.iter().map(|(_, until)| *until);
+        let paused = self.paused.iter().map(|pause| pause.until);
         let all = received.map(|received| received.fresh_until()).chain(complete).chain(paused);
         all.filter(|until| *until >= now).min()
     }

@@ -164,6 +164,8 @@ pub enum NoRoute {
     Draining,
     #[error("all eligible nodes are at their request limit")]
     Full,
+    #[error("all servers of this model are at their rate limit; try again later")]
+    RateLimited { wait: Duration },
     /// Only hedges get this error: other attempts use an unhealthy node rather than none.
     #[error("all eligible nodes are down")]
     Down,

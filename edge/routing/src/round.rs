@@ -290,7 +290,7 @@ impl PaidBy {
 }
 
 /// Attempts that nodes worked on, for one first token. More would only multiply the load of an outage.
-const ATTEMPTS_MAX: u32 = 3;
+pub const ATTEMPTS_MAX: u32 = 3;
 /// Attempts in all. Dead nodes get no load from them, and it takes this many to get past two regions that have just
 /// died, before probes have noticed.
 const ATTEMPTS_WITH_DEAD_NODES_MAX: u32 = 6;

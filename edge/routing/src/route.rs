@@ -386,7 +386,13 @@ fn refusal(table: &RoutingTable, health: &Health, request: RouteRequest<'_>, now
         Some(Veto::Drained) => NoRoute::Drained,
         Some(Veto::NotReady) => NoRoute::NotReady,
         Some(Veto::Draining) => NoRoute::Draining,
-        Some(Veto::Full) => NoRoute::Full,
+        Some(Veto::Full) => {
+            let full =
+                table.nodes.keys().filter(|key| veto(health, key, table, &request, now) == Some(Veto::Full));
+            let waits = full.map(|key| health.node(key)?.rate_limited_for(request.version, now));
+            // `None` is the least: one node that is only busy makes it a lack of capacity.
+            waits.min().flatten().map_or(NoRoute::Full, |wait| NoRoute::RateLimited { wait })
+        }
         Some(Veto::Down) => NoRoute::Down,
         Some(Veto::BreakerOpen { .. }) => NoRoute::BreakersOpen { wait: breakers.min().unwrap_or_default() },
         Some(Veto::Tried) => NoRoute::Tried,

@@ -13,11 +13,11 @@ use crate::response::progress::{Exactness, NotResumable, Origin};
 use crate::response::stream::{Kind, Stream, StreamError};
 use bytes::Bytes;
 use routing::round::{ATTEMPT_TIME_MIN, Stage};
-use routing::{Outcome, Purpose};
+use routing::{Outcome, Pause, Purpose};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use types::intent::{NodeKind, Resume};
-use types::{Failure, LoadFrame, PrefixHash, ReplicaId, StreamPosition, header};
+use types::{Condition, Failure, LoadFrame, NodeKey, PrefixHash, ReplicaId, StreamPosition, header};
 
 /// An attempt that is ready to be sent.
 pub(crate) struct Attempt<'a> {
@@ -67,6 +67,20 @@ pub(crate) struct NodeFailed {
     pub(crate) replica: Option<ReplicaId>,
     outcome: Outcome,
     pub(crate) retry_after: Option<Duration>,
+    /// Set if the node would answer the same request in the same way again.
+    pub(crate) rejection: Option<Rejection>,
+    /// `None` until the attempt has ended.
+    pub(crate) node: Option<NodeKey>,
+}
+
+/// Why a node does not take a request that another may take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rejection {
+    NoPath,
+    NoModel,
+    RateLimit,
+    /// The key or the account of this edge, which is none of the client's business.
+    Account,
 }
 
 /// Why an attempt ended without an answer.
@@ -136,11 +150,14 @@ impl<'a> Attempt<'a> {
                 tracing::debug!(node = %self.lease.node, reason = %failed.reason, "attempt failed");
                 self.decision.add(Event::Failed { attempt: self.number, why: failed.reason.clone() });
                 if let (NodeKind::OpenAi(_), Some(wait)) = (&self.lease.entry.kind, failed.retry_after) {
-                    let (edge, version) = (self.lease.edge, self.admitted.version);
-                    edge.health().pause_requested(&self.lease.node, version, wait, edge.clock.now());
+                    let (edge, now) = (self.lease.edge, self.lease.edge.clock.now());
+                    let is_rate_limit = failed.rejection == Some(Rejection::RateLimit);
+                    let pause = Pause { version: self.admitted.version, until: now + wait, is_rate_limit };
+                    edge.health().pause_requested(&self.lease.node, pause, now);
                 }
+                let node = Some(self.lease.node.clone());
                 self.lease.end(failed.outcome);
-                Err(Failed::Node(failed))
+                Err(Failed::Node(NodeFailed { node, ..failed }))
             }
         }
     }
@@ -219,7 +236,7 @@ impl<'a> Attempt<'a> {
         let replica: Option<ReplicaId> =
             sent.header(header::REPLICA).and_then(|replica| replica.parse().ok());
         let failed = |reason: String, outcome, replica| {
-            Failed::Node(NodeFailed { reason, stage: Stage::NoHead, replica, outcome, retry_after: None })
+            Failed::Node(NodeFailed { replica, ..NodeFailed::new(reason, Stage::NoHead, outcome) })
         };
         if let Some(reported) = sent.header(header::FAILURE) {
             // A newer agent may report a failure that this edge does not know. It counts as a fault of the node.
@@ -237,6 +254,8 @@ impl<'a> Attempt<'a> {
                 replica,
                 outcome: if blameless { Outcome::Unknown } else { Outcome::Failed },
                 retry_after: seconds.map(Duration::from_secs),
+                rejection: None,
+                node: None,
             }));
         }
         if status == 429 {
@@ -249,6 +268,8 @@ impl<'a> Attempt<'a> {
                 replica,
                 outcome: Outcome::Unknown,
                 retry_after: plain_stream::retry_after(wait.0, wait.1),
+                rejection: Some(Rejection::RateLimit),
+                node: None,
             }));
         }
         if (400..500).contains(&status) && self.from.is_some() {
@@ -294,10 +315,13 @@ impl<'a> Attempt<'a> {
 }
 
 impl NodeFailed {
+    fn new(reason: String, stage: Stage, outcome: Outcome) -> Self {
+        Self { reason, stage, replica: None, outcome, retry_after: None, rejection: None, node: None }
+    }
+
     /// A stream that broke after its head.
     pub(crate) fn broken(error: &StreamError, replica: Option<ReplicaId>) -> Self {
-        let reason = error.to_string();
-        Self { reason, stage: Stage::Head, replica, outcome: error.outcome(), retry_after: None }
+        Self { replica, ..Self::new(error.to_string(), Stage::Head, error.outcome()) }
     }
 
     /// A node that stopped answering probes. If a replica began to answer, the node has worked on the request.
@@ -305,7 +329,7 @@ impl NodeFailed {
         let reason = "the node stopped answering probes".to_owned();
         let stage = if begun.is_some() { Stage::Head } else { Stage::NotReached };
         // Failed probes keep requests away while the node is down. A circuit breaker would do so for longer.
-        Self { reason, stage, replica: begun, outcome: Outcome::Unknown, retry_after: None }
+        Self { replica: begun, ..Self::new(reason, stage, Outcome::Unknown) }
     }
 
     /// Whether the node is healthy and only had no capacity for the request.
@@ -314,10 +338,23 @@ impl NodeFailed {
     }
 }
 
+impl Rejection {
+    /// What the status of a server means. `condition` is what its body says of the server, if that was read.
+    fn of(status: u16, condition: Option<Condition>) -> Option<Self> {
+        match (status, condition) {
+            (401..=403 | 407, _) | (_, Some(Condition::Unpaid)) => Some(Self::Account),
+            (429, _) => Some(Self::RateLimit),
+            (404, Some(Condition::WrongModel)) => Some(Self::NoModel),
+            (404 | 405, _) => Some(Self::NoPath),
+            _ => None,
+        }
+    }
+}
+
 impl Failed {
     fn too_long(replica: Option<ReplicaId>) -> Self {
         let (reason, stage) = ("the engine's error response is too long".to_owned(), Stage::NoHead);
-        Self::Node(NodeFailed { reason, stage, replica, outcome: Outcome::Failed, retry_after: None })
+        Self::Node(NodeFailed { replica, ..NodeFailed::new(reason, stage, Outcome::Failed) })
     }
 
     /// A node that received the request may have done all of the work, even if it sent no head.
@@ -341,8 +378,7 @@ impl From<UpstreamError> for Failed {
             UpstreamError::Unavailable { .. } => Outcome::Unknown,
             _ => Outcome::Failed,
         };
-        let reason = client::follow::chain(&error);
-        Self::Node(NodeFailed { reason, stage, replica: None, outcome, retry_after: None })
+        Self::Node(NodeFailed::new(client::follow::chain(&error), stage, outcome))
     }
 }
 

@@ -67,7 +67,7 @@ impl<'a> Attempts<'a> {
             Err(refused) => return Err(refused),
         };
         self.round.record_failure(failed.stage, failed.replica.as_ref());
-        self.last = Some(failed);
+        self.remember(failed);
         let (opened, winner) = if is_first { (second.await, "second") } else { (first.await, "first") };
         hedges.with_label_values(&[if opened.is_ok() { winner } else { "none" }]).inc();
         if is_silent {

@@ -58,6 +58,7 @@ impl ServerProbe<'_> {
             }
             // Some servers have no list of models. An answer that says so is enough.
             404 | 405 => Listing::default(),
+            401 | 403 if stock::condition::lacks_permission(&body) => Listing::default(),
             429 => self.server.run().map(|run| run.listing.clone()).unwrap_or_default(),
             _ => {
                 let condition = stock::condition::of_error(status, &body).unwrap_or(Condition::Failing);

@@ -55,6 +55,8 @@ pub(crate) enum Refusal {
     UnknownModel { model: String },
     #[error("the model {model:?} does not serve {path}")]
     NotServed { path: &'static str, model: String },
+    #[error("all servers of this model are at their rate limit; try again later")]
+    ServersLimited { retry_after: Option<Duration> },
     #[error(transparent)]
     NoRoute(#[from] NoRoute),
     /// The log has the reasons. Clients do not get them, because they name regions.
@@ -80,7 +82,10 @@ impl Refusal {
             Self::BodyTooLarge { .. } => (413, REQUEST, "request_too_large"),
             Self::BodyTooSlow(_) | Self::BodyStalled => (408, REQUEST, "body_timeout"),
             Self::BodyMalformed => (400, REQUEST, "invalid_body"),
-            Self::TooManyRequests | Self::TooManyBytes => (429, "requests", "rate_limit_exceeded"),
+            Self::TooManyRequests
+            | Self::TooManyBytes
+            | Self::ServersLimited { .. }
+            | Self::NoRoute(NoRoute::RateLimited { .. }) => (429, "requests", "rate_limit_exceeded"),
             Self::OverLimit(over) => match over.limit {
                 Limit::TokensPerMinute | Limit::TokensPerDay => (429, "tokens", "rate_limit_exceeded"),
                 // OpenAI uses this code where waiting does not help.
@@ -107,24 +112,32 @@ impl Refusal {
 
     /// How long the client should wait before it tries again.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
+        let guessed = |wait: &Duration| RETRY_AFTER_MAX.min(*wait);
         let wait = match self {
             Self::TooManyRequests | Self::TooManyBytes => Duration::from_secs(1),
-            Self::NoRoute(NoRoute::BreakersOpen { wait } | NoRoute::Shed { retry_after: wait, .. }) => *wait,
+            Self::NoRoute(NoRoute::BreakersOpen { wait } | NoRoute::Shed { retry_after: wait, .. }) => {
+                guessed(wait)
+            }
+            Self::NoRoute(NoRoute::RateLimited { wait }) => *wait,
             Self::OverLimit(over) => over.wait?,
+            Self::ServersLimited { retry_after } => retry_after.unwrap_or(Duration::from_secs(1)),
             Self::NoRoute(NoRoute::Residency) => return None,
             Self::NoRoute(_) | Self::NotReady { .. } | Self::UsageLogFull => Duration::from_secs(2),
-            Self::AttemptsFailed { retry_after, .. } => retry_after.unwrap_or(Duration::from_secs(1)),
+            Self::AttemptsFailed { retry_after, .. } => {
+                retry_after.as_ref().map_or(Duration::from_secs(1), guessed)
+            }
             _ => return None,
         };
-        Some(wait.clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX))
+        Some(wait.max(RETRY_AFTER_MIN))
     }
 
     /// False if the same request would fail again. SDKs would otherwise retry 408 and 5xx.
     pub(crate) fn retry_helps(&self) -> bool {
         match self {
             Self::NoRoute(NoRoute::Residency) | Self::BodyTooSlow(_) | Self::BodyStalled => false,
-            Self::OverLimit(over) => over.wait.is_some(),
-            _ => true,
+            Self::OverLimit(over) if over.wait.is_none() => false,
+            // Some SDKs ignore a longer wait, and retry at once.
+            _ => self.retry_after().is_none_or(|wait| wait <= RETRY_AFTER_MAX),
         }
     }
 
@@ -136,12 +149,12 @@ impl Refusal {
     }
 }
 
-/// The body of an engine's refusal. If it is not JSON, for example from a proxy, a general error replaces it.
+/// The body of an engine's refusal. It stays as it is, unless it is not JSON, for example from a proxy, or frameworks
+/// need other words for it.
 pub(crate) fn whole(refusal: Bytes) -> Bytes {
-    match serde_json::from_slice::<serde::de::IgnoredAny>(&refusal) {
-        Ok(_) => refusal,
-        Err(_) => in_band(&refusal).into(),
-    }
+    let error = ErrorObject::of_engine(&refusal);
+    let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(&refusal).is_ok();
+    if is_json && !error.is_context_exceeded() { refusal } else { error.to_json().into() }
 }
 
 /// The error of an engine's refusal on one line, as the data of an event.
@@ -150,12 +163,10 @@ pub(crate) fn in_band(refusal: &[u8]) -> String {
     struct Body {
         error: serde_json::Map<String, serde_json::Value>,
     }
+    let error = ErrorObject::of_engine(refusal);
     let body = serde_json::from_slice(refusal).and_then(|body: Body| serde_json::to_string(&body));
     // Without `error` around it, SDKs would read it as a part of the answer.
-    body.unwrap_or_else(|_| {
-        ErrorObject::new("the engine refused the request", "invalid_request_error", "invalid_request")
-            .to_json()
-    })
+    body.ok().filter(|_| !error.is_context_exceeded()).unwrap_or_else(|| error.to_json())
 }
 
 /// SDKs wait this long by default. A shorter time would use up their retries too early.
@@ -183,6 +194,11 @@ mod tests {
         assert_eq!(Refusal::NoRoute(forever).retry_after(), Some(RETRY_AFTER_MAX));
         let now = NoRoute::BreakersOpen { wait: Duration::ZERO };
         assert_eq!(Refusal::NoRoute(now).retry_after(), Some(RETRY_AFTER_MIN));
+        let tomorrow = Refusal::ServersLimited { retry_after: Some(Duration::from_secs(36_000)) };
+        assert_eq!(
+            (tomorrow.retry_after(), tomorrow.retry_helps()),
+            (Some(Duration::from_secs(36_000)), false)
+        );
     }
 
     #[test]

@@ -58,8 +58,9 @@ impl Head {
             // Not a fault: otherwise requests for a missing model could open the server's circuit breaker for all
             // clients.
             404 | 405 => Self::NotHere,
-            // These concern this edge's account, not the client's, or the server's own slowness.
-            401..=403 | 407 | 408 => Self::Fault,
+            // These concern this edge's account, not the client's, or the server's own state. TGI answers 424 when its
+            // model has failed.
+            401..=403 | 407..=409 | 424 | 425 => Self::Fault,
             400..500 => Self::Refusal,
             _ => Self::Fault,
         }
@@ -69,7 +70,9 @@ impl Head {
 /// Reads `retry-after` in seconds, or OpenAI's header in milliseconds. Dates are ignored, because clocks differ.
 pub(crate) fn retry_after(seconds: Option<&str>, millis: Option<&str>) -> Option<Duration> {
     let millis = millis.and_then(|millis| millis.trim().parse().ok()).map(Duration::from_millis);
-    millis.or_else(|| seconds?.trim().parse().ok().map(Duration::from_secs))
+    let wait = millis.or_else(|| seconds?.trim().parse().ok().map(Duration::from_secs))?;
+    // No limit lasts longer than a month, and any clock can add that.
+    Some(wait.min(Duration::from_secs(31 * 24 * 3600)))
 }
 
 impl Counted {

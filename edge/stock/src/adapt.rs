@@ -11,6 +11,8 @@ use types::{Priority, TenantName};
 #[derive(Debug, Clone)]
 pub struct Adapter {
     pub engine: Option<Engine>,
+    /// The server ignores `max_completion_tokens`. Others refuse `max_tokens`, so not all can get both.
+    pub needs_max_tokens: bool,
     /// The server's name for the model, if the client used another one.
     pub model: Option<String>,
     pub tenant: TenantName,
@@ -27,7 +29,7 @@ pub struct Uneditable;
 impl Adapter {
     /// Whether it may change a body that has neither `priority` nor `cache_salt`.
     pub fn adds_anything(&self) -> bool {
-        self.model.is_some() || self.has_queue_and_salt()
+        self.model.is_some() || self.needs_max_tokens || self.has_queue_and_salt()
     }
 
     /// The body for the server, or `None` if it needs no change.
@@ -42,6 +44,9 @@ impl Adapter {
         let mut body = before.clone();
         if let Some(model) = &self.model {
             body.set("model", model);
+        }
+        if let Some(tokens) = before.get::<u64>("max_completion_tokens").filter(|_| self.needs_max_tokens) {
+            body.set("max_tokens", tokens);
         }
         match (self.engine_priority, self.rank()) {
             (EnginePriority::Client, _) => {}

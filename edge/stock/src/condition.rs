@@ -22,5 +22,10 @@ pub fn of_error(status: u16, body: &[u8]) -> Option<Condition> {
     })
 }
 
+/// Whether a key is valid, and only may not make this call. OpenAI's keys can be restricted to chats.
+pub fn lacks_permission(body: &[u8]) -> bool {
+    openai::ErrorObject::of_engine(body).message.contains("Missing scopes")
+}
+
 /// Errors name their cause first.
 const READ_BYTES_MAX: usize = 2048;

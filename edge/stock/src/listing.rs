@@ -7,6 +7,7 @@ use types::Engine;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Listing {
     pub engine: Option<Engine>,
+    pub is_ollama: bool,
     pub models: Vec<ListedModel>,
 }
 
@@ -27,7 +28,9 @@ impl Listing {
         let engine = entries.first().and_then(engine_of);
         // A gateway may list the models of several engines.
         let engine = engine.filter(|_| entries.iter().all(|entry| engine_of(entry) == engine));
-        Some(Self { engine, models: entries.iter().filter_map(model_of).collect() })
+        // Ollama names the namespace of a model as its owner, and all official models are in this one.
+        let is_ollama = entries.iter().any(|entry| entry.get("owned_by") == Some("library"));
+        Some(Self { engine, is_ollama, models: entries.iter().filter_map(model_of).collect() })
     }
 
     /// The model that answers requests for `name`.

@@ -198,6 +198,8 @@ fn params(common_name: &str, now: OffsetDateTime, life: Duration) -> Certificate
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.not_before = now - CLOCK_SKEW.min(life / 7);
     params.not_after = now + life;
+    // RFC 5280 requires it, and Python checks that from 3.13 on.
+    params.use_authority_key_identifier_extension = true;
     params
 }
 

@@ -2,6 +2,8 @@
 //!
 //! The SDKs choose the exception by HTTP status. `message` is for people, `code` for programs.
 
+mod engine;
+
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -49,6 +51,9 @@ pub enum BadRequest {
     WrongType { param: String, reason: String },
     #[error("the field {param} is required")]
     Missing { param: String },
+    /// For endpoints where OpenAI has a default.
+    #[error("the field model is required: there is no default model; GET /v1/models lists the names")]
+    NoModel,
     #[error("{param} must be {expected}")]
     OutOfRange { param: &'static str, expected: &'static str },
     #[error("{param} is not supported by this model: {reason}")]
@@ -80,6 +85,7 @@ impl BadRequest {
             Self::TooDeep => ("json_too_deep", None),
             Self::WrongType { param, .. } => ("invalid_type", Some(param.as_str())),
             Self::Missing { param } => ("missing_required_parameter", Some(param.as_str())),
+            Self::NoModel => ("missing_required_parameter", Some("model")),
             Self::OutOfRange { param, .. } => ("invalid_value", Some(*param)),
             Self::Unsupported { param, .. } => ("unsupported_parameter", Some(*param)),
             Self::NotOffered { param, .. } => ("unsupported_parameter", Some(param.as_str())),

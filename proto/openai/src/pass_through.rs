@@ -32,15 +32,17 @@ pub fn model<'a>(content_type: &str, body: &'a [u8]) -> Result<Cow<'a, str>, Bad
     #[serde(expecting = "an object")]
     struct View<'a> {
         #[serde(borrow)]
-        model: Cow<'a, str>,
+        model: Option<Cow<'a, str>>,
     }
-    if multipart::is_form(content_type) {
-        let model = multipart::field(content_type, body, "model")?;
-        return model.map(Cow::Borrowed).ok_or_else(|| BadRequest::Missing { param: "model".to_owned() });
-    }
-    let view: View<'_> = parse(body)?;
-    check_spelling(body)?;
-    Ok(view.model)
+    let model = match multipart::is_form(content_type) {
+        true => multipart::field(content_type, body, "model")?.map(Cow::Borrowed),
+        false => {
+            let view: View<'_> = parse(body)?;
+            check_spelling(body)?;
+            view.model
+        }
+    };
+    model.ok_or(BadRequest::NoModel)
 }
 
 #[cfg(test)]

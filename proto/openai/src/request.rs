@@ -439,7 +439,7 @@ fn text_of_content<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Erro
     struct Part {
         #[serde(rename = "type")]
         kind: String,
-        #[serde(default)]
+        #[serde(default, alias = "refusal")]
         text: String,
     }
     struct Content;
@@ -461,7 +461,7 @@ fn text_of_content<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Erro
         fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<String, A::Error> {
             let mut text = String::new();
             while let Some(part) = list.next_element::<Part>()? {
-                if part.kind != "text" {
+                if !matches!(part.kind.as_str(), "text" | "refusal") {
                     return Err(de::Error::custom("only parts of type text are supported"));
                 }
                 text.push_str(&part.text);

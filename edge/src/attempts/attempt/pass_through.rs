@@ -4,13 +4,13 @@
 //! answer. An image or an hour of speech is expensive work that the node may have done and billed, so another attempt
 //! uses the retry budget unless the node reported that it did nothing.
 
-use super::{Attempt, Failed, NodeFailed, REFUSAL_BYTES_MAX, REFUSAL_DEADLINE, load_of};
+use super::{Attempt, Failed, NodeFailed, REFUSAL_BYTES_MAX, REFUSAL_DEADLINE, Rejection, load_of};
 use crate::attempts::Attempts;
 use crate::attempts::lease::Lease;
 use crate::network::upstream::{Upstream, UpstreamError};
 use crate::request::refusal::Refusal;
 use crate::request::stop::Stop;
-use crate::response::plain_stream::retry_after;
+use crate::response::plain_stream::{Head, retry_after};
 use bytes::Bytes;
 use openai::ErrorObject;
 use routing::Outcome;
@@ -113,19 +113,20 @@ impl<'a> Attempt<'a> {
         let has_no_room = status == 429
             || (is_server && status == 503)
             || failure.is_some_and(|failure| !failure.is_fault());
-        // These concern this edge's account, not the client's, or the server's own slowness.
-        let rejects_edge = is_server && matches!(status, 401..=403 | 407 | 408);
+        let is_fault = is_server && status >= 400 && Head::of(status) == Head::Fault;
         // Clients cannot follow a redirect inside the network. It does not count as a failure: otherwise requests for a
         // missing path could open the server's circuit breaker for all clients.
         let is_redirect = (300..400).contains(&status);
         let did_nothing = has_no_room || matches!(status, 401..=403 | 407 | 503);
-        if reported.is_some() || has_no_room || rejects_edge || is_redirect || status >= 500 {
+        if reported.is_some() || has_no_room || is_fault || is_redirect || status >= 500 {
             return Err(Failed::Node(NodeFailed {
                 reason: format!("{} answered {status}", self.lease.node.region),
                 stage: if did_nothing { Stage::NoHead } else { Stage::Head },
                 replica: sent.header(header::REPLICA).and_then(|replica| replica.parse().ok()),
                 outcome: if has_no_room || is_redirect { Outcome::Unknown } else { Outcome::Failed },
                 retry_after: retry_after(sent.header("retry-after"), sent.header("retry-after-ms")),
+                rejection: Rejection::of(status, None).filter(|_| reported.is_none()),
+                node: None,
             }));
         }
         if matches!(status, 404 | 405) {
@@ -138,15 +139,12 @@ impl<'a> Attempt<'a> {
 }
 
 /// Whether a refusal means that the server lacks the endpoint, not the model. Rhumb's own engine has codes for this;
-/// from other servers, any body that is not an OpenAI error means it.
+/// from other servers, any error that does not speak of a model means it.
 fn is_unknown_path(body: &[u8]) -> bool {
-    #[derive(serde::Deserialize)]
-    struct Refused {
-        error: ErrorObject,
-    }
-    let ours = ["unknown_url", "method_not_allowed"];
-    let refused = serde_json::from_slice::<Refused>(body);
-    refused.map_or(true, |refused| refused.error.code.is_some_and(|code| ours.contains(&code.as_str())))
+    let error = ErrorObject::of_engine(body);
+    let code = error.code.as_deref().unwrap_or_default();
+    let is_about_model = code == "model_not_found" || error.message.to_lowercase().contains("model");
+    matches!(code, "unknown_url" | "method_not_allowed") || !is_about_model
 }
 
 /// The time that a large image may take, including the queue.

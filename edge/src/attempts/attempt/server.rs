@@ -1,6 +1,6 @@
 //! Attempts at servers without an agent. The package `stock` makes the bodies; this sends them.
 
-use super::{Attempt, Failed, Head, NodeFailed, REFUSAL_BYTES_MAX, REFUSAL_DEADLINE};
+use super::{Attempt, Failed, Head, NodeFailed, REFUSAL_BYTES_MAX, REFUSAL_DEADLINE, Rejection};
 use crate::attempts::resume::Interrupted;
 use crate::network::upstream::{Upstream, UpstreamError};
 use crate::probe::server::ServerProbe;
@@ -61,6 +61,7 @@ impl Attempt<'_> {
         let name = server.config.served_name(&admitted.model);
         let adapter = Adapter {
             engine,
+            needs_max_tokens: server.run().is_some_and(|run| run.listing.is_ollama),
             model: (admitted.is_aliased || name != admitted.model.as_str()).then(|| name.to_owned()),
             tenant: admitted.tenant.clone(),
             class: admitted.priority,
@@ -173,14 +174,21 @@ impl Attempt<'_> {
         };
         let retry_after =
             plain_stream::retry_after(sent.header("retry-after"), sent.header("retry-after-ms"));
-        let mut reason = format!("the server answered {status}");
+        let mut condition = None;
         // Many healthy servers have no completions.
         if head != plain_stream::Head::NotHere || self.admitted.endpoint == Endpoint::Chat {
             let body =
                 sent.read_all(REFUSAL_BYTES_MAX, ERROR_DEADLINE).await.ok().flatten().unwrap_or_default();
-            reason.extend(server.note_error(status, &body).map(|condition| format!(" ({condition})")));
+            condition = server.note_error(status, &body);
         }
-        Err(Failed::Node(NodeFailed { reason, stage: Stage::NoHead, replica: None, outcome, retry_after }))
+        let mut reason = format!("the server answered {status}");
+        reason.extend(condition.map(|condition| format!(" ({condition})")));
+        let rejection = Rejection::of(status, condition);
+        Err(Failed::Node(NodeFailed {
+            retry_after,
+            rejection,
+            ..NodeFailed::new(reason, Stage::NoHead, outcome)
+        }))
     }
 
     fn reading(&self, server: &Arc<Server>, sent: Upstream, kind: Kind) -> (Stream, Head) {
@@ -199,13 +207,7 @@ impl Attempt<'_> {
 
 /// A server that cannot continue this answer, and has done no work for it.
 fn unsuitable(reason: String) -> Failed {
-    Failed::Node(NodeFailed {
-        reason,
-        stage: Stage::NotReached,
-        replica: None,
-        outcome: Outcome::Unknown,
-        retry_after: None,
-    })
+    Failed::Node(NodeFailed::new(reason, Stage::NotReached, Outcome::Unknown))
 }
 
 const JSON: &str = "application/json";

@@ -77,8 +77,8 @@ fn a_full_region_is_not_lost() {
 #[test]
 fn server_that_asks_for_a_pause_gets_it() {
     let mut world = world_of_servers();
-    let second = Duration::from_secs(1);
-    world.health.pause_requested(&key("us-east/n1"), VERSION, 3 * second, at(1));
+    let pause = crate::Pause { version: VERSION, until: at(4), is_rate_limit: true };
+    world.health.pause_requested(&key("us-east/n1"), pause, at(1));
     for now in 1..6 {
         world.receive_all(LoadFrame { sequence: now, slots: 2, ..frame() }, at(now));
         let asked = (0..50).any(|random| world.node(request(), now, random) == "us-east/n1");
