@@ -10,19 +10,18 @@ use crate::quota::estimate::Size;
 use crate::random;
 use crate::request::admit::{Parameters, admit};
 use crate::request::authenticate::authenticate;
-use crate::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
+use crate::request::body_bytes::BodyBytes;
 use crate::request::models;
 use crate::request::receive::{self, Target};
 use crate::request::refusal::{self, Refusal};
 use crate::request::stop::Stop;
+use crate::request::translate;
 use crate::request_record::Record;
 use crate::response::keep_alive::KeepAlive;
 use crate::response::pass_through::relay_pass_through;
 use crate::response::relay::relay;
-use crate::response::responses::Translation;
 use crate::tables::tenants::Caller;
-use bytes::Bytes;
-use openai::responses::ResponsesRequest;
+use openai::messages::Purpose;
 use openai::{Endpoint, RequestView, pass_through};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -52,7 +51,7 @@ impl Answer for Arc<Edge> {
                 record.refused(status);
                 match client.has_begun() {
                     true => client.end_events(Vec::new(), &refusal::in_band(&body)).await,
-                    false => client.answer_json(status, record.request_id(), refusal::whole(body)).await,
+                    false => client.refuse_for_engine(status, body, record.request_id()).await,
                 }
             }
         };
@@ -69,7 +68,10 @@ impl Edge {
         let decision = record.authenticated(caller.tenant.clone());
         let endpoint = match &target {
             Target::Generate(endpoint) => *endpoint,
-            Target::Respond => Endpoint::Chat,
+            Target::Respond | Target::Message => Endpoint::Chat,
+            Target::CountTokens => {
+                return Box::pin(translate::count_tokens(self, client, &caller, record)).await;
+            }
             Target::PassThrough(path) => {
                 return Box::pin(self.pass_through(client, &caller, path, &decision, record)).await;
             }
@@ -80,8 +82,9 @@ impl Edge {
         };
         let (mut body, mut held) = receive::body(client, BodyBytes::none(caller.entry.clone())?).await?;
         if target == Target::Respond {
-            let response = receive::read(&body, ResponsesRequest::parse).await?;
-            body = chat_of(client, response, &mut held)?;
+            body = Box::pin(translate::response(client, record.id, &body, &mut held)).await?;
+        } else if target == Target::Message {
+            body = Box::pin(translate::message(client, record.id, &body, &mut held, Purpose::Answer)).await?;
         }
         record.retried_by_client(retries_of(client));
         let traceparent = traceparent_of(client);
@@ -146,18 +149,6 @@ impl Edge {
         drop(held);
         relayed
     }
-}
-
-/// Translates a request to the Responses API into a chat, because engines do not support that API. After this, the
-/// answer is translated back.
-fn chat_of(client: &mut Client, request: ResponsesRequest, held: &mut BodyBytes) -> Result<Bytes, Refusal> {
-    let ResponsesRequest { chat, echo } = request;
-    if chat.len() > BODY_BYTES_MAX {
-        return Err(Refusal::BodyTooLarge { max: BODY_BYTES_MAX });
-    }
-    held.grow(chat.len())?;
-    client.translate(Translation::new(echo));
-    Ok(chat.into())
 }
 
 /// The header by which traces are joined, if it has the known form. So it contains nothing that could end the line.

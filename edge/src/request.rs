@@ -8,3 +8,4 @@ pub(crate) mod prefix;
 pub(crate) mod receive;
 pub(crate) mod refusal;
 pub(crate) mod stop;
+pub(crate) mod translate;

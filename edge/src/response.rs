@@ -8,5 +8,4 @@ pub(crate) mod pass_through;
 pub(crate) mod plain_stream;
 pub(crate) mod progress;
 pub(crate) mod relay;
-pub(crate) mod responses;
 pub(crate) mod stream;

@@ -1,11 +1,11 @@
 //! One request of a client, and the answer to it.
 
 use crate::quota::headers::RateLimits;
-use crate::request::refusal::Refusal;
-use crate::response::responses::Translation;
+use crate::request::refusal::{self, Refusal};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use openai::sse::write_event;
+use openai::translate::Translation;
 use openai::{BrokenAnswer, ErrorObject};
 use pingora_core::ErrorType;
 use pingora_core::protocols::http::ServerSession;
@@ -28,7 +28,15 @@ pub(crate) enum BodyError {
     Malformed,
 }
 
+/// Decides the form of errors and of the list of models.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Api {
+    OpenAi,
+    Anthropic,
+}
+
 pub(crate) struct Client {
+    pub(crate) api: Api,
     /// On the heap, because each future that it passes through would need room for another copy.
     session: Box<ServerSession>,
     state: State,
@@ -36,7 +44,7 @@ pub(crate) struct Client {
     sent: Pace,
     /// Set after an error in the body: it is unknown where the next request begins.
     lost_track: bool,
-    /// Translates answers for clients of the Responses API.
+    /// Translates answers for clients of the Responses API and of Anthropic's.
     translation: Option<Box<Translation>>,
     /// The client's limits, which are sent with the head of the answer.
     rate_limits: Option<Box<RateLimits>>,
@@ -68,6 +76,7 @@ impl Client {
         }
         session.set_read_timeout(Some(READ_STALL_MAX));
         Self {
+            api: Api::OpenAi,
             session,
             state: State::Asked,
             received: Pace::default(),
@@ -85,6 +94,18 @@ impl Client {
     /// Translates everything that is sent from now on.
     pub(crate) fn translate(&mut self, translation: Translation) {
         self.translation = Some(Box::new(translation));
+    }
+
+    /// For APIs that tell the length of the prompt before the answer.
+    pub(crate) fn expect_prompt(&mut self, tokens: u64) {
+        if let Some(translation) = &mut self.translation {
+            translation.expect_prompt(tokens);
+        }
+    }
+
+    /// The bytes of the answer so far. A translation has none for some events.
+    pub(crate) fn bytes_sent(&self) -> u64 {
+        self.sent.bytes
     }
 
     /// Sends what is left of the client's limits with the head of the answer.
@@ -193,7 +214,7 @@ impl Client {
     /// Translates a complete chat answer if the client uses another API.
     pub(crate) fn translated(&mut self, chat: Bytes) -> Result<Bytes, BrokenAnswer> {
         match self.translation.take() {
-            Some(translation) => translation.whole(&chat),
+            Some(mut translation) => translation.whole(&chat).map(Bytes::from),
             None => Ok(chat),
         }
     }
@@ -277,7 +298,7 @@ impl Client {
     /// Sends a part of a stream.
     pub(crate) async fn write(&mut self, mut part: Bytes, last: bool) -> Result<(), ClientGone> {
         if let Some(translation) = &mut self.translation {
-            part = translation.events(&part);
+            part = translation.events(&part).into();
             // An empty chunk would end the answer.
             if part.is_empty() && !last {
                 return Ok(());
@@ -325,7 +346,35 @@ impl Client {
         if !refusal.retry_helps() {
             headers.push(("x-should-retry", "false"));
         }
-        self.answer(status, &headers, error.to_json().into()).await
+        let (status, body) =
+            self.reworded(status, &error, request_id).unwrap_or_else(|| (status, error.to_json()));
+        self.answer(status, &headers, body.into()).await
+    }
+
+    /// Passes on that an engine has refused the request.
+    pub(crate) async fn refuse_for_engine(
+        &mut self,
+        status: u16,
+        body: Bytes,
+        request_id: &str,
+    ) -> Result<(), ClientGone> {
+        match self.reworded(status, &ErrorObject::of_engine(&body), request_id) {
+            Some((status, body)) => self.answer_json(status, request_id, body.into()).await,
+            None => self.answer_json(status, request_id, refusal::whole(body)).await,
+        }
+    }
+
+    /// Status and body of an error, if this client needs another form or other names than clients of chats.
+    fn reworded(&self, status: u16, error: &ErrorObject, request_id: &str) -> Option<(u16, String)> {
+        let renamed = self.translation.as_ref().and_then(|translation| translation.renamed(error));
+        match self.api {
+            Api::OpenAi => Some((status, renamed?.to_json())),
+            Api::Anthropic => Some(openai::messages::error::translate(
+                status,
+                renamed.as_ref().unwrap_or(error),
+                request_id,
+            )),
+        }
     }
 
     /// Sends an error if the answer has not begun. Otherwise the answer stays incomplete.
@@ -340,6 +389,11 @@ impl Client {
 
     async fn write_head(&mut self, mut head: ResponseHeader) -> Result<(), ClientGone> {
         self.state = State::Answering;
+        if self.api == Api::Anthropic
+            && let Some(id) = head.headers.get("x-request-id").cloned()
+        {
+            head.insert_header("request-id", id).expect("it was a header value before");
+        }
         if let Some(limits) = self.rate_limits.take() {
             for (name, value) in limits.headers() {
                 head.insert_header(name, value).expect("digits and letters are a header value");

@@ -6,16 +6,19 @@ use crate::tables::tenants::{Caller, KeyRefused, TenantTable};
 use types::{ApiKey, UnixMs};
 
 pub(crate) fn authenticate(tenants: &TenantTable, client: &Client, now: UnixMs) -> Result<Caller, Refusal> {
-    let header = client.header("authorization").ok_or(Refusal::NoKey)?;
+    // Anthropic's clients send the second. Some send both, with a placeholder there.
+    let name = if client.header("authorization").is_some() { "authorization" } else { "x-api-key" };
+    let header = client.header(name).ok_or(Refusal::NoKey)?;
     // A proxy or a log could take the other one for the client's key.
-    if client.contradicts_itself("authorization") {
+    if client.contradicts_itself(name) {
         return Err(Refusal::TwoKeys);
     }
     let header = std::str::from_utf8(header).map_err(|_| Refusal::BadKey)?;
-    let (scheme, key) = header.split_once(' ').ok_or(Refusal::NoKey)?;
-    if !scheme.eq_ignore_ascii_case("bearer") {
-        return Err(Refusal::NoKey);
-    }
+    let key = match header.split_once(' ') {
+        _ if name == "x-api-key" => header,
+        Some((scheme, key)) if scheme.eq_ignore_ascii_case("bearer") => key,
+        _ => return Err(Refusal::NoKey),
+    };
     let key = ApiKey::parse(key.trim()).map_err(|_| Refusal::BadKey)?;
     tenants.owner(&key, now).map_err(|refused| match refused {
         KeyRefused::Unknown => Refusal::BadKey,

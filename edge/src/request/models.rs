@@ -1,14 +1,16 @@
 //! `GET /v1/models`: the models that a key may use.
 
 use crate::Edge;
-use crate::network::client::Client;
+use crate::network::client::{Api, Client};
 use crate::request::admit;
 use crate::request::stop::Stop;
 use crate::request_record::Record;
 use crate::tables::tenants::Caller;
+use openai::messages::models as anthropic;
 use openai::models::{Model, ModelList};
 use serde::Serialize;
 use std::collections::BTreeSet;
+use time::OffsetDateTime;
 use types::{ModelName, UnixMs};
 
 pub(crate) async fn list(
@@ -19,9 +21,14 @@ pub(crate) async fn list(
 ) -> Result<(), Stop> {
     let table = edge.routing_table()?;
     let names: BTreeSet<_> = table.models.keys().chain(caller.aliases()).map(ModelName::as_str).collect();
-    let listed = |name| Some(Model::new(name, seconds(admit::model(&table, caller, name).ok()?.1.created)));
-    let models = names.into_iter().filter_map(listed).collect();
-    answer(client, record, &ModelList::new(models)).await
+    let listed = |name| Some((name, admit::model(&table, caller, name).ok()?.1.created));
+    let models = names.into_iter().filter_map(listed);
+    match client.api {
+        Api::OpenAi => answer(client, record, &ModelList::new(models.map(openai_model).collect())).await,
+        Api::Anthropic => {
+            answer(client, record, &anthropic::ModelList::new(models.map(anthropic_model).collect())).await
+        }
+    }
 }
 
 pub(crate) async fn show(
@@ -32,7 +39,10 @@ pub(crate) async fn show(
     name: &str,
 ) -> Result<(), Stop> {
     let (_, model) = admit::model(&*edge.routing_table()?, caller, name)?;
-    answer(client, record, &Model::new(name, seconds(model.created))).await
+    match client.api {
+        Api::OpenAi => answer(client, record, &openai_model((name, model.created))).await,
+        Api::Anthropic => answer(client, record, &anthropic_model((name, model.created))).await,
+    }
 }
 
 async fn answer(client: &mut Client, record: &mut Record<'_>, body: &impl Serialize) -> Result<(), Stop> {
@@ -42,7 +52,13 @@ async fn answer(client: &mut Client, record: &mut Record<'_>, body: &impl Serial
     Ok(())
 }
 
-/// The API counts in seconds.
-fn seconds(time: UnixMs) -> u64 {
-    time.0 / 1000
+fn openai_model((name, created): (&str, UnixMs)) -> Model {
+    Model::new(name, created.0 / 1000)
+}
+
+fn anthropic_model((name, created): (&str, UnixMs)) -> anthropic::Model<'_> {
+    let created =
+        OffsetDateTime::from_unix_timestamp((created.0 / 1000) as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let (hour, minute, second) = created.to_hms();
+    anthropic::Model::new(name, format!("{}T{hour:02}:{minute:02}:{second:02}Z", created.date()))
 }

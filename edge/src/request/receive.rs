@@ -1,6 +1,6 @@
 //! Receives a request: first the head, then, after authentication, the whole body.
 
-use crate::network::client::Client;
+use crate::network::client::{Api, Client};
 use crate::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
 use crate::request::refusal::Refusal;
 use crate::request::stop::Stop;
@@ -14,6 +14,9 @@ pub(crate) enum Target {
     Generate(Endpoint),
     /// A chat in the form of the Responses API.
     Respond,
+    /// A chat in the form of Anthropic's API.
+    Message,
+    CountTokens,
     /// One of [`openai::pass_through::PATHS`].
     PassThrough(&'static str),
     ListModels,
@@ -22,7 +25,17 @@ pub(crate) enum Target {
 
 /// Finds the operation. Paths are never normalised: only the exact spelling is accepted, so authorisation and routing
 /// cannot read a path in different ways.
-pub(crate) fn head(client: &Client) -> Result<Target, Refusal> {
+pub(crate) fn head(client: &mut Client) -> Result<Target, Refusal> {
+    let version =
+        client.header("anthropic-version").map(|version| version == openai::messages::VERSION.as_bytes());
+    let path = client.path();
+    // Only the list of models has the same path in both APIs.
+    if path.starts_with("/v1/messages") || version.is_some() && path.starts_with("/v1/models") {
+        client.api = Api::Anthropic;
+        if version == Some(false) {
+            return Err(Refusal::AnthropicVersion);
+        }
+    }
     if !client.names_its_host() {
         return Err(Refusal::NoHost);
     }
@@ -42,6 +55,8 @@ fn target(method: &str, path: &str) -> Result<Target, Refusal> {
         "/v1/chat/completions" => post(Target::Generate(Endpoint::Chat)),
         "/v1/completions" => post(Target::Generate(Endpoint::Completions)),
         "/v1/responses" => post(Target::Respond),
+        "/v1/messages" => post(Target::Message),
+        "/v1/messages/count_tokens" => post(Target::CountTokens),
         "/v1/models" => get(Target::ListModels),
         _ if let Some(path) = openai::pass_through::path(path) => post(Target::PassThrough(path)),
         _ => match path.strip_prefix("/v1/models/").and_then(percent_decoded) {

@@ -17,9 +17,11 @@ pub(crate) enum Refusal {
     UnknownPath { path: String },
     #[error("method not allowed; this path accepts {allowed}")]
     WrongMethod { allowed: &'static str },
-    #[error("no API key was provided; send it as `Authorization: Bearer rk_…`")]
+    #[error("anthropic-version must be {}", openai::messages::VERSION)]
+    AnthropicVersion,
+    #[error("no API key was provided; send it as `Authorization: Bearer rk_…` or as `x-api-key`")]
     NoKey,
-    #[error("the request has two `authorization` headers with different values; send one")]
+    #[error("the request has two headers for the API key with different values; send one")]
     TwoKeys,
     #[error("the API key is not valid")]
     BadKey,
@@ -71,6 +73,7 @@ impl Refusal {
         const SERVER: &str = "server_error";
         let (status, kind, code) = match self {
             Self::NoHost => (400, REQUEST, "missing_host"),
+            Self::AnthropicVersion => (400, REQUEST, "invalid_value"),
             Self::TwoKeys => (400, REQUEST, "invalid_http"),
             Self::UnknownPath { .. } => (404, REQUEST, "unknown_url"),
             Self::WrongMethod { .. } => (405, REQUEST, "method_not_allowed"),
@@ -96,7 +99,7 @@ impl Refusal {
                     (429, "requests", "rate_limit_exceeded")
                 }
             },
-            Self::Bad(bad) => return (BadRequest::STATUS, bad.to_error()),
+            Self::Bad(bad) => return (bad.status(), bad.to_error()),
             Self::UnknownModel { .. } => (404, REQUEST, "model_not_found"),
             Self::NotServed { .. } => (404, REQUEST, "unsupported_endpoint"),
             Self::NoRoute(NoRoute::Residency) => (403, REQUEST, "no_allowed_region"),

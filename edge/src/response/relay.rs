@@ -30,6 +30,7 @@ pub(crate) async fn relay(
         record.attempted(attempts.count(), Some(&answering.lease.node));
         record.first_token(answering.prompt_tokens);
         record.served_by(&answering.lease.node.region);
+        client.expect_prompt(answering.prompt_tokens);
         if attempts.admitted.stream {
             return relay_events(client, attempts, keep_alive, answering, record).await;
         }
@@ -57,6 +58,7 @@ async fn relay_events<'a>(
     loop {
         let progress = delivery.progress();
         let (events, is_complete) = (progress.take_events(), progress.is_complete());
+        let sent_before = client.bytes_sent();
         client.write(events.into(), is_complete).await?;
         let ended = if is_complete { Ended::Complete } else { Ended::ClientGone };
         let (delivered, joins) = (progress.delivered(), record.joins());
@@ -70,7 +72,9 @@ async fn relay_events<'a>(
             record.attempted(attempts.count(), Some(&node));
             return Ok(());
         }
-        keep_alive.sent();
+        if client.bytes_sent() > sent_before {
+            keep_alive.sent();
+        }
         let advanced = keep_alive.during(client, pin!(delivery.advance())).await?;
         if let Err(lost) = advanced {
             let delivered = delivery.progress().delivered();
@@ -125,7 +129,7 @@ async fn relay_whole<'a>(
         Err(unfit) => return Ok(Err(unfit.into())),
     };
     let json = client.translated(json.into()).map_err(|error| {
-        tracing::warn!(request = record.request_id(), %error, "cannot translate chat to the Responses API");
+        tracing::warn!(request = record.request_id(), %error, "cannot translate the answer for the client's API");
         Refusal::AttemptsFailed { attempts: attempts.count(), retry_after: None }
     })?;
     let resumed = delivered.joins.exactness.map(|exactness| ("rhumb-resume", exactness.as_str()));

@@ -43,7 +43,8 @@ async fn a_whole_response_survives_a_broken_stream() {
     world.near.go_on();
     let got = ask(&world, "").await;
     assert_eq!(got.status, 200, "{}", got.body);
-    assert!(got.body.starts_with(r#"{"id":"resp_x","object":"response","#), "{}", got.body);
+    let id = got.headers["x-request-id"].to_str().unwrap();
+    assert!(got.body.starts_with(&format!(r#"{{"id":"resp_{id}","object":"response","#)), "{}", got.body);
     assert!(got.body.contains(&format!(r#""text":"{}""#, TEXTS.concat())), "{}", got.body);
     assert!(
         got.body.contains(r#""input_tokens":3,"#) && got.body.contains(r#""output_tokens":3,"#),

@@ -58,6 +58,12 @@ pub enum BadRequest {
     OutOfRange { param: &'static str, expected: &'static str },
     #[error("{param} is not supported by this model: {reason}")]
     Unsupported { param: &'static str, reason: &'static str },
+    #[error(
+        "Previous response with id '{id}' not found; it may have expired. Send the whole conversation as `input`"
+    )]
+    ResponseNotKept { id: String },
+    #[error("Item with id '{id}' not found; it may have expired. Send the whole item")]
+    ItemNotKept { param: String, id: String },
     /// Not supported, whatever the model.
     #[error("{param} is not supported: {reason}")]
     NotOffered { param: String, reason: &'static str },
@@ -77,6 +83,18 @@ pub enum BadRequest {
 impl BadRequest {
     pub const STATUS: u16 = 400;
 
+    pub(crate) fn missing(param: impl Into<String>) -> Self {
+        Self::Missing { param: param.into() }
+    }
+
+    pub(crate) fn not_offered(param: impl Into<String>, reason: &'static str) -> Self {
+        Self::NotOffered { param: param.into(), reason }
+    }
+
+    pub fn status(&self) -> u16 {
+        if matches!(self, Self::ItemNotKept { .. }) { 404 } else { Self::STATUS }
+    }
+
     /// The error for the client. Its `type` is always `invalid_request_error`.
     pub fn to_error(&self) -> ErrorObject {
         let (code, param) = match self {
@@ -85,6 +103,8 @@ impl BadRequest {
             Self::TooDeep => ("json_too_deep", None),
             Self::WrongType { param, .. } => ("invalid_type", Some(param.as_str())),
             Self::Missing { param } => ("missing_required_parameter", Some(param.as_str())),
+            Self::ResponseNotKept { .. } => ("previous_response_not_found", Some("previous_response_id")),
+            Self::ItemNotKept { param, .. } => ("item_not_found", Some(param.as_str())),
             Self::NoModel => ("missing_required_parameter", Some("model")),
             Self::OutOfRange { param, .. } => ("invalid_value", Some(*param)),
             Self::Unsupported { param, .. } => ("unsupported_parameter", Some(*param)),

@@ -6,7 +6,8 @@
 //! | [`request`] | all fields that the engine reads |
 //! | [`chunk`], [`logprobs`] | streamed answers |
 //! | [`answer`] | whole answers, assembled from chunks |
-//! | [`responses`] | the Responses API, translated to and from chat completions |
+//! | [`responses`], [`messages`] | the Responses API and Anthropic's Messages API |
+//! | [`translate`] | what both need to become chats, and to be answered by them |
 //! | [`pass_through`], [`multipart`] | pass-through endpoints, and the forms that some of them use |
 //! | [`error`], [`models`] | errors, and the list of models |
 //! | [`sse`], [`depth`] | server-sent events, and a limit for the nesting of JSON |
@@ -16,12 +17,14 @@ pub mod chunk;
 pub mod depth;
 pub mod error;
 pub mod logprobs;
+pub mod messages;
 pub mod models;
 pub mod multipart;
 pub mod pass_through;
 pub mod request;
 pub mod responses;
 pub mod sse;
+pub mod translate;
 pub mod view;
 
 pub use answer::{Assembler, BrokenAnswer};

@@ -1,11 +1,14 @@
-//! `POST /v1/responses`, translated to chat completions. Engines need to support only chats, and retries and resumes
-//! work as for chats.
+//! `POST /v1/responses`, [translated](crate::translate) to and from chat completions.
 //!
-//! It is stateless: fields that refer to an earlier response are rejected. [`request`] translates requests, [`answer`]
-//! the answers.
+//! [`request`] translates a request, with its [`input`] and its [`tools`]. [`earlier`] replaces what it refers to by the
+//! items of kept responses. [`answer`] writes the response, in the shapes of [`wire`].
 
-pub mod answer;
-pub mod request;
+mod answer;
+mod earlier;
+mod input;
+mod request;
+mod tools;
+mod wire;
 
-pub use answer::ResponseStream;
-pub use request::{Echo, ResponsesRequest};
+pub use earlier::{Earlier, References};
+pub use request::ResponsesRequest;

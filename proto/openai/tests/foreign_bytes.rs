@@ -130,3 +130,35 @@ proptest! {
         }
     }
 }
+
+/// Chunks in any order, as a broken server may send them.
+const CHUNKS: &[&str] = &[
+    r#"{"choices":[{"delta":{"content":"a"}}]}"#,
+    r#"{"choices":[{"delta":{"reasoning":"b","refusal":"c"}}]}"#,
+    r#"{"choices":[{"delta":{"tool_calls":[{"index":1,"id":"x","function":{"name":"f","arguments":"{"}}]}}]}"#,
+    r#"{"choices":[{"delta":{"tool_calls":[{"function":{"arguments":"}"}}]}}]}"#,
+    r#"{"choices":[{"finish_reason":"stop"}]}"#,
+    r#"{"choices":[{"index":1,"finish_reason":"length"}],"usage":{"prompt_tokens":-1}}"#,
+    r#"{"error":7}"#,
+];
+
+proptest! {
+    #[test]
+    fn a_translated_stream_ends_once_and_closes_what_it_has_opened(
+        chunks in prop::collection::vec(prop::sample::select(CHUNKS), 0..10),
+    ) {
+        let chat: String = chunks.iter().chain(&["[DONE]"; 2]).map(|data| format!("data: {data}\n\n")).collect();
+        let body = br#"{"model":"m","input":"hi","max_tokens":1,"messages":[{"role":"user","content":"hi"}],"thinking":{"type":"adaptive"}}"#;
+        let response = openai::responses::ResponsesRequest::parse(body, "0f", None).unwrap().translated;
+        let message = openai::messages::translate(body, "0f", openai::messages::Purpose::Answer).unwrap();
+        for (mut translated, [end, opens, closes]) in [
+            (response, ["response.completed", "response.output_item.added", "response.output_item.done"]),
+            (message, ["message_stop", "content_block_start", "content_block_stop"]),
+        ] {
+            let events = String::from_utf8(translated.translation.events(chat.as_bytes())).unwrap();
+            let count = |name: &str| events.matches(&format!("event: {name}\n")).count();
+            prop_assert_eq!(count(end) + count("error"), 1, "{}", events);
+            prop_assert!(count(end) == 0 || count(opens) == count(closes), "{}", events);
+        }
+    }
+}

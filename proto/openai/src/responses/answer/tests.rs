@@ -1,9 +1,10 @@
 use super::super::ResponsesRequest;
-use super::*;
+use crate::BrokenAnswer;
+use crate::translate::Translation;
 
-fn echo_of(fields: &str) -> Echo {
+fn answering(fields: &str) -> Translation {
     let body = format!(r#"{{"model":"m","input":"hi"{fields}}}"#);
-    ResponsesRequest::parse(body.as_bytes()).unwrap().echo
+    ResponsesRequest::parse(body.as_bytes(), "0f", None).unwrap().translated.translation
 }
 
 fn chunk(choice: &str) -> String {
@@ -12,13 +13,9 @@ fn chunk(choice: &str) -> String {
     )
 }
 
-fn events(echo: Echo, data: &[String]) -> String {
-    let mut stream = ResponseStream::new(echo);
-    let mut out = Vec::new();
-    for data in data {
-        stream.event(data.as_bytes(), &mut out);
-    }
-    String::from_utf8(out).unwrap()
+fn events(mut translation: Translation, data: &[String]) -> String {
+    let events = data.iter().flat_map(|data| translation.events(format!("data: {data}\n\n").as_bytes()));
+    String::from_utf8(events.collect()).unwrap()
 }
 
 fn usage() -> String {
@@ -32,7 +29,7 @@ fn kinds(events: &str) -> Vec<&str> {
 #[test]
 fn a_text_comes_in_the_events_that_sdks_expect() {
     let events = events(
-        echo_of(r#","instructions":"Be brief.","metadata":{"z":"1","a":"2"}"#),
+        answering(r#","instructions":"Be brief.","metadata":{"z":"1","a":"2"}"#),
         &[
             chunk(
                 r#"{"index":0,"delta":{"role":"assistant","content":"Hel"},"logprobs":null,"finish_reason":null}"#,
@@ -48,7 +45,7 @@ fn a_text_comes_in_the_events_that_sdks_expect() {
 #[test]
 fn a_message_ends_where_calls_begin_and_calls_may_alternate() {
     let events = events(
-        echo_of(""),
+        answering(""),
         &[
             chunk(r#"{"index":0,"delta":{"role":"assistant","content":"I look."}}"#),
             chunk(
@@ -97,12 +94,12 @@ fn missing_and_extra_fields_are_accepted() {
         r#"{"id":"","choices":[],"prompt_filter_results":[]}"#,
         r#"{"id":"c-7","model":"m","choices":[{"delta":{"content":"a"},"message":{"content":"a"},"finish_reason":""}]}"#,
         r#"{"id":"c-7","choices":[{"delta":{"content":"b"},"message":{"content":"ab"},"finish_reason":"length"}]}"#,
-        r#"{"id":"c-7","choices":[],"usage":{"prompt_tokens":3,"completion_tokens":2}}"#,
+        r#"{"id":"c-7","usage":{"prompt_tokens":3.0,"completion_tokens":2,"prompt_tokens_details":[]}}"#,
         "[DONE]",
     ];
-    let events = events(echo_of(""), &data.map(str::to_owned));
+    let events = events(answering(""), &data.map(str::to_owned));
     let (_, last) = events.rsplit_once("event: response.incomplete").expect(&events);
-    for part in [r#""id":"resp_7""#, r#""text":"ab""#, r#""total_tokens":5"#] {
+    for part in [r#""id":"resp_0f""#, r#""text":"ab""#, r#""total_tokens":5"#] {
         assert!(last.contains(part), "{part}: {last}");
     }
 }
@@ -110,9 +107,9 @@ fn missing_and_extra_fields_are_accepted() {
 #[test]
 fn a_whole_chat_is_a_whole_response() {
     let chat = br#"{"id":"chatcmpl-0f","object":"chat.completion","created":5,"model":"m","choices":[{"index":0,"message":{"role":"assistant","content":null,"refusal":"No.","tool_calls":[{"id":"a","type":"function","function":{"name":"f","arguments":"{}"}},{"id":"b","type":"function","function":{"name":"g","arguments":"[]"}}]},"logprobs":null,"finish_reason":"length"}],"usage":{"prompt_tokens":3,"completion_tokens":2,"total_tokens":5,"prompt_tokens_details":{"cached_tokens":1},"completion_tokens_details":null}}"#;
-    let echo = echo_of(r#","max_output_tokens":2,"temperature":0.5"#);
-    insta::assert_snapshot!(ResponseStream::new(echo).whole(chat).unwrap());
-    assert_eq!(ResponseStream::new(echo_of("")).whole(b"{}"), Err(BrokenAnswer::BadChunk));
+    let mut translation = answering(r#","max_output_tokens":2,"temperature":0.5"#);
+    insta::assert_snapshot!(translation.whole(chat).unwrap());
+    assert_eq!(answering("").whole(b"{}"), Err(BrokenAnswer::Unfinished));
 }
 
 #[test]
@@ -120,7 +117,7 @@ fn interrupted_stream_ends_with_failed_and_error_events() {
     let cut =
         r#"{"error":{"message":"cut off","type":"server_error","param":null,"code":"stream_interrupted"}}"#;
     let begun = chunk(r#"{"index":0,"delta":{"content":"Hel"}}"#);
-    let written = events(echo_of(""), &[begun.clone(), cut.to_owned(), begun.clone(), "[DONE]".to_owned()]);
+    let written = events(answering(""), &[begun.clone(), cut.to_owned(), begun.clone(), "[DONE]".to_owned()]);
     assert_eq!(kinds(&written)[5..], ["response.failed", "error"], "{written}");
     assert!(
         written.contains(
@@ -132,10 +129,10 @@ fn interrupted_stream_ends_with_failed_and_error_events() {
     let error = r#"data: {"type":"error","sequence_number":6,"code":"stream_interrupted","message":"cut off","param":null,"error":{"message":"cut off","type":"server_error","param":null,"code":"stream_interrupted"}}"#;
     assert!(written.trim_end().ends_with(error), "{written}");
 
-    assert_eq!(kinds(&events(echo_of(""), &[cut.to_owned()])), ["error"]);
+    assert_eq!(kinds(&events(answering(""), &[cut.to_owned()])), ["error"]);
     // Invalid data must not look like a complete answer.
     for broken in ["{", "[DONE]", r#"{"error":7}"#] {
-        let written = events(echo_of(""), &[begun.clone(), broken.to_owned()]);
+        let written = events(answering(""), &[begun.clone(), broken.to_owned()]);
         assert_eq!(kinds(&written)[5..], ["response.failed", "error"], "{broken}: {written}");
     }
 }
@@ -143,7 +140,27 @@ fn interrupted_stream_ends_with_failed_and_error_events() {
 #[test]
 fn too_long_answer_fails() {
     let piece = chunk(&format!(r#"{{"index":0,"delta":{{"content":"{}"}}}}"#, "x".repeat(1 << 20)));
-    let written = events(echo_of(""), &vec![piece; 18]);
+    let written = events(answering(""), &vec![piece; 18]);
     assert_eq!(kinds(&written).last(), Some(&"error"));
     assert_eq!(kinds(&written).iter().filter(|kind| **kind == "response.output_text.delta").count(), 16);
+}
+
+#[test]
+fn thoughts_and_calls_get_their_own_items_and_names() {
+    let tools = r#","tools":[{"type":"namespace","name":"git","tools":[{"type":"function","name":"log"}]},{"type":"custom","name":"patch"}]"#;
+    // Neither call has an index of its own.
+    let data = [
+        chunk(r#"{"delta":{"reasoning_content":"hm","reasoning":"hm"}}"#),
+        chunk(r#"{"delta":{"tool_calls":[{"id":"a","function":{"name":"git__log","arguments":"{}"}}]}}"#),
+        chunk(
+            r#"{"delta":{"tool_calls":[{"id":"b","function":{"name":"patch","arguments":"{\"input\":"}}]}}"#,
+        ),
+        chunk(
+            r#"{"delta":{"tool_calls":[{"function":{"arguments":"\"+x\"}"}}]},"finish_reason":"tool_calls"}"#,
+        ),
+        "[DONE]".to_owned(),
+    ];
+    let events = events(answering(tools), &data);
+    let inside = events.lines().filter(|line| line.starts_with("data: ") && !line.contains(r#""response":"#));
+    insta::assert_snapshot!(inside.collect::<Vec<_>>().join("\n"));
 }

@@ -1,0 +1,274 @@
+//! Writes a message from the pieces of a chat's answer.
+//!
+//! Blocks are streamed one after the other. Nothing tells that a call is complete before the answer ends, so all that
+//! comes after the first call is held back until then.
+
+use super::error;
+use crate::error::ErrorObject;
+use crate::translate::lists::on_one_line;
+use crate::translate::reader::{End, Piece};
+use crate::translate::{Writer, to_json, write_event};
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+pub(super) struct MessageWriter {
+    id: String,
+    /// Clients that did not ask for thoughts expect the text in the first block.
+    shows_thoughts: bool,
+    model: String,
+    prompt_tokens: u64,
+    blocks: Vec<Block>,
+    /// How many blocks have been started. The last of them is still open.
+    started: usize,
+    /// The index of the block of each call.
+    calls: Vec<usize>,
+    has_refused: bool,
+    end: Option<End>,
+}
+
+struct Block {
+    kind: Kind,
+    /// For a call, its arguments.
+    text: String,
+}
+
+#[derive(PartialEq, Eq)]
+enum Kind {
+    Thinking,
+    Text,
+    Call { id: String, name: String },
+}
+
+impl Writer for MessageWriter {
+    fn add(&mut self, piece: Piece<'_>, out: &mut Vec<u8>) {
+        match piece {
+            Piece::Begin { model, prompt_tokens, .. } => {
+                (self.model, self.prompt_tokens) = (model.to_owned(), prompt_tokens);
+                write(&Event::MessageStart { message: self.message() }, out);
+            }
+            Piece::Reasoning(text) if self.shows_thoughts => self.append(Kind::Thinking, text, out),
+            Piece::Reasoning(_) => {}
+            Piece::Text { text, .. } => self.append(Kind::Text, text, out),
+            Piece::Refusal(text) => {
+                self.has_refused = true;
+                self.append(Kind::Text, text, out);
+            }
+            Piece::Call { id, name } => {
+                let at = self.begin(Kind::Call { id: id.to_owned(), name: name.to_owned() }, out);
+                self.calls.push(at);
+            }
+            Piece::Arguments { call, text } => self.extend(self.calls[call], text, out),
+        }
+    }
+
+    fn finish(&mut self, end: End, out: &mut Vec<u8>) {
+        while self.started < self.blocks.len() {
+            self.start_next(out);
+        }
+        self.stop_open(out);
+        self.end = Some(end);
+        write(&Event::MessageDelta { delta: self.stop(), usage: self.usage() }, out);
+        write(&Event::MessageStop, out);
+    }
+
+    fn fail(&mut self, failure: &ErrorObject, out: &mut Vec<u8>) {
+        write_event(out, "error", &error::event(failure));
+    }
+
+    fn whole(&self) -> String {
+        to_json(&self.message())
+    }
+}
+
+impl MessageWriter {
+    pub(super) fn new(id: &str, shows_thoughts: bool) -> Self {
+        Self {
+            id: format!("msg_{id}"),
+            shows_thoughts,
+            model: String::new(),
+            prompt_tokens: 0,
+            blocks: Vec::new(),
+            started: 0,
+            calls: Vec::new(),
+            has_refused: false,
+            end: None,
+        }
+    }
+
+    fn append(&mut self, kind: Kind, text: &str, out: &mut Vec<u8>) {
+        let at = match self.blocks.last() {
+            Some(last) if last.kind == kind => self.blocks.len() - 1,
+            _ => self.begin(kind, out),
+        };
+        self.extend(at, text, out);
+    }
+
+    fn begin(&mut self, kind: Kind, out: &mut Vec<u8>) -> usize {
+        self.blocks.push(Block { kind, text: String::new() });
+        if self.calls.is_empty() {
+            self.start_next(out);
+        }
+        self.blocks.len() - 1
+    }
+
+    fn extend(&mut self, at: usize, text: &str, out: &mut Vec<u8>) {
+        self.blocks[at].text.push_str(text);
+        if at < self.started {
+            self.write_delta(at, text, out);
+        }
+    }
+
+    fn start_next(&mut self, out: &mut Vec<u8>) {
+        self.stop_open(out);
+        let (index, block) = (self.started, &self.blocks[self.started]);
+        write(&Event::ContentBlockStart { index, content_block: block.kind.with("", "") }, out);
+        if !block.text.is_empty() {
+            self.write_delta(index, &block.text, out);
+        }
+        self.started += 1;
+    }
+
+    fn stop_open(&self, out: &mut Vec<u8>) {
+        let Some(index) = self.started.checked_sub(1) else { return };
+        if self.blocks[index].kind == Kind::Thinking {
+            write(&Event::ContentBlockDelta { index, delta: Delta::Signature { signature: SIGNATURE } }, out);
+        }
+        write(&Event::ContentBlockStop { index }, out);
+    }
+
+    fn write_delta(&self, index: usize, text: &str, out: &mut Vec<u8>) {
+        let delta = match self.blocks[index].kind {
+            Kind::Thinking => Delta::Thinking { thinking: text },
+            Kind::Text => Delta::Text { text },
+            Kind::Call { .. } => Delta::InputJson { partial_json: text },
+        };
+        write(&Event::ContentBlockDelta { index, delta }, out);
+    }
+
+    fn message(&self) -> Message<'_> {
+        Message {
+            id: &self.id,
+            role: "assistant",
+            model: &self.model,
+            content: self.blocks.iter().map(|block| block.kind.with(&block.text, SIGNATURE)).collect(),
+            stop: self.stop(),
+            usage: self.usage(),
+        }
+    }
+
+    fn stop(&self) -> Stop<'_> {
+        let Some(end) = &self.end else { return Stop::default() };
+        let reason = match end.finish_reason.as_str() {
+            "length" => "max_tokens",
+            "content_filter" => "refusal",
+            _ if self.has_refused => "refusal",
+            // Engines say `stop` after a call that the client has demanded.
+            _ if !self.calls.is_empty() => "tool_use",
+            _ if end.stop.is_some() => "stop_sequence",
+            _ => "end_turn",
+        };
+        let stop_sequence = end.stop.as_deref().filter(|_| reason == "stop_sequence");
+        Stop { stop_reason: Some(reason), stop_sequence, rhumb: end.rhumb.as_deref() }
+    }
+
+    fn usage(&self) -> Usage {
+        let counted = self.end.as_ref().and_then(|end| end.usage);
+        let (prompt, cached, output_tokens) = counted
+            .map_or((self.prompt_tokens, 0, 0), |usage| (usage.prompt, usage.cached, usage.completion));
+        // Here, cached tokens are not a part of the input, but beside it.
+        let input_tokens = prompt.saturating_sub(cached);
+        Usage { input_tokens, cache_creation_input_tokens: 0, cache_read_input_tokens: cached, output_tokens }
+    }
+}
+
+impl Kind {
+    fn with<'a>(&'a self, text: &'a str, signature: &'static str) -> Content<'a> {
+        match self {
+            Self::Thinking => Content::Thinking { thinking: text, signature },
+            Self::Text => Content::Text { text },
+            Self::Call { id, name } => {
+                // The input must be an object, also if the model was cut off or wrote nonsense.
+                let object = |text| {
+                    serde_json::from_str::<&RawValue>(text).ok().filter(|input| input.get().starts_with('{'))
+                };
+                let input = object(text).or_else(|| object("{}")).expect("the second is an object");
+                Content::ToolUse { id, name, input: on_one_line(input) }
+            }
+        }
+    }
+}
+
+fn write(event: &Event<'_>, out: &mut Vec<u8>) {
+    let name = match event {
+        Event::MessageStart { .. } => "message_start",
+        Event::ContentBlockStart { .. } => "content_block_start",
+        Event::ContentBlockDelta { .. } => "content_block_delta",
+        Event::ContentBlockStop { .. } => "content_block_stop",
+        Event::MessageDelta { .. } => "message_delta",
+        Event::MessageStop => "message_stop",
+    };
+    write_event(out, name, event);
+}
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum Event<'a> {
+    MessageStart { message: Message<'a> },
+    ContentBlockStart { index: usize, content_block: Content<'a> },
+    ContentBlockDelta { index: usize, delta: Delta<'a> },
+    ContentBlockStop { index: usize },
+    MessageDelta { delta: Stop<'a>, usage: Usage },
+    MessageStop,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename = "message")]
+struct Message<'a> {
+    id: &'a str,
+    role: &'static str,
+    model: &'a str,
+    content: Vec<Content<'a>>,
+    #[serde(flatten)]
+    stop: Stop<'a>,
+    usage: Usage,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum Content<'a> {
+    Thinking { thinking: &'a str, signature: &'static str },
+    Text { text: &'a str },
+    ToolUse { id: &'a str, name: &'a str, input: Box<RawValue> },
+}
+
+#[derive(Serialize)]
+#[serde(tag = "type")]
+enum Delta<'a> {
+    #[serde(rename = "thinking_delta")]
+    Thinking { thinking: &'a str },
+    #[serde(rename = "signature_delta")]
+    Signature { signature: &'static str },
+    #[serde(rename = "text_delta")]
+    Text { text: &'a str },
+    #[serde(rename = "input_json_delta")]
+    InputJson { partial_json: &'a str },
+}
+
+#[derive(Default, Serialize)]
+struct Stop<'a> {
+    stop_reason: Option<&'static str>,
+    stop_sequence: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rhumb: Option<&'a RawValue>,
+}
+
+#[derive(Serialize)]
+struct Usage {
+    input_tokens: u64,
+    cache_creation_input_tokens: u64,
+    cache_read_input_tokens: u64,
+    output_tokens: u64,
+}
+
+/// Clients drop thoughts without a signature. It proves nothing, and is not checked.
+const SIGNATURE: &str = "unsigned";

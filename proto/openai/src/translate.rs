@@ -1,0 +1,139 @@
+//! Answers requests of other APIs with chats. So engines need to support only chats, and admission, retries, resumes and
+//! billing are the same for all.
+//!
+//! A request becomes a [`conversation`] and then a [`chat`]. The [`reader`] takes the chat's answer apart, and the
+//! `Writer` of an API puts it together again. [`names`] translates the fields that errors speak of.
+
+pub(crate) mod chat;
+pub(crate) mod conversation;
+pub(crate) mod lists;
+pub(crate) mod names;
+pub(crate) mod reader;
+
+use crate::answer::BrokenAnswer;
+use crate::error::ErrorObject;
+use crate::sse::{DONE, Framer, write_comment};
+use names::FieldNames;
+use reader::{End, Piece, Reader};
+use serde::Serialize;
+
+/// A request as a chat, and the way back for its answer.
+pub struct Translated {
+    /// The body of the chat request.
+    pub chat: Vec<u8>,
+    pub translation: Translation,
+}
+
+/// Translates the answer to a chat, as events or as one object.
+pub struct Translation {
+    events: Framer,
+    reader: Reader,
+    writer: Box<dyn Writer>,
+    names: FieldNames,
+    has_ended: bool,
+}
+
+/// Writes an answer in the form of one API. Each method appends the events of a stream to `out`.
+pub(crate) trait Writer: Send + Sync {
+    fn add(&mut self, piece: Piece<'_>, out: &mut Vec<u8>);
+    fn finish(&mut self, end: End, out: &mut Vec<u8>);
+    fn fail(&mut self, error: &ErrorObject, out: &mut Vec<u8>);
+    /// The answer as one object, after `finish`.
+    fn whole(&self) -> String;
+    /// The items that later requests can refer to, as a JSON list. Once, and only after `finish`.
+    fn take_output(&mut self) -> Option<String> {
+        None
+    }
+}
+
+impl Translation {
+    pub(crate) fn new(id: &str, writer: impl Writer + 'static, names: FieldNames) -> Self {
+        Self {
+            events: Framer::default(),
+            reader: Reader::new(id),
+            writer: Box::new(writer),
+            names,
+            has_ended: false,
+        }
+    }
+
+    /// Sets the length of the prompt as far as it is known before the answer. Its usage comes only at its end.
+    pub fn expect_prompt(&mut self, tokens: u64) {
+        self.reader.prompt_tokens = tokens;
+    }
+
+    /// Translates the next bytes of the chat's stream. Comments stay as they are.
+    pub fn events(&mut self, chat: &[u8]) -> Vec<u8> {
+        let (mut out, mut events) = (Vec::new(), std::mem::take(&mut self.events));
+        for piece in chat.chunks(PIECE_BYTES) {
+            if events.push(piece).is_err() {
+                self.event(b"", &mut out);
+                break;
+            }
+            while let Some(event) = events.next_event() {
+                if let Some(comment) = event.comment {
+                    write_comment(&mut out, &String::from_utf8_lossy(comment));
+                }
+                if let Some(data) = event.data {
+                    self.event(data, &mut out);
+                }
+            }
+        }
+        self.events = events;
+        out
+    }
+
+    /// Translates a whole answer.
+    pub fn whole(&mut self, chat: &[u8]) -> Result<String, BrokenAnswer> {
+        // It is read as a stream of one chunk, whose events nobody gets.
+        let (writer, mut unsent) = (&mut self.writer, Vec::new());
+        self.reader.whole(chat, &mut |piece| writer.add(piece, &mut unsent))?;
+        writer.finish(self.reader.end()?, &mut unsent);
+        Ok(writer.whole())
+    }
+
+    /// An error about the chat, with the names that the client used. `None` if it names no field that differs.
+    pub fn renamed(&self, error: &ErrorObject) -> Option<ErrorObject> {
+        self.names.renamed(error)
+    }
+
+    /// The output of a complete response, for later requests. Returns it once.
+    pub fn take_output(&mut self) -> Option<String> {
+        self.writer.take_output()
+    }
+
+    /// After invalid data the answer fails; events after its end are ignored.
+    fn event(&mut self, data: &[u8], out: &mut Vec<u8>) {
+        if self.has_ended {
+            return;
+        }
+        let (reader, writer) = (&mut self.reader, &mut self.writer);
+        let broken =
+            |broken: BrokenAnswer| ErrorObject::new(broken.to_string(), "server_error", "stream_interrupted");
+        let read = match data {
+            DONE => reader.end().map(|end| writer.finish(end, out)).map_err(broken),
+            _ if data.starts_with(b"{\"error\"") => Err(ErrorObject::of_engine(data)),
+            _ => reader.chunk(data, &mut |piece| writer.add(piece, out)).map_err(broken),
+        };
+        self.has_ended = data == DONE || read.is_err();
+        if let Err(error) = read {
+            writer.fail(&self.names.renamed(&error).unwrap_or(error), out);
+        }
+    }
+}
+
+/// Writes an event that has a name.
+pub(crate) fn write_event(out: &mut Vec<u8>, name: &str, event: &impl Serialize) {
+    out.extend_from_slice(b"event: ");
+    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(b"\ndata: ");
+    serde_json::to_writer(&mut *out, event).expect("memory takes every write, and strings always serialise");
+    out.extend_from_slice(b"\n\n");
+}
+
+pub(crate) fn to_json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("strings and numbers always serialise")
+}
+
+/// Well below the most that a framer accepts at once. One write may have more.
+const PIECE_BYTES: usize = 256 << 10;
