@@ -74,6 +74,8 @@ const TABLE: &[Rule] = &[
     rule("Servers", "List", &[Role::Operator]),
     // Edges call any voter, voters call the leader.
     rule("Quota", "Exchange", &[Role::Edge, Role::ControlPlane]),
+    rule("Responses", "Keep", &[Role::Edge]),
+    rule("Responses", "Fetch", &[Role::Edge]),
     rule("Identity", "Renew", &Role::ALL),
     // Only for the edge in the certificate.
     rule("Metering", "RollUp", &[Role::Edge]),

@@ -32,6 +32,7 @@ mod missing_voters;
 mod parts;
 mod quota;
 mod renew;
+mod responses;
 mod restored;
 mod servers;
 mod signal;
@@ -217,14 +218,16 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         id: config.id,
         metrics: metrics.clone(),
     };
+    let responses = responses::Responses::new(raft.clone(), config.region.clone(), metrics.clone());
     let voters = Service::server([raft.group(), metering.group()]);
     let routes = Routes::new(voters.max_decoding_message_size(RAFT_BYTES_MAX))
         .add_service(intent.service())
         .add_service(cluster_calls.clone().service())
-        .add_service(UsageService::new(metering.clone(), metrics.clone()).service())
+        .add_service(UsageService::new(raft.clone(), metering.clone(), metrics.clone()).service())
         .add_service(watch.service())
         .add_service(signal.service())
         .add_service(servers::Servers::default().service())
+        .add_service(responses.service())
         .add_service(quota.service())
         .add_service(renew.service())
         .prepare();
@@ -238,6 +241,7 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
     tasks.spawn(serve_pages(pages, pages_of, stop.clone()));
     tasks.spawn(signal::follow_peers(others.clone(), dialer.clone(), signal.clone()));
     tasks.spawn(signal.publish());
+    tasks.spawn(stop.clone().run_until_cancelled_owned(responses.keep_sweeping()));
     tasks.spawn(quota.run(dialer.clone()));
     tasks.spawn(leader::lead(cluster_calls, stop.clone()));
     tasks.spawn(missing_voters::watch(raft.clone(), stop.clone()));

@@ -7,21 +7,24 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use metering::{Command, Group, Ledger, Question, Reply};
 use proto::{BadMessage, v1};
 use raft::{Raft, Unavailable};
+use state::{State, admission};
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
+use types::TenantName;
 use types::roll_up::{Dimension, RollUp, RollUpRefusal, RolledUp, Sums};
 
 pub(crate) struct UsageService {
+    intent: Raft<State>,
     raft: Raft<Ledger>,
     metrics: Arc<Metrics>,
     queries: Semaphore,
 }
 
 impl UsageService {
-    pub(crate) fn new(raft: Raft<Ledger>, metrics: Arc<Metrics>) -> Self {
-        Self { raft, metrics, queries: Semaphore::new(QUERIES_MAX) }
+    pub(crate) fn new(intent: Raft<State>, raft: Raft<Ledger>, metrics: Arc<Metrics>) -> Self {
+        Self { intent, raft, metrics, queries: Semaphore::new(QUERIES_MAX) }
     }
 
     pub(crate) fn service(self) -> v1::metering_server::MeteringServer<Self> {
@@ -94,7 +97,11 @@ impl v1::metering_server::Metering for UsageService {
 
     async fn erase(&self, request: Request<v1::EraseRequest>) -> Result<Response<v1::EraseReply>, Status> {
         let tenant = request.into_inner().tenant.parse();
-        let tenant = tenant.map_err(|error| Status::invalid_argument(format!("tenant: {error}")))?;
+        let tenant: TenantName =
+            tenant.map_err(|error| Status::invalid_argument(format!("tenant: {error}")))?;
+        if let Some(reason) = admission::name_too_new(&self.intent.state(), tenant.as_str()) {
+            return Err(Status::invalid_argument(format!("tenant: {reason}")));
+        }
         let erased = self.raft.write(Command::Erase { tenant }).await;
         match erased.map_err(|error| unavailable(&error))? {
             Reply::Erased { rows } => Ok(Response::new(v1::EraseReply { rows })),

@@ -62,7 +62,7 @@ impl Answer for Arc<Edge> {
 
 impl Edge {
     /// Runs the steps of one request. `record` settles limits and usage when it is dropped, even after an error.
-    async fn steps(&self, client: &mut Client, record: &mut Record<'_>) -> Result<(), Stop> {
+    async fn steps(self: &Arc<Self>, client: &mut Client, record: &mut Record<'_>) -> Result<(), Stop> {
         let target = receive::head(client)?;
         let caller = authenticate(&self.tenants, client, self.clock.wall())?;
         let decision = record.authenticated(caller.tenant.clone());
@@ -82,7 +82,7 @@ impl Edge {
         };
         let (mut body, mut held) = receive::body(client, BodyBytes::none(caller.entry.clone())?).await?;
         if target == Target::Respond {
-            body = Box::pin(translate::response(client, record.id, &body, &mut held)).await?;
+            body = Box::pin(translate::response(self, client, &caller, record.id, &body, &mut held)).await?;
         } else if target == Target::Message {
             body = Box::pin(translate::message(client, record.id, &body, &mut held, Purpose::Answer)).await?;
         }

@@ -5,6 +5,7 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::decision_log::DecisionLog;
 use crate::intent::Refusals;
+use crate::kept_responses::KeptResponses;
 use crate::metrics::Metrics;
 use crate::network::upstream::Upstreams;
 use crate::network::workers::Workers;
@@ -43,6 +44,7 @@ pub(crate) struct Edge {
     pub(crate) servers: Servers,
     pub(crate) budgets: Mutex<Budgets>,
     pub(crate) resume_buffer: Arc<ResumeBuffer>,
+    pub(crate) kept_responses: KeptResponses,
     pub(crate) decisions: DecisionLog,
     pub(crate) upstreams: Upstreams,
     pub(crate) workers: Workers,
@@ -62,6 +64,7 @@ impl Edge {
         workers: Workers,
         metrics: Arc<Metrics>,
         usage_recorder: Arc<Recorder>,
+        kept_responses: KeptResponses,
     ) -> Self {
         Self {
             region: config.region.clone(),
@@ -77,6 +80,7 @@ impl Edge {
             servers: Servers::default(),
             budgets: Mutex::default(),
             resume_buffer: ResumeBuffer::new(RESUME_BYTES_MAX),
+            kept_responses,
             decisions: DecisionLog::default(),
             upstreams: Upstreams::new(
                 &Paths::in_dir(&config.identity).authority,

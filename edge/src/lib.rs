@@ -25,6 +25,7 @@ pub mod config;
 mod decision_log;
 mod edge;
 mod intent;
+mod kept_responses;
 mod metrics;
 mod network;
 mod probe;

@@ -21,6 +21,8 @@ pub(crate) struct Metrics {
     pub(crate) resume_expected_seconds: Histogram,
     pub(crate) not_resumable: IntCounterVec,
     pub(crate) usage_estimated: IntCounter,
+    pub(crate) kept_response_bytes: IntGauge,
+    pub(crate) responses_not_copied: IntCounter,
     pub(crate) preempted: IntCounter,
     pub(crate) suspicions: IntCounterVec,
     pub(crate) hedges: IntCounterVec,
@@ -171,6 +173,14 @@ impl Metrics {
                 "rhumb_edge_streams_not_resumable_total",
                 "Streams that could no longer be resumed if they broke, by reason.",
                 "reason",
+            ),
+            kept_response_bytes: gauge(
+                "rhumb_edge_kept_response_bytes",
+                "Memory for responses that tenants keep.",
+            ),
+            responses_not_copied: counter(
+                "rhumb_edge_responses_not_copied_total",
+                "Kept responses that no voter confirmed in time; other edges may not find them.",
             ),
             usage_estimated: counter(
                 "rhumb_edge_usage_estimated_total",

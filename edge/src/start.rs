@@ -3,6 +3,7 @@
 use crate::admin::other_edges::OtherEdges;
 use crate::admin::{self, Pages};
 use crate::config::Config;
+use crate::kept_responses::KeptResponses;
 use crate::metrics::Metrics;
 use crate::network::handover::{HandoverError, ListeningSockets, READY_MAX, SocketKind};
 use crate::network::listen::Listener;
@@ -15,6 +16,7 @@ use crate::usage_log::export::Destinations;
 use crate::usage_log::ship::keep_shipping;
 use crate::usage_log::spool::{Spool, SpoolError};
 use crate::{Edge, Prepared, StartError, intent, probe};
+use client::responses::remote::Remote;
 use client::{Dialer, VoterList};
 use identity::Live;
 use proto::signal::NodeReport;
@@ -56,7 +58,11 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
 
     let usage_recorder = Arc::new(open_usage_log(&config, &identity, metrics.clone()).await?);
     let store = quota_store(&config, &cluster, &metrics)?;
-    let edge = Edge::new(&config, &identity, store, workers.clone(), metrics.clone(), usage_recorder.clone());
+    let dialer = Dialer::new(identity.clone()).through(config.dial_map.clone());
+    let voters = VoterList::open(config.control_plane.clone(), &config.data);
+    let kept = KeptResponses::new(Remote::new(dialer.clone(), voters.clone()));
+    let edge =
+        Edge::new(&config, &identity, store, workers.clone(), metrics.clone(), usage_recorder.clone(), kept);
     let edge = Arc::new(edge);
     let followers = intent::open(&edge, &config, &cluster)?;
     let pages = Pages {
@@ -69,8 +75,6 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let (stop, background) = (CancellationToken::new(), TaskTracker::new());
     // Also ends the background tasks if this start fails.
     let stop_on_drop = stop.clone().drop_guard();
-    let dialer = Dialer::new(identity.clone()).through(config.dial_map);
-    let voters = VoterList::open(config.control_plane, &config.data);
     background.spawn(voters.clone().keep_current(dialer.clone(), stop.clone()));
     followers.go_live(&dialer, &voters, &stop, &background);
     if sockets.are_taken_over() {
@@ -100,6 +104,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let sender = client::usage::RollUpSender::new(dialer.clone(), voters.clone());
     let shipping = tokio::spawn(keep_shipping(usage_recorder, sender, drained.clone()));
     background.spawn(receive_reports(edge.clone(), dialer.clone(), voters.clone(), stop.clone()));
+    background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_sweeping_responses()));
     let reporter = edge.clone();
     let statuses = move || reporter.server_statuses();
     background.spawn(client::signal::report_servers(dialer.clone(), voters.clone(), statuses, stop.clone()));

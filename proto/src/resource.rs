@@ -51,6 +51,7 @@ impl From<&Resource> for v1::Resource {
                 engine_priority: choice_wire(policy.engine_priority),
                 prompt_cache: choice_wire(policy.prompt_cache),
                 aliases: aliases_wire(&policy.aliases),
+                keep_responses_seconds: policy.keep_responses_seconds,
             }),
             Resource::Tenant(tenant) => Wire::Tenant(v1::Tenant {
                 name: tenant.name.to_string(),
@@ -83,9 +84,12 @@ impl From<&Resource> for v1::Resource {
                 model: version.model.to_string(),
                 source: version.source.clone(),
                 price: version.price.map(|price| v1::Price {
-                    input_nanos_per_token: price.input.0,
-                    cached_input_nanos_per_token: price.cached_input.0,
-                    output_nanos_per_token: price.output.0,
+                    input_nanos_per_token: price.input.nanos(),
+                    input_picos: price.input.picos_beyond(),
+                    cached_input_nanos_per_token: price.cached_input.nanos(),
+                    cached_input_picos: price.cached_input.picos_beyond(),
+                    output_nanos_per_token: price.output.nanos(),
+                    output_picos: price.output.picos_beyond(),
                 }),
             }),
             Resource::Deployment(deployment) => Wire::Deployment(v1::Deployment {
@@ -165,6 +169,7 @@ impl TryFrom<v1::Resource> for Resource {
                 engine_priority: choice("engine_priority", policy.engine_priority)?,
                 prompt_cache: choice("prompt_cache", policy.prompt_cache)?,
                 aliases: aliases("aliases", &policy.aliases)?.into(),
+                keep_responses_seconds: policy.keep_responses_seconds,
             })),
             Wire::Tenant(tenant) => Ok(Self::Tenant(Tenant {
                 name: parse("name", &tenant.name)?,
@@ -190,9 +195,12 @@ impl TryFrom<v1::Resource> for Resource {
                 model: parse("model", &version.model)?,
                 source: version.source,
                 price: version.price.map(|price| Price {
-                    input: PerMillion(price.input_nanos_per_token),
-                    cached_input: PerMillion(price.cached_input_nanos_per_token),
-                    output: PerMillion(price.output_nanos_per_token),
+                    input: PerMillion::of_parts(price.input_nanos_per_token, price.input_picos),
+                    cached_input: PerMillion::of_parts(
+                        price.cached_input_nanos_per_token,
+                        price.cached_input_picos,
+                    ),
+                    output: PerMillion::of_parts(price.output_nanos_per_token, price.output_picos),
                 }),
             }))),
             Wire::Deployment(deployment) => {

@@ -131,6 +131,7 @@ fn resource() -> impl Strategy<Value = Resource> {
                     aliases,
                 )| {
                     Resource::Policy(Policy {
+                        keep_responses_seconds: near_limit.map(|near| near.from_percent.into()),
                         name,
                         regions,
                         priority,

@@ -110,6 +110,10 @@ pub struct PolicyOptions {
     /// tenant]
     #[arg(long, value_name = "HOW")]
     prompt_cache: Option<PromptCache>,
+    /// How long later requests can refer to a response of /v1/responses, such as 1h; 0 erases them and keeps none
+    /// [default: 0]
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    keep_responses: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,6 +136,8 @@ struct Row {
     aliases: BTreeMap<ModelName, ModelName>,
     engine_priority: EnginePriority,
     prompt_cache: PromptCache,
+    /// Null = none are kept.
+    keep_responses_seconds: Option<u32>,
     /// Missing limits do not apply.
     limits: Limits,
     model_limits: BTreeMap<ModelName, Limits>,
@@ -296,6 +302,10 @@ impl PolicyOptions {
             aliases: aliases.into(),
             engine_priority: self.engine_priority.unwrap_or(policy.engine_priority),
             prompt_cache: self.prompt_cache.unwrap_or(policy.prompt_cache),
+            keep_responses_seconds: self
+                .keep_responses
+                .or(policy.keep_responses_seconds)
+                .filter(|seconds| *seconds > 0),
             regions: self.regions.clone().or(policy.regions),
             priority: self.priority.unwrap_or(policy.priority),
             resume: self.resume.unwrap_or(policy.resume),
@@ -307,6 +317,11 @@ impl PolicyOptions {
             },
         }
     }
+}
+
+fn seconds(text: &str) -> Result<u32, &'static str> {
+    let seconds = crate::duration::parse(text)?.as_millis().div_ceil(1000);
+    Ok(seconds.try_into().unwrap_or(u32::MAX))
 }
 
 fn alias(text: &str) -> anyhow::Result<(ModelName, Option<ModelName>)> {
@@ -397,6 +412,7 @@ fn rows(known: &Resources) -> Vec<Row> {
                 engine_priority,
                 prompt_cache,
                 aliases,
+                keep_responses_seconds,
             } = policy.unwrap_or_else(|| Policy::named(policy_name(&tenant.name)));
             let keys = all_keys.iter().filter(|key| key.tenant == tenant.name).cloned().collect();
             let Intent { name, policy, limits, model_limits } = tenant.clone();
@@ -411,6 +427,7 @@ fn rows(known: &Resources) -> Vec<Row> {
                 aliases: BTreeMap::clone(&aliases),
                 engine_priority,
                 prompt_cache,
+                keep_responses_seconds,
                 limits: *limits,
                 model_limits: BTreeMap::clone(&model_limits),
                 created_unix_ms: stored.created_unix_ms,
@@ -473,6 +490,10 @@ impl Row {
             ("limits on stale".to_owned(), self.on_stale.to_string()),
             ("engine priority".to_owned(), self.engine_priority.to_string()),
             ("prompt cache".to_owned(), self.prompt_cache.to_string()),
+            (
+                "keeps responses".to_owned(),
+                or_none(self.keep_responses_seconds.map(|seconds| format!("{seconds} s"))),
+            ),
             ("created".to_owned(), crate::moment::shown(self.created_unix_ms)),
             ("revision".to_owned(), self.revision.to_string()),
         ];

@@ -90,7 +90,7 @@ pub(crate) mod tests {
     #[test]
     fn usage_without_a_row_is_still_counted() {
         let mut tallies = Tallies::default();
-        let price = types::Price { output: types::PerMillion(3), ..Default::default() };
+        let price = types::Price { output: types::PerMillion::of_nanos(3), ..Default::default() };
         let one = Sums::of_request(Some(price), 0, 0, 10);
         for number in 0..ROWS_MAX as u64 + 5 {
             tallies.count(of(number), UnixMs(7 * HOUR_MS + 1), one);

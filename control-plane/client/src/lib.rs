@@ -13,6 +13,7 @@
 //! - [`signal`]: load reports, sent and received
 //! - [`quota`], [`voters`]: quota credit, and whether a leader is possible
 //! - [`usage`]: reports usage
+//! - [`responses`]: responses that tenants keep for their next turn
 //! - [`operator`]: reads and writes for operators
 //! - [`renew`]: renews certificates
 
@@ -27,6 +28,7 @@ pub mod operator;
 pub mod quota;
 pub mod renew;
 mod resources;
+pub mod responses;
 mod restored;
 mod rights;
 mod save;

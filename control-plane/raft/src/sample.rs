@@ -65,9 +65,9 @@ pub(crate) fn resources() -> Vec<Resource> {
             model: "llama".parse().unwrap(),
             source: "file:///models/llama".to_owned(),
             price: Some(types::Price {
-                input: types::PerMillion(150),
-                cached_input: types::PerMillion(75),
-                output: types::PerMillion(600),
+                input: types::PerMillion::of_nanos(150),
+                cached_input: types::PerMillion::of_nanos(75),
+                output: types::PerMillion::of_nanos(600),
             }),
         })),
         Resource::Deployment(Box::new(Deployment {

@@ -8,6 +8,7 @@ use types::ClusterVersion;
 use types::intent::{
     EnginePriority, Fault, Node, NodeKey, Operation, PromptCache, Reason, Resource, ResourceId, Write,
 };
+use types::name::is_label;
 
 pub fn check(state: &State, write: &Write) -> Vec<Fault> {
     let puts = write.changes.iter().filter_map(|change| match &change.operation {
@@ -20,13 +21,30 @@ pub fn check(state: &State, write: &Write) -> Vec<Fault> {
         let (field, text) = invisible_text(state, resource)
             .or_else(|| too_new(state, resource))
             .or_else(|| host_is_no_agent(state, &written_nodes, as_node(resource)?))?;
-        Some(Fault {
-            subject: resource.id().to_string(),
-            field: field.to_owned(),
-            reason: Reason::Malformed { text },
-        })
+        Some(malformed(&resource.id(), field, text))
     };
-    puts.filter_map(fault).take(FAULTS_MAX).collect()
+    // Voters of an older release would stop at a name that they cannot read, wherever it stands.
+    let deletes = write.changes.iter().filter_map(|change| match &change.operation {
+        Operation::Delete(id @ ResourceId::Tenant(name)) => Some((id, name.as_str())),
+        Operation::Delete(id @ ResourceId::Policy(name)) => Some((id, name.as_str())),
+        Operation::Delete(_) | Operation::Put(_) => None,
+    });
+    let unknown = deletes.filter_map(|(id, name)| Some(malformed(id, "name", name_too_new(state, name)?)));
+    puts.filter_map(fault).chain(unknown).take(FAULTS_MAX).collect()
+}
+
+/// Why the name of a tenant or policy cannot be written to a log yet.
+pub fn name_too_new(state: &State, name: &str) -> Option<String> {
+    needs(state, ClusterVersion::TAKES_USUAL_VALUES).filter(|_| !is_label(name))
+}
+
+fn needs(state: &State, version: ClusterVersion) -> Option<String> {
+    let advice = "update all voters and edges, then run `rhumb cluster raise-version`";
+    (state.version() < version).then(|| format!("needs version {version} of the cluster; {advice}"))
+}
+
+fn malformed(id: &ResourceId, field: &str, text: String) -> Fault {
+    Fault { subject: id.to_string(), field: field.to_owned(), reason: Reason::Malformed { text } }
 }
 
 /// Refuses free text with characters that nobody sees and that change how the rest is shown: they could make a terminal
@@ -38,14 +56,24 @@ fn invisible_text(state: &State, resource: &Resource) -> Option<(&'static str, S
     is_refused.then(|| (field, "contains invisible characters that change the order of the text".to_owned()))
 }
 
-/// Refuses fields that voters of an older release would drop.
+/// Refuses what voters of an older release would drop, or could not read.
 fn too_new(state: &State, resource: &Resource) -> Option<(&'static str, String)> {
     use ClusterVersion as Version;
     let (field, needed) = match resource {
+        Resource::Tenant(tenant) if !is_label(tenant.name.as_str()) => ("name", Version::TAKES_USUAL_VALUES),
+        Resource::Policy(policy) if !is_label(policy.name.as_str()) => ("name", Version::TAKES_USUAL_VALUES),
+        Resource::Tenant(tenant) if !is_label(tenant.policy.as_ref()?.as_str()) => {
+            ("policy", Version::TAKES_USUAL_VALUES)
+        }
+        Resource::Key(key) if !is_label(key.tenant.as_str()) => ("tenant", Version::TAKES_USUAL_VALUES),
+        Resource::Version(version) if version.price?.has_picos() => ("price", Version::TAKES_USUAL_VALUES),
         Resource::Node(node) if node.host().is_some() => ("kind", Version::HOSTS_SERVERS),
         Resource::Node(node) if node.server()?.key.is_some() => ("key", Version::ADAPTS_REQUESTS),
         Resource::Node(node) if !node.server()?.served_as.is_empty() => {
             ("served_as", Version::ADAPTS_REQUESTS)
+        }
+        Resource::Policy(policy) if policy.keep_responses_seconds.is_some() => {
+            ("keep_responses_seconds", Version::KEEPS_RESPONSES)
         }
         Resource::Policy(policy) if !policy.aliases.is_empty() => ("aliases", Version::ADAPTS_REQUESTS),
         Resource::Policy(policy) if policy.engine_priority != EnginePriority::default() => {
@@ -56,8 +84,7 @@ fn too_new(state: &State, resource: &Resource) -> Option<(&'static str, String)>
         }
         _ => return None,
     };
-    let advice = "update all voters and edges, then run `rhumb cluster raise-version`";
-    (state.version() < needed).then(|| (field, format!("needs version {needed} of the cluster; {advice}")))
+    Some((field, needs(state, needed)?))
 }
 
 fn host_is_no_agent(

@@ -241,6 +241,10 @@ fn policy_fields(faults: &mut Faults, subject: &str, policy: &Policy) {
     if policy.aliases.len() > ALIASES_MAX {
         faults.add(subject, "aliases", Reason::TooMany { most: ALIASES_MAX as u64 });
     }
+    if let Some(seconds) = policy.keep_responses_seconds {
+        // As long as OpenAI keeps them.
+        faults.range(subject, "keep_responses_seconds", seconds.into(), 1, 30 * 24 * 3600);
+    }
     limits::policy_fields(faults, subject, policy);
 }
 

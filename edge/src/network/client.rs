@@ -1,5 +1,6 @@
 //! One request of a client, and the answer to it.
 
+use crate::kept_responses::Keeper;
 use crate::quota::headers::RateLimits;
 use crate::request::refusal::{self, Refusal};
 use bytes::Bytes;
@@ -46,6 +47,7 @@ pub(crate) struct Client {
     lost_track: bool,
     /// Translates answers for clients of the Responses API and of Anthropic's.
     translation: Option<Box<Translation>>,
+    keeper: Option<Box<Keeper>>,
     /// The client's limits, which are sent with the head of the answer.
     rate_limits: Option<Box<RateLimits>>,
 }
@@ -83,6 +85,7 @@ impl Client {
             sent: Pace::default(),
             lost_track: false,
             translation: None,
+            keeper: None,
             rate_limits: None,
         }
     }
@@ -94,6 +97,20 @@ impl Client {
     /// Translates everything that is sent from now on.
     pub(crate) fn translate(&mut self, translation: Translation) {
         self.translation = Some(Box::new(translation));
+    }
+
+    /// Keeps the response before the client learns that it is complete.
+    pub(crate) fn keep_response(&mut self, keeper: Keeper) {
+        self.keeper = Some(Box::new(keeper));
+    }
+
+    async fn keep_if_complete(&mut self) {
+        if self.keeper.is_some()
+            && let Some(output) = self.translation.as_mut().and_then(|translation| translation.take_output())
+            && let Some(keeper) = self.keeper.take()
+        {
+            Box::pin(keeper.keep(output)).await;
+        }
     }
 
     /// For APIs that tell the length of the prompt before the answer.
@@ -212,11 +229,11 @@ impl Client {
     }
 
     /// Translates a complete chat answer if the client uses another API.
-    pub(crate) fn translated(&mut self, chat: Bytes) -> Result<Bytes, BrokenAnswer> {
-        match self.translation.take() {
-            Some(mut translation) => translation.whole(&chat).map(Bytes::from),
-            None => Ok(chat),
-        }
+    pub(crate) async fn translated(&mut self, chat: Bytes) -> Result<Bytes, BrokenAnswer> {
+        let Some(translation) = &mut self.translation else { return Ok(chat) };
+        let answer = translation.whole(&chat)?;
+        self.keep_if_complete().await;
+        Ok(answer.into())
     }
 
     /// Sends a complete answer.
@@ -299,6 +316,7 @@ impl Client {
     pub(crate) async fn write(&mut self, mut part: Bytes, last: bool) -> Result<(), ClientGone> {
         if let Some(translation) = &mut self.translation {
             part = translation.events(&part).into();
+            self.keep_if_complete().await;
             // An empty chunk would end the answer.
             if part.is_empty() && !last {
                 return Ok(());

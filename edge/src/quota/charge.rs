@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn a_request_of_unknown_cost_needs_a_budget_that_is_not_used_up() {
         let tokens = Tokens { prompt: 9, answers: 0 };
-        let images = Price { output: PerMillion(40_000), ..Price::default() };
+        let images = Price { output: PerMillion::of_nanos(40_000), ..Price::default() };
         assert_eq!([cost(images, tokens), cost(Price::default(), tokens)], [1, 0]);
     }
 

@@ -132,7 +132,16 @@ pub(crate) async fn read<T: Send + 'static>(
     body: &Bytes,
     read: impl FnOnce(&[u8]) -> T + Send + 'static,
 ) -> T {
-    if body.len() <= READ_AT_ONCE_BYTES {
+    read_as_large_as(body.len(), body, read).await
+}
+
+/// The same for a body that stands for `bytes`, with all that it refers to.
+pub(crate) async fn read_as_large_as<T: Send + 'static>(
+    bytes: usize,
+    body: &Bytes,
+    read: impl FnOnce(&[u8]) -> T + Send + 'static,
+) -> T {
+    if bytes <= READ_AT_ONCE_BYTES {
         return read(body);
     }
     let body = body.clone();

@@ -31,6 +31,10 @@ pub(crate) enum Refusal {
     ModelNotAllowed { model: String },
     #[error("this edge has not received its {missing} from the control plane yet; try again later")]
     NotReady { missing: &'static str },
+    #[error(
+        "this edge cannot reach the stored responses right now; try again, or send the whole conversation"
+    )]
+    KeptResponsesUnreachable,
     #[error("the encoding {encoding:?} is not supported; send the request body without it")]
     Encoded { encoding: String },
     #[error("the `content-type` header is not valid")]
@@ -79,7 +83,7 @@ impl Refusal {
             Self::WrongMethod { .. } => (405, REQUEST, "method_not_allowed"),
             Self::NoKey | Self::BadKey | Self::ExpiredKey => (401, REQUEST, "invalid_api_key"),
             Self::ModelNotAllowed { .. } => (403, REQUEST, "model_not_allowed"),
-            Self::NotReady { .. } => (503, SERVER, "not_ready"),
+            Self::NotReady { .. } | Self::KeptResponsesUnreachable => (503, SERVER, "not_ready"),
             Self::Encoded { .. } => (415, REQUEST, "unsupported_content_encoding"),
             Self::ContentType => (415, REQUEST, "unsupported_content_type"),
             Self::BodyTooLarge { .. } => (413, REQUEST, "request_too_large"),
@@ -125,7 +129,10 @@ impl Refusal {
             Self::OverLimit(over) => over.wait?,
             Self::ServersLimited { retry_after } => retry_after.unwrap_or(Duration::from_secs(1)),
             Self::NoRoute(NoRoute::Residency) => return None,
-            Self::NoRoute(_) | Self::NotReady { .. } | Self::UsageLogFull => Duration::from_secs(2),
+            Self::NoRoute(_)
+            | Self::NotReady { .. }
+            | Self::KeptResponsesUnreachable
+            | Self::UsageLogFull => Duration::from_secs(2),
             Self::AttemptsFailed { retry_after, .. } => {
                 retry_after.as_ref().map_or(Duration::from_secs(1), guessed)
             }

@@ -2,6 +2,7 @@
 //! all that is written to the client is translated back.
 
 use crate::Edge;
+use crate::kept_responses::Keeper;
 use crate::network::client::Client;
 use crate::quota::estimate::Size;
 use crate::request::admit;
@@ -14,19 +15,34 @@ use crate::tables::tenants::Caller;
 use bytes::Bytes;
 use openai::RequestView;
 use openai::messages::{self, Purpose};
-use openai::responses::ResponsesRequest;
+use openai::responses::{Earlier, References, ResponsesRequest};
 use openai::translate::Translated;
+use std::sync::Arc;
 use types::RequestId;
 
 pub(crate) async fn response(
+    edge: &Arc<Edge>,
     client: &mut Client,
+    caller: &Caller,
     id: RequestId,
     body: &Bytes,
     held: &mut BodyBytes,
 ) -> Result<Bytes, Refusal> {
-    let request =
-        receive::read(body, move |body| ResponsesRequest::parse(body, &id.to_string(), None)).await?;
-    into_chat(client, request.translated, held)
+    let owner = caller.owner_of_responses();
+    let earlier = match &owner {
+        Some(owner) => Some(edge.earlier_responses(owner, receive::read(body, References::of).await?).await?),
+        None => None,
+    };
+    let bytes = body.len() + earlier.as_ref().map_or(0, Earlier::bytes);
+    held.grow(bytes)?;
+    let parse = move |body: &[u8]| ResponsesRequest::parse(body, &id.to_string(), earlier.as_ref());
+    let ResponsesRequest { translated, input_to_keep } =
+        receive::read_as_large_as(bytes, body, parse).await?;
+    if let Some((owner, input)) = owner.zip(input_to_keep) {
+        held.grow(input.len() + translated.chat.len())?;
+        client.keep_response(Keeper { edge: edge.clone(), owner, id, input });
+    }
+    into_chat(client, translated, held)
 }
 
 pub(crate) async fn message(

@@ -128,7 +128,7 @@ async fn relay_whole<'a>(
         Ok(json) => json,
         Err(unfit) => return Ok(Err(unfit.into())),
     };
-    let json = client.translated(json.into()).map_err(|error| {
+    let json = client.translated(json.into()).await.map_err(|error| {
         tracing::warn!(request = record.request_id(), %error, "cannot translate the answer for the client's API");
         Refusal::AttemptsFailed { attempts: attempts.count(), retry_after: None }
     })?;

@@ -7,10 +7,12 @@ mod row;
 
 use crate::quota::buckets::TenantQuota;
 use ::quota::Subject;
+use client::responses::Owner;
 use client::{Changed, Event, Snapshot};
 use row::{KeyRow, PolicyRow, TenantRow};
 use std::collections::{HashMap, HashSet};
 use std::mem;
+use std::ops::Deref;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use subtle::ConstantTimeEq;
@@ -176,6 +178,13 @@ impl TenantTable {
         Some(policy.map_or_else(Default::default, |policy| (policy.regions.clone(), policy.priority)))
     }
 
+    /// The policy that a tenant has now. `None` if it has none or was removed.
+    pub(crate) fn policy_of_owner(&self, owner: &Owner) -> Option<impl Deref<Target = Policy> + use<>> {
+        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = rows.as_ref()?;
+        rows.policy_of(rows.tenants.get(&owner.tenant).filter(|tenant| tenant.owner() == *owner)?)?
+    }
+
     pub(crate) fn is_loaded(&self) -> bool {
         self.rows.read().unwrap_or_else(PoisonError::into_inner).is_some()
     }
@@ -286,6 +295,11 @@ impl Caller {
 
     pub(crate) fn prompt_cache(&self) -> PromptCache {
         self.policy().map_or(PromptCache::default(), |policy| policy.prompt_cache)
+    }
+
+    /// `None` unless the tenant keeps responses.
+    pub(crate) fn owner_of_responses(&self) -> Option<Owner> {
+        self.policy()?.keep_responses_seconds.map(|_| self.row.owner())
     }
 
     /// The tenant's own names for models.

@@ -134,7 +134,7 @@ mod tests {
             completion_tokens: tokens,
             outcome: Outcome::Complete,
             resumed: 0,
-            price: Some(Price { output: PerMillion(2), ..Price::default() }),
+            price: Some(Price { output: PerMillion::of_nanos(2), ..Price::default() }),
             witness: None,
         }));
         Entry { sequence, item }

@@ -59,8 +59,11 @@ async fn every_outcome_is_counted_once_with_the_tokens_of_the_client() {
         world.ask_as(tenant, options)
     };
     assert_eq!(ask(vec![], "anyone", "").await.status, 200);
-    priced.price =
-        Some(Price { input: PerMillion(10), cached_input: PerMillion(1), output: PerMillion(100) });
+    priced.price = Some(Price {
+        input: PerMillion::of_nanos(10),
+        cached_input: PerMillion::of_nanos(1),
+        output: PerMillion::of_nanos(100),
+    });
     voter.change(vec![Change::Put(Resource::Version(Box::new(priced)))]).await.unwrap();
     assert!(ask(vec![], "anyone", STREAM).await.whole);
     // This stream is resumed in eu-west.

@@ -44,6 +44,11 @@ impl Name {
     pub fn host_name(&self) -> String {
         format!("{}.{}.{}.{DOMAIN}", self.name, self.role, self.region)
     }
+
+    /// The region in a name that [`Self::host_name`] has made.
+    pub fn region_of_host(host_name: &str) -> Option<RegionName> {
+        host_name.strip_suffix(DOMAIN)?.rsplit('.').nth(1)?.parse().ok()
+    }
 }
 
 impl fmt::Display for Name {

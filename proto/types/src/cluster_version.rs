@@ -11,7 +11,7 @@ use std::fmt;
 /// | 1 | 9206a04 | |
 /// | 2 | 07dd50e | checksums of the state; removals are remembered; members can change; restores are confirmed |
 /// | 3 | 699b696 | `served_as` and `key` of nodes; `aliases`, `engine_priority` and `prompt_cache` of policies |
-/// | 4 | COMMIT4 | servers under an agent |
+/// | 4 | COMMIT4 | servers under an agent; `keep_responses_seconds` of policies; more names for tenants and policies; prices with six decimal places |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -25,6 +25,10 @@ impl ClusterVersion {
     pub const ADAPTS_REQUESTS: Self = Self(3);
     /// From this version on, agents can host servers.
     pub const HOSTS_SERVERS: Self = Self(4);
+    /// From this version on, policies can keep responses.
+    pub const KEEPS_RESPONSES: Self = Self(4);
+    /// From this version on, names of tenants and policies need not be DNS labels, and prices have six decimal places.
+    pub const TAKES_USUAL_VALUES: Self = Self(4);
     /// The newest version that this release supports.
     pub const NEWEST: Self = Self(4);
     /// The first version in which members can be added and removed.

@@ -10,7 +10,7 @@ use std::str::FromStr;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Money(pub u64);
 
-/// The price of one token in nanos, written as the price of a million tokens: `0.15` is 150 nanos.
+/// The price of one token in trillionths (picos), written as the price of a million tokens: `0.15` is 150,000 picos.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct PerMillion(pub u64);
 
@@ -53,24 +53,47 @@ impl Money {
 
 impl PerMillion {
     /// One unit of the currency per token: far above any price, and a request of 18 billion tokens still fits.
-    pub const MOST: Self = Self(1_000_000_000);
-    /// A millionth of a thousandth is a billionth.
-    const PLACES: usize = 3;
+    pub const MOST: Self = Self::of_nanos(1_000_000_000);
+    /// A millionth of a millionth is a trillionth.
+    const PLACES: usize = 6;
+
+    pub const fn of_nanos(nanos: u64) -> Self {
+        Self::of_parts(nanos, 0)
+    }
+
+    /// Prices are stored as whole nanos, which is all that the first release had, and the picos beyond them.
+    pub const fn of_parts(nanos: u64, picos: u32) -> Self {
+        Self(nanos.saturating_mul(PICOS_PER_NANO).saturating_add(picos as u64))
+    }
+
+    pub fn nanos(self) -> u64 {
+        self.0 / PICOS_PER_NANO
+    }
+
+    pub fn picos_beyond(self) -> u32 {
+        (self.0 % PICOS_PER_NANO) as u32
+    }
 }
 
 impl Price {
-    /// The price of a request. `cached_tokens` is a part of the prompt; larger values count as the whole prompt.
+    /// The price of a request, rounded to the nearest nano. `cached_tokens` is a part of the prompt; larger values count as the whole prompt.
     pub fn cost(&self, prompt_tokens: u64, cached_tokens: u64, completion_tokens: u64) -> Money {
         let cached = cached_tokens.min(prompt_tokens);
-        let nanos = [
+        let picos = [
             (prompt_tokens - cached, self.input),
             (cached, self.cached_input),
             (completion_tokens, self.output),
         ]
-        .map(|(tokens, PerMillion(nanos))| u128::from(tokens) * u128::from(nanos))
+        .map(|(tokens, PerMillion(picos))| u128::from(tokens) * u128::from(picos))
         .into_iter()
         .fold(0_u128, u128::saturating_add);
+        let nanos = picos.saturating_add(u128::from(PICOS_PER_NANO / 2)) / u128::from(PICOS_PER_NANO);
         Money(u64::try_from(nanos).unwrap_or(u64::MAX))
+    }
+
+    /// Whether it has more than three decimal places.
+    pub fn has_picos(&self) -> bool {
+        [self.input, self.cached_input, self.output].iter().any(|price| price.picos_beyond() > 0)
     }
 }
 
@@ -170,6 +193,8 @@ fn shown(value: u64, places: usize) -> String {
     }
 }
 
+const PICOS_PER_NANO: u64 = 1000;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -196,24 +221,33 @@ mod tests {
         for huge in ["18446744073.709551616", "99999999999999999999999999"] {
             assert_eq!(huge.parse::<Money>(), Err(BadAmount::TooLarge), "{huge}");
         }
-        assert_eq!("0.15".parse(), Ok(PerMillion(150)));
-        assert_eq!("0.0001".parse::<PerMillion>(), Err(BadAmount::Places { most: 3 }));
+        assert_eq!("0.15".parse(), Ok(PerMillion::of_nanos(150)));
+        assert_eq!("0.0000001".parse::<PerMillion>(), Err(BadAmount::Places { most: 6 }));
     }
 
     #[test]
     fn price_is_per_million_tokens_and_cached_input_defaults_to_input() {
         let price: Price = serde_json::from_str(r#"{"input": "0.15", "output": "0.60"}"#).unwrap();
         let Price { input, cached_input, output } = price;
-        assert_eq!((input, cached_input, output), (PerMillion(150), PerMillion(150), PerMillion(600)));
+        assert_eq!(
+            (input, cached_input, output),
+            (PerMillion(150_000), PerMillion(150_000), PerMillion(600_000))
+        );
         assert_eq!(price.cost(1_000_000, 0, 0), "0.15".parse().unwrap());
         assert_eq!(price.cost(0, 0, 1_000_000), "0.6".parse().unwrap());
+        let fine = Price { input: "0.003625".parse().unwrap(), ..price };
+        assert_eq!([1_000_000, 1, 2].map(|tokens| fine.cost(tokens, 0, 0).0), [3_625_000, 4, 7]);
         let number = serde_json::from_str::<Price>(r#"{"input": 0.15, "output": "0.60"}"#).unwrap_err();
         assert!(number.to_string().contains("expected an amount for a million tokens in quotes"), "{number}");
     }
 
     #[test]
     fn a_cost_never_wraps_and_cached_tokens_are_part_of_the_prompt() {
-        let price = Price { input: PerMillion(100), cached_input: PerMillion(10), output: PerMillion(1_000) };
+        let price = Price {
+            input: PerMillion(100_000),
+            cached_input: PerMillion(10_000),
+            output: PerMillion(1_000_000),
+        };
         assert_eq!(price.cost(10, 4, 2), Money(600 + 40 + 2_000));
         assert_eq!(price.cost(10, 99, 0), Money(100));
         let most =

@@ -69,9 +69,9 @@ names! {
     /// A host that is managed by a region agent.
     NodeName, "node", "[a-z][a-z0-9-]{0,31}", is_label;
     /// A set of rules for how tenants are treated.
-    PolicyName, "policy", "[a-z][a-z0-9-]{0,31}", is_label;
+    PolicyName, "policy", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// A customer, whose usage is counted and billed.
-    TenantName, "tenant", "[a-z][a-z0-9-]{0,31}", is_label;
+    TenantName, "tenant", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// The name that clients request. A deployment maps it to a model version.
     ModelName, "model", "[A-Za-z0-9][A-Za-z0-9._:/-]{0,127}", is_model;
     /// What a server without an agent calls a model, such as the path of its weights.
@@ -80,10 +80,18 @@ names! {
     SecretName, "secret", "RHUMB_SECRET_[A-Z0-9_]{1,64}", is_secret;
 }
 
-fn is_label(name: &str) -> bool {
+/// Whether a name could be a DNS label. Until version 4 of the cluster, those of tenants and policies had to.
+pub fn is_label(name: &str) -> bool {
     name.len() <= 32
         && name.starts_with(|first: char| first.is_ascii_lowercase())
         && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
+}
+
+/// Takes the ids that other systems have for customers, such as UUIDs and domains.
+fn is_account(name: &str) -> bool {
+    name.len() <= 64
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
 fn is_model(name: &str) -> bool {
@@ -118,6 +126,12 @@ mod tests {
         let long = "a".repeat(33);
         for bad in ["", "1a", "-a", "US", "a_b", "a b", "a\n", long.as_str()] {
             assert!(bad.parse::<RegionName>().is_err(), "{bad:?}");
+        }
+        for good in ["0b9f3c1e-7a52-4d0e-9c11-5f6a2d8e4b77", "Acme.com", "cus_N3x"] {
+            assert!(good.parse::<TenantName>().is_ok() && good.parse::<PolicyName>().is_ok(), "{good}");
+        }
+        for bad in ["", ".", "-a", "a/b", "a:b", "a}", "é", &"a".repeat(65)] {
+            assert!(bad.parse::<TenantName>().is_err(), "{bad:?}");
         }
         assert!("meta/Llama-3.1:8b".parse::<ModelName>().is_ok());
         assert!("model\r\nx: y".parse::<ModelName>().is_err());

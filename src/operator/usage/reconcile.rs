@@ -348,7 +348,11 @@ mod tests {
             completion_tokens,
             outcome: Outcome::Complete,
             resumed: 0,
-            price: Some(Price { input: PerMillion(3), cached_input: PerMillion(1), output: PerMillion(2) }),
+            price: Some(Price {
+                input: PerMillion::of_nanos(3),
+                cached_input: PerMillion::of_nanos(1),
+                output: PerMillion::of_nanos(2),
+            }),
             witness,
         }
     }

@@ -88,15 +88,18 @@ const COLUMNS: &[Column] = {
         ("completion_tokens", Number, |row| Some(Cell::Number(row.item.sums().completion_tokens))),
         ("outcome", Text, |row| text(&record(row)?.outcome)),
         ("resumed", Number, |row| Some(Cell::Number(record(row)?.resumed.into()))),
-        ("price_input", Number, |row| Some(Cell::Number(record(row)?.price?.input.0))),
-        ("price_cached_input", Number, |row| Some(Cell::Number(record(row)?.price?.cached_input.0))),
-        ("price_output", Number, |row| Some(Cell::Number(record(row)?.price?.output.0))),
+        ("price_input", Number, |row| Some(Cell::Number(record(row)?.price?.input.nanos()))),
+        ("price_cached_input", Number, |row| Some(Cell::Number(record(row)?.price?.cached_input.nanos()))),
+        ("price_output", Number, |row| Some(Cell::Number(record(row)?.price?.output.nanos()))),
         ("cost_nanos", Number, |row| match &row.item {
             Item::Record(record) => record.cost_nanos().map(Cell::Number),
             Item::Tally(tally) => Some(Cell::Number(tally.sums.cost_nanos)),
         }),
         ("unpriced_requests", Number, |row| Some(Cell::Number(row.item.sums().unpriced_requests))),
         ("witness", Number, |row| record(row)?.witness.map(Cell::Number)),
+        ("price_input_picos", Number, |row| Some(Cell::Number(record(row)?.price?.input.0))),
+        ("price_cached_input_picos", Number, |row| Some(Cell::Number(record(row)?.price?.cached_input.0))),
+        ("price_output_picos", Number, |row| Some(Cell::Number(record(row)?.price?.output.0))),
     ]
 };
 
@@ -202,12 +205,16 @@ impl Cells<'_> {
     }
 
     fn record(&mut self) -> Result<Record, BadFile> {
-        let price = match self.optional_number("price_input")? {
+        let price = match self.price("price_input", "price_input_picos")? {
             None => None,
             Some(input) => Some(Price {
-                input: PerMillion(input),
-                cached_input: PerMillion(self.number("price_cached_input")?),
-                output: PerMillion(self.number("price_output")?),
+                input,
+                cached_input: self
+                    .price("price_cached_input", "price_cached_input_picos")?
+                    .ok_or_else(|| self.bad("price_cached_input"))?,
+                output: self
+                    .price("price_output", "price_output_picos")?
+                    .ok_or_else(|| self.bad("price_output"))?,
             }),
         };
         let outcome = self.text("outcome")?;
@@ -291,6 +298,12 @@ impl Cells<'_> {
             Some(Cell::Number(number)) => Ok(Some(number)),
             Some(Cell::Text(_)) => Err(self.bad(column)),
         }
+    }
+
+    /// Files of older releases have only the first column.
+    fn price(&mut self, nanos: &'static str, picos: &'static str) -> Result<Option<PerMillion>, BadFile> {
+        let rounded = self.optional_number(nanos)?.map(PerMillion::of_nanos);
+        Ok(self.optional_number(picos)?.map(PerMillion).or(rounded))
     }
 
     fn number(&mut self, column: &'static str) -> Result<u64, BadFile> {

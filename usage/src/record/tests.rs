@@ -4,10 +4,10 @@ use types::PerMillion;
 
 /// Every field has its maximum length.
 pub(crate) fn longest() -> Record {
-    let label = format!("a{}", "z".repeat(31));
+    let (label, tenant) = (format!("a{}", "z".repeat(31)), "Z".repeat(64));
     Record {
         id: RequestId::from_random([0xff; 16]),
-        tenant: label.parse().unwrap(),
+        tenant: tenant.parse().unwrap(),
         key: KeyId::from_random([0xff; 10]),
         model: "M".repeat(128).parse().unwrap(),
         version: ModelVersion::from_digest([0xff; 32]),
@@ -58,7 +58,11 @@ pub(crate) fn usual(id: u64) -> Record {
 }
 
 pub(crate) fn price() -> Price {
-    Price { input: PerMillion(500), cached_input: PerMillion(50), output: PerMillion(1_500) }
+    Price {
+        input: PerMillion::of_nanos(500),
+        cached_input: PerMillion::of_nanos(50),
+        output: PerMillion::of_nanos(1_500),
+    }
 }
 
 /// Any values, but fixed names.

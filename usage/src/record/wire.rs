@@ -56,6 +56,12 @@ struct PriceBody {
     cached_input: u64,
     #[prost(uint64, tag = "3")]
     output: u64,
+    #[prost(uint32, tag = "4")]
+    input_picos: u32,
+    #[prost(uint32, tag = "5")]
+    cached_input_picos: u32,
+    #[prost(uint32, tag = "6")]
+    output_picos: u32,
 }
 
 /// What is known once a node has begun to answer.
@@ -152,9 +158,12 @@ impl From<&Record> for RecordBody {
             outcome: number_of(record.outcome),
             resumed: record.resumed,
             price: record.price.map(|price| PriceBody {
-                input: price.input.0,
-                cached_input: price.cached_input.0,
-                output: price.output.0,
+                input: price.input.nanos(),
+                input_picos: price.input.picos_beyond(),
+                cached_input: price.cached_input.nanos(),
+                cached_input_picos: price.cached_input.picos_beyond(),
+                output: price.output.nanos(),
+                output_picos: price.output.picos_beyond(),
             }),
             witness: record.witness,
         }
@@ -188,9 +197,9 @@ impl TryFrom<RecordBody> for Record {
             outcome: outcome(body.outcome)?,
             resumed: body.resumed,
             price: body.price.map(|price| Price {
-                input: PerMillion(price.input),
-                cached_input: PerMillion(price.cached_input),
-                output: PerMillion(price.output),
+                input: PerMillion::of_parts(price.input, price.input_picos),
+                cached_input: PerMillion::of_parts(price.cached_input, price.cached_input_picos),
+                output: PerMillion::of_parts(price.output, price.output_picos),
             }),
             witness: body.witness,
         })

@@ -124,9 +124,9 @@ fn every_invalid_field_is_reported() {
 
 fn price(input: u64, cached_input: u64, output: u64) -> Option<Price> {
     Some(Price {
-        input: PerMillion(input),
-        cached_input: PerMillion(cached_input),
-        output: PerMillion(output),
+        input: PerMillion::of_nanos(input),
+        cached_input: PerMillion::of_nanos(cached_input),
+        output: PerMillion::of_nanos(output),
     })
 }
 

@@ -207,7 +207,11 @@ fn only_the_price_of_a_version_may_change() {
     let Resource::Version(made) = version(1, "house") else { unreachable!() };
     let made = *made;
     let price = |nanos| {
-        Some(Price { input: PerMillion(nanos), cached_input: PerMillion(0), output: PerMillion(nanos) })
+        Some(Price {
+            input: PerMillion::of_nanos(nanos),
+            cached_input: PerMillion::of_nanos(0),
+            output: PerMillion::of_nanos(nanos),
+        })
     };
     for price in [price(150), price(0), None] {
         world.put(vec![Resource::Version(Box::new(Version { price, ..made.clone() }))]).unwrap();

@@ -1,5 +1,6 @@
 //! The rows of the tenant table. Each is a pointer into the snapshot, and is found by the id or name of its resource.
 
+use client::responses::Owner;
 use std::borrow::Borrow;
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;
@@ -56,4 +57,10 @@ rows! {
     KeyRow: Key by id: KeyId;
     TenantRow: Tenant by name: TenantName;
     PolicyRow: Policy by name: PolicyName;
+}
+
+impl TenantRow {
+    pub(super) fn owner(&self) -> Owner {
+        Owner { tenant: self.name.clone(), created: self.0.created_unix_ms }
+    }
 }

@@ -24,6 +24,12 @@ pub struct Earlier {
     pub outputs: BTreeMap<String, Vec<u8>>,
 }
 
+impl Earlier {
+    pub fn bytes(&self) -> usize {
+        self.inputs.values().chain(self.outputs.values()).map(Vec::len).sum()
+    }
+}
+
 impl References {
     pub fn of(body: &[u8]) -> Result<Self, BadRequest> {
         #[derive(Deserialize)]

@@ -17,6 +17,7 @@ use crate::version::ModelVersion;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// An independent failure domain with a location.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +65,9 @@ pub struct Policy {
     /// More names that clients may request, and the model that each stands for.
     #[serde(default, skip_serializing_if = "Rare::is_nothing")]
     pub aliases: Rare<BTreeMap<ModelName, ModelName>>,
+    /// How long later requests can refer to a response of the Responses API. Absent: none is kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_responses_seconds: Option<u32>,
 }
 
 /// How a stream may continue after its engine failed.
@@ -250,7 +254,14 @@ impl Policy {
             engine_priority: EnginePriority::default(),
             prompt_cache: PromptCache::default(),
             aliases: Rare::default(),
+            keep_responses_seconds: None,
         }
+    }
+
+    /// How long a process in this region may keep responses; `None` if it may not have any.
+    pub fn keeps_responses_in(&self, region: &RegionName) -> Option<Duration> {
+        let is_allowed = self.regions.as_ref().is_none_or(|regions| regions.contains(region));
+        self.keep_responses_seconds.filter(|_| is_allowed).map(|seconds| Duration::from_secs(seconds.into()))
     }
 }
 

@@ -1,0 +1,198 @@
+//! The kept responses in one process, within bounds for each tenant and for all. Pure.
+//!
+//! This is no cache from a library, because those evict and invalidate eventually. Here an erased response is gone, and
+//! a tenant that keeps much cannot push out those of a tenant that keeps little.
+
+use super::{Items, ItemsId, MESSAGE_BYTES_MAX, Owner};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+use types::RequestId;
+
+/// Times are since any start.
+pub struct Store {
+    bounds: Bounds,
+    queues: BTreeMap<QueueId, Queue>,
+    by_size: BTreeSet<(usize, QueueId)>,
+    bytes: usize,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Bounds {
+    inputs: usize,
+    outputs: usize,
+    total: usize,
+}
+
+/// The owner, and whether these are its inputs. Each input repeats all turns before it, and must not push out the small
+/// outputs, which clients refer to for much longer.
+type QueueId = (Owner, bool);
+
+#[derive(Default)]
+struct Queue {
+    oldest_first: VecDeque<RequestId>,
+    lists: BTreeMap<RequestId, (Duration, Bytes)>,
+    bytes: usize,
+}
+
+impl Default for Store {
+    fn default() -> Self {
+        Self::within(Bounds { inputs: 128 << 20, outputs: 64 << 20, total: 512 << 20 })
+    }
+}
+
+impl Store {
+    fn within(bounds: Bounds) -> Self {
+        Self { bounds, queues: BTreeMap::new(), by_size: BTreeSet::new(), bytes: 0 }
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns how many lists had to go before their time.
+    pub fn put(&mut self, owner: &Owner, (id, json): &Items, now: Duration) -> u64 {
+        let own = (owner.clone(), id.is_input);
+        let max = if id.is_input { self.bounds.inputs } else { self.bounds.outputs };
+        let mut evicted = 0;
+        self.change(&own, |queue| {
+            // A copy, because the original may be a small part of a large buffer.
+            queue.push(id.response, now, Bytes::copy_from_slice(json));
+            while queue.bytes > max {
+                queue.pop();
+                evicted += 1;
+            }
+        });
+        while let Some((_, largest)) = self.by_size.last().filter(|_| self.bytes > self.bounds.total).cloned()
+        {
+            self.change(&largest, Queue::pop);
+            evicted += 1;
+        }
+        evicted
+    }
+
+    /// Those of `ids` that are younger than `keep`, as far as they fit into one message.
+    pub fn get(&self, owner: &Owner, ids: &[ItemsId], keep: Duration, now: Duration) -> Vec<Items> {
+        let find = |id: &ItemsId| {
+            let (since, json) = self.queues.get(&(owner.clone(), id.is_input))?.lists.get(&id.response)?;
+            (now < *since + keep).then(|| (*id, json.clone()))
+        };
+        let mut bytes = 0;
+        let fits = |(_, json): &Items| {
+            bytes += size_of(json);
+            bytes <= MESSAGE_BYTES_MAX
+        };
+        ids.iter().filter_map(find).take_while(fits).collect()
+    }
+
+    /// Erases what is older than its owner's policy says now, and all of owners for which `keep` returns `None`.
+    pub fn sweep(&mut self, keep: impl Fn(&Owner) -> Option<Duration>, now: Duration) {
+        let is_due = |queue: &Queue, keep| {
+            queue.oldest_first.front().is_some_and(|id| queue.lists[id].0 + keep <= now)
+        };
+        let due = self.queues.iter().filter_map(|(id, queue)| {
+            let keep = keep(&id.0).unwrap_or_default();
+            is_due(queue, keep).then(|| (id.clone(), keep))
+        });
+        for (id, keep) in due.collect::<Vec<_>>() {
+            self.change(&id, |queue| {
+                while is_due(queue, keep) {
+                    queue.pop();
+                }
+            });
+        }
+    }
+
+    /// Changes a queue, and keeps the sums right.
+    fn change(&mut self, id: &QueueId, change: impl FnOnce(&mut Queue)) {
+        let mut queue = self.queues.remove(id).unwrap_or_default();
+        self.by_size.remove(&(queue.bytes, id.clone()));
+        self.bytes -= queue.bytes;
+        change(&mut queue);
+        if queue.bytes > 0 {
+            self.bytes += queue.bytes;
+            self.by_size.insert((queue.bytes, id.clone()));
+            self.queues.insert(id.clone(), queue);
+        }
+    }
+}
+
+impl Queue {
+    /// A voter with two addresses gets each list twice.
+    fn push(&mut self, id: RequestId, now: Duration, json: Bytes) {
+        if !self.lists.contains_key(&id) {
+            self.bytes += size_of(&json);
+            self.lists.insert(id, (now, json));
+            self.oldest_first.push_back(id);
+        }
+    }
+
+    fn pop(&mut self) {
+        if let Some((_, json)) = self.oldest_first.pop_front().and_then(|id| self.lists.remove(&id)) {
+            self.bytes -= size_of(&json);
+        }
+    }
+}
+
+fn size_of(json: &Bytes) -> usize {
+    json.len() + ENTRY_BYTES
+}
+
+/// What a list costs besides its text, so that tiny ones are bounded too.
+const ENTRY_BYTES: usize = 200;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::UnixMs;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    fn owner(tenant: &str) -> Owner {
+        Owner { tenant: tenant.parse().unwrap(), created: UnixMs(1) }
+    }
+
+    fn id(number: u8, is_input: bool) -> ItemsId {
+        ItemsId { response: RequestId::from_random([number; 16]), is_input }
+    }
+
+    /// Each list counts as 1,000 bytes.
+    fn put(store: &mut Store, tenant: &str, numbers: std::ops::Range<u8>, is_input: bool) -> u64 {
+        let json = Bytes::from(vec![b' '; 1000 - ENTRY_BYTES]);
+        numbers
+            .map(|number| store.put(&owner(tenant), &(id(number, is_input), json.clone()), Duration::ZERO))
+            .sum()
+    }
+
+    fn outputs(store: &Store, owner: &Owner, now: Duration) -> Vec<u8> {
+        (0..20).filter(|number| !store.get(owner, &[id(*number, false)], HOUR, now).is_empty()).collect()
+    }
+
+    #[test]
+    fn a_tenant_pushes_out_only_its_own_oldest_responses() {
+        let mut store = Store::within(Bounds { inputs: 5000, outputs: 5000, total: 9000 });
+        assert_eq!(put(&mut store, "small", 0..2, false), 0);
+        assert_eq!(put(&mut store, "large", 0..8, false), 3);
+        assert_eq!(outputs(&store, &owner("large"), Duration::ZERO), [3, 4, 5, 6, 7]);
+        put(&mut store, "large", 0..20, true);
+        assert_eq!((outputs(&store, &owner("small"), Duration::ZERO), store.bytes()), (vec![0, 1], 9000));
+    }
+
+    #[test]
+    fn responses_end_with_their_time_or_their_tenant() {
+        let mut store = Store::default();
+        for tenant in ["stays", "goes", "goes"] {
+            put(&mut store, tenant, 0..1, false);
+        }
+        let successor = Owner { created: UnixMs(2), ..owner("stays") };
+        assert!(
+            outputs(&store, &successor, Duration::ZERO).is_empty()
+                && outputs(&store, &owner("stays"), HOUR).is_empty()
+        );
+        let keep = |owner: &Owner| (owner.tenant.as_str() == "stays").then_some(HOUR);
+        store.sweep(keep, Duration::ZERO);
+        assert_eq!((outputs(&store, &owner("stays"), HOUR / 2), store.bytes()), (vec![0], 1000));
+        store.sweep(keep, HOUR);
+        assert!(store.bytes() == 0 && store.queues.is_empty() && store.by_size.is_empty());
+    }
+}

@@ -1,0 +1,85 @@
+//! Holds the [responses](client::responses) that tenants keep, so that any edge can answer their next turn.
+
+use crate::metrics::Metrics;
+use client::responses::store::Store;
+use client::responses::{MESSAGE_BYTES_MAX, Owner, SWEEP_EVERY, id_of, items_of, items_wire, owner_of};
+use proto::v1;
+use proto::v1::responses_server::ResponsesServer;
+use raft::Raft;
+use state::State;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tonic::{Request, Response, Status};
+use types::RegionName;
+use types::intent::{Resource, ResourceId};
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Responses {
+    intent: Raft<State>,
+    region: RegionName,
+    opened: Instant,
+    store: Arc<Mutex<Store>>,
+    metrics: Arc<Metrics>,
+}
+
+impl Responses {
+    pub(crate) fn new(intent: Raft<State>, region: RegionName, metrics: Arc<Metrics>) -> Self {
+        Self { intent, region, opened: Instant::now(), store: Arc::default(), metrics }
+    }
+
+    pub(crate) fn service(&self) -> ResponsesServer<Self> {
+        ResponsesServer::new(self.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// Erases what may no longer be kept. Never returns.
+    pub(crate) async fn keep_sweeping(self) {
+        loop {
+            tokio::time::sleep(SWEEP_EVERY).await;
+            let mut store = self.store();
+            store.sweep(|owner| self.keep_for(owner), self.opened.elapsed());
+            self.metrics.kept_response_bytes.set(store.bytes().try_into().unwrap_or(i64::MAX));
+        }
+    }
+
+    /// How long this voter may keep the responses of an owner.
+    fn keep_for(&self, owner: &Owner) -> Option<Duration> {
+        let state = self.intent.state();
+        let stored = state
+            .get(&ResourceId::Tenant(owner.tenant.clone()))
+            .filter(|stored| stored.created_unix_ms == owner.created)?;
+        let Resource::Tenant(tenant) = &stored.resource else { return None };
+        let Resource::Policy(policy) = &state.get(&ResourceId::Policy(tenant.policy.clone()?))?.resource
+        else {
+            return None;
+        };
+        policy.keeps_responses_in(&self.region)
+    }
+
+    fn store(&self) -> MutexGuard<'_, Store> {
+        self.store.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[tonic::async_trait]
+impl v1::responses_server::Responses for Responses {
+    async fn keep(&self, request: Request<v1::KeepRequest>) -> Result<Response<v1::KeepReply>, Status> {
+        let v1::KeepRequest { owner, items } = request.into_inner();
+        let owner = owner_of(owner)?;
+        self.keep_for(&owner)
+            .ok_or_else(|| Status::failed_precondition("the tenant keeps no responses in this region"))?;
+        for items in items.into_iter().filter_map(items_of) {
+            let evicted = self.store().put(&owner, &items, self.opened.elapsed());
+            self.metrics.kept_responses_evicted.inc_by(evicted);
+        }
+        Ok(Response::new(v1::KeepReply {}))
+    }
+
+    async fn fetch(&self, request: Request<v1::FetchRequest>) -> Result<Response<v1::FetchReply>, Status> {
+        let v1::FetchRequest { owner, ids } = request.into_inner();
+        let (owner, ids) = (owner_of(owner)?, ids.iter().filter_map(id_of).collect::<Vec<_>>());
+        let keep = self.keep_for(&owner).unwrap_or_default();
+        let found = self.store().get(&owner, &ids, keep, self.opened.elapsed());
+        Ok(Response::new(v1::FetchReply { items: found.into_iter().map(items_wire).collect() }))
+    }
+}

@@ -1,0 +1,103 @@
+//! The [responses](client::responses) that tenants keep: finds those that a request refers to, and keeps new ones.
+//!
+//! This edge has a copy of its own answers, so a conversation that stays here needs no voter.
+
+use crate::Edge;
+use crate::request::refusal::Refusal;
+use client::responses::remote::{Remote, Unreachable};
+use client::responses::store::Store;
+use client::responses::{ItemsId, Owner, SWEEP_EVERY};
+use openai::responses::{Earlier, References};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use types::RequestId;
+
+pub(crate) struct KeptResponses {
+    store: Mutex<Store>,
+    remote: Remote,
+}
+
+/// A response that is to be kept when it is complete.
+pub(crate) struct Keeper {
+    pub(crate) edge: Arc<Edge>,
+    pub(crate) owner: Owner,
+    pub(crate) id: RequestId,
+    pub(crate) input: String,
+}
+
+impl KeptResponses {
+    pub(crate) fn new(remote: Remote) -> Self {
+        Self { store: Mutex::default(), remote }
+    }
+
+    fn store(&self) -> MutexGuard<'_, Store> {
+        self.store.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Edge {
+    /// Those of the references that are still kept.
+    pub(crate) async fn earlier_responses(
+        &self,
+        owner: &Owner,
+        references: References,
+    ) -> Result<Earlier, Refusal> {
+        let id = |is_input| move |id: String| Some(ItemsId { response: id.parse().ok()?, is_input });
+        let outputs = references.outputs.into_iter().filter_map(id(false));
+        let mut ids: Vec<_> = references.previous.and_then(id(true)).into_iter().chain(outputs).collect();
+        let keep = self.keeps_responses_for(owner).unwrap_or_default();
+        let mut found = self.kept_responses.store().get(owner, &ids, keep, self.uptime());
+        found.sort_by_key(|(id, _)| *id);
+        ids.retain(|id| found.binary_search_by_key(id, |(id, _)| *id).is_err());
+        if !ids.is_empty() {
+            let residency = self.tenants.residency(&owner.tenant);
+            let fetched = self.kept_responses.remote.fetch(owner, &ids, residency.regions()).await;
+            found.extend(fetched.map_err(|Unreachable| Refusal::KeptResponsesUnreachable)?);
+        }
+        let mut earlier = Earlier::default();
+        for (id, json) in found {
+            let lists = if id.is_input { &mut earlier.inputs } else { &mut earlier.outputs };
+            lists.insert(id.response.to_string(), json.into());
+        }
+        Ok(earlier)
+    }
+
+    /// Erases what may no longer be kept. Never returns.
+    pub(crate) async fn keep_sweeping_responses(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(SWEEP_EVERY).await;
+            let mut store = self.kept_responses.store();
+            store.sweep(|owner| self.keeps_responses_for(owner), self.uptime());
+            self.metrics.kept_response_bytes.set(store.bytes().try_into().unwrap_or(i64::MAX));
+        }
+    }
+
+    fn keeps_responses_for(&self, owner: &Owner) -> Option<Duration> {
+        self.tenants.policy_of_owner(owner)?.keeps_responses_in(&self.region)
+    }
+}
+
+impl Keeper {
+    /// Returns when a voter has a copy, because the client may send its next turn to another edge at once, and this one
+    /// may die. The policy of this moment counts.
+    pub(crate) async fn keep(self, output: String) {
+        let Self { edge, owner, id, input } = self;
+        let policy = edge.tenants.policy_of_owner(&owner);
+        let Some(policy) = policy.filter(|policy| policy.keep_responses_seconds.is_some()) else { return };
+        let items = [(true, input), (false, output)]
+            .map(|(is_input, json)| (ItemsId { response: id, is_input }, json.into()));
+        if policy.keeps_responses_in(&edge.region).is_some() {
+            for items in &items {
+                edge.kept_responses.store().put(&owner, items, edge.uptime());
+            }
+        }
+        // While no voter answers, not every response should wait for one.
+        let wait = if edge.quotas.contact().is_connected(edge.uptime()) { COPY_WAIT } else { Duration::ZERO };
+        if !edge.kept_responses.remote.keep(&owner, &items, policy.regions.as_deref(), wait).await {
+            edge.metrics.responses_not_copied.inc();
+        }
+    }
+}
+
+/// A voter in the same region takes a millisecond. This is enough for a first connection to a distant one.
+const COPY_WAIT: Duration = Duration::from_secs(1);
