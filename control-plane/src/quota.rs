@@ -79,13 +79,14 @@ impl Quota {
         stop: &CancellationToken,
     ) -> Self {
         let voters = share_of(&metering);
+        let own = open(voters, &intent);
         Self(Arc::new(Shared {
             intent,
             metering,
             region,
             opened: Instant::now(),
             allocators: Mutex::new(Allocators {
-                own: open(voters),
+                own,
                 serves_edges: false,
                 central: None,
                 shares: Shares::of_voter(voters),
@@ -154,9 +155,10 @@ impl Quota {
                 continue;
             }
             info!(voters, "number of voters changed; dividing limits again");
+            let own = open(voters, &self.0.intent);
             {
                 let mut allocators = self.allocators();
-                allocators.own = open(voters);
+                allocators.own = own;
                 allocators.shares = Shares::of_voter(voters);
             }
             self.0.reopened.notify_one();
@@ -178,8 +180,8 @@ fn share_of(metering: &Raft<Ledger>) -> u32 {
 }
 
 /// This voter's allocator, while there is no leader to ask yet.
-fn open(voters: u32) -> Connections {
-    let mut own = Connections::new(Issuer::Voter { of: voters });
+fn open(voters: u32, intent: &Raft<State>) -> Connections {
+    let mut own = Connections::new(Issuer::Voter { of: voters }, specs::new_after(intent));
     let grants = own.allocator.lost_parent(Duration::ZERO);
     debug_assert!(grants.is_empty(), "a new allocator has no clients");
     own

@@ -13,6 +13,7 @@ use crate::token_bucket::{Fraction, TokenBucket};
 use limit_state::{LimitState, Waiting};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use types::UnixMs;
 
 /// A client's connection, numbered by the caller. A number is never used again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -126,6 +127,8 @@ pub struct Allocator {
     is_orphan: bool,
     /// Until when slots that the parent lent may be lent on, and clients are served.
     lends_until: Duration,
+    /// Tenants and keys that were created later are new: no earlier allocator has issued credit to them.
+    new_after: UnixMs,
 }
 
 /// The time for which credit is issued here. It slows down while silent edges issue a part of it themselves. It stops
@@ -148,7 +151,15 @@ impl Allocator {
             recalled: BTreeSet::new(),
             is_orphan: issuer == Issuer::Central,
             lends_until: Duration::MAX,
+            new_after: UnixMs(u64::MAX),
         }
+    }
+
+    /// Lets limits of tenants and keys that are created after `time` begin with their whole burst. All others begin
+    /// empty, because what an earlier allocator has granted is unknown.
+    #[must_use]
+    pub fn with_new_after(self, time: UnixMs) -> Self {
+        Self { new_after: time, ..self }
     }
 
     /// Handles an ask of a client that has received `seen` grants so far. Returns the grants to send now. If the client
@@ -164,7 +175,7 @@ impl Allocator {
         let (issuer, issue_time) = (self.issuer, self.clock.at(now));
         let limit = &ask.limit;
         self.active.insert(limit.clone());
-        let state = self.limits.entry(limit.clone()).or_insert_with(|| LimitState::new(spec, issuer, now));
+        let state = self.state_of(limit, spec, now);
         state.follow(issuer, spec);
         state.used_at = now;
         if !state.clients.contains_key(&client) {
@@ -250,7 +261,7 @@ impl Allocator {
         let (issuer, issue_time) = (self.issuer, self.clock.at(now));
         let limit = &grant.limit;
         self.active.insert(limit.clone());
-        let state = self.limits.entry(limit.clone()).or_insert_with(|| LimitState::new(spec, issuer, now));
+        let state = self.state_of(limit, spec, now);
         state.follow(issuer, spec);
         state.refill(issuer, issue_time, now);
         state.used_at = now;
@@ -378,6 +389,11 @@ impl Allocator {
 
     pub fn limit_count(&self) -> usize {
         self.limits.len()
+    }
+
+    fn state_of(&mut self, limit: &LimitId, spec: LimitSpec, now: Duration) -> &mut LimitState {
+        let is_new = spec.created.is_some_and(|created| created > self.new_after);
+        self.limits.entry(limit.clone()).or_insert_with(|| LimitState::new(spec, self.issuer, is_new, now))
     }
 
     /// Grants credit to waiting clients in their order, or tells them that there is none.

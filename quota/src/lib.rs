@@ -53,6 +53,9 @@
 //!   have seen. No clock is compared with another. A share grows only after others are known to have shrunk, and is
 //!   kept on disk. Only a voter of the edge's own region assigns one, so an edge of a region without a voter has none.
 //!
+//! Each allocator begins empty, except for tenants and keys that were created after it opened. Nobody else has issued
+//! their credit, so they have their whole burst at once.
+//!
 //! The guaranteed shares are half of the limit and not all of it, so that the loss of one of three regions leaves five
 //! sixths of it. The alternative, rates that are leased to regions in the replicated log, would cost two writes for
 //! each move of traffic, and a lost region would keep its part until its lease ends.
@@ -122,6 +125,8 @@
 //!   voter again, some seconds after the voter has restarted.
 //! - If refusals are wrong (a firewall that resets connections, an address that a voter has left), the excess is s·N·t
 //!   for each edge that is misled: N·t/2 if all are.
+//! - A leader that has lost its majority goes on granting what it holds for a second or two. If it learns of a new tenant
+//!   in that time, and its successor has opened, the tenant may get the central part of its first burst from both.
 //! - Clocks matter only where a day or month begins. What is used while some clocks say yesterday and others today
 //!   counts for one of the two. Credit that an edge holds when its day ends is lost, some seconds of its demand, and so
 //!   is what was reserved and comes back later.

@@ -16,6 +16,8 @@ pub struct LimitSpec {
     pub capacity: Credit,
     /// False for a small limit, whose credit is issued and kept in one place only.
     pub is_split: bool,
+    /// When its tenant or key was created. Only allocators need to know.
+    pub created: Option<UnixMs>,
 }
 
 /// How a limit's credit is issued and given back.
@@ -51,20 +53,20 @@ impl LimitSpec {
         let capacity = i128::from(per_minute) * i128::from(burst_seconds) * i128::from(UNIT) / 60;
         let capacity = Credit::try_from(capacity).unwrap_or(CREDIT_MAX).clamp(UNIT, CREDIT_MAX);
         let is_split = capacity >= split_min(limit);
-        Self { kind: Kind::Rate, per_minute: units(per_minute), capacity, is_split }
+        Self { kind: Kind::Rate, per_minute: units(per_minute), capacity, is_split, created: None }
     }
 
     /// A limit of `count` requests at once.
     pub fn concurrency(count: u64) -> Self {
         let capacity = units(count);
         let is_split = capacity >= split_min(Limit::ConcurrentRequests);
-        Self { kind: Kind::Concurrency, per_minute: 0, capacity, is_split }
+        Self { kind: Kind::Concurrency, per_minute: 0, capacity, is_split, created: None }
     }
 
     fn period(capacity: Credit, window: Window, split_min: Credit) -> Self {
         let per_minute = capacity / Credit::from(window.minutes.max(1));
         let kind = Kind::Period { window: window.number };
-        Self { kind, per_minute, capacity, is_split: capacity >= split_min }
+        Self { kind, per_minute, capacity, is_split: capacity >= split_min, created: None }
     }
 
     pub fn is_concurrency(&self) -> bool {

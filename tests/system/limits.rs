@@ -12,6 +12,7 @@ const THREE: &[&str] = &["--regions", "us-east,eu-west,ap-south", "--step-time",
 #[test]
 fn one_limit_over_three_regions() {
     let world = World::start(THREE);
+    a_new_tenant_of_a_young_cluster_has_its_burst_at_once(&world);
     requests_per_minute_are_counted_over_all_regions(&world);
     tokens_per_day_are_counted_over_all_regions(&world);
     a_monthly_budget_is_used_up_and_not_exceeded(&world);
@@ -46,6 +47,14 @@ const LONG: Duration = Duration::from_secs(60);
 /// more request at each of the three edges.
 fn own_shares(bucket: u64) -> u64 {
     3 * (bucket / 6 + 1)
+}
+
+fn a_new_tenant_of_a_young_cluster_has_its_burst_at_once(world: &World) {
+    let key = tenant(world, "0b9f3c1e-7a52-4d0e-9c11-5f6a2d8e4b77", &["--concurrent-requests", "2"]);
+    assert_eq!([0, 1, 2].map(|region| ask(world, region, &key, 1).status), [200; 3]);
+    // Three at once, and the next after twenty seconds.
+    let key = tenant(world, "Acme.com", &["--requests-per-minute", "3", "--regions", "us-east"]);
+    assert_eq!([0, 1, 2, 0, 1].map(|region| ask(world, region, &key, 1).status), [200, 200, 200, 429, 429]);
 }
 
 /// The limits allow ten requests at once and ten per second.

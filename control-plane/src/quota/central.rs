@@ -25,7 +25,7 @@ impl Quota {
                 return std::future::pending().await;
             }
             let term = standing.borrow().term;
-            let connections = Connections::new(Issuer::Central);
+            let connections = Connections::new(Issuer::Central, super::specs::new_after(&self.0.intent));
             self.allocators().central = Some(Central { connections, draws: BTreeMap::new() });
             info!(term, "central quota allocator opened");
             let is_over =

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
+use types::UnixMs;
 
 pub(super) struct Connections {
     pub(super) allocator: Allocator,
@@ -32,10 +33,15 @@ pub(super) struct Connected {
 pub(super) type Messages = ReceiverStream<Result<v1::QuotaGrants, Status>>;
 
 impl Connections {
-    pub(super) fn new(issuer: Issuer) -> Self {
+    pub(super) fn new(issuer: Issuer, new_after: UnixMs) -> Self {
         // A connection may outlive a leadership, and must not be taken for one of the next allocator's clients.
         let last = getrandom::u64().unwrap_or(0) >> 1;
-        Self { allocator: Allocator::new(issuer), opened: Instant::now(), clients: BTreeMap::new(), last }
+        Self {
+            allocator: Allocator::new(issuer).with_new_after(new_after),
+            opened: Instant::now(),
+            clients: BTreeMap::new(),
+            last,
+        }
     }
 
     pub(super) fn now(&self) -> Duration {

@@ -2,9 +2,10 @@
 
 use super::Quota;
 use ::quota::{LimitId, LimitSpec, Subject};
+use raft::Raft;
 use state::State;
 use types::UnixMs;
-use types::intent::{Resource, ResourceId};
+use types::intent::{Kind, Resource, ResourceId};
 
 impl Quota {
     /// What each limit allows on the day of `today`; `None` if it does not exist.
@@ -18,17 +19,24 @@ impl Quota {
     }
 }
 
+/// A time after which no tenant or key that exists now was created. The clock alone could be behind that of the voter
+/// that created them, and the state alone behind the log.
+pub(super) fn new_after(intent: &Raft<State>) -> UnixMs {
+    let state = intent.state();
+    let subjects = state.of_kind(Kind::Tenant).chain(state.of_kind(Kind::Key));
+    subjects.map(|stored| stored.created_unix_ms).fold(raft::now(), UnixMs::max)
+}
+
 fn spec(state: &State, id: &LimitId, now: UnixMs) -> Option<LimitSpec> {
-    let limits = match &id.subject {
-        Subject::Key(key) => match &state.get(&ResourceId::Key(*key))?.resource {
-            Resource::Key(key) if key.tenant == id.tenant => *key.limits,
-            _ => return None,
-        },
-        subject => match (&state.get(&ResourceId::Tenant(id.tenant.clone()))?.resource, subject) {
-            (Resource::Tenant(tenant), Subject::Model(model)) => *tenant.model_limits.get(model)?,
-            (Resource::Tenant(tenant), _) => *tenant.limits,
-            _ => return None,
-        },
+    let stored = state.get(&match &id.subject {
+        Subject::Key(key) => ResourceId::Key(*key),
+        Subject::Tenant | Subject::Model(_) => ResourceId::Tenant(id.tenant.clone()),
+    })?;
+    let limits = match (&stored.resource, &id.subject) {
+        (Resource::Key(key), _) if key.tenant == id.tenant => *key.limits,
+        (Resource::Tenant(tenant), Subject::Model(model)) => *tenant.model_limits.get(model)?,
+        (Resource::Tenant(tenant), _) => *tenant.limits,
+        _ => return None,
     };
-    LimitSpec::of(&limits, id.limit, now)
+    Some(LimitSpec { created: Some(stored.created_unix_ms), ..LimitSpec::of(&limits, id.limit, now)? })
 }

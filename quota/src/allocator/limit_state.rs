@@ -11,6 +11,8 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(super) struct LimitState {
     pub(super) spec: LimitSpec,
+    /// No earlier allocator has issued any of it.
+    is_new: bool,
     pub(super) bucket: TokenBucket,
     pub(super) clients: BTreeMap<ClientId, HeldCredit>,
     /// Each client at most once.
@@ -55,13 +57,15 @@ pub(super) struct Waiting {
 }
 
 impl LimitState {
-    pub(super) fn new(spec: LimitSpec, issuer: Issuer, now: Duration) -> Self {
+    pub(super) fn new(spec: LimitSpec, issuer: Issuer, is_new: bool, now: Duration) -> Self {
         // Until the parent reports what is left there, it is taken to be all.
         let full = if spec.kind == Kind::Rate { issuer.elsewhere(&spec).of(spec.capacity) } else { 0 };
+        let burst = if is_new && spec.is_rate() { issuer.fraction(&spec).of(spec.capacity) } else { 0 };
         Self {
             spec,
+            is_new,
             // The first refill issues credit from time zero on, which is when the allocator opened.
-            bucket: TokenBucket::default(),
+            bucket: TokenBucket::with_level(burst),
             clients: BTreeMap::new(),
             waiting: VecDeque::new(),
             lost_slots: Vec::new(),
@@ -131,7 +135,7 @@ impl LimitState {
         if self.spec.kind != spec.kind {
             // Credit of another day, or of another kind of limit, is worth nothing here.
             let (used_at, now) = (self.used_at, self.used_at);
-            *self = Self { used_at, ..Self::new(spec, issuer, now) };
+            *self = Self { used_at, ..Self::new(spec, issuer, false, now) };
         } else if spec.is_period() {
             self.spec = spec;
         } else if self.spec != spec {
@@ -185,7 +189,7 @@ impl LimitState {
         }
         let all = match issuer {
             // A new leader does not know yet which slots its predecessor lent.
-            Issuer::Central if now < SLOTS_KNOWN_AFTER => 0,
+            Issuer::Central if now < SLOTS_KNOWN_AFTER && !self.is_new => 0,
             Issuer::Central => self.spec.capacity,
             Issuer::Voter { .. } => self.borrowed,
         };

@@ -150,3 +150,18 @@ fn a_voter_without_a_leader_reports_only_its_guaranteed_share_as_used_up() {
         );
     }
 }
+
+#[test]
+fn only_a_tenant_that_is_newer_than_the_allocator_has_its_burst_at_once() {
+    for (spec, burst) in
+        [(LimitSpec::new(Limit::RequestsPerMinute, 12, 60), 12), (LimitSpec::concurrency(2), 2)]
+    {
+        let granted = |created| {
+            let spec = LimitSpec { created: Some(UnixMs(created)), ..spec };
+            let mut central = Allocator::new(Issuer::Central).with_new_after(UnixMs(100));
+            let replies = (0..20).flat_map(|_| central.ask(EDGE, 0, &need(UNIT), spec, SECOND));
+            replies.map(|(_, grant)| grant.credit).sum::<Credit>() / UNIT
+        };
+        assert_eq!([100, 101].map(granted), [0, burst]);
+    }
+}
