@@ -11,7 +11,7 @@ use crate::random;
 use crate::request::admit::{Parameters, admit};
 use crate::request::authenticate::authenticate;
 use crate::request::body_bytes::BodyBytes;
-use crate::request::models;
+use crate::request::{cors, models};
 use crate::request::receive::{self, Target};
 use crate::request::refusal::{self, Refusal};
 use crate::request::stop::Stop;
@@ -63,6 +63,9 @@ impl Answer for Arc<Edge> {
 impl Edge {
     /// Runs the steps of one request. `record` settles limits and usage when it is dropped, even after an error.
     async fn steps(self: &Arc<Self>, client: &mut Client, record: &mut Record<'_>) -> Result<(), Stop> {
+        if !self.cors_origins.is_empty() && Box::pin(cors::allow(&self.cors_origins, client, record)).await? {
+            return Ok(());
+        }
         let target = receive::head(client)?;
         let caller = authenticate(&self.tenants, client, self.clock.wall())?;
         let decision = record.authenticated(caller.tenant.clone());

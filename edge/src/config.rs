@@ -1,9 +1,11 @@
 //! The configuration of an edge: `File` is the file as written, `Config` has been checked.
 
 use crate::network::handover::PATH_BYTES_MAX;
+use crate::network::balancers::{Balancers, Network};
+use crate::request::cors::is_origin;
 use client::VoterAddress;
 use serde::{Deserialize, Serialize};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use types::{DialMap, NodeName, RegionName};
@@ -42,10 +44,21 @@ pub struct File {
     /// off.
     #[serde(default = "keep_alive_seconds")]
     pub keep_alive_seconds: u64,
-    /// Load balancers in front of this edge. Connections from these addresses must start with a PROXY protocol v2
-    /// header, which names the client.
+    /// Close connections of clients that are idle for this long. It must be longer than the idle time-out of a load
+    /// balancer in front, or that answers 502 now and then; Google's is 600. 1 to 3600.
+    #[serde(default = "idle_seconds")]
+    pub idle_seconds: u64,
+    /// Addresses or networks of TCP load balancers in front of this edge. Connections from there must start with a PROXY
+    /// protocol header, version 1 or 2, which names the client.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub proxy_v2_from: Vec<IpAddr>,
+    pub proxy_v2_from: Vec<Network>,
+    /// Addresses or networks of HTTP load balancers in front of this edge. Their `x-forwarded-for` names the client in
+    /// the access log, and their connections are not bounded like those of one client.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub forwarded_for_from: Vec<Network>,
+    /// Origins of web pages that may call this edge from a browser; "*" allows all. They still need an API key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cors_origins: Vec<String>,
     /// Unix socket for upgrades without refused connections: a new edge takes over the listening sockets, then the old
     /// one drains.
     pub handover: Option<PathBuf>,
@@ -161,8 +174,9 @@ pub struct Config {
     pub notice: Duration,
     pub drain: Duration,
     pub keep_alive: Duration,
-    /// The load balancers' addresses in canonical form, so that an IPv4 address has only one form.
-    pub proxy_v2_from: Vec<IpAddr>,
+    pub idle: Duration,
+    pub balancers: Balancers,
+    pub cors_origins: Vec<String>,
     pub handover: Option<PathBuf>,
     pub other_edges: Vec<SocketAddr>,
     pub usage_dir: PathBuf,
@@ -225,15 +239,20 @@ impl TryFrom<File> for Config {
                 problems.push(format!("control_plane[{at}].server_name: must not be empty"));
             }
         }
-        if file.proxy_v2_from.len() > BALANCERS_MAX {
-            problems.push(format!("proxy_v2_from: must list at most {BALANCERS_MAX} addresses"));
+        if !(1..=IDLE_SECONDS_MAX).contains(&file.idle_seconds) {
+            problems.push(format!("idle_seconds: must be from 1 to {IDLE_SECONDS_MAX}"));
         }
-        // The same IPv4 address can be written in two ways.
-        let proxy_v2_from: Vec<IpAddr> = file.proxy_v2_from.iter().map(IpAddr::to_canonical).collect();
-        for (at, address) in proxy_v2_from.iter().enumerate() {
-            if proxy_v2_from[..at].contains(address) {
-                problems.push(format!("proxy_v2_from[{at}]: {address} is listed twice"));
+        for (field, networks) in [("proxy_v2_from", &file.proxy_v2_from), ("forwarded_for_from", &file.forwarded_for_from)] {
+            if networks.len() > BALANCERS_MAX {
+                problems.push(format!("{field}: must list at most {BALANCERS_MAX} addresses"));
             }
+            for (at, network) in networks.iter().enumerate().filter(|(at, one)| networks[..*at].contains(one)) {
+                problems.push(format!("{field}[{at}]: {network} is listed twice"));
+            }
+        }
+        for (at, origin) in file.cors_origins.iter().enumerate().filter(|(_, origin)| !is_origin(origin)) {
+            let form = "write it as browsers do: https://app.example.com, in lower case, without a path or a slash at the end";
+            problems.push(format!("cors_origins[{at}]: {origin:?} is not an origin; {form}"));
         }
         if let Some(handover) = &file.handover {
             if handover.as_os_str().len() > PATH_BYTES_MAX {
@@ -306,7 +325,9 @@ impl TryFrom<File> for Config {
             notice: Duration::from_secs(file.notice_seconds),
             drain: Duration::from_secs(file.drain_seconds),
             keep_alive: Duration::from_secs(file.keep_alive_seconds),
-            proxy_v2_from,
+            idle: Duration::from_secs(file.idle_seconds),
+            balancers: Balancers { proxy_protocol: file.proxy_v2_from, forwarded_for: file.forwarded_for_from },
+            cors_origins: file.cors_origins,
             handover: file.handover,
             other_edges: file.other_edges,
             usage_dir,
@@ -391,6 +412,10 @@ fn notice_seconds() -> u64 {
     NOTICE_SECONDS
 }
 
+fn idle_seconds() -> u64 {
+    IDLE_SECONDS
+}
+
 fn drain_seconds() -> u64 {
     30
 }
@@ -432,6 +457,8 @@ const DRAIN_SECONDS_MAX: u64 = 3600;
 const MEMBERS_MAX: usize = 16;
 /// The limit of Kafka.
 const TOPIC_BYTES_MAX: usize = 249;
+pub const IDLE_SECONDS: u64 = 620;
+const IDLE_SECONDS_MAX: u64 = 3600;
 /// More than any edge has load balancers. The list is searched for every connection.
 const BALANCERS_MAX: usize = 64;
 /// A few in each of a dozen regions. All are asked at once.

@@ -54,6 +54,7 @@ pub(crate) struct Edge {
     pub(crate) leaving: CancellationToken,
     /// How long the client of a stream may wait before it is sent a comment.
     pub(crate) keep_alive: Duration,
+    pub(crate) cors_origins: Vec<String>,
 }
 
 impl Edge {
@@ -93,6 +94,7 @@ impl Edge {
             usage_recorder,
             leaving: CancellationToken::new(),
             keep_alive: config.keep_alive,
+            cors_origins: config.cors_origins.clone(),
         }
     }
 

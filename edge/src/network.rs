@@ -4,6 +4,7 @@
 //!
 //! - [`listen`] accepts connections, and [`slots`] bounds their number. [`workers`] are the threads that serve them.
 //! - [`socket`] adapts TCP streams to pingora. [`tls`] and [`proxy_header`] handle what comes before the first request.
+//!   [`balancers`] may say who the client is.
 //! - [`http1`] and [`http2`] read requests from a connection. [`head`] refuses ambiguous ones.
 //! - [`client`] is one request and its answer.
 //! - [`handover`] passes the listening sockets to a new edge.
@@ -16,6 +17,7 @@
 //! Pingora's sessions implement the protocols, but the loops around them are our own. Pingora's service has no deadline
 //! for heads, preface and handshake, accepts heads of megabytes, and loses requests when it drains.
 
+pub(crate) mod balancers;
 pub(crate) mod client;
 mod credential;
 pub(crate) mod handover;
@@ -38,5 +40,3 @@ use std::time::Duration;
 const HEAD_DEADLINE: Duration = Duration::from_secs(10);
 /// Enough even for a browser with many cookies.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// Connections without requests are closed after this time.
-const IDLE_MAX: Duration = Duration::from_secs(60);

@@ -82,7 +82,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     }
 
     let drain = CancellationToken::new();
-    let listener = Listener::new(edge.clone(), metrics, drain, config.proxy_v2_from, workers);
+    let listener = Listener::new(edge.clone(), metrics, drain, config.balancers, config.idle, workers);
     if let Some(socket) = plain {
         tokio::spawn(listener.clone().accept(socket, None));
     }

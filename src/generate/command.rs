@@ -62,7 +62,7 @@ pub struct Edge {
     admin: SocketAddr,
     /// IP address of a load balancer that sends the client's address by PROXY protocol v2; can be repeated
     #[arg(long, value_name = "IP")]
-    proxy_v2_from: Vec<IpAddr>,
+    proxy_v2_from: Vec<::edge::Network>,
     /// Unix socket for upgrades: a new edge on this host takes over the listening sockets of the old one
     #[arg(long, value_name = "FILE")]
     handover: Option<PathBuf>,

@@ -6,7 +6,7 @@ use crate::generate::{DIAL_MAP, Site, VOTER_ADDRESS};
 use ::edge::config::{
     BadConfig, Config, ExportFile, File, KEEP_ALIVE_SECONDS, QuotaFile, TlsFile, UsageFile,
 };
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use types::NodeName;
 
@@ -22,7 +22,7 @@ pub struct Edge {
     pub voters: Vec<Voter>,
     pub notice_seconds: u64,
     pub drain_seconds: u64,
-    pub proxy_v2_from: Vec<IpAddr>,
+    pub proxy_v2_from: Vec<::edge::Network>,
     pub handover: Option<PathBuf>,
     /// Admin addresses of the other edges.
     pub other_edges: Vec<SocketAddr>,
@@ -57,7 +57,10 @@ impl Edge {
             notice_seconds: self.notice_seconds,
             drain_seconds: self.drain_seconds,
             keep_alive_seconds: KEEP_ALIVE_SECONDS,
+            idle_seconds: ::edge::IDLE_SECONDS,
             proxy_v2_from: self.proxy_v2_from,
+            forwarded_for_from: Vec::new(),
+            cors_origins: Vec::new(),
             handover: self.handover,
             other_edges: self.other_edges,
             usage: UsageFile {
@@ -91,7 +94,9 @@ const EXAMPLES: &[(&str, &str)] = &[
         "{ listen = \"[::]:8443\", certificate = \"/etc/rhumb/edge/public/cert.pem\", \
          key = \"/etc/rhumb/edge/public/key.pem\" }",
     ),
-    ("proxy_v2_from", "[\"10.0.0.9\"]"),
+    ("proxy_v2_from", "[\"10.0.0.9\", \"35.191.0.0/16\"]"),
+    ("forwarded_for_from", "[\"10.0.0.0/24\"]"),
+    ("cors_origins", "[\"https://app.example.com\"]"),
     ("handover", "\"/run/rhumb/edge.sock\""),
     ("other_edges", "[\"10.1.0.5:9101\"]"),
     ("usage.dir", "\"/var/lib/rhumb/usage\""),

@@ -216,7 +216,7 @@ fn edge_file(instance: &Instance, host: &Host, layout: &Layout, paths: &Paths) -
         // Only the emulated load balancer watches this edge, and it notices at once.
         notice_seconds: 0,
         drain_seconds: DRAIN_SECONDS,
-        proxy_v2_from: vec![layout.balancer()],
+        proxy_v2_from: vec![layout.balancer().into()],
         handover: None,
         other_edges: layout.hosts().filter(|other| other != host).map(|other| other.edge_admin()).collect(),
         redis: None,

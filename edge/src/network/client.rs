@@ -1,10 +1,12 @@
 //! One request of a client, and the answer to it.
 
+use super::balancers::Balancers;
 use crate::kept_responses::Keeper;
 use crate::quota::headers::RateLimits;
 use crate::request::refusal::{self, Refusal};
 use bytes::Bytes;
 use futures_util::FutureExt;
+use http::HeaderValue;
 use openai::sse::write_event;
 use openai::translate::Translation;
 use openai::{BrokenAnswer, ErrorObject};
@@ -40,6 +42,8 @@ pub(crate) struct Client {
     pub(crate) api: Api,
     /// On the heap, because each future that it passes through would need room for another copy.
     session: Box<ServerSession>,
+    address: Option<SocketAddr>,
+    more_headers: Vec<(&'static str, HeaderValue)>,
     state: State,
     received: Pace,
     sent: Pace,
@@ -80,6 +84,8 @@ impl Client {
         Self {
             api: Api::OpenAi,
             session,
+            address: None,
+            more_headers: Vec::new(),
             state: State::Asked,
             received: Pace::default(),
             sent: Pace::default(),
@@ -135,9 +141,22 @@ impl Client {
         self.state == State::Answered && !self.lost_track
     }
 
-    /// The client's address: that of the connection, or the one from the PROXY header.
+    pub(super) fn find_address(&mut self, balancers: &Balancers) {
+        let peer = self.session.client_addr().and_then(|address| address.as_inet().copied());
+        self.address = peer.map(|peer| match balancers.forwards(peer.ip()) {
+            true => balancers.client(peer, self.session.req_header().headers.get_all("x-forwarded-for").iter().map(HeaderValue::as_bytes)),
+            false => peer,
+        });
+    }
+
+    /// The client's address: that of the connection, or the one that a load balancer has named.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
-        self.session.client_addr()?.as_inet().copied()
+        self.address
+    }
+
+    /// Adds a header to the answer, whatever that will be.
+    pub(crate) fn add_header(&mut self, name: &'static str, value: &str) {
+        self.more_headers.push((name, HeaderValue::from_str(value).expect("made by us, from visible ASCII")));
     }
 
     pub(crate) fn method(&self) -> &str {
@@ -149,7 +168,7 @@ impl Client {
     }
 
     pub(crate) fn header(&self, name: &str) -> Option<&[u8]> {
-        self.session.req_header().headers.get(name).map(http::HeaderValue::as_bytes)
+        self.session.req_header().headers.get(name).map(HeaderValue::as_bytes)
     }
 
     /// Whether the request has the header more than once, with different values.
@@ -411,6 +430,9 @@ impl Client {
             && let Some(id) = head.headers.get("x-request-id").cloned()
         {
             head.insert_header("request-id", id).expect("it was a header value before");
+        }
+        for (name, value) in std::mem::take(&mut self.more_headers) {
+            head.insert_header(name, value).expect("it is a header value");
         }
         if let Some(limits) = self.rate_limits.take() {
             for (name, value) in limits.headers() {

@@ -4,7 +4,7 @@ use super::client::{Client, refuse_unreadable};
 use super::head::{self, BadHead};
 use super::listen::{Answer, Listener};
 use super::socket::read_some;
-use super::{HEAD_BYTES_MAX, HEAD_DEADLINE, IDLE_MAX};
+use super::{HEAD_BYTES_MAX, HEAD_DEADLINE};
 use bytes::BytesMut;
 use openai::ErrorObject;
 use pingora_core::protocols::Stream;
@@ -89,7 +89,7 @@ async fn await_first_byte<A: Answer>(
 ) -> Option<()> {
     let read = tokio::select! {
         biased;
-        read = timeout(IDLE_MAX, read_some(stream, ahead)) => Some(read),
+        read = timeout(listener.idle, read_some(stream, ahead)) => Some(read),
         () = listener.drain.cancelled() => None,
     };
     let read = match read {

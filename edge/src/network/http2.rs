@@ -2,7 +2,7 @@
 
 use super::client::Client;
 use super::listen::{Answer, Listener};
-use super::{HEAD_BYTES_MAX, HEAD_DEADLINE, IDLE_MAX};
+use super::{HEAD_BYTES_MAX, HEAD_DEADLINE};
 use pingora_core::protocols::Digest;
 use pingora_core::protocols::Stream;
 use pingora_core::protocols::http::ServerSession;
@@ -76,7 +76,7 @@ pub(super) async fn serve<A: Answer>(listener: &Arc<Listener<A>>, stream: Stream
             // The end of a stream does not wake this loop, so it checks for idleness from time to time. The first
             // request must arrive within the same time as any head.
             () = sleep(HEAD_DEADLINE), if accepted == 0 && rejected == 0 => return None,
-            () = sleep(IDLE_MAX) => if idle && !draining {
+            () = sleep(listener.idle) => if idle && !draining {
                 draining = true;
                 connection.graceful_shutdown();
             }

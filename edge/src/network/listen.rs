@@ -1,5 +1,6 @@
 //! Accepts client connections, bounds their number, and detects the protocol of each.
 
+use super::balancers::Balancers;
 use super::client::Client;
 use super::slots::{Owner, Slot, Slots};
 use super::socket::{Socket, read_some};
@@ -32,8 +33,9 @@ pub(crate) struct Listener<A> {
     pub(crate) connections: TaskTracker,
     workers: Workers,
     slots: Slots,
-    /// Load balancers, which must send a PROXY header. It is not accepted from other addresses.
-    balancers: Vec<IpAddr>,
+    balancers: Balancers,
+    /// Connections without requests are closed after this time.
+    pub(super) idle: Duration,
 }
 
 impl<A: Answer> Listener<A> {
@@ -41,11 +43,12 @@ impl<A: Answer> Listener<A> {
         answerer: A,
         metrics: Arc<Metrics>,
         drain: CancellationToken,
-        balancers: Vec<IpAddr>,
+        balancers: Balancers,
+        idle: Duration,
         workers: Workers,
     ) -> Arc<Self> {
         let (connections, slots) = (TaskTracker::new(), Slots::new(metrics.connections.clone()));
-        Arc::new(Self { answerer, metrics, drain, connections, workers, slots, balancers })
+        Arc::new(Self { answerer, metrics, drain, connections, workers, slots, balancers, idle })
     }
 
     /// Accepts connections until the drain begins.
@@ -63,8 +66,8 @@ impl<A: Answer> Listener<A> {
             };
             // A socket for both families reports IPv4 addresses as IPv6 ones.
             let from = SocketAddr::new(from.ip().to_canonical(), from.port());
-            let is_balancer = self.balancers.contains(&from.ip());
-            let owner = if is_balancer { Owner::Unnamed } else { Owner::Address(from.ip()) };
+            let is_balancer = self.balancers.sends_proxy_header(from.ip());
+            let owner = if is_balancer { Owner::Unnamed } else { self.owner(from.ip()) };
             let Some(mut slot) = self.slots.take(owner) else {
                 self.metrics.connections_refused.inc();
                 continue;
@@ -88,6 +91,10 @@ impl<A: Answer> Listener<A> {
         }
     }
 
+    fn owner(&self, address: IpAddr) -> Owner {
+        if self.balancers.forwards(address) { Owner::Shared } else { Owner::Address(address) }
+    }
+
     /// Returns the client's address from the PROXY header, or the load balancer's own if the header has none. `None`
     /// means that the connection must end.
     async fn client_behind(
@@ -105,7 +112,7 @@ impl<A: Answer> Listener<A> {
                 return None;
             }
         };
-        if !slot.name(client.ip()) {
+        if !slot.name(self.owner(client.ip())) {
             self.metrics.connections_refused.inc();
             return None;
         }
@@ -139,6 +146,7 @@ impl<A: Answer> Listener<A> {
 
     /// Answers one request. Returns false if the connection must end, because the answer may be incomplete.
     pub(super) async fn answer(&self, client: &mut Client) -> bool {
+        client.find_address(&self.balancers);
         let _in_flight = self.metrics.requests_in_flight.guard();
         // The future is on the heap, so that a connection uses this memory only while it has a request.
         let answered = AssertUnwindSafe(Box::pin(self.answerer.answer(client))).catch_unwind().await;
@@ -189,7 +197,8 @@ mod tests {
         let drain = CancellationToken::new();
         let (workers, _threads) = Workers::start().unwrap();
         let metrics = Arc::new(Metrics::new());
-        let listener = Listener::new(NoAnswers, metrics, drain.clone(), vec![balancer], workers);
+        let balancers = Balancers { proxy_protocol: vec!["127.0.0.0/8".parse().unwrap()], ..Balancers::default() };
+        let listener = Listener::new(NoAnswers, metrics, drain.clone(), balancers, HEAD_DEADLINE, workers);
         let accepting = tokio::spawn(listener.clone().accept(socket, None));
         let header = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\x00\x0c\xcb\x00\x71\x07\xc0\x00\x02\x01\x12\x34\x01\xbb";
         let mut connection = TcpStream::connect(edge).await.unwrap();

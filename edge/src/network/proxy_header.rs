@@ -1,8 +1,9 @@
-//! Reads the client's address from the header that load balancers send: the PROXY protocol, version 2.
+//! Reads the client's address from the header that load balancers send: the PROXY protocol, versions 1 and 2.
 //!
 //! Nothing after the header is read, because the TLS handshake or the request follows.
 
-use ppp::v2::{Addresses, Command, Header, PROTOCOL_PREFIX, ParseError, Protocol};
+use ppp::v1;
+use ppp::v2::{Addresses, Command, Header, PROTOCOL_PREFIX, Protocol};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -14,7 +15,7 @@ pub(super) enum HeaderError {
     /// Load balancers check in this way whether the port is open.
     #[error("the connection closed before its first byte")]
     Empty,
-    #[error("the connection does not begin with a PROXY header of version 2")]
+    #[error("the connection does not begin with a PROXY header")]
     Absent,
     #[error("the header is longer than {HEADER_BYTES_MAX} bytes")]
     TooLong,
@@ -23,7 +24,7 @@ pub(super) enum HeaderError {
     #[error("the header did not arrive within {} s", HEADER_DEADLINE.as_secs())]
     Late,
     #[error("the header is malformed")]
-    Malformed(#[source] ParseError),
+    Malformed(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
 impl HeaderError {
@@ -49,15 +50,34 @@ async fn read_in_time(mut stream: impl AsyncRead + Unpin) -> Result<Option<Socke
     let mut header = [0; HEADER_BYTES_MAX];
     let (first, rest) = header.split_at_mut(1);
     stream.read_exact(first).await.map_err(|_| HeaderError::Empty)?;
-    stream.read_exact(&mut rest[..FIXED_BYTES - 1]).await.map_err(HeaderError::CutShort)?;
+    stream.read_exact(&mut rest[..TEXT_BYTES_MIN - 1]).await.map_err(HeaderError::CutShort)?;
+    if header.starts_with(b"PROXY ") {
+        return read_text(stream, &mut header).await;
+    }
     if !header.starts_with(PROTOCOL_PREFIX) {
         return Err(HeaderError::Absent);
     }
+    stream.read_exact(&mut header[TEXT_BYTES_MIN..FIXED_BYTES]).await.map_err(HeaderError::CutShort)?;
     let end = FIXED_BYTES + usize::from(u16::from_be_bytes([header[14], header[15]]));
     let rest = header.get_mut(FIXED_BYTES..end).ok_or(HeaderError::TooLong)?;
     stream.read_exact(rest).await.map_err(HeaderError::CutShort)?;
-    let header = Header::try_from(&header[..end]).map_err(HeaderError::Malformed)?;
+    let header = Header::try_from(&header[..end]).map_err(|error| HeaderError::Malformed(error.into()))?;
     Ok(client(&header))
+}
+
+/// Reads the rest of a header of version 1. It has no length, so this goes byte by byte.
+async fn read_text(mut stream: impl AsyncRead + Unpin, header: &mut [u8]) -> Result<Option<SocketAddr>, HeaderError> {
+    let mut end = TEXT_BYTES_MIN;
+    while header[end - 1] != b'\n' {
+        *header.get_mut(end).ok_or(HeaderError::TooLong)? = stream.read_u8().await.map_err(HeaderError::CutShort)?;
+        end += 1;
+    }
+    let header = v1::Header::try_from(&header[..end]).map_err(|error| HeaderError::Malformed(error.into()))?;
+    Ok(match header.addresses {
+        v1::Addresses::Tcp4(addresses) => Some((addresses.source_address, addresses.source_port).into()),
+        v1::Addresses::Tcp6(addresses) => Some((addresses.source_address.to_canonical(), addresses.source_port).into()),
+        v1::Addresses::Unknown => None,
+    })
 }
 
 fn client(header: &Header<'_>) -> Option<SocketAddr> {
@@ -72,6 +92,8 @@ fn client(header: &Header<'_>) -> Option<SocketAddr> {
     Some(SocketAddr::new(address.to_canonical(), port))
 }
 
+/// `PROXY UNKNOWN` and the end of the line. No header of either version is shorter.
+const TEXT_BYTES_MIN: usize = 15;
 /// The part before the addresses: signature, version and command, family and protocol, length.
 const FIXED_BYTES: usize = 16;
 /// The size that the specification requires every receiver to accept. Extensions at the end of a header are skipped.
@@ -118,6 +140,20 @@ mod tests {
     }
 
     #[test]
+    fn a_header_of_version_1_is_read_and_nothing_after_it() {
+        for (header, client) in [
+            ("PROXY TCP4 203.0.113.7 192.0.2.1 4660 443", Some("203.0.113.7:4660")),
+            ("PROXY TCP6 2001:db8::7 2001:db8::1 4660 443", Some("[2001:db8::7]:4660")),
+            ("PROXY UNKNOWN", None),
+        ] {
+            let bytes = format!("{header}\r\nGET");
+            let mut rest = bytes.as_bytes();
+            assert_eq!(read_now(&mut rest).unwrap(), client.map(|client| client.parse().unwrap()));
+            assert_eq!(rest, b"GET");
+        }
+    }
+
+    #[test]
     fn headers_without_a_client_address_are_accepted() {
         let unix = [0; 216];
         for (command, family, rest) in [
@@ -138,7 +174,9 @@ mod tests {
         let whole = header(0x21, 0x11, OVER_IPV4);
         for (bytes, reason) in [
             (&b""[..], None),
-            (b"PROXY TCP4 203.0.113.7 192.0.2.1 4660 443\r\n", Some("absent")),
+            (b"PROXY TCP4 203.0.113.7 192.0.2.1 4660\r\n", Some("malformed")),
+            (b"PROXY TCP4 203.0.113.7", Some("cut-short")),
+            (&[&b"PROXY "[..], &[b'1'; HEADER_BYTES_MAX]].concat(), Some("too-long")),
             (b"GET / HTTP/1.1\r\nhost: a\r\n\r\n", Some("absent")),
             (&whole[..1], Some("cut-short")),
             (&whole[..15], Some("cut-short")),

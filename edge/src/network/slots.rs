@@ -24,6 +24,8 @@ pub(super) enum Owner {
     Address(IpAddr),
     /// A load balancer that has not sent the client's address yet.
     Unnamed,
+    /// A load balancer whose connections carry the requests of all clients. Only the total bounds them.
+    Shared,
 }
 
 #[derive(Default)]
@@ -57,10 +59,9 @@ impl Slots {
 }
 
 impl Slot {
-    /// Counts the connection for this address. Returns false if the address already has as many as it may have.
-    pub(super) fn name(&mut self, address: IpAddr) -> bool {
+    /// Counts the connection for another owner. Returns false if that already has as many as it may have.
+    pub(super) fn name(&mut self, named: Owner) -> bool {
         let mut taken = lock(&self.taken);
-        let named = Owner::Address(address);
         if !taken.add(named) {
             return false;
         }
@@ -86,6 +87,7 @@ impl Taken {
                 (self.by_address.entry(address).or_default(), CONNECTIONS_PER_ADDRESS_MAX)
             }
             Owner::Unnamed => (&mut self.unnamed, UNNAMED_MAX),
+            Owner::Shared => return true,
         };
         let fits = *held < max;
         *held += usize::from(fits);
@@ -95,6 +97,7 @@ impl Taken {
     fn remove(&mut self, of: Owner) {
         match of {
             Owner::Unnamed => self.unnamed -= 1,
+            Owner::Shared => {}
             Owner::Address(address) => {
                 let Some(held) = self.by_address.get_mut(&address) else { return };
                 *held -= 1;
@@ -150,7 +153,7 @@ mod tests {
     fn clients_behind_a_load_balancer_are_bounded_separately() {
         let slots = slots();
         let name = |slot: &mut Slot, of| match of {
-            Owner::Address(address) => slot.name(address),
+            Owner::Address(address) => slot.name(Owner::Address(address)),
             Owner::Unnamed => unreachable!(),
         };
         let mut named = Vec::new();

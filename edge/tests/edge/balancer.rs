@@ -39,7 +39,7 @@ impl Behind {
         scene.store(&scene.resources());
         let tls = scene.tls();
         let secure = tls.listen;
-        let file = File { proxy_v2_from: vec![BALANCER], tls: Some(tls), ..scene.file(None) };
+        let file = File { proxy_v2_from: vec![BALANCER.into()], tls: Some(tls), ..scene.file(None) };
         Self { world: scene.start_as(file).await, secure }
     }
 

@@ -57,7 +57,7 @@ fn all_options_appear_in_the_file() {
     );
     assert_eq!(edge.other_edges, ["10.1.0.5:9101".parse::<SocketAddr>().unwrap()]);
     assert_eq!(edge.quota.unwrap().redis, "redis://10.0.0.20");
-    assert_eq!(edge.proxy_v2_from, ["10.0.0.9".parse::<IpAddr>().unwrap()]);
+    assert_eq!(edge.proxy_v2_from, ["10.0.0.9".parse().unwrap()]);
 
     let agent: ::region_agent::File = toml::from_str(&text(&format!(
         "{AGENT} {common} --ingress 10.0.0.5:2 --engines-listen 127.0.0.1:3 --logs /l"
