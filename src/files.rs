@@ -15,12 +15,26 @@ pub enum Readers {
 
 /// Reads a file, or standard input for `-`. It is UTF-8, or UTF-16 with a byte order mark, as PowerShell writes it.
 pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<String> {
+    decode(read(path, bytes_max)?).map_err(|_| io::Error::other("it is not valid UTF-8"))
+}
+
+/// The same for a table of numbers. Spreadsheets also save in the code page of their country, which is read as Latin-1:
+/// all of them agree on digits.
+pub fn read_table(path: &Path, bytes_max: u64) -> io::Result<String> {
+    Ok(decode(read(path, bytes_max)?).unwrap_or_else(|bytes| bytes.into_iter().map(char::from).collect()))
+}
+
+fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let source: Box<dyn Read> =
         if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
     let mut bytes = Vec::new();
     if source.take(bytes_max).read_to_end(&mut bytes)? as u64 == bytes_max {
         return Err(io::Error::other(format!("it is too large ({bytes_max} bytes or more)")));
     }
+    Ok(bytes)
+}
+
+fn decode(bytes: Vec<u8>) -> Result<String, Vec<u8>> {
     let utf16 = |text: &[u8], unit: fn([u8; 2]) -> u16| {
         let (units, []) = text.as_chunks() else { return None };
         char::decode_utf16(units.iter().copied().map(unit)).map(Result::ok).collect()
@@ -30,7 +44,7 @@ pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<String> {
         [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, text @ ..] | text => str::from_utf8(text).ok().map(str::to_owned),
     };
-    text.ok_or_else(|| io::Error::other("it is not valid UTF-8"))
+    text.ok_or(bytes)
 }
 
 /// Writes to a temporary file and renames it, so that neither a reader nor a power cut sees half of it.

@@ -23,6 +23,7 @@ pub mod trace;
 
 use crate::duration;
 use crate::failure::WrongUsage;
+use crate::files;
 use crate::options::Output;
 use crate::say::say;
 use crate::version::IS_FOR_MEASURING;
@@ -38,8 +39,7 @@ use recorder::Recorder;
 use report::{Facts, Report};
 use run::{Run, Update};
 use send::Client;
-use std::fs::File;
-use std::io::{self, BufReader};
+use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -47,6 +47,7 @@ use std::time::Duration;
 use target::Target;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
+use trace::Form;
 
 /// Send load to an endpoint and measure what its clients get
 ///
@@ -79,9 +80,9 @@ pub struct Load {
     seed: Option<u64>,
     /// Replay the times and lengths of a recorded trace
     ///
-    /// Reads two formats. Azure: CSV with the columns TIMESTAMP, ContextTokens and GeneratedTokens. Mooncake: JSON
-    /// lines with timestamp (in ms), input_length, output_length and hash_ids. Each hash ID stands for 512 tokens;
-    /// prompts that start with the same IDs start with the same text.
+    /// Reads the CSV files of Azure (TIMESTAMP, ContextTokens, GeneratedTokens), BurstGPT and Vidur, also as a
+    /// spreadsheet saves them, and the JSON lines of Mooncake (timestamp in ms, input_length, output_length, hash_ids) and
+    /// Qwen-Bailian (with chat_id; in seconds). Prompts that start with the same hash IDs start with the same text.
     #[arg(long, value_name = "FILE", help_heading = ARRIVALS)]
     trace: Option<PathBuf>,
     /// Replay the trace this many times as fast
@@ -94,10 +95,10 @@ pub struct Load {
     /// Shorten answers of the trace to this [default: 256 for the sandbox's built-in model, else no limit]
     #[arg(long, value_name = "N", value_parser = tokens(), requires = "trace", help_heading = ARRIVALS)]
     output_tokens_max: Option<u64>,
-    /// Prompt tokens per hash ID; less than 512 shrinks all prompts and keeps their shared prefixes
-    #[arg(long, value_name = "N", default_value_t = trace::BLOCK_TOKENS, help_heading = ARRIVALS)]
+    /// Prompt tokens per hash ID; fewer shrink all prompts and keep their shared prefixes [default: 512, for Qwen-Bailian 16]
+    #[arg(long, value_name = "N", help_heading = ARRIVALS)]
     #[arg(value_parser = RangedU64ValueParser::<u64>::new().range(1..=trace::BLOCK_TOKENS), requires = "trace")]
-    block_tokens: u64,
+    block_tokens: Option<u64>,
 
     /// Length of prompts in tokens of the built-in model: one number, or a range such as 16..64
     #[arg(long, value_name = "N|A..B", default_value = "16..64", conflicts_with = "trace", help_heading = REQUESTS)]
@@ -203,8 +204,9 @@ impl Load {
             };
             return Ok((Schedule::poisson(wish, targets, seed), Clipped::default()));
         };
-        let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
-        let trace = trace::read(BufReader::new(file)).map_err(|error| match &error {
+        let text = files::read_table(path, trace::BYTES_MAX)
+            .with_context(|| format!("cannot read {}", path.display()))?;
+        let trace = trace::read(&text).map_err(|error| match &error {
             // The format of compilers, so that editors can jump to the line.
             trace::TraceError::Line { line, reason } => {
                 anyhow::anyhow!("{}:{line}: {reason}", path.display())
@@ -219,7 +221,7 @@ impl Load {
             duration: self.duration,
             prompt_tokens_max: max(self.prompt_tokens_max, SANDBOX_PROMPT_TOKENS_MAX),
             output_tokens_max: max(self.output_tokens_max, SANDBOX_OUTPUT_TOKENS_MAX),
-            block_tokens: self.block_tokens,
+            block_tokens: self.block_tokens.unwrap_or(trace.form.block_tokens),
         };
         let schedule = Schedule::trace(trace, playback, targets, seed);
         schedule.with_context(|| format!("{} is too long", path.display()))
@@ -240,9 +242,11 @@ impl Load {
 
     fn announce(&self, destination: &Destination, schedule: &Schedule, clipped: Clipped, seed: u64) {
         let length = seconds(schedule.length());
-        let what = match schedule.planned() {
+        let what = match schedule.planned().zip(schedule.form()) {
             None => format!("{} requests/s for {length}", self.rate),
-            Some(count) => format!("{count} requests of a trace over {length}"),
+            Some((count, Form { publisher, times, .. })) => {
+                format!("{count} requests of a trace ({publisher}, times in {times}) over {length}")
+            }
         };
         say!("{what} to {} for {}; --seed {seed}", destination.place, destination.model);
         if clipped != Clipped::default() {

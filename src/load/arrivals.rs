@@ -1,7 +1,7 @@
 //! Plans when requests arrive and what each asks for. Answers have no influence. Pure.
 
 use crate::load::prompt::Prompt;
-use crate::load::trace::{BLOCK_TOKENS, Trace};
+use crate::load::trace::{BLOCK_TOKENS, Form, Trace};
 use fastrand::Rng;
 use std::fmt;
 use std::str::FromStr;
@@ -105,7 +105,7 @@ impl Schedule {
             return Err(TooLong { length });
         }
         for row in &mut trace.rows {
-            let shrunk = row.prompt_tokens.saturating_mul(block_tokens).div_ceil(BLOCK_TOKENS);
+            let shrunk = row.prompt_tokens.saturating_mul(block_tokens).div_ceil(trace.form.block_tokens);
             row.prompt_tokens = shrunk.clamp(1, prompt_tokens_max);
             clipped.prompts += u64::from(shrunk > prompt_tokens_max);
             clipped.outputs += u64::from(row.output_tokens > output_tokens_max);
@@ -131,6 +131,13 @@ impl Schedule {
         match &self.source {
             Source::Poisson { .. } => None,
             Source::Trace { trace, .. } => Some(trace.rows.len()),
+        }
+    }
+
+    pub fn form(&self) -> Option<Form> {
+        match &self.source {
+            Source::Poisson { .. } => None,
+            Source::Trace { trace, .. } => Some(trace.form),
         }
     }
 }
@@ -271,7 +278,7 @@ mod tests {
                 )
             })
             .collect();
-        trace::read(text.as_bytes()).unwrap()
+        trace::read(&text).unwrap()
     }
 
     const PLAYBACK: Playback = Playback {

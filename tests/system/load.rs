@@ -138,7 +138,7 @@ fn bad_options_are_refused(world: &World) {
     refused(&["--duration", "0"], 2, "longer than 0");
     let trace = world.data().join("bad.csv");
     let name = trace.to_str().unwrap();
-    refused(&["--trace", name], 1, "cannot open");
+    refused(&["--trace", name], 1, "cannot read");
     std::fs::write(&trace, "").unwrap();
     refused(&["--trace", name], 1, "no arrivals");
     std::fs::write(&trace, "TIMESTAMP,ContextTokens,GeneratedTokens\nnow,1,1\n").unwrap();
