@@ -53,6 +53,7 @@ const TABLE: &[Rule] = &[
     rule("Raft", "ReadIndex", VOTERS),
     rule("Raft", "Propose", VOTERS),
     rule("Intent", "Write", OPERATORS),
+    rule("Intent", "Check", OPERATORS),
     rule("Intent", "Read", OPERATORS),
     rule("Intent", "Status", OPERATORS),
     rule("Cluster", "RaiseVersion", &[Role::Operator]),
@@ -147,6 +148,7 @@ mod tests {
             include_str!("../../proto/rhumb/v1/identity.proto"),
             include_str!("../../proto/rhumb/v1/quota.proto"),
             include_str!("../../proto/rhumb/v1/metering.proto"),
+            include_str!("../../proto/rhumb/v1/responses.proto"),
         ];
         let mut calls = 0;
         for contract in contracts {

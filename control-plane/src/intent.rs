@@ -73,6 +73,15 @@ impl v1::intent_server::Intent for IntentService {
         }
     }
 
+    async fn check(&self, request: Request<v1::WriteRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        self.raft.catch_up().await.map_err(|error| unavailable(&error))?;
+        let (write, state) = (Write::try_from(request.into_inner()), self.raft.state());
+        let faults = write.map(|write| {
+            [admission::check(&state, &write), state.check(&write).err().unwrap_or_default()].concat()
+        });
+        Ok(Response::new(reply(state.position(), &faults.unwrap_or_else(|malformed| malformed))))
+    }
+
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let selection = Selection::parse(&request.into_inner().what)?;
         self.raft.catch_up().await.map_err(|error| unavailable(&error))?;
@@ -202,7 +211,7 @@ mod tests {
             (&many, "what"),
             (&["tenant", "boss"], "what[1]: \"boss\""),
             (&["boss/acme"], "boss/acme"),
-            (&["tenant/UPPER"], "tenant/UPPER"),
+            (&["tenant/a b"], "tenant/a b"),
             (&["node/n1"], "node/n1"),
             (&[""], "what[0]"),
         ] {

@@ -24,6 +24,9 @@ pub struct Apply {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    /// Show the changes and let the control plane check them, but make none
+    #[arg(long)]
+    dry_run: bool,
     /// Also remove resources that are missing in the file, if it has a section for their kind
     #[arg(long)]
     prune: bool,
@@ -74,10 +77,15 @@ impl Apply {
         for difference in &differences {
             self.show(&format!("{difference}\n"))?;
         }
+        let changes = differences.iter().cloned().map(Difference::into_change).collect();
+        if self.dry_run {
+            cluster.check(changes, self.expect_shrink)?;
+            say!("dry run: the control plane would accept this; nothing was changed");
+            return self.print(&differences, None, Vec::new());
+        }
         if !confirm(&question(&differences), self.yes)? {
             return Ok(());
         }
-        let changes = differences.iter().cloned().map(Difference::into_change).collect();
         let revision = cluster.write(changes, self.expect_shrink)?;
         say!("applied at revision {revision}");
         let kinds: Vec<Kind> = differences.iter().map(|difference| difference.id.kind()).collect();

@@ -70,6 +70,13 @@ impl Cluster {
         self.run(write(&self.operator, changes, expects_shrink))
     }
 
+    /// Fails as the write would, and changes nothing.
+    pub fn check(&self, changes: Vec<Change>, expects_shrink: bool) -> anyhow::Result<()> {
+        let asked =
+            async { tokio::time::timeout(ANSWER_MAX, self.operator.check(changes, expects_shrink)).await };
+        self.run(asked).map_err(|_| silent())?.map(drop).map_err(explained)
+    }
+
     /// Waits a moment until all connected edges use a change of these kinds. Returns the edges that do not.
     pub fn unconfirmed(&self, revision: Revision, kinds: &[Kind]) -> Vec<EdgeStatus> {
         let kinds = kinds.iter().copied().collect();

@@ -187,7 +187,7 @@ fn mistakes_are_named(world: &World) {
         assert!(output.contains(message), "{arguments:?}: {output}");
     }
     for wrong in
-        [&["tenant", "create", "ACME"][..], &["tenant", "create", "t", "--requests-per-minute", "many"]]
+        [&["tenant", "create", "a b"][..], &["tenant", "create", "t", "--requests-per-minute", "many"]]
     {
         assert_eq!(world.run(wrong).status.code(), Some(2), "{wrong:?} is wrong usage");
     }
@@ -239,6 +239,14 @@ fn the_output_of_get_can_be_applied(world: &World) {
     let text = String::from_utf8(got.stdout).unwrap();
     std::fs::write(file, format!("{text}\n[[tenant]]\nname = \"beta\"\nlimits.requests_per_minute = 7\n"))
         .unwrap();
+    let tried = done(world, &["apply", "-f", file, "--dry-run"]);
+    assert!(
+        String::from_utf8_lossy(&tried.stdout).contains("+ tenant/beta")
+            && status(world)["revision"] == before
+    );
+    let broken = world.data().join("broken.toml");
+    std::fs::write(&broken, "[[tenant]]\nname = \"gamma\"\npolicy = \"none\"\n").unwrap();
+    assert!(refused(world, &["apply", "-f", broken.to_str().unwrap(), "--dry-run"]).contains("policy/none"));
     let applied = done(world, &["apply", "-f", file, "--yes"]);
     let diff = String::from_utf8_lossy(&applied.stdout).into_owned() + &stderr(&applied);
     assert!(diff.contains("+ tenant/beta"), "{diff}");

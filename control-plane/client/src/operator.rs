@@ -73,10 +73,18 @@ impl Operator {
                 async move { client.write(request).await.map(tonic::Response::into_inner) }
             })
             .await?;
-        if !reply.faults.is_empty() {
-            return Err(OperatorError::Refused(reply.faults.into_iter().map(Fault::from).collect()));
-        }
-        Ok(position(reply.incarnation, reply.revision))
+        accepted(reply)
+    }
+
+    /// Fails as the write would fail now, and writes nothing.
+    pub async fn check(&self, changes: Vec<Change>, expects_shrink: bool) -> Result<Position, OperatorError> {
+        let request =
+            v1::WriteRequest::from(&Write { client: self.client, sequence: 1, changes, expects_shrink });
+        let check = |channel| {
+            let (mut client, request) = (client(channel), request.clone());
+            async move { client.check(request).await.map(tonic::Response::into_inner) }
+        };
+        accepted(self.ask(ATTEMPT_MAX, check).await?)
     }
 
     /// Reads from one consistent state. `what` lists `<kind>` or `<kind>/<name>`.
@@ -179,6 +187,13 @@ impl Operator {
         }
         Err(OperatorError::NoVoter(last.unwrap_or_else(|| Status::unavailable("no voters are configured"))))
     }
+}
+
+fn accepted(reply: v1::WriteReply) -> Result<Position, OperatorError> {
+    if !reply.faults.is_empty() {
+        return Err(OperatorError::Refused(reply.faults.into_iter().map(Fault::from).collect()));
+    }
+    Ok(position(reply.incarnation, reply.revision))
 }
 
 fn client(channel: Channel) -> IntentClient<Channel> {

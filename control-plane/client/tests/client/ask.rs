@@ -42,6 +42,10 @@ fn stream<T>(items: impl IntoIterator<Item = T>) -> Response<ReceiverStream<Resu
 impl Intent for Part {
     type ReadStream = ReceiverStream<Result<v1::ReadReply, Status>>;
 
+    async fn check(&self, _: Request<v1::WriteRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        Err(Status::unimplemented("not used here"))
+    }
+
     async fn write(&self, request: Request<v1::WriteRequest>) -> Result<Response<v1::WriteReply>, Status> {
         let write = request.into_inner();
         self.intent.writes.lock().unwrap().push((write.client.to_vec(), write.sequence));
