@@ -105,6 +105,21 @@ impl World {
             .unwrap_or_else(|_| panic!("{arguments:?}: {}", String::from_utf8_lossy(&output.stderr)))
     }
 
+    /// Creates a tenant with these options, and returns a key that works at all edges.
+    pub fn tenant(&self, name: &str, options: &[&str]) -> String {
+        let made = self.run(&[&["tenant", "create", name], options].concat());
+        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        let key =
+            self.json(&["key", "create", "--tenant", name, "--json"])["key"].as_str().unwrap().to_owned();
+        for region in 0..self.facts["regions"].as_array().unwrap().len() {
+            // This request does not count towards any limit.
+            eventually("the key opens the edge", Duration::from_secs(5), || {
+                self.post_as(&key, region, "/v1/chat/completions", "{}").status == 400
+            });
+        }
+        key
+    }
+
     pub fn data(&self) -> &std::path::Path {
         self.data.path()
     }

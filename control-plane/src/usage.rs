@@ -184,7 +184,7 @@ mod tests {
     fn malformed_queries_are_refused() {
         let refused = |wire: v1::UsageRequest| query(&wire).unwrap_err().field;
         let ask = v1::UsageRequest { from_hour: 1, to_hour: 2, ..v1::UsageRequest::default() };
-        assert_eq!(refused(v1::UsageRequest { tenant: Some("ACME".to_owned()), ..ask.clone() }), "tenant");
+        assert_eq!(refused(v1::UsageRequest { tenant: Some("a b".to_owned()), ..ask.clone() }), "tenant");
         assert_eq!(refused(v1::UsageRequest { key: Some("k".to_owned()), ..ask.clone() }), "key");
         for by in [0, 99] {
             assert_eq!(refused(v1::UsageRequest { by: vec![by], ..ask.clone() }), "by", "{by}");

@@ -1,7 +1,7 @@
 //! The configuration of an edge: `File` is the file as written, `Config` has been checked.
 
-use crate::network::handover::PATH_BYTES_MAX;
 use crate::network::balancers::{Balancers, Network};
+use crate::network::handover::PATH_BYTES_MAX;
 use crate::request::cors::is_origin;
 use client::VoterAddress;
 use serde::{Deserialize, Serialize};
@@ -242,11 +242,14 @@ impl TryFrom<File> for Config {
         if !(1..=IDLE_SECONDS_MAX).contains(&file.idle_seconds) {
             problems.push(format!("idle_seconds: must be from 1 to {IDLE_SECONDS_MAX}"));
         }
-        for (field, networks) in [("proxy_v2_from", &file.proxy_v2_from), ("forwarded_for_from", &file.forwarded_for_from)] {
+        for (field, networks) in
+            [("proxy_v2_from", &file.proxy_v2_from), ("forwarded_for_from", &file.forwarded_for_from)]
+        {
             if networks.len() > BALANCERS_MAX {
                 problems.push(format!("{field}: must list at most {BALANCERS_MAX} addresses"));
             }
-            for (at, network) in networks.iter().enumerate().filter(|(at, one)| networks[..*at].contains(one)) {
+            for (at, network) in networks.iter().enumerate().filter(|(at, one)| networks[..*at].contains(one))
+            {
                 problems.push(format!("{field}[{at}]: {network} is listed twice"));
             }
         }
@@ -326,7 +329,10 @@ impl TryFrom<File> for Config {
             drain: Duration::from_secs(file.drain_seconds),
             keep_alive: Duration::from_secs(file.keep_alive_seconds),
             idle: Duration::from_secs(file.idle_seconds),
-            balancers: Balancers { proxy_protocol: file.proxy_v2_from, forwarded_for: file.forwarded_for_from },
+            balancers: Balancers {
+                proxy_protocol: file.proxy_v2_from,
+                forwarded_for: file.forwarded_for_from,
+            },
             cors_origins: file.cors_origins,
             handover: file.handover,
             other_edges: file.other_edges,
@@ -487,7 +493,7 @@ mod tests {
             "#,
         )
         .unwrap();
-        file.proxy_v2_from = (0..64).map(|n| IpAddr::from([192, 0, 2, n])).collect();
+        file.proxy_v2_from = (0..64).map(|n| std::net::IpAddr::from([192, 0, 2, n]).into()).collect();
         file.proxy_v2_from.push("::ffff:192.0.2.1".parse().unwrap());
         file.other_edges = (1..=64).map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect();
         file.other_edges.push(file.other_edges[1]);

@@ -40,8 +40,8 @@ mod start;
 mod tables;
 mod usage_log;
 
+pub use config::{BadConfig, Config, File, IDLE_SECONDS, NotBuilt};
 pub use network::balancers::{Balancers, Network};
-pub use config::{IDLE_SECONDS, BadConfig, Config, File, NotBuilt};
 
 pub(crate) use crate::edge::Edge;
 

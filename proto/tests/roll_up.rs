@@ -105,7 +105,7 @@ fn malformed_fields_are_named() {
     assert_eq!(with(|wire| wire.log = vec![1; 15].into()), "log");
     assert_eq!(with(|wire| wire.edge = "e1".to_owned()), "edge");
     assert_eq!(with(|wire| wire.edge.clear()), "edge");
-    assert_eq!(with(|wire| wire.lines[0].tenant = "ACME".to_owned()), "lines[0].tenant");
+    assert_eq!(with(|wire| wire.lines[0].tenant = "a b".to_owned()), "lines[0].tenant");
     assert_eq!(with(|wire| wire.lines[0].key.clear()), "lines[0].key");
     assert_eq!(with(|wire| wire.lines[0].model = "\n".to_owned()), "lines[0].model");
     assert_eq!(with(|wire| wire.lines[0].version = vec![1; 31].into()), "lines[0].version");

@@ -250,7 +250,7 @@ fn missing_and_malformed_fields_are_named() {
     let changes = vec![
         put(None),
         put(Some(Wire::Tenant(v1::Tenant::default()))),
-        put(Some(Wire::Tenant(v1::Tenant { name: "ACME".to_owned(), ..Default::default() }))),
+        put(Some(Wire::Tenant(v1::Tenant { name: "a b".to_owned(), ..Default::default() }))),
         put(Some(Wire::Policy(v1::Policy { name: "p".to_owned(), priority: 99, ..Default::default() }))),
         put(Some(Wire::Key(v1::Key { id: "a".repeat(16), tenant: "acme".to_owned(), ..Default::default() }))),
         put(Some(Wire::Policy(v1::Policy { on_stale: 99, ..policy(None) }))),
@@ -279,7 +279,7 @@ fn missing_and_malformed_fields_are_named() {
             "write: client: must have 16 bytes, not 1",
             "changes[0]: resource: is missing",
             "changes[1]: name: is missing",
-            "changes[2]: name: tenant name \"ACME\" must match [a-z][a-z0-9-]{0,31}",
+            "changes[2]: name: tenant name \"a b\" must match [A-Za-z0-9][A-Za-z0-9._-]{0,63}",
             "changes[3]: priority: unknown enumeration value 99",
             "changes[4]: hash: is missing",
             "changes[5]: on_stale: unknown enumeration value 99",

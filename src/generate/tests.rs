@@ -201,7 +201,7 @@ fn each_optional_setting_can_be_uncommented() {
             switched_on(&control_planes[at], &control_plane::settings()),
         ]
     };
-    assert_eq!(off(0), [10, 2, 3]);
+    assert_eq!(off(0), [12, 2, 3]);
     assert_eq!(off(1), [0, 0, 0]);
 }
 

@@ -289,7 +289,7 @@ until_unix_ms = 1800000000000
     #[test]
     fn every_problem_is_named_with_its_line() {
         let text = "[[tenant]]\nname = \"acme\"\nrpm = 5\n\n[[tenant]]\nname = \"beta\"\nlimits.requests_per_minute = \"many\"\n\n\
-                    [[key]]\ntenant = \"acme\"\n\n[[tenants]]\nname = \"x\"\n\n[[tenant]]\nname = \"ACME\"\n\n\
+                    [[key]]\ntenant = \"acme\"\n\n[[tenants]]\nname = \"x\"\n\n[[tenant]]\nname = \"a b\"\n\n\
                     [model]\nname = \"m\"\n\n[[drain]]\nscope = \"a\"\n[[drain]]\nscope = \"a\"\n";
         let problems = Document::parse(text).unwrap_err();
         let expected = [
@@ -320,7 +320,7 @@ until_unix_ms = 1800000000000
         for (fields, expected) in [
             ("server_name = \"n1\"\n", "missing field `ingress`"),
             ("kind = \"openai\"\nmodels = [\"m\"]\n", "missing field `base_url`"),
-            ("kind = \"vllm\"\n", "unknown variant `vllm`"),
+            ("kind = \"triton\"\n", "unknown variant `triton`"),
             (&format!("{server}ingress = \"127.0.0.1:1\"\n"), "kind openai has no field `ingress`"),
             (
                 "ingress = \"127.0.0.1:1\"\nserver_name = \"n\"\nslots = 1\n",

@@ -194,7 +194,7 @@ mod tests {
         for wrong in ["", "--input 0.15", "--cached-input 1", "--input 1 --output 1 --no-price"] {
             assert_eq!(line(wrong).unwrap_err().exit_code(), 2, "{wrong}");
         }
-        let places = line("--input 0.0001 --output 1").unwrap_err().to_string();
-        assert!(places.contains("'--input <AMOUNT>': at most 3 decimal places"), "{places}");
+        let places = line("--input 0.0000001 --output 1").unwrap_err().to_string();
+        assert!(places.contains("'--input <AMOUNT>': at most 6 decimal places"), "{places}");
     }
 }

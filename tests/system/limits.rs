@@ -22,20 +22,6 @@ fn one_limit_over_three_regions() {
     usage_waits_on_disk_with_the_agents_count(&world);
 }
 
-/// Creates a tenant with these limits, and returns a key for it.
-fn tenant(world: &World, name: &str, limits: &[&str]) -> String {
-    let made = world.run(&[&["tenant", "create", name], limits].concat());
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-    let key = world.json(&["key", "create", "--tenant", name, "--json"])["key"].as_str().unwrap().to_owned();
-    for region in 0..3 {
-        // This request does not count towards any limit.
-        eventually("the key opens the edge", Duration::from_secs(5), || {
-            world.post_as(&key, region, CHAT, "{}").status == 400
-        });
-    }
-    key
-}
-
 fn ask(world: &World, region: usize, key: &str, max_tokens: u32) -> Answer {
     world.post_as(key, region, CHAT, &world.chat("Hello", &format!(r#","max_tokens":{max_tokens}"#)))
 }
@@ -50,10 +36,10 @@ fn own_shares(bucket: u64) -> u64 {
 }
 
 fn a_new_tenant_of_a_young_cluster_has_its_burst_at_once(world: &World) {
-    let key = tenant(world, "0b9f3c1e-7a52-4d0e-9c11-5f6a2d8e4b77", &["--concurrent-requests", "2"]);
+    let key = world.tenant("0b9f3c1e-7a52-4d0e-9c11-5f6a2d8e4b77", &["--concurrent-requests", "2"]);
     assert_eq!([0, 1, 2].map(|region| ask(world, region, &key, 1).status), [200; 3]);
     // Three at once, and the next after twenty seconds.
-    let key = tenant(world, "Acme.com", &["--requests-per-minute", "3", "--regions", "us-east"]);
+    let key = world.tenant("Acme.com", &["--requests-per-minute", "3", "--regions", "us-east"]);
     assert_eq!([0, 1, 2, 0, 1].map(|region| ask(world, region, &key, 1).status), [200, 200, 200, 429, 429]);
 }
 
@@ -61,7 +47,7 @@ fn a_new_tenant_of_a_young_cluster_has_its_burst_at_once(world: &World) {
 const TEN: &[&str] = &["--requests-per-minute", "600", "--burst", "1s"];
 
 fn requests_per_minute_are_counted_over_all_regions(world: &World) {
-    let key = tenant(world, "minute", TEN);
+    let key = world.tenant("minute", TEN);
     let began = Instant::now();
     // All at once, since each request asks the leader, which is far from two of the edges.
     let answers: Vec<Answer> = std::thread::scope(|scope| {
@@ -95,7 +81,7 @@ fn until_used_up(world: &World, key: &str, max_tokens: u32, mut served: impl FnM
 }
 
 fn tokens_per_day_are_counted_over_all_regions(world: &World) {
-    let key = tenant(world, "day", &["--tokens-per-day", "500"]);
+    let key = world.tenant("day", &["--tokens-per-day", "500"]);
     let mut used = 0;
     let refused = until_used_up(world, &key, 40, |answer| {
         used += answer.json()["usage"]["total_tokens"].as_u64().unwrap();
@@ -109,7 +95,7 @@ fn a_monthly_budget_is_used_up_and_not_exceeded(world: &World) {
     // Each completion token costs a thousandth.
     let priced = world.run(&["model", "price", world.model(), "--input", "0", "--output", "1000"]);
     assert!(priced.status.success(), "{}", String::from_utf8_lossy(&priced.stderr));
-    let key = tenant(world, "budget", &["--budget-per-month", "0.05"]);
+    let key = world.tenant("budget", &["--budget-per-month", "0.05"]);
     let mut served = 0;
     let refused = until_used_up(world, &key, 8, |_| served += 1);
     assert_eq!(refused.refusal(), (429, "insufficient_quota".to_owned()));
@@ -125,7 +111,7 @@ fn a_monthly_budget_is_used_up_and_not_exceeded(world: &World) {
 }
 
 fn concurrent_requests_are_counted_over_all_regions(world: &World) {
-    let key = tenant(world, "places", &["--concurrent-requests", "3"]);
+    let key = world.tenant("places", &["--concurrent-requests", "3"]);
     let answers: Vec<Answer> = std::thread::scope(|scope| {
         let long = r#","max_tokens":120,"ignore_eos":true"#;
         let ask = |region: usize| world.post_as(&key, region % 3, CHAT, &world.chat("Hello", long));
@@ -141,7 +127,7 @@ fn concurrent_requests_are_counted_over_all_regions(world: &World) {
 fn near_a_limit_answers_are_capped(world: &World) {
     // Ten at once, then one per second: less than the requests need, however slow the answers are.
     let limits = ["--requests-per-minute", "60", "--burst", "10s", "--near-limit", "50%:cap-output=2"];
-    let key = tenant(world, "near", &limits);
+    let key = world.tenant("near", &limits);
     // On a busy machine, a distant leader may answer too late. SDKs retry twice then.
     let first = (0..3).map(|_| ask(world, 0, &key, 6)).find(|answer| answer.status == 200);
     assert_eq!(first.expect("a new tenant is served").header("rhumb-degraded"), None);
@@ -154,8 +140,8 @@ fn near_a_limit_answers_are_capped(world: &World) {
 const TWELVE: &[&str] = &["--requests-per-minute", "720", "--burst", "10s"];
 
 fn limits_hold_without_a_control_plane(world: &World) {
-    let held = tenant(world, "held", TWELVE);
-    let floor = tenant(world, "floor", &[TWELVE, &["--on-stale", "floor"]].concat());
+    let held = world.tenant("held", TWELVE);
+    let floor = world.tenant("floor", &[TWELVE, &["--on-stale", "floor"]].concat());
     // Each edge has received its share.
     (0..3).for_each(|region| until_served(world, region, &held));
     for region in 1..3 {
@@ -222,7 +208,7 @@ fn records(world: &World, region: usize) -> Vec<Record> {
 fn the_metering_leader_can_die_under_load() {
     // In its own sandbox, since a voter that has just restarted has no credit for the next tests.
     let world = &World::start(THREE);
-    let key = tenant(world, "flood", &["--requests-per-minute", "600", "--burst", "6s"]);
+    let key = world.tenant("flood", &["--requests-per-minute", "600", "--burst", "6s"]);
     let leads =
         |region: &usize| world.voter_metric(*region, "rhumb_control_plane_metering_leader", "") == 1.0;
     let mut leader = None;

@@ -9,6 +9,7 @@ mod drills;
 mod failures;
 mod http2;
 mod intent;
+mod kept_responses;
 mod limits;
 mod load;
 mod refusals;

@@ -80,7 +80,7 @@ pub(crate) mod tests {
 
     pub(crate) fn of(number: u64) -> TallyOf {
         TallyOf {
-            tenant: format!("a{number:031}").parse().unwrap(),
+            tenant: format!("a{number:063}").parse().unwrap(),
             key: KeyId::from_random([3; 10]),
             model: "m".repeat(128).parse().unwrap(),
             version: ModelVersion::from_digest([0xff; 32]),

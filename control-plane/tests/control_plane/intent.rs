@@ -56,7 +56,7 @@ async fn a_repeated_write_gets_the_same_answer() {
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_reads_are_refused() {
     let world = World::start().await;
-    for what in [vec![], vec!["boss"], vec!["tenant", "tenant/UPPER"], vec!["tenant"; 1_001]] {
+    for what in [vec![], vec!["boss"], vec!["tenant", "tenant/a b"], vec!["tenant"; 1_001]] {
         let request = v1::ReadRequest { what: what.iter().map(ToString::to_string).collect() };
         let status = world.operator(0).read(request).await.err().unwrap();
         assert_eq!(status.code(), Code::InvalidArgument, "{status}");
@@ -216,7 +216,7 @@ fn malformed() -> Vec<Invalid> {
         missing(Wire::Deployment(v1::Deployment { engine: None, ..deployment.clone() }), "engine"),
         missing(Wire::Deployment(placed("", 1)), "placements[0].region"),
         missing(Wire::Drain(v1::Drain::default()), "scope"),
-        bad(raw(Wire::Tenant(v1::Tenant { name: "a".repeat(33), ..Default::default() })), "name"),
+        bad(raw(Wire::Tenant(v1::Tenant { name: "a".repeat(65), ..Default::default() })), "name"),
         bad(raw(Wire::Tenant(v1::Tenant { name: text("a\nb"), ..Default::default() })), "name"),
         bad(
             raw(Wire::Tenant(v1::Tenant { name: text("a"), policy: Some(text("B")), ..Default::default() })),

@@ -182,7 +182,7 @@ async fn an_edge_reports_only_its_own_usage_and_a_tenant_can_be_erased() {
     let refused = RolledUp::Refused(RollUpRefusal::OtherEdge("us-east/e1".parse().unwrap()));
     assert_eq!(other.send(0, &stolen).await.unwrap(), refused);
     let mut nameless = v1::RollUpRequest::from(&edge.roll_up(11, 12));
-    nameless.lines[1].tenant = "ACME".to_owned();
+    nameless.lines[1].tenant = "a b".to_owned();
     let reply = edge.voters[0].clone().roll_up(nameless).await.unwrap().into_inner();
     let Ok(RolledUp::Refused(RollUpRefusal::Malformed(what))) = reply.try_into() else {
         panic!("a malformed roll-up was accepted")
@@ -193,7 +193,7 @@ async fn an_edge_reports_only_its_own_usage_and_a_tenant_can_be_erased() {
     assert_eq!(groups.len(), 1);
     assert_eq!((groups[0].sums.unwrap().requests, groups[0].tenant.as_ref()), (5, None));
     assert_eq!(groups[0].key, Some(KeyId::from_random([1; 10]).to_string()));
-    let refused = usage(&world, 0, Some("ACME"), &[]).await.unwrap_err();
+    let refused = usage(&world, 0, Some("a b"), &[]).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
 
     let erase = |tenant: &str| v1::EraseRequest { tenant: tenant.to_owned() };

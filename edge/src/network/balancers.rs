@@ -15,7 +15,7 @@ pub struct Network(IpNet);
 #[error("invalid IP address or network; write it like 10.0.0.9 or 35.191.0.0/16")]
 pub struct BadNetwork;
 
-/// Whom an edge believes about the addresses of clients.
+/// The load balancers that may tell an edge the addresses of its clients.
 #[derive(Debug, Clone, Default)]
 pub struct Balancers {
     /// They must send a PROXY header. It is not accepted from others.
@@ -35,10 +35,16 @@ impl Balancers {
 
     /// The client of a request from `peer`: the last address that no trusted balancer has. Those before it are whatever
     /// the client has claimed. `headers` are the values of `x-forwarded-for`.
-    pub(crate) fn client<'a>(&self, peer: SocketAddr, headers: impl DoubleEndedIterator<Item = &'a [u8]>) -> SocketAddr {
+    pub(crate) fn client<'a>(
+        &self,
+        peer: SocketAddr,
+        headers: impl DoubleEndedIterator<Item = &'a [u8]>,
+    ) -> SocketAddr {
         let mut hops = headers.flat_map(|header| header.split(|byte| *byte == b',')).rev().map(hop);
         let mut client = peer;
-        while self.forwards(client.ip()) && let Some(Some(hop)) = hops.next() {
+        while self.forwards(client.ip())
+            && let Some(Some(hop)) = hops.next()
+        {
             client = hop;
         }
         client
@@ -63,7 +69,9 @@ impl FromStr for Network {
     type Err = BadNetwork;
 
     fn from_str(text: &str) -> Result<Self, BadNetwork> {
-        text.parse::<IpAddr>().map(Self::from).or_else(|_| text.parse().map(|network: IpNet| Self(network.trunc())).map_err(|_| BadNetwork))
+        text.parse::<IpAddr>()
+            .map(Self::from)
+            .or_else(|_| text.parse().map(|network: IpNet| Self(network.trunc())).map_err(|_| BadNetwork))
     }
 }
 
@@ -102,7 +110,8 @@ mod tests {
             ("10.1.2.3:9", &[], "10.1.2.3:9"),
             ("203.0.113.7:9", &["10.0.0.1"], "203.0.113.7:9"),
         ] {
-            let found = balancers.client(peer.parse().unwrap(), headers.iter().map(|header| header.as_bytes()));
+            let found =
+                balancers.client(peer.parse().unwrap(), headers.iter().map(|header| header.as_bytes()));
             assert_eq!(found.to_string(), client, "{headers:?}");
         }
         assert_eq!("10.0.0.0/33".parse::<Network>(), Err(BadNetwork));

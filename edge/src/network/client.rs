@@ -144,7 +144,15 @@ impl Client {
     pub(super) fn find_address(&mut self, balancers: &Balancers) {
         let peer = self.session.client_addr().and_then(|address| address.as_inet().copied());
         self.address = peer.map(|peer| match balancers.forwards(peer.ip()) {
-            true => balancers.client(peer, self.session.req_header().headers.get_all("x-forwarded-for").iter().map(HeaderValue::as_bytes)),
+            true => balancers.client(
+                peer,
+                self.session
+                    .req_header()
+                    .headers
+                    .get_all("x-forwarded-for")
+                    .iter()
+                    .map(HeaderValue::as_bytes),
+            ),
             false => peer,
         });
     }

@@ -66,16 +66,23 @@ async fn read_in_time(mut stream: impl AsyncRead + Unpin) -> Result<Option<Socke
 }
 
 /// Reads the rest of a header of version 1. It has no length, so this goes byte by byte.
-async fn read_text(mut stream: impl AsyncRead + Unpin, header: &mut [u8]) -> Result<Option<SocketAddr>, HeaderError> {
+async fn read_text(
+    mut stream: impl AsyncRead + Unpin,
+    header: &mut [u8],
+) -> Result<Option<SocketAddr>, HeaderError> {
     let mut end = TEXT_BYTES_MIN;
     while header[end - 1] != b'\n' {
-        *header.get_mut(end).ok_or(HeaderError::TooLong)? = stream.read_u8().await.map_err(HeaderError::CutShort)?;
+        *header.get_mut(end).ok_or(HeaderError::TooLong)? =
+            stream.read_u8().await.map_err(HeaderError::CutShort)?;
         end += 1;
     }
-    let header = v1::Header::try_from(&header[..end]).map_err(|error| HeaderError::Malformed(error.into()))?;
+    let header =
+        v1::Header::try_from(&header[..end]).map_err(|error| HeaderError::Malformed(error.into()))?;
     Ok(match header.addresses {
         v1::Addresses::Tcp4(addresses) => Some((addresses.source_address, addresses.source_port).into()),
-        v1::Addresses::Tcp6(addresses) => Some((addresses.source_address.to_canonical(), addresses.source_port).into()),
+        v1::Addresses::Tcp6(addresses) => {
+            Some((addresses.source_address.to_canonical(), addresses.source_port).into())
+        }
         v1::Addresses::Unknown => None,
     })
 }
@@ -148,7 +155,8 @@ mod tests {
         ] {
             let bytes = format!("{header}\r\nGET");
             let mut rest = bytes.as_bytes();
-            assert_eq!(read_now(&mut rest).unwrap(), client.map(|client| client.parse().unwrap()));
+            let stream = &mut rest;
+            assert_eq!(read_now(stream).unwrap(), client.map(|client| client.parse().unwrap()));
             assert_eq!(rest, b"GET");
         }
     }

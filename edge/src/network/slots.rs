@@ -152,21 +152,17 @@ mod tests {
     #[test]
     fn clients_behind_a_load_balancer_are_bounded_separately() {
         let slots = slots();
-        let name = |slot: &mut Slot, of| match of {
-            Owner::Address(address) => slot.name(Owner::Address(address)),
-            Owner::Unnamed => unreachable!(),
-        };
         let mut named = Vec::new();
         loop {
             let mut slot = slots.take(Owner::Unnamed).unwrap();
-            if !name(&mut slot, ONE) {
+            if !slot.name(ONE) {
                 break;
             }
             named.push(slot);
         }
         assert_eq!(named.len(), CONNECTIONS_PER_ADDRESS_MAX);
         let mut slot = slots.take(Owner::Unnamed).unwrap();
-        assert!(name(&mut slot, OTHER), "the balancer's other clients are let in");
+        assert!(slot.name(OTHER), "the balancer's other clients are let in");
         drop((named, slot));
         let taken = lock(&slots.taken);
         assert_eq!((taken.total, taken.unnamed, taken.by_address.len()), (0, 0, 0), "nothing is kept");
@@ -178,7 +174,7 @@ mod tests {
         let slots = slots();
         let mut unnamed = take(&slots, Owner::Unnamed, usize::MAX);
         assert_eq!(unnamed.len(), UNNAMED_MAX);
-        assert!(unnamed[0].name([203, 0, 113, 1].into()));
+        assert!(unnamed[0].name(Owner::Address([203, 0, 113, 1].into())));
         assert!(slots.take(Owner::Unnamed).is_some());
     }
 }

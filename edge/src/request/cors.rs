@@ -6,7 +6,11 @@ use crate::request_record::Record;
 
 /// Adds the headers for the page's origin to the answer. Returns true if the request was only a browser's question
 /// before the real one, and has been answered.
-pub(crate) async fn allow(origins: &[String], client: &mut Client, record: &mut Record<'_>) -> Result<bool, Stop> {
+pub(crate) async fn allow(
+    origins: &[String],
+    client: &mut Client,
+    record: &mut Record<'_>,
+) -> Result<bool, Stop> {
     client.add_header("vary", "origin");
     let origin = client.header("origin").unwrap_or_default();
     let allowed = origins.iter().find(|allowed| *allowed == "*" || allowed.as_bytes() == origin);
@@ -29,6 +33,11 @@ pub(crate) async fn allow(origins: &[String], client: &mut Client, record: &mut 
 
 /// Whether a browser could send this as its `origin`.
 pub(crate) fn is_origin(text: &str) -> bool {
-    let is_host = |host: &str| !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte));
-    text == "*" || text.split_once("://").is_some_and(|(scheme, host)| is_host(scheme) && is_host(host) && text == text.to_lowercase())
+    let is_host = |host: &str| {
+        !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte))
+    };
+    text == "*"
+        || text
+            .split_once("://")
+            .is_some_and(|(scheme, host)| is_host(scheme) && is_host(host) && text == text.to_lowercase())
 }

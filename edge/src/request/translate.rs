@@ -1,4 +1,4 @@
-//! Turns requests of the Responses API and of Anthropic's API into chats, which is all that engines know. From then on,
+//! Turns requests of the Responses API and of Anthropic's API into chats, which is all that engines know. After that,
 //! all that is written to the client is translated back.
 
 use crate::Edge;

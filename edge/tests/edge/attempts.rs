@@ -82,7 +82,7 @@ async fn a_stream_that_cannot_be_resumed_ends_with_an_error() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_engines_refusal_is_passed_on_and_not_retried() {
     let world = World::start().await;
-    let refusal = r#"{"error":{"message":"too long","code":"context_length_exceeded"}}"#;
+    let refusal = r#"{"error":{"message":"no such tool","code":"invalid_value"}}"#;
     world.near.will([Act::Refuse(400, refusal)]);
     let got = world.ask(STREAM).await;
     assert_eq!((got.status, got.body.as_str()), (400, refusal));

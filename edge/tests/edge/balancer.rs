@@ -2,6 +2,7 @@
 
 use crate::access;
 use crate::intent::key;
+use crate::raw;
 use crate::world::{SOON, Scene, World};
 use bytes::Bytes;
 use edge::File;
@@ -161,7 +162,7 @@ async fn a_balancer_without_a_valid_header_is_disconnected_and_counted() {
     let version_3 = [&HEADER[..12], b"\x31", &HEADER[13..]].concat();
     let request = b"GET /v1/models HTTP/1.1\r\nhost: test\r\n\r\n";
     for bytes in [
-        &b"PROXY TCP4 203.0.113.7 192.0.2.1 4660 443\r\n"[..],
+        &b"PROXY TCP4 203.0.113.7 192.0.2.1\r\n"[..],
         request,
         &version_3,
         &too_long,
@@ -188,11 +189,58 @@ async fn a_balancer_without_a_valid_header_is_disconnected_and_counted() {
         .filter_map(|line| line.strip_prefix("rhumb_edge_proxy_headers_refused_total"))
         .collect();
     let expected = [
-        r#"{reason="absent"} 4"#,
+        r#"{reason="absent"} 2"#,
         r#"{reason="cut-short"} 2"#,
         r#"{reason="late"} 1"#,
-        r#"{reason="malformed"} 2"#,
+        r#"{reason="malformed"} 4"#,
         r#"{reason="too-long"} 2"#,
     ];
     assert_eq!(counted, expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_http_balancer_names_the_client_and_is_left_after_its_idle_time() {
+    access::keep();
+    let scene = Scene::set().await;
+    scene.store(&scene.resources());
+    let file = File {
+        forwarded_for_from: vec!["127.0.0.0/8".parse().unwrap()],
+        idle_seconds: 1,
+        ..scene.file(None)
+    };
+    let world = scene.start_as(file).await;
+    let mut connection = raw::Connection::open(world.edge).await.unwrap();
+    let request = format!(
+        "GET /v1/models HTTP/1.1\r\n{}x-forwarded-for: 198.51.100.1, 203.0.113.7\r\n\r\n",
+        raw::fields()
+    );
+    let head = connection.ask(request.as_bytes()).await.unwrap().head;
+    let id = head.lines().find_map(|line| line.strip_prefix("x-request-id: ")).unwrap();
+    assert_eq!(access::client_of(id).await, "203.0.113.7:0");
+    assert!(raw::closes_within(&mut connection.stream, SOON).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_pages_of_listed_origins_are_allowed() {
+    let scene = Scene::set().await;
+    scene.store(&scene.resources());
+    let file = File { cors_origins: vec!["https://app.test".to_owned()], ..scene.file(None) };
+    let world = scene.start_as(file).await;
+    let mut connection = raw::Connection::open(world.edge).await.unwrap();
+    for (method, origin, status, is_allowed) in [
+        ("OPTIONS", "https://app.test", 204, true),
+        // A page must be able to read errors too.
+        ("GET", "https://app.test", 401, true),
+        ("OPTIONS", "https://app.test.example", 405, false),
+    ] {
+        let request = format!(
+            "{method} /v1/models HTTP/1.1\r\nhost: test\r\norigin: {origin}\r\naccess-control-request-method: GET\r\n\r\n"
+        );
+        let answer = connection.ask(request.as_bytes()).await.unwrap();
+        assert_eq!(
+            (answer.status, answer.head.contains("access-control-allow-origin")),
+            (status, is_allowed),
+            "{answer:?}"
+        );
+    }
 }

@@ -94,10 +94,10 @@ async fn a_refusal_after_a_comment_is_an_event_of_the_stream() {
     assert!(failed.body.starts_with(error), "{failed:?}");
     assert!(failed.body.contains(r#""code":"upstream_failed"}}"#), "{failed:?}");
 
-    let refusal = "{\"error\": {\"message\": \"too long\",\n \"code\": \"context_length_exceeded\"}}";
+    let refusal = "{\"error\": {\"message\": \"no such tool\",\n \"code\": \"invalid_value\"}}";
     world.near.will([later(Act::Refuse(400, refusal))]);
     let refused = commented(&world, "anyone", || world.near.go_on()).await;
-    let error = "data: {\"error\":{\"code\":\"context_length_exceeded\",\"message\":\"too long\"}}\n\n";
+    let error = "data: {\"error\":{\"code\":\"invalid_value\",\"message\":\"no such tool\"}}\n\n";
     assert_eq!(refused.body, error);
 
     for got in [failed, refused] {

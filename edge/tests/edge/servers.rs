@@ -257,7 +257,7 @@ async fn a_prompt_costs_what_the_server_counted_for_others_like_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refusal_of_the_request_is_passed_on() {
     let (world, server) = world().await;
-    let refusal = r#"{"error":{"message":"too long","code":"context_length_exceeded"}}"#;
+    let refusal = r#"{"error":{"message":"no such tool","code":"invalid_value"}}"#;
     server.will([Reply::json(400, "", refusal)]);
     let got = world.ask("").await;
     assert_eq!((got.status, got.body.as_str()), (400, refusal));

@@ -106,6 +106,10 @@ struct Between {
 impl Intent for Between {
     type ReadStream = BoxStream<'static, Result<v1::ReadReply, Status>>;
 
+    async fn check(&self, _: Request<v1::WriteRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        Err(Status::unimplemented("not used here"))
+    }
+
     async fn write(&self, request: Request<v1::WriteRequest>) -> Result<Response<v1::WriteReply>, Status> {
         IntentClient::new(self.dialer.channel(&self.voter)).write(request.into_inner()).await
     }

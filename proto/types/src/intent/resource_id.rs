@@ -222,7 +222,7 @@ mod tests {
             assert!(text.starts_with(id.kind().as_str()));
         }
         for bad in
-            ["", "tenant", "tenant/", "tenant/A", "boss/acme", "node/n1", "zone/us-east", "drain/a/b/c"]
+            ["", "tenant", "tenant/", "tenant/-", "boss/acme", "node/n1", "zone/us-east", "drain/a/b/c"]
         {
             assert!(bad.parse::<ResourceId>().is_err(), "{bad}");
         }
