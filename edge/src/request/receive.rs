@@ -26,13 +26,12 @@ pub(crate) enum Target {
 /// Finds the operation. Paths are never normalised: only the exact spelling is accepted, so authorisation and routing
 /// cannot read a path in different ways.
 pub(crate) fn head(client: &mut Client) -> Result<Target, Refusal> {
-    let version =
-        client.header("anthropic-version").map(|version| version == openai::messages::VERSION.as_bytes());
+    let is_served = client.header("anthropic-version").map(openai::messages::is_served);
     let path = client.path();
     // Only the list of models has the same path in both APIs.
-    if path.starts_with("/v1/messages") || version.is_some() && path.starts_with("/v1/models") {
+    if path.starts_with("/v1/messages") || is_served.is_some() && path.starts_with("/v1/models") {
         client.api = Api::Anthropic;
-        if version == Some(false) {
+        if is_served == Some(false) {
             return Err(Refusal::AnthropicVersion);
         }
     }

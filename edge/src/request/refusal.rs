@@ -17,7 +17,7 @@ pub(crate) enum Refusal {
     UnknownPath { path: String },
     #[error("method not allowed; this path accepts {allowed}")]
     WrongMethod { allowed: &'static str },
-    #[error("anthropic-version must be {}", openai::messages::VERSION)]
+    #[error("anthropic-version must be a date, {} or later", openai::messages::OLDEST_VERSION)]
     AnthropicVersion,
     #[error("no API key was provided; send it as `Authorization: Bearer rk_…` or as `x-api-key`")]
     NoKey,

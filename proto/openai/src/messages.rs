@@ -11,8 +11,18 @@ mod request;
 
 pub use request::{Purpose, translate};
 
-/// The only value of the header `anthropic-version` that is in use.
-pub const VERSION: &str = "2023-06-01";
+/// The first value of the header `anthropic-version` with today's events.
+pub const OLDEST_VERSION: &str = "2023-06-01";
+
+/// Whether a value of `anthropic-version` is served. Later versions have only added fields so far, and to refuse
+/// one would lock out each client that updates its SDK.
+pub fn is_served(version: &[u8]) -> bool {
+    let is_like_oldest =
+        |(byte, oldest): (&u8, u8)| *byte == oldest || byte.is_ascii_digit() && oldest != b'-';
+    let is_date = version.len() == OLDEST_VERSION.len()
+        && version.iter().zip(OLDEST_VERSION.bytes()).all(is_like_oldest);
+    is_date && version >= OLDEST_VERSION.as_bytes()
+}
 
 #[cfg(test)]
 mod tests;

@@ -9,6 +9,7 @@ pub struct Model<'a> {
     display_name: &'a str,
     /// RFC 3339.
     created_at: String,
+    lifecycle: &'static str,
 }
 
 /// All models on one page.
@@ -22,7 +23,7 @@ pub struct ModelList<'a> {
 
 impl<'a> Model<'a> {
     pub fn new(id: &'a str, created_at: String) -> Self {
-        Self { id, display_name: id, created_at }
+        Self { id, display_name: id, created_at, lifecycle: "active" }
     }
 }
 

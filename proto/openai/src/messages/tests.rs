@@ -18,6 +18,13 @@ fn events(fields: Value, choices: &[Value]) -> String {
 }
 
 #[test]
+fn each_version_since_the_oldest_is_served() {
+    let versions = ["2023-06-01", "2026-10-21", "2023-01-01", "latest", "2026/10/21", "2026-10-211", ""];
+    let served = versions.map(|version| is_served(version.as_bytes()));
+    assert_eq!(served, [true, true, false, false, false, false, false]);
+}
+
+#[test]
 fn a_conversation_with_tools_images_and_thoughts_becomes_a_chat() {
     let image =
         json!({ "type": "image", "source": { "type": "base64", "media_type": "image/png", "data": "AA" } });
