@@ -30,8 +30,8 @@ test: prepare ## Run the tests, except those for Redis, the export of usage reco
 	fi
 	@$(if $(findstring no-default,$(BUILD)),echo "Not tested: $(LEFT_OUT). To test them too: make test BUILD=")
 
-clients: prepare ## Run the official OpenAI SDKs, curl and h2load against sandboxes
-	tests/clients/run
+clients: prepare ## Run SDKs, frameworks and coding agents against sandboxes, in their newest and oldest versions
+	tests/clients/run --oldest
 
 prepare: ## Install what the build needs (Debian, Ubuntu)
 	@scripts/prepare

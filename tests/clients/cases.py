@@ -1,4 +1,4 @@
-"""Runs the cases of one suite and reports each as a line of JSON. `sdk.mjs` does this itself."""
+"""Runs the cases of one suite and reports each as a line of JSON."""
 
 import json
 import sys

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import OpenAI from "openai";
+import { runCases } from "./cases.mjs";
 import { World, eventually } from "./world.mjs";
 
 const WORLD = new World(process.env.RHUMB_CLIENTS_WORLD);
@@ -159,7 +160,7 @@ CASES.unsupported_response_parameter_is_named = async () => {
   for (const [more, param] of [
     [{ previous_response_id: "resp_1" }, "previous_response_id"],
     [{ background: true }, "background"],
-    [{ tools: [{ type: "web_search" }] }, "tools[0].type"],
+    [{ tools: [{ type: "web_search" }], tool_choice: "required" }, "tool_choice"],
     // The engine does not support it, so the chat refuses it.
     [{ tools: [tool] }, "tools"],
   ]) {
@@ -574,14 +575,4 @@ CASES.closed_stream_frees_the_slot = async () => {
   await eventually("the slot is free", 3, async () => (await WORLD.running()) === 0);
 };
 
-const wanted = process.argv[2] ?? "";
-const report = (line) => process.stdout.write(`${JSON.stringify(line)}\n`);
-for (const [name, holds] of Object.entries(CASES)) {
-  if (!name.includes(wanted)) continue;
-  const began = performance.now();
-  const why = await holds().then(() => null, (error) => error?.stack ?? String(error));
-  report({ case: name, seconds: (performance.now() - began) / 1000, why });
-}
-report({ complete: true });
-// Idle connections would keep the process alive.
-process.exit();
+await runCases(CASES);

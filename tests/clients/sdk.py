@@ -157,7 +157,7 @@ def unsupported_response_parameter_is_named():
     for more, param in [
         ({"previous_response_id": "resp_1"}, "previous_response_id"),
         ({"background": True}, "background"),
-        ({"tools": [{"type": "web_search"}]}, "tools[0].type"),
+        ({"tools": [{"type": "web_search"}], "tool_choice": "required"}, "tool_choice"),
         # The engine does not support it, so the chat refuses it.
         ({"tools": [tool]}, "tools"),
     ]:

@@ -5,6 +5,7 @@ import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -15,9 +16,11 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import gateway
 import install
+import puppet
 import world as worlds
 
 HERE = Path(__file__).resolve().parent
@@ -35,6 +38,8 @@ class Suite:
     command: Callable[[], list[str]]
     # What its sandbox is started with.
     options: list[str] = field(default_factory=lambda: worlds.ONE_REGION)
+    # Whether it needs a model that calls tools.
+    has_puppet: bool = False
     skipped: str | None = None
     # Per case: seconds, and the reason if it failed.
     outcomes: dict[str, tuple[float, str | None]] = field(default_factory=dict)
@@ -59,13 +64,18 @@ class Suite:
             down(data)
 
     def run_in(self, world: worlds.World, command: list[str]) -> None:
-        environment = os.environ | {
+        if self.has_puppet:
+            puppet.prepare(world)
+        # Some clients call their makers. For all but the sandbox, they get a proxy that refuses connections.
+        direct = ",".join(["127.0.0.1", "localhost", *(urlsplit(url).hostname for url in (world.endpoint, world.edge))])
+        proxies = {f"{scheme}_proxy": f"http://127.0.0.1:{NO_PROXY.getsockname()[1]}" for scheme in ("http", "https", "all")}
+        proxies |= {"no_proxy": direct}
+        environment = os.environ | proxies | {name.upper(): value for name, value in proxies.items()} | {
+            "RHUMB_CLIENTS_MODULES": str(install.INTO / "newest/node/node_modules"),
+            "LITELLM_LOCAL_MODEL_COST_MAP": "True",
             "RHUMB_CLIENTS_WORLD": world.data,
             "RHUMB_CLIENTS_GATEWAY": gateway.start(world.endpoint),
             "NODE_EXTRA_CA_CERTS": str(world.authority),
-            # Loopback needs no proxy, even if this machine has one.
-            "NO_PROXY": "*",
-            "no_proxy": "*",
         }
         with tempfile.TemporaryFile("w+") as errors:
             process = subprocess.Popen(
@@ -90,16 +100,25 @@ class Suite:
                 self.failure = f"ended early with {process.returncode}: {errors.read()[-2000:]}"
 
 
-def python(script: str) -> Callable[[], list[str]]:
-    return lambda: [str(install.python_sdk()), str(HERE / script)]
+def python(script: str, versions: str = "newest") -> Callable[[], list[str]]:
+    return lambda: [str(install.python(versions)), str(HERE / script)]
 
 
-def node() -> list[str]:
-    node, modules = install.node_sdk()
-    # An ES module only finds packages in its own folder.
-    for script in ["sdk.mjs", "world.mjs"]:
-        shutil.copy(HERE / script, modules)
-    return [str(node), str(modules / "sdk.mjs")]
+def node(script: str, versions: str = "newest") -> Callable[[], list[str]]:
+    def command():
+        node, modules = install.node(versions)
+        # An ES module only finds packages in its own folder.
+        for name in [script, "cases.mjs", "world.mjs"]:
+            shutil.copy(HERE / name, modules / f"{script}.tmp")
+            os.replace(modules / f"{script}.tmp", modules / name)
+        return [str(node), str(modules / script)]
+
+    return command
+
+
+def with_modules(script: str) -> Callable[[], list[str]]:
+    """For a script in Python that needs packages from npm."""
+    return lambda: install.node("newest") and [sys.executable, str(HERE / script)]
 
 
 def tool(name: str, script: str) -> Callable[[], list[str]]:
@@ -150,20 +169,33 @@ def main() -> int:
     for ended in ENDED_BY:
         signal.signal(ended, lambda number, _: sys.exit(128 + number))
     began = time.monotonic()
-    sdks = [Suite("python", python("sdk.py")), Suite("node", node)]
+    if "--install" in sys.argv:
+        # The run itself reports what cannot be installed.
+        with contextlib.suppress(Exception):
+            install.node("newest")
+        return 0
+    wanted = [word for word in sys.argv[1:] if word != "--oldest"]
+    sdks = [Suite("python", python("sdk.py")), Suite("node", node("sdk.mjs"))]
+    others = [
+        Suite("python", python("frameworks.py"), has_puppet=True),
+        Suite("node", node("frameworks.mjs"), has_puppet=True),
+        Suite("agents", with_modules("agents.py"), has_puppet=True),
+        Suite("front", with_modules("front.py"), has_puppet=True),
+        Suite("schemas", python("conformance.py"), has_puppet=True),
+    ]
+    if "--oldest" in sys.argv:
+        others.append(Suite("old python", python("frameworks.py", "oldest"), has_puppet=True))
+        others.append(Suite("old node", node("frameworks.mjs", "oldest"), has_puppet=True))
     tools = [Suite("curl", tool("curl", "curl.py")), Suite("h2load", tool("h2load", "h2load.py"))]
     tools.append(Suite("chat model", chat_model, ["--regions", "2", "--model", CHAT_MODEL]))
-    wanted = sys.argv[1:]
-    with ThreadPoolExecutor(len(sdks)) as together:
+    with ThreadPoolExecutor(2) as together:
         try:
-            # Not by both suites at once, since Node is part of the Python environment. Each suite reports its own result.
+            # Before the first suite, so that it does not disturb their timing. Each suite reports its own result.
             with contextlib.suppress(Exception):
-                install.node_sdk()
-            for running in [together.submit(suite.run, wanted) for suite in sdks]:
-                running.result()
-            # After the others, so that its load does not disturb their timing.
-            for suite in tools:
-                together.submit(suite.run, wanted).result()
+                install.node("newest")
+            # The tools make load, so each runs alone.
+            for group in [sdks, others, *([suite] for suite in tools)]:
+                list(together.map(lambda suite: suite.run(wanted), group))
         finally:
             # Each suite stops its sandbox when its process has ended, so a second signal must wait.
             for ended in ENDED_BY:
@@ -171,8 +203,9 @@ def main() -> int:
             ENDING.set()
             for process in list(PROCESSES):
                 process.kill()
-    suites = sdks + tools
-    print_table(suites)
+    suites = sdks + tools + others
+    print_table(sdks + tools)
+    print_table(others)
     held, failures = 0, []
     for suite in suites:
         if suite.skipped:
@@ -194,6 +227,9 @@ def main() -> int:
 
 
 ENDING = threading.Event()
+# A port that is taken, and where nothing listens.
+NO_PROXY = socket.socket()
+NO_PROXY.bind(("127.0.0.1", 0))
 # The processes of the running suites.
 PROCESSES: list[subprocess.Popen] = []
 

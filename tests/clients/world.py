@@ -66,11 +66,11 @@ class World:
     def start(self, role: str) -> None:
         self.rhumb("sandbox", "start", role, self.name)
 
-    def until_healthy(self) -> None:
+    def until_healthy(self, nodes: int = 1) -> None:
         eventually("the sandbox is healthy", 30, lambda: self.status()["healthy"])
         # The edge must notice too, and the address for clients must lead to it.
         eventually("the endpoint answers", 10, self.has_answer)
-        serves = lambda: self.metric("rhumb_edge_nodes_serving") == 1
+        serves = lambda: self.metric("rhumb_edge_nodes_serving") == nodes
         eventually("the edge knows a node that serves", 10, serves)
 
     def has_answer(self) -> bool:
