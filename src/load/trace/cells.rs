@@ -2,8 +2,12 @@
 
 use time::{Date, Month, OffsetDateTime, Time, UtcOffset};
 
-/// A whole number, perhaps with separators between thousands or with zeros after the point.
+/// A whole number, perhaps with separators between thousands, with zeros after the point, or with an exponent.
 pub(super) fn count(text: &str) -> Option<u64> {
+    if text.contains(['e', 'E']) {
+        let number: f64 = text.replace(',', ".").parse().ok()?;
+        return number.to_string().parse().ok();
+    }
     let zeros = text.rsplit_once(MARKS).filter(|(_, zeros)| matches!(*zeros, "0" | "00"));
     ungrouped(zeros.map_or(text, |(whole, _)| whole))?.parse().ok()
 }
@@ -97,8 +101,26 @@ fn offset(text: &str) -> Option<UtcOffset> {
         true => text.parse::<i8>().ok(),
         false => None,
     };
-    let (hours, minutes) = rest.split_once(':')?;
+    // Python writes +0100, and PostgreSQL +01.
+    let (hours, minutes) = rest.split_once(':').or_else(|| rest.split_at_checked(2))?;
+    let minutes = if rest.len() == 2 { "00" } else { minutes };
     UtcOffset::from_hms(sign * number(hours)?, sign * number(minutes)?, 0).ok()
 }
 
 const MARKS: [char; 2] = ['.', ','];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exponents_and_short_offsets_keep_their_value() {
+        assert_eq!(
+            ["2.162E+03", "2,162e3", "2.5e0", "-1e3"].map(count),
+            [Some(2162), Some(2162), None, None]
+        );
+        for offset in ["+01:00", "+0100", "+01"] {
+            assert_eq!(moment(&format!("1970-01-01 01:00:02{offset}")), Some(2_000_000), "{offset}");
+        }
+    }
+}
