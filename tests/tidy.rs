@@ -90,7 +90,8 @@ const IMPURE: &[&str] = &[
 ];
 
 /// Files that may contain [`UNCLEAR`] phrases: this one, and texts that are not ours or that a model is trained on.
-const EXEMPT: &[&str] = &["tests/tidy.rs", "LICENSE", "Cargo.lock", "engine/model"];
+const EXEMPT: &[&str] =
+    &["tests/tidy.rs", "LICENSE", "tests/clients/openapi/LICENSE", "Cargo.lock", "engine/model"];
 
 /// Phrases that are hard to understand, and what to write instead.
 const UNCLEAR: &[(&str, &str)] = &[

@@ -120,6 +120,8 @@ fn edges() -> [::edge::File; 2] {
     let topic =
         KafkaFile { brokers: vec!["10.1.0.30:9092".to_owned()], topic: "usage".to_owned(), tls: true };
     (most.usage.kafka, most.usage.dir) = (Some(topic), Some("/usage".into()));
+    most.forwarded_for_from = vec!["10.0.0.0/24".parse().unwrap()];
+    most.cors_origins = vec!["*".to_owned()];
     [least.file(), most]
 }
 

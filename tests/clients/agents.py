@@ -31,10 +31,10 @@ def codex_edits_a_file() -> None:
         (home / ".codex").mkdir()
         (home / ".codex/config.toml").write_text(f"""
             model = "{MODEL}"
-            model_provider = "rhumb"
+            model_provider = "rhumb-edge"
             check_for_update_on_startup = false
             analytics.enabled = false
-            model_providers.rhumb = {{ name = "Rhumb", base_url = "{WORLD.endpoint}", env_key = "RHUMB_KEY" }}
+            model_providers.rhumb-edge = {{ name = "Rhumb", base_url = "{WORLD.endpoint}", env_key = "RHUMB_KEY" }}
         """)
         call = "CALL exec_command " + json.dumps({"cmd": "sed -i s/south/north/ note.txt"})
         # Its own sandbox needs features of the kernel that containers lack.

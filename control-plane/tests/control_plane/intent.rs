@@ -219,7 +219,7 @@ fn malformed() -> Vec<Invalid> {
         bad(raw(Wire::Tenant(v1::Tenant { name: "a".repeat(65), ..Default::default() })), "name"),
         bad(raw(Wire::Tenant(v1::Tenant { name: text("a\nb"), ..Default::default() })), "name"),
         bad(
-            raw(Wire::Tenant(v1::Tenant { name: text("a"), policy: Some(text("B")), ..Default::default() })),
+            raw(Wire::Tenant(v1::Tenant { name: text("a"), policy: Some(text("-")), ..Default::default() })),
             "policy",
         ),
         bad(raw(Wire::Key(v1::Key { hash: vec![1; 31].into(), ..key })), "hash"),
