@@ -13,7 +13,7 @@ from pathlib import Path
 
 from cases import case, run_cases
 from puppet import MODEL
-from world import World
+from world import World, eventually
 
 WORLD = World(os.environ["RHUMB_CLIENTS_WORLD"])
 MODULES = Path(os.environ["RHUMB_CLIENTS_MODULES"])
@@ -30,6 +30,8 @@ def configure_edge(setting: str) -> None:
     lines = [line for line in file.read_text().splitlines() if not line.startswith(setting.split()[0])]
     file.write_text("\n".join([setting, *lines]))
     WORLD.kill("edge")
+    # The sandbox does not start what it still sees running.
+    eventually("the edge is gone", 10, lambda: not any(WORLD.pids("edge")))
     WORLD.start("edge")
     WORLD.until_healthy(nodes=2)
 
