@@ -117,7 +117,8 @@ def status_tells_faults_apart(rig: Rig) -> None:
         engine = rig.engine()
         model, [node] = rig.model(engine)
         engine.control(**settings)
-        assert {rig.ask(model).status for _ in range(2)} <= ({404, 503} if state == "wrong-model" else {503})
+        # As many as open the circuit breaker, if each asks the server once.
+        assert {rig.ask(model).status for _ in range(5)} <= ({404, 503} if state == "wrong-model" else {503})
         rig.until(node, state=state)
         explained = ("route", "explain", "--model", model, "--from", "us-east")
         peers.eventually(f"the route shows {state}", lambda s=state, e=explained: f"{s} (" in rig.attempt(*e).stdout)
