@@ -50,7 +50,7 @@ def python(versions: str) -> Path:
         shutil.rmtree(into, ignore_errors=True)
         run(sys.executable, "-m", "venv", str(into))
         pip = [str(python), "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-        run(*pip, "--only-binary", ":all:", "--no-deps", "--no-compile", "--requirement", str(lock))
+        run(*pip, "--only-binary", ":all:", "--require-hashes", "--no-deps", "--no-compile", "--requirement", str(lock))
         shutil.copy(lock, stamp)
     return python
 
