@@ -40,6 +40,9 @@ pub fn day(days: u32) -> String {
 
 /// `2026-11-20T15`, from hours since 1970, in UTC.
 pub fn hour(hours: u32) -> String {
+    // A period that begins in the last month of 9999 ends after the last hour that can be written.
+    const LAST: u32 = 2_932_897 * HOURS_A_DAY - 1;
+    let hours = hours.min(LAST);
     format!("{}T{:02}", day(hours / HOURS_A_DAY), hours % HOURS_A_DAY)
 }
 

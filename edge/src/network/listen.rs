@@ -69,7 +69,7 @@ impl<A: Answer> Listener<A> {
             let is_balancer = self.balancers.sends_proxy_header(from.ip());
             let owner = if is_balancer { Owner::Unnamed } else { self.owner(from.ip()) };
             let Some(mut slot) = self.slots.take(owner) else {
-                self.metrics.connections_refused.inc();
+                self.refuse(from.ip());
                 continue;
             };
             // Removes the socket from this thread's runtime, so that another one can take it.
@@ -113,10 +113,23 @@ impl<A: Answer> Listener<A> {
             }
         };
         if !slot.name(self.owner(client.ip())) {
-            self.metrics.connections_refused.inc();
+            self.refuse(client.ip());
             return None;
         }
         Some(client)
+    }
+
+    /// The client only sees a reset, like that of a broken network, so the first one is logged.
+    fn refuse(&self, from: IpAddr) {
+        let refused = &self.metrics.connections_refused;
+        if refused.get() == 0 {
+            tracing::warn!(
+                %from,
+                "refusing connections: this address or the edge has as many as it may. If it is a load balancer, \
+                 name it in the configuration. Further ones are only counted, in rhumb_edge_connections_refused_total"
+            );
+        }
+        refused.inc();
     }
 
     /// Returns `None` if the connection broke before its first request.

@@ -164,7 +164,12 @@ fn at_field(path: &str, error: &serde_json::Error) -> BadRequest {
         return BadRequest::Missing { param };
     }
     let param = if path.is_empty() { "body".to_owned() } else { path.to_owned() };
-    BadRequest::WrongType { param, reason: reason.chars().take(REASON_MAX).collect() }
+    let largest = [("expected u32", u64::from(u32::MAX)), ("expected u64", u64::MAX)];
+    let reason = match largest.into_iter().find(|(expected, _)| reason.ends_with(expected)) {
+        Some((_, largest)) => format!("must be a whole number from 0 to {largest}"),
+        None => reason.chars().take(REASON_MAX).collect(),
+    };
+    BadRequest::WrongType { param, reason }
 }
 
 /// serde quotes the wrong value, which may be megabytes long.

@@ -83,7 +83,7 @@ fn all_of<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(mut list: A) -> Result<Ve
     let mut all = Vec::new();
     while let Some(one) = list.next_element()? {
         if all.len() == LIST_MAX {
-            return Err(de::Error::invalid_length(LIST_MAX + 1, &"a shorter list"));
+            return Err(de::Error::custom(format_args!("must have at most {LIST_MAX} items")));
         }
         all.push(one);
     }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::num::{IntErrorKind, ParseIntError};
 use std::str::FromStr;
 
 /// How an edge enforces a limit when its lease on quota has expired, because it has not reached the quota allocator for
@@ -70,6 +71,8 @@ pub enum BadNearLimit {
     NoMaxTokens,
     #[error("action lower-class has no `max_tokens`")]
     MaxTokens,
+    #[error("the number is too large")]
+    TooLarge,
 }
 
 impl TryFrom<NearLimitFields> for NearLimit {
@@ -112,12 +115,16 @@ impl FromStr for NearLimit {
 
     fn from_str(text: &str) -> Result<Self, BadNearLimit> {
         let (percent, action) = text.split_once("%:").ok_or(BadNearLimit::Shape)?;
-        let from_percent = percent.parse().map_err(|_| BadNearLimit::Shape)?;
+        let bad = |error: ParseIntError| match error.kind() {
+            IntErrorKind::PosOverflow => BadNearLimit::TooLarge,
+            _ => BadNearLimit::Shape,
+        };
+        let from_percent = percent.parse().map_err(bad)?;
         let action = match action.split_once('=') {
             None if action == "lower-class" => NearAction::LowerClass,
             None if action == "cap-output" => return Err(BadNearLimit::NoMaxTokens),
             Some(("cap-output", tokens)) => {
-                NearAction::CapOutput { max_tokens: tokens.parse().map_err(|_| BadNearLimit::Shape)? }
+                NearAction::CapOutput { max_tokens: tokens.parse().map_err(bad)? }
             }
             _ => return Err(BadNearLimit::Shape),
         };
@@ -193,8 +200,11 @@ mod tests {
         for bad in ["", "80", "80%", "80:lower-class", "-1%:lower-class", "8.5%:lower-class", "80%:lower"] {
             assert_eq!(bad.parse::<NearLimit>(), Err(BadNearLimit::Shape), "{bad}");
         }
-        for bad in ["256%:lower-class", "80%:cap-output=", "80%:cap-output=-1", "80%:cap-output=4294967296"] {
+        for bad in ["80%:cap-output=", "80%:cap-output=-1"] {
             assert_eq!(bad.parse::<NearLimit>(), Err(BadNearLimit::Shape), "{bad}");
+        }
+        for bad in ["256%:lower-class", "80%:cap-output=4294967296"] {
+            assert_eq!(bad.parse::<NearLimit>(), Err(BadNearLimit::TooLarge), "{bad}");
         }
         assert_eq!("80%:cap-output".parse::<NearLimit>(), Err(BadNearLimit::NoMaxTokens));
     }
