@@ -6,7 +6,7 @@ use crate::interest::{Interest, Timeouts};
 use crate::last_good::{LastGood, Trial};
 use crate::load::load;
 use crate::restored::keep_rights;
-use crate::save::{Current, Saver};
+use crate::save::{Current, Saver, patience};
 use crate::snapshot::{Changed, Snapshot};
 use crate::validate::{Accepted, Refusal, Remedy, Validator};
 use crate::voter_list::VoterList;
@@ -264,13 +264,13 @@ where
     /// follow.
     fn accept(&mut self, validator: &mut Validator, update: v1::Update) -> Result<Option<Revision>, Refusal> {
         let mut current = self.current.lock();
-        let is_changed = match validator.accept(current.as_ref(), update)? {
+        let save = match validator.accept(current.as_ref(), update)? {
             Accepted::Part => return Ok(None),
             Accepted::Unchanged(revision) => {
                 if let Some(snapshot) = current.as_mut() {
                     snapshot.position.revision = revision;
                 }
-                false
+                None
             }
             Accepted::Snapshot(mut snapshot) => {
                 if let (Some(has), Some(restore)) = (current.as_ref(), &validator.restore) {
@@ -284,7 +284,7 @@ where
                 }
                 offer(&mut self.consumer, &snapshot, Changed::Whole).map_err(Refusal::Consumer)?;
                 *current = Some(snapshot);
-                true
+                Some(Duration::ZERO)
             }
             Accepted::Changes(changes) => {
                 let snapshot = current.as_mut().expect("the validator accepts changes only to a snapshot");
@@ -293,13 +293,13 @@ where
                     snapshot.undo(undo);
                     return Err(Refusal::Consumer(refused));
                 }
-                !changes.events.is_empty()
+                (!changes.events.is_empty()).then(|| patience(snapshot, &undo))
             }
         };
         let position = current.as_ref().map(Snapshot::position);
         drop(current);
-        if is_changed {
-            self.current.changed();
+        if let Some(patience) = save {
+            self.current.save_within(patience);
         }
         self.refusals = 0;
         self.state.send_if_modified(|state| {

@@ -12,6 +12,15 @@ pub(crate) fn is_right(kind: Kind) -> bool {
     matches!(kind, Kind::Policy | Kind::Tenant | Kind::Key)
 }
 
+/// Whether a change can take a right back. A new key or tenant and other limits cannot; `None` is an absent resource.
+pub(crate) fn may_restrict(before: Option<&Resource>, after: Option<&Resource>) -> bool {
+    match (before, after) {
+        (None, Some(new)) => !is_right(new.id().kind()),
+        (Some(Resource::Tenant(before)), Some(Resource::Tenant(after))) => before.policy != after.policy,
+        _ => true,
+    }
+}
+
 /// The part of the newest rights that is the same in an older table, and refers to nothing outside of that part.
 ///
 /// `newest` is in the order of ids, in which each resource comes after those that it refers to.

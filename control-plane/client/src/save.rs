@@ -1,9 +1,10 @@
 //! Saves the snapshot in use to disk, in the background: the newest one at most once a second, and one that proved
-//! itself as the last resort.
+//! itself as the last resort. Each write is a whole snapshot, so changes that take no right back are gathered for longer
+//! in a large one.
 
 use crate::interest::Timeouts;
 use crate::last_good::{LastGood, Trial};
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Snapshot, Undo};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,6 +14,7 @@ use tokio::time::{Instant, sleep_until};
 /// The snapshot in use, shared by the follower and its saver.
 pub(crate) struct Current {
     snapshot: Arc<Mutex<Option<Snapshot>>>,
+    due: Due,
     changed: watch::Sender<()>,
 }
 
@@ -20,14 +22,31 @@ pub(crate) struct Saver {
     interest: &'static str,
     last_good: LastGood,
     snapshot: Arc<Mutex<Option<Snapshot>>>,
+    due: Due,
     changed: watch::Receiver<()>,
     trial: Option<Trial>,
     timeouts: Timeouts,
 }
 
+/// When to write the changes that the saver has not heard of yet.
+type Due = Arc<Mutex<Option<Instant>>>;
+
+/// How long the changes that were just applied may stay off the disk. If they take no right back, a second for each
+/// thousand resources, so that the rate of writing does not grow with their number. After a crash, voters send them again.
+pub(crate) fn patience(snapshot: &Snapshot, applied: &Undo) -> Duration {
+    if snapshot.may_restrict(applied) {
+        return Duration::ZERO;
+    }
+    Duration::from_secs(snapshot.resources.len() as u64 / 1_000).min(PATIENCE_MAX)
+}
+
 impl Current {
     pub(crate) fn new(snapshot: Option<Snapshot>) -> Self {
-        Self { snapshot: Arc::new(Mutex::new(snapshot)), changed: watch::Sender::new(()) }
+        Self {
+            snapshot: Arc::new(Mutex::new(snapshot)),
+            due: Due::default(),
+            changed: watch::Sender::new(()),
+        }
     }
 
     /// Held while one update is applied; never across an await.
@@ -37,7 +56,9 @@ impl Current {
     }
 
     /// Tells the saver that the snapshot has changed.
-    pub(crate) fn changed(&self) {
+    pub(crate) fn save_within(&self, patience: Duration) {
+        let mut due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
+        *due = due.iter().copied().chain([Instant::now() + patience]).min();
         self.changed.send_replace(());
     }
 }
@@ -51,7 +72,7 @@ impl Saver {
         timeouts: Timeouts,
     ) -> Self {
         let (snapshot, changed) = (current.snapshot.clone(), current.changed.subscribe());
-        Self { interest, last_good, snapshot, changed, trial, timeouts }
+        Self { interest, last_good, snapshot, due: current.due.clone(), changed, trial, timeouts }
     }
 
     /// Runs until the follower is dropped and its last snapshot is written.
@@ -60,7 +81,9 @@ impl Saver {
     /// bring revoked keys back at a start days later.
     pub(crate) async fn run(mut self) {
         let start = Instant::now();
-        let (mut is_dirty, mut is_copied, mut is_golden) = (false, false, false);
+        let (mut is_copied, mut is_golden) = (false, false);
+        // Set while a change is not on disk.
+        let mut due: Option<Instant> = None;
         let (mut write_at, mut copy_at) = (start, start + self.timeouts.copy);
         let mut golden_at = start + self.timeouts.golden;
         let mut passed_at = start + self.timeouts.trial;
@@ -69,18 +92,22 @@ impl Saver {
             tokio::select! {
                 changed = self.changed.changed() => match changed {
                     Ok(()) => {
-                        (is_dirty, is_copied, is_golden) = (true, false, false);
+                        let asked = self.due.lock().unwrap_or_else(PoisonError::into_inner).take();
+                        due = due.into_iter().chain(asked).min();
+                        (is_copied, is_golden) = (false, false);
                         copy_at = Instant::now() + self.timeouts.copy;
                         golden_at = Instant::now() + self.timeouts.golden;
                     }
                     Err(_) => break,
                 },
-                () = sleep_until(write_at), if is_dirty => {
-                    is_dirty = !self.write(LastGood::store).await;
-                    pause = if is_dirty { (pause * 2).min(PAUSE_MAX) } else { self.timeouts.write };
+                () = sleep_until(write_at.max(due.unwrap_or(start))), if due.is_some() => {
+                    if self.write(LastGood::store).await {
+                        due = None;
+                    }
+                    pause = if due.is_some() { (pause * 2).min(PAUSE_MAX) } else { self.timeouts.write };
                     write_at = Instant::now() + pause;
                 }
-                () = sleep_until(copy_at), if !is_copied && !is_dirty => {
+                () = sleep_until(copy_at), if !is_copied && due.is_none() => {
                     is_copied = self.write(LastGood::store_copy).await;
                     copy_at = Instant::now() + self.timeouts.copy;
                 }
@@ -94,7 +121,7 @@ impl Saver {
                 }
             }
         }
-        if is_dirty {
+        if due.is_some() {
             self.write(LastGood::store).await;
         }
         // A regular shutdown does not count as a crash.
@@ -133,3 +160,48 @@ impl Saver {
 
 /// The longest wait between two attempts to write.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+const PATIENCE_MAX: Duration = Duration::from_secs(60);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::snapshot::Changes;
+    use types::UnixMs;
+    use types::intent::{Event, Limits, Position, Resource, Revision, Stored, Tenant};
+
+    fn stored(tenant: Tenant) -> Stored {
+        Stored { resource: Resource::Tenant(tenant), revision: Revision(1), created_unix_ms: UnixMs(1) }
+    }
+
+    fn tenant(number: u32) -> Tenant {
+        Tenant::named(format!("t{number}").parse().unwrap())
+    }
+
+    #[test]
+    fn in_a_large_snapshot_only_what_takes_rights_back_is_due_at_once() {
+        let tenants = (0..20_000).map(|number| stored(tenant(number)));
+        let mut snapshot = Snapshot::new(Position::default(), Revision(0), tenants);
+        let put = |tenant| Event::Put(Arc::new(stored(tenant)));
+        let limits = Limits { requests_per_minute: Some(5), ..Limits::NONE }.into();
+        let delete = Event::Delete(Resource::Tenant(tenant(2)).id());
+        for (events, seconds) in [
+            (vec![put(tenant(20_000))], 20),
+            (vec![put(Tenant { limits, ..tenant(1) })], 20),
+            (vec![put(Tenant { policy: Some("eu-only".parse().unwrap()), ..tenant(1) })], 0),
+            (vec![put(tenant(20_001)), delete], 0),
+        ] {
+            let changes = Changes { revision: Revision(2), events, expects_shrink: false };
+            let applied = snapshot.apply(&changes);
+            assert_eq!(patience(&snapshot, &applied).as_secs(), seconds, "{changes:?}");
+        }
+    }
+
+    #[test]
+    fn a_change_that_can_wait_does_not_delay_one_that_cannot() {
+        let current = Current::new(None);
+        for seconds in [60, 0, 60] {
+            current.save_within(Duration::from_secs(seconds));
+        }
+        assert!(current.due.lock().unwrap().is_some_and(|due| due <= Instant::now()));
+    }
+}

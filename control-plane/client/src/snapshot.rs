@@ -1,6 +1,7 @@
 //! A consistent snapshot of the intent: all resources of some kinds at one position of the log.
 
 use crate::resources::Resources;
+use crate::rights;
 use std::sync::Arc;
 use types::intent::{Event, Kind, Position, ResourceId, Revision, Stored};
 
@@ -79,6 +80,14 @@ impl Snapshot {
             self.shrink_revision = changes.revision;
         }
         Undo { position, shrink_revision, before }
+    }
+
+    /// Whether the changes that were just applied can take a right back.
+    pub(crate) fn may_restrict(&self, undo: &Undo) -> bool {
+        undo.before.iter().any(|(id, before)| {
+            let [before, after] = [before.as_ref(), self.get(id)].map(|it| it.map(|stored| &stored.resource));
+            rights::may_restrict(before, after)
+        })
     }
 
     pub(crate) fn undo(&mut self, undo: Undo) {
