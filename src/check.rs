@@ -1,10 +1,14 @@
-//! `rhumb check`: finds everything that would keep a role from starting, without starting it. It also finds
-//! certificates that peers or clients would refuse. A role starts with them.
+//! `rhumb check`: finds everything that would keep a role from working, without starting it: in its file, in its
+//! [`certificates`], and on its [`host`].
 
 mod certificates;
+mod host;
 
 use crate::failure;
+use crate::host::layout::Configured;
+use crate::host::units;
 use crate::role::configuration;
+use identity::Role;
 use std::path::Path;
 use time::OffsetDateTime;
 
@@ -22,7 +26,24 @@ impl Findings {
     }
 }
 
-pub fn edge(path: &Path) -> Findings {
+pub fn role(path: &Path, role: Role) -> Findings {
+    match role {
+        Role::ControlPlane => control_plane(path),
+        Role::Edge => edge(path),
+        Role::RegionAgent | Role::Operator => region_agent(path),
+    }
+}
+
+/// Fails unless the role runs and is ready. An agent without anything to run counts as ready.
+#[tokio::main(flavor = "current_thread")]
+pub async fn ready(path: &Path, role: Role) -> anyhow::Result<()> {
+    match units::waits_for(Configured::read(path, role)?.admin).await.filter(|why| !units::is_idle(why)) {
+        Some(why) => anyhow::bail!("the {role} is not ready: {why}"),
+        None => Ok(()),
+    }
+}
+
+fn edge(path: &Path) -> Findings {
     let mut findings = Findings::of(prepare_edge(path).err().unwrap_or_default());
     // Only a valid file says where the certificates are.
     if let Ok(config) = configuration::read::<edge::File, edge::Config>(path, "edge") {
@@ -32,6 +53,17 @@ pub fn edge(path: &Path) -> Findings {
         if let Some(tls) = &config.tls {
             findings.check_public(&tls.certificate, now);
         }
+        let ports = [("listen", config.listen), ("tls.listen", config.tls.map(|tls| tls.listen))];
+        findings.check_ports(
+            "rhumb_edge_",
+            config.admin,
+            ports.into_iter().filter_map(|(field, at)| Some((field, at?))),
+        );
+        findings.check_writable([
+            ("identity", &config.identity),
+            ("data", &config.data),
+            ("usage.dir", &config.usage_dir),
+        ]);
     }
     findings
 }
@@ -43,7 +75,7 @@ pub fn prepare_edge(path: &Path) -> Result<edge::Prepared, Vec<String>> {
     edge::prepare(config).map_err(|problems| problems.into_iter().map(sentence).collect())
 }
 
-pub fn control_plane(path: &Path) -> Findings {
+fn control_plane(path: &Path) -> Findings {
     let mut findings = Findings::of(prepare_control_plane(path).err().unwrap_or_default());
     let config = configuration::read::<control_plane::File, control_plane::Config>(path, "control-plane");
     if let Ok(config) = config {
@@ -52,6 +84,9 @@ pub fn control_plane(path: &Path) -> Findings {
         if let Some(authority) = &config.authority {
             findings.check_authority(authority, &config.identity, now);
         }
+        findings.check_ports("rhumb_control_plane_", config.admin, [("listen", config.listen)]);
+        findings.check_writable([("identity", &config.identity), ("data", &config.data)]);
+        findings.check_voter_data(&config);
     }
     findings
 }
@@ -64,7 +99,7 @@ pub fn prepare_control_plane(path: &Path) -> Result<control_plane::Prepared, Vec
 }
 
 /// Which engines an agent runs is not in its file.
-pub fn region_agent(path: &Path) -> Findings {
+fn region_agent(path: &Path) -> Findings {
     let config: region_agent::Config =
         match configuration::read::<region_agent::File, _>(path, "region-agent") {
             Ok(config) => config,
@@ -73,6 +108,13 @@ pub fn region_agent(path: &Path) -> Findings {
     let problem = region_agent::load_identity(&config).err().map(sentence);
     let mut findings = Findings::of(problem.into_iter().collect());
     findings.check_identity(&config.identity, OffsetDateTime::now_utc());
+    findings.check_ports("rhumb_agent_", config.admin, [("ingress", config.ingress)]);
+    findings.check_writable([("identity", &config.identity), ("data", &config.data), ("logs", &config.logs)]);
+    if config.program.is_absolute()
+        && nix::unistd::access(&config.program, nix::unistd::AccessFlags::X_OK).is_err()
+    {
+        findings.problems.push(format!("program: cannot run {}", config.program.display()));
+    }
     findings
 }
 

@@ -2,6 +2,8 @@
 
 use crate::check::Findings;
 use crate::operator;
+use crate::operator::cluster::Cluster;
+use crate::operator::context::ContextOptions;
 use crate::options::{DATA_DEFAULT, Output};
 use crate::sandbox::claim::Subnet;
 use crate::sandbox::layout::{self, Instance, Regions};
@@ -10,23 +12,25 @@ use crate::sandbox::logs::Writer;
 use crate::sandbox::paths::Paths;
 use crate::sandbox::up::{Audience, Options};
 use crate::sandbox::{self, existing, known_region};
-use crate::say::{say, without_secrets};
+use crate::say::{say, without_long_words, without_secrets};
 use crate::version::VERSION;
-use crate::{check, duration, explain, generate, load, model, role, stdout};
+use crate::{check, doctor, duration, explain, generate, host, load, model, role, stdout};
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 use engine::{PREFILL_CHUNK_MAX, QUEUE_MAX, SLOTS_MAX, THREADS_MAX};
+use identity::Role;
 use models::Found;
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
-use types::{ModelName, ModelVersion, RegionName, ReplicaId};
+use types::{ModelName, ModelVersion, NodeName, RegionName, ReplicaId};
 
 /// One OpenAI-compatible endpoint in front of LLM engines in many regions.
 ///
-/// Start with `rhumb up`: it runs a whole system on this machine and prints a request to try.
+/// Start with `rhumb up`: it runs a whole system on this machine and prints a request to try. On servers, start with
+/// `rhumb init`.
 #[derive(Debug, Parser)]
 #[command(version = VERSION, max_term_width = 100)]
 pub struct Cli {
@@ -42,17 +46,34 @@ enum Command {
     Down(Data),
     /// Show the health of the sandbox or of a cluster; exits with 1 unless all is healthy
     Status(operator::status::Status),
-    /// Print the log of a role in the sandbox
+    /// Make a new cluster, with this host as its first, and print the commands for the next ones
+    Init(Box<host::init::Init>),
+    /// Print the command with which a host joins the cluster
+    Invite(operator::invite::Invite),
+    /// Make this host a part of a cluster, and start its roles
+    Join(host::join::Join),
+    /// Take this host out of its cluster, and delete its files
+    Leave(host::leave::Leave),
+    /// Get an operator's credentials for a cluster
+    Login(operator::login::Login),
+    /// Look at this host and the cluster, and say what is wrong and what to do; exits with 1 if there is a fault
+    Doctor(doctor::Doctor),
+    /// Install another version on one host after another; a host goes back if its roles do not become ready
+    Upgrade(operator::upgrade::Upgrade),
+    /// Print the log of a role: of the sandbox, or the last lines in a cluster
     Logs {
         /// `engine` prints the logs of all engines in the region
         role: RoleName,
-        /// Region of the sandbox
+        /// Region of the role
         region: RegionName,
+        /// Only this host of a cluster
+        #[arg(long, value_name = "NAME")]
+        host: Option<NodeName>,
         /// Keep printing new lines until Ctrl-C
         #[arg(long, short)]
         follow: bool,
         #[command(flatten)]
-        data: Data,
+        at: ContextOptions,
     },
     /// Inspect the sandbox, restart dead processes, break network links
     #[command(subcommand)]
@@ -73,6 +94,24 @@ enum Command {
     /// List regions, drain and undrain them
     #[command(subcommand)]
     Region(operator::region::Region),
+    /// List hosts, take them out, let them come back
+    #[command(subcommand)]
+    Host(operator::hosts::Host),
+    /// List and withdraw the tokens of hosts and operators
+    #[command(subcommand)]
+    Token(operator::invite::Tokens),
+    /// Invite, list and remove operators, and set their levels
+    #[command(subcommand)]
+    Operator(operator::operators::Operators),
+    /// Require and give the approval of a second operator
+    #[command(subcommand)]
+    Approval(operator::approval::Approval),
+    /// Show, export and verify who changed what
+    #[command(subcommand)]
+    Audit(operator::audit::Audit),
+    /// Revoke certificates, replace their authority
+    #[command(subcommand)]
+    Certificate(operator::certificate::Certificate),
     /// Change the control plane itself
     #[command(subcommand)]
     Cluster(operator::cluster_version::Cluster),
@@ -125,6 +164,9 @@ enum Command {
         /// The role that the file configures
         #[arg(long, value_name = "ROLE")]
         role: ConfiguredRole,
+        /// Instead, check that the role runs and is ready
+        #[arg(long)]
+        ready: bool,
     },
     /// Print a completion script for a shell
     ///
@@ -286,11 +328,12 @@ impl Cli {
     pub fn read() -> Self {
         Self::try_parse().unwrap_or_else(|error| {
             let text = error.render().to_string();
+            let shown = without_long_words(&without_secrets(&text));
             // The usual way has colours, but repeats everything.
-            if without_secrets(&text) == text {
+            if shown == text {
                 error.exit();
             }
-            say!("{}", text.trim_end());
+            say!("{}", shown.trim_end());
             std::process::exit(error.exit_code())
         })
     }
@@ -300,11 +343,33 @@ impl Cli {
             Command::Up(up) => return up.run(),
             Command::Down(data) => sandbox::down::run(&data.paths()?)?,
             Command::Status(status) => return status.run(),
-            Command::Logs { role, region, follow, data } => {
-                let paths = data.paths()?;
-                let region = known_region(&paths, region)?;
-                sandbox::logs::show(&paths, role.writer(), &region, follow)?;
-            }
+            Command::Init(init) => init.run()?,
+            Command::Invite(invite) => invite.run()?,
+            Command::Join(join) => join.run()?,
+            Command::Leave(leave) => leave.run()?,
+            Command::Login(login) => login.run()?,
+            Command::Doctor(doctor) => return doctor.run(),
+            Command::Upgrade(upgrade) => upgrade.run()?,
+            Command::Host(host) => host.run()?,
+            Command::Token(token) => token.run()?,
+            Command::Operator(operator) => operator.run()?,
+            Command::Approval(approval) => approval.run()?,
+            Command::Audit(audit) => audit.run()?,
+            Command::Certificate(certificate) => certificate.run()?,
+            Command::Logs { role, region, host, follow, at } => match at.named() {
+                Some(file) => {
+                    let source = operator::logs::Source {
+                        role: role.of_certificate(),
+                        region: &region,
+                        host: host.as_ref(),
+                    };
+                    operator::logs::show(&Cluster::of_context(&file)?, &source, follow)?;
+                }
+                None => {
+                    let paths = at.sandbox()?;
+                    sandbox::logs::show(&paths, role.writer(), &known_region(&paths, region)?, follow)?;
+                }
+            },
             Command::Sandbox(Sandbox::Ps { data, output }) => sandbox::ps::run(&data.paths()?, output.json)?,
             Command::Sandbox(Sandbox::Start { role, region, data }) => start(role, region, &data)?,
             Command::Sandbox(Sandbox::Watch { interval, data, output }) => {
@@ -334,7 +399,8 @@ impl Cli {
             Command::RegionAgent(config) => role::region_agent(&config.path)?,
             Command::Engine(engine) => role::engine(engine.config()?)?,
             Command::Config(config) => config.run()?,
-            Command::Check { config, role } => return check(&config, role),
+            Command::Check { config, role, ready: true } => check::ready(&config.path, role.into())?,
+            Command::Check { config, role, ready: false } => return check(&config, role),
             Command::Completion { shell } => {
                 let mut script = Vec::new();
                 clap_complete::generate(shell, &mut Self::command(), "rhumb", &mut script);
@@ -383,11 +449,7 @@ fn start(role: RoleName, region: RegionName, data: &Data) -> anyhow::Result<()> 
 }
 
 fn check(config: &Config, role: ConfiguredRole) -> anyhow::Result<ExitCode> {
-    let Findings { problems, warnings } = match role {
-        ConfiguredRole::ControlPlane => check::control_plane(&config.path),
-        ConfiguredRole::Edge => check::edge(&config.path),
-        ConfiguredRole::RegionAgent => check::region_agent(&config.path),
-    };
+    let Findings { problems, warnings } = check::role(&config.path, role.into());
     let file = config.path.display();
     for warning in warnings {
         say!("warning: {warning}");
@@ -437,7 +499,26 @@ fn number(min: usize, max: usize) -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(min as u64..=max as u64)
 }
 
+impl From<ConfiguredRole> for Role {
+    fn from(role: ConfiguredRole) -> Self {
+        match role {
+            ConfiguredRole::ControlPlane => Self::ControlPlane,
+            ConfiguredRole::Edge => Self::Edge,
+            ConfiguredRole::RegionAgent => Self::RegionAgent,
+        }
+    }
+}
+
 impl RoleName {
+    fn of_certificate(self) -> Option<Role> {
+        match self {
+            Self::ControlPlane => Some(Role::ControlPlane),
+            Self::Edge => Some(Role::Edge),
+            Self::RegionAgent => Some(Role::RegionAgent),
+            Self::Engine => None,
+        }
+    }
+
     fn started_by_up(self) -> Option<layout::Role> {
         match self {
             Self::ControlPlane => Some(layout::Role::ControlPlane),

@@ -1,18 +1,22 @@
 //! `rhumb route explain` and `rhumb request explain`: why an edge chooses a node, and what happened to a request.
 //!
-//! Both ask the admin addresses of edges: those of the sandbox, or those given with `--edge`.
+//! Both read pages of edges: through the voters of a cluster, or at the admin addresses of the sandbox or of `--edge`.
 
+use crate::operator::cluster::{Cluster, explained};
+use crate::operator::context::ContextOptions;
 use crate::options::Output;
-use crate::sandbox::{existing, kept_layout, known_region, probe};
+use crate::sandbox::{kept_layout, known_region, probe};
 use crate::table::table;
 use anyhow::{Context, bail};
+use bytes::Bytes;
 use clap::{Args, Subcommand};
+use client::operator::processes::Process;
 use futures_util::future::join_all;
 use http::StatusCode;
+use identity::Role;
 use serde_json::Value;
 use std::fmt::Write;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use types::{ModelName, Priority, RegionName, TenantName};
 
 #[derive(Debug, Subcommand)]
@@ -59,27 +63,32 @@ pub enum Request {
 /// The edges to ask.
 #[derive(Debug, Args)]
 pub struct Edges {
-    /// Admin address of an edge outside of the sandbox; can be repeated
+    /// Admin address of an edge, to ask it without the control plane; can be repeated
     #[arg(long, value_name = "ADDRESS")]
     edge: Vec<SocketAddr>,
-    /// Data directory of the sandbox
-    #[arg(long = "data", value_name = "DIR", default_value = crate::options::DATA_DEFAULT)]
-    dir: PathBuf,
+    #[command(flatten)]
+    context: ContextOptions,
 }
 
+/// The name of an edge, and its status and page or why there is none.
+type Answer = (String, Result<(StatusCode, Bytes), String>);
+
 impl Edges {
-    /// The edges of one region of the sandbox, or of all regions.
-    fn addresses(&self, from: Option<&RegionName>) -> anyhow::Result<Vec<SocketAddr>> {
+    /// Asks the edges of one region, or of all regions.
+    fn ask(&self, from: Option<&RegionName>, path: &str) -> anyhow::Result<Value> {
         if !self.edge.is_empty() {
-            return Ok(self.edge.clone());
+            return first_page(ask_addresses(&self.edge, path));
         }
-        let paths = existing(&self.dir)?;
+        if let Some(file) = self.context.named() {
+            return first_page(ask_cluster(&Cluster::of_context(&file)?, from, path)?);
+        }
+        let paths = self.context.sandbox()?;
         if let Some(from) = from {
             known_region(&paths, from.clone())?;
         }
         let layout = kept_layout(&paths)?;
         let of_region = layout.hosts().filter(|host| from.is_none_or(|from| host.region == *from));
-        Ok(of_region.map(|host| host.edge_admin()).collect())
+        first_page(ask_addresses(&of_region.map(|host| host.edge_admin()).collect::<Vec<_>>(), path))
     }
 }
 
@@ -96,7 +105,7 @@ impl Route {
         if let Some(tokens) = prompt_tokens {
             write!(path, "&prompt_tokens={tokens}")?;
         }
-        let page = ask(&edges.addresses(from.as_ref())?, &path)?;
+        let page = edges.ask(from.as_ref(), &path)?;
         output.print(&page, || route_shown(&page))
     }
 }
@@ -111,17 +120,45 @@ impl Request {
                 "{id:?} is not a request ID; a request ID looks like chatcmpl-0123456789abcdef0123456789abcdef"
             );
         }
-        let page = ask(&edges.addresses(None)?, &format!("/requests/{id}"))?;
+        let page = edges.ask(None, &format!("/requests/{id}"))?;
         output.print(&page, || request_shown(&page))
     }
 }
 
-/// The page from the first edge that has it. If none does, the error lists what each one answered.
 #[tokio::main(flavor = "current_thread")]
-async fn ask(edges: &[SocketAddr], path: &str) -> anyhow::Result<Value> {
-    let answers = join_all(edges.iter().map(|edge| probe::get(*edge, path, None))).await;
+async fn ask_addresses(edges: &[SocketAddr], path: &str) -> Vec<Answer> {
+    let ask = async |edge: &SocketAddr| {
+        (edge.to_string(), probe::get(*edge, path, None).await.map_err(|error| error.to_string()))
+    };
+    join_all(edges.iter().map(ask)).await
+}
+
+fn ask_cluster(cluster: &Cluster, from: Option<&RegionName>, path: &str) -> anyhow::Result<Vec<Answer>> {
+    let mut edges = cluster.run(cluster.operator.processes());
+    edges.retain(|it| it.role == Role::Edge && from.is_none_or(|from| it.host.region == *from));
+    if edges.is_empty() {
+        // Also explains why no voter answers.
+        cluster.members()?;
+        bail!("no such edge reaches a voter; `rhumb host list` shows all, and --edge asks one directly");
+    }
+    let ask = async |edge: &Process| {
+        let answer = edge.page(path).await.map_err(|error| explained(error).to_string());
+        let status = |status: u32| {
+            status
+                .try_into()
+                .ok()
+                .and_then(|it| StatusCode::from_u16(it).ok())
+                .unwrap_or(StatusCode::BAD_GATEWAY)
+        };
+        (edge.host.to_string(), answer.map(|answer| (status(answer.status), answer.body)))
+    };
+    Ok(cluster.run(join_all(edges.iter().map(ask))))
+}
+
+/// The page from the first edge that has it. If none does, the error lists what each one answered.
+fn first_page(answers: Vec<Answer>) -> anyhow::Result<Value> {
     let mut messages = Vec::new();
-    for (edge, answer) in edges.iter().zip(answers) {
+    for (edge, answer) in answers {
         match answer {
             Ok((StatusCode::OK, body)) => {
                 return serde_json::from_slice(&body).with_context(|| {
@@ -137,7 +174,7 @@ async fn ask(edges: &[SocketAddr], path: &str) -> anyhow::Result<Value> {
                         .to_owned(),
                 );
             }
-            Err(error) => messages.push(error.to_string()),
+            Err(error) => messages.push(error),
         }
     }
     messages.sort_unstable();

@@ -17,6 +17,12 @@ pub struct Problems {
     pub next: Vec<String>,
 }
 
+impl Problems {
+    pub fn one(problem: impl Into<String>, next: impl Into<String>) -> anyhow::Error {
+        Self { problems: vec![problem.into()], next: vec![next.into()] }.into()
+    }
+}
+
 /// An error and its causes, one string each.
 pub fn chain(error: &anyhow::Error) -> Vec<String> {
     error.chain().map(ToString::to_string).collect()

@@ -28,7 +28,8 @@ fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let source: Box<dyn Read> =
         if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
     let mut bytes = Vec::new();
-    if source.take(bytes_max).read_to_end(&mut bytes)? as u64 == bytes_max {
+    let is_too_large = path.metadata().is_ok_and(|file| file.len() >= bytes_max);
+    if is_too_large || source.take(bytes_max).read_to_end(&mut bytes)? as u64 == bytes_max {
         return Err(io::Error::other(format!("it is too large ({bytes_max} bytes or more)")));
     }
     Ok(bytes)
@@ -63,6 +64,14 @@ pub fn write_whole(path: &Path, content: &[u8], readers: Readers) -> io::Result<
     file.write_all(content)?;
     file.sync_all()?;
     std::fs::rename(unfinished, path)
+}
+
+/// Changes the owner of a file, or of a directory and all in it. Follows no links.
+pub fn give_to(path: &Path, user: u32, group: u32) -> io::Result<()> {
+    if path.symlink_metadata()?.is_dir() {
+        path.read_dir()?.try_for_each(|entry| give_to(&entry?.path(), user, group))?;
+    }
+    std::os::unix::fs::lchown(path, Some(user), Some(group))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! - [`cli`] and [`options`]: what can be typed
 //! - [`role`]: runs one process of the system; [`check`]: checks its configuration without running it
 //! - [`generate`]: writes configurations
+//! - [`host`]: sets up a real host, with a [`token`]; [`doctor`]: finds what is wrong with it
 //! - [`sandbox`]: a whole system on one host
 //! - [`operator`]: commands that read and change a cluster; [`explain`]: why requests go where they go
 //! - [`mod@load`]: sends load and measures it
@@ -14,11 +15,13 @@
 
 mod check;
 mod cli;
+mod doctor;
 mod duration;
 mod explain;
 mod failure;
 mod files;
 mod generate;
+mod host;
 mod load;
 mod model;
 mod moment;
@@ -29,6 +32,7 @@ mod sandbox;
 mod say;
 mod stdout;
 mod table;
+mod token;
 mod version;
 
 use std::process::ExitCode;

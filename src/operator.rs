@@ -4,11 +4,16 @@
 //! [`key`], [`model`] with [`price`], [`deployment`], [`region`] and [`node`] with [`drain`], [`usage`],
 //! [`cluster_version`], [`member`], [`status`], [`backup`], [`restore`]. [`limits`] are the same for tenants and keys, and
 //! [`history`] is what a new tenant inherits.
+//! Hosts and people: [`invite`], [`hosts`], [`logs`], [`upgrade`]; [`operators`], [`login`], [`approval`], [`audit`],
+//! [`certificate`].
 //! [`get`] and [`apply`] use files: [`document`] reads and writes them, [`difference`] compares them with the cluster.
 //! [`confirm`] asks before a change, and [`unconfirmed`] names the edges that do not use it yet.
 
 pub mod apply;
+pub mod approval;
+pub mod audit;
 pub mod backup;
+pub mod certificate;
 pub mod cluster;
 pub mod cluster_version;
 pub mod confirm;
@@ -19,17 +24,23 @@ pub mod document;
 pub mod drain;
 pub mod get;
 pub mod history;
+pub mod hosts;
+pub mod invite;
 pub mod key;
 pub mod limits;
+pub mod login;
+pub mod logs;
 pub mod member;
 pub mod model;
 pub mod node;
+pub mod operators;
 pub mod price;
 pub mod region;
 pub mod restore;
 pub mod status;
 pub mod tenant;
 pub mod unconfirmed;
+pub mod upgrade;
 pub mod usage;
 
 pub use context::ClusterOptions;

@@ -7,7 +7,10 @@ pub mod lifeline;
 pub mod logging;
 
 use crate::check;
+use crate::host::layout::Configured;
+use crate::sandbox::probe;
 use anyhow::Context;
+use identity::Role;
 use nix::sys::prctl::set_thp_disable;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::path::Path;
@@ -20,6 +23,7 @@ pub fn edge(config: &Path) -> anyhow::Result<()> {
     begin()?;
     let prepared = check::prepare_edge(config)
         .map_err(|problems| anyhow::anyhow!(problems.join("\n")).context("the edge cannot start"))?;
+    keep_watchdog(config, Role::Edge)?;
     serve(|shutdown| async { edge::run(prepared, shutdown).await.context("the edge cannot start") })
 }
 
@@ -27,6 +31,7 @@ pub fn control_plane(config: &Path) -> anyhow::Result<()> {
     begin()?;
     let prepared = check::prepare_control_plane(config)
         .map_err(|problems| anyhow::anyhow!(problems.join("\n")).context("the control plane cannot start"))?;
+    keep_watchdog(config, Role::ControlPlane)?;
     serve(|shutdown| async {
         control_plane::run(prepared, shutdown).await.context("the control plane failed")
     })
@@ -34,6 +39,7 @@ pub fn control_plane(config: &Path) -> anyhow::Result<()> {
 
 pub fn region_agent(config: &Path) -> anyhow::Result<()> {
     begin()?;
+    keep_watchdog(config, Role::RegionAgent)?;
     let config: region_agent::Config = configuration::read::<region_agent::File, _>(config, "region-agent")?;
     serve(|shutdown| async {
         region_agent::run(config, shutdown).await.context("the region agent cannot start")
@@ -55,6 +61,25 @@ fn begin() -> anyhow::Result<()> {
     // Many small allocations fill pages of two megabytes badly: without huge pages a voter with ten thousand tenants
     // takes 68 MB instead of 120.
     use_huge_pages(false);
+    Ok(())
+}
+
+/// Tells systemd that the role is alive whenever its admin port answers, which a process that hangs does not.
+fn keep_watchdog(config: &Path, role: Role) -> anyhow::Result<()> {
+    if !daemon::systemd::is_listening() {
+        return Ok(());
+    }
+    let admin = Configured::read(config, role)?.admin;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let watch = move || {
+        loop {
+            std::thread::sleep(WATCHDOG_EVERY);
+            if runtime.block_on(probe::get(admin, "/livez", None)).is_ok() {
+                daemon::systemd::is_alive();
+            }
+        }
+    };
+    std::thread::Builder::new().name("watchdog".to_owned()).spawn(watch)?;
     Ok(())
 }
 
@@ -107,3 +132,5 @@ pub fn raise_open_files() {
 }
 
 const LINGER_MAX: Duration = Duration::from_secs(1);
+/// A sixth of `WatchdogSec` in the units.
+const WATCHDOG_EVERY: Duration = Duration::from_secs(5);

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::fmt::Arguments;
 use std::io::Write;
 use types::KeyId;
+use types::access::Token;
 
 /// Like `eprintln!`, which panics if standard error is closed: a sandbox must outlive `2>&1 | head`.
 macro_rules! say {
@@ -17,9 +18,24 @@ pub fn line(words: Arguments<'_>) {
     let _ = writeln!(std::io::stderr(), "{}", without_secrets(&words));
 }
 
-/// Cuts the secrets off API keys. Errors repeat what was typed, which may be a whole key in the wrong place, or most of
+/// Shortens what was typed, where an error repeats it before it names the cause.
+pub fn without_long_words(text: &str) -> String {
+    const LETTERS_MAX: usize = 200;
+    let short = |word: &str| match word.char_indices().nth(LETTERS_MAX) {
+        Some((at, _)) => format!("{}\u{2026}{}", &word[..at], &word[word.trim_end().len()..]),
+        None => word.to_owned(),
+    };
+    text.split_inclusive(char::is_whitespace).map(short).collect()
+}
+
+/// Cuts the secrets off API keys and tokens. Errors repeat what was typed, which may be a whole key in the wrong place, or most of
 /// one.
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
+    if let Some((before, token)) = text.split_once(Token::PREFIX) {
+        let after = token.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric());
+        let cut = if after.len() < token.len() { "\u{2026}" } else { "" };
+        return format!("{}{}{cut}{}", without_secrets(before), Token::PREFIX, without_secrets(after)).into();
+    }
     let mut kept = String::new();
     let mut rest = text;
     while let Some(at) = rest.find(KEY) {
@@ -68,6 +84,7 @@ mod tests {
             let message = without_secrets(&format!("invalid value '{given}' for '{given}'")).into_owned();
             assert_eq!(message, format!("invalid value '{shown}' for '{shown}'"));
         }
+        assert_eq!(without_secrets("value 'rhj1_abc2' for VOTER"), "value 'rhj1_…' for VOTER");
         assert!(matches!(without_secrets("no key"), Cow::Borrowed("no key")));
     }
 }

@@ -16,7 +16,9 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("routing", "edge/routing", true, &["types"]),
     ("stock", "edge/stock", true, &["types", "openai"]),
     ("quota", "quota", true, &["types"]),
-    ("client", "control-plane/client", false, &["types", "proto", "identity", "quota"]),
+    ("daemon", "daemon", false, &[]),
+    // It answers what operators ask a process about itself.
+    ("client", "control-plane/client", false, &["types", "proto", "identity", "quota", "daemon"]),
     ("state", "control-plane/state", true, &["types"]),
     ("metering", "control-plane/metering", true, &["types"]),
     // Voters connect to each other and renew their certificates with the client, like edges and agents.
@@ -26,16 +28,21 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "control-plane",
         false,
         // Backups go to the same object stores as usage records.
-        &["types", "proto", "identity", "client", "quota", "state", "metering", "raft", "usage"],
+        &["types", "proto", "identity", "client", "quota", "state", "metering", "raft", "usage", "daemon"],
     ),
     (
         "edge",
         "edge",
         false,
-        &["types", "openai", "proto", "identity", "routing", "stock", "quota", "client", "usage"],
+        &["types", "openai", "proto", "identity", "routing", "stock", "quota", "client", "usage", "daemon"],
     ),
     // It reads the metrics of stock engines as edges do, to restart those that hang.
-    ("region-agent", "region-agent", false, &["types", "openai", "proto", "identity", "client", "stock"]),
+    (
+        "region-agent",
+        "region-agent",
+        false,
+        &["types", "openai", "proto", "identity", "client", "stock", "daemon"],
+    ),
     ("engine", "engine", false, &["types", "openai"]),
     ("models", "models", false, &["types", "engine"]),
     ("usage", "usage", false, &["types"]),
@@ -61,6 +68,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "metering",
             "raft",
             "control-plane",
+            "daemon",
             "edge",
             "region-agent",
             "engine",

@@ -43,6 +43,6 @@ async fn readyz(extract::State(pages): extract::State<Pages>) -> (StatusCode, &'
 }
 
 async fn metrics(extract::State(pages): extract::State<Pages>) -> impl IntoResponse {
-    let text = pages.metrics.render(&pages.raft, &pages.metering, pages.identity.current().not_after());
+    let text = pages.metrics.render(&pages.raft, &pages.metering, &pages.identity.current());
     ([(CONTENT_TYPE, "text/plain; version=0.0.4")], text)
 }

@@ -1,180 +1,166 @@
-//! Which roles may make which gRPC call. Calls that are not in the table are refused.
+//! Who may make which gRPC call. Calls that are not in the table are refused.
 
+use identity::server::Peer;
 use identity::{Name, Role};
+use std::sync::Arc;
 use tonic::{Request, Status};
+use types::access::Level::{self, Admin, Operator, Viewer};
 
-/// One call, and the roles that may make it.
+/// One call, and who may make it.
 struct Rule {
-    service: &'static str,
+    /// `Service/Call`
     call: &'static str,
-    roles: &'static [Role],
+    processes: &'static [Role],
+    /// The lowest level; `None` if no operator may.
+    operators: Option<Level>,
 }
 
-const fn rule(service: &'static str, call: &'static str, roles: &'static [Role]) -> Rule {
-    Rule { service, call, roles }
+const fn rule(call: &'static str, processes: &'static [Role], operators: Option<Level>) -> Rule {
+    Rule { call, processes, operators }
 }
 
-/// Checks whether the process with this certificate may make a call.
-pub(crate) fn authorise(name: &Name, path: &str) -> Result<(), Status> {
-    let known = path
-        .strip_prefix("/rhumb.v1.")
-        .and_then(|path| path.split_once('/'))
-        .and_then(|(service, call)| TABLE.iter().find(|rule| rule.service == service && rule.call == call));
-    match known {
-        None => Err(Status::unimplemented("unknown call")),
-        Some(rule) if rule.roles.contains(&name.role) => Ok(()),
-        Some(rule) => {
-            let (service, call) = (rule.service, rule.call);
-            Err(Status::permission_denied(format!("role {} may not call {service}.{call}", name.role)))
-        }
+/// Checks whether a caller may make a call. `level` is that of an operator.
+pub(crate) fn authorise(role: Role, level: Option<Level>, path: &str) -> Result<(), Status> {
+    let known = path.strip_prefix("/rhumb.v1.").and_then(|call| TABLE.iter().find(|rule| rule.call == call));
+    let rule = known.ok_or_else(|| Status::unimplemented("unknown call"))?;
+    let call = || rule.call.replace('/', ".");
+    match level.zip(rule.operators) {
+        Some((level, needed)) if level >= needed => Ok(()),
+        Some((level, needed)) => Err(Status::permission_denied(format!(
+            "{} needs level {needed}, and yours is {level}; ask an admin",
+            call()
+        ))),
+        None if rule.processes.contains(&role) => Ok(()),
+        None => Err(Status::permission_denied(format!("role {role} may not call {}", call()))),
     }
 }
 
 /// The name in the caller's certificate; the listener has added it to the request.
 pub(crate) fn caller<T>(request: &Request<T>) -> Result<Name, Status> {
-    let name = request.extensions().get::<Name>();
-    name.cloned().ok_or_else(|| Status::unauthenticated("the caller's certificate has no name"))
+    Ok(peer(request)?.subject.name.clone())
 }
 
+pub(crate) fn peer<T>(request: &Request<T>) -> Result<&Arc<Peer>, Status> {
+    request.extensions().get().ok_or_else(|| Status::unauthenticated("the caller's certificate has no name"))
+}
+
+const NONE: &[Role] = &[];
+/// Also for calls of operators, because one voter may ask another on their behalf.
 const VOTERS: &[Role] = &[Role::ControlPlane];
-/// Voters too: one may ask another on behalf of an operator.
-const OPERATORS: &[Role] = &[Role::Operator, Role::ControlPlane];
-const SUBSCRIBERS: &[Role] = &[Role::Edge, Role::RegionAgent, Role::Operator];
+const EDGES: &[Role] = &[Role::Edge];
+const SUBSCRIBERS: &[Role] = &[Role::Edge, Role::RegionAgent];
+const ALL: &[Role] = &Role::OF_HOSTS;
 
 const TABLE: &[Rule] = &[
     // Raft itself checks that the caller is a voter of this group.
-    rule("Raft", "Meet", VOTERS),
-    rule("Raft", "AppendStream", VOTERS),
-    rule("Raft", "Append", VOTERS),
-    rule("Raft", "Vote", VOTERS),
-    rule("Raft", "PreVote", VOTERS),
-    rule("Raft", "Install", VOTERS),
-    rule("Raft", "Transfer", VOTERS),
-    rule("Raft", "ReadIndex", VOTERS),
-    rule("Raft", "Propose", VOTERS),
-    rule("Intent", "Write", OPERATORS),
-    rule("Intent", "Check", OPERATORS),
-    rule("Intent", "Read", OPERATORS),
-    rule("Intent", "Status", OPERATORS),
-    rule("Cluster", "RaiseVersion", &[Role::Operator]),
-    rule("Cluster", "Edges", &[Role::Operator]),
-    rule("Cluster", "Voters", &Role::ALL),
-    rule("Cluster", "ChangeMembers", OPERATORS),
-    rule("Cluster", "Issue", &[Role::Operator]),
+    rule("Raft/Meet", VOTERS, None),
+    rule("Raft/AppendStream", VOTERS, None),
+    rule("Raft/Append", VOTERS, None),
+    rule("Raft/Vote", VOTERS, None),
+    rule("Raft/PreVote", VOTERS, None),
+    rule("Raft/Install", VOTERS, None),
+    rule("Raft/Transfer", VOTERS, None),
+    rule("Raft/ReadIndex", VOTERS, None),
+    rule("Raft/Propose", VOTERS, None),
+    rule("Intent/Write", VOTERS, Some(Operator)),
+    rule("Intent/Check", VOTERS, Some(Viewer)),
+    rule("Intent/Read", VOTERS, Some(Viewer)),
+    rule("Intent/Status", VOTERS, Some(Viewer)),
+    rule("Cluster/RaiseVersion", NONE, Some(Admin)),
+    rule("Cluster/Edges", NONE, Some(Viewer)),
+    rule("Cluster/Voters", ALL, Some(Viewer)),
+    rule("Cluster/ChangeMembers", VOTERS, Some(Admin)),
+    rule("Cluster/Issue", NONE, Some(Admin)),
     // Only for members.
-    rule("Cluster", "Authority", VOTERS),
-    rule("Cluster", "ConfirmRestore", &[Role::Operator]),
+    rule("Cluster/Authority", VOTERS, None),
+    rule("Cluster/ConfirmRestore", NONE, Some(Admin)),
     // It contains the key of the authority, with which its holder can act as any role.
-    rule("Cluster", "Backup", &[Role::Operator]),
-    rule("Watch", "Subscribe", SUBSCRIBERS),
+    rule("Cluster/Backup", NONE, Some(Admin)),
+    rule("Access/Order", NONE, Some(Admin)),
+    rule("Access/Approve", NONE, Some(Operator)),
+    // Only for the host in the certificate.
+    rule("Access/Leave", SUBSCRIBERS, None),
+    rule("Access/List", NONE, Some(Viewer)),
+    rule("Access/Audit", NONE, Some(Viewer)),
+    rule("Access/Rotate", NONE, Some(Admin)),
+    rule("Processes/Attend", ALL, None),
+    rule("Processes/List", NONE, Some(Viewer)),
+    rule("Processes/Page", NONE, Some(Viewer)),
+    // Engines of other makers may log prompts.
+    rule("Processes/Log", NONE, Some(Operator)),
+    rule("Processes/Upgrade", NONE, Some(Admin)),
+    rule("Watch/Subscribe", SUBSCRIBERS, Some(Viewer)),
     // Only for the node in the certificate.
-    rule("Signal", "Report", &[Role::RegionAgent]),
-    rule("Signal", "Pictures", &[Role::Edge, Role::Operator]),
-    rule("Signal", "Heard", VOTERS),
-    rule("Servers", "Report", &[Role::Edge]),
-    rule("Servers", "List", &[Role::Operator]),
+    rule("Signal/Report", &[Role::RegionAgent], None),
+    rule("Signal/Pictures", EDGES, Some(Viewer)),
+    rule("Signal/Heard", VOTERS, None),
+    rule("Servers/Report", EDGES, None),
+    rule("Servers/List", NONE, Some(Viewer)),
     // Edges call any voter, voters call the leader.
-    rule("Quota", "Exchange", &[Role::Edge, Role::ControlPlane]),
-    rule("Responses", "Keep", &[Role::Edge]),
-    rule("Responses", "Fetch", &[Role::Edge]),
-    rule("Identity", "Renew", &Role::ALL),
+    rule("Quota/Exchange", &[Role::Edge, Role::ControlPlane], None),
+    rule("Responses/Keep", EDGES, None),
+    rule("Responses/Fetch", EDGES, None),
+    rule("Identity/Renew", ALL, Some(Viewer)),
     // Only for the edge in the certificate.
-    rule("Metering", "RollUp", &[Role::Edge]),
-    rule("Metering", "Usage", OPERATORS),
-    rule("Metering", "Erase", &[Role::Operator]),
+    rule("Metering/RollUp", EDGES, None),
+    rule("Metering/Usage", VOTERS, Some(Viewer)),
+    rule("Metering/Erase", NONE, Some(Admin)),
 ];
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fmt::Write;
     use tonic::Code;
 
-    fn code(role: Role, service: &str, call: &str) -> Option<Code> {
-        let name = Name {
-            cluster: "c1".into(),
-            region: "us-east".parse().unwrap(),
-            role,
-            name: "n1".parse().unwrap(),
-        };
-        authorise(&name, &format!("/rhumb.v1.{service}/{call}")).err().map(|status| status.code())
-    }
-
+    /// Tries every call of every contract as every caller. The result is the table that the documentation links to.
     #[test]
-    fn each_role_may_make_only_its_own_calls() {
-        use Role::{ControlPlane, Edge, Operator, RegionAgent};
-        let expected: &[(&str, &str, &[Role])] = &[
-            ("Raft", "Meet", &[ControlPlane]),
-            ("Raft", "AppendStream", &[ControlPlane]),
-            ("Raft", "Propose", &[ControlPlane]),
-            ("Intent", "Write", &[ControlPlane, Operator]),
-            ("Intent", "Read", &[ControlPlane, Operator]),
-            ("Intent", "Status", &[ControlPlane, Operator]),
-            ("Cluster", "RaiseVersion", &[Operator]),
-            ("Cluster", "Edges", &[Operator]),
-            ("Cluster", "Voters", &[ControlPlane, Edge, RegionAgent, Operator]),
-            ("Cluster", "ChangeMembers", &[ControlPlane, Operator]),
-            ("Cluster", "Issue", &[Operator]),
-            ("Cluster", "Authority", &[ControlPlane]),
-            ("Cluster", "ConfirmRestore", &[Operator]),
-            ("Cluster", "Backup", &[Operator]),
-            ("Watch", "Subscribe", &[Edge, RegionAgent, Operator]),
-            ("Signal", "Report", &[RegionAgent]),
-            ("Signal", "Pictures", &[Edge, Operator]),
-            ("Signal", "Heard", &[ControlPlane]),
-            ("Servers", "Report", &[Edge]),
-            ("Servers", "List", &[Operator]),
-            ("Quota", "Exchange", &[ControlPlane, Edge]),
-            ("Identity", "Renew", &[ControlPlane, Edge, RegionAgent, Operator]),
-            ("Metering", "RollUp", &[Edge]),
-            ("Metering", "Usage", &[ControlPlane, Operator]),
-            ("Metering", "Erase", &[Operator]),
-        ];
-        for (service, call, roles) in expected {
-            for role in Role::ALL {
-                let refused = if roles.contains(&role) { None } else { Some(Code::PermissionDenied) };
-                assert_eq!(code(role, service, call), refused, "{role} {service}.{call}");
-            }
-        }
-    }
-
-    #[test]
-    fn every_call_of_every_contract_is_in_the_table() {
-        let contracts = [
-            include_str!("../../proto/rhumb/v1/raft.proto"),
-            include_str!("../../proto/rhumb/v1/intent.proto"),
-            include_str!("../../proto/rhumb/v1/cluster.proto"),
-            include_str!("../../proto/rhumb/v1/watch.proto"),
-            include_str!("../../proto/rhumb/v1/signal.proto"),
-            include_str!("../../proto/rhumb/v1/identity.proto"),
-            include_str!("../../proto/rhumb/v1/quota.proto"),
-            include_str!("../../proto/rhumb/v1/metering.proto"),
-            include_str!("../../proto/rhumb/v1/responses.proto"),
-        ];
-        let mut calls = 0;
-        for contract in contracts {
-            let mut service = "";
+    fn every_call_is_allowed_as_documented() {
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let mut calls = Vec::new();
+        for contract in root.join("proto/rhumb/v1").read_dir().unwrap() {
+            let (contract, mut service) = (std::fs::read_to_string(contract.unwrap().path()).unwrap(), "");
             for line in contract.lines().map(str::trim) {
-                if let Some(rest) = line.strip_prefix("service ") {
-                    service = rest.trim_end_matches(" {");
-                }
-                if let Some(rest) = line.strip_prefix("rpc ") {
-                    let call = rest.split('(').next().unwrap();
-                    let is_callable = Role::ALL.into_iter().any(|role| code(role, service, call).is_none());
-                    assert!(is_callable, "{service}.{call} is missing in the table");
-                    calls += 1;
-                }
+                service = line.strip_prefix("service ").map_or(service, |rest| rest.trim_end_matches(" {"));
+                calls.extend(
+                    line.strip_prefix("rpc ")
+                        .map(|rest| format!("{service}/{}", rest.split('(').next().unwrap())),
+                );
             }
         }
-        assert_eq!(calls, TABLE.len(), "the table has a rule for a call that does not exist");
+        calls.sort();
+        assert_eq!(calls.len(), TABLE.len(), "the table and the contracts must have the same calls");
+        let mut table =
+            "| Call | voter | edge | agent | viewer | operator | admin |\n|---|---|---|---|---|---|---|\n"
+                .to_owned();
+        for call in calls {
+            write!(table, "| {call} |").unwrap();
+            let operators = Level::ALL.map(|level| (Role::Operator, Some(level)));
+            for (role, level) in Role::OF_HOSTS.map(|role| (role, None)).into_iter().chain(operators) {
+                table += match authorise(role, level, &format!("/rhumb.v1.{call}"))
+                    .map_err(|status| status.code())
+                {
+                    Ok(()) => " ✓ |",
+                    Err(Code::PermissionDenied) => " |",
+                    Err(code) => panic!("{call}: {code}"),
+                };
+            }
+            table.push('\n');
+        }
+        let page = std::fs::read_to_string(root.join("proto/rights.md")).unwrap_or_default();
+        assert!(page.ends_with(&table), "proto/rights.md must end with:\n{table}");
     }
 
     #[test]
     fn unknown_calls_are_refused() {
         let nothing =
             ["", "/", "/rhumb.v1.Raft", "/rhumb.v1.Raft/", "/rhumb.v1.Raft/Vote/", "/rhumb.v2.Raft/Vote"];
-        let name: Name = "spiffe://c1/us-east/control-plane/cp1".parse().unwrap();
         for path in nothing {
-            assert_eq!(authorise(&name, path).unwrap_err().code(), Code::Unimplemented, "{path}");
+            assert_eq!(
+                authorise(Role::ControlPlane, None, path).unwrap_err().code(),
+                Code::Unimplemented,
+                "{path}"
+            );
         }
     }
 }

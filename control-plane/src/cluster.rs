@@ -4,10 +4,12 @@
 use crate::authorise::caller;
 use crate::backup::{BackupStream, Backups};
 use crate::edges::Edges;
+use crate::guard::Guard;
 use crate::renew::Renew;
 use crate::restored;
 use client::{Dialer, Operator};
 use futures_util::future::join_all;
+use identity::{Role, Subject};
 use metering::Ledger;
 use proto::v1;
 use raft::{Raft, Unavailable};
@@ -26,6 +28,7 @@ pub(crate) struct Cluster {
     pub(crate) id: u64,
     pub(crate) dialer: Dialer,
     pub(crate) renew: Renew,
+    pub(crate) guard: Guard,
     pub(crate) edges: Edges,
     pub(crate) backups: Backups,
 }
@@ -106,14 +109,21 @@ impl v1::cluster_server::Cluster for Cluster {
         &self,
         request: Request<v1::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        self.backups.stream(&caller(&request)?).await.map(Response::new)
+        let (caller, what) = (caller(&request)?, "make a backup, with the key of the certificate authority");
+        self.guard.approve_admin(&caller, what).await?;
+        self.guard.record(&caller, what.to_owned()).await?;
+        self.backups.stream(&caller).await.map(Response::new)
     }
 
     async fn confirm_restore(
         &self,
         request: Request<v1::ConfirmRestoreRequest>,
     ) -> Result<Response<v1::ConfirmRestoreReply>, Status> {
-        restored::confirm(&self.raft, &caller(&request)?).await.map(Response::new)
+        // Without approval: after a restore, the second operator may have no credentials.
+        let caller = caller(&request)?;
+        let reply = restored::confirm(&self.raft, &caller).await?;
+        self.guard.record_done(&caller, "confirm the restore".to_owned()).await;
+        Ok(Response::new(reply))
     }
 
     async fn voters(
@@ -127,7 +137,13 @@ impl v1::cluster_server::Cluster for Cluster {
         &self,
         request: Request<v1::ChangeMembersRequest>,
     ) -> Result<Response<v1::ChangeMembersReply>, Status> {
-        self.pass_on_or_change(request.into_inner()).await?;
+        let (caller, request) = (caller(&request)?, request.into_inner());
+        let what = request.change.as_ref().map(|change| self.describe(change)).unwrap_or_default();
+        self.guard.approve_admin(&caller, &what).await?;
+        self.pass_on_or_change(request).await?;
+        if caller.role == Role::Operator {
+            self.guard.record_done(&caller, what).await;
+        }
         Ok(Response::new(v1::ChangeMembersReply {}))
     }
 
@@ -135,11 +151,12 @@ impl v1::cluster_server::Cluster for Cluster {
         let operator = caller(&request)?;
         let v1::IssueRequest { region, name, request } = request.into_inner();
         let name = self.member_name(&region, &name)?;
-        if self.renew.authority().is_none() {
-            // The operator's command asks another voter then.
-            return Err(Status::unavailable("this voter has no certificate authority"));
-        }
-        let v1::RenewReply { certificate, authority } = self.renew.sign(&name, &request).await?;
+        self.renew.signer()?;
+        let what = format!("issue a certificate for {}", name.holder());
+        self.guard.approve_admin(&operator, &what).await?;
+        self.guard.record(&operator, what).await?;
+        let subject = Subject { name: name.clone(), enrolled: raft::now() };
+        let v1::RenewReply { certificate, authority } = self.renew.sign(&subject, &request).await?;
         info!(%name, %operator, "certificate issued for a new member");
         Ok(Response::new(v1::IssueReply { certificate, authority }))
     }
@@ -154,9 +171,8 @@ impl v1::cluster_server::Cluster for Cluster {
         if !self.raft.members().all.values().any(|member| member.server_name == host_name) {
             return Err(Status::permission_denied("only members of the control plane get the authority"));
         }
-        let authority = self.renew.authority();
-        let authority =
-            authority.ok_or_else(|| Status::unavailable("this voter has no certificate authority"))?;
+        let authority = self.renew.signer()?;
+        self.guard.record(&name, "copy the key of the certificate authority".to_owned()).await?;
         info!(to = %name, "another voter copies the certificate authority");
         let (certificate, key) = (authority.certificate().to_owned(), authority.key());
         Ok(Response::new(v1::AuthorityReply { certificate, key }))
@@ -164,12 +180,21 @@ impl v1::cluster_server::Cluster for Cluster {
 
     async fn raise_version(
         &self,
-        _request: Request<v1::RaiseVersionRequest>,
+        request: Request<v1::RaiseVersionRequest>,
     ) -> Result<Response<v1::RaiseVersionReply>, Status> {
+        let caller = caller(&request)?;
+        self.guard.approve_admin(&caller, "raise the version of the cluster").await?;
         let raised = self.raise().await.map_err(|error| match &error {
             NotRaised::Silent { .. } => Status::failed_precondition(error.to_string()),
             NotRaised::Unavailable(_) => Status::unavailable(error.to_string()),
         })?;
+        if raised.now > raised.before {
+            // Only then does this voter know that there is an audit log.
+            let _ = self.raft.catch_up().await;
+            self.guard
+                .record_done(&caller, format!("raise the version of the cluster to {}", raised.now))
+                .await;
+        }
         Ok(Response::new(v1::RaiseVersionReply {
             before: raised.before.number(),
             now: raised.now.number(),

@@ -1,11 +1,14 @@
 //! Reads and writes the intent for operators. Any voter answers.
 
+use crate::authorise::caller;
+use crate::guard::Guard;
 use crate::members::name;
 use crate::metrics::{Metrics, WriteOutcome};
 use crate::parts::Parts;
 use crate::watch::quoted;
 use client::follow::chain;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use identity::Name;
 use metering::Ledger;
 use proto::v1;
 use raft::{Member, MemberHealth, Raft, Unavailable};
@@ -22,6 +25,7 @@ pub(crate) struct IntentService {
     pub(crate) metering: Raft<Ledger>,
     pub(crate) cluster: String,
     pub(crate) id: u64,
+    pub(crate) guard: Guard,
     pub(crate) metrics: Arc<Metrics>,
 }
 
@@ -32,10 +36,13 @@ impl IntentService {
 
     async fn write_checked(
         &self,
+        caller: &Name,
         request: v1::WriteRequest,
-    ) -> Result<(WriteOutcome, v1::WriteReply), Unavailable> {
+    ) -> Result<(WriteOutcome, v1::WriteReply), Status> {
         match Write::try_from(request) {
             Ok(write) => {
+                // Whatever the client has put there.
+                let write = Write { act: self.guard.act(caller.holder(), None), ..write };
                 let refused = {
                     let state = self.raft.state();
                     let faults = admission::check(&state, &write);
@@ -44,7 +51,8 @@ impl IntentService {
                 if let Some(refused) = refused {
                     return Ok((WriteOutcome::Refused, refused));
                 }
-                let written = self.raft.write(write).await?;
+                self.guard.approve_write(caller, &write.changes).await?;
+                let written = self.raft.write(write).await.map_err(|error| unavailable(&error))?;
                 let is_done = written.faults.is_empty();
                 let outcome = if is_done { WriteOutcome::Done } else { WriteOutcome::Refused };
                 Ok((outcome, reply(written.position, &written.faults)))
@@ -61,14 +69,16 @@ impl v1::intent_server::Intent for IntentService {
 
     async fn write(&self, request: Request<v1::WriteRequest>) -> Result<Response<v1::WriteReply>, Status> {
         let began = Instant::now();
-        match self.write_checked(request.into_inner()).await {
+        match self.write_checked(&caller(&request)?, request.into_inner()).await {
             Ok((outcome, reply)) => {
                 self.metrics.count_write(outcome, began.elapsed());
                 Ok(Response::new(reply))
             }
-            Err(error) => {
-                self.metrics.count_write(WriteOutcome::Unavailable, began.elapsed());
-                Err(unavailable(&error))
+            Err(status) => {
+                let is_refused = status.code() == tonic::Code::FailedPrecondition;
+                let outcome = if is_refused { WriteOutcome::Refused } else { WriteOutcome::Unavailable };
+                self.metrics.count_write(outcome, began.elapsed());
+                Err(status)
             }
         }
     }

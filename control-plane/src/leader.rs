@@ -90,7 +90,7 @@ fn planned(raft: &Raft<State>, client: ClientId, sequence: u64) -> Option<Write>
     let changes = plan::lift_drains(&state, raft::now());
     // Operators chose when these drains end, so a large removal is expected.
     let expects_shrink = is_large_loss(changes.len(), state.count(Kind::Drain));
-    (!changes.is_empty()).then_some(Write { client, sequence, changes, expects_shrink })
+    (!changes.is_empty()).then_some(Write { client, sequence, changes, expects_shrink, act: None })
 }
 
 const PLAN_EVERY: Duration = Duration::from_secs(1);

@@ -1,13 +1,16 @@
 //! One voter of the control plane: stores the intent of operators together with the other voters, and publishes it.
 //!
-//! Where a call goes: [`listener`] accepts the connection, [`authorise`] checks the role, then one of the services:
+//! Where a call goes: [`listener`] accepts the connection, [`authorise`] checks the role, [`guard`] the
+//! level and approvals of an operator, then one of the services:
 //! - [`intent`]: operators read and write the intent
 //! - [`watch`]: edges and agents subscribe to it. [`watch::subscriber`] sends one subscriber the updates that
 //!   [`watch::updates`] makes from the changes, as far as [`watch::interest`] includes them
 //! - [`signal`]: current load of the nodes; [`servers`]: the state of those without an agent
 //! - [`quota`](mod@quota): credit for limits
 //! - [`usage`]: roll-ups from edges, queries from operators
+//! - [`access`]: hosts, operators and the audit log; [`join`] receives those without a certificate
 //! - [`renew`]: signs new certificates
+//! - [`processes`]: lets operators reach what runs on hosts
 //! - [`cluster`]: changes to the control plane itself, [`members`] to who belongs to it, and what [`edges`] remembers
 //!   of its subscribers
 //! - [`mod@backup`] of the control plane, and what to do when it was [`restored`]
@@ -17,19 +20,23 @@
 //!
 //! **Invariant:** no user request waits for this process.
 
+mod access;
 mod admin;
 mod authorise;
 pub mod backup;
 mod cluster;
 pub mod config;
 mod edges;
+mod guard;
 mod intent;
+mod join;
 mod leader;
 mod listener;
 mod members;
 mod metrics;
 mod missing_voters;
 mod parts;
+mod processes;
 mod quota;
 mod renew;
 mod responses;
@@ -42,16 +49,18 @@ mod watch;
 pub use config::{BackupFile, BadConfig, Config, File, VoterEntry};
 pub use raft::{
     AuthorityPem, Backup, BackupHead, BadBackup, NewVoter, RestoreError, Survivor, SurvivorError,
-    VoterConfig, create, create_joining, restore,
+    VoterConfig, create, create_joining, is_joining, owner, restore,
 };
 
 use admin::Pages;
 use backup::Backups;
+use client::attend::Process;
 use client::renew::{Signer, keep_renewed};
 use client::{Dialer, VoterList};
 use cluster::Cluster;
 use edges::Edges;
 use futures_util::future::BoxFuture;
+use guard::Guard;
 use identity::{Authority, AuthorityError, Identity, Live, LoadError, Name, Role};
 use intent::IntentService;
 use metering::Ledger;
@@ -183,7 +192,8 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
     let metrics = Arc::new(Metrics::new());
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
 
-    let signal = Signal::new(metrics.clone(), stop.clone());
+    let guard = Guard::new(raft.clone());
+    let signal = Signal::new(guard.clone(), metrics.clone(), stop.clone());
     let edges = Edges::default();
     let watch = Watch::new(
         raft.clone(),
@@ -195,7 +205,7 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
     );
     let quota =
         Quota::new(raft.clone(), metering.clone(), config.region.clone(), metrics.clone(), &tasks, &stop);
-    let renew = Renew::new(authority.clone(), config.certificate_life);
+    let renew = Renew::new(authority.clone(), config.authority.clone(), config.certificate_life);
     let backups = Backups::new(raft.clone(), metering.clone(), renew.clone());
     let cluster_calls = Cluster {
         raft: raft.clone(),
@@ -204,18 +214,21 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         id: config.id,
         dialer: dialer.clone(),
         renew: renew.clone(),
+        guard: guard.clone(),
         edges,
         backups: backups.clone(),
     };
     let others = config.voters.iter().filter(|voter| voter.id != config.id);
     let others = VoterList::from(others.map(config::address).collect::<Vec<_>>());
-    tasks.spawn(cluster_calls.clone().list_others(others.clone(), stop.clone()));
+    let attended = VoterList::from(config.voters.iter().map(config::address).collect::<Vec<_>>());
+    tasks.spawn(cluster_calls.clone().list_members(others.clone(), attended.clone(), stop.clone()));
     tasks.spawn(cluster_calls.clone().complete_changes(stop.clone()));
     let intent = IntentService {
         raft: raft.clone(),
         metering: metering.clone(),
         cluster,
         id: config.id,
+        guard: guard.clone(),
         metrics: metrics.clone(),
     };
     let responses = responses::Responses::new(raft.clone(), config.region.clone(), metrics.clone());
@@ -223,7 +236,9 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
     let routes = Routes::new(voters.max_decoding_message_size(RAFT_BYTES_MAX))
         .add_service(intent.service())
         .add_service(cluster_calls.clone().service())
-        .add_service(UsageService::new(raft.clone(), metering.clone(), metrics.clone()).service())
+        .add_service(access::AccessService(cluster_calls.clone()).service())
+        .add_service(processes::Processes::new(identity.clone(), guard.clone(), stop.clone()).service())
+        .add_service(UsageService::new(raft.clone(), metering.clone(), guard, metrics.clone()).service())
         .add_service(watch.service())
         .add_service(signal.service())
         .add_service(servers::Servers::default().service())
@@ -231,13 +246,23 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         .add_service(quota.service())
         .add_service(renew.service())
         .prepare();
-    tasks.spawn(listener::serve(listener, identity.clone(), routes, metrics.clone(), stop.clone()));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(renew::follow_trust(raft.clone(), identity.clone())));
+    tasks.spawn(listener::serve(
+        listener,
+        identity.clone(),
+        cluster_calls.clone(),
+        routes,
+        metrics.clone(),
+        stop.clone(),
+    ));
     #[cfg(feature = "backup")]
     if let Some(plan) = config.backup.clone() {
         tasks.spawn(backup::schedule::run(backups, plan, metrics.clone(), stop.clone()));
     }
     let pages_of =
         Pages { raft: raft.clone(), metering: metering.clone(), identity: identity.clone(), metrics };
+    let process = Process::new(pages_of.clone().router(), config.data.clone());
+    tasks.spawn(process.attend(dialer.clone(), attended.clone(), stop.clone()));
     tasks.spawn(serve_pages(pages, pages_of, stop.clone()));
     tasks.spawn(signal::follow_peers(others.clone(), dialer.clone(), signal.clone()));
     tasks.spawn(signal.publish());
@@ -247,15 +272,18 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
     tasks.spawn(missing_voters::watch(raft.clone(), stop.clone()));
     tasks.spawn(restored::remind(raft.clone(), stop.clone()));
     let signer = match authority {
-        Some(authority) => Signer::Own { authority, life: config.certificate_life },
+        Some(_) => Signer::Own { authority: renew.authorities(), life: config.certificate_life },
         None => Signer::Voters { dialer: dialer.clone(), voters: others.clone() },
     };
-    if let Some(dir) = config.authority.clone().filter(|_| renew.authority().is_none()) {
-        let copying = renew.copy_authority(dir, identity.clone(), dialer, others);
-        tasks.spawn(stop.clone().run_until_cancelled_owned(copying));
-    }
+    tasks.spawn(stop.clone().run_until_cancelled_owned(renew.keep_authority(
+        identity.clone(),
+        dialer,
+        others,
+    )));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(renew::watch_expiry(identity.clone())));
     tasks.spawn(keep_renewed(signer, identity, config.identity.clone(), stop.clone()));
     info!(region = %config.region, name = %config.name, id = config.id, listen = %config.listen, "voter started");
+    daemon::systemd::ready();
 
     let ended = tokio::select! {
         () = shutdown.cancelled() => Ok(()),

@@ -1,12 +1,13 @@
 //! Accepts gRPC calls from processes of this cluster, over HTTP/2 and mutual TLS.
 
-use crate::authorise::authorise;
+use crate::cluster::Cluster;
 use crate::metrics::Metrics;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use identity::server::{
     Bounds, Event, Peer, Server, Service, UNAUTHENTICATED_MAX, UNAUTHENTICATED_PER_HOST_MAX,
 };
+use identity::stranger::Stranger;
 use identity::{Live, Role};
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -15,8 +16,10 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tower::Service as _;
+use types::access::join::{Question, Reply};
 
 struct Calls {
+    cluster: Cluster,
     routes: Routes,
     metrics: Arc<Metrics>,
 }
@@ -25,12 +28,13 @@ struct Calls {
 pub(crate) async fn serve(
     listener: TcpListener,
     identity: Arc<Live>,
+    cluster: Cluster,
     routes: Routes,
     metrics: Arc<Metrics>,
     stop: CancellationToken,
 ) {
     let server = Server::new(&identity, &Role::ALL, BOUNDS);
-    server.serve(listener, Arc::new(Calls { routes, metrics }), stop).await;
+    server.serve(listener, Arc::new(Calls { cluster, routes, metrics }), stop).await;
 }
 
 /// Ends a stream that is open when this voter stops.
@@ -42,15 +46,19 @@ impl Service for Calls {
     type Body = Body;
 
     async fn answer(self: Arc<Self>, peer: Arc<Peer>, mut request: Request<Incoming>) -> Response<Body> {
-        if let Err(status) = authorise(&peer.name, request.uri().path()) {
+        if let Err(status) = self.cluster.guard.admit(&peer.subject.name, request.uri().path()).await {
             return status.into_http();
         }
-        request.extensions_mut().insert(peer.name.clone());
+        request.extensions_mut().insert(peer.subject.name.clone());
         request.extensions_mut().insert(peer);
         match self.routes.clone().call(request).await {
             Ok(response) => response,
             Err(never) => match never {},
         }
+    }
+
+    async fn receive(&self, stranger: Stranger, question: Question) -> Option<Reply> {
+        Some(self.cluster.receive(stranger, question).await)
     }
 
     fn count(&self, event: Event) {

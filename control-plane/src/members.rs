@@ -55,6 +55,28 @@ impl Cluster {
         }
     }
 
+    /// A change for the audit log, and for the operator who approves it.
+    pub(crate) fn describe(&self, change: &Change) -> String {
+        let members = self.raft.members();
+        let named = |id: &u64| {
+            format!("member {id} ({})", members.all.get(id).map(Member::full_name).unwrap_or_default())
+        };
+        match change {
+            // Without its id, which is another one if the command is run again.
+            Change::Add(v1::AddMember { region, name, address, stays_learner, replaces, id: _ }) => {
+                let how = match (stays_learner, replaces) {
+                    (true, _) => "as a learner".to_owned(),
+                    (false, 0) => "as a voter".to_owned(),
+                    (false, replaced) => format!("in place of {}", named(replaced)),
+                };
+                format!("add member {region}/{name} at {address} {how}")
+            }
+            Change::Remove(id) => format!("remove {}", named(id)),
+            Change::Promote(id) => format!("give {} a vote", named(id)),
+            Change::Lead(id) => format!("let {} lead", named(id)),
+        }
+    }
+
     /// Makes a change, or passes it to the leader. A change can be repeated.
     pub(crate) async fn pass_on_or_change(&self, request: v1::ChangeMembersRequest) -> Result<(), Status> {
         let v1::ChangeMembersRequest { change, is_forwarded } = request;
@@ -238,7 +260,14 @@ impl Cluster {
         }
         let members = self.raft.members();
         let may_change = |id| self.has_caught_up(id) && self.has_usage_followed(&members);
-        if let Some(change) = members.next_step(may_change) {
+        let has_joined = |member: &Member| {
+            member.full_name().parse().is_ok_and(|host| self.raft.state().access().host(&host).is_some())
+        };
+        let waiting = members.all.iter().filter(|(id, member)| !members.is_voter(**id) && has_joined(member));
+        let waiting: Vec<u64> = waiting.map(|(id, _)| *id).filter(|id| may_change(*id)).collect();
+        let step =
+            members.next_step(may_change).or_else(|| check::next_vote(members.voters().len(), &waiting));
+        if let Some(change) = step {
             report(&change, self.raft.change_members(&members, &change).await);
         }
     }
@@ -267,14 +296,19 @@ impl Cluster {
         }
     }
 
-    /// Keeps a list of where the other members are, until `stop`.
-    pub(crate) async fn list_others(self, others: VoterList, stop: CancellationToken) {
+    /// Keeps lists of where the other members are, and where all voters are with this one first, until `stop`.
+    pub(crate) async fn list_members(self, others: VoterList, voters: VoterList, stop: CancellationToken) {
         let listing = async {
             let mut second = interval(STEP_EVERY);
             second.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 second.tick().await;
                 others.set(self.others());
+                let mut listed = self.raft.voters();
+                listed.sort_by_key(|voter| voter.id != self.id);
+                if !listed.is_empty() {
+                    voters.set(listed.iter().map(crate::config::address).collect());
+                }
             }
         };
         stop.run_until_cancelled(listing).await;

@@ -1,5 +1,6 @@
 //! Metrics of one voter. Label values come from closed sets.
 
+use identity::Identity;
 use identity::server::Refused;
 use metering::Ledger;
 use prometheus::{
@@ -13,7 +14,6 @@ use state::State;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
-use time::OffsetDateTime;
 use types::{ClusterVersion, UnixMs};
 
 pub(crate) struct Metrics {
@@ -26,6 +26,7 @@ pub(crate) struct Metrics {
     cluster_version: IntGauge,
     newest_cluster_version: IntGauge,
     certificate_expiry: IntGauge,
+    authority_expiry: IntGauge,
     writes: IntCounterVec,
     write_seconds: Histogram,
     metering_term: IntGauge,
@@ -155,6 +156,10 @@ impl Metrics {
                 "certificate_expiry_seconds",
                 "Unix time when this voter's certificate expires.",
             ),
+            authority_expiry: gauge(
+                "authority_expiry_seconds",
+                "Unix time when the certificate authority expires.",
+            ),
             writes: counters("writes_total", "Writes received by this voter, by outcome.", "outcome"),
             write_seconds: seconds("write_seconds", "Time from receiving a write to answering it."),
             metering_term: gauge("metering_term", "Current Raft term of the metering group."),
@@ -257,12 +262,7 @@ impl Metrics {
     }
 
     /// All metrics in the Prometheus text format. Values that other parts own are read now.
-    pub(crate) fn render(
-        &self,
-        raft: &Raft<State>,
-        metering: &Raft<Ledger>,
-        certificate_until: OffsetDateTime,
-    ) -> Vec<u8> {
+    pub(crate) fn render(&self, raft: &Raft<State>, metering: &Raft<Ledger>, identity: &Identity) -> Vec<u8> {
         set_group(raft, &self.term, &self.leader, &self.log_index);
         self.revision.set(number(raft.state().position().revision.0));
         set_group(metering, &self.metering_term, &self.metering_leader, &self.metering_log_index);
@@ -279,7 +279,8 @@ impl Metrics {
         }
         self.metering_rows.set(number(rows as u64));
         self.metering_logs.set(number(logs as u64));
-        self.certificate_expiry.set(certificate_until.unix_timestamp());
+        self.certificate_expiry.set(identity.not_after().unix_timestamp());
+        self.authority_expiry.set(identity.trusted().ends().unix_timestamp());
         // Locked to the end, so that another reader does not reset the age meanwhile.
         let newest = self.newest_backup.lock().unwrap_or_else(PoisonError::into_inner);
         self.backup_age.reset();

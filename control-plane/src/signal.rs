@@ -9,6 +9,7 @@ mod reports;
 pub(crate) use peers::follow_peers;
 
 use crate::authorise::caller;
+use crate::guard::Guard;
 use crate::listener::shutting_down;
 use crate::metrics::Metrics;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -21,7 +22,6 @@ use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
-use types::NodeKey;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -35,14 +35,15 @@ struct Shared {
     own: watch::Sender<Arc<v1::Picture>>,
     /// Reports of all nodes, for edges.
     all: watch::Sender<Arc<v1::Picture>>,
+    guard: Guard,
     metrics: Arc<Metrics>,
     stop: CancellationToken,
 }
 
 impl Signal {
-    pub(crate) fn new(metrics: Arc<Metrics>, stop: CancellationToken) -> Self {
+    pub(crate) fn new(guard: Guard, metrics: Arc<Metrics>, stop: CancellationToken) -> Self {
         let (own, all) = (watch::Sender::default(), watch::Sender::default());
-        Self { shared: Arc::new(Shared { reports: Reports::default(), own, all, metrics, stop }) }
+        Self { shared: Arc::new(Shared { reports: Reports::default(), own, all, guard, metrics, stop }) }
     }
 
     pub(crate) fn service(&self) -> v1::signal_server::SignalServer<Self> {
@@ -51,7 +52,7 @@ impl Signal {
 
     /// Publishes the reports each second, until `stop`.
     pub(crate) async fn publish(self) {
-        let Shared { reports, own, all, metrics, stop } = &*self.shared;
+        let Shared { reports, own, all, metrics, stop, .. } = &*self.shared;
         let mut second = tokio::time::interval(PICTURE_EVERY);
         second.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while stop.run_until_cancelled(second.tick()).await.is_some() {
@@ -99,7 +100,7 @@ impl v1::signal_server::Signal for Signal {
         request: Request<Streaming<v1::NodeReport>>,
     ) -> Result<Response<v1::ReportReply>, Status> {
         let name = caller(&request)?;
-        let node = NodeKey { region: name.region, node: name.name };
+        let node = name.host();
         let mut reports = request.into_inner();
         loop {
             let next = tokio::select! {
@@ -115,6 +116,7 @@ impl v1::signal_server::Signal for Signal {
                 NodeReport::try_from(report).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
             if report.node != node {
                 let text = format!("node: the agent of {node} may not report for {}", report.node);
+                self.shared.guard.refused(&name, &text);
                 return Err(Status::permission_denied(text));
             }
             if !self.shared.reports.add(report, Instant::now()) {

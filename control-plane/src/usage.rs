@@ -1,6 +1,7 @@
 //! Receives usage from edges and answers queries of operators. Any voter answers.
 
 use crate::authorise::caller;
+use crate::guard::Guard;
 use crate::intent::unavailable;
 use crate::metrics::{Metrics, RollUpOutcome};
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -18,13 +19,14 @@ use types::roll_up::{Dimension, RollUp, RollUpRefusal, RolledUp, Sums};
 pub(crate) struct UsageService {
     intent: Raft<State>,
     raft: Raft<Ledger>,
+    guard: Guard,
     metrics: Arc<Metrics>,
     queries: Semaphore,
 }
 
 impl UsageService {
-    pub(crate) fn new(intent: Raft<State>, raft: Raft<Ledger>, metrics: Arc<Metrics>) -> Self {
-        Self { intent, raft, metrics, queries: Semaphore::new(QUERIES_MAX) }
+    pub(crate) fn new(intent: Raft<State>, raft: Raft<Ledger>, guard: Guard, metrics: Arc<Metrics>) -> Self {
+        Self { intent, raft, guard, metrics, queries: Semaphore::new(QUERIES_MAX) }
     }
 
     pub(crate) fn service(self) -> v1::metering_server::MeteringServer<Self> {
@@ -96,12 +98,16 @@ impl v1::metering_server::Metering for UsageService {
     }
 
     async fn erase(&self, request: Request<v1::EraseRequest>) -> Result<Response<v1::EraseReply>, Status> {
+        let caller = caller(&request)?;
         let tenant = request.into_inner().tenant.parse();
         let tenant: TenantName =
             tenant.map_err(|error| Status::invalid_argument(format!("tenant: {error}")))?;
         if let Some(reason) = admission::name_too_new(&self.intent.state(), tenant.as_str()) {
             return Err(Status::invalid_argument(format!("tenant: {reason}")));
         }
+        let what = format!("erase the usage of tenant/{tenant}");
+        self.guard.approve_admin(&caller, &what).await?;
+        self.guard.record(&caller, what).await?;
         let erased = self.raft.write(Command::Erase { tenant }).await;
         match erased.map_err(|error| unavailable(&error))? {
             Reply::Erased { rows } => Ok(Response::new(v1::EraseReply { rows })),

@@ -7,6 +7,7 @@ use crate::Edge;
 use crate::admin::other_edges::{NoExplanation, OtherEdges};
 use crate::admin::route_page::RouteQuery;
 use crate::intent::{self, FollowerStates};
+use crate::network::tls::PublicCertificate;
 use axum::Router;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
@@ -16,6 +17,7 @@ use axum::routing::get;
 use identity::Live;
 use openai::ErrorObject;
 use serde::Deserialize;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// What the pages show.
@@ -26,6 +28,7 @@ pub(crate) struct Pages {
     pub(crate) other_edges: OtherEdges,
     pub(crate) follower_states: FollowerStates,
     pub(crate) identity: Arc<Live>,
+    pub(crate) public: Option<Arc<PublicCertificate>>,
 }
 
 /// The query of `/requests/{id}`.
@@ -44,6 +47,7 @@ pub(crate) fn routes(pages: Pages) -> Router {
         .route("/metrics", get(metrics))
         .route("/requests/{id}", get(request))
         .route("/route", get(route))
+        .route("/running", get(running))
         .with_state(Arc::new(pages))
 }
 
@@ -116,6 +120,15 @@ async fn route(
     }
 }
 
+/// The number of requests that this edge has at each node, for those that have any.
+async fn running(State(pages): State<Arc<Pages>>) -> Response {
+    let table = pages.edge.routing_table.load_full();
+    let nodes = table.iter().flat_map(|table| table.nodes.keys());
+    let counts = nodes.filter_map(|key| Some((key, pages.edge.health().node(key)?.in_flight)));
+    let counts: BTreeMap<_, _> = counts.filter(|(_, count)| *count > 0).collect();
+    json(StatusCode::OK, proto::json::text(&counts))
+}
+
 async fn metrics(State(pages): State<Arc<Pages>>) -> String {
     let metrics = &pages.edge.metrics;
     for (interest, state) in &pages.follower_states {
@@ -137,6 +150,12 @@ async fn metrics(State(pages): State<Arc<Pages>>) -> String {
         gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
     metrics.certificate_expiry_seconds.set(pages.identity.current().not_after().unix_timestamp());
+    if let Some(public) = &pages.public {
+        metrics
+            .public_certificate_expiry_seconds
+            .with_label_values::<&str>(&[])
+            .set(public.ends().unix_timestamp());
+    }
     pages.edge.usage_recorder.measure();
     metrics.to_text()
 }

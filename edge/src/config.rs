@@ -1,12 +1,11 @@
 //! The configuration of an edge: `File` is the file as written, `Config` has been checked.
 
 use crate::network::balancers::{Balancers, Network};
-use crate::network::handover::PATH_BYTES_MAX;
 use crate::request::cors::is_origin;
 use client::VoterAddress;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 use types::{DialMap, NodeName, RegionName};
 use usage::{Destination, Topic};
@@ -257,14 +256,8 @@ impl TryFrom<File> for Config {
             let form = "write it as browsers do: https://app.example.com, in lower case, without a path or a slash at the end";
             problems.push(format!("cors_origins[{at}]: {origin:?} is not an origin; {form}"));
         }
-        if let Some(handover) = &file.handover {
-            if handover.as_os_str().len() > PATH_BYTES_MAX {
-                problems.push(format!("handover: must be at most {PATH_BYTES_MAX} bytes long"));
-            }
-            if !handover.parent().is_some_and(Path::is_dir) {
-                problems.push(format!("handover: the directory of {} does not exist", handover.display()));
-            }
-        }
+        let of_handover = file.handover.iter().flat_map(|path| daemon::handover::problems_of(path));
+        problems.extend(of_handover.map(|problem| format!("handover: {problem}")));
         if file.other_edges.len() > OTHER_EDGES_MAX {
             problems.push(format!("other_edges: must list at most {OTHER_EDGES_MAX} addresses"));
         }

@@ -45,9 +45,9 @@ pub use network::balancers::{Balancers, Network};
 
 pub(crate) use crate::edge::Edge;
 
+use daemon::handover::HandoverError;
 use futures_util::future::BoxFuture;
 use identity::Identity;
-use network::handover::HandoverError;
 use network::tls::HttpsAcceptor;
 use std::io;
 use std::net::SocketAddr;
@@ -98,7 +98,7 @@ pub struct Prepared {
 pub fn prepare(config: Config) -> Result<Prepared, Vec<StartError>> {
     let identity = own_identity(&config);
     let tls = config.tls.as_ref().map(|tls| {
-        let acceptor = network::tls::acceptor(&tls.certificate, &tls.key)?;
+        let acceptor = HttpsAcceptor::new(&tls.certificate, &tls.key)?;
         Ok::<_, StartError>((tls.listen, acceptor))
     });
     let mut problems: Vec<StartError> = config.not_built().map(StartError::from).collect();

@@ -44,6 +44,8 @@ pub(crate) struct Metrics {
     pub(crate) nodes: IntGauge,
     pub(crate) nodes_serving: IntGauge,
     pub(crate) certificate_expiry_seconds: IntGauge,
+    /// Without labels, so that an edge without HTTPS does not have it.
+    pub(crate) public_certificate_expiry_seconds: IntGaugeVec,
     pub(crate) usage: UsageMetrics,
     quota_store: IntGaugeVec,
     #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "exported in every build"))]
@@ -254,6 +256,13 @@ impl Metrics {
                 "rhumb_edge_certificate_expiry_seconds",
                 "Unix time at which this edge's own certificate expires.",
             ),
+            public_certificate_expiry_seconds: register_int_gauge_vec_with_registry!(
+                "rhumb_edge_public_certificate_expiry_seconds",
+                "Unix time at which the certificate for HTTPS clients expires.",
+                &[],
+                registry
+            )
+            .expect(UNIQUE),
             usage: UsageMetrics {
                 records: counters(
                     "rhumb_edge_usage_records_total",

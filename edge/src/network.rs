@@ -7,7 +7,6 @@
 //!   [`balancers`] may say who the client is.
 //! - [`http1`] and [`http2`] read requests from a connection. [`head`] refuses ambiguous ones.
 //! - [`client`] is one request and its answer.
-//! - [`handover`] passes the listening sockets to a new edge.
 //!
 //! To nodes:
 //!
@@ -20,7 +19,6 @@
 pub(crate) mod balancers;
 pub(crate) mod client;
 mod credential;
-pub(crate) mod handover;
 mod head;
 mod http1;
 mod http2;

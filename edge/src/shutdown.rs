@@ -1,10 +1,10 @@
 //! Ends an edge in three phases: notice, while load balancers find out; drain, while requests finish; stop.
 
 use crate::Edge;
-use crate::network::handover::Offer;
 use crate::network::listen::Listener;
 use crate::network::workers::Threads;
 use crate::usage_log::ship::LAST_WITHIN;
+use daemon::handover::Offer;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{AbortHandle, JoinHandle};

@@ -5,7 +5,6 @@ use crate::admin::{self, Pages};
 use crate::config::Config;
 use crate::kept_responses::KeptResponses;
 use crate::metrics::Metrics;
-use crate::network::handover::{HandoverError, ListeningSockets, READY_MAX, SocketKind};
 use crate::network::listen::Listener;
 use crate::network::workers::Workers;
 use crate::quota::ask::EdgeClient;
@@ -16,8 +15,10 @@ use crate::usage_log::export::Destinations;
 use crate::usage_log::ship::keep_shipping;
 use crate::usage_log::spool::{Spool, SpoolError};
 use crate::{Edge, Prepared, StartError, intent, probe};
+use client::attend::Process;
 use client::responses::remote::Remote;
 use client::{Dialer, VoterList};
+use daemon::handover::{HandoverError, ListeningSockets, READY_MAX, SocketKind};
 use identity::Live;
 use proto::signal::NodeReport;
 use std::io;
@@ -32,6 +33,9 @@ use tokio_util::task::TaskTracker;
 pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> Result<Running, StartError> {
     let Prepared { config, identity, tls } = prepared;
     let cluster = identity.name().cluster.clone();
+    let public = tls.as_ref().map(|(_, acceptor)| acceptor.certificate());
+    let public_port =
+        tls.as_ref().map(|(address, _)| *address).or(config.listen).map(|address| address.port());
     let identity = Live::new(identity);
     let metrics = Arc::new(Metrics::new());
     let (workers, threads) = Workers::start().map_err(StartError::Threads)?;
@@ -71,6 +75,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
         other_edges: OtherEdges::new(config.other_edges),
         follower_states: followers.states(),
         identity: identity.clone(),
+        public: public.clone(),
     };
     let (stop, background) = (CancellationToken::new(), TaskTracker::new());
     // Also ends the background tasks if this start fails.
@@ -89,7 +94,17 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     if let Some((socket, acceptor)) = secure {
         tokio::spawn(listener.clone().accept(socket, Some(acceptor)));
     }
-    let admin = tokio::spawn(axum::serve(admin, admin::routes(pages)).into_future()).abort_handle();
+    let pages = admin::routes(pages);
+    let admin = tokio::spawn(axum::serve(admin, pages.clone()).into_future()).abort_handle();
+    if let Some(public) = public.clone() {
+        background.spawn(stop.clone().run_until_cancelled_owned(public.follow_files()));
+    }
+    let process = Process::new(pages, config.data.clone()).with_status(move |status| {
+        status.public_certificate_end_unix_ms =
+            public.as_ref().map(|public| identity::tls::unix_ms(public.ends()).0);
+        status.public_port = public_port.map(u32::from);
+    });
+    background.spawn(process.attend(dialer.clone(), voters.clone(), stop.clone()));
     let probes = tokio::spawn(probe::probe_all(edge.clone())).abort_handle();
     // Quota credit is requested only now, because the edge that this one replaces has its credit under the same name.
     #[cfg(feature = "redis")]

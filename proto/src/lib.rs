@@ -7,6 +7,7 @@
 
 pub mod bad;
 pub mod edges;
+pub mod json;
 pub mod limit_id;
 pub mod resource;
 pub mod restore;
@@ -20,3 +21,6 @@ pub mod write;
 pub mod v1;
 
 pub use bad::BadMessage;
+
+/// The metadata of a refusal that names the request which a second operator has to approve.
+pub const APPROVAL: &str = "rhumb-approval";

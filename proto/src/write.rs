@@ -1,7 +1,7 @@
 //! Converts writes, the faults in the answer to a write, and removals.
 
 use crate::bad::{BadMessage, parse};
-use crate::v1;
+use crate::{json, v1};
 use types::UnixMs;
 use types::intent::{
     Change, ClientId, Expect, Fault, Operation, Reason, Removal, ResourceId, Revision, Write,
@@ -14,6 +14,7 @@ impl From<&Write> for v1::WriteRequest {
             sequence: write.sequence,
             changes: write.changes.iter().map(Into::into).collect(),
             expects_shrink: write.expects_shrink,
+            act: write.act.as_ref().map(json::text).unwrap_or_default(),
         }
     }
 }
@@ -54,10 +55,15 @@ impl TryFrom<v1::WriteRequest> for Write {
                 Err(bad) => faults.push(bad_change(at, bad)),
             }
         }
+        let act = (!wire.act.is_empty()).then(|| json::parse("act", wire.act.as_bytes())).transpose();
+        let act = act.unwrap_or_else(|bad| {
+            faults.push(fault("write", "act", Reason::Malformed { text: bad.to_string() }));
+            None
+        });
         if !faults.is_empty() {
             return Err(faults);
         }
-        Ok(Self { client, sequence: wire.sequence, changes, expects_shrink: wire.expects_shrink })
+        Ok(Self { client, sequence: wire.sequence, changes, expects_shrink: wire.expects_shrink, act })
     }
 }
 

@@ -10,9 +10,20 @@ use std::path::Path;
 #[test]
 fn generated_code_is_up_to_date() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let contracts =
-        ["intent", "watch", "signal", "identity", "quota", "metering", "raft", "cluster", "responses"]
-            .map(|name| format!("rhumb/v1/{name}.proto"));
+    let contracts = [
+        "intent",
+        "watch",
+        "signal",
+        "identity",
+        "quota",
+        "metering",
+        "raft",
+        "cluster",
+        "responses",
+        "access",
+        "process",
+    ]
+    .map(|name| format!("rhumb/v1/{name}.proto"));
     let out = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let descriptors = protox::compile(contracts, [root]).unwrap();
     tonic_prost_build::configure().bytes(".").out_dir(out).compile_fds(descriptors).unwrap();

@@ -219,7 +219,7 @@ proptest! {
             },
             operation: if is_put { Operation::Put(resource) } else { Operation::Delete(resource.id()) },
         });
-        let write = Write { client: ClientId(client), sequence, changes: changes.collect(), expects_shrink };
+        let write = Write { client: ClientId(client), sequence, changes: changes.collect(), expects_shrink, act: None };
         let bytes = prost::Message::encode_to_vec(&v1::WriteRequest::from(&write));
         let wire: v1::WriteRequest = prost::Message::decode(bytes.as_slice()).unwrap();
         prop_assert_eq!(Write::try_from(wire), Ok(write));
@@ -270,7 +270,13 @@ fn missing_and_malformed_fields_are_named() {
         v1::Change { restore: true, ..change(v1::change::What::Delete("tenant/x".to_owned())) },
         v1::Change::default(),
     ];
-    let wire = v1::WriteRequest { client: vec![1].into(), sequence: 1, changes, expects_shrink: false };
+    let wire = v1::WriteRequest {
+        client: vec![1].into(),
+        sequence: 1,
+        changes,
+        expects_shrink: false,
+        act: String::new(),
+    };
     let faults = Write::try_from(wire).unwrap_err();
     let texts: Vec<_> = faults.iter().map(ToString::to_string).collect();
     assert_eq!(

@@ -44,6 +44,9 @@ impl Pages {
     }
 }
 
+/// What `/readyz` says while a node has nothing to run.
+pub const NO_REPLICAS: &str = "waits for a deployment with replicas on this node";
+
 /// Whether this node serves requests, and what it waits for if not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Health {
@@ -81,7 +84,7 @@ async fn readyz(State(pages): State<Pages>) -> (StatusCode, String) {
             let (region, name) = (&pages.node.region, &pages.node.name);
             format!("waits for node/{region}/{name} to be added to the intent\n")
         }
-        Health::NoReplicas => "waits for a deployment with replicas on this node\n".to_owned(),
+        Health::NoReplicas => format!("{NO_REPLICAS}\n"),
         Health::Starting => "waits for the first replica to be ready\n".to_owned(),
         Health::Draining => "draining\n".to_owned(),
     };

@@ -3,14 +3,20 @@
 use crate::admin::Pages;
 use crate::config::Config;
 use crate::ingress::Ingress;
-use crate::intent;
 use crate::node::Node;
+use crate::processes::Processes;
 use crate::replicas::launch::Launcher;
+use crate::replicas::life::Stage;
 use crate::replicas::{Options, Replicas};
 use crate::servers;
+use crate::servers::server::ServerPage;
+use crate::{engine_logs, intent};
+use axum::routing::get;
+use client::attend::{ENGINE_LOGS, Process};
 use client::follow::OpenError;
 use client::renew::{Signer, keep_renewed};
 use client::{Dialer, VoterList};
+use daemon::handover::{HandoverError, ListeningSockets, READY_MAX, SocketKind};
 use futures_util::future::BoxFuture;
 use identity::{Identity, Live, LoadError, Name, Role};
 use proto::signal::NodeReport;
@@ -38,11 +44,15 @@ pub enum StartError {
     Logs { dir: PathBuf, source: io::Error },
     #[error("cannot store the intent in {}; make it writable or fix `data`", dir.display())]
     Intent { dir: PathBuf, source: OpenError },
+    #[error("cannot take over from the running agent; see `handover`")]
+    Handover(#[from] HandoverError),
+    #[error("cannot keep notes about engines in {}; make it writable or fix `data`", dir.display())]
+    Notes { dir: PathBuf, source: io::Error },
     #[error("cannot listen on {address}; stop the process that uses it or change `{field}`")]
     Listen { field: &'static str, address: SocketAddr, source: io::Error },
 }
 
-/// Runs an agent until `shutdown`, then drains it. Returns when its engines have ended.
+/// Runs an agent until `shutdown`, then drains it. Returns when its engines have ended, or another agent has them.
 ///
 /// Not an `async fn`, because the code of one is generated in each program that calls it.
 pub fn run(config: Config, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), StartError>> {
@@ -56,15 +66,22 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     let node = Node::new(config.region.clone(), config.node.clone(), config.queue_max);
     // Before anything on disk changes: if another agent runs with this configuration, this one stops here.
     let listen = |field, address| move |source| StartError::Listen { field, address, source };
-    let ingress = Ingress::bind(config.ingress, &identity, node.clone())
-        .await
-        .map_err(listen("ingress", config.ingress))?;
-    let admin = TcpListener::bind(config.admin).await.map_err(listen("admin", config.admin))?;
+    let mut sockets = ListeningSockets::take_over(config.handover.as_deref()).await?;
+    let ingress =
+        sockets.open(SocketKind::Secure, config.ingress).await.map_err(listen("ingress", config.ingress))?;
+    let ingress = Ingress::on(ingress, &identity, node.clone());
+    let admin = sockets.open(SocketKind::Admin, config.admin).await.map_err(listen("admin", config.admin))?;
+    let dir = config.data.join("engines");
+    let processes = config.handover.as_ref().map(|_| Processes::open(dir.clone(), sockets.are_taken_over()));
+    let processes = Arc::new(
+        processes.transpose().map_err(|source| StartError::Notes { dir, source })?.unwrap_or_default(),
+    );
     let (intent, follower) = intent::open(&config, &identity.current().name().cluster)
         .map_err(|source| StartError::Intent { dir: config.data.clone(), source })?;
     info!(region = %config.region, zone = %config.zone, node = %config.node, ingress = %config.ingress, "region agent started");
 
-    let launcher = Launcher { program: config.program.clone(), logs: config.logs.clone() };
+    let launcher =
+        Launcher { program: config.program.clone(), logs: config.logs.clone(), processes: processes.clone() };
     let replicas = Replicas::new(Options {
         node: node.clone(),
         launcher,
@@ -75,7 +92,13 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     let status = replicas.status();
     let drain = CancellationToken::new();
     let replicas = replicas.run(intent.desired.clone(), drain.clone());
-    let servers = servers::run(node.clone(), Arc::new(config.clone()), intent.desired.clone(), drain.clone());
+    let servers = servers::run(
+        node.clone(),
+        Arc::new(config.clone()),
+        processes.clone(),
+        intent.desired.clone(),
+        drain.clone(),
+    );
     let engines = [tokio::spawn(replicas), tokio::spawn(servers)];
 
     let close = CancellationToken::new();
@@ -86,19 +109,43 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     clients.spawn(follower.run(dialer.clone(), voters.clone(), close.clone()));
     let report = report_of(config.node_key(), node.clone());
     clients.spawn(client::signal::report(dialer.clone(), voters.clone(), report, close.clone()));
-    let (signer, dir) = (Signer::Voters { dialer, voters: voters.clone() }, config.identity.clone());
+    let (signer, dir) =
+        (Signer::Voters { dialer: dialer.clone(), voters: voters.clone() }, config.identity.clone());
     clients.spawn(keep_renewed(signer, identity.clone(), dir, close.clone()));
+    let pages = Pages { node: node.clone(), replicas: status, intent, identity, voters: voters.clone() };
+    if sockets.are_taken_over() {
+        shutdown.run_until_cancelled(until_adopted(&pages)).await.unwrap_or(Err(HandoverError::NotReady))?;
+    }
+    clients.spawn(attended(pages.clone(), &config).attend(dialer, voters, close.clone()));
     clients.close();
 
     let listeners = TaskTracker::new();
     listeners.spawn(ingress.serve(close.clone()));
-    let pages = Pages { node: node.clone(), replicas: status, intent, identity, voters };
     listeners.spawn(serve_admin(admin, pages, close.clone()));
     listeners.close();
+    let offer = sockets.serving().await;
+    processes.set_shared(false);
+    processes.forget_inherited();
 
-    shutdown.cancelled().await;
-    finish(&config, &node, engines, &drain).await;
-    close.cancel();
+    let replaced = async {
+        match offer {
+            Some(offer) => offer.until_taken().await,
+            None => std::future::pending().await,
+        }
+    };
+    if shutdown.run_until_cancelled(replaced).await.is_some() {
+        info!(in_flight = node.in_flight.len(), "another agent has taken over; running requests may finish");
+        processes.set_shared(true);
+        engines.iter().for_each(JoinHandle::abort);
+        close.cancel();
+        // Connections end with their last request.
+        if tokio::time::timeout(config.drain, listeners.wait()).await.is_err() {
+            warn!("some answers were not sent in time; edges resume them elsewhere");
+        }
+    } else {
+        finish(&config, &node, engines, &drain).await;
+        close.cancel();
+    }
     // Edges and voters may keep idle connections open, which must not keep the agent from ending.
     let closed = async { tokio::join!(listeners.wait(), clients.wait()) };
     if tokio::time::timeout(CLOSE_MAX, closed).await.is_err() {
@@ -106,6 +153,37 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     }
     info!("region agent ended");
     Ok(())
+}
+
+/// Waits until this agent has an intent, and its engines serve. Engines that are still loading get only a moment.
+async fn until_adopted(pages: &Pages) -> Result<(), HandoverError> {
+    let mut desired = pages.intent.desired.clone();
+    let has_intent = tokio::time::timeout(READY_MAX, desired.wait_for(Option::is_some))
+        .await
+        .is_ok_and(|found| found.is_ok());
+    let is_starting = || {
+        pages.replicas.borrow().by_number.values().any(|replica| replica.stage != Stage::Serving)
+            || pages.node.servers.pages().iter().any(ServerPage::is_loading)
+    };
+    for _ in 0..ADOPTION_CHECKS {
+        tokio::time::sleep(ADOPTION_PAUSE).await;
+        if !is_starting() {
+            break;
+        }
+    }
+    if has_intent { Ok(()) } else { Err(HandoverError::NotReady) }
+}
+
+/// The logs of engines may contain prompts, so they are not on the admin port.
+fn attended(pages: Pages, config: &Config) -> Process {
+    let dir = config.logs.clone();
+    let logs = async move || {
+        let read =
+            tokio::task::spawn_blocking(move || engine_logs::ends(&dir)).await.map_err(io::Error::other);
+        read.flatten()
+            .unwrap_or_else(|error| format!("cannot read the logs of engines: {error}\n").into_bytes())
+    };
+    Process::new(pages.router().route(ENGINE_LOGS, get(logs)), config.data.clone())
 }
 
 /// Loads the configured identity, and checks that it belongs to this node.
@@ -160,3 +238,5 @@ async fn serve_admin(listener: TcpListener, pages: Pages, close: CancellationTok
 
 /// Time to close connections that carry no more requests.
 const CLOSE_MAX: Duration = Duration::from_secs(2);
+const ADOPTION_PAUSE: Duration = Duration::from_millis(100);
+const ADOPTION_CHECKS: u32 = 50;

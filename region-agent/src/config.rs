@@ -43,6 +43,10 @@ pub struct File {
     /// streams (`rhumb_agent_requests_total{outcome="broken"}`). 0 to 86400.
     #[serde(default = "drain_seconds")]
     pub drain_seconds: u64,
+    /// Unix socket for upgrades: a new agent takes over the listening sockets and the running engines, then the old one
+    /// finishes its requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover: Option<PathBuf>,
     /// The program to run engines with, if not the agent's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<PathBuf>,
@@ -72,6 +76,7 @@ pub struct Config {
     pub engine_ports: u16,
     pub queue_max: usize,
     pub drain: Duration,
+    pub handover: Option<PathBuf>,
     pub program: PathBuf,
     /// Program and first arguments.
     pub commands: BTreeMap<Engine, Vec<String>>,
@@ -116,6 +121,9 @@ impl TryFrom<File> for Config {
         for (engine, _) in file.commands.iter().filter(|(_, command)| command.is_empty()) {
             check.problem(format!("commands.{engine}"), "must name a program");
         }
+        for problem in file.handover.iter().flat_map(|path| daemon::handover::problems_of(path)) {
+            check.problem("handover", problem);
+        }
         check.engines(file.engines_listen);
         check.listeners(file.ingress, file.admin, file.engines_listen);
         check.voters(&file.control_plane);
@@ -135,6 +143,7 @@ impl TryFrom<File> for Config {
                 engine_ports: ports_from(file.engines_listen),
                 queue_max: file.queue_max,
                 drain: Duration::from_secs(file.drain_seconds),
+                handover: file.handover,
                 program,
                 commands: file.commands,
             }),

@@ -30,8 +30,11 @@ pub struct Ingress {
 
 impl Ingress {
     pub async fn bind(address: SocketAddr, identity: &Arc<Live>, node: Arc<Node>) -> io::Result<Self> {
-        let server = Server::new(identity, &[Role::Edge], BOUNDS);
-        Ok(Self { listener: TcpListener::bind(address).await?, server, node })
+        Ok(Self::on(TcpListener::bind(address).await?, identity, node))
+    }
+
+    pub(crate) fn on(listener: TcpListener, identity: &Arc<Live>, node: Arc<Node>) -> Self {
+        Self { listener, server: Server::new(identity, &[Role::Edge], BOUNDS), node }
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {

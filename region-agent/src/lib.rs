@@ -11,6 +11,7 @@
 //! a process for each replica.
 //!
 //! Stock engines, such as vLLM, are no replicas: [`servers`] runs them, and passes requests on as they are.
+//! [`processes`] of both kinds outlive an agent that is replaced.
 //!
 //! Around all of it: [`agent`] starts and stops everything, [`config`] holds the settings and [`node`] what all parts share.
 //! [`load`] is what edges learn of this node; [`admin`] and [`metrics`] are for operators.
@@ -20,15 +21,18 @@ mod agent;
 mod config;
 mod dispatch;
 pub mod engine;
+mod engine_logs;
 mod forward;
 pub mod ingress;
 pub mod intent;
 mod load;
 mod metrics;
 pub mod node;
+pub mod processes;
 pub mod replicas;
 mod servers;
 mod slots;
 
+pub use admin::NO_REPLICAS;
 pub use agent::{StartError, load_identity, run};
 pub use config::{Config, ConfigError, File, Problem};

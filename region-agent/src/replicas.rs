@@ -14,6 +14,7 @@ pub mod status;
 mod supervise;
 
 use crate::node::Node;
+use crate::processes::Purpose;
 use launch::Launcher;
 use placement::{Current, Desired, Plan, Progress, ReplicaSet, ReplicaSpec};
 use status::{NodeStatus, ReplicaStatus};
@@ -72,6 +73,7 @@ impl Replicas {
     /// Does nothing before there is an intent.
     pub async fn run(mut self, mut intent: watch::Receiver<Option<Arc<Desired>>>, drain: CancellationToken) {
         let mut status = self.status.subscribe();
+        self.adopt();
         loop {
             let desired = intent.borrow_and_update().clone();
             if let Some(desired) = desired {
@@ -88,6 +90,23 @@ impl Replicas {
         self.supervised.values().for_each(|replica| replica.drain.cancel());
         while let Some(ended) = self.supervisors.join_next_with_id().await {
             self.remove(ended);
+        }
+    }
+
+    /// Supervises the replicas of the agent that this one replaces, under their numbers and ids.
+    fn adopt(&mut self) {
+        let inherited =
+            self.options.launcher.processes.inherited().into_iter().filter_map(|purpose| match purpose {
+                Purpose::Replica { number, start, spec } if number < self.options.ports => {
+                    Some((number, (start, spec)))
+                }
+                Purpose::Replica { .. } | Purpose::Server { .. } => None,
+            });
+        let inherited: BTreeMap<_, _> = inherited.collect();
+        self.options.node.slots.set_versions(&inherited.values().map(|(_, spec)| spec.version).collect());
+        for (number, (start, spec)) in inherited {
+            self.starts.insert(number, start);
+            self.add(number, spec);
         }
     }
 

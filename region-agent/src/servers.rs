@@ -12,6 +12,7 @@ mod watchdog;
 
 use crate::config::Config;
 use crate::node::Node;
+use crate::processes::Processes;
 use crate::replicas::placement::Desired;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,6 +34,7 @@ struct Supervised {
 pub(crate) async fn run(
     node: Arc<Node>,
     config: Arc<Config>,
+    processes: Arc<Processes>,
     mut intent: watch::Receiver<Option<Arc<Desired>>>,
     drain: CancellationToken,
 ) {
@@ -51,8 +53,13 @@ pub(crate) async fn run(
             supervised.entry(name.clone()).or_insert_with(|| {
                 info!(server = %name, "adding server");
                 let (server, drain) = (node.servers.add(name), drain.child_token());
-                let supervisor =
-                    Supervisor { node: node.clone(), config: config.clone(), server, drain: drain.clone() };
+                let supervisor = Supervisor {
+                    node: node.clone(),
+                    config: config.clone(),
+                    processes: processes.clone(),
+                    server,
+                    drain: drain.clone(),
+                };
                 let supervisor = supervisors.spawn(supervisor.run(supervision.clone())).id();
                 Supervised { supervision: supervision.clone(), drain, supervisor }
             });

@@ -49,7 +49,7 @@ impl Findings {
             let text =
                 format!("tls.certificate: {path} is not valid before {}; clients refuse it", utc(begin));
             self.problems.push(text);
-        } else if end - now < (end - begin) / 7 {
+        } else if identity::ends_soon(begin, end, now) {
             self.warnings.push(format!("tls.certificate: {path} expires on {until}; replace it in time"));
         }
     }

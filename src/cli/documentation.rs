@@ -110,9 +110,16 @@ fn rhumb_commands(line: &str) -> Vec<Vec<String>> {
     commands.into_iter().filter_map(rhumb).collect()
 }
 
+/// An argument of `format!` stands for some name: of a role, which is also a valid plain name, or of a host.
 fn check(words: &[String], is_example: bool) -> Result<(), String> {
-    let filled = words.iter().map(|word| {
-        PLACEHOLDERS.iter().find(|(name, _)| name == word).map_or(word.as_str(), |(_, value)| *value)
+    check_with("edge", words, is_example).or_else(|_| check_with("us-east/c1", words, is_example))
+}
+
+fn check_with(argument: &str, words: &[String], is_example: bool) -> Result<(), String> {
+    let filled = words.iter().map(|word| match PLACEHOLDERS.iter().find(|(name, _)| name == word) {
+        Some((_, value)) => *value,
+        None if word.starts_with('{') && word.ends_with('}') => argument,
+        None => word,
     });
     let Err(error) = Cli::try_parse_from(filled) else { return Ok(()) };
     let lacks_value = error.get(ContextKind::InvalidValue) == Some(&ContextValue::String(String::new()));
@@ -140,10 +147,7 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
     ("DAY", "2026-01-01"),
     ("MODEL", "name"),
     ("NAME", "name"),
-    ("{0}", "us-east/c1"),
-    ("{member}", "us-east/c1"),
-    ("{model}", "name"),
-    ("{name}", "name"),
+    ("NUMBER", "1"),
     ("ROLE", "edge"),
     ("URL", "file:///usage"),
     ("file://$PWD/.rhumb/usage", "file:///usage"),

@@ -60,7 +60,7 @@ pub struct Edge {
     /// Address for health checks and metrics
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9101")]
     admin: SocketAddr,
-    /// IP address of a load balancer that sends the client's address by PROXY protocol v2; can be repeated
+    /// Address or network of load balancers that send the client's address by the PROXY protocol; can be repeated
     #[arg(long, value_name = "IP")]
     proxy_v2_from: Vec<::edge::Network>,
     /// Unix socket for upgrades: a new edge on this host takes over the listening sockets of the old one
@@ -217,6 +217,7 @@ impl RegionAgent {
             logs: self.logs,
             voters,
             drain_seconds: DRAIN_SECONDS,
+            handover: None,
             program: None,
             commands: BTreeMap::new(),
         }

@@ -22,6 +22,7 @@ pub struct RegionAgent {
     /// Nearest first.
     pub voters: Vec<Voter>,
     pub drain_seconds: u64,
+    pub handover: Option<PathBuf>,
     /// The program to run engines with, if not the agent's own.
     pub program: Option<PathBuf>,
     /// The stock engines that it may start.
@@ -43,6 +44,7 @@ impl RegionAgent {
             engines_listen: self.engines,
             queue_max: QUEUE_MAX,
             drain_seconds: self.drain_seconds,
+            handover: self.handover,
             program: self.program,
             commands: self.commands,
             control_plane: self.voters.iter().map(Voter::listed).collect(),
@@ -59,8 +61,16 @@ pub fn refused(file: File) -> Vec<String> {
 
 pub fn settings() -> Vec<Setting> {
     let files = &[include_str!("../../region-agent/src/config.rs"), VOTER_ADDRESS];
-    Source { files, examples: &[("program", "\"/usr/bin/rhumb\""), ("commands", COMMANDS), DIAL_MAP] }
-        .settings()
+    Source {
+        files,
+        examples: &[
+            ("handover", "\"/run/rhumb/region-agent.sock\""),
+            ("program", "\"/usr/bin/rhumb\""),
+            ("commands", COMMANDS),
+            DIAL_MAP,
+        ],
+    }
+    .settings()
 }
 
 /// The commands for stock engines that are on `PATH`.

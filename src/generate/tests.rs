@@ -136,10 +136,12 @@ fn agents() -> [::region_agent::File; 2] {
         voters: voters(),
         drain_seconds: 30,
         commands: region_agent::usual_commands(),
+        handover: None,
         program: None,
     };
     let most = region_agent::RegionAgent {
         site: site(dial_map()),
+        handover: Some("/run/rhumb/region-agent.sock".into()),
         program: Some("/usr/bin/rhumb".into()),
         ..least.clone()
     };
@@ -203,7 +205,7 @@ fn each_optional_setting_can_be_uncommented() {
             switched_on(&control_planes[at], &control_plane::settings()),
         ]
     };
-    assert_eq!(off(0), [12, 2, 3]);
+    assert_eq!(off(0), [12, 3, 3]);
     assert_eq!(off(1), [0, 0, 0]);
 }
 

@@ -1,8 +1,10 @@
-//! Where requests go, and with which key: a sandbox, or any server by its URL.
+//! Where requests go, and with which key: a sandbox, a cluster, or any server by its URL.
 
 use crate::failure::WrongUsage;
 use crate::load::target::{self, Target};
-use crate::options::DATA_DEFAULT;
+use crate::operator::cluster::Cluster;
+use crate::operator::context::{self, ContextOptions};
+use crate::operator::hosts::Hosts;
 use crate::sandbox::control::{self, Question};
 use crate::sandbox::report::Report as Sandbox;
 use crate::sandbox::{self, kept_layout};
@@ -10,30 +12,29 @@ use anyhow::Context;
 use clap::Args;
 use http::HeaderValue;
 use std::path::{Path, PathBuf};
-use types::RegionName;
+use types::{HostPort, RegionName};
 
 /// Options for the target.
 #[derive(Debug, Args)]
 pub struct DestinationOptions {
-    /// Send to the edges of these regions of the sandbox, at random [default: to the nearest edge]
+    /// Send to the edges of these regions, at random [default: to the nearest edge of a sandbox, or all of a cluster]
     #[arg(long = "region", value_name = "NAMES", value_delimiter = ',', help_heading = TARGET)]
     regions: Vec<RegionName>,
-    /// Data directory of the sandbox [default: .rhumb]
-    #[arg(long, value_name = "DIR", help_heading = TARGET)]
-    data: Option<PathBuf>,
+    #[command(flatten)]
+    context: ContextOptions,
     /// Send to any OpenAI-compatible server, by its base URL
-    #[arg(long, value_name = "URL", conflicts_with_all = ["regions", "data"], requires = "model")]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["regions", "data", "context"], requires = "model")]
     #[arg(help_heading = TARGET)]
     pub url: Option<String>,
-    /// API key [default: the sandbox's; with --url the environment variable RHUMB_KEY, which process lists do not
+    /// API key [default: the sandbox's, or else the environment variable RHUMB_KEY, which process lists do not
     /// show]
     #[arg(long, value_name = "KEY", help_heading = TARGET)]
     key: Option<String>,
     /// Model to request [default: the sandbox's]
     #[arg(long, value_name = "NAME", help_heading = TARGET)]
     model: Option<String>,
-    /// PEM file of certificate authorities to trust instead of this host's
-    #[arg(long, value_name = "FILE", requires = "url", help_heading = TARGET)]
+    /// PEM file of certificate authorities to trust instead of this host's, or of the cluster's own
+    #[arg(long, value_name = "FILE", help_heading = TARGET)]
     cacert: Option<PathBuf>,
 }
 
@@ -49,10 +50,49 @@ pub struct Destination {
 
 impl DestinationOptions {
     pub fn resolve(&self) -> anyhow::Result<Destination> {
-        match &self.url {
-            Some(url) => self.at_url(url),
-            None => self.at_sandbox(),
+        match (&self.url, self.context.named()) {
+            (Some(url), _) => self.at_url(url),
+            (None, Some(file)) => self.at_cluster(&file),
+            (None, None) if self.cacert.is_some() => {
+                Err(WrongUsage("`--cacert` needs `--url`, or a cluster".to_owned()).into())
+            }
+            (None, None) => self.at_sandbox(),
         }
+    }
+
+    fn key(&self) -> Option<String> {
+        self.key.clone().or_else(|| std::env::var(KEY_VARIABLE).ok().filter(|key| !key.is_empty()))
+    }
+
+    /// Each edge at the address of its host. Where clients use a name or a load balancer, `--url` is the way.
+    fn at_cluster(&self, file: &Path) -> anyhow::Result<Destination> {
+        let (Some(key), Some(model)) = (self.key(), self.model.clone()) else {
+            return Err(WrongUsage(format!(
+                "a cluster needs `--model`, and an API key in {KEY_VARIABLE} or `--key`"
+            ))
+            .into());
+        };
+        let hosts = Hosts::ask(&Cluster::of_context(file)?);
+        let authority = self.cacert.clone().map_or_else(|| context::clients_authority(file), Ok)?;
+        let mut targets = Vec::new();
+        for (host, edge) in hosts
+            .processes()
+            .filter(|(host, _)| self.regions.is_empty() || self.regions.contains(&host.name.region))
+        {
+            let Some(address) =
+                edge.public_port.and_then(|port| HostPort::of(&host.address, port.try_into().ok()?))
+            else {
+                continue;
+            };
+            let scheme = if edge.public_certificate_end_unix_ms.is_some() { "https" } else { "http" };
+            let region = Some(host.name.region.to_string());
+            targets.push(Target::new(&format!("{scheme}://{address}/v1"), region, || {
+                target::trust(Some(&authority))
+            })?);
+        }
+        anyhow::ensure!(!targets.is_empty(), "no such edge reaches a voter; `rhumb host list` shows all");
+        let place = format!("{} edges", targets.len());
+        Ok(Destination { targets, authorization: Some(authorization(&key)?), model, place })
     }
 
     fn at_url(&self, url: &str) -> anyhow::Result<Destination> {
@@ -65,14 +105,14 @@ impl DestinationOptions {
             let problem = format!("`--cacert` needs TLS; use a URL with https:// instead of {url}");
             return Err(WrongUsage(problem).into());
         }
-        let key = self.key.clone().or_else(|| std::env::var(KEY_VARIABLE).ok().filter(|key| !key.is_empty()));
+        let key = self.key();
         let model = self.model.clone().context("`--url` needs a model; choose one with `--model`")?;
         let authorization = key.as_deref().map(authorization).transpose()?;
         Ok(Destination { targets: vec![target], authorization, model, place: url.to_owned() })
     }
 
     fn at_sandbox(&self) -> anyhow::Result<Destination> {
-        let paths = sandbox::existing(self.data.as_deref().unwrap_or(Path::new(DATA_DEFAULT)))?;
+        let paths = self.context.sandbox()?;
         let layout = kept_layout(&paths)?;
         // If it does not run, another sandbox may use its addresses.
         control::ask(&paths, &Question::Processes)?;
@@ -127,7 +167,7 @@ mod tests {
     fn authorities_for_a_url_without_tls_are_wrong_usage() {
         let destination = DestinationOptions {
             regions: Vec::new(),
-            data: None,
+            context: ContextOptions::default(),
             url: Some("http://127.0.0.1:1/v1".to_owned()),
             key: None,
             model: Some("m".to_owned()),

@@ -13,8 +13,9 @@ use crate::stdout;
 use anyhow::Context;
 use clap::Args;
 use serde::Serialize;
+use state::check::CHANGES_MAX;
 use std::path::{Path, PathBuf};
-use types::intent::Kind;
+use types::intent::{Change, Kind, Operation, Resource, Revision};
 
 #[derive(Debug, Args)]
 pub struct Apply {
@@ -36,6 +37,9 @@ pub struct Apply {
     /// Also bring back keys, tenants and policies that were removed after the file was written
     #[arg(long)]
     restore: bool,
+    /// Allow more than 1,000 changes, in several writes; if one fails, those before it stay
+    #[arg(long, conflicts_with = "dry_run")]
+    in_parts: bool,
     #[command(flatten)]
     at: ClusterOptions,
 }
@@ -74,10 +78,16 @@ impl Apply {
             }
             return self.print(&[], None, Vec::new());
         }
-        for difference in &differences {
-            self.show(&format!("{difference}\n"))?;
+        if differences.len() > CHANGES_MAX && !self.in_parts {
+            let problem =
+                format!("the file makes {} changes, and one write takes {CHANGES_MAX}", differences.len());
+            return Err(Problems::one(
+                problem,
+                "nothing was changed; add `--in-parts` to make them in several writes",
+            ));
         }
-        let changes = differences.iter().cloned().map(Difference::into_change).collect();
+        self.show(&differences.iter().map(|difference| format!("{difference}\n")).collect::<String>())?;
+        let changes: Vec<Change> = differences.iter().cloned().map(Difference::into_change).collect();
         if self.dry_run {
             cluster.check(changes, self.expect_shrink)?;
             say!("dry run: the control plane would accept this; nothing was changed");
@@ -86,11 +96,25 @@ impl Apply {
         if !confirm(&question(&differences), self.yes)? {
             return Ok(());
         }
-        let revision = cluster.write(changes, self.expect_shrink)?;
+        let revision = self.write(&cluster, changes)?;
         say!("applied at revision {revision}");
         let kinds: Vec<Kind> = differences.iter().map(|difference| difference.id.kind()).collect();
         let unconfirmed_edges = unconfirmed::named(&cluster, revision, &kinds, unconfirmed::FOLLOWS);
         self.print(&differences, Some(revision.0), unconfirmed_edges)
+    }
+
+    fn write(&self, cluster: &Cluster, mut changes: Vec<Change>) -> anyhow::Result<Revision> {
+        if changes.len() <= CHANGES_MAX {
+            return cluster.write(changes, self.expect_shrink);
+        }
+        changes.sort_by_key(place_in_order);
+        let mut revision = Revision::default();
+        for (number, part) in changes.chunks(CHANGES_MAX).enumerate() {
+            revision = cluster.write(part.to_vec(), self.expect_shrink).inspect_err(|_| {
+                say!("{} of {} changes were made before this:", number * CHANGES_MAX, changes.len());
+            })?;
+        }
+        Ok(revision)
     }
 
     /// The changes are data for standard output; with `--json` they go to standard error.
@@ -112,6 +136,19 @@ impl Apply {
             stdout::print_json(&Confirmed { change: Applied { changes, revision }, unconfirmed_edges })?;
         }
         Ok(())
+    }
+}
+
+/// A resource comes after those that it refers to, and goes before them.
+fn place_in_order(change: &Change) -> isize {
+    use Kind::{Deployment, Drain, Key, Model, Node, Policy, Region, Tenant, Version, Zone};
+    let id = change.operation.id();
+    let kinds = [Region, Zone, Model, Version, Node, Policy, Tenant, Key, Deployment, Drain];
+    let place = 2 * kinds.iter().position(|kind| *kind == id.kind()).unwrap_or(0).cast_signed();
+    match &change.operation {
+        Operation::Put(Resource::Node(node)) if node.host().is_some() => place + 1,
+        Operation::Put(_) => place,
+        Operation::Delete(_) => isize::MAX - place,
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::failure::Problems;
 use crate::operator::context::{self, ClusterOptions};
 use crate::operator::unconfirmed;
+use crate::say::say;
 use client::operator::members::{Change as MemberChange, IssueError, Issued, VotersReply};
 use client::operator::metering::{Question, Usage};
 use client::operator::{ConfirmRestoreReply, EdgeStatus, OperatorError, RaiseVersionReply};
@@ -10,9 +11,10 @@ use client::{Dialer, Operator, VoterList};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use types::TenantName;
+use types::access::{Order, Record};
 use types::intent::{Change, Fault, Kind, Reason, Removal, ResourceId, Revision, Stored};
 use types::roll_up::Sums;
 
@@ -42,9 +44,12 @@ impl Cluster {
 
     pub fn of_context(path: &Path) -> anyhow::Result<Self> {
         let (dialer, voters) = context::dial(path)?;
-        context::note_expiry(&dialer.identity().current());
         let voters = VoterList::from(voters);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let _ = runtime.block_on(async {
+            tokio::time::timeout(UPKEEP_MAX, context::keep_current(path, &dialer, &voters)).await
+        });
+        context::note_expiry(&dialer.identity().current());
         let operator = Operator::new(dialer.clone(), voters.clone());
         Ok(Self { runtime, operator, dialer, voters })
     }
@@ -61,20 +66,19 @@ impl Cluster {
 
     /// The removals of these resources, for those that were removed and do not exist now.
     pub fn removals(&self, ids: &[ResourceId]) -> anyhow::Result<Vec<Removal>> {
-        let asked = async { tokio::time::timeout(ANSWER_MAX, self.operator.removals(ids)).await };
-        self.run(asked).map_err(|_| silent())?.map_err(explained)
+        self.ask(async || self.operator.removals(ids).await)
     }
 
     /// Makes all changes or none, and returns the new revision.
     pub fn write(&self, changes: Vec<Change>, expects_shrink: bool) -> anyhow::Result<Revision> {
-        self.run(write(&self.operator, changes, expects_shrink))
+        Ok(self
+            .ask_or(async || self.operator.write(changes.clone(), expects_shrink).await, write_failed)?
+            .revision)
     }
 
     /// Fails as the write would, and changes nothing.
     pub fn check(&self, changes: Vec<Change>, expects_shrink: bool) -> anyhow::Result<()> {
-        let asked =
-            async { tokio::time::timeout(ANSWER_MAX, self.operator.check(changes, expects_shrink)).await };
-        self.run(asked).map_err(|_| silent())?.map(drop).map_err(explained)
+        self.ask(async || self.operator.check(changes.clone(), expects_shrink).await).map(drop)
     }
 
     /// Waits a moment until all connected edges use a change of these kinds. Returns the edges that do not.
@@ -85,22 +89,20 @@ impl Cluster {
 
     /// Makes the cluster use the newest version that all voters support.
     pub fn raise_version(&self) -> anyhow::Result<RaiseVersionReply> {
-        let asked = async { tokio::time::timeout(ANSWER_MAX, self.operator.raise_version()).await };
-        self.run(asked).map_err(|_| silent())?.map_err(explained)
+        self.ask(async || self.operator.raise_version().await)
     }
 
     /// The members of the control plane, as its leader knows them.
     pub fn members(&self) -> anyhow::Result<VotersReply> {
-        let asked = async { tokio::time::timeout(ANSWER_MAX, self.operator.members()).await };
-        self.run(asked).map_err(|_| silent())?.map_err(of_members)
+        self.ask_or(async || self.operator.members().await, of_members)
     }
 
     /// Changes the members of the control plane.
     pub fn change_members(&self, change: MemberChange) -> anyhow::Result<()> {
-        let asked = async { tokio::time::timeout(ANSWER_MAX, self.operator.change_members(change)).await };
-        self.run(asked)
-            .map_err(|_| silent())?
-            .map_err(|error| uncertain(error, of_members, "rhumb member list"))
+        self.ask_or(
+            async || self.operator.change_members(change.clone()).await,
+            |error| uncertain(error, of_members, "rhumb member list"),
+        )
     }
 
     /// Makes the identity of a new member of the control plane.
@@ -114,14 +116,12 @@ impl Cluster {
 
     /// Lets edges and agents follow a restored cluster.
     pub fn confirm_restore(&self) -> anyhow::Result<ConfirmRestoreReply> {
-        let asked = async { tokio::time::timeout(ANSWER_MAX, self.operator.confirm_restore()).await };
-        self.run(asked).map_err(|_| silent())?.map_err(explained)
+        self.ask(async || self.operator.confirm_restore().await)
     }
 
     /// Reads the usage ledger.
     pub fn usage(&self, question: &Question) -> anyhow::Result<Usage> {
-        let asked = async { tokio::time::timeout(ANSWER_MAX, self.operator.usage(question)).await };
-        self.run(asked).map_err(|_| silent())?.map_err(explained)
+        self.ask(async || self.operator.usage(question).await)
     }
 
     /// All usage of a tenant that the ledger has. `None` if it does not answer soon, for commands that work without it.
@@ -133,8 +133,45 @@ impl Cluster {
 
     /// Removes a tenant from the usage ledger; returns how many rows were removed.
     pub fn erase(&self, tenant: &TenantName) -> anyhow::Result<u64> {
-        let asked = async { tokio::time::timeout(ANSWER_MAX, self.operator.erase(tenant)).await };
-        self.run(asked).map_err(|_| silent())?.map_err(explained)
+        self.ask(async || self.operator.erase(tenant).await)
+    }
+
+    pub fn order(&self, order: &Order) -> anyhow::Result<()> {
+        self.ask_or(
+            async || self.operator.order(order).await,
+            |error| uncertain(error, explained, "rhumb audit list"),
+        )
+    }
+
+    /// Hosts, operators, tokens and requests for approval.
+    pub fn access(&self) -> anyhow::Result<Vec<Record>> {
+        self.ask(async || self.operator.access().await)
+    }
+
+    /// Makes a call. If it needs the approval of a second operator, waits for that.
+    pub fn ask<T>(&self, call: impl AsyncFn() -> Result<T, OperatorError>) -> anyhow::Result<T> {
+        self.ask_or(call, explained)
+    }
+
+    fn ask_or<T>(
+        &self,
+        call: impl AsyncFn() -> Result<T, OperatorError>,
+        explain: fn(OperatorError) -> anyhow::Error,
+    ) -> anyhow::Result<T> {
+        let mut since: Option<Instant> = None;
+        loop {
+            let answer =
+                self.run(async { tokio::time::timeout(ANSWER_MAX, call()).await }).map_err(|_| silent())?;
+            match answer.as_ref().err().and_then(OperatorError::awaited_approval) {
+                Some(id) if since.is_none() => {
+                    say!("waiting for a second operator to run `rhumb approval give {id}`; Ctrl-C gives up");
+                }
+                Some(_) if since.is_some_and(|since| since.elapsed() < APPROVAL_MAX) => {}
+                _ => return answer.map_err(explain),
+            }
+            since.get_or_insert_with(Instant::now);
+            std::thread::sleep(APPROVAL_PAUSE);
+        }
     }
 
     pub fn run<T>(&self, work: impl Future<Output = T>) -> T {
@@ -246,7 +283,7 @@ fn next_step(fault: &Fault) -> String {
         }
         Reason::InUse { by, .. } => format!("nothing was changed; change or remove {by} first"),
         Reason::TooMany { .. } if fault.field == "changes" => {
-            "nothing was changed; split the file and apply the parts".to_owned()
+            "nothing was changed; `rhumb apply --in-parts` takes more".to_owned()
         }
         Reason::Immutable if subject.starts_with("version/") => {
             format!("nothing was changed; versions are immutable, see `rhumb get {subject}`")
@@ -261,6 +298,7 @@ fn next_step(fault: &Fault) -> String {
         | Reason::Taken { .. }
         | Reason::Immutable
         | Reason::TooMany { .. }
+        | Reason::Denied { .. }
         | Reason::OldSequence { .. } => "nothing was changed; correct it and try again".to_owned(),
     }
 }
@@ -269,6 +307,10 @@ const LOOK: &str = "`rhumb status`, with the same `--context` or `--data`, shows
                     served without them";
 /// Electing a leader takes two or three seconds; a write waits for that and tries again.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
+const UPKEEP_MAX: Duration = Duration::from_secs(2);
+/// A little less than a request lasts.
+const APPROVAL_MAX: Duration = Duration::from_secs(55 * 60);
+const APPROVAL_PAUSE: Duration = Duration::from_secs(1);
 const LEDGER_MAX: Duration = Duration::from_secs(2);
 
 #[cfg(test)]

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
+use toml_parser::Source;
+use toml_parser::lexer::TokenKind;
 use types::intent::{
     Deployment, Drain, Key, Kind, Model, Node, Policy, Region, Resource, ResourceId, Revision, Tenant,
     Version, Zone,
@@ -23,12 +25,16 @@ pub struct Document {
 }
 
 impl Document {
-    /// Returns all errors at once, each with its line.
+    /// Returns many errors at once, each with its line.
     pub fn parse(text: &str) -> Result<Self, Vec<String>> {
-        let (table, mut errors) = DeTable::parse_recoverable(text);
+        let blanked = with_empty_lines_as_spaces(text);
+        let (table, mut errors) = DeTable::parse_recoverable(&blanked);
         if !errors.is_empty() {
             errors.sort_by_key(|error| error.span().map(|span| span.start));
-            return Err(errors.iter().map(|error| at(text, error.span(), None, error.message())).collect());
+            return Err(first(
+                text,
+                errors.iter().map(|error| (error.span(), None, error.message().to_owned())),
+            ));
         }
         let mut document = Self::default();
         let mut problems = Vec::new();
@@ -38,7 +44,7 @@ impl Document {
                 match number {
                     Ok(number) => document.revision = Some(Revision(number)),
                     Err(error) => {
-                        problems.push((span.start, at(text, Some(span), None, &plain(error.message()))));
+                        problems.push((span, None, plain(error.message())));
                     }
                 }
                 continue;
@@ -46,16 +52,13 @@ impl Document {
             let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.as_str() == name.get_ref()) else {
                 let kinds: Vec<&str> = Kind::ALL.iter().map(|kind| kind.as_str()).collect();
                 let words = format!("unknown kind {}; the kinds are {}", name.get_ref(), kinds.join(", "));
-                problems.push((name.span().start, at(text, Some(name.span()), None, &words)));
+                problems.push((name.span(), None, words));
                 continue;
             };
             document.kinds.insert(kind);
             let span = value.span();
             let DeValue::Array(tables) = value.into_inner() else {
-                problems.push((
-                    span.start,
-                    at(text, Some(span), None, &format!("must be [[{kind}]], with two brackets")),
-                ));
+                problems.push((span, None, format!("must be [[{kind}]], with two brackets")));
                 continue;
             };
             for table in tables {
@@ -65,13 +68,13 @@ impl Document {
                         let id = resource.id();
                         if document.resources.insert(id.clone(), resource).is_some() {
                             let words = format!("{id} appears twice");
-                            problems.push((span.start, at(text, Some(span), None, &words)));
+                            problems.push((span, None, words));
                         }
                     }
                     Err(error) => {
                         let found = error.span().unwrap_or(span);
                         let words = plain(error.message());
-                        problems.push((found.start, at(text, Some(found), Some(kind), &words)));
+                        problems.push((found, Some(kind), words));
                     }
                 }
             }
@@ -79,8 +82,8 @@ impl Document {
         if problems.is_empty() {
             return Ok(document);
         }
-        problems.sort();
-        Err(problems.into_iter().map(|(_, problem)| problem).collect())
+        problems.sort_by_key(|(span, ..)| span.start);
+        Err(first(text, problems.into_iter().map(|(span, kind, words)| (Some(span), kind, words))))
     }
 }
 
@@ -114,6 +117,24 @@ const ABOUT_REVISION: &str = "\
 # overwrite changes; only `--restore` brings back revoked keys.
 ";
 
+/// The parser keeps some 50 bytes for each line break and comment, but any run of spaces is one token. Everything else
+/// stays at its offset, so errors find their lines in the original.
+fn with_empty_lines_as_spaces(text: &str) -> String {
+    let (mut blanked, mut is_line_empty) = (String::with_capacity(text.len()), true);
+    for token in Source::new(text).lex() {
+        let (kind, span) = (token.kind(), token.span());
+        // A byte order mark is no token.
+        blanked += &text[blanked.len()..span.start()];
+        if is_line_empty && matches!(kind, TokenKind::Comment | TokenKind::Newline | TokenKind::Whitespace) {
+            blanked.extend(std::iter::repeat_n(' ', span.len()));
+        } else {
+            blanked += &text[span.start()..span.end()];
+            is_line_empty = kind == TokenKind::Newline;
+        }
+    }
+    blanked
+}
+
 fn entry(kind: &str, resource: &impl Serialize) -> Result<String, toml::ser::Error> {
     toml::to_string(&BTreeMap::from([(kind, [resource])]))
 }
@@ -135,6 +156,19 @@ fn resource(kind: Kind, table: Spanned<DeValue<'_>>) -> Result<Resource, toml::d
         Kind::Drain => of::<Drain>(table).map(Resource::Drain),
     }
 }
+
+/// The first problems with their lines, and how many more there are. To find a line takes time, and nobody reads
+/// thousands.
+fn first(
+    text: &str,
+    problems: impl ExactSizeIterator<Item = (Option<Range<usize>>, Option<Kind>, String)>,
+) -> Vec<String> {
+    let more = problems.len().checked_sub(PROBLEMS_SHOWN).filter(|more| *more > 0);
+    let shown = problems.take(PROBLEMS_SHOWN).map(|(span, kind, words)| at(text, span, kind, &words));
+    shown.chain(more.map(|more| format!("and {more} more"))).collect()
+}
+
+const PROBLEMS_SHOWN: usize = 100;
 
 /// `line 4: [[tenant]] requests_per_minute: …`, with the field if the line starts with one.
 fn at(text: &str, span: Option<Range<usize>>, kind: Option<Kind>, words: &str) -> String {
@@ -338,6 +372,12 @@ until_unix_ms = 1800000000000
         let problems = Document::parse("[[tenant]]\nname = \n\n[[key]\nid = 1\n").unwrap_err();
         assert!(problems.len() >= 2, "{problems:?}");
         assert!(problems[0].starts_with("line 2"), "{problems:?}");
+    }
+
+    #[test]
+    fn lines_of_comments_become_spaces_except_in_strings() {
+        let text = "\u{feff}# \u{e9}\r\na = '''\n#\n\n''' # b\n\n # c\nd = 1";
+        assert_eq!(with_empty_lines_as_spaces(text), "\u{feff}      a = '''\n#\n\n''' # b\n      d = 1");
     }
 
     #[test]

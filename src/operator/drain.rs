@@ -7,8 +7,11 @@ use crate::say::say;
 use crate::{duration, moment, stdout};
 use anyhow::bail;
 use clap::Args;
+use futures_util::future::join_all;
+use identity::Role;
 use proto::signal::NodeReport;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -100,9 +103,12 @@ fn is_last(known: &Resources) -> bool {
     known.keys().all(|id| !matches!(id, ResourceId::Region(region) if !is_drained(region)))
 }
 
-/// Waits until nothing runs there, according to the nodes' reports, which arrive every second.
+/// Waits until nothing runs there, according to the reports of agents, which arrive every second, and to edges.
 fn wait(cluster: &Cluster, scope: &DrainScope) -> anyhow::Result<()> {
-    let nodes = nodes(&cluster.read(&["node"])?, scope);
+    let known = cluster.read(&["node"])?;
+    let (servers, nodes): (Vec<NodeKey>, Vec<NodeKey>) = nodes(&known, scope).into_iter().partition(|node| {
+        matches!(&known[&ResourceId::Node(node.clone())].resource, Resource::Node(node) if node.server().is_some())
+    });
     let stop = CancellationToken::new();
     let (sender, mut updates) = mpsc::channel(REPORTS_MAX);
     // A full queue already holds newer reports than these will be when they are read.
@@ -115,12 +121,17 @@ fn wait(cluster: &Cluster, scope: &DrainScope) -> anyhow::Result<()> {
             loop {
                 match tokio::time::timeout(SILENCE_MAX, updates.recv()).await {
                     Ok(Some(reports)) => {
-                        let load = Load::of(&nodes, &reports);
+                        let mut load = Load::of(&nodes, &reports);
+                        match running_at(cluster, &servers).await {
+                            Some(running) => load.running += running,
+                            None => load.silent.extend(servers.iter().cloned()),
+                        }
                         if quiet.add(&load) {
                             for node in &load.silent {
                                 say!("no reports from {node}; requests may still run there");
                             }
-                            say!("no requests are running in {scope}");
+                            let known = if load.silent.is_empty() { "running" } else { "known to run" };
+                            say!("no requests are {known} in {scope}");
                             return Ok(());
                         }
                         if printed.as_ref() != Some(&load) {
@@ -138,6 +149,21 @@ fn wait(cluster: &Cluster, scope: &DrainScope) -> anyhow::Result<()> {
             () = follow => bail!("lost the control plane's reports"),
         }
     })
+}
+
+/// The requests that all edges together have at these servers. `None` if an edge does not say.
+async fn running_at(cluster: &Cluster, servers: &[NodeKey]) -> Option<u64> {
+    if servers.is_empty() {
+        return Some(0);
+    }
+    let edges: Vec<_> =
+        cluster.operator.processes().await.into_iter().filter(|it| it.role == Role::Edge).collect();
+    let mut running = (!edges.is_empty()).then_some(0)?;
+    for page in join_all(edges.iter().map(|edge| edge.page("/running"))).await {
+        let counts: BTreeMap<NodeKey, u64> = serde_json::from_slice(&page.ok()?.body).ok()?;
+        running += servers.iter().filter_map(|server| counts.get(server)).sum::<u64>();
+    }
+    Some(running)
 }
 
 fn nodes(known: &Resources, scope: &DrainScope) -> Vec<NodeKey> {
@@ -164,9 +190,10 @@ struct Load {
 impl Load {
     fn of(nodes: &[NodeKey], reports: &[NodeReport]) -> Self {
         let mut load = Self::default();
+        let recent: BTreeMap<_, _> =
+            reports.iter().filter(|it| it.age < UNKNOWN_AFTER).map(|it| (&it.node, it)).collect();
         for node in nodes {
-            let report = reports.iter().find(|report| report.node == *node && report.age < UNKNOWN_AFTER);
-            match report {
+            match recent.get(node) {
                 Some(report) => {
                     load.running +=
                         report.loads.iter().map(|(_, frame)| u64::from(frame.running)).sum::<u64>();

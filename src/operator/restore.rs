@@ -1,8 +1,11 @@
 //! `rhumb restore`: makes the files of a new control plane from a backup, or from the data of a voter that survived.
 
+mod here;
+
 use crate::failure::WrongUsage;
 use crate::generate::voter::{self, Voter, VoterOption};
 use crate::generate::{Site, annotated, control_plane as generated};
+use crate::host::layout::Layout;
 use crate::operator::context;
 use crate::options::Output;
 use crate::say::say;
@@ -31,10 +34,14 @@ pub struct Restore {
     #[arg(long, value_name = "DIR")]
     from_data: Option<PathBuf>,
     /// Directory for the files of the new voters; must be empty or not exist
-    #[arg(long, value_name = "DIR")]
-    to: PathBuf,
-    /// A voter of the restored control plane; repeat for each of one, three or five. Without an ID, it gets a new one
-    #[arg(long = "member", value_name = "[ID:]REGION/NAME=HOST:PORT", required = true)]
+    #[arg(long, value_name = "DIR", required_unless_present = "here")]
+    to: Option<PathBuf>,
+    /// Make this host the only voter of the restored control plane, and start it
+    #[arg(long, conflicts_with = "to")]
+    here: bool,
+    /// A voter of the restored control plane; repeat for each of one, three or five. Without an ID, it gets a new one.
+    /// With --here: only for a host that had no voter
+    #[arg(long = "member", value_name = "[ID:]REGION/NAME=HOST:PORT", required_unless_present = "here")]
     voters: Vec<VoterOption>,
     /// File with the private key of a recipient, from `age-keygen`
     #[arg(long, value_name = "FILE", required_unless_present_any = ["passphrase_file", "from_data"])]
@@ -50,6 +57,8 @@ pub struct Restore {
     context: Option<PathBuf>,
     #[command(flatten)]
     output: Output,
+    #[command(flatten)]
+    layout: Layout,
 }
 
 /// What `--json` prints.
@@ -77,11 +86,12 @@ struct Target {
 
 impl Restore {
     pub fn run(self) -> anyhow::Result<()> {
+        let Some(to) = &self.to else { return self.restore_here() };
         let problems = voter::problems(&self.voters);
         if !problems.is_empty() {
             return Err(WrongUsage(problems.join("; ")).into());
         }
-        let mut target = Target::create(&self.to)?;
+        let mut target = Target::create(to)?;
         let backup = self.open(&target.dir)?;
         if let Some(path) = &self.context {
             let (dialer, _) = context::dial(path)?;

@@ -391,7 +391,8 @@ fn row(cluster: &Cluster, name: TenantName) -> anyhow::Result<Row> {
 }
 
 fn rows(known: &Resources) -> Vec<Row> {
-    let all_keys = key::rows(known);
+    let mut all_keys: BTreeMap<TenantName, Vec<key::Row>> = BTreeMap::new();
+    key::rows(known).into_iter().for_each(|key| all_keys.entry(key.tenant.clone()).or_default().push(key));
     known
         .values()
         .filter_map(|stored| {
@@ -414,7 +415,7 @@ fn rows(known: &Resources) -> Vec<Row> {
                 aliases,
                 keep_responses_seconds,
             } = policy.unwrap_or_else(|| Policy::named(policy_name(&tenant.name)));
-            let keys = all_keys.iter().filter(|key| key.tenant == tenant.name).cloned().collect();
+            let keys = all_keys.remove(&tenant.name).unwrap_or_default();
             let Intent { name, policy, limits, model_limits } = tenant.clone();
             Some(Row {
                 name,

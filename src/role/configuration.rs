@@ -1,5 +1,6 @@
 //! Reads a role's configuration file. Start-up and `rhumb check` share this code.
 
+use crate::files;
 use anyhow::Context;
 use serde::de::DeserializeOwned;
 use std::path::Path;
@@ -10,13 +11,21 @@ where
     File: DeserializeOwned,
     C: TryFrom<File, Error: std::error::Error + Send + Sync + 'static>,
 {
-    let shown = path.display();
-    let text =
-        std::fs::read_to_string(path).with_context(|| format!("cannot read the configuration {shown}"))?;
-    let file: File =
-        toml::from_str(&text).with_context(|| format!("{shown} is not a valid configuration for {role}"))?;
-    file.try_into().with_context(|| format!("{shown} is not a valid configuration for {role}"))
+    parse::<File>(path, role)?.try_into().with_context(|| invalid(path, role))
 }
+
+/// Only what is written in the file, without looking at anything that it refers to.
+pub fn parse<File: DeserializeOwned>(path: &Path, role: &str) -> anyhow::Result<File> {
+    let text = files::read_text(path, BYTES_MAX)
+        .with_context(|| format!("cannot read the configuration {}", path.display()))?;
+    toml::from_str(&text).with_context(|| invalid(path, role))
+}
+
+fn invalid(path: &Path, role: &str) -> String {
+    format!("{} is not a valid configuration for {role}", path.display())
+}
+
+const BYTES_MAX: u64 = 16 << 20;
 
 #[cfg(test)]
 mod tests {

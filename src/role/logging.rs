@@ -1,10 +1,11 @@
-//! The log of a role, on standard error.
+//! The log of a role, on standard error, and its last lines in memory.
 
 use anyhow::Context;
 use std::io::IsTerminal;
 use std::panic::PanicHookInfo;
 use tracing::error;
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::prelude::*;
+use tracing_subscriber::{EnvFilter, fmt};
 
 /// Starts logging. `RHUMB_LOG` takes directives of tracing-subscriber, such as `debug` or `info,edge=trace`.
 pub fn start() -> anyhow::Result<()> {
@@ -14,13 +15,13 @@ pub fn start() -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(format!("{QUIET},{wanted}"))
         .with_context(|| format!("RHUMB_LOG={wanted:?} is not a valid filter; try RHUMB_LOG=debug"))?;
     let is_colourful = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
+    let recent = fmt::layer().with_writer(|| daemon::recent_log::Writer).with_ansi(false);
+    let stderr = fmt::layer()
         .with_writer(std::io::stderr)
         .with_ansi(is_colourful)
         // Otherwise it reports a closed standard error on standard error, and panics.
-        .log_internal_errors(false)
-        .init();
+        .log_internal_errors(false);
+    tracing_subscriber::registry().with(filter).with(recent).with(stderr).init();
     std::panic::set_hook(Box::new(log_panic));
     Ok(())
 }

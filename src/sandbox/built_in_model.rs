@@ -26,7 +26,7 @@ pub const NAME: &str = "rhumb-house";
 /// Writes the model's files below `models`, except those that are there and correct.
 pub fn keep(models: &Path) -> Result<BuiltInModel, KeepError> {
     let version = version();
-    let dir = models.join(short(version));
+    let dir = dir(models);
     std::fs::create_dir_all(&dir).map_err(|source| KeepError { path: dir.clone(), source })?;
     for (name, content) in FILES {
         let path = dir.join(name);
@@ -36,6 +36,10 @@ pub fn keep(models: &Path) -> Result<BuiltInModel, KeepError> {
         }
     }
     Ok(BuiltInModel { dir, version })
+}
+
+pub fn dir(models: &Path) -> PathBuf {
+    models.join(short(version()))
 }
 
 pub fn version() -> ModelVersion {

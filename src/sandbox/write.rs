@@ -242,6 +242,7 @@ fn agent_file(
         logs: paths.region_logs(&instance.region),
         voters: voters_from(layout, &instance.region),
         drain_seconds: DRAIN_SECONDS,
+        handover: None,
         program: Some(program.to_owned()),
         commands: crate::generate::region_agent::usual_commands(),
     }

@@ -1,9 +1,11 @@
 """Engines that a region agent starts or watches."""
 
+import contextlib
 import json
 import os
 import shlex
 import signal
+import subprocess
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -156,7 +158,36 @@ def an_attached_engine_is_watched_and_left_alone(rig: Rig) -> None:
     assert attached["one"].process.child.poll() is None
 
 
+def an_agent_that_takes_over_keeps_the_engine(rig: Rig) -> None:
+    host, config = Host(rig), next(rig.folder.rglob("region-agent.toml"))
+    config.write_text(f'handover = "{rig.folder}/agent.sock"\n{config.read_text()}')
+    [first] = [one["pid"] for one in json.loads(rig.run("sandbox", "ps", "--json")) if one["role"] == "region-agent"]
+    os.kill(first, signal.SIGKILL)
+    peers.eventually("the sandbox's agent has ended", lambda: not is_alive(first))
+    environment = os.environ | {"PATH": f"{rig.programs}:{os.environ['PATH']}", "RHUMB_LIFELINE": "stdin"}
+    with contextlib.ExitStack() as stack:
+
+        def agent() -> subprocess.Popen[bytes]:
+            command = [rig.sandbox.binary, "region-agent", "--config", config]
+            return stack.enter_context(subprocess.Popen(command, env=environment, stdin=subprocess.PIPE,
+                                                        stderr=subprocess.DEVNULL))
+
+        agents = [agent()]
+        host.start("one")
+        answer, server = host.during_a_stream(lambda _: agents.append(agent()))
+        assert answer.is_done and not answer.resumed, answer.error
+        assert agents[0].wait(60) == 0 and host.servers()["one"]["pid"] == server["pid"] and rig.ask("m").is_done
+        os.kill(server["pid"], signal.SIGKILL)
+        host.until_restarted(server)
+        assert host.living_workers() == 1
+        agents.append(agent())
+        assert agents[1].wait(60) == 0
+        agents[2].kill()
+        peers.eventually("an adopted engine ends with its agent", lambda: not host.living_workers())
+
+
 CASES = [
+    an_agent_that_takes_over_keeps_the_engine,
     an_agent_restarts_an_engine_that_hangs,
     an_agent_lets_requests_finish_before_it_changes_an_engine,
     an_engine_that_cannot_start_says_why,

@@ -7,6 +7,7 @@
 mod answers;
 mod drills;
 mod failures;
+mod hosts;
 mod http2;
 mod intent;
 mod kept_responses;

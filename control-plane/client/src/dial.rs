@@ -90,7 +90,7 @@ impl Dialer {
 
     /// Whether a voter refuses connections at all of these places; None if one of them did not respond.
     pub(crate) async fn is_refused(&self, places: &[&VoterAddress]) -> Option<bool> {
-        let found = join_all(places.iter().map(|place| self.look_up(&place.address)));
+        let found = join_all(places.iter().map(|place| look_up(&place.address, &self.dial_map)));
         let found = timeout(REFUSED_WITHIN, found).await.ok()?;
         let found = found.into_iter().collect::<io::Result<Vec<_>>>().ok()?.concat();
         let answers = join_all(found.into_iter().map(is_refused_at)).await;
@@ -119,30 +119,32 @@ impl Dialer {
         }
     }
 
-    async fn open(&self, address: &HostPort) -> io::Result<TcpStream> {
-        let opening = async {
-            let found = self.look_up(address).await?;
-            if found.is_empty() {
-                return Err(io::Error::new(io::ErrorKind::NotFound, "the host name has no address"));
-            }
-            // All at once, because some of them may not answer, such as an IPv6 address where only IPv4 is routed.
-            let attempts = found.into_iter().map(|address| Box::pin(TcpStream::connect(address)));
-            select_ok(attempts).await.map(|(stream, _)| stream)
-        };
-        let opened = timeout(CONNECT_MAX, opening).await;
-        opened.map_err(|_| too_late("the host did not answer in time"))?
+    pub async fn open(&self, address: &HostPort) -> io::Result<TcpStream> {
+        open(address, &self.dial_map).await
     }
+}
 
-    /// The addresses to connect to.
-    async fn look_up(&self, address: &HostPort) -> io::Result<Vec<SocketAddr>> {
-        let found = match address {
-            HostPort::Address(address) => vec![*address],
-            HostPort::Name { host, port } => {
-                lookup_host((&**host, *port)).await?.take(ADDRESSES_MAX).collect()
-            }
-        };
-        Ok(found.into_iter().map(|address| self.dial_map.dialled(address)).collect())
-    }
+pub(crate) async fn open(address: &HostPort, dial_map: &DialMap) -> io::Result<TcpStream> {
+    let opening = async {
+        let found = look_up(address, dial_map).await?;
+        if found.is_empty() {
+            return Err(io::Error::new(io::ErrorKind::NotFound, "the host name has no address"));
+        }
+        // All at once, because some of them may not answer, such as an IPv6 address where only IPv4 is routed.
+        let attempts = found.into_iter().map(|address| Box::pin(TcpStream::connect(address)));
+        select_ok(attempts).await.map(|(stream, _)| stream)
+    };
+    let opened = timeout(CONNECT_MAX, opening).await;
+    opened.map_err(|_| too_late("the host did not answer in time"))?
+}
+
+/// The addresses to connect to.
+async fn look_up(address: &HostPort, dial_map: &DialMap) -> io::Result<Vec<SocketAddr>> {
+    let found = match address {
+        HostPort::Address(address) => vec![*address],
+        HostPort::Name { host, port } => lookup_host((&**host, *port)).await?.take(ADDRESSES_MAX).collect(),
+    };
+    Ok(found.into_iter().map(|address| dial_map.dialled(address)).collect())
 }
 
 async fn is_refused_at(address: SocketAddr) -> Option<bool> {

@@ -15,13 +15,16 @@
 //! - [`usage`]: reports usage
 //! - [`responses`]: responses that tenants keep for their next turn
 //! - [`operator`]: reads and writes for operators
-//! - [`renew`]: renews certificates
+//! - [`attend`]: lets operators reach a process through a voter
+//! - [`join`]: gets the first certificate; [`renew`]: renews it
 
 pub mod addresses;
+pub mod attend;
 mod certificates;
 pub mod dial;
 pub mod follow;
 pub mod interest;
+pub mod join;
 pub mod last_good;
 mod load;
 pub mod operator;

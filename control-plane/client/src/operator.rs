@@ -1,9 +1,12 @@
 //! Reads and writes of the intent, for operators; [`metering`] reads usage, [`status`] the state of the control plane,
-//! [`members`] changes who belongs to it, and [`edges`] asks who uses a change.
+//! [`members`] changes who belongs to it, and [`edges`] asks who uses a change. [`access`] is about hosts,
+//! operators and certificates, and [`processes`] reaches what runs on hosts.
 
+pub mod access;
 pub mod edges;
 pub mod members;
 pub mod metering;
+pub mod processes;
 mod restore;
 pub mod status;
 
@@ -59,13 +62,17 @@ impl Operator {
         Self { dialer, voters: voters.into(), client: ClientId(client), sequence: Mutex::new(0) }
     }
 
+    pub fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
     /// Writes all changes or none, and returns the position afterwards. Retries at other voters without writing twice.
     ///
     /// After [`OperatorError::NoVoter`] it is unknown whether the write happened.
     pub async fn write(&self, changes: Vec<Change>, expects_shrink: bool) -> Result<Position, OperatorError> {
         let mut last = self.sequence.lock().await;
         *last += 1;
-        let write = Write { client: self.client, sequence: *last, changes, expects_shrink };
+        let write = Write { client: self.client, sequence: *last, changes, expects_shrink, act: None };
         let request = v1::WriteRequest::from(&write);
         let reply = self
             .ask(ATTEMPT_MAX, |channel| {
@@ -78,8 +85,13 @@ impl Operator {
 
     /// Fails as the write would fail now, and writes nothing.
     pub async fn check(&self, changes: Vec<Change>, expects_shrink: bool) -> Result<Position, OperatorError> {
-        let request =
-            v1::WriteRequest::from(&Write { client: self.client, sequence: 1, changes, expects_shrink });
+        let request = v1::WriteRequest::from(&Write {
+            client: self.client,
+            sequence: 1,
+            changes,
+            expects_shrink,
+            act: None,
+        });
         let check = |channel| {
             let (mut client, request) = (client(channel), request.clone());
             async move { client.check(request).await.map(tonic::Response::into_inner) }

@@ -6,6 +6,7 @@
 use crate::addresses::{VoterAddress, jittered, random};
 use crate::dial::Dialer;
 use crate::follow::chain;
+use crate::join::{self, JoinError};
 use crate::voter_list::VoterList;
 use identity::{Authority, Identity, Live, Renewal, RenewalError, SignError};
 use proto::v1;
@@ -14,14 +15,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use time::OffsetDateTime;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use types::access::Trust;
+use types::access::join::{Answer, Question};
 
 /// Who signs the new certificate.
 pub enum Signer {
     /// Any voter that answers, nearest first.
     Voters { dialer: Dialer, voters: VoterList },
-    /// This process, which holds the authority.
-    Own { authority: Arc<Authority>, life: time::Duration },
+    /// This process, which holds the authority. It may be replaced by another one, and be missing in between.
+    Own { authority: watch::Receiver<Option<Arc<Authority>>>, life: time::Duration },
 }
 
 /// How close a certificate is to its end.
@@ -34,7 +38,7 @@ enum Stage {
     Late,
     /// The last seventh: soon every peer refuses this process.
     Last,
-    /// Every peer refuses this process, and only a local authority can still renew the certificate.
+    /// Every peer refuses this process, and voters only renew the certificate after `rhumb host readmit`.
     Over,
 }
 
@@ -46,9 +50,13 @@ enum RenewError {
     Sign(#[from] SignError),
     #[error("no voter signed the certificate")]
     NoVoter(#[source] tonic::Status),
+    #[error(transparent)]
+    Expired(#[from] JoinError),
+    #[error("this voter does not have the new certificate authority yet")]
+    NoAuthority,
 }
 
-/// Renews the certificate of `live`, in memory and in `dir`.
+/// Renews the certificate of `live`, in memory and in `dir`. Also saves there what it learns to trust.
 pub async fn keep_renewed(signer: Signer, live: Arc<Live>, dir: PathBuf, stop: CancellationToken) {
     stop.run_until_cancelled(keep(&signer, &live, &dir)).await;
 }
@@ -58,15 +66,19 @@ async fn keep(signer: &Signer, live: &Live, dir: &Path) {
     let mut jitter = random();
     let mut reported = Stage::Due;
     let mut is_saved = true;
+    let (mut changes, mut trusted) = (live.changes(), None);
     loop {
         let current = live.current();
-        if !is_saved {
+        let is_new = trusted
+            .replace(current.trusted().clone())
+            .is_none_or(|saved| !Arc::ptr_eq(&saved, current.trusted()));
+        if !is_saved || is_new && *current.trusted().trust() != Trust::default() {
             is_saved = save(&current, dir).await;
         }
         let stage = stage(&current, OffsetDateTime::now_utc(), jitter);
-        if let Stage::Young(left) = stage {
+        if let (Stage::Young(left), false) = (stage, current.is_superseded()) {
             // The wall clock may jump and the host may sleep; one long wait would notice neither.
-            tokio::time::sleep(left.min(CHECK_EVERY)).await;
+            let _ = tokio::time::timeout(left.min(CHECK_EVERY), changes.changed()).await;
             continue;
         }
         if stage > reported {
@@ -85,8 +97,17 @@ async fn keep(signer: &Signer, live: &Live, dir: &Path) {
                 tokio::time::sleep(WAIT_MIN).await;
             }
             Err(error) => {
-                tracing::info!(error = chain(&error), "certificate renewal failed; retrying");
-                tokio::time::sleep(wait(failures, life(&current), random())).await;
+                let wait = wait(failures, life(&current), random());
+                // An operator waits for the host, or for the change of the authority.
+                let is_awaited = stage == Stage::Over || current.is_superseded();
+                if !is_awaited || failures % AWAITED_LOGGED_EVERY == 0 {
+                    tracing::info!(error = chain(&error), "certificate renewal failed; retrying");
+                }
+                let _ = tokio::time::timeout(
+                    if is_awaited { wait.min(AWAITED_WAIT) } else { wait },
+                    changes.changed(),
+                )
+                .await;
                 failures += 1;
             }
         }
@@ -96,13 +117,50 @@ async fn keep(signer: &Signer, live: &Live, dir: &Path) {
 async fn renew(signer: &Signer, current: &Identity) -> Result<Identity, RenewError> {
     let renewal = Renewal::begin()?;
     match signer {
+        Signer::Voters { dialer, voters } if current.not_after() <= OffsetDateTime::now_utc() => {
+            come_back(dialer, &voters.now(), &renewal, current).await
+        }
         Signer::Voters { dialer, voters } => ask(dialer, &voters.now(), &renewal, current).await,
         Signer::Own { authority, life } => {
+            let authority = authority.borrow().clone().ok_or(RenewError::NoAuthority)?;
             let now = OffsetDateTime::now_utc();
-            let certificate = authority.sign_request(current.name(), renewal.request(), *life, now)?;
+            let certificate = authority.sign_for(current.subject(), renewal.request(), *life, now)?;
             Ok(renewal.finish(current, &certificate, OffsetDateTime::now_utc())?)
         }
     }
+}
+
+/// Renews an operator's certificate if it is time. Returns the new one unless it would end sooner.
+pub async fn renew_by_use(dialer: &Dialer, voters: &[VoterAddress]) -> Option<Identity> {
+    let (current, now) = (dialer.identity().current(), OffsetDateTime::now_utc());
+    let is_young = matches!(stage(&current, now, 0), Stage::Young(_))
+        && now - current.not_before() < time::Duration::DAY;
+    if !current.is_superseded() && (is_young || current.not_after() - now > identity::OPERATOR_LIFE) {
+        return None;
+    }
+    let renewed = ask(dialer, voters, &Renewal::begin().ok()?, &current).await.ok()?;
+    (current.is_superseded() || renewed.not_after() > current.not_after()).then_some(renewed)
+}
+
+/// Renews a certificate that has expired.
+async fn come_back(
+    dialer: &Dialer,
+    voters: &[VoterAddress],
+    renewal: &Renewal,
+    current: &Identity,
+) -> Result<Identity, RenewError> {
+    let question = Question::Return(renewal.request().to_owned());
+    let mut last = RenewError::NoVoter(tonic::Status::unavailable("no voters are configured"));
+    for voter in voters {
+        match join::ask_as(dialer, &voter.address, true, &question).await.map(|answered| answered.answer) {
+            Ok(Answer::Renewed(certificate)) => {
+                return Ok(renewal.finish(current, &certificate, OffsetDateTime::now_utc())?);
+            }
+            Ok(_) => {}
+            Err(error) => last = error.into(),
+        }
+    }
+    Err(last)
 }
 
 /// The first usable certificate. An unusable one, as from a voter whose clock is ahead, does not end the search.
@@ -157,7 +215,8 @@ fn report(stage: Stage, current: &Identity) {
             tracing::error!(%expires, "certificate expires soon and renewal keeps failing; peers will refuse this process");
         }
         Stage::Over => {
-            tracing::error!(%expires, "certificate has expired; peers refuse this process until it gets a new one");
+            let host = current.name().host();
+            tracing::error!(%expires, %host, "certificate has expired; peers refuse this process until an admin runs `rhumb host readmit` for its host");
         }
     }
 }
@@ -192,6 +251,8 @@ fn wait(failures: u32, life: Duration, random: u32) -> Duration {
 const ASK_MAX: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_secs(60);
 const WAIT_MIN: Duration = Duration::from_millis(200);
+const AWAITED_WAIT: Duration = Duration::from_secs(5);
+const AWAITED_LOGGED_EVERY: u32 = 60;
 const WAIT_MAX: Duration = Duration::from_secs(600);
 
 #[cfg(test)]

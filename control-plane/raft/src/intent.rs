@@ -8,9 +8,11 @@ use bytes::Bytes;
 use prost::Message;
 use proto::v1::propose_request::Ask;
 use proto::v1::snapshot_record::Record as RecordBytes;
-use proto::{BadMessage, v1};
+use proto::{BadMessage, json, v1};
+use state::access::Edit;
 use state::{Command, Loss, Record, Session, Stamped, State, WriteReply, Written};
 use std::sync::Arc;
+use types::access;
 use types::intent::{
     ClientId, Event, Fault, Incarnation, Kind, Position, Reason, Removal, ResourceId, Restore, Revision,
     Stored, Write,
@@ -110,6 +112,8 @@ impl Tables for State {
         Table { name: SESSIONS, keys: KeyType::Bytes, row: RecordBytes::Session },
         // Empty in clusters of version 1. Their releases ignore it.
         Table { name: REMOVALS, keys: KeyType::Text, row: RecordBytes::Removal },
+        // Empty before version 5.
+        Table { name: ACCESS, keys: KeyType::Text, row: RecordBytes::Access },
     ];
 
     type Record = Record;
@@ -152,7 +156,10 @@ impl Tables for State {
         let removals: Vec<Removal> = self.removals().collect();
         let resources = resources.into_iter().map(Record::Resource);
         let sessions = sessions.into_iter().map(Record::Session);
-        Box::new(resources.chain(sessions).chain(removals.into_iter().map(Record::Removal)))
+        let audit = self.access().audit_after(0).cloned().map(access::Record::Audit);
+        let access: Vec<access::Record> = self.access().records().cloned().chain(audit).collect();
+        let removals = removals.into_iter().map(Record::Removal);
+        Box::new(resources.chain(sessions).chain(removals).chain(access.into_iter().map(Record::Access)))
     }
 
     fn row_changes(written: &Written) -> Vec<RowChange<Record>> {
@@ -166,9 +173,13 @@ impl Tables for State {
             Some(removal) => RowChange::Put(Record::Removal(removal.clone())),
             None => RowChange::Delete(of_resource(REMOVALS, id)),
         };
+        let access = written.access.iter().map(|edit| match edit {
+            Edit::Put(record) => RowChange::Put(Record::Access(record.clone())),
+            Edit::Delete(record) => RowChange::Delete(of_access(record)),
+        });
         let events = written.events.iter().map(event);
         let sessions = [session].into_iter().chain(written.forgotten.map(forgotten));
-        events.chain(sessions).chain(written.removals.iter().map(removal)).collect()
+        events.chain(sessions).chain(written.removals.iter().map(removal)).chain(access).collect()
     }
 
     fn key(record: &Record) -> Key {
@@ -176,6 +187,7 @@ impl Tables for State {
             Record::Resource(stored) => of_resource(RESOURCES, &stored.resource.id()),
             Record::Session(session) => Key { table: SESSIONS, key: session.client.0.to_vec() },
             Record::Removal(removal) => of_resource(REMOVALS, &removal.id),
+            Record::Access(record) => of_access(record),
         }
     }
 
@@ -195,6 +207,7 @@ impl Tables for State {
             Record::Removal(removal) => {
                 RecordBytes::Removal(v1::Removal::from(removal).encode_to_vec().into())
             }
+            Record::Access(record) => RecordBytes::Access(json::text(record).into()),
         }
     }
 
@@ -217,6 +230,9 @@ impl Tables for State {
                 let wire = v1::Removal::decode(bytes).map_err(|error| error.to_string())?;
                 Removal::try_from(wire).map(Record::Removal).map_err(|error| error.to_string())
             }
+            RecordBytes::Access(bytes) => {
+                json::parse("access", &bytes).map(Record::Access).map_err(|error| error.to_string())
+            }
             RecordBytes::UsageRow(_) | RecordBytes::UsageLog(_) | RecordBytes::UsageStock(_) => {
                 Err("it belongs to another group".to_owned())
             }
@@ -226,6 +242,10 @@ impl Tables for State {
 
 fn of_resource(table: &'static str, id: &ResourceId) -> Key {
     Key { table, key: id.to_string().into_bytes() }
+}
+
+fn of_access(record: &access::Record) -> Key {
+    Key { table: ACCESS, key: record.key().into_bytes() }
 }
 
 /// All JSON readers can represent integers of 53 bits.
@@ -271,3 +291,4 @@ fn loss_from_wire(wire: &v1::Loss) -> Option<(Kind, Loss)> {
 const RESOURCES: &str = "resources";
 const SESSIONS: &str = "sessions";
 const REMOVALS: &str = "removals";
+const ACCESS: &str = "access";

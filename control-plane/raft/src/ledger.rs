@@ -210,9 +210,10 @@ impl Tables for Ledger {
                 let limit = LimitId::try_from(limit).map_err(|error| error.to_string())?;
                 Ok(Record::Stock((limit, wire.window), wire.drawn))
             }
-            RecordBytes::Resource(_) | RecordBytes::Session(_) | RecordBytes::Removal(_) => {
-                Err("it belongs to another group".to_owned())
-            }
+            RecordBytes::Resource(_)
+            | RecordBytes::Session(_)
+            | RecordBytes::Removal(_)
+            | RecordBytes::Access(_) => Err("it belongs to another group".to_owned()),
         }
     }
 }

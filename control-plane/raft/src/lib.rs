@@ -164,6 +164,11 @@ pub fn is_joining(data: &Path) -> bool {
     voter_file::is_joining(data)
 }
 
+/// The cluster and the id of the voter that a data directory belongs to. `None` if it belongs to none.
+pub fn owner(data: &Path) -> Result<Option<(String, u64)>, StartError> {
+    voter_file::owner(data)
+}
+
 impl<S: Replicated> Clone for Raft<S> {
     fn clone(&self) -> Self {
         Self(self.0.clone())

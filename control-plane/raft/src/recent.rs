@@ -89,6 +89,7 @@ mod tests {
     fn written(revision: u64) -> Written {
         let revision = Revision(revision);
         Written {
+            access: Vec::new(),
             revision,
             events: vec![Event::Delete("tenant/acme".parse().unwrap())],
             expects_shrink: false,

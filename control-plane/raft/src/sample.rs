@@ -95,7 +95,7 @@ pub(crate) fn put(resource: Resource) -> Change {
 }
 
 pub(crate) fn write(sequence: u64, changes: Vec<Change>) -> Write {
-    Write { client: ClientId([0xc1; 16]), sequence, changes, expects_shrink: false }
+    Write { client: ClientId([0xc1; 16]), sequence, changes, expects_shrink: false, act: None }
 }
 
 /// Commands with names: the first one of a cluster, one that puts each kind, and one with the other forms of a change.

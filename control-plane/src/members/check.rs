@@ -130,6 +130,13 @@ pub(crate) fn check(situation: &Situation<'_>, request: &Request) -> Result<Opti
     }
 }
 
+/// Gives a vote to one of the learners that have joined with a token and caught up. Two voters survive no loss and need
+/// both hosts, so a learner waits for a second one, unless the number of voters is even.
+pub(crate) fn next_vote(voters: usize, waiting: &[u64]) -> Option<MemberChange> {
+    let ends_odd = voters.is_multiple_of(2) || (waiting.len() >= 2 && voters < VOTERS_WANTED_MAX);
+    waiting.first().filter(|_| ends_odd).map(|id| MemberChange::Promote { id: *id, instead_of: None })
+}
+
 fn may_join(members: &Members, member: &Member) -> Result<(), Refused> {
     let replaced = match member.joins {
         Joins::InPlaceOf(replaced) => Some(replaced),
@@ -177,6 +184,8 @@ fn may_leave(members: &Members, running: &BTreeSet<u64>, id: u64, member: &Membe
 
 /// Three to five voters, as many that replace them, and some learners. Clients know no more than this.
 const MEMBERS_MAX: usize = 16;
+/// More make every write slow.
+const VOTERS_WANTED_MAX: usize = 5;
 
 #[cfg(test)]
 mod tests {
@@ -207,6 +216,13 @@ mod tests {
 
     fn add(id: u64, name: &str, joins: Joins) -> Request {
         Request::Add { id, member: member(name, joins) }
+    }
+
+    #[test]
+    fn hosts_that_join_get_their_votes_in_pairs() {
+        let is_promoted = |voters, waiting: &[u64]| next_vote(voters, waiting).is_some();
+        assert!(!is_promoted(1, &[7]) && is_promoted(1, &[7, 9]) && is_promoted(2, &[9]));
+        assert!(!is_promoted(3, &[11]) && !is_promoted(2, &[]) && !is_promoted(5, &[11, 12]));
     }
 
     #[test]

@@ -120,7 +120,15 @@ mod tests {
     fn written(revision: Revision, events: Vec<Event>) -> Arc<Written> {
         let session = Session { client: ClientId([1; 16]), sequence: revision.0, revision };
         let removals = BTreeMap::new();
-        Arc::new(Written { revision, events, expects_shrink: false, session, forgotten: None, removals })
+        Arc::new(Written {
+            revision,
+            events,
+            expects_shrink: false,
+            session,
+            forgotten: None,
+            removals,
+            access: Vec::new(),
+        })
     }
 
     fn put(revision: u64, resource: Resource) -> Arc<Written> {
@@ -237,6 +245,7 @@ mod tests {
             sequence: index,
             changes: resources.into_iter().map(change).collect(),
             expects_shrink: false,
+            act: None,
         };
         let (reply, written) =
             state.apply(index, &Stamped { at: UnixMs(index), command: Command::Write(write) });

@@ -35,7 +35,7 @@ type After<'a> = BTreeMap<ResourceId, Option<&'a Resource>>;
 
 pub(crate) fn write(state: &State, write: &Write) -> Result<(), Vec<Fault>> {
     let mut faults = Faults::default();
-    if write.changes.is_empty() {
+    if write.changes.is_empty() && write.act.as_ref().is_none_or(|act| act.action.is_none()) {
         faults.add("write", "changes", Reason::Missing);
     }
     if write.changes.len() > CHANGES_MAX {

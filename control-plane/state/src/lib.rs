@@ -10,8 +10,10 @@
 //!   [`admission`] which new ones may enter the log
 //! - [`session`] recognises writes that are retried
 //! - [`losses`] counts deletions that add up, and [`removals`] remembers what they took away
+//! - [`access`] says who belongs to the cluster, and keeps the audit log
 //! - [`plan`] has the writes that the leader makes by itself
 
+pub mod access;
 pub mod admission;
 pub mod check;
 pub mod command;

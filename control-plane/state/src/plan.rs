@@ -2,8 +2,8 @@
 //! has no effect.
 
 use crate::state::State;
-use types::UnixMs;
-use types::intent::{Change, Expect, Kind, Operation, Resource};
+use types::intent::{Change, DrainScope, Expect, Kind, Operation, Resource, ResourceId};
+use types::{NodeKey, UnixMs};
 
 /// Deletes drains that have expired.
 pub fn lift_drains(state: &State, now: UnixMs) -> Vec<Change> {
@@ -16,6 +16,19 @@ pub fn lift_drains(state: &State, now: UnixMs) -> Vec<Change> {
         _ => None,
     });
     ended.take(LIFTED_AT_ONCE_MAX).collect()
+}
+
+/// Deletes the node of a host's agent and the servers that it hosts, with their drains.
+pub fn remove_nodes_of(state: &State, host: &NodeKey) -> Vec<Change> {
+    let nodes = state.of_kind(Kind::Node).filter_map(|stored| match &stored.resource {
+        Resource::Node(node) if node.key == *host && node.server().is_none() => Some(&node.key),
+        Resource::Node(node) if node.host().as_ref() == Some(host) => Some(&node.key),
+        _ => None,
+    });
+    let ids = nodes
+        .flat_map(|key| [ResourceId::Drain(DrainScope::Node(key.clone())), ResourceId::Node(key.clone())]);
+    let existing = ids.filter(|id| state.get(id).is_some());
+    existing.map(|id| Change { expect: Expect::Anything, operation: Operation::Delete(id) }).collect()
 }
 
 /// The next plan deletes the rest.

@@ -1,5 +1,6 @@
 //! The tables of intent, and how a command changes them.
 
+use crate::access::{Access, Edit};
 use crate::check::{self, Faults};
 use crate::command::{Command, Stamped};
 use crate::losses::Losses;
@@ -10,8 +11,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::intent::{
-    ClientId, Event, Fault, Incarnation, Kind, Operation, Position, Removal, Resource, ResourceId, Restore,
-    Revision, Stored, Write,
+    ClientId, Event, Fault, Incarnation, Kind, Operation, Position, Reason, Removal, Resource, ResourceId,
+    Restore, Revision, Stored, Write,
 };
 use types::{ClusterVersion, ServerKey, UnixMs};
 
@@ -29,6 +30,7 @@ pub struct State {
     losses: Losses,
     removals: Removals,
     restore: Option<Restore>,
+    access: Access,
 }
 
 /// The reply to a write.
@@ -52,6 +54,7 @@ pub struct Written {
     pub forgotten: Option<ClientId>,
     /// Removals that are remembered since this write. `None` for those that are no longer.
     pub removals: BTreeMap<ResourceId, Option<Removal>>,
+    pub access: Vec<Edit>,
 }
 
 /// Everything that is not in the tables.
@@ -74,6 +77,7 @@ pub enum Record {
     Resource(Arc<Stored>),
     Session(Session),
     Removal(Removal),
+    Access(types::access::Record),
 }
 
 impl State {
@@ -118,9 +122,19 @@ impl State {
             Known::Old { last } => return (self.reply(Faults::old_sequence(last)), None),
             Known::New => {}
         }
+        let decided = match write.act.as_ref().map(|act| self.access.decide(act, at)).transpose() {
+            Ok(decided) => decided,
+            Err(denied) => {
+                let reason = Reason::Denied { text: denied.to_string() };
+                let fault = Fault { subject: "access".to_owned(), field: String::new(), reason };
+                return (self.reply(vec![fault]), None);
+            }
+        };
         if let Err(faults) = self.check(write) {
             return (self.reply(faults), None);
         }
+        let acted = decided.zip(write.act.as_ref());
+        let access = acted.map(|(decided, act)| self.access.apply(decided, act, &write.changes, at));
         let mut is_large_loss = write.expects_shrink;
         let (mut events, mut removals) = (Vec::new(), BTreeMap::new());
         for change in &write.changes {
@@ -147,8 +161,8 @@ impl State {
         }
         let session = Session { client: write.client, sequence: write.sequence, revision };
         let forgotten = self.sessions.remember(session);
-        let expects_shrink = write.expects_shrink;
-        let written = Written { revision, events, expects_shrink, session, forgotten, removals };
+        let (expects_shrink, access) = (write.expects_shrink, access.unwrap_or_default());
+        let written = Written { revision, events, expects_shrink, session, forgotten, removals, access };
         (self.reply(Vec::new()), Some(written))
     }
 
@@ -250,6 +264,7 @@ impl State {
             Record::Removal(removal) => {
                 self.removals.remember(removal);
             }
+            Record::Access(record) => self.access.insert(record),
         }
     }
 
@@ -297,6 +312,10 @@ impl State {
 
     pub fn resources(&self) -> impl Iterator<Item = &Arc<Stored>> {
         self.resources.values().flat_map(BTreeMap::values)
+    }
+
+    pub fn access(&self) -> &Access {
+        &self.access
     }
 
     pub fn sessions(&self) -> impl Iterator<Item = Session> {

@@ -42,7 +42,13 @@ async fn a_repeated_write_gets_the_same_answer() {
     let world = World::start().await;
     let write = |sequence, limit| {
         let changes = vec![put(tenant("acme", limit))];
-        v1::WriteRequest::from(&Write { client: ClientId([1; 16]), sequence, changes, expects_shrink: false })
+        v1::WriteRequest::from(&Write {
+            client: ClientId([1; 16]),
+            sequence,
+            changes,
+            expects_shrink: false,
+            act: None,
+        })
     };
     let mut operator = world.operator(0);
     let first = operator.write(write(5, 1)).await.unwrap().into_inner();
@@ -103,7 +109,7 @@ async fn a_voter_without_a_majority_refuses_writes_but_serves_subscribers() {
     let status = operator.status(v1::StatusRequest {}).await.unwrap().into_inner();
     assert_eq!((status.id, status.revision, status.members.len()), (1, last, 3));
     let changes = vec![put(tenant("late", 1))];
-    let write = Write { client: ClientId([2; 16]), sequence: 1, changes, expects_shrink: false };
+    let write = Write { client: ClientId([2; 16]), sequence: 1, changes, expects_shrink: false, act: None };
     let refused = operator.write(v1::WriteRequest::from(&write)).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
     assert!(!refused.message().is_empty());
@@ -294,7 +300,13 @@ async fn an_invalid_write_changes_nothing_and_every_fault_is_named() {
     let mut sequence = 0;
     let mut write = async |client: Vec<u8>, changes: Vec<v1::Change>| {
         sequence += 1;
-        let write = v1::WriteRequest { client: client.into(), sequence, changes, expects_shrink: false };
+        let write = v1::WriteRequest {
+            client: client.into(),
+            sequence,
+            changes,
+            expects_shrink: false,
+            act: String::new(),
+        };
         faults(&operator.write(write).await.unwrap().into_inner())
     };
     let client = || vec![3; 16];

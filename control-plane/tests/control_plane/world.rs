@@ -232,7 +232,7 @@ impl World {
 
     pub async fn write(&self, changes: Vec<Change>) -> Result<Revision, Vec<Fault>> {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
-        let write = Write { client: ClientId([7; 16]), sequence, changes, expects_shrink: false };
+        let write = Write { client: ClientId([7; 16]), sequence, changes, expects_shrink: false, act: None };
         let reply = self.operator(0).write(v1::WriteRequest::from(&write)).await.unwrap().into_inner();
         if reply.faults.is_empty() {
             return Ok(Revision(reply.revision));

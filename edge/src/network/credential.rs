@@ -1,4 +1,4 @@
-//! The certificate that this edge shows to agents.
+//! The certificate that this edge shows to agents, and the authorities by which it verifies theirs.
 //!
 //! After a renewal, new connections use the new certificate and a new pool. Streams on old connections continue, and
 //! old connections are closed when they have been idle for long enough.
@@ -6,7 +6,7 @@
 use arc_swap::ArcSwap;
 use identity::{Identity, Live};
 use pingora_core::upstreams::peer::HttpPeer;
-use pingora_core::utils::tls::CertKey;
+use pingora_core::utils::tls::{CertKey, WrappedX509, parse_x509};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::ParsedCertificate;
@@ -21,6 +21,8 @@ pub(super) struct Credential {
 struct Prepared {
     of: Arc<Identity>,
     certificate: Arc<CertKey>,
+    /// `None` while `ca.pem` counts, which the connector has read.
+    authorities: Option<Arc<[WrappedX509]>>,
     /// Separates the pools, even if an authority issues two certificates with the same serial number.
     generation: u64,
 }
@@ -40,6 +42,7 @@ impl Credential {
             self.prepared.store(prepared.clone());
         }
         peer.client_cert_key = Some(prepared.certificate.clone());
+        peer.options.ca.clone_from(&prepared.authorities);
         peer.group_key = prepared.generation;
     }
 }
@@ -53,6 +56,10 @@ impl Prepared {
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem().as_bytes());
         let key = key.expect("the same key was read when the identity was made");
         let certificate = Arc::new(CertKey::new(chain, key.secret_der().to_vec()));
-        Self { of: identity, certificate, generation }
+        let trusted = identity.trusted();
+        // These were parsed when they became trusted.
+        let parsed = trusted.authorities().iter().map(|der| WrappedX509::new(der.to_vec(), parse_x509));
+        let authorities = (!trusted.trust().authorities.is_empty()).then(|| parsed.collect());
+        Self { of: identity, certificate, authorities, generation }
     }
 }

@@ -1,16 +1,19 @@
 //! The certificate authority of a cluster, which signs the certificates of all processes.
 
 use crate::files::{CA, Identity, write_pair, write_private, write_public};
-use crate::name::Name;
-use crate::tls::has_key;
+use crate::name::{DOMAIN, Name, Subject};
+use crate::tls::{ENROLLED, has_key, unix_ms, validity};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use time::{Duration, OffsetDateTime};
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// Signs certificates. Holds the private key, which may only leave its host for other voters.
 pub struct Authority {
@@ -34,6 +37,10 @@ pub enum AuthorityError {
     Certificate { path: PathBuf, source: rcgen::Error },
     #[error("the copy is not the certificate authority that this cluster trusts, or its key is another one")]
     NotTrusted,
+    #[error(
+        "the authority's key does not belong to its certificate, or that has expired or may not sign others"
+    )]
+    Unusable,
 }
 
 /// Why a certificate request is not signed.
@@ -41,6 +48,8 @@ pub enum AuthorityError {
 pub enum SignError {
     #[error("the certificate request is longer than {REQUEST_BYTES_MAX} bytes")]
     TooLong,
+    #[error("host names below {DOMAIN} are reserved")]
+    Reserved,
     #[error("the certificate request is malformed or has an invalid signature")]
     BadRequest(#[source] rcgen::Error),
     #[error("cannot create a certificate")]
@@ -60,13 +69,9 @@ impl Authority {
 
     /// Loads the authority from `dir`. Creates a new one there if there is none.
     pub fn open(dir: &Path, cluster: &str, now: OffsetDateTime) -> Result<Self, AuthorityError> {
-        let at = |path: PathBuf| move |source| AuthorityError::File { path, source };
-        let (certificate_path, key_path) = (dir.join(CA), dir.join(AUTHORITY_KEY));
-        if !key_path.exists() {
+        if !Self::is_in(dir) {
             let authority = Self::create(cluster, now)?;
-            std::fs::create_dir_all(dir).map_err(at(dir.to_owned()))?;
-            write_public(&certificate_path, &authority.certificate).map_err(at(certificate_path))?;
-            write_private(&key_path, &authority.key()).map_err(at(key_path))?;
+            authority.store(dir)?;
             return Ok(authority);
         }
         Self::load(dir)
@@ -81,7 +86,7 @@ impl Authority {
         Self::load(dir)
     }
 
-    fn load(dir: &Path) -> Result<Self, AuthorityError> {
+    pub fn load(dir: &Path) -> Result<Self, AuthorityError> {
         let at = |path: PathBuf| move |source| AuthorityError::File { path, source };
         let (certificate_path, key_path) = (dir.join(CA), dir.join(AUTHORITY_KEY));
         let certificate = std::fs::read_to_string(&certificate_path).map_err(at(certificate_path.clone()))?;
@@ -98,20 +103,48 @@ impl Authority {
         dir.join(AUTHORITY_KEY).exists()
     }
 
-    /// Stores a copy in `dir` that another voter has sent. It must be the authority that `own` trusts.
+    /// An authority that was made elsewhere. Fails unless processes would accept what it signs.
+    pub fn from_pem(certificate: &str, key: &str, now: OffsetDateTime) -> Result<Self, AuthorityError> {
+        let key = KeyPair::from_pem(key).map_err(|_| AuthorityError::Unusable)?;
+        let der =
+            CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|_| AuthorityError::Unusable)?;
+        let is_authority = X509Certificate::from_der(&der).is_ok_and(|(_, parsed)| parsed.is_ca());
+        if !is_authority
+            || !has_key(&der, key.public_key_raw())
+            || validity(&der).is_ok_and(|(_, end)| end <= now)
+        {
+            return Err(AuthorityError::Unusable);
+        }
+        Ok(Self { issuer: Issuer::from_ca_cert_der(&der, key)?, certificate: certificate.to_owned() })
+    }
+
+    /// Stores a copy in `dir` that another voter has sent. It must be the authority that signs for `own`.
     pub fn copy(certificate: &str, key: &str, own: &Identity, dir: &Path) -> Result<Self, AuthorityError> {
         let key = KeyPair::from_pem(key).map_err(|_| AuthorityError::NotTrusted)?;
-        if !own.trusts(certificate) || !has_key(&own.authority, key.public_key_raw()) {
+        let issuer = Issuer::from_ca_cert_pem(certificate, key).map_err(|_| AuthorityError::NotTrusted)?;
+        let authority = Self { issuer, certificate: certificate.to_owned() };
+        if !authority.signs_for(own) {
             return Err(AuthorityError::NotTrusted);
         }
-        let authority =
-            Self { issuer: Issuer::from_ca_cert_pem(certificate, key)?, certificate: certificate.to_owned() };
+        authority.store(dir)?;
+        Ok(authority)
+    }
+
+    /// Whether this is the authority that signs now, as far as a process knows.
+    pub fn signs_for(&self, own: &Identity) -> bool {
+        let signer = own.trusted.signer();
+        let is_same =
+            CertificateDer::from_pem_slice(self.certificate.as_bytes()).is_ok_and(|der| der == *signer);
+        is_same && has_key(signer, self.issuer.key().public_key_raw())
+    }
+
+    pub fn store(&self, dir: &Path) -> Result<(), AuthorityError> {
         let at = |path: PathBuf| move |source| AuthorityError::File { path, source };
         let (certificate_path, key_path) = (dir.join(CA), dir.join(AUTHORITY_KEY));
         // The key is last, because it tells whether the directory holds an authority.
-        write_public(&certificate_path, certificate).map_err(at(certificate_path))?;
-        write_private(&key_path, &authority.key()).map_err(at(key_path))?;
-        Ok(authority)
+        std::fs::create_dir_all(dir).map_err(at(dir.to_owned()))?;
+        write_public(&certificate_path, &self.certificate).map_err(at(certificate_path))?;
+        write_private(&key_path, &self.key()).map_err(at(key_path))
     }
 
     /// The private key in PEM, for other voters and for backups.
@@ -132,7 +165,7 @@ impl Authority {
         life: Duration,
         now: OffsetDateTime,
     ) -> Result<(), AuthorityError> {
-        self.write(&role_params(name, life, now)?, dir)
+        self.write(&role_params(&enrolled_now(name, now), life, now)?, dir)
     }
 
     /// Creates a certificate for a public listener, valid for host names and addresses but not for a role.
@@ -144,13 +177,25 @@ impl Authority {
         life: Duration,
         now: OffsetDateTime,
     ) -> Result<(), AuthorityError> {
-        let mut params = params(host_names.first().unwrap_or(&"rhumb"), now, life);
-        for host_name in host_names {
-            params.subject_alt_names.push(SanType::DnsName((*host_name).try_into()?));
-        }
-        params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        self.write(&params, dir)
+        self.write(&public_params(host_names, addresses, life, now)?, dir)
+    }
+
+    /// The same for the key in a certificate request, and for one IP address or host name.
+    pub fn sign_public(
+        &self,
+        address: &str,
+        request: &str,
+        now: OffsetDateTime,
+    ) -> Result<String, SignError> {
+        let params = match address.parse() {
+            Ok(ip) => public_params(&[], &[ip], PUBLIC_LIFE, now)?,
+            // Its holder could pose as a voter.
+            Err(_) if address.trim_end_matches('.').to_ascii_lowercase().ends_with(DOMAIN) => {
+                return Err(SignError::Reserved);
+            }
+            Err(_) => public_params(&[address], &[], PUBLIC_LIFE, now)?,
+        };
+        self.sign(&params, request)
     }
 
     /// Signs the key in a certificate request (PEM) and returns the certificate (PEM).
@@ -164,12 +209,26 @@ impl Authority {
         life: Duration,
         now: OffsetDateTime,
     ) -> Result<String, SignError> {
+        self.sign_for(&enrolled_now(name, now), request, life, now)
+    }
+
+    /// The same for a holder that was enrolled before.
+    pub fn sign_for(
+        &self,
+        subject: &Subject,
+        request: &str,
+        life: Duration,
+        now: OffsetDateTime,
+    ) -> Result<String, SignError> {
+        self.sign(&role_params(subject, life, now)?, request)
+    }
+
+    fn sign(&self, params: &CertificateParams, request: &str) -> Result<String, SignError> {
         if request.len() > REQUEST_BYTES_MAX {
             return Err(SignError::TooLong);
         }
         let request = CertificateSigningRequestParams::from_pem(request).map_err(SignError::BadRequest)?;
-        let certificate = role_params(name, life, now)?.signed_by(&request.public_key, &self.issuer)?;
-        Ok(certificate.pem())
+        Ok(params.signed_by(&request.public_key, &self.issuer)?.pem())
     }
 
     fn write(&self, params: &CertificateParams, dir: &Path) -> Result<(), AuthorityError> {
@@ -182,9 +241,34 @@ impl Authority {
     }
 }
 
+fn enrolled_now(name: &Name, now: OffsetDateTime) -> Subject {
+    Subject { name: name.clone(), enrolled: unix_ms(now) }
+}
+
+fn public_params(
+    host_names: &[&str],
+    addresses: &[IpAddr],
+    life: Duration,
+    now: OffsetDateTime,
+) -> Result<CertificateParams, rcgen::Error> {
+    let mut params = params(host_names.first().unwrap_or(&"rhumb edge"), now, life);
+    for host_name in host_names {
+        params.subject_alt_names.push(SanType::DnsName((*host_name).try_into()?));
+    }
+    params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    Ok(params)
+}
+
 /// The contents of a role's certificate.
-fn role_params(name: &Name, life: Duration, now: OffsetDateTime) -> Result<CertificateParams, rcgen::Error> {
+fn role_params(
+    subject: &Subject,
+    life: Duration,
+    now: OffsetDateTime,
+) -> Result<CertificateParams, rcgen::Error> {
+    let Subject { name, enrolled } = subject;
     let mut params = params(name.name.as_str(), now, life);
+    params.distinguished_name.push(DnType::OrganizationalUnitName, format!("{ENROLLED}{}", enrolled.0));
     params.subject_alt_names =
         vec![SanType::URI(name.uri().try_into()?), SanType::DnsName(name.host_name().try_into()?)];
     params.extended_key_usages =
@@ -206,6 +290,10 @@ fn params(common_name: &str, now: OffsetDateTime, life: Duration) -> Certificate
 const AUTHORITY_KEY: &str = "ca-key.pem";
 /// The default lifetime of a role's certificate: a stolen one is useful for a week at most.
 pub const CERTIFICATE_LIFE: Duration = Duration::days(7);
+/// Outlasts a long holiday. Voters check the level of an operator at each call, so a short life would add little.
+pub const OPERATOR_LIFE: Duration = Duration::days(90);
+/// The most that Apple's clients accept.
+const PUBLIC_LIFE: Duration = Duration::days(820);
 const AUTHORITY_LIFE: Duration = Duration::days(3650);
 /// Certificates are valid from this long ago, so that peers whose clock is behind accept new ones. Short-lived
 /// certificates use less, so that they are not due for renewal at once.

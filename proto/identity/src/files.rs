@@ -1,24 +1,28 @@
-//! Stores an identity on disk: three PEM files in a directory, with the key readable only by its owner.
+//! Stores an identity on disk: three PEM files in a directory, with the key readable only by its owner. A
+//! fourth file, `trust.json`, appears when a certificate is revoked or the authority changes.
 //!
 //! Certificate and key must change together, but libraries open them as two files by path. So `cert.pem` and `key.pem`
 //! are links through `pair`, which is a link to one of two directories. Renaming that one link replaces both.
 
-use crate::name::Name;
-use crate::tls::{PeerError, peer_name, provider, server_config, validity};
+use crate::name::{Name, Subject};
+use crate::tls::{PeerError, provider, subject, validity};
+use crate::trusted::{Chain, Trusted, pin};
 use rustls::pki_types::pem::{Error as PemError, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::CertifiedKey;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use time::OffsetDateTime;
+use types::access::{Digest, Trust};
 
 /// The certificate and key of one process, and the authority that it trusts.
+#[derive(Clone)]
 pub struct Identity {
-    pub(crate) name: Name,
-    pub(crate) authority: CertificateDer<'static>,
+    subject: Subject,
+    pub(crate) trusted: Arc<Trusted>,
     pub(crate) shown: Arc<CertifiedKey>,
     not_before: OffsetDateTime,
     not_after: OffsetDateTime,
@@ -34,6 +38,8 @@ pub enum LoadError {
     Nameless { path: PathBuf, source: PeerError },
     #[error("the certificate and key in {} cannot be used together", dir.display())]
     Unusable { dir: PathBuf, source: rustls::Error },
+    #[error("cannot use the authority in {0}, or {0}/{TRUST}; copy them from another role of this cluster", dir.display())]
+    Trust { dir: PathBuf, source: Box<dyn std::error::Error + Send + Sync> },
 }
 
 /// Why a certificate and a key in PEM do not form an identity.
@@ -67,7 +73,9 @@ impl Identity {
         let authority = CertificateDer::from_pem_slice(text(&paths.authority)?.as_bytes())
             .map_err(|source| LoadError::Read { path: paths.authority.clone(), source })?;
         let (certificate, key) = (text(&paths.certificate)?, text(&paths.key)?);
-        Self::from_pem(authority, certificate, key).map_err(|bad| match bad {
+        let trusted = read_trust(dir).and_then(|trust| Ok(Trusted::of(authority, trust)?));
+        let trusted = trusted.map_err(|source| LoadError::Trust { dir: dir.to_owned(), source })?;
+        Self::from_pem(Arc::new(trusted), certificate, key).map_err(|bad| match bad {
             BadPair::Certificate(source) => LoadError::Read { path: paths.certificate, source },
             BadPair::Key(source) => LoadError::Read { path: paths.key, source },
             BadPair::Nameless(source) => LoadError::Nameless { path: paths.certificate, source },
@@ -76,7 +84,7 @@ impl Identity {
     }
 
     pub(crate) fn from_pem(
-        authority: CertificateDer<'static>,
+        trusted: Arc<Trusted>,
         certificate_pem: String,
         key_pem: String,
     ) -> Result<Self, BadPair> {
@@ -85,17 +93,18 @@ impl Identity {
             .map_err(BadPair::Certificate)?;
         let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(BadPair::Key)?;
         let first = certificates.first().ok_or(BadPair::Certificate(PemError::NoItemsFound))?;
-        let name = peer_name(&certificates).map_err(BadPair::Nameless)?;
+        let subject = subject(first).map_err(BadPair::Nameless)?;
         let (not_before, not_after) = validity(first).map_err(BadPair::Nameless)?;
         // This detects a key that does not match its certificate at start, instead of at the first handshake.
         let shown = CertifiedKey::from_der(certificates, key, &provider()).map_err(BadPair::Unusable)?;
-        server_config(&authority, Arc::new(SingleCertAndKey::from(shown.clone())))
-            .map_err(BadPair::Unusable)?;
-        let shown = Arc::new(shown);
-        Ok(Self { name, authority, shown, not_before, not_after, certificate_pem, key_pem })
+        Ok(Self { subject, trusted, shown: Arc::new(shown), not_before, not_after, certificate_pem, key_pem })
     }
 
-    /// Writes all three files of a new identity. `authority` is the certificate that it trusts, in PEM.
+    pub(crate) fn trusting(self, trusted: Arc<Trusted>) -> Self {
+        Self { trusted, ..self }
+    }
+
+    /// Writes all files of a new identity. `authority` is the certificate that it trusts, in PEM.
     pub fn create(&self, dir: &Path, authority: &str) -> io::Result<()> {
         if !self.trusts(authority) {
             return Err(io::Error::new(
@@ -108,19 +117,48 @@ impl Identity {
         self.store(dir)
     }
 
-    /// Whether this is the certificate of the authority that this process trusts, in PEM.
+    /// Whether this is the certificate of an authority that this process trusts, in PEM.
     pub fn trusts(&self, authority: &str) -> bool {
         CertificateDer::from_pem_slice(authority.as_bytes())
-            .is_ok_and(|authority| authority == self.authority)
+            .is_ok_and(|authority| self.trusted.authorities().contains(&authority))
     }
 
     /// Replaces certificate and key in `dir`. A crash leaves either both old or both new.
     pub fn store(&self, dir: &Path) -> io::Result<()> {
+        // First, because a new certificate may be from a new authority.
+        self.store_trust(dir)?;
         write_pair(dir, &self.certificate_pem, &self.key_pem)
     }
 
+    pub fn store_trust(&self, dir: &Path) -> io::Result<()> {
+        let trust = self.trusted.trust();
+        if *trust == Trust::default() {
+            return Ok(());
+        }
+        write_public(&dir.join(TRUST), &serde_json::to_string(trust)?)?;
+        trust.authorities.first().map_or(Ok(()), |signer| write_public(&dir.join(CA), signer))
+    }
+
     pub fn name(&self) -> &Name {
-        &self.name
+        &self.subject.name
+    }
+
+    pub fn subject(&self) -> &Subject {
+        &self.subject
+    }
+
+    pub fn trusted(&self) -> &Arc<Trusted> {
+        &self.trusted
+    }
+
+    /// The pin of the authority that has signed this certificate. `None` if it is not trusted.
+    pub fn issuer(&self) -> Option<Digest> {
+        pin(self.trusted.issuer(&Chain::of(&self.shown.cert).ok()?)?)
+    }
+
+    /// Whether another authority signs now, so that this certificate must be renewed at once.
+    pub fn is_superseded(&self) -> bool {
+        self.trusted.authorities().len() > 1 && self.issuer() != pin(self.trusted.signer())
     }
 
     pub fn not_before(&self) -> OffsetDateTime {
@@ -143,9 +181,22 @@ impl Identity {
     }
 }
 
+fn read_trust(dir: &Path) -> Result<Trust, Box<dyn std::error::Error + Send + Sync>> {
+    match std::fs::read(dir.join(TRUST)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Trust::default()),
+        read => Ok(serde_json::from_slice(&read?)?),
+    }
+}
+
 /// When the first certificate in a PEM file begins and ends to be valid. `None` if there is none.
 pub fn dates(path: &Path) -> Option<(OffsetDateTime, OffsetDateTime)> {
     validity(&CertificateDer::from_pem_file(path).ok()?).ok()
+}
+
+/// Whether it is time to warn of a certificate that others renew: three weeks ahead, and later for a short life. ACME
+/// clients renew when a third is left.
+pub fn ends_soon(begin: OffsetDateTime, end: OffsetDateTime, now: OffsetDateTime) -> bool {
+    end - now < ((end - begin) / 4_i32).min(time::Duration::weeks(3))
 }
 
 /// The paths of the three files of an identity, for libraries that need paths.
@@ -222,7 +273,7 @@ pub(crate) fn write_private(path: &Path, pem: &str) -> io::Result<()> {
 
 /// Writes to a second file and renames it, so that a reader never sees half a key.
 fn write(path: &Path, pem: &str, mode: u32) -> io::Result<()> {
-    let unfinished = path.with_extension("pem.unfinished");
+    let unfinished = path.with_added_extension("unfinished");
     let _ = std::fs::remove_file(&unfinished);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&unfinished)?;
     file.write_all(pem.as_bytes())?;
@@ -233,5 +284,6 @@ fn write(path: &Path, pem: &str, mode: u32) -> io::Result<()> {
 pub(crate) const CA: &str = "ca.pem";
 pub(crate) const CERTIFICATE: &str = "cert.pem";
 pub(crate) const KEY: &str = "key.pem";
+const TRUST: &str = "trust.json";
 const PAIR: &str = "pair";
 const PAIRS: [&str; 2] = ["pair-a", "pair-b"];

@@ -6,10 +6,12 @@
 //! - [`authority`]: signs certificates
 //! - [`files`]: stores an identity on disk
 //! - [`renewal`]: requests and checks the next certificate
+//! - [`trusted`]: which certificates a process accepts
 //! - [`tls`]: client and server configurations
 //! - [`live`]: configurations that follow each renewal
 //! - [`refusal`]: why a certificate was refused
 //! - [`server`]: the HTTP/2 server that voters and region agents run
+//! - [`stranger`]: connections of those who have no valid certificate yet
 
 pub mod authority;
 pub mod files;
@@ -18,11 +20,15 @@ pub mod name;
 pub mod refusal;
 pub mod renewal;
 pub mod server;
+pub mod stranger;
 pub mod tls;
+pub mod trusted;
 
-pub use authority::{Authority, AuthorityError, CERTIFICATE_LIFE, SignError};
-pub use files::{Identity, LoadError};
+pub use authority::{Authority, AuthorityError, CERTIFICATE_LIFE, OPERATOR_LIFE, SignError};
+pub use files::{Identity, LoadError, ends_soon};
 pub use live::Live;
-pub use name::{BadIdentityName, Name, Role, region_and_name};
+pub use name::{BadIdentityName, Name, Subject, region_and_name};
 pub use renewal::{Renewal, RenewalError};
 pub use tls::{PeerError, peer_name};
+pub use trusted::{BadTrust, Trusted};
+pub use types::access::Role;

@@ -1,51 +1,86 @@
 //! An identity that can be renewed while it is in use: new connections present the new certificate, open ones continue.
 
 use crate::files::Identity;
-use crate::tls::{AUTHORITY_WAS_READ, client_config, server_config};
+use crate::tls::{Verifier, client_config, server_config};
+use crate::trusted::{BadTrust, Chain};
 use arc_swap::ArcSwap;
 use rustls::client::ResolvesClientCert;
+use rustls::pki_types::ServerName;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 use std::fmt;
 use std::sync::Arc;
+use tokio::sync::watch;
+use types::access::Trust;
 
 /// The current identity of this process.
 pub struct Live {
     identity: ArcSwap<Identity>,
+    /// Its lock puts changes in an order.
+    changes: watch::Sender<()>,
 }
 
 impl Live {
     pub fn new(identity: Identity) -> Arc<Self> {
-        Arc::new(Self { identity: ArcSwap::from_pointee(identity) })
+        Arc::new(Self { identity: ArcSwap::from_pointee(identity), changes: watch::Sender::new(()) })
     }
 
-    /// Replaces the identity. Its name and authority must stay the same.
+    /// Replaces certificate and key. The name must stay the same.
     pub fn replace(&self, identity: Identity) {
-        let current = self.current();
-        assert_eq!(current.name, identity.name, "a renewal keeps the name");
-        assert_eq!(
-            current.authority, identity.authority,
-            "a renewal keeps the authority, which existing configurations trust"
-        );
-        self.identity.store(Arc::new(identity));
+        self.changes.send_modify(|()| {
+            let current = self.current();
+            assert_eq!(current.name(), identity.name(), "a renewal keeps the name");
+            self.identity.store(Arc::new(identity.trusting(current.trusted.clone())));
+        });
+    }
+
+    /// Takes over what a voter says about authorities and revoked certificates.
+    pub fn learn(&self, trust: &Trust) -> Result<(), BadTrust> {
+        let mut result = Ok(());
+        self.changes.send_if_modified(|()| {
+            let current = self.current();
+            let merged = current.trusted.merged(trust).inspect_err(|bad| result = Err(*bad));
+            let Ok(Some(trusted)) = merged else { return false };
+            self.identity.store(Arc::new(Identity::clone(&current).trusting(Arc::new(trusted))));
+            true
+        });
+        result
     }
 
     pub fn current(&self) -> Arc<Identity> {
         self.identity.load_full()
     }
 
-    /// Like [`Identity::server_config`], but follows every renewal.
-    pub fn server_config(self: &Arc<Self>) -> Arc<ServerConfig> {
-        let config = server_config(&self.current().authority, Arc::new(Presented(self.clone())));
-        Arc::new(config.expect(AUTHORITY_WAS_READ))
+    /// Wakes after each renewal, and after each change of trust.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
     }
 
-    /// Like [`Identity::client_config`], but follows every renewal.
+    /// Like [`Identity::server_config`], but follows every change.
+    pub fn server_config(self: &Arc<Self>) -> Arc<ServerConfig> {
+        let live = self.clone();
+        let verify = move |chain: &Chain<'_>, _: Option<&ServerName<'_>>, now| {
+            live.current().trusted.verify_client(chain, now)
+        };
+        Arc::new(server_config(
+            Verifier { verify, is_optional: false },
+            Arc::new(Presented(self.clone())),
+            H2,
+        ))
+    }
+
+    /// Like [`Identity::client_config`], but follows every change.
     pub fn client_config(self: &Arc<Self>) -> Arc<ClientConfig> {
-        Arc::new(client_config(&self.current().authority, Arc::new(Presented(self.clone()))))
+        let live = self.clone();
+        let verify = move |chain: &Chain<'_>, name: Option<&ServerName<'_>>, now| {
+            live.current().trusted.verify_server(chain, name.ok_or(rustls::Error::UnsupportedNameType)?, now)
+        };
+        Arc::new(client_config(verify, Some(Arc::new(Presented(self.clone()))), H2))
     }
 }
+
+const H2: &[u8] = b"h2";
 
 /// Called at each handshake.
 struct Presented(Arc<Live>);
@@ -74,6 +109,6 @@ impl ResolvesClientCert for Presented {
 
 impl fmt::Debug for Presented {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Presented").field(&self.0.current().name).finish()
+        f.debug_tuple("Presented").field(self.0.current().name()).finish()
     }
 }

@@ -6,7 +6,8 @@
 
 use std::fmt;
 use std::str::FromStr;
-use types::{NodeName, RegionName};
+use types::access::{Holder, Role};
+use types::{NodeKey, NodeName, RegionName, UnixMs};
 
 /// The name of one process in one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -18,23 +19,41 @@ pub struct Name {
     pub name: NodeName,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Role {
-    ControlPlane,
-    Edge,
-    RegionAgent,
-    /// A person, or a program that acts for one.
-    Operator,
+/// What a certificate says about its holder. Renewals keep all of it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Subject {
+    pub name: Name,
+    /// When the first certificate was issued. 0 if it does not say, like those of the first release.
+    pub enrolled: UnixMs,
 }
 
-types::text_enum! { Role {
-    ControlPlane: "control-plane",
-    Edge: "edge",
-    RegionAgent: "region-agent",
-    Operator: "operator",
-} }
-
 impl Name {
+    /// The name of an operator who was invited. Such a certificate is worth nothing without its record in the cluster.
+    pub fn invited(cluster: &str, name: NodeName) -> Self {
+        let region = INVITED.parse().expect("it is a label");
+        Self { cluster: cluster.to_owned(), region, role: Role::Operator, name }
+    }
+
+    pub fn on_host(cluster: &str, role: Role, host: &NodeKey) -> Self {
+        Self { cluster: cluster.to_owned(), region: host.region.clone(), role, name: host.node.clone() }
+    }
+
+    /// False for operators whose certificate was made with the authority's key, who are admins.
+    pub fn is_invited(&self) -> bool {
+        self.role == Role::Operator && self.region.as_str() == INVITED
+    }
+
+    pub fn host(&self) -> NodeKey {
+        NodeKey { region: self.region.clone(), node: self.name.clone() }
+    }
+
+    pub fn holder(&self) -> Holder {
+        match self.role {
+            Role::Operator => Holder::Operator(self.name.clone()),
+            role => Holder::Process(role, self.host()),
+        }
+    }
+
     /// The URI in the certificate, which servers authorise.
     pub fn uri(&self) -> String {
         format!("{SCHEME}{}/{}/{}/{}", self.cluster, self.region, self.role, self.name)
@@ -89,7 +108,9 @@ pub fn region_and_name(host_name: &str) -> String {
 pub struct BadIdentityName;
 
 const SCHEME: &str = "spiffe://";
-const DOMAIN: &str = "rhumb.internal";
+pub(crate) const DOMAIN: &str = "rhumb.internal";
+/// In the place of an operator's region.
+const INVITED: &str = "invited";
 
 #[cfg(test)]
 mod tests {

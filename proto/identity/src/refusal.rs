@@ -6,14 +6,12 @@
 
 use crate::files::Identity;
 use crate::tls::{peer_name, validity};
-use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
+use rustls::{AlertDescription, CertificateError};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use time::OffsetDateTime;
 
@@ -26,6 +24,8 @@ pub enum Fault {
     NotYetValid(OffsetDateTime),
     #[error("was not signed by the certificate authority in `ca.pem`")]
     OtherAuthority,
+    #[error("was revoked")]
+    Revoked,
     #[error("is for another host name")]
     OtherName,
     #[error("is invalid: {0}")]
@@ -63,6 +63,7 @@ impl From<&CertificateError> for Fault {
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
                 Self::OtherName
             }
+            CertificateError::Revoked => Self::Revoked,
             other => Self::Other(other.to_string()),
         }
     }
@@ -90,8 +91,8 @@ fn hint(alert: AlertDescription) -> Option<&'static str> {
             "the peer trusts another certificate authority"
         }
         AlertDescription::BadCertificate => "the peer expects another host name",
+        AlertDescription::CertificateRevoked => "it was revoked",
         AlertDescription::UnsupportedCertificate
-        | AlertDescription::CertificateRevoked
         | AlertDescription::CertificateUnknown
         | AlertDescription::AccessDenied => "the peer does not say why",
         _ => return None,
@@ -122,7 +123,7 @@ impl Warnings {
 }
 
 tokio::task_local! {
-    /// Where [`Remembering`] leaves a certificate for the server that runs the handshake.
+    /// Where [`remember`] leaves a certificate for the server that runs the handshake.
     static REFUSED: RefCell<Option<Refused>>;
 }
 
@@ -135,56 +136,10 @@ pub(crate) async fn remembering<T>(handshake: impl Future<Output = T>) -> (T, Op
     REFUSED.scope(RefCell::default(), remembered).await
 }
 
-/// Verifies certificates of clients, and remembers one that it refuses: the error does not say whose it is.
-#[derive(Debug)]
-pub(crate) struct Remembering(pub Arc<dyn ClientCertVerifier>);
-
-impl ClientCertVerifier for Remembering {
-    fn verify_client_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        self.0.verify_client_cert(certificate, others, now).inspect_err(|_| {
-            // Without a server around the handshake, nobody asks for it.
-            let _ = REFUSED.try_with(|refused| refused.replace(Refused::read(certificate)));
-        })
-    }
-
-    fn offer_client_auth(&self) -> bool {
-        self.0.offer_client_auth()
-    }
-
-    fn client_auth_mandatory(&self) -> bool {
-        self.0.client_auth_mandatory()
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
+/// Keeps a client's certificate that is refused: the error does not say whose it is.
+pub(crate) fn remember(certificate: &CertificateDer<'_>) {
+    // Without a server around the handshake, nobody asks for it.
+    let _ = REFUSED.try_with(|refused| refused.replace(Refused::read(certificate)));
 }
 
 impl Refused {

@@ -3,13 +3,13 @@
 
 use crate::files::{BadPair, Identity};
 use crate::name::Name;
-use crate::tls::{client_verifier, server_verifier};
+use crate::trusted::{Chain, Trusted, unix_time};
 use rcgen::{CertificateParams, KeyPair};
-use rustls::pki_types::{ServerName, UnixTime};
-use std::time::Duration;
+use rustls::pki_types::ServerName;
+use std::sync::Arc;
 use time::OffsetDateTime;
 
-/// A new key without a certificate yet. It leaves this process only as part of an [`Identity`].
+/// A new key without a certificate yet. It never leaves this host.
 #[must_use = "a key is useless without its certificate"]
 pub struct Renewal {
     key: KeyPair,
@@ -43,6 +43,11 @@ impl Renewal {
         &self.request
     }
 
+    /// The private key in PEM, for a certificate that is no identity.
+    pub fn into_key(self) -> String {
+        self.key.serialize_pem()
+    }
+
     /// Checks the certificate (PEM) as every peer will, so that a bad one never replaces a good one.
     ///
     /// May be called again with a certificate from another voter.
@@ -52,22 +57,21 @@ impl Renewal {
         certificate: &str,
         now: OffsetDateTime,
     ) -> Result<Identity, RenewalError> {
-        self.finish_for(&current.name, current, certificate, now)
+        self.finish_for(current.name(), &current.trusted, certificate, now)
     }
 
     /// The same for another process of this cluster, which will have this name.
     pub fn finish_for(
         &self,
         name: &Name,
-        current: &Identity,
+        trusted: &Arc<Trusted>,
         certificate: &str,
         now: OffsetDateTime,
     ) -> Result<Identity, RenewalError> {
-        let identity =
-            Identity::from_pem(current.authority.clone(), certificate.to_owned(), self.key.serialize_pem())
-                .map_err(|bad: BadPair| RenewalError::Bad(bad.into()))?;
-        if identity.name != *name {
-            return Err(RenewalError::OtherName { found: identity.name });
+        let identity = Identity::from_pem(trusted.clone(), certificate.to_owned(), self.key.serialize_pem())
+            .map_err(|bad: BadPair| RenewalError::Bad(bad.into()))?;
+        if identity.name() != name {
+            return Err(RenewalError::OtherName { found: identity.name().clone() });
         }
         identity.check_as_peer(now).map_err(RenewalError::Refused)?;
         Ok(identity)
@@ -77,13 +81,10 @@ impl Renewal {
 impl Identity {
     /// Checks that peers of this cluster would accept this identity, as a client and as a server.
     pub(crate) fn check_as_peer(&self, now: OffsetDateTime) -> Result<(), rustls::Error> {
-        let now = Duration::from_secs(u64::try_from(now.unix_timestamp()).unwrap_or(0));
-        let now = UnixTime::since_unix_epoch(now);
-        let (first, others) = self.shown.cert.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
-        client_verifier(&self.authority)?.verify_client_cert(first, others, now)?;
-        let host_name = ServerName::try_from(self.name.host_name())
+        let (chain, now) = (Chain::of(&self.shown.cert)?, unix_time(now));
+        self.trusted.verify_client(&chain, now)?;
+        let host_name = ServerName::try_from(self.name().host_name())
             .map_err(|error| rustls::Error::General(error.to_string()))?;
-        server_verifier(&self.authority)?.verify_server_cert(first, others, &host_name, &[], now)?;
-        Ok(())
+        self.trusted.verify_server(&chain, &host_name, now)
     }
 }

@@ -8,14 +8,19 @@ mod unauthenticated;
 pub use unauthenticated::{UNAUTHENTICATED_MAX, UNAUTHENTICATED_PER_HOST_MAX};
 
 use crate::live::Live;
-use crate::name::{Name, Role};
+use crate::name::{Name, Subject};
 use crate::refusal::{Refusal, Refused as RefusedCertificate, Warnings, remembering, utc};
-use crate::tls::{PeerError, peer_name};
+use crate::stranger::{self, Stranger};
+use crate::tls::{PeerError, subject};
+use crate::trusted::Chain;
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use rustls::pki_types::CertificateDer;
+use rustls::server::Acceptor;
+use rustls::{CertificateError, ServerConfig};
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -24,15 +29,18 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio_rustls::TlsAcceptor;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
+use types::access::Role;
+use types::access::join::{Question, Reply};
 use unauthenticated::Unauthenticated;
 
 pub struct Server {
-    acceptor: TlsAcceptor,
+    config: Arc<ServerConfig>,
     identity: Arc<Live>,
     cluster: String,
     clients: &'static [Role],
@@ -68,11 +76,21 @@ pub trait Service: Send + Sync + 'static {
     ) -> impl Future<Output = Response<Self::Body>> + Send + 'static;
 
     fn count(&self, event: Event);
+
+    /// Answers a caller that has no valid certificate. Only servers of voters let these in.
+    fn receive(
+        &self,
+        _stranger: Stranger,
+        _question: Question,
+    ) -> impl Future<Output = Option<Reply>> + Send {
+        std::future::ready(None)
+    }
 }
 
 /// The authenticated client of one connection.
 pub struct Peer {
-    pub name: Name,
+    pub subject: Subject,
+    pub from: SocketAddr,
     close: CancellationToken,
 }
 
@@ -112,7 +130,7 @@ impl Server {
     /// Accepts these roles of the identity's cluster. New connections see a renewed certificate; open ones stay.
     pub fn new(identity: &Arc<Live>, clients: &'static [Role], bounds: Bounds) -> Self {
         Self {
-            acceptor: TlsAcceptor::from(identity.server_config()),
+            config: identity.server_config(),
             identity: identity.clone(),
             cluster: identity.current().name().cluster.clone(),
             clients,
@@ -140,7 +158,7 @@ impl Server {
                 Err(error) => {
                     // Most likely out of file descriptors; an immediate retry would only use up a core.
                     warn!(error = &error as &dyn std::error::Error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_PAUSE).await;
                 }
             }
         }
@@ -171,8 +189,14 @@ impl Server {
                 return close(stream).await;
             }
         };
-        let name = match self.authorise(&stream) {
-            Ok(name) => name,
+        if stream.get_ref().1.alpn_protocol() == Some(stranger::PROTOCOL) {
+            drop(handshake);
+            // It keeps its slot among the unauthenticated.
+            stop.run_until_cancelled(Box::pin(receive(stream, from, service.as_ref()))).await;
+            return;
+        }
+        let subject = match self.authorise(&stream) {
+            Ok(subject) => subject,
             Err(error) => {
                 if self.warnings.is_due(&from.ip().to_string(), Instant::now()) {
                     warn!(%from, error = &error as &dyn std::error::Error, "connection refused");
@@ -184,7 +208,8 @@ impl Server {
         drop(slot);
         let Ok(_permit) = self.connections.try_acquire() else { return refuse(Refused::TooMany) };
         service.count(Event::Opened);
-        self.requests(stream, name, service, stop).await;
+        let peer = Peer { subject, from, close: CancellationToken::new() };
+        self.requests(stream, Arc::new(peer), service, stop).await;
         service.count(Event::Closed);
     }
 
@@ -196,11 +221,23 @@ impl Server {
         if let Err(error) = stream.set_nodelay(true) {
             return Err((error, None));
         }
-        let handshake = self.acceptor.accept(stream).into_fallible();
-        match tokio::time::timeout(HANDSHAKE_MAX, handshake).await {
-            Ok(ended) => ended.map_err(|(error, stream)| (error, Some(stream))),
-            Err(_) => Err((io::ErrorKind::TimedOut.into(), None)),
-        }
+        let handshake = async {
+            let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), stream);
+            let begun = match (&mut acceptor).await {
+                Ok(begun) => begun,
+                Err(error) => return Err((error, acceptor.take_io())),
+            };
+            let is_stranger = self.identity.current().name().role == Role::ControlPlane
+                && begun
+                    .client_hello()
+                    .alpn()
+                    .is_some_and(|mut offered| offered.any(|it| it == stranger::PROTOCOL));
+            let config = if is_stranger { stranger::config(&self.identity) } else { self.config.clone() };
+            begun.into_stream(config).into_fallible().await.map_err(|(error, stream)| (error, Some(stream)))
+        };
+        timeout(HANDSHAKE_MAX, handshake)
+            .await
+            .unwrap_or_else(|_| Err((io::ErrorKind::TimedOut.into(), None)))
     }
 
     /// Warns if the handshake failed because of a certificate.
@@ -223,21 +260,38 @@ impl Server {
     }
 
     /// TLS has verified that the cluster's authority signed the certificate; this checks which role it names.
-    fn authorise(&self, stream: &TlsStream<TcpStream>) -> Result<Name, NotAllowed> {
-        let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let name = peer_name(certificates).map_err(NotAllowed::Nameless)?;
-        let is_allowed = name.cluster == self.cluster && self.clients.contains(&name.role);
-        if is_allowed { Ok(name) } else { Err(NotAllowed::Other(name)) }
+    fn authorise(&self, stream: &TlsStream<TcpStream>) -> Result<Subject, NotAllowed> {
+        let first = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let subject =
+            first.ok_or(PeerError::NoCertificate).and_then(subject).map_err(NotAllowed::Nameless)?;
+        let is_allowed = subject.name.cluster == self.cluster && self.clients.contains(&subject.name.role);
+        if is_allowed { Ok(subject) } else { Err(NotAllowed::Other(subject.name)) }
+    }
+
+    /// Waits until the certificate of a connection is accepted no more. Returns whether it was revoked; if not, its
+    /// authority was replaced.
+    async fn distrusted(&self, certificates: &[CertificateDer<'static>]) -> bool {
+        let mut changes = self.identity.changes();
+        loop {
+            let trusted = self.identity.current().trusted.clone();
+            let verified = Chain::of(certificates).and_then(|chain| trusted.verify_timeless(&chain));
+            match verified {
+                Err(rustls::Error::InvalidCertificate(CertificateError::Revoked)) => return true,
+                Err(_) if !trusted.trust().authorities.is_empty() => return false,
+                // The sender is part of this server.
+                _ => drop(changes.changed().await),
+            }
+        }
     }
 
     async fn requests<S: Service>(
         &self,
         stream: TlsStream<TcpStream>,
-        name: Name,
+        peer: Arc<Peer>,
         service: &Arc<S>,
         stop: CancellationToken,
     ) {
-        let peer = Arc::new(Peer { name, close: CancellationToken::new() });
+        let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let answer = service_fn(|request| {
             let response = service.clone().answer(peer.clone(), request);
             async move { Ok::<_, Infallible>(response.await) }
@@ -247,13 +301,24 @@ impl Server {
         let ended = tokio::select! {
             ended = &mut connection => ended,
             () = peer.close.cancelled() => return,
+            is_revoked = self.distrusted(&certificates) => {
+                if is_revoked {
+                    warn!(peer = %peer.subject.name, from = %peer.from, "closing a connection whose certificate was revoked");
+                }
+                // Otherwise the peer has a new certificate, with which it connects again.
+                connection.as_mut().graceful_shutdown();
+                tokio::select! {
+                    ended = connection => ended,
+                    () = sleep(if is_revoked { REVOKED_LASTS } else { REPLACED_LASTS }) => return,
+                }
+            }
             () = stop.cancelled() => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
         };
         if let Err(error) = ended {
-            debug!(peer = %peer.name, error = &error as &dyn std::error::Error, "connection ended");
+            debug!(peer = %peer.subject.name, error = &error as &dyn std::error::Error, "connection ended");
         }
     }
 
@@ -275,6 +340,15 @@ impl Server {
     }
 }
 
+async fn receive(mut stream: TlsStream<TcpStream>, from: SocketAddr, service: &impl Service) {
+    let Ok(Ok((stranger, question))) = timeout(HANDSHAKE_MAX, stranger::read(&mut stream, from)).await else {
+        return;
+    };
+    let Some(reply) = service.receive(stranger, question).await else { return };
+    // A caller that has left asks again.
+    let _ = timeout(HANDSHAKE_MAX, stranger::send(&mut stream, &reply)).await;
+}
+
 /// Closes a connection after its handshake failed. Unread data would make the kernel reset it, and the client could
 /// lose the alert that says why.
 async fn close(stream: Option<TcpStream>) {
@@ -286,11 +360,15 @@ async fn close(stream: Option<TcpStream>) {
         Ok::<_, io::Error>(())
     };
     // The client may be gone, or never close its side.
-    let _ = tokio::time::timeout(CLOSE_MAX, ended).await;
+    let _ = timeout(CLOSE_MAX, ended).await;
 }
 
 /// Several round trips around the world. A silent client holds a slot that others may wait for.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+/// Running answers may finish on a connection from before a change of the authority.
+const REPLACED_LASTS: Duration = Duration::from_secs(300);
+/// A host that leaves revokes its own certificates, and needs the answer to that call.
+const REVOKED_LASTS: Duration = Duration::from_secs(1);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// A few round trips around the world.
 const CLOSE_MAX: Duration = Duration::from_secs(1);

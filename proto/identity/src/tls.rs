@@ -1,18 +1,23 @@
 //! TLS configurations for an identity, and the name of a verified peer.
 
 use crate::files::Identity;
-use crate::name::{BadIdentityName, Name};
-use crate::refusal::Remembering;
-use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier};
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::CertificateDer;
-use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
-use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use crate::live::Live;
+use crate::name::{BadIdentityName, Name, Subject};
+use crate::refusal::remember;
+use crate::trusted::Chain;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{ResolvesClientCert, Resumption};
+use rustls::crypto::{CryptoProvider, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{NoServerSessionStorage, ResolvesServerCert};
+use rustls::{
+    ClientConfig, DigitallySignedStruct, DistinguishedName, PeerIncompatible, ServerConfig, SignatureScheme,
+};
+use std::fmt;
 use std::sync::Arc;
 use time::OffsetDateTime;
+use types::UnixMs;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -31,21 +36,25 @@ pub enum PeerError {
 
 /// The name in the first certificate of a chain that TLS has verified.
 pub fn peer_name(certificates: &[CertificateDer<'_>]) -> Result<Name, PeerError> {
-    let first = certificates.first().ok_or(PeerError::NoCertificate)?;
-    let (_, certificate) = X509Certificate::from_der(first).map_err(|_| PeerError::Malformed)?;
+    Ok(subject(certificates.first().ok_or(PeerError::NoCertificate)?)?.name)
+}
+
+pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Result<Subject, PeerError> {
+    let (_, certificate) = X509Certificate::from_der(certificate).map_err(|_| PeerError::Malformed)?;
     let names =
         certificate.subject_alternative_name().map_err(|_| PeerError::Malformed)?.ok_or(PeerError::NoUri)?;
     let uri = names.value.general_names.iter().find_map(|name| match name {
         GeneralName::URI(uri) => Some(*uri),
         _ => None,
     });
-    uri.ok_or(PeerError::NoUri)?.parse().map_err(PeerError::BadName)
+    let name = uri.ok_or(PeerError::NoUri)?.parse().map_err(PeerError::BadName)?;
+    let mut units = certificate.subject().iter_organizational_unit();
+    let enrolled = units.find_map(|unit| unit.as_str().ok()?.strip_prefix(ENROLLED)?.parse().ok());
+    Ok(Subject { name, enrolled: UnixMs(enrolled.unwrap_or(0)) })
 }
 
 /// The start and end of the validity of a certificate.
-pub(crate) fn validity(
-    certificate: &CertificateDer<'_>,
-) -> Result<(OffsetDateTime, OffsetDateTime), PeerError> {
+pub fn validity(certificate: &CertificateDer<'_>) -> Result<(OffsetDateTime, OffsetDateTime), PeerError> {
     let (_, certificate) = X509Certificate::from_der(certificate).map_err(|_| PeerError::Malformed)?;
     let validity = certificate.validity();
     Ok((validity.not_before.to_datetime(), validity.not_after.to_datetime()))
@@ -60,77 +69,153 @@ pub(crate) fn has_key(certificate: &CertificateDer<'_>, key: &[u8]) -> bool {
 impl Identity {
     /// For servers: accepts HTTP/2 connections from processes of this cluster only.
     pub fn server_config(&self) -> Arc<ServerConfig> {
-        let shown = Arc::new(SingleCertAndKey::from(self.shown.as_ref().clone()));
-        Arc::new(server_config(&self.authority, shown).expect(AUTHORITY_WAS_READ))
+        Live::new(self.clone()).server_config()
     }
 
     /// For clients of HTTP/2 servers in this cluster; the caller provides the host name to verify.
     pub fn client_config(&self) -> Arc<ClientConfig> {
-        let shown = Arc::new(SingleCertAndKey::from(self.shown.as_ref().clone()));
-        Arc::new(client_config(&self.authority, shown))
+        Live::new(self.clone()).client_config()
     }
 }
 
-/// The configuration of every server in a cluster; only the certificate differs.
+/// Decides about the certificate of a peer at each handshake. The peer's signature is checked in any case.
+pub(crate) struct Verifier<F> {
+    /// Gets the host name that was dialled if the peer is a server.
+    pub(crate) verify: F,
+    /// Whether a client may come without a certificate.
+    pub(crate) is_optional: bool,
+}
+
+pub(crate) trait Verify:
+    Fn(&Chain<'_>, Option<&ServerName<'_>>, UnixTime) -> Result<(), rustls::Error> + Send + Sync + 'static
+{
+}
+
+impl<F> Verify for F where
+    F: Fn(&Chain<'_>, Option<&ServerName<'_>>, UnixTime) -> Result<(), rustls::Error> + Send + Sync + 'static
+{
+}
+
 pub(crate) fn server_config(
-    authority: &CertificateDer<'static>,
+    clients: Verifier<impl Verify>,
     shown: Arc<dyn ResolvesServerCert>,
-) -> Result<ServerConfig, rustls::Error> {
-    let provider = provider();
-    let clients = Arc::new(Remembering(client_verifier(authority)?));
-    let mut config = ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_client_cert_verifier(clients)
+    protocol: &[u8],
+) -> ServerConfig {
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .expect("ring supports TLS 1.3")
+        .with_client_cert_verifier(Arc::new(clients))
         .with_cert_resolver(shown);
-    config.alpn_protocols = vec![b"h2".to_vec()];
+    config.alpn_protocols = vec![protocol.to_vec()];
     // A resumed session would accept a client by the certificate of its first handshake, which may have expired.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(config)
+    config
 }
 
-/// The configuration of every client in a cluster; only the certificate differs.
 pub(crate) fn client_config(
-    authority: &CertificateDer<'static>,
-    shown: Arc<dyn ResolvesClientCert>,
+    verify: impl Verify,
+    shown: Option<Arc<dyn ResolvesClientCert>>,
+    protocol: &[u8],
 ) -> ClientConfig {
-    let mut config = ClientConfig::builder_with_provider(provider())
+    let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("ring supports TLS 1.3")
-        .with_root_certificates(roots(authority))
-        .with_client_cert_resolver(shown);
-    config.alpn_protocols = vec![b"h2".to_vec()];
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(Verifier { verify, is_optional: false }));
+    let mut config = match shown {
+        Some(shown) => builder.with_client_cert_resolver(shown),
+        None => builder.with_no_client_auth(),
+    };
+    config.alpn_protocols = vec![protocol.to_vec()];
     config.resumption = Resumption::disabled();
     config
 }
 
-/// Accepts clients with a certificate from this authority.
-pub(crate) fn client_verifier(
-    authority: &CertificateDer<'static>,
-) -> Result<Arc<dyn ClientCertVerifier>, rustls::Error> {
-    WebPkiClientVerifier::builder_with_provider(roots(authority).into(), provider())
-        .build()
-        .map_err(|error| rustls::Error::General(error.to_string()))
+/// The methods that both verifiers of rustls have.
+macro_rules! signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            _: &[u8],
+            _: &CertificateDer<'_>,
+            _: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, rustls::Error> {
+            Err(PeerIncompatible::Tls12NotOffered.into())
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, rustls::Error> {
+            verify_tls13_signature(
+                message,
+                certificate,
+                signature,
+                &provider().signature_verification_algorithms,
+            )
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            provider().signature_verification_algorithms.supported_schemes()
+        }
+    };
 }
 
-/// Accepts servers with a certificate from this authority.
-pub(crate) fn server_verifier(
-    authority: &CertificateDer<'static>,
-) -> Result<Arc<dyn ServerCertVerifier>, rustls::Error> {
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots(authority).into(), provider())
-        .build()
-        .map_err(|error| rustls::Error::General(error.to_string()))?;
-    Ok(verifier)
+impl<F: Verify> ClientCertVerifier for Verifier<F> {
+    fn verify_client_cert(
+        &self,
+        first: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        (self.verify)(&Chain { first, others }, None, now).inspect_err(|_| remember(first))?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        !self.is_optional
+    }
+
+    /// Clients have only one certificate, so they need no hint.
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    signatures!();
+}
+
+impl<F: Verify> ServerCertVerifier for Verifier<F> {
+    fn verify_server_cert(
+        &self,
+        first: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        (self.verify)(&Chain { first, others }, Some(name), now)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    signatures!();
+}
+
+impl<F> fmt::Debug for Verifier<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Verifier")
+    }
 }
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn roots(authority: &CertificateDer<'static>) -> RootCertStore {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates([authority.clone()]);
-    roots
+pub fn unix_ms(at: OffsetDateTime) -> UnixMs {
+    UnixMs(u64::try_from(at.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))
 }
 
-pub(crate) const AUTHORITY_WAS_READ: &str = "the same authority was valid when the identity was loaded";
+/// In the organisational unit of a subject, before the time in milliseconds.
+pub(crate) const ENROLLED: &str = "enrolled ";

@@ -12,6 +12,7 @@ use std::fmt;
 /// | 2 | 07dd50e | checksums of the state; removals are remembered; members can change; restores are confirmed |
 /// | 3 | 699b696 | `served_as` and `key` of nodes; `aliases`, `engine_priority` and `prompt_cache` of policies |
 /// | 4 | ee5804a | servers under an agent; `keep_responses_seconds` of policies; more names for tenants and policies; prices with six decimal places |
+/// | 5 | COMMIT5 | invitations, levels of operators, approvals, revoked certificates, changes of the authority, the audit log |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -29,8 +30,10 @@ impl ClusterVersion {
     pub const KEEPS_RESPONSES: Self = Self(4);
     /// From this version on, names of tenants and policies need not be DNS labels, and prices have six decimal places.
     pub const TAKES_USUAL_VALUES: Self = Self(4);
+    /// From this version on, writes say who made them, and can change [access](crate::access).
+    pub const CONTROLS_ACCESS: Self = Self(5);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(4);
+    pub const NEWEST: Self = Self(5);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

@@ -20,6 +20,14 @@ pub enum HostPort {
 pub struct BadHostPort;
 
 impl HostPort {
+    /// `host` is an IP address or a host name.
+    pub fn of(host: &str, port: u16) -> Option<Self> {
+        match host.parse() {
+            Ok(ip) => Some(Self::Address(SocketAddr::new(ip, port))),
+            Err(_) => format!("{host}:{port}").parse().ok(),
+        }
+    }
+
     pub fn port(&self) -> u16 {
         match self {
             Self::Address(address) => address.port(),

@@ -5,6 +5,7 @@
 //! | [`name`], [`version`], [`id`], [`api_key`] | names that operators choose; versions, ids and keys that Rhumb generates |
 //! | [`time`], [`calendar`], [`units`], [`money`] | quantities |
 //! | [`intent`] | the resources that operators configure |
+//! | [`access`] | who belongs to a cluster, and who may do what |
 //! | [`engine`], [`server_key`], [`server_status`] | servers of other makers |
 //! | [`limit_id`] | how a limit is named outside of its resource |
 //! | [`header`], [`event`], [`resume`], [`load`], [`failure`] | the protocol between edges and region agents |
@@ -12,6 +13,7 @@
 //! | [`cluster_version`], [`majority`] | which rules the voters of a cluster use, and how many may fail |
 //! | [`roll_up`], [`usage`] | usage in sums: as edges report it, and as operators query it |
 
+pub mod access;
 pub mod api_key;
 pub mod base_url;
 pub mod calendar;

@@ -30,3 +30,11 @@ impl Add<Duration> for Monotonic {
 /// measured with [`Monotonic`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct UnixMs(pub u64);
+
+impl Add<Duration> for UnixMs {
+    type Output = Self;
+
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)))
+    }
+}

@@ -1,5 +1,6 @@
 //! Starts an engine as a child process that ends with its agent and writes its output to a log file.
 
+use crate::processes::{Process, Processes, Purpose};
 use crate::replicas::placement::ReplicaSpec;
 use std::ffi::OsStr;
 use std::fmt::Display;
@@ -8,7 +9,8 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use tokio::process::{Child, ChildStdin, Command};
+use std::sync::Arc;
+use tokio::process::Command;
 use tracing::warn;
 use types::ReplicaId;
 
@@ -17,14 +19,7 @@ use types::ReplicaId;
 pub struct Launcher {
     pub program: PathBuf,
     pub logs: PathBuf,
-}
-
-/// A started engine. Dropping it kills the process.
-pub struct Process {
-    pub child: Child,
-    /// The engine's standard input. Nothing is written to it. The engine ends when it closes, so also if this agent is
-    /// killed.
-    _lifeline: Option<ChildStdin>,
+    pub processes: Arc<Processes>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -40,8 +35,12 @@ impl Launcher {
         address: SocketAddr,
         replica: &ReplicaId,
     ) -> Result<Process, LaunchError> {
+        let purpose = Purpose::Replica { number: replica.number, start: replica.start, spec: spec.clone() };
+        if let Some(adopted) = self.processes.adopt(&purpose).filter(|adopted| adopted.address == address) {
+            return Ok(adopted);
+        }
         let path = self.log_path(replica.number);
-        let mut child = command(&self.program, &path, replica)
+        let child = command(&self.program, &path, replica)
             .args(arguments(spec, address, replica))
             .env("RHUMB_LIFELINE", "stdin")
             .stdin(Stdio::piped())
@@ -49,9 +48,7 @@ impl Launcher {
             .process_group(0)
             .spawn()
             .map_err(|source| LaunchError::Spawn { program: self.program.clone(), source })?;
-        // Taken out of the child, because waiting for a child closes its stdin.
-        let lifeline = child.stdin.take();
-        Ok(Process { child, _lifeline: lifeline })
+        Ok(self.processes.add(purpose, address, child, None))
     }
 
     fn log_path(&self, number: u16) -> PathBuf {
@@ -59,7 +56,7 @@ impl Launcher {
     }
 }
 
-/// A command for any engine: it writes to `log`, and is killed when its `Child` is dropped.
+/// A command for any engine, which writes to `log`.
 pub(crate) fn command(program: impl AsRef<OsStr>, log: &Path, name: &dyn Display) -> Command {
     // Engines must start even if the disk is full.
     let (stdout, stderr) = match open_log(log, name) {
@@ -70,7 +67,7 @@ pub(crate) fn command(program: impl AsRef<OsStr>, log: &Path, name: &dyn Display
         }
     };
     let mut command = Command::new(program);
-    command.stdout(stdout).stderr(stderr).kill_on_drop(true);
+    command.stdout(stdout).stderr(stderr);
     // The agent's environment may hold secrets, which an engine does not need.
     command.env_clear().envs(ENVIRONMENT.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
     command
@@ -156,10 +153,14 @@ mod tests {
     #[tokio::test]
     async fn an_engine_starts_even_if_its_log_cannot_be_written() {
         let dir = tempfile::tempdir().unwrap();
-        let launcher = Launcher { program: "/bin/true".into(), logs: dir.path().join("not there") };
+        let launcher = Launcher {
+            program: "/bin/true".into(),
+            logs: dir.path().join("not there"),
+            processes: Arc::default(),
+        };
         let (address, replica) = ("127.0.1.1:7500".parse().unwrap(), "us-east/n1/0-3".parse().unwrap());
         let mut process = launcher.start(&spec(), address, &replica).unwrap();
-        assert!(process.child.wait().await.unwrap().success());
+        assert_eq!(process.wait().await, "exit status: 0");
     }
 
     /// Every test has the variables of cargo, which stand for secrets here.
@@ -169,10 +170,10 @@ mod tests {
         let program = dir.path().join("engine.sh");
         std::fs::write(&program, "#!/bin/sh\nenv\n").unwrap();
         std::fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-        let launcher = Launcher { program, logs: dir.path().to_owned() };
+        let launcher = Launcher { program, logs: dir.path().to_owned(), processes: Arc::default() };
         let (address, replica) = ("127.0.1.1:7500".parse().unwrap(), "us-east/n1/0-3".parse().unwrap());
         let mut process = launcher.start(&spec(), address, &replica).unwrap();
-        assert!(process.child.wait().await.unwrap().success());
+        assert_eq!(process.wait().await, "exit status: 0");
         let environment = std::fs::read_to_string(dir.path().join("engine-0.log")).unwrap();
         let has = |name: &str| environment.lines().any(|line| line.starts_with(name));
         assert!(has("RHUMB_LIFELINE=stdin") && has("PATH="), "{environment}");

@@ -14,7 +14,7 @@ use types::intent::{Deployment, NodeKey, OpenAiServer, Resource, Supervision, Ve
 use types::{ModelName, ModelVersion, NodeName};
 
 /// The settings of a replica.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ReplicaSpec {
     pub version: ModelVersion,
     pub model_dir: PathBuf,

@@ -4,16 +4,15 @@
 use crate::engine::Engine;
 use crate::load;
 use crate::node::Node;
+use crate::processes::Process;
 use crate::replicas::clock::Clock;
-use crate::replicas::launch::{Launcher, Process};
+use crate::replicas::launch::Launcher;
 use crate::replicas::life::{Action, Event, Life, Patience, Stage};
 use crate::replicas::placement::ReplicaSpec;
 use crate::replicas::probe;
 use crate::replicas::status::NodeStatus;
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +68,7 @@ impl Supervisor {
             if event == Event::Exited
                 && let Some(ended) = running.take()
             {
-                self.note_exit(ended);
+                self.note_exit(ended).await;
             }
             let action = life.on(event, clock.now());
             self.carry_out(action, event, &mut running).await;
@@ -131,7 +130,7 @@ impl Supervisor {
         self.node.metrics.engine_starts.inc();
         match self.launcher.start(spec, *address, &replica) {
             Ok(process) => {
-                info!(%replica, pid = process.child.id(), %address, model = %spec.served_name, "engine started");
+                info!(%replica, pid = process.id(), %address, model = %spec.served_name, "engine started");
                 let engine = Engine::new(replica, spec.version, *address, spec.slots);
                 let probes = Probes { next: Instant::now(), is_missed: false };
                 Some(Running { process, engine, probes, drain_deadline: None })
@@ -143,28 +142,17 @@ impl Supervisor {
         }
     }
 
-    fn note_exit(&self, mut ended: Running) {
+    async fn note_exit(&self, mut ended: Running) {
         self.node.slots.engine_gone(&ended.engine);
         self.node.metrics.engine_exits.inc();
-        let status = ended.process.child.try_wait().ok().flatten();
-        info!(replica = %ended.engine.replica, status = status.map(tracing::field::display), "engine ended");
+        let status = ended.process.wait().await;
+        info!(replica = %ended.engine.replica, %status, "engine ended");
     }
 
     /// Asks the process to end, and kills it after `timeout`.
     async fn stop(&self, running: &mut Running, timeout: Duration) {
-        let child = &mut running.process.child;
-        if !timeout.is_zero()
-            && let Some(pid) = child.id().and_then(|pid| i32::try_from(pid).ok())
-        {
-            // The process may have ended by itself, but its id is not used again before `wait`.
-            let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
-            if tokio::time::timeout(timeout, child.wait()).await.is_ok() {
-                return;
-            }
-            warn!(replica = %running.engine.replica, "engine ignored SIGTERM; killing it");
-        }
-        if let Err(error) = child.kill().await {
-            error!(replica = %running.engine.replica, %error, "cannot kill engine");
+        if !running.process.stop(timeout).await && !timeout.is_zero() {
+            warn!(replica = %running.engine.replica, "engine ignored SIGTERM; killed it");
         }
     }
 
@@ -174,7 +162,7 @@ impl Supervisor {
             status.stage = life.stage();
             status.is_failing = life.is_failing;
             status.starts = life.starts;
-            status.pid = running.and_then(|running| running.process.child.id());
+            status.pid = running.and_then(|running| running.process.id());
             if let Some(running) = running {
                 status.id = Some(running.engine.replica.clone());
             }
@@ -193,8 +181,7 @@ async fn next_event(running: Option<&mut Running>, stage: Stage) -> Event {
     tokio::select! {
         // The exit first, so that a process that has ended is not asked to end.
         biased;
-        // An error means that the exit was already collected.
-        _ = process.child.wait() => Event::Exited,
+        _ = process.wait() => Event::Exited,
         event = probe_engine(engine, stage, probes) => event,
         () = drained(engine, *drain_deadline) => Event::Stop,
     }

@@ -1,76 +1,57 @@
 //! Starts a stock engine so that none of its processes outlives it or the agent. A worker that was left behind would
 //! keep its accelerator's memory, and the next start would fail.
 
+use crate::processes::{Process, Processes, Purpose};
 use crate::replicas::launch::{self, LOG_MAX};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::{IpAddr, TcpListener};
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
-use tokio::process::{Child, Command};
+use std::sync::Arc;
+use tokio::process::Command;
 use types::NodeName;
+use types::access::Digest;
 use types::intent::Launch;
 
-/// Dropping it kills the engine and all that it has started.
-pub(super) struct Process {
-    pub(super) engine: Child,
-    pub(super) address: SocketAddr,
-    /// Leads the engine's process group, and kills the group when its standard input closes. So that also happens if
-    /// this agent is killed.
-    guard: Child,
-}
-
-impl Process {
-    /// `command` is the program and its first arguments.
-    pub(super) fn start(
-        name: &NodeName,
-        command: &[String],
-        launch: &Launch,
-        ip: IpAddr,
-        log: &Path,
-    ) -> io::Result<Self> {
-        let (program, first) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-        let guard = Command::new("/bin/sh")
-            // Some engines signal their whole group when they stop.
-            .args(["-c", "trap '' HUP INT QUIT TERM; read _; kill -KILL 0"])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .process_group(0)
-            .spawn()?;
-        let group = pid(&guard).ok_or(io::ErrorKind::NotFound)?;
-        let address = TcpListener::bind((ip, 0))?.local_addr()?;
-        let is_inherited = |name: &str| INHERITED.iter().any(|start| name.to_uppercase().starts_with(start));
-        let engine = launch::command(program, log, name)
-            .args(first)
-            .args(&launch.args)
-            .args(["--host", &ip.to_string(), "--port", &address.port().to_string()])
-            .args(metrics_flag(launch))
-            .envs(std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited)))
-            .envs(&launch.env)
-            .stdin(Stdio::null())
-            .process_group(group.as_raw())
-            .spawn()?;
-        Ok(Self { engine, address, guard })
+/// `command` is the program and its first arguments.
+pub(super) fn start(
+    processes: &Arc<Processes>,
+    name: &NodeName,
+    command: &[String],
+    launch: &Launch,
+    ip: IpAddr,
+    log: &Path,
+) -> io::Result<Process> {
+    let settings = Digest::of(proto::json::text(&(command, &launch.args, &launch.env)).as_bytes());
+    let purpose = Purpose::Server { name: name.clone(), settings };
+    if let Some(adopted) = processes.adopt(&purpose) {
+        return Ok(adopted);
     }
-
-    /// Asks the engine to end, and kills all of its processes after `grace`.
-    pub(super) async fn stop(&mut self, grace: Duration) {
-        if let Some(engine) = pid(&self.engine).filter(|_| !grace.is_zero()) {
-            // The process may have ended by itself, but its id is not used again before `wait`.
-            let _ = kill(engine, Signal::SIGTERM);
-            let _ = tokio::time::timeout(grace, self.engine.wait()).await;
-        }
-        // Waiting closes the guard's standard input. Errors mean that the processes have ended already.
-        let _ = self.guard.wait().await;
-        let _ = self.engine.kill().await;
-    }
-}
-
-fn pid(child: &Child) -> Option<Pid> {
-    Some(Pid::from_raw(child.id()?.try_into().ok()?))
+    let (program, first) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    // It leads the engine's process group, and kills the group when its standard input closes. So that also happens if
+    // this agent is killed.
+    let guard = Command::new("/bin/sh")
+        // Some engines signal their whole group when they stop.
+        .args(["-c", "trap '' HUP INT QUIT TERM; read _; kill -KILL 0"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .process_group(0)
+        .spawn()?;
+    let group = guard.id().and_then(|id| id.try_into().ok()).ok_or(io::ErrorKind::NotFound)?;
+    let address = TcpListener::bind((ip, 0))?.local_addr()?;
+    let is_inherited = |name: &str| INHERITED.iter().any(|start| name.to_uppercase().starts_with(start));
+    let engine = launch::command(program, log, name)
+        .args(first)
+        .args(&launch.args)
+        .args(["--host", &ip.to_string(), "--port", &address.port().to_string()])
+        .args(metrics_flag(launch))
+        .envs(std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited)))
+        .envs(&launch.env)
+        .stdin(Stdio::null())
+        .process_group(group)
+        .spawn()?;
+    Ok(processes.add(purpose, address, engine, Some(guard)))
 }
 
 /// Without metrics, neither load nor a hang could be seen.

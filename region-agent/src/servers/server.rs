@@ -82,6 +82,10 @@ impl ServerPage {
     pub(crate) fn is_serving(&self) -> bool {
         self.state.condition == Condition::Serving
     }
+
+    pub(crate) fn is_loading(&self) -> bool {
+        self.state.condition == Condition::Loading
+    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -3,10 +3,11 @@
 
 use crate::config::Config;
 use crate::node::Node;
+use crate::processes::{Process, Processes};
 use crate::replicas::clock::Clock;
 use crate::replicas::life::{Action, Event, KillReason, Life, Patience, Stage};
 use crate::replicas::probe;
-use crate::servers::process::{self, Process};
+use crate::servers::process;
 use crate::servers::server::Server;
 use crate::servers::watchdog::Watchdog;
 use client::follow::chain;
@@ -24,6 +25,7 @@ use types::intent::{Launch, Supervision};
 pub(super) struct Supervisor {
     pub(super) node: Arc<Node>,
     pub(super) config: Arc<Config>,
+    pub(super) processes: Arc<Processes>,
     pub(super) server: Arc<Server>,
     pub(super) drain: CancellationToken,
 }
@@ -90,7 +92,7 @@ impl Supervisor {
                     warn!(server = %self.server.name, "requests did not finish within drain_seconds; killing engine");
                     process.stop(Duration::ZERO).await;
                 }
-                (Action::Terminate, Some(process)) => process.stop(STOP_MAX).await,
+                (Action::Terminate, Some(process)) => drop(process.stop(STOP_MAX).await),
                 (Action::Finish, _) => return,
                 _ => {}
             }
@@ -104,21 +106,22 @@ impl Supervisor {
         launch: &Launch,
         stage: Stage,
     ) -> Event {
-        let Some(Process { engine, address, .. }) = process else {
+        let Some(process) = process else {
             // Unless it rests, the process could not be started.
             return if stage == Stage::Gone { std::future::pending().await } else { Event::Exited };
         };
+        let address = process.address;
         let progress = async {
             match stage {
-                Stage::Starting => until_ready(*address).await,
-                Stage::Serving => self.probe(*address, watchdog, launch).await,
+                Stage::Starting => until_ready(address).await,
+                Stage::Serving => self.probe(address, watchdog, launch).await,
                 Stage::Draining => self.finish_requests().await,
                 Stage::Gone => std::future::pending().await,
             }
         };
         tokio::select! {
             biased;
-            _ = engine.wait() => Event::Exited,
+            _ = process.wait() => Event::Exited,
             event = progress => event,
         }
     }
@@ -151,7 +154,7 @@ impl Supervisor {
     fn start(&self, launch: &Launch) -> Option<Process> {
         let (server, ip) = (&self.server, self.config.engines_first.ip());
         let started = match self.config.commands.get(&launch.engine) {
-            Some(command) => Process::start(&server.name, command, launch, ip, &self.log())
+            Some(command) => process::start(&self.processes, &server.name, command, launch, ip, &self.log())
                 .map_err(|error| format!("its agent cannot run `{}`: {error}", command.join(" "))),
             None => {
                 Err(format!("`commands` in its agent's configuration has no entry for {}", launch.engine))
@@ -162,10 +165,10 @@ impl Supervisor {
             server.set(Condition::Stopped, reason);
         });
         let process = process.ok()?;
-        info!(server = %server.name, pid = process.engine.id(), address = %process.address, "engine started");
+        info!(server = %server.name, pid = process.id(), address = %process.address, "engine started");
         self.node.metrics.engine_starts.inc();
         let mut state = server.state();
-        (state.address, state.pid) = (Some(process.address), process.engine.id());
+        (state.address, state.pid) = (Some(process.address), process.id());
         state.starts += 1;
         // After a failure the reason stays, so that an engine which fails at each start does not seem to load forever.
         if state.condition == Condition::Loading {
@@ -189,8 +192,7 @@ impl Supervisor {
     }
 
     async fn note_exit(&self, mut ended: Process, stage: Stage) {
-        let status =
-            ended.engine.wait().await.map_or_else(|error| error.to_string(), |status| status.to_string());
+        let status = ended.wait().await;
         match stage {
             Stage::Starting | Stage::Serving => {
                 warn!(server = %self.server.name, status, log = %self.log().display(), "engine ended; starting it again");

@@ -63,7 +63,11 @@ impl TestNode {
         let (stop, drain) = (CancellationToken::new(), CancellationToken::new());
         tokio::spawn(ingress.serve(stop.clone()));
 
-        let launcher = Launcher { program: stand_in::program(dir.path()), logs: dir.path().to_owned() };
+        let launcher = Launcher {
+            program: stand_in::program(dir.path()),
+            logs: dir.path().to_owned(),
+            processes: Arc::default(),
+        };
         let first = free_engines();
         let options = Options { node: node.clone(), launcher, first, ports, drain: drain_max };
         let (replicas, (intent, desired)) = (Replicas::new(options), watch::channel(None));

@@ -58,6 +58,7 @@ impl World {
             engines_listen: free_engines(),
             queue_max: 4,
             drain_seconds: 1,
+            handover: None,
             commands: Default::default(),
             program: Some(stand_in::program(dir.path())),
             control_plane: vec![client::VoterAddress {

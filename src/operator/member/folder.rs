@@ -117,7 +117,8 @@ mod tests {
         let (operator, name) = (Identity::load(dir).unwrap(), uri.parse().unwrap());
         let renewal = Renewal::begin().unwrap();
         let certificate = authority.sign_request(&name, renewal.request(), CERTIFICATE_LIFE, now).unwrap();
-        let identity = renewal.finish_for(&name, &operator, &certificate, OffsetDateTime::now_utc()).unwrap();
+        let identity =
+            renewal.finish_for(&name, operator.trusted(), &certificate, OffsetDateTime::now_utc()).unwrap();
         Issued { identity, authority: authority.certificate().to_owned() }
     }
 

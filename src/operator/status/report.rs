@@ -1,6 +1,7 @@
 //! What `rhumb status` prints about a cluster, from what its voters answered.
 
 use super::servers::Servers;
+use crate::doctor::Finding;
 use crate::moment;
 use crate::table::table;
 use client::VoterAddress;
@@ -178,6 +179,57 @@ impl Report {
             let _ = writeln!(text, "{line}");
         }
         text
+    }
+
+    /// What is wrong and what to do, for `rhumb doctor`.
+    pub fn findings(&self) -> Vec<Finding> {
+        let mut found = Vec::new();
+        for Voter { name, problem, .. } in
+            self.voters.iter().filter(|voter| voter.is_lost() || !voter.answers)
+        {
+            let why = problem.as_deref().unwrap_or("it does not answer the leader");
+            let next = format!(
+                "run `rhumb doctor` on that host; if the host or its disk is lost, `rhumb invite --host {name}`"
+            );
+            found.push(Finding::fault(format!("voter {name} is missing: {why}"), next));
+        }
+        if self.cluster.is_some() && !self.voters.iter().any(|voter| voter.leads_intent) {
+            let next = "start the missing voters; if they are lost for good, run `rhumb restore --here` with --from-data on the last one";
+            found.push(Finding::fault("the control plane has no leader, so nothing can be changed", next));
+        }
+        if self.cluster.is_some() && self.voters.len() < 3 {
+            let next = "add hosts with `rhumb invite` until there are three voters";
+            found.push(Finding::warning("the control plane survives the loss of no voter", next));
+        }
+        let supported = self.voters.iter().map(|voter| voter.newest_version).min().flatten();
+        if let Some((version, newer)) = self.version.zip(supported).filter(|(version, newer)| newer > version)
+        {
+            let next =
+                "when all hosts run the new release and will keep it, run `rhumb cluster raise-version`";
+            found.push(Finding::warning(
+                format!("the cluster uses version {version}, and its voters support {newer}"),
+                next,
+            ));
+        }
+        for node in
+            self.nodes.iter().flatten().filter(|node| matches!(node.state, State::Down | State::Degraded))
+        {
+            found.push(match self.servers.get(&node.name) {
+                Some(server) => Finding::fault(
+                    format!("server {} is {}: {}", node.name, server.state, server.detail),
+                    server.state.advice().unwrap_or_default(),
+                ),
+                None if node.state == State::Down => Finding::fault(
+                    format!("the agent of node {} does not report", node.name),
+                    "run `rhumb doctor` on that host",
+                ),
+                None => Finding::fault(
+                    format!("some replicas on node {} are not ready", node.name),
+                    format!("`rhumb logs engine {} --host {}` shows why", node.name.region, node.name.node),
+                ),
+            });
+        }
+        found
     }
 
     /// What an operator must know, most important last, where a terminal shows it.

@@ -88,7 +88,8 @@ impl Operator {
             })
             .await?;
         let own = self.dialer.identity().current();
-        let identity = renewal.finish_for(name, &own, &reply.certificate, OffsetDateTime::now_utc())?;
+        let identity =
+            renewal.finish_for(name, own.trusted(), &reply.certificate, OffsetDateTime::now_utc())?;
         Ok(Issued { identity, authority: reply.authority })
     }
 }

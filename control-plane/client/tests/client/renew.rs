@@ -44,7 +44,10 @@ async fn a_local_authority_needs_no_voter() {
     let life = Duration::seconds(3);
     let world = World::new(life);
     let (stop, dir) = (CancellationToken::new(), world.dir.path().join("edge"));
-    let signer = Signer::Own { authority: world.authority.clone(), life: Duration::days(1) };
+    let signer = Signer::Own {
+        authority: tokio::sync::watch::channel(Some(world.authority.clone())).1,
+        life: Duration::days(1),
+    };
     let before = world.live.current().not_after();
     let renewing = tokio::spawn(keep_renewed(signer, world.live.clone(), dir, stop.clone()));
     while world.live.current().not_after() == before {
@@ -64,7 +67,8 @@ async fn certificates_are_renewed_even_if_they_cannot_be_saved() {
     // The path where the next pair will be created.
     let obstacle = dir.join("pair-b");
     std::fs::write(&obstacle, "no directory").unwrap();
-    let signer = Signer::Own { authority: world.authority.clone(), life };
+    let signer =
+        Signer::Own { authority: tokio::sync::watch::channel(Some(world.authority.clone())).1, life };
     let first = world.live.current().not_after();
     let renewing = tokio::spawn(keep_renewed(signer, world.live.clone(), dir.clone(), stop.clone()));
     let until = |is_so: fn(time::OffsetDateTime, time::OffsetDateTime) -> bool| {

@@ -339,6 +339,7 @@ pub fn name(id: u64) -> Name {
 pub fn tenant(client: u8, sequence: u64, name: &str) -> Write {
     let tenant = Tenant::named(name.parse().unwrap());
     Write {
+        act: None,
         client: ClientId([client; 16]),
         sequence,
         changes: vec![Change { expect: Expect::Absent, operation: Operation::Put(Resource::Tenant(tenant)) }],

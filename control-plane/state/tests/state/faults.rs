@@ -217,6 +217,7 @@ fn large_loss_must_be_expected() {
     let text = "write: expects_shrink: would remove 4 of 10 tenant resources; confirm that this is intended";
     assert_eq!(faults[0].to_string(), text);
     let write = types::intent::Write {
+        act: None,
         client: types::intent::ClientId([9; 16]),
         sequence: 1,
         changes: lose(4),
@@ -261,7 +262,7 @@ fn invisible_characters_are_refused_only_in_new_texts() {
     let draining = |reason: &str| {
         let drain = with!(Drain, drain("us-east", None), reason = reason.to_owned());
         let changes = vec![put(Expect::Anything, drain)];
-        Write { client: ClientId([9; 16]), sequence: 1, changes, expects_shrink: false }
+        Write { client: ClientId([9; 16]), sequence: 1, changes, expects_shrink: false, act: None }
     };
     for reason in ["\u{202e}gnp", "disk\u{2028}forged line", "\u{2066}x"] {
         let mut world = World::new();

@@ -39,7 +39,7 @@ impl World {
 
     pub fn write(&mut self, changes: Vec<Change>) -> Result<Revision, Vec<Fault>> {
         let sequence = self.index;
-        let write = Write { client: ClientId([1; 16]), sequence, changes, expects_shrink: false };
+        let write = Write { client: ClientId([1; 16]), sequence, changes, expects_shrink: false, act: None };
         match self.apply(Command::Write(write)) {
             (_, Some(written)) => Ok(written.revision),
             (reply, None) => Err(reply.faults),

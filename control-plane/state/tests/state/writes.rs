@@ -10,7 +10,13 @@ use types::{ClusterVersion, ServerKey, UnixMs};
 
 fn write(client: u8, sequence: u64, resource: Resource) -> Command {
     let changes = vec![put(Expect::Anything, resource)];
-    Command::Write(Write { client: ClientId([client; 16]), sequence, changes, expects_shrink: false })
+    Command::Write(Write {
+        client: ClientId([client; 16]),
+        sequence,
+        changes,
+        expects_shrink: false,
+        act: None,
+    })
 }
 
 #[test]

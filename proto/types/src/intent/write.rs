@@ -3,6 +3,7 @@
 use super::resource::{Resource, Stored};
 use super::resource_id::ResourceId;
 use super::revision::Revision;
+use crate::access::Act;
 use crate::text::debug_as_text;
 use crate::time::UnixMs;
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,8 @@ pub struct Write {
     /// Confirms that the write removes a large part of some kind of resource. The control plane and all subscribers
     /// reject such a write without it.
     pub expects_shrink: bool,
+    /// `None` in writes of clients, in those that the leader makes by itself, and before version 5 of the cluster.
+    pub act: Option<Act>,
 }
 
 /// Identifies the client whose writes are deduplicated. Each process that writes chooses one at random.
@@ -108,6 +111,9 @@ pub enum Reason {
     /// Each of the two values is valid by itself.
     #[error("contradicts {other}: {why}")]
     Contradicts { other: String, why: String },
+    /// A change of access is not possible.
+    #[error("{text}")]
+    Denied { text: String },
     #[error("is older than sequence {last}, which was already applied")]
     OldSequence { last: u64 },
 }

@@ -1,19 +1,20 @@
-//! Hands the listening sockets of a running edge to the one that replaces it.
+//! Hands the listening sockets of a running edge or agent to the one that replaces it.
 //!
 //! ```text
 //! new                              old
 //!  |--- connect, by the same user -->|
 //!  |--- GREETING and version ------->|
 //!  |<-- version, kinds, sockets -----|
-//!  |    loads its tables             |  keeps serving
+//!  |    loads its intent             |  keeps serving
 //!  |--- SERVING -------------------->|  closes its copies of the sockets
 //!  |<-- LEFT ------------------------|  drains
 //! ```
 //!
-//! The sockets stay open all the time, so no connection is refused, and the new edge accepts those that still wait in
-//! the queue. Nothing changes before `SERVING`, so a new edge that fails or hangs costs no request. With
+//! The sockets stay open all the time, so no connection is refused, and the new process accepts those that still wait in
+//! the queue. Nothing changes before `SERVING`, so a new process that fails or hangs costs no request. With
 //! `SO_REUSEPORT` instead, connections in the queue of the old process would be lost.
 
+use crate::systemd;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags, recvmsg, sendmsg,
@@ -32,40 +33,42 @@ use tokio::time::timeout;
 /// Why the handover of listening sockets failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HandoverError {
-    #[error("cannot create the socket for the next edge")]
+    #[error("cannot create the socket for the next process")]
     Offer(#[source] io::Error),
-    #[error("the connection to the other edge failed")]
+    #[error("the connection to the other process failed")]
     Conversation(#[source] io::Error),
-    #[error("the other edge did not answer within {} s", ANSWER_MAX.as_secs())]
+    #[error("the other process did not answer within {} s", ANSWER_MAX.as_secs())]
     Late,
-    #[error("the other process runs as user {found}, this edge as user {own}; run both as one user")]
+    #[error("the other process runs as user {found}, this process as user {own}; run both as one user")]
     Stranger { found: u32, own: u32 },
-    #[error("the other edge uses version {found} of the handover protocol, this edge version {VERSION}")]
+    #[error(
+        "the other process uses version {found} of the handover protocol, this process version {VERSION}"
+    )]
     Version { found: u8 },
     #[error("the other process does not follow the handover protocol")]
     Malformed,
-    #[error("this edge had no routing or tenant table within {} s; the other keeps serving", READY_MAX.as_secs())]
+    #[error("this process had no intent within {} s; the other keeps serving", READY_MAX.as_secs())]
     NotReady,
 }
 
 /// What a listening socket is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SocketKind {
+pub enum SocketKind {
     Plain,
     Secure,
     Admin,
 }
 
-/// Opens the listening sockets of an edge that starts. Sockets of a running edge are taken over, others are bound.
-pub(crate) struct ListeningSockets {
+/// Opens the listening sockets of a process that starts. Sockets of a running process are taken over, others are bound.
+pub struct ListeningSockets {
     from: Option<(UnixStream, Vec<(SocketKind, Socket)>)>,
     offer: Option<Offer>,
 }
 
-/// Offers the listening sockets of this edge to the next one.
-pub(crate) struct Offer {
+/// Offers the listening sockets of this process to the next one.
+pub struct Offer {
     path: PathBuf,
-    /// The temporary name of the Unix socket, until the previous edge has left.
+    /// The temporary name of the Unix socket, until the previous process has left.
     temporary: TemporaryName,
     listener: UnixListener,
     sockets: Vec<(SocketKind, OwnedFd)>,
@@ -99,26 +102,26 @@ impl SocketKind {
 }
 
 impl ListeningSockets {
-    /// Asks the running edge at `path` for its sockets, if there is one.
-    pub(crate) async fn take_over(path: Option<&Path>) -> Result<Self, HandoverError> {
+    /// Asks the running process at `path` for its sockets, if there is one.
+    pub async fn take_over(path: Option<&Path>) -> Result<Self, HandoverError> {
         let Some(path) = path else { return Ok(Self { from: None, offer: None }) };
         let from = match UnixStream::connect(path).await {
             Ok(stream) => {
                 let asked = timeout(ANSWER_MAX, ask(&stream)).await.unwrap_or(Err(HandoverError::Late));
                 Some((stream, asked?))
             }
-            // An edge that has ended leaves its Unix socket behind, but no listening sockets.
+            // A process that has ended leaves its Unix socket behind, but no listening sockets.
             Err(error) if has_no_listener(&error) => None,
             Err(error) => return Err(HandoverError::Conversation(error)),
         };
         Ok(Self { from, offer: Some(Offer::under_temporary_name(path).map_err(HandoverError::Offer)?) })
     }
 
-    pub(crate) fn are_taken_over(&self) -> bool {
+    pub fn are_taken_over(&self) -> bool {
         self.from.is_some()
     }
 
-    pub(crate) async fn open(&mut self, kind: SocketKind, address: SocketAddr) -> io::Result<TcpListener> {
+    pub async fn open(&mut self, kind: SocketKind, address: SocketAddr) -> io::Result<TcpListener> {
         let listener = match self.taken(kind, address) {
             Some(socket) => {
                 socket.set_nonblocking(true)?;
@@ -141,22 +144,24 @@ impl ListeningSockets {
         Some(sockets.swap_remove(at).1)
     }
 
-    /// Reports that this edge is ready. The previous one may then leave, and the next one can find this one.
-    pub(crate) async fn serving(self) -> Option<Offer> {
+    /// Reports that this process is ready. The previous one may then leave, and the next one can find this one.
+    pub async fn serving(self) -> Option<Offer> {
         if let Some((mut stream, _)) = self.from {
+            systemd::takes_over();
             let reported = async {
                 stream.write_all(&[SERVING]).await?;
                 stream.read_u8().await
             };
-            // If the other edge has crashed, it has left as well. This edge serves in any case.
+            // If the other process has crashed, it has left as well. This process serves in any case.
             let left = timeout(ANSWER_MAX, reported).await;
-            tracing::info!(agreed = matches!(left, Ok(Ok(LEFT))), "took over from another edge");
+            tracing::info!(agreed = matches!(left, Ok(Ok(LEFT))), "took over from another process");
         }
+        systemd::ready();
         let mut offer = self.offer?;
         let renamed =
             offer.temporary.0.as_ref().map_or(Ok(()), |temporary| std::fs::rename(temporary, &offer.path));
         if let Err(error) = renamed {
-            tracing::warn!(path = %offer.path.display(), %error, "the next edge cannot take over from this one");
+            tracing::warn!(path = %offer.path.display(), %error, "the next process cannot take over from this one");
             return None;
         }
         offer.temporary.0 = None;
@@ -182,8 +187,8 @@ impl Offer {
         })
     }
 
-    /// Returns when another edge has taken over the sockets and serves.
-    pub(crate) async fn until_taken(self) {
+    /// Returns when another process has taken over the sockets and serves.
+    pub async fn until_taken(self) {
         loop {
             let Ok((mut stream, _)) = self.listener.accept().await else {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -191,16 +196,28 @@ impl Offer {
             };
             match timeout(TAKEOVER_MAX, give(&mut stream, &self.sockets)).await {
                 Ok(Ok(())) => {
-                    // The other edge uses the path from now on.
+                    // The other process uses the path from now on.
                     drop(self.listener);
                     let _ = stream.write_all(&[LEFT]).await;
                     return;
                 }
-                Ok(Err(error)) => tracing::warn!(?error, "another edge failed to take over; still serving"),
-                Err(_) => tracing::warn!("another edge timed out while taking over; still serving"),
+                Ok(Err(error)) => {
+                    tracing::warn!(?error, "another process failed to take over; still serving");
+                }
+                Err(_) => tracing::warn!("another process timed out while taking over; still serving"),
             }
         }
     }
+}
+
+/// Why the setting `handover` cannot have this value.
+pub fn problems_of(path: &Path) -> impl Iterator<Item = String> {
+    let too_long = path.as_os_str().len() > PATH_BYTES_MAX;
+    let too_long = too_long.then(|| format!("must be at most {PATH_BYTES_MAX} bytes long"));
+    let no_directory = !path.parent().is_some_and(Path::is_dir);
+    too_long
+        .into_iter()
+        .chain(no_directory.then(|| format!("the directory of {} does not exist", path.display())))
 }
 
 fn has_no_listener(error: &io::Error) -> bool {
@@ -253,7 +270,7 @@ fn parse_sockets(reply: &[u8], sockets: Vec<OwnedFd>) -> Result<Vec<(SocketKind,
     letters.iter().zip(sockets).map(named).collect::<Option<_>>().ok_or(HandoverError::Malformed)
 }
 
-/// Sends the sockets to another edge. Returns when that edge serves.
+/// Sends the sockets to another process. Returns when that process serves.
 async fn give(stream: &mut UnixStream, sockets: &[(SocketKind, OwnedFd)]) -> Result<(), HandoverError> {
     same_user(stream)?;
     let mut request = [0; GREETING.len() + 1];
@@ -294,16 +311,16 @@ const GREETING: &[u8; 8] = b"rhumb-ho";
 const VERSION: u8 = 1;
 const SERVING: u8 = b'S';
 const LEFT: u8 = b'L';
-/// A running edge answers at once.
+/// A running process answers at once.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// The tables are on disk, or arrive from a voter within seconds. An edge without them after this time has another
+/// The intent is on disk, or arrives from a voter within seconds. A process without it after this time has another
 /// problem.
-pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
-/// A little longer than [`READY_MAX`], which the other edge may need.
+pub const READY_MAX: Duration = Duration::from_secs(60);
+/// A little longer than [`READY_MAX`], which the other process may need.
 const TAKEOVER_MAX: Duration = Duration::from_secs(65);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The longest path of a Unix socket in the kernel, less the suffix of the temporary name.
-pub(crate) const PATH_BYTES_MAX: usize = 96;
+const PATH_BYTES_MAX: usize = 96;
 
 #[cfg(test)]
 mod tests {
@@ -331,7 +348,7 @@ mod tests {
             let _ = stream.read_to_end(&mut reply).await;
             assert!(reply.is_empty() || reply == [VERSION], "{reply:?}");
         }
-        // An edge that receives the sockets and then ends changes nothing.
+        // A process that receives the sockets and then ends changes nothing.
         drop(ListeningSockets::take_over(Some(&path)).await.unwrap());
         let names = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
         assert_eq!(names.collect::<Vec<_>>(), ["handover"], "it leaves no files behind");
@@ -349,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn socket_file_of_a_dead_edge_is_ignored() {
+    async fn socket_file_of_a_dead_process_is_ignored() {
         let dir = tempfile::TempDir::new().unwrap();
         let (path, giving, _) = offered(dir.path()).await;
         giving.abort();

@@ -1,0 +1,79 @@
+//! The running processes of a cluster, for operators. Each is reached through the voter that it attends.
+
+use super::{MESSAGE_BYTES_MAX, Operator, OperatorError, too_late};
+use futures_util::future::join_all;
+use proto::v1;
+use proto::v1::processes_client::ProcessesClient;
+pub use proto::v1::{ProcessAnswer, ProcessStatus};
+use std::time::Duration;
+use tokio::time::timeout;
+use tonic::transport::Channel;
+use tonic::{Code, Response, Status};
+use types::NodeKey;
+use types::access::{Holder, Role};
+
+#[derive(Clone)]
+pub struct Process {
+    pub role: Role,
+    pub host: NodeKey,
+    pub status: ProcessStatus,
+    client: ProcessesClient<Channel>,
+}
+
+impl Operator {
+    /// The processes that attend any member that answers, by host and role. Those of older releases are missing.
+    pub async fn processes(&self) -> Vec<Process> {
+        self.learn_voters().await;
+        let voters = self.voters.now();
+        let list = async |voter| {
+            let mut client =
+                ProcessesClient::new(self.dialer.channel(voter)).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            let listed = timeout(LISTED_WITHIN, client.list(v1::ListProcessesRequest {})).await.ok()?.ok()?;
+            let process = move |status: ProcessStatus| match status.name.parse() {
+                Ok(Holder::Process(role, host)) => {
+                    Some(Process { role, host, status, client: client.clone() })
+                }
+                _ => None,
+            };
+            Some(listed.into_inner().processes.into_iter().filter_map(process))
+        };
+        let mut all: Vec<Process> =
+            join_all(voters.iter().map(list)).await.into_iter().flatten().flatten().collect();
+        // One that has just moved to another voter is listed by both.
+        all.sort_by_key(|it| (it.host.clone(), it.role, it.status.run, std::cmp::Reverse(it.status.unix_ms)));
+        all.dedup_by_key(|process| process.status.run);
+        all
+    }
+}
+
+impl Process {
+    /// A page of its admin port.
+    pub async fn page(&self, path: &str) -> Result<ProcessAnswer, OperatorError> {
+        answered(self.client.clone().page(v1::PageRequest { run: self.status.run, path: path.to_owned() }))
+            .await
+    }
+
+    /// Its log from a position on, or the end of the logs of its engines.
+    pub async fn log(&self, from: u64, engines: bool) -> Result<ProcessAnswer, OperatorError> {
+        answered(self.client.clone().log(v1::LogRequest { run: self.status.run, from, engines })).await
+    }
+
+    /// Asks its host to install a version. The outcome appears in its status, with this id.
+    pub async fn upgrade(&self, id: u64, version: &str) -> Result<ProcessAnswer, OperatorError> {
+        let request = v1::UpgradeRequest { run: self.status.run, id, version: version.to_owned() };
+        answered(self.client.clone().upgrade(request)).await
+    }
+}
+
+async fn answered(
+    call: impl Future<Output = Result<Response<ProcessAnswer>, Status>>,
+) -> Result<ProcessAnswer, OperatorError> {
+    let asked = timeout(ANSWERED_WITHIN, call).await.unwrap_or_else(|_| Err(too_late()));
+    asked.map(Response::into_inner).map_err(|status| match status.code() {
+        Code::PermissionDenied | Code::FailedPrecondition => OperatorError::Denied(status),
+        _ => OperatorError::NoVoter(status),
+    })
+}
+
+const LISTED_WITHIN: Duration = Duration::from_secs(2);
+const ANSWERED_WITHIN: Duration = Duration::from_secs(10);

@@ -1,0 +1,194 @@
+//! Calls about who belongs to the cluster: orders of admins, approvals, the audit log, changes of the authority.
+
+use crate::authorise::caller;
+use crate::cluster::Cluster;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use identity::trusted::pin_of;
+use identity::{Authority, Name, Role};
+use proto::json;
+use proto::v1::change_members_request::Change;
+use proto::v1::{self, RotationStep};
+use state::plan;
+use std::time::Duration;
+use time::OffsetDateTime;
+use tokio::time::timeout;
+use tonic::{Request, Response, Status};
+use types::NodeKey;
+use types::access::{Action, Level, Order, Record};
+use types::intent::ClientId;
+
+type Records = BoxStream<'static, Result<v1::Records, Status>>;
+type Done = Result<Response<v1::Done>, Status>;
+
+pub(crate) struct AccessService(pub(crate) Cluster);
+
+impl AccessService {
+    pub(crate) fn service(self) -> v1::access_server::AccessServer<Self> {
+        v1::access_server::AccessServer::new(self).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    async fn obey(&self, caller: &Name, order: Order, session: Option<(ClientId, u64)>) -> Done {
+        let Cluster { raft, guard, .. } = &self.0;
+        let mut changes = Vec::new();
+        if let Order::RemoveHost(host) = &order {
+            // First, because it may be refused. If the rest fails, the same order completes it.
+            for id in self.0.members_on(host) {
+                let remove =
+                    v1::ChangeMembersRequest { change: Some(Change::Remove(id)), is_forwarded: false };
+                self.0.pass_on_or_change(remove).await?;
+            }
+            changes = plan::remove_nodes_of(&raft.state(), host);
+        }
+        guard.commit(caller.holder(), Action::Order(order), changes, session).await?;
+        Ok(Response::new(v1::Done {}))
+    }
+
+    /// The list of authorities after a step. The first one signs.
+    fn authorities_after(&self, step: RotationStep, new: String) -> Result<Vec<String>, Status> {
+        let listed = self.0.raft.state().access().trust().map(|trust| trust.authorities.clone());
+        let mut list = match listed.filter(|listed| !listed.is_empty()) {
+            Some(listed) => listed,
+            None => vec![self.0.renew.signer()?.certificate().to_owned()],
+        };
+        let at = list.iter().position(|listed| *listed == new);
+        match (step, at) {
+            (RotationStep::Trust, None) if list.len() >= AUTHORITIES_MAX => {
+                // From changes that were broken off before they signed anything.
+                list.pop();
+                list.push(new);
+            }
+            (RotationStep::Trust, None) => list.push(new),
+            (RotationStep::Trust, Some(_)) => {}
+            (RotationStep::Sign, Some(at)) => list[..=at].rotate_right(1),
+            (RotationStep::Finish, Some(0)) => list.truncate(1),
+            _ => {
+                return Err(Status::failed_precondition(
+                    "another operator is changing the certificate authority",
+                ));
+            }
+        }
+        Ok(list)
+    }
+}
+
+#[tonic::async_trait]
+impl v1::access_server::Access for AccessService {
+    type ListStream = Records;
+    type AuditStream = Records;
+
+    async fn order(&self, request: Request<v1::OrderRequest>) -> Done {
+        let caller = caller(&request)?;
+        let v1::OrderRequest { client, sequence, order } = request.into_inner();
+        let client =
+            client.as_ref().try_into().map_err(|_| Status::invalid_argument("client: must have 16 bytes"))?;
+        let order: Order = json::parse("order", order.as_bytes())
+            .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
+        self.0.guard.catch_up().await?;
+        if !order.is_urgent() {
+            self.0.guard.approve_admin(&caller, &order.to_string()).await?;
+        }
+        self.obey(&caller, order, Some((ClientId(client), sequence))).await
+    }
+
+    async fn approve(&self, request: Request<v1::ApproveRequest>) -> Done {
+        let (caller, guard) = (caller(&request)?, &self.0.guard);
+        let level = guard.level(&caller)?.unwrap_or(Level::Viewer);
+        guard
+            .commit(caller.holder(), Action::Approve { id: request.into_inner().id, level }, Vec::new(), None)
+            .await?;
+        Ok(Response::new(v1::Done {}))
+    }
+
+    async fn leave(&self, request: Request<v1::LeaveRequest>) -> Done {
+        let caller = caller(&request)?;
+        let host = caller.host();
+        self.0.guard.catch_up().await?;
+        let has_joined = self
+            .0
+            .raft
+            .state()
+            .access()
+            .host(&host)
+            .is_some_and(|host| !host.roles.contains(&Role::ControlPlane));
+        // Otherwise an edge could remove a voter, or the agent that has its name on another host.
+        if !has_joined || !self.0.members_on(&host).is_empty() {
+            return Err(Status::failed_precondition(format!(
+                "only a host that has joined and has no voter can leave by itself; an admin can run `rhumb host remove {host}`"
+            )));
+        }
+        self.obey(&caller, Order::RemoveHost(host), None).await
+    }
+
+    async fn list(&self, _: Request<v1::RecordsRequest>) -> Result<Response<Records>, Status> {
+        // Without a leader, what this voter knows is better than nothing.
+        let _ = timeout(CATCH_UP_MAX, self.0.raft.catch_up()).await;
+        Ok(in_parts(self.0.raft.state().access().records().cloned().collect()))
+    }
+
+    async fn audit(&self, request: Request<v1::AuditRequest>) -> Result<Response<Records>, Status> {
+        let v1::AuditRequest { after, last } = request.into_inner();
+        self.0.guard.catch_up().await?;
+        let last = usize::try_from(last).ok().filter(|last| *last > 0).unwrap_or(usize::MAX);
+        let state = self.0.raft.state();
+        let mut newest: Vec<Record> =
+            state.access().audit_after(after).rev().take(last).cloned().map(Record::Audit).collect();
+        newest.reverse();
+        Ok(in_parts(newest))
+    }
+
+    async fn rotate(&self, request: Request<v1::RotateRequest>) -> Done {
+        let (caller, guard) = (caller(&request)?, &self.0.guard);
+        let step = request.get_ref().step();
+        let v1::RotateRequest { certificate, key, .. } = request.into_inner();
+        // Every process reads it, and none must fail.
+        let is_usable = identity::Trusted::new(&certificate, Default::default()).is_ok();
+        let pin = pin_of(&certificate)
+            .filter(|_| is_usable)
+            .ok_or_else(|| Status::invalid_argument("certificate: is malformed"))?;
+        guard.catch_up().await?;
+        guard
+            .approve_admin(&caller, &format!("change the certificate authority to the one with pin {pin}"))
+            .await?;
+        if step == RotationStep::Keep {
+            let authority = Authority::from_pem(&certificate, &key, OffsetDateTime::now_utc());
+            self.0
+                .renew
+                .keep_next(&authority.map_err(|error| Status::invalid_argument(error.to_string()))?)?;
+        } else {
+            let authorities = self.authorities_after(step, certificate)?;
+            guard.commit(caller.holder(), Action::Trust(authorities), Vec::new(), None).await?;
+        }
+        Ok(Response::new(v1::Done {}))
+    }
+}
+
+impl Cluster {
+    /// The ids of the members with the name of this host, those without a vote first.
+    pub(crate) fn members_on(&self, host: &NodeKey) -> Vec<u64> {
+        let (members, name) = (self.raft.members(), host.to_string());
+        let mut ids: Vec<u64> =
+            members.all.iter().filter(|(_, it)| it.full_name() == name).map(|(id, _)| *id).collect();
+        ids.sort_by_key(|id| members.is_voter(*id));
+        ids
+    }
+}
+
+/// Converts records only when they are sent.
+fn in_parts(records: Vec<Record>) -> Response<Records> {
+    let mut left = records.into_iter().map(|record| json::text(&record));
+    let parts = std::iter::from_fn(move || {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        while bytes < crate::parts::PART_BYTES_MAX
+            && let Some(record) = left.next()
+        {
+            bytes += record.len();
+            records.push(record);
+        }
+        (!records.is_empty()).then_some(Ok(v1::Records { records }))
+    });
+    Response::new(stream::iter(parts).boxed())
+}
+
+const MESSAGE_BYTES_MAX: usize = 64 << 10;
+const AUTHORITIES_MAX: usize = 8;
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);

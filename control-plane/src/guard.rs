@@ -1,0 +1,213 @@
+//! What stands between a caller and a change, besides the table in [`crate::authorise`]: the level of an operator, the
+//! approval of a second one, and the audit log.
+
+use crate::authorise::authorise;
+use crate::intent::unavailable;
+use identity::refusal::Warnings;
+use identity::{Name, Role};
+use raft::Raft;
+use state::State;
+use std::sync::Arc;
+use std::time::Instant;
+use tonic::{Code, Status};
+use tracing::warn;
+use types::ClusterVersion;
+use types::access::{Act, Action, Digest, Holder, Level};
+use types::intent::{Change, ClientId, Operation, Reason, Resource, Write};
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Guard {
+    raft: Raft<State>,
+    refusals: Arc<Warnings>,
+}
+
+impl Guard {
+    pub(crate) fn new(raft: Raft<State>) -> Self {
+        Self { raft, refusals: Arc::default() }
+    }
+
+    /// Checks whether the holder of a certificate may make a call.
+    pub(crate) async fn admit(&self, caller: &Name, path: &str) -> Result<(), Status> {
+        let admit = || authorise(caller.role, self.level(caller)?, path);
+        let mut admitted = admit();
+        // Another voter may have just made or promoted this operator.
+        if admitted.is_err() && caller.is_invited() && self.raft.catch_up().await.is_ok() {
+            admitted = admit();
+        }
+        admitted.inspect_err(|status| {
+            if status.code() == Code::PermissionDenied {
+                self.refused(caller, status.message());
+            }
+        })
+    }
+
+    /// `None` for a process.
+    pub(crate) fn level(&self, caller: &Name) -> Result<Option<Level>, Status> {
+        if !caller.is_invited() {
+            return Ok((caller.role == Role::Operator).then_some(Level::Admin));
+        }
+        let state = self.raft.state();
+        let operator = state.access().operator(&caller.name);
+        let valid =
+            operator.filter(|operator| operator.until_unix_ms.is_none_or(|until| raft::now() < until));
+        let ended = || {
+            Status::permission_denied(format!(
+                "the access of operator {} has ended; an admin can renew it with `rhumb operator invite`",
+                caller.name
+            ))
+        };
+        valid.map(|operator| Some(operator.level)).ok_or_else(ended)
+    }
+
+    /// Logs a refusal and records it, once a minute for each caller, so that none can flush the audit log.
+    pub(crate) fn refused(&self, caller: &Name, why: &str) {
+        if self.refusals.is_due(&caller.uri(), Instant::now()) {
+            warn!(%caller, why, "call refused");
+            let (guard, caller, what) = (self.clone(), caller.clone(), format!("refused: {why}"));
+            tokio::spawn(async move { guard.record_done(&caller, what).await });
+        }
+    }
+
+    /// Who makes a write. `None` while older voters could not store that.
+    pub(crate) fn act(&self, by: Holder, action: Option<Action>) -> Option<Act> {
+        (self.raft.state().version() >= ClusterVersion::CONTROLS_ACCESS).then_some(Act { by, action })
+    }
+
+    /// Waits until this voter knows all changes of access, and fails if the cluster's version has none.
+    pub(crate) async fn catch_up(&self) -> Result<(), Status> {
+        self.raft.catch_up().await.map_err(|error| unavailable(&error))?;
+        if self.raft.state().version() < ClusterVersion::CONTROLS_ACCESS {
+            return Err(Status::failed_precondition(format!(
+                "this needs version {} of the cluster; upgrade all hosts, then run `rhumb cluster raise-version`",
+                ClusterVersion::CONTROLS_ACCESS
+            )));
+        }
+        Ok(())
+    }
+
+    /// Commits an action together with changes of resources. `session` lets a client repeat it.
+    pub(crate) async fn commit(
+        &self,
+        by: Holder,
+        action: Action,
+        changes: Vec<Change>,
+        session: Option<(ClientId, u64)>,
+    ) -> Result<(), Status> {
+        let (client, sequence) = session.map_or_else(new_session, Ok)?;
+        self.catch_up().await?;
+        // A host that is removed takes its nodes with it, however large a part they are.
+        let expects_shrink = changes.iter().any(|change| matches!(change.operation, Operation::Delete(_)));
+        let write =
+            Write { client, sequence, changes, expects_shrink, act: Some(Act { by, action: Some(action) }) };
+        let reply = self.raft.write(write).await.map_err(|error| unavailable(&error))?;
+        match reply.faults.first() {
+            // The caller may go on with what it has written.
+            None => self.catch_up().await,
+            Some(fault) if matches!(fault.reason, Reason::Denied { .. }) => {
+                Err(Status::failed_precondition(fault.reason.to_string()))
+            }
+            Some(fault) => Err(Status::failed_precondition(fault.to_string())),
+        }
+    }
+
+    /// Adds to the audit log, if the cluster has one.
+    pub(crate) async fn record(&self, caller: &Name, what: String) -> Result<(), Status> {
+        if self.act(caller.holder(), None).is_none() {
+            return Ok(());
+        }
+        self.commit(caller.holder(), Action::Note(what), Vec::new(), None).await
+    }
+
+    /// The same for something that has happened anyway.
+    pub(crate) async fn record_done(&self, caller: &Name, what: String) {
+        if let Err(status) = self.record(caller, what.clone()).await {
+            warn!(%caller, what, why = status.message(), "cannot add to the audit log");
+        }
+    }
+
+    /// Succeeds if something that only admins may do needs no approval, or has it. `what` must say all about it.
+    pub(crate) async fn approve_admin(&self, caller: &Name, what: &str) -> Result<(), Status> {
+        if self.raft.state().access().approval_policy().is_none() {
+            return Ok(());
+        }
+        self.approve(caller, Level::Admin, what, what.to_owned()).await
+    }
+
+    /// The same for changes of resources.
+    pub(crate) async fn approve_write(&self, caller: &Name, changes: &[Change]) -> Result<(), Status> {
+        let is_guarded =
+            self.raft.state().access().approval_policy().is_some_and(|kinds| {
+                changes.iter().any(|change| kinds.contains(&change.operation.id().kind()))
+            });
+        if !is_guarded {
+            return Ok(());
+        }
+        let exact: Vec<u8> = changes
+            .iter()
+            .flat_map(|change| {
+                prost::Message::encode_length_delimited_to_vec(&proto::v1::Change::from(change))
+            })
+            .collect();
+        let shown = changes.iter().map(|change| shown(&change.operation)).collect::<Vec<_>>().join("\n");
+        self.approve(caller, Level::Operator, &Digest::of(&exact).to_string(), shown).await
+    }
+
+    async fn approve(&self, caller: &Name, level: Level, exact: &str, what: String) -> Result<(), Status> {
+        if caller.role != Role::Operator {
+            return Ok(());
+        }
+        // Nobody should approve what they could not read to its end.
+        if what.len() > SHOWN_BYTES_MAX {
+            return Err(Status::failed_precondition(
+                "this change is too large for a second operator to review; split it",
+            ));
+        }
+        let digest = Digest::of(format!("{}\n{exact}", caller.holder()).as_bytes());
+        self.catch_up().await?;
+        let known = self
+            .raft
+            .state()
+            .access()
+            .approval_request(&digest, raft::now())
+            .map(|it| it.approved_by.is_some());
+        match known {
+            Some(true) => return Ok(()),
+            Some(false) => {}
+            None => {
+                self.commit(
+                    caller.holder(),
+                    Action::RequestApproval { digest, what, level },
+                    Vec::new(),
+                    None,
+                )
+                .await?;
+            }
+        }
+        let id = digest.short();
+        let mut status =
+            Status::failed_precondition(format!("a second operator must run `rhumb approval give {id}`"));
+        status.metadata_mut().insert(proto::APPROVAL, id.parse().expect("digits are valid metadata"));
+        Err(status)
+    }
+}
+
+fn new_session() -> Result<(ClientId, u64), Status> {
+    let mut client = [0; 16];
+    getrandom::fill(&mut client).map_err(|_| Status::internal("cannot read random numbers"))?;
+    Ok((ClientId(client), 1))
+}
+
+/// A change for the operator who reviews it, without the key of a server.
+fn shown(operation: &Operation) -> String {
+    match operation {
+        Operation::Delete(id) => format!("delete {id}"),
+        Operation::Put(Resource::Node(node)) => {
+            let hidden = node.with_key(types::ServerKey::Hidden).unwrap_or_else(|| (**node).clone());
+            format!("put {}", proto::json::text(&Resource::Node(Box::new(hidden))))
+        }
+        Operation::Put(resource) => format!("put {}", proto::json::text(resource)),
+    }
+}
+
+const SHOWN_BYTES_MAX: usize = 256 << 10;

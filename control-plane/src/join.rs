@@ -1,0 +1,244 @@
+//! Receives hosts and operators that have no valid certificate.
+//!
+//! A host joins in this order, so that a failure leaves nothing that running the same command again does not complete:
+//! the voter connects back to each of its ports; one write uses the token up and adds the host with its node; its voter
+//! becomes a member; its certificates are signed.
+
+use crate::cluster::Cluster;
+use identity::stranger::Stranger;
+use identity::{Name, Subject};
+use proto::v1;
+use proto::v1::change_members_request::Change as MemberChange;
+use state::access::Denied;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+use time::OffsetDateTime;
+use tokio::io::AsyncReadExt;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+use tracing::{debug, info};
+use types::access::join::{
+    Answer, Applicant, Application, Credentials, DIALLED, Member, Question, Reply, Welcome,
+};
+use types::access::{Action, Enrolment, Grant, Invitation, Record, Role};
+use types::intent::{Agent, Change, Expect, Node, NodeKind, Operation, Resource, ResourceId};
+use types::{HostPort, NodeKey, ZoneName};
+
+impl Cluster {
+    pub(crate) async fn receive(&self, stranger: Stranger, question: Question) -> Reply {
+        let answered = match question {
+            Question::Time => Ok(Answer::Time),
+            Question::Look(credentials) => {
+                self.invitation(&credentials).await.map(|invitation| Answer::Offer {
+                    cluster: self.cluster.clone(),
+                    grant: invitation.grant,
+                    is_for_group: invitation.uses > 1,
+                })
+            }
+            Question::Join(application) => self.join(&stranger, application).await.map(Answer::Welcome),
+            Question::Return(request) => self.readmit(&stranger, &request).await.map(Answer::Renewed),
+        };
+        let answer = answered.unwrap_or_else(|status| {
+            debug!(from = %stranger.from, why = status.message(), "caller without a valid certificate refused");
+            match status.code() {
+                Code::FailedPrecondition | Code::InvalidArgument => Answer::Refused(status.message().to_owned()),
+                _ => Answer::Unavailable(status.message().to_owned()),
+            }
+        });
+        Reply { unix_ms: raft::now(), answer }
+    }
+
+    async fn invitation(&self, Credentials { token, claim }: &Credentials) -> Result<Invitation, Status> {
+        self.guard.catch_up().await?;
+        self.raft
+            .state()
+            .access()
+            .usable(&token.digest(), &claim.digest(), raft::now())
+            .cloned()
+            .map_err(refused)
+    }
+
+    async fn join(&self, stranger: &Stranger, application: Application) -> Result<Welcome, Status> {
+        let Application { credentials, requests, host: applicant } = application;
+        let Invitation { digest: token, grant, .. } = self.invitation(&credentials).await?;
+        let authority = self.renew.signer()?;
+        let (claim, mut changes) = (credentials.claim.digest(), Vec::new());
+        let names: Vec<Name> = match (&grant, &applicant) {
+            (Grant::Operator { name, .. }, None) => vec![Name::invited(&self.cluster, name.clone())],
+            (Grant::Host { region, zone, name, roles }, Some(applicant)) => {
+                let host = NodeKey { region: region.clone(), node: applicant.name.clone() };
+                let is_again = self.raft.state().access().claimant(&token, &claim).is_some();
+                if name.is_none() && !is_again && self.is_in_use(&host) {
+                    return Err(refused(Denied::NameTaken(host)));
+                }
+                let ingress = self.connect_back(applicant, roles).await?;
+                changes.extend(ingress.map(|ingress| self.node(&host, zone, ingress)));
+                roles.iter().map(|role| Name::on_host(&self.cluster, *role, &host)).collect()
+            }
+            _ => return Err(refused(Denied::OtherGrant(grant))),
+        };
+        let public = applicant.as_ref().filter(|_| names.iter().any(|name| name.role == Role::Edge));
+        let public = public.and_then(|host| Some((&host.address, host.public_request.as_ref()?)));
+        let public_certificate = public
+            .map(|(address, request)| authority.sign_public(address, request, OffsetDateTime::now_utc()));
+        let public_certificate = public_certificate.transpose().map_err(refused)?;
+        let (Some(first), true) = (names.first(), names.iter().map(|name| &name.role).eq(requests.keys()))
+        else {
+            return Err(refused(Denied::OtherGrant(grant)));
+        };
+
+        let address = applicant.as_ref().map(|host| host.address.clone()).unwrap_or_default();
+        let from = stranger.from.ip().to_canonical().to_string();
+        let enrolment = Enrolment { invitation: token, claim, address, from };
+        self.guard.commit(first.holder(), Action::Enrol(enrolment), changes, None).await?;
+        let voter = match &applicant {
+            Some(applicant) if first.role == Role::ControlPlane => {
+                Some(self.seat(&first.host(), applicant).await?)
+            }
+            _ => None,
+        };
+        let (enrolled, trust) = {
+            let state = self.raft.state();
+            let enrolled = match state.access().claimant(&token, &claim) {
+                Some(Record::Host(host)) => host.enrolled_unix_ms,
+                Some(Record::Operator(operator)) => operator.enrolled_unix_ms,
+                _ => return Err(refused("an admin has just removed this host or operator")),
+            };
+            (enrolled, state.access().trust().map(|trust| (**trust).clone()).unwrap_or_default())
+        };
+        let mut certificates = BTreeMap::new();
+        for (name, request) in names.iter().zip(requests.values()) {
+            let signed = self.renew.sign(&Subject { name: name.clone(), enrolled }, request).await?;
+            certificates.insert(name.role, signed.certificate);
+        }
+        info!(name = %first, from = %stranger.from, token = token.short(), "joined");
+        let (authority, members) = (authority.certificate().to_owned(), self.members_but(voter));
+        Ok(Welcome { authority, trust, certificates, public_certificate, members, voter })
+    }
+
+    /// Hosts that were set up by hand have no record, but may have a member or a node.
+    fn is_in_use(&self, host: &NodeKey) -> bool {
+        !self.members_on(host).is_empty() || self.raft.state().get(&ResourceId::Node(host.clone())).is_some()
+    }
+
+    /// Checks that the address leads to the host, on each port that others will dial. Returns where its agent is.
+    async fn connect_back(
+        &self,
+        host: &Applicant,
+        roles: &BTreeSet<Role>,
+    ) -> Result<Option<SocketAddr>, Status> {
+        let malformed = || refused("the address must be an IP address or a host name, without a port");
+        host.address_of(Role::Edge).ok_or_else(malformed)?;
+        let mut ingress = None;
+        for role in DIALLED.into_iter().filter(|role| roles.contains(role)) {
+            let address = host.address_of(role).ok_or_else(malformed)?;
+            let failed = |why: &dyn std::fmt::Display| {
+                refused(format!(
+                    "the voter cannot reach this host at {address}: {why}; open that port in firewalls, or give \
+                     another address with --address"
+                ))
+            };
+            let mut stream = self.dialer.open(&address).await.map_err(|error| failed(&error))?;
+            if let Some(proof) = host.proofs.get(&role) {
+                let mut answer = [0; 16];
+                let read = timeout(PROOF_WITHIN, stream.read_exact(&mut answer)).await;
+                if !matches!(read, Ok(Ok(_))) || answer != proof.0 {
+                    return Err(failed(&"another host or program answers there"));
+                }
+            }
+            if role == Role::RegionAgent {
+                ingress = Some(match address {
+                    HostPort::Address(address) => address,
+                    HostPort::Name { .. } => stream.peer_addr().map_err(|error| failed(&error))?,
+                });
+            }
+        }
+        Ok(ingress)
+    }
+
+    fn node(&self, host: &NodeKey, zone: &ZoneName, ingress: SocketAddr) -> Change {
+        let server_name = Name::on_host(&self.cluster, Role::RegionAgent, host).host_name();
+        let node = Node {
+            key: host.clone(),
+            zone: zone.clone(),
+            kind: NodeKind::Agent(Agent { ingress, server_name }),
+        };
+        Change { expect: Expect::Anything, operation: Operation::Put(Resource::Node(Box::new(node))) }
+    }
+
+    /// Makes the host a member, unless it has the data of one. Returns its id.
+    async fn seat(&self, host: &NodeKey, applicant: &Applicant) -> Result<u64, Status> {
+        let (known, members) = (self.members_on(host), self.raft.members());
+        if let Some(id) = applicant.voter.filter(|id| known.contains(id)) {
+            return Ok(id);
+        }
+        // Another change may be under way, which ends within seconds.
+        let change = async |change| {
+            let changed = self
+                .pass_on_or_change(v1::ChangeMembersRequest { change: Some(change), is_forwarded: false })
+                .await;
+            changed.map_err(|status| Status::unavailable(status.message()))
+        };
+        // A learner of this name has lost its data, or never got the answer to its join. Its id is not used again.
+        for id in known.iter().filter(|id| !members.is_voter(**id)) {
+            change(MemberChange::Remove(*id)).await?;
+        }
+        let replaces = known.into_iter().find(|id| members.is_voter(*id)).unwrap_or(0);
+        self.guard.catch_up().await?;
+        let id = self.raft.next_id();
+        change(MemberChange::Add(v1::AddMember {
+            id,
+            region: host.region.to_string(),
+            name: host.node.to_string(),
+            address: applicant.address_of(Role::ControlPlane).map(String::from).unwrap_or_default(),
+            // The leader gives votes to two at a time.
+            stays_learner: replaces == 0,
+            replaces,
+        }))
+        .await?;
+        Ok(id)
+    }
+
+    fn members_but(&self, own: Option<u64>) -> Vec<Member> {
+        let member = |member: v1::ClusterMember| {
+            let name = format!("{}/{}", member.region, member.name).parse().ok()?;
+            Some(Member { id: member.id, name, address: member.address.parse().ok()?, votes: member.votes })
+        };
+        self.known_members()
+            .members
+            .into_iter()
+            .filter(|member| Some(member.id) != own)
+            .filter_map(member)
+            .collect()
+    }
+
+    /// Renews a certificate that has expired, if an admin has just allowed that for its host.
+    async fn readmit(&self, stranger: &Stranger, request: &str) -> Result<String, Status> {
+        let was = stranger
+            .was
+            .as_ref()
+            .filter(|was| was.name.role != Role::Operator && was.name.cluster == self.cluster);
+        let was = was.ok_or_else(|| refused("only the roles of this cluster's hosts can come back"))?;
+        let host = was.name.host();
+        if !self.raft.state().access().is_readmitted(&host, raft::now()) {
+            self.guard.refused(&was.name, "its certificate has expired");
+            return Err(refused(format!(
+                "the certificate has expired; an admin can run `rhumb host readmit {host}`"
+            )));
+        }
+        self.guard
+            .record(
+                &was.name,
+                format!("renew an expired certificate from {}", stranger.from.ip().to_canonical()),
+            )
+            .await?;
+        Ok(self.renew.sign(was, request).await?.certificate)
+    }
+}
+
+fn refused(why: impl std::fmt::Display) -> Status {
+    Status::failed_precondition(why.to_string())
+}
+
+const PROOF_WITHIN: Duration = Duration::from_secs(3);

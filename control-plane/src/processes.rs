@@ -1,0 +1,191 @@
+//! Holds the streams of the processes that attend this voter, and passes the questions of operators on to them.
+
+use crate::authorise::{caller, peer};
+use crate::guard::Guard;
+use crate::listener::shutting_down;
+use identity::Live;
+use proto::v1::{self, from_process, to_process};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status, Streaming};
+use types::access::{Holder, Trust};
+
+type Answered = Result<Response<v1::ProcessAnswer>, Status>;
+type Question = (to_process::Message, oneshot::Sender<v1::ProcessAnswer>);
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Processes {
+    attending: Arc<Mutex<Attending>>,
+    identity: Arc<Live>,
+    guard: Guard,
+    stop: CancellationToken,
+}
+
+#[derive(Default)]
+struct Attending {
+    /// By a number for each stream. The status is `None` until the first one has arrived.
+    streams: BTreeMap<u64, (Holder, Option<v1::ProcessStatus>, mpsc::Sender<Question>)>,
+    next: u64,
+}
+
+impl Processes {
+    pub(crate) fn new(identity: Arc<Live>, guard: Guard, stop: CancellationToken) -> Self {
+        Self { attending: Arc::default(), identity, guard, stop }
+    }
+
+    pub(crate) fn service(self) -> v1::processes_server::ProcessesServer<Self> {
+        v1::processes_server::ProcessesServer::new(self)
+    }
+
+    /// Serves one process until its stream ends. Returns why.
+    async fn converse(
+        &self,
+        (stream, name, address): (u64, String, String),
+        mut received: Streaming<v1::FromProcess>,
+        mut questions: mpsc::Receiver<Question>,
+        send: &mpsc::Sender<Result<v1::ToProcess, Status>>,
+    ) -> Result<(), Status> {
+        let send = |number, message| {
+            let sent = send.try_send(Ok(v1::ToProcess { number, message: Some(message) }));
+            sent.map_err(|_| Status::resource_exhausted("the process does not read"))
+        };
+        let (mut changes, mut told) = (self.identity.changes(), Trust::default());
+        changes.mark_changed();
+        let (mut asked, mut number) = (BTreeMap::<u64, oneshot::Sender<_>>::new(), 0);
+        let mut heard = Instant::now();
+        loop {
+            tokio::select! {
+                () = self.stop.cancelled() => return Err(shutting_down()),
+                () = sleep_until(heard + SILENCE_MAX) => return Err(Status::deadline_exceeded("no status for too long")),
+                Ok(()) = changes.changed() => {
+                    let own = self.identity.current();
+                    if *own.trusted().trust() != told {
+                        told = own.trusted().trust().clone();
+                        send(0, to_process::Message::Trust(proto::json::text(&told)))?;
+                    }
+                }
+                Some((question, answer)) = questions.recv() => {
+                    number += 1;
+                    asked.retain(|_, answer| !answer.is_closed());
+                    asked.insert(number, answer);
+                    send(number, question)?;
+                }
+                next = received.message() => match next? {
+                    None => return Ok(()),
+                    Some(v1::FromProcess { number, message: Some(from_process::Message::Answer(answer)) }) => {
+                        // The operator may have left.
+                        let _ = asked.remove(&number).map(|asker| asker.send(answer));
+                    }
+                    Some(v1::FromProcess { message: Some(from_process::Message::Status(status)), .. }) => {
+                        if prost::Message::encoded_len(&status) > STATUS_BYTES_MAX {
+                            return Err(Status::invalid_argument("status: is too large"));
+                        }
+                        heard = Instant::now();
+                        let clock_ahead_ms = status.unix_ms.checked_signed_diff(raft::now().0).unwrap_or(i64::MAX);
+                        let status = v1::ProcessStatus { name: name.clone(), address: address.clone(), clock_ahead_ms, ..status };
+                        self.attending().streams.entry(stream).and_modify(|(_, known, _)| *known = Some(status));
+                    }
+                    Some(_) => {}
+                },
+            }
+        }
+    }
+
+    async fn ask(&self, run: u64, question: to_process::Message) -> Answered {
+        let gone = || Status::unavailable("the process has left this voter, or is too busy");
+        let (answer, answered) = oneshot::channel();
+        self.find(run).ok_or_else(gone)?.1.try_send((question, answer)).map_err(|_| gone())?;
+        let answered = timeout(ANSWER_MAX, answered).await;
+        answered
+            .map_err(|_| Status::deadline_exceeded("the process did not answer in time"))?
+            .map(Response::new)
+            .map_err(|_| gone())
+    }
+
+    fn find(&self, run: u64) -> Option<(Holder, mpsc::Sender<Question>)> {
+        let attending = self.attending();
+        let mut newest_first = attending.streams.values().rev();
+        let (holder, _, questions) =
+            newest_first.find(|(_, status, _)| status.as_ref().is_some_and(|it| it.run == run))?;
+        Some((holder.clone(), questions.clone()))
+    }
+
+    fn attending(&self) -> MutexGuard<'_, Attending> {
+        self.attending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[tonic::async_trait]
+impl v1::processes_server::Processes for Processes {
+    type AttendStream = ReceiverStream<Result<v1::ToProcess, Status>>;
+
+    async fn attend(
+        &self,
+        request: Request<Streaming<v1::FromProcess>>,
+    ) -> Result<Response<Self::AttendStream>, Status> {
+        let peer = peer(&request)?;
+        let (holder, address) = (peer.subject.name.holder(), peer.from.ip().to_canonical().to_string());
+        let ((ask, questions), (send, sent)) = (mpsc::channel(QUEUED_MAX), mpsc::channel(2 * QUEUED_MAX));
+        let stream = {
+            let mut attending = self.attending();
+            if attending.streams.values().filter(|(other, ..)| *other == holder).count() >= SAME_NAME_MAX {
+                return Err(Status::resource_exhausted("too many processes have this name"));
+            }
+            attending.next += 1;
+            let stream = attending.next;
+            attending.streams.insert(stream, (holder.clone(), None, ask));
+            stream
+        };
+        let (processes, received) = (self.clone(), request.into_inner());
+        tokio::spawn(async move {
+            let ended =
+                processes.converse((stream, holder.to_string(), address), received, questions, &send).await;
+            processes.attending().streams.remove(&stream);
+            // The process notices the end of the stream in any case.
+            let _ = ended.map_err(|status| send.try_send(Err(status)));
+        });
+        Ok(Response::new(ReceiverStream::new(sent)))
+    }
+
+    async fn list(
+        &self,
+        _: Request<v1::ListProcessesRequest>,
+    ) -> Result<Response<v1::ProcessStatuses>, Status> {
+        let processes =
+            self.attending().streams.values().filter_map(|(_, status, _)| status.clone()).collect();
+        Ok(Response::new(v1::ProcessStatuses { processes }))
+    }
+
+    async fn page(&self, request: Request<v1::PageRequest>) -> Answered {
+        self.ask(request.get_ref().run, to_process::Message::Page(request.into_inner())).await
+    }
+
+    async fn log(&self, request: Request<v1::LogRequest>) -> Answered {
+        self.ask(request.get_ref().run, to_process::Message::Log(request.into_inner())).await
+    }
+
+    async fn upgrade(&self, request: Request<v1::UpgradeRequest>) -> Answered {
+        let (caller, upgrade) = (caller(&request)?, request.into_inner());
+        let version = Some(&upgrade.version).filter(|version| daemon::package::is_version(version));
+        let version = version.ok_or_else(|| Status::invalid_argument("version: is malformed"))?;
+        let (holder, _) =
+            self.find(upgrade.run).ok_or_else(|| Status::unavailable("the process has left this voter"))?;
+        self.guard.approve_admin(&caller, &format!("upgrade hosts to {version}")).await?;
+        self.guard.record(&caller, format!("upgrade the host of {holder} to {version}")).await?;
+        self.ask(upgrade.run, to_process::Message::Upgrade(upgrade)).await
+    }
+}
+
+/// Processes send their status every two seconds.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+const QUEUED_MAX: usize = 8;
+/// One that hands over, and copies of its host, which operators should see.
+const SAME_NAME_MAX: usize = 8;
+const STATUS_BYTES_MAX: usize = 4 << 10;

@@ -1,0 +1,125 @@
+//! The table of access: invitations, hosts, operators, approvals and trust, with the audit log. [`decide`] has the rules
+//! by which it changes.
+
+pub mod decide;
+
+pub use decide::Denied;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use types::access::{Act, ApprovalRequest, AuditEntry, Digest, Host, Invitation, Operator, Record, Trust};
+use types::intent::{Change, Kind, Operation};
+use types::{NodeKey, NodeName, UnixMs};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Access {
+    /// By [`Record::key`], without the audit log.
+    records: BTreeMap<String, Record>,
+    audit: BTreeMap<u64, Arc<AuditEntry>>,
+}
+
+/// A change of one row.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Edit {
+    Put(Record),
+    Delete(Record),
+}
+
+impl Access {
+    /// Applies what an act was decided to do, and adds it to the audit log together with the changes of its write.
+    pub(crate) fn apply(
+        &mut self,
+        decided: decide::Decided,
+        act: &Act,
+        changes: &[Change],
+        at: UnixMs,
+    ) -> Vec<Edit> {
+        let decide::Decided { mut edits, what } = decided;
+        let what = what.into_iter().chain(summary(changes)).collect::<Vec<_>>().join("; ");
+        let last = self.audit.values().next_back().map(AsRef::as_ref);
+        edits.push(Edit::Put(Record::Audit(Arc::new(AuditEntry::after(last, at, act.by.clone(), what)))));
+        let oldest = self.audit.values().next().filter(|_| self.audit.len() >= AUDIT_MAX);
+        edits.extend(oldest.map(|oldest| Edit::Delete(Record::Audit(oldest.clone()))));
+        for edit in &edits {
+            match edit {
+                Edit::Put(record) => self.insert(record.clone()),
+                Edit::Delete(Record::Audit(entry)) => drop(self.audit.remove(&entry.number)),
+                Edit::Delete(record) => drop(self.records.remove(&record.key())),
+            }
+        }
+        edits
+    }
+
+    pub(crate) fn insert(&mut self, record: Record) {
+        match record {
+            Record::Audit(entry) => drop(self.audit.insert(entry.number, entry)),
+            record => drop(self.records.insert(record.key(), record)),
+        }
+    }
+
+    /// All but the audit log.
+    pub fn records(&self) -> impl Iterator<Item = &Record> {
+        self.records.values()
+    }
+
+    /// Entries of the audit log with a higher number, oldest first.
+    pub fn audit_after(&self, number: u64) -> impl DoubleEndedIterator<Item = &Arc<AuditEntry>> {
+        self.audit.range(number.saturating_add(1)..).map(|(_, entry)| entry)
+    }
+
+    pub fn invitation(&self, digest: &Digest) -> Option<&Invitation> {
+        let Record::Invitation(found) = self.records.get(&format!("invitation/{digest}"))? else {
+            return None;
+        };
+        Some(found)
+    }
+
+    pub fn host(&self, name: &NodeKey) -> Option<&Host> {
+        let Record::Host(found) = self.records.get(&format!("host/{name}"))? else { return None };
+        Some(found)
+    }
+
+    pub fn operator(&self, name: &NodeName) -> Option<&Operator> {
+        let Record::Operator(found) = self.records.get(&format!("operator/{name}"))? else { return None };
+        Some(found)
+    }
+
+    pub fn is_readmitted(&self, host: &NodeKey, now: UnixMs) -> bool {
+        let found = self.records.get(&format!("readmission/{host}"));
+        matches!(found, Some(Record::Readmission { until_unix_ms, .. }) if now < *until_unix_ms)
+    }
+
+    /// `None` if nothing needs approval.
+    pub fn approval_policy(&self) -> Option<&BTreeSet<Kind>> {
+        let Record::ApprovalPolicy(kinds) = self.records.get("approval-policy")? else { return None };
+        Some(kinds)
+    }
+
+    pub fn approval_request(&self, digest: &Digest, now: UnixMs) -> Option<&ApprovalRequest> {
+        let Record::ApprovalRequest(found) = self.records.get(&format!("approval-request/{digest}"))? else {
+            return None;
+        };
+        (now < found.expires_unix_ms).then_some(found)
+    }
+
+    /// `None` until a certificate is revoked or the authority changes.
+    pub fn trust(&self) -> Option<&Arc<Trust>> {
+        let Record::Trust(trust) = self.records.get("trust")? else { return None };
+        Some(trust)
+    }
+}
+
+/// The ids of the first changes. Values are left out, since they may be secret.
+fn summary(changes: &[Change]) -> Option<String> {
+    let named = changes.iter().take(CHANGES_NAMED).map(|change| match &change.operation {
+        Operation::Put(resource) => format!("put {}", resource.id()),
+        Operation::Delete(id) => format!("delete {id}"),
+    });
+    let more = changes.len().checked_sub(CHANGES_NAMED).filter(|more| *more > 0);
+    let words: Vec<String> = named.chain(more.map(|more| format!("and {more} more"))).collect();
+    (!words.is_empty()).then(|| words.join(", "))
+}
+
+/// Some 15 MB of usual entries in the memory of each voter.
+pub const AUDIT_MAX: usize = 50_000;
+const CHANGES_NAMED: usize = 20;

@@ -1,0 +1,124 @@
+//! What voters store about access.
+
+use super::{AuditEntry, Digest, Holder, Level, Role, Trust};
+use crate::intent::{Kind, NodeKey};
+use crate::name::{NodeName, RegionName, ZoneName};
+use crate::time::UnixMs;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+/// One row of the state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Record {
+    Invitation(Invitation),
+    Host(Host),
+    Operator(Operator),
+    /// Until then, the roles of a host may renew certificates that have expired.
+    Readmission {
+        host: NodeKey,
+        until_unix_ms: UnixMs,
+    },
+    /// Changes of these kinds need the approval of a second operator, and so does all that only admins may do.
+    ApprovalPolicy(BTreeSet<Kind>),
+    ApprovalRequest(ApprovalRequest),
+    Trust(Arc<Trust>),
+    Audit(Arc<AuditEntry>),
+}
+
+/// What the holder of a token may become.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Invitation {
+    /// Of the token's secret, which is stored nowhere.
+    pub digest: Digest,
+    pub grant: Grant,
+    pub expires_unix_ms: UnixMs,
+    pub uses: u32,
+    pub used: u32,
+    pub last_use: Option<Use>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Grant {
+    /// Without a name, the host chooses one that is free. With a name, it takes the place of the host that has it.
+    Host { region: RegionName, zone: ZoneName, name: Option<NodeName>, roles: BTreeSet<Role> },
+    /// Replaces earlier credentials of this operator.
+    Operator { name: NodeName, level: Level, until_unix_ms: Option<UnixMs> },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Use {
+    pub unix_ms: UnixMs,
+    /// The IP address that the voter saw.
+    pub from: String,
+}
+
+/// A host that has joined.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Host {
+    pub name: NodeKey,
+    pub roles: BTreeSet<Role>,
+    /// An IP address or a host name.
+    pub address: String,
+    /// Its certificates carry this time, which tells them from earlier ones of the same name.
+    pub enrolled_unix_ms: UnixMs,
+    /// Identifies its join, which it may repeat if an answer was lost.
+    pub claim: Digest,
+}
+
+/// An operator who was invited.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Operator {
+    pub name: NodeName,
+    pub level: Level,
+    /// `None`: until an admin removes the operator.
+    pub until_unix_ms: Option<UnixMs>,
+    pub enrolled_unix_ms: UnixMs,
+    pub claim: Digest,
+}
+
+/// A change that waits for a second operator.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApprovalRequest {
+    /// Of the operator and the whole change, so that the approval fits nothing else.
+    pub digest: Digest,
+    pub by: Holder,
+    pub what: String,
+    /// What the change needs, and so the operator who approves it.
+    pub level: Level,
+    pub expires_unix_ms: UnixMs,
+    pub approved_by: Option<Holder>,
+}
+
+impl Record {
+    /// Identifies the row. Keys of one kind sort together, and entries of the audit log by number.
+    pub fn key(&self) -> String {
+        match self {
+            Self::Invitation(invitation) => format!("invitation/{}", invitation.digest),
+            Self::Host(host) => format!("host/{}", host.name),
+            Self::Operator(operator) => format!("operator/{}", operator.name),
+            Self::Readmission { host, .. } => format!("readmission/{host}"),
+            Self::ApprovalPolicy(_) => "approval-policy".to_owned(),
+            Self::ApprovalRequest(request) => format!("approval-request/{}", request.digest),
+            Self::Trust(_) => "trust".to_owned(),
+            Self::Audit(entry) => format!("audit/{:020}", entry.number),
+        }
+    }
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Host { region, name: None, roles, .. } => {
+                write!(f, "a host in {region} ({})", Role::list(roles))
+            }
+            Self::Host { region, name: Some(name), roles, .. } => {
+                write!(f, "host {region}/{name} ({})", Role::list(roles))
+            }
+            Self::Operator { name, level, .. } => write!(f, "operator {name} ({level})"),
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Which certificates the processes of a cluster accept.
+
+use super::Holder;
+use crate::time::UnixMs;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Every process keeps a copy on its disk. Copies only move forward, so a revoked certificate stays revoked when a voter
+/// is behind, or was restored from a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trust {
+    /// Certificates in PEM; the first one signs. Empty until the authority is changed for the first time.
+    pub authorities: Vec<String>,
+    /// Grows with each change of `authorities`.
+    pub generation: u64,
+    /// Certificates of these holders are refused if they were enrolled before this time.
+    pub revoked: BTreeMap<Holder, UnixMs>,
+}
+
+impl Trust {
+    pub fn has_revoked(&self, holder: &Holder, enrolled: UnixMs) -> bool {
+        self.revoked.get(holder).is_some_and(|before| enrolled < *before)
+    }
+
+    pub fn revoke(&mut self, holder: Holder, before: UnixMs) {
+        let revoked = self.revoked.entry(holder).or_insert(before);
+        *revoked = before.max(*revoked);
+        // Certificates of processes live for days. Those of operators may have been made for years.
+        let processes = || self.revoked.iter().filter(|(holder, _)| matches!(holder, Holder::Process(..)));
+        if self.revoked.len() > REVOKED_MAX
+            && let Some(oldest) =
+                processes().min_by_key(|(_, before)| **before).map(|(holder, _)| holder.clone())
+        {
+            self.revoked.remove(&oldest);
+        }
+    }
+
+    /// This trust, with all that `other` has added.
+    pub fn merged(&self, other: &Self) -> Self {
+        let (newer, older) = if other.generation >= self.generation { (other, self) } else { (self, other) };
+        let mut merged = newer.clone();
+        for (holder, before) in &older.revoked {
+            merged.revoke(holder.clone(), *before);
+        }
+        merged
+    }
+}
+
+/// A week of a fleet that replaces several hundred hosts a day.
+const REVOKED_MAX: usize = 5_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn holder(text: &str) -> Holder {
+        text.parse().unwrap()
+    }
+
+    #[test]
+    fn older_trust_takes_nothing_back() {
+        let edge = holder("edge/us-east/e1");
+        let mut older = Trust { authorities: vec!["old".to_owned()], generation: 1, ..Trust::default() };
+        older.revoke(edge.clone(), UnixMs(10));
+        let mut newer = Trust { authorities: vec!["new".to_owned()], generation: 2, ..Trust::default() };
+        newer.revoke(edge.clone(), UnixMs(20));
+        assert_eq!((newer.merged(&older), older.merged(&newer)), (newer.clone(), newer.clone()));
+        assert!(newer.has_revoked(&edge, UnixMs(19)) && !newer.has_revoked(&edge, UnixMs(20)));
+    }
+
+    #[test]
+    fn oldest_process_is_forgotten_but_no_operator() {
+        let mut trust = Trust::default();
+        trust.revoke(holder("operator/ada"), UnixMs(1));
+        for number in 0..REVOKED_MAX as u64 {
+            trust.revoke(holder(&format!("edge/us-east/e{number}")), UnixMs(2 + number));
+        }
+        let is_revoked = |text| trust.has_revoked(&holder(text), UnixMs(0));
+        assert!(
+            is_revoked("operator/ada") && !is_revoked("edge/us-east/e0") && is_revoked("edge/us-east/e1")
+        );
+    }
+}

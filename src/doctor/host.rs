@@ -1,0 +1,125 @@
+//! What can be found out on a host itself, also while its roles reach no voter.
+
+use super::Finding;
+use crate::check;
+use crate::host::layout::{Configured, Layout};
+use crate::host::units;
+use client::join::{JoinError, ask_as};
+use client::{Dialer, VoterList};
+use identity::refusal::Fault;
+use identity::{Identity, Live, Role};
+use time::OffsetDateTime;
+use types::access::join::Question;
+
+pub(super) fn findings(layout: &Layout) -> Vec<Finding> {
+    if let Err(error) = layout.require_rights() {
+        return vec![Finding::warning(format!("this host was not examined: {error}"), "run this with sudo")];
+    }
+    let mut found = Vec::new();
+    for finding in layout.roles().into_iter().flat_map(|role| of_role(layout, role)) {
+        // The roles of a host share its clock, its network and often its disk.
+        if !found.contains(&finding) {
+            found.push(finding);
+        }
+    }
+    found
+}
+
+fn of_role(layout: &Layout, role: Role) -> Vec<Finding> {
+    let (path, unit) = (layout.config(role), units::name(role));
+    let repair = format!("correct that, then `systemctl restart {unit}`");
+    let configured = match layout.configured(role) {
+        Ok(configured) => configured,
+        Err(error) => return vec![Finding::of(&error, &repair)],
+    };
+    let mut found: Vec<Finding> = daemon::free_bytes(&configured.data)
+        .and_then(|free| Finding::of_disk("this host", free))
+        .into_iter()
+        .collect();
+    let (outside, waits_for) = look(&configured);
+    found.extend(outside);
+    // Whatever else is wrong follows from it.
+    if found.iter().any(|finding| finding.is_fault) {
+        return found;
+    }
+    let checked = check::role(&path, role);
+    let is_explained = !checked.problems.is_empty();
+    found.extend(
+        checked.problems.into_iter().map(|problem| Finding::fault(format!("{role}: {problem}"), &repair)),
+    );
+    found.extend(
+        checked
+            .warnings
+            .into_iter()
+            .map(|problem| Finding::warning(format!("{role}: {problem}"), format!("see {}", path.display()))),
+    );
+    if let Some(why) = waits_for.filter(|why| !is_explained && !units::is_idle(why)) {
+        found.push(Finding::fault(
+            format!("the {role} is not ready: {why}"),
+            format!("`journalctl -u {unit}` says more; `systemctl restart {unit}` starts it"),
+        ));
+    }
+    found
+}
+
+/// What stands between a role and the voters, and what the role waits for.
+#[tokio::main(flavor = "current_thread")]
+async fn look(configured: &Configured) -> (Option<Finding>, Option<String>) {
+    (reach_voters(configured).await, units::waits_for(configured.admin).await)
+}
+
+async fn reach_voters(
+    Configured { host, identity: dir, voters, data, dial_map, .. }: &Configured,
+) -> Option<Finding> {
+    let join_again = format!(
+        "get a token from `rhumb invite --host {host}` as an admin, and run the printed command here"
+    );
+    let Ok(identity) = Identity::load(dir) else {
+        return Some(Finding::fault("this host has lost its certificates", join_again));
+    };
+    let dialer = Dialer::new(Live::new(identity.clone())).through(dial_map.clone());
+    let voters = VoterList::open(voters.clone(), data);
+    let listed = voters.now();
+    let asked = futures_util::future::join_all(
+        listed.iter().map(|it| ask_as(&dialer, &it.address, false, &Question::Time)),
+    )
+    .await;
+    // Its own voter has the same clock.
+    let others = asked.iter().flatten().filter(|answered| answered.voter.host() != *host);
+    if let Some(wrong) = others
+        .map(|it| it.clock_ahead_ms)
+        .min_by_key(|ahead| ahead.unsigned_abs())
+        .and_then(|it| Finding::of_clock("this host", it))
+    {
+        return Some(wrong);
+    }
+    if let Err(Fault::Expired(_)) = identity.check(OffsetDateTime::now_utc()) {
+        return Some(Finding::fault(
+            "certificates of this host have expired",
+            format!("run `rhumb host readmit {host}` as an admin"),
+        ));
+    }
+    let is_foreign = |asked: &Result<_, JoinError>| matches!(asked, Err(JoinError::OtherCluster(_)));
+    if asked.iter().any(is_foreign) {
+        return Some(Finding::fault(
+            "voters have another certificate authority than this host trusts",
+            join_again,
+        ));
+    }
+    if asked.iter().all(|asked| matches!(asked, Err(JoinError::Unreachable(..)))) {
+        let addresses: Vec<String> = listed.iter().map(|voter| voter.address.to_string()).collect();
+        let next = "start the voters, and check the network and firewalls between them and this host";
+        return Some(Finding::fault(format!("this host reaches no voter at {}", addresses.join(", ")), next));
+    }
+    let shown = futures_util::future::join_all(
+        listed.iter().map(|it| ask_as(&dialer, &it.address, true, &Question::Time)),
+    )
+    .await;
+    let is_revoked = shown.iter().any(|asked| matches!(asked, Err(JoinError::Refused(_))));
+    is_revoked.then(|| {
+        Finding::fault(
+            format!("the certificate of the {} on this host was revoked", identity.name().role),
+            join_again,
+        )
+    })
+}

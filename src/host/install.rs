@@ -1,0 +1,314 @@
+//! Writes the files of a host's roles.
+//!
+//! Each directory is made in a place that only root can reach, and then renamed. So nothing is half-written, and root
+//! follows no link that a role has left. Configurations come last, because a role is set up once it has one.
+
+use super::layout::{self, Layout};
+use super::units;
+use crate::files::{Readers, give_to, write_whole};
+use crate::generate::control_plane::ControlPlane;
+use crate::generate::edge::{Edge, Https};
+use crate::generate::region_agent::{RegionAgent, usual_commands};
+use crate::generate::voter::{Voter, nearest_first};
+use crate::generate::{self, Site, annotated};
+use crate::moment;
+use crate::role::configuration;
+use crate::sandbox::built_in_model;
+use crate::say::say;
+use anyhow::Context;
+use identity::{Authority, CERTIFICATE_LIFE, Identity, Role};
+use nix::unistd::User;
+use std::fs::{self, DirBuilder, Permissions};
+use std::net::SocketAddr;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use types::access::join::port;
+use types::{DialMap, HostPort, NodeKey, ZoneName};
+
+/// All that a host needs.
+pub struct Setup {
+    pub host: NodeKey,
+    pub zone: ZoneName,
+    /// An IP address or a host name.
+    pub address: String,
+    pub identities: Vec<Identity>,
+    /// The certificate of the authority, in PEM.
+    pub authority: String,
+    /// Certificate and key for clients, in PEM.
+    pub public: Option<(String, String)>,
+    /// The other members of the control plane, with their ids.
+    pub others: Vec<(u64, Voter)>,
+    pub voter: Option<OwnVoter>,
+}
+
+pub struct OwnVoter {
+    pub id: u64,
+    /// The data directory and the authority of a voter that founds a cluster, in the staging directory.
+    pub founded: Option<(PathBuf, Authority)>,
+}
+
+/// Makes the staging directory, and keeps what an interrupted join has left there.
+pub fn stage(layout: &Layout) -> anyhow::Result<PathBuf> {
+    let staging = layout.staging();
+    let made = open_to_all(&layout.state())
+        .and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(&staging));
+    made.with_context(|| format!("cannot create {}", staging.display()))?;
+    Ok(staging)
+}
+
+impl Setup {
+    pub fn roles(&self) -> Vec<Role> {
+        self.identities.iter().map(|identity| identity.name().role).collect()
+    }
+
+    /// Stops roles that run. Keeps their data, and what operators have changed in their configurations.
+    pub fn install(&self, layout: &Layout) -> anyhow::Result<()> {
+        units::stop(
+            layout,
+            &layout.roles().into_iter().filter(|role| self.roles().contains(role)).collect::<Vec<_>>(),
+        )?;
+        open_to_all(&layout.etc()).with_context(|| format!("cannot create {}", layout.etc().display()))?;
+        for identity in &self.identities {
+            self.install_role(layout, identity)
+                .with_context(|| format!("cannot write the files of the {}", identity.name().role))?;
+        }
+        for role in self.roles() {
+            let (path, text) = (layout.config(role), self.configuration(layout, role)?);
+            write_public(&path, &text).with_context(|| format!("cannot write {}", path.display()))?;
+        }
+        fs::remove_dir_all(layout.staging())
+            .with_context(|| format!("cannot remove {}", layout.staging().display()))
+    }
+
+    fn install_role(&self, layout: &Layout, identity: &Identity) -> anyhow::Result<()> {
+        let role = identity.name().role;
+        let owner = User::from_name(&units::name(role)).ok().flatten().filter(|_| layout.is_system());
+        let place = |path: &Path, make: &dyn Fn(&Path) -> anyhow::Result<()>| {
+            let new = layout.staging().join("new");
+            // An interrupted command may have left it.
+            let _ = fs::remove_dir_all(&new);
+            DirBuilder::new().mode(0o700).create(&new)?;
+            make(&new)?;
+            owner.as_ref().map_or(Ok(()), |owner| give_to(&new, owner.uid.as_raw(), owner.gid.as_raw()))?;
+            if path.symlink_metadata().is_ok() {
+                fs::remove_dir_all(path)?;
+            }
+            move_dir(&new, path).with_context(|| format!("cannot create {}", path.display()))
+        };
+        let ensure = |path: &Path| if path.exists() { Ok(()) } else { place(path, &|_| Ok(())) };
+        ensure(&layout.home(role))?;
+        place(&layout.identity(role), &|dir| Ok(identity.create(dir, &self.authority)?))?;
+        match (role, &self.voter, &self.public) {
+            (Role::ControlPlane, Some(OwnVoter { id, founded }), _) => {
+                let (data, cluster) = (layout.data(role), &identity.name().cluster);
+                if founded.is_some()
+                    || control_plane::owner(&data).ok().flatten() != Some((cluster.clone(), *id))
+                {
+                    set_aside(&data)?;
+                    place(&data, &|dir| match founded {
+                        Some((made, _)) => Ok(fs::rename(made, dir)?),
+                        None => Ok(control_plane::create_joining(dir, cluster, *id)?),
+                    })?;
+                }
+                match founded {
+                    Some((_, authority)) => place(&layout.authority(), &|dir| Ok(authority.store(dir)?))?,
+                    // The voter copies the authority from the others.
+                    None => ensure(&layout.authority())?,
+                }
+            }
+            (Role::Edge, _, Some((certificate, key))) => {
+                let paths = identity::files::Paths::in_dir(&layout.public());
+                let note = format!("{PUBLIC_NOTE}For {} in {}.\n", self.address, identity.name().cluster);
+                if !is_worth_keeping(&paths.certificate, &note) {
+                    open_to_all(&layout.public())?;
+                    write_public(&paths.certificate, &format!("{note}{certificate}"))?;
+                    write_whole(&paths.key, key.as_bytes(), Readers::Owner)?;
+                    owner.as_ref().map_or(Ok(()), |owner| {
+                        give_to(&paths.key, owner.uid.as_raw(), owner.gid.as_raw())
+                    })?;
+                    write_public(&layout.clients_authority(), &self.authority)?;
+                }
+            }
+            (Role::RegionAgent, ..) => {
+                let model = built_in_model::keep(&layout.state().join(built_in_model::MODELS))?.dir;
+                open_to_all(&model)?;
+                model
+                    .read_dir()?
+                    .try_for_each(|file| fs::set_permissions(file?.path(), Permissions::from_mode(0o644)))?;
+            }
+            _ => {}
+        }
+        ensure(&layout.data(role))
+    }
+
+    fn configuration(&self, layout: &Layout, role: Role) -> anyhow::Result<String> {
+        let Self { host, address, .. } = self;
+        let own = HostPort::of(address, port(Role::ControlPlane)).context("the address is malformed")?;
+        let own = self.voter.as_ref().map(|voter| {
+            (voter.id, Voter { region: host.region.clone(), name: host.node.clone(), address: own })
+        });
+        let members: Vec<(u64, Voter)> = own.into_iter().chain(self.others.iter().cloned()).collect();
+        let voters = nearest_first(members.iter().map(|(_, voter)| voter.clone()).collect(), &host.region);
+        let site = Site {
+            region: host.region.clone(),
+            admin: layout::admin(role, address),
+            identity: layout.identity(role),
+            data: layout.data(role),
+            dial_map: DialMap::default(),
+        };
+        let (path, name, listen) = (layout.config(role), host.node.clone(), layout::listen(role, address));
+        let handover = Some(layout.home(role).join("handover.sock"))
+            .filter(|path| daemon::handover::problems_of(path).next().is_none());
+        let header = format!(
+            "The {role} of {host}. To use an optional setting, remove the # before its name.\nCheck it: rhumb check --config {} --role {role}",
+            path.display()
+        );
+        let kept = path.exists();
+        Ok(match role {
+            Role::ControlPlane => {
+                let id = self.voter.as_ref().map_or(0, |voter| voter.id);
+                let (authority, certificate_life_seconds) =
+                    (Some(layout.authority()), CERTIFICATE_LIFE.whole_seconds().unsigned_abs());
+                let new = ControlPlane {
+                    site,
+                    name,
+                    id,
+                    listen,
+                    authority,
+                    certificate_life_seconds,
+                    voters: usable(members, layout),
+                }
+                .file();
+                let file = match kept {
+                    true => control_plane::File {
+                        id,
+                        listen,
+                        voters: new.voters,
+                        data: new.data,
+                        identity: new.identity,
+                        authority: new.authority,
+                        ..configuration::parse(&path, role.as_str())?
+                    },
+                    false => new,
+                };
+                annotated::toml(&header, &file, &generate::control_plane::settings())?
+            }
+            Role::Edge => {
+                let new = Edge {
+                    site,
+                    name,
+                    plain: None,
+                    https: Some(Https { listen, certificate: layout.public() }),
+                    voters,
+                    notice_seconds: edge::config::NOTICE_SECONDS,
+                    drain_seconds: DRAIN_SECONDS,
+                    proxy_v2_from: Vec::new(),
+                    handover,
+                    other_edges: Vec::new(),
+                    redis: None,
+                    usage_export: None,
+                }
+                .file();
+                let file = match kept {
+                    true => edge::File {
+                        control_plane: new.control_plane,
+                        identity: new.identity,
+                        ..configuration::parse(&path, role.as_str())?
+                    },
+                    false => new,
+                };
+                annotated::toml(&header, &file, &generate::edge::settings())?
+            }
+            Role::RegionAgent | Role::Operator => {
+                let new = RegionAgent {
+                    engines: SocketAddr::new(site.admin.ip(), ENGINES_PORT),
+                    site,
+                    zone: self.zone.clone(),
+                    node: name,
+                    ingress: listen,
+                    logs: layout.home(role).join("logs"),
+                    voters,
+                    drain_seconds: DRAIN_SECONDS,
+                    handover,
+                    program: None,
+                    commands: usual_commands(),
+                }
+                .file();
+                let file = match kept {
+                    true => region_agent::File {
+                        control_plane: new.control_plane,
+                        identity: new.identity,
+                        ingress: listen,
+                        zone: new.zone,
+                        ..configuration::parse(&path, role.as_str())?
+                    },
+                    false => new,
+                };
+                annotated::toml(&header, &file, &generate::region_agent::settings())?
+            }
+        })
+    }
+}
+
+/// The members for a voter's file, itself first. A voter that has founded its cluster must list 1, 3 or 5.
+fn usable(mut members: Vec<(u64, Voter)>, layout: &Layout) -> Vec<(u64, Voter)> {
+    // A member that is being replaced has the name of the new one, and maybe its address.
+    let (id, own) = members[0].clone();
+    members.retain(|(other, it)| {
+        *other == id || (it.server_name() != own.server_name() && it.address != own.address)
+    });
+    if !control_plane::is_joining(&layout.data(Role::ControlPlane)) {
+        members.truncate([5, 3, 1].into_iter().find(|odd| *odd <= members.len()).unwrap_or(1));
+    }
+    members
+}
+
+/// Keeps the data of a former voter, which may be the last copy of something.
+fn set_aside(data: &Path) -> anyhow::Result<()> {
+    if data.read_dir().is_ok_and(|mut files| files.next().is_some()) {
+        let aside = data.with_extension(format!("before-{}", moment::now().0));
+        fs::rename(data, &aside).with_context(|| format!("cannot move {} away", data.display()))?;
+        say!(
+            "note: the data of the former voter is now in {}; delete it when the cluster is well",
+            aside.display()
+        );
+    }
+    Ok(())
+}
+
+/// The home of a role may be a disk of its own.
+fn move_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let status = std::process::Command::new("mv").arg("--no-target-directory").args([from, to]).status()?;
+    anyhow::ensure!(status.success(), "mv failed");
+    Ok(())
+}
+
+/// Roles read these, whatever the umask of root is.
+fn open_to_all(dir: &Path) -> std::io::Result<()> {
+    let ours: Vec<&Path> =
+        dir.ancestors().take_while(|dir| !dir.ends_with("lib") && !dir.ends_with("etc")).collect();
+    fs::create_dir_all(dir)?;
+    ours.into_iter().try_for_each(|dir| fs::set_permissions(dir, Permissions::from_mode(0o755)))
+}
+
+fn write_public(path: &Path, text: &str) -> std::io::Result<()> {
+    write_whole(path, text.as_bytes(), Readers::Everybody)?;
+    fs::set_permissions(path, Permissions::from_mode(0o644))
+}
+
+/// An operator's own certificate for clients stays. So does ours while it fits and is young, because a new one may come
+/// from another authority than the one that clients trust.
+fn is_worth_keeping(certificate: &Path, note: &str) -> bool {
+    let Ok(kept) = fs::read_to_string(certificate) else { return false };
+    let age = certificate.metadata().and_then(|file| file.modified()).ok().and_then(|at| at.elapsed().ok());
+    !kept.starts_with(PUBLIC_NOTE) || (kept.starts_with(note) && age.is_some_and(|age| age < PUBLIC_KEPT))
+}
+
+const PUBLIC_KEPT: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Tells this certificate from one that an operator has put there.
+const PUBLIC_NOTE: &str =
+    "From the cluster's own authority. Replace this file and key.pem, and the edge uses the new ones.\n";
+const ENGINES_PORT: u16 = 7500;
+/// Long answers take minutes. An upgrade waits for none of this, since the new process serves meanwhile.
+const DRAIN_SECONDS: u64 = 300;
