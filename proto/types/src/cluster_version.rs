@@ -12,7 +12,7 @@ use std::fmt;
 /// | 2 | 07dd50e | checksums of the state; removals are remembered; members can change; restores are confirmed |
 /// | 3 | 699b696 | `served_as` and `key` of nodes; `aliases`, `engine_priority` and `prompt_cache` of policies |
 /// | 4 | ee5804a | servers under an agent; `keep_responses_seconds` of policies; more names for tenants and policies; prices with six decimal places |
-/// | 5 | COMMIT5 | invitations, levels of operators, approvals, revoked certificates, changes of the authority, the audit log |
+/// | 5 | 6778a75 | invitations, levels of operators, approvals, revoked certificates, changes of the authority, the audit log |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
