@@ -4,15 +4,16 @@
 export PATH := $(HOME)/.cargo/bin:$(PATH)
 
 # `up` and `test` share a development build without the features that only some clusters need. `BUILD=` adds them.
-# Packages and benchmarks use `cargo build --release`.
+# Benchmarks use `cargo build --release`.
 BUILD := --no-default-features
 LEFT_OUT := limits in Redis, the export of usage records, and backups
 # For the first build, on one core.
 CPU_MINUTES := 15
-RHUMB := $(or $(CARGO_TARGET_DIR),target)/debug/rhumb
+TARGET := $(or $(CARGO_TARGET_DIR),target)
+RHUMB := $(TARGET)/debug/rhumb
 
 .DEFAULT_GOAL := help
-.PHONY: help up test clients prepare
+.PHONY: help up test clients packages prepare
 
 help: ## List the targets
 	@sed -n 's/^\([a-z]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST)
@@ -32,6 +33,12 @@ test: prepare ## Run the tests, except those for Redis, the export of usage reco
 
 clients: prepare ## Run SDKs, frameworks and coding agents against sandboxes, in their newest and oldest versions
 	tests/clients/run --oldest
+
+packages: ## Build a Debian package, a tarball, a wheel and a Dockerfile, in target/packages
+	@scripts/prepare python3
+	cargo build --locked --profile dist --package rhumb
+	rm -rf $(TARGET)/packages
+	packaging/build $(TARGET)/dist/rhumb $(TARGET)/packages
 
 prepare: ## Install what the build needs (Debian, Ubuntu)
 	@scripts/prepare
