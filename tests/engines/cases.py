@@ -188,6 +188,15 @@ def a_server_is_added_by_any_form_of_its_url(rig: Rig) -> None:
     peers.eventually("its model is gone", lambda: rig.ask("Qwen-lora").status == 404)
 
 
+def a_drain_waits_for_the_answers_of_a_server(rig: Rig) -> None:
+    (model, [node]), has_begun = rig.model(rig.engine(step=0.03)), threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        answer = pool.submit(rig.ask, model, {"max_tokens": 200}, on_chunk=has_begun.set)
+        assert has_begun.wait(60)
+        rig.run("node", "drain", node, "--wait")
+        assert answer.result(timeout=1).is_done
+
+
 def a_key_reaches_edges_and_nobody_else(rig: Rig) -> None:
     engine, key_file, file = rig.engine(key="sk-canary-1"), rig.folder / "key", rig.folder / "node.toml"
     url = f"http://{engine.address}"
@@ -254,6 +263,7 @@ CASES = [
     what_every_server_says_reaches_the_client,
     servers_with_habits_of_their_own_are_used,
     a_server_is_added_by_any_form_of_its_url,
+    a_drain_waits_for_the_answers_of_a_server,
     a_key_reaches_edges_and_nobody_else,
     the_policy_decides_rank_salt_and_aliases,
     unknown_servers_get_no_fields_and_their_usage_is_estimated,

@@ -34,7 +34,7 @@ class Year:
                 host.until_booted()
             for step in (self.set_up, self.every_day, self.upgrade, self.change_authority, self.hang, self.disk_full,
                          self.clock_wrong, self.certificate_expired, self.disk_lost, self.host_moved, self.host_lost,
-                         self.two_voters_lost, self.lost_certificate, self.take_out):
+                         self.two_voters_lost, self.lost_certificate, self.take_out, self.copied_host):
                 began = time.monotonic()
                 print(f"\n--- {step.__name__.replace('_', ' ')}", flush=True)
                 step()
@@ -228,3 +228,15 @@ class Year:
         self.manual.follow("Take a host out")
         assert "eu1" not in self.laptop.run("rhumb host list; rhumb member list; rhumb get node")
         assert not list(self.eu1.state.glob("*/identity"))
+
+    def copied_host(self) -> None:
+        call("cp", "--archive", self.ap2.state / "edge", self.eu1.state)
+        call("cp", "--archive", *(self.ap2.disk / "etc/rhumb").glob("edge*"), self.eu1.disk / "etc/rhumb")
+        self.eu1.run("sudo systemctl start rhumb-edge")
+
+        def is_reported() -> bool:
+            return "ap-south/ap1 runs more than once" in self.laptop.attempt("rhumb doctor").stdout
+
+        eventually("the copy is found", is_reported)
+        self.eu1.run("sudo rhumb leave --local")
+        eventually("the copy is gone", lambda: not is_reported())
