@@ -36,7 +36,8 @@ fn own_shares(bucket: u64) -> u64 {
 }
 
 fn a_new_tenant_of_a_young_cluster_has_its_burst_at_once(world: &World) {
-    let key = world.tenant("0b9f3c1e-7a52-4d0e-9c11-5f6a2d8e4b77", &["--concurrent-requests", "2"]);
+    // One slot for each region, since a slot that a request has left may still be on its way back.
+    let key = world.tenant("0b9f3c1e-7a52-4d0e-9c11-5f6a2d8e4b77", &["--concurrent-requests", "3"]);
     assert_eq!([0, 1, 2].map(|region| ask(world, region, &key, 1).status), [200; 3]);
     // Three at once, and the next after twenty seconds.
     let key = world.tenant("Acme.com", &["--requests-per-minute", "3", "--regions", "us-east"]);
