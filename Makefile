@@ -38,7 +38,8 @@ packages: ## Build a Debian package, a tarball, a wheel and a Dockerfile, in tar
 	@scripts/prepare python3
 	cargo build --locked --profile dist --package rhumb
 	rm -rf $(TARGET)/packages
-	packaging/build $(TARGET)/dist/rhumb $(TARGET)/packages
+	strip -o $(TARGET)/dist/rhumb-stripped $(TARGET)/dist/rhumb
+	packaging/build $(TARGET)/dist/rhumb-stripped $(TARGET)/packages
 
 prepare: ## Install what the build needs (Debian, Ubuntu)
 	@scripts/prepare
