@@ -120,7 +120,7 @@ impl Setup {
             (Role::Edge, _, Some((certificate, key))) => {
                 let paths = identity::files::Paths::in_dir(&layout.public());
                 let note = format!("{PUBLIC_NOTE}For {} in {}.\n", self.address, identity.name().cluster);
-                if !is_worth_keeping(&paths.certificate, &note) {
+                if !is_worth_keeping(&paths.certificate, &note, &layout.clients_authority()) {
                     open_to_all(&layout.public())?;
                     write_public(&paths.certificate, &format!("{note}{certificate}"))?;
                     write_whole(&paths.key, key.as_bytes(), Readers::Owner)?;
@@ -298,11 +298,12 @@ fn write_public(path: &Path, text: &str) -> std::io::Result<()> {
 }
 
 /// An operator's own certificate for clients stays. So does ours while it fits and is young, because a new one may come
-/// from another authority than the one that clients trust.
-fn is_worth_keeping(certificate: &Path, note: &str) -> bool {
+/// from another authority than the one that clients trust. Without the file of its `authority`, it is of no use.
+fn is_worth_keeping(certificate: &Path, note: &str, authority: &Path) -> bool {
     let Ok(kept) = fs::read_to_string(certificate) else { return false };
     let age = certificate.metadata().and_then(|file| file.modified()).ok().and_then(|at| at.elapsed().ok());
-    !kept.starts_with(PUBLIC_NOTE) || (kept.starts_with(note) && age.is_some_and(|age| age < PUBLIC_KEPT))
+    let fits = kept.starts_with(note) && authority.exists();
+    !kept.starts_with(PUBLIC_NOTE) || (fits && age.is_some_and(|age| age < PUBLIC_KEPT))
 }
 
 const PUBLIC_KEPT: Duration = Duration::from_secs(365 * 24 * 3600);

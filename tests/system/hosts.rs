@@ -71,6 +71,12 @@ fn a_join_names_what_is_wrong_and_can_be_run_again() {
     assert_succeeds(rhumb(&["leave", "--yes", "--root", hosts.root(4).to_str().unwrap()]));
     assert_eq!(text(&assert_succeeds(hosts.command("ada", "get node"))).matches("[[node]]").count(), 2);
 
+    for name in ["--name h3", "--name again"] {
+        assert_succeeds(hosts.join(3, &token("--roles edge"), name));
+        assert!(hosts.root(3).join("etc/rhumb/ca.pem").exists(), "clients need it after each join");
+        assert_succeeds(rhumb(&["leave", "--yes", "--root", hosts.root(3).to_str().unwrap()]));
+    }
+
     a_configuration_is_read_as_editors_save_it_and_checked_against_its_host(&hosts);
     a_revoked_edge_is_shut_out_while_it_runs(&mut hosts);
 }
