@@ -5,6 +5,7 @@ use client::VoterAddress;
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::str::FromStr;
+use types::access::join::Member;
 use types::{BadName, HostPort, NodeName, RegionName};
 
 /// A voter and its address.
@@ -36,6 +37,12 @@ pub enum BadVoter {
     Address(String),
     #[error("{0} is not an address to connect to; give the one at which other hosts reach this voter")]
     Undialled(HostPort),
+}
+
+impl From<Member> for Voter {
+    fn from(Member { name, address, .. }: Member) -> Self {
+        Self { region: name.region, name: name.node, address }
+    }
 }
 
 impl Voter {

@@ -253,11 +253,6 @@ impl Setup {
 
 /// The members for a voter's file, itself first. A voter that has founded its cluster must list 1, 3 or 5.
 fn usable(mut members: Vec<(u64, Voter)>, layout: &Layout) -> Vec<(u64, Voter)> {
-    // A member that is being replaced has the name of the new one, and maybe its address.
-    let (id, own) = members[0].clone();
-    members.retain(|(other, it)| {
-        *other == id || (it.server_name() != own.server_name() && it.address != own.address)
-    });
     if !control_plane::is_joining(&layout.data(Role::ControlPlane)) {
         members.truncate([5, 3, 1].into_iter().find(|odd| *odd <= members.len()).unwrap_or(1));
     }

@@ -5,7 +5,6 @@ use super::layout::{self, Layout};
 use super::{step, units};
 use crate::failure::Problems;
 use crate::files::{Readers, write_whole};
-use crate::generate::voter::Voter;
 use crate::token::{self, Certificates, TokenOptions, random_secret};
 use anyhow::{Context, bail};
 use clap::Args;
@@ -16,7 +15,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
-use types::access::join::{Applicant, Credentials, DIALLED};
+use types::access::join::{Applicant, Credentials, DIALLED, Member, port};
 use types::access::{Grant, Secret, Token};
 use types::{HostPort, NodeKey, NodeName};
 
@@ -84,7 +83,7 @@ impl Join {
         step("cluster", format!("{}: {} has the authority that the token names", offer.cluster, self.voter));
         let setup = joiner.apply(offer).await?;
         let (roles, ports) = (setup.roles(), setup.roles().into_iter().filter(|role| DIALLED.contains(role)));
-        let ports: Vec<String> = ports.map(|role| types::access::join::port(role).to_string()).collect();
+        let ports: Vec<String> = ports.map(|role| port(role).to_string()).collect();
         if !ports.is_empty() {
             step(
                 "reached",
@@ -170,12 +169,11 @@ impl Joiner<'_> {
             token::redeem(self.voter, &self.token, credentials, names, Some(applicant)).await?;
         // The roles need the ports.
         answering.shutdown().await;
-        let other = |it: types::access::join::Member| {
-            (it.id, Voter { region: it.name.region, name: it.name.node, address: it.address })
-        };
-        // A voter that this one replaces is a member until this one has caught up.
-        let is_other = |it: &types::access::join::Member| welcome.voter.is_none() || it.name != host;
-        let others = welcome.members.into_iter().filter(is_other).map(other).collect();
+        // A voter that this one replaces is a member until this one has caught up, with its name and maybe its address.
+        let own = HostPort::of(&address, port(Role::ControlPlane));
+        let is_other =
+            |it: &Member| welcome.voter.is_none() || (it.name != host && Some(&it.address) != own.as_ref());
+        let others = welcome.members.into_iter().filter(is_other).map(|it| (it.id, it.into())).collect();
         Ok(Setup {
             host,
             zone,

@@ -76,10 +76,7 @@ pub async fn redeem(
     saved_in.map(|path| context::for_saving(path, Some(&offer.cluster))).transpose()?;
     let names = vec![Name::invited(&offer.cluster, name)];
     let Certificates { mut identities, welcome } = token::redeem(voter, &token, proof, names, None).await?;
-    let voters = welcome
-        .members
-        .into_iter()
-        .map(|it| Voter { region: it.name.region, name: it.name.node, address: it.address }.listed());
+    let voters = welcome.members.into_iter().map(|it| Voter::from(it).listed());
     Ok(Credentials {
         identity: identities.swap_remove(0),
         authority: welcome.authority,
