@@ -21,7 +21,7 @@ use types::access::{Holder, Order, Record};
 
 #[derive(Debug, Subcommand)]
 pub enum Certificate {
-    /// Revoke a lost certificate, with all its renewals; open connections end at once
+    /// Revoke a lost certificate, with all its renewals; open connections end within a second
     Revoke {
         /// ROLE/REGION/HOST or operator/NAME
         holder: Holder,

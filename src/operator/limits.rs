@@ -103,7 +103,7 @@ pub fn shown(limits: &Limits) -> String {
 
 fn whole(text: &str) -> Result<u64, &'static str> {
     let is_digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    // The API carries signed numbers, and its error would name another number than the one that was typed.
+    // Refusals of voters hold signed numbers, and would name another number than the one that was typed.
     let fits = text.parse().ok().filter(|number| i64::try_from(*number).is_ok());
     fits.ok_or(if is_digits { "too large" } else { WHOLE })
 }
