@@ -141,6 +141,7 @@ fn operators_do_what_their_level_and_a_second_operator_allow() {
     hosts.json("ada", "approval require tenant");
     assert_succeeds(hosts.command("olga", "key create --tenant acme"));
     let (mut waiting, id) = hosts.until_it_waits("olga", "tenant create globex");
+    assert_eq!(hosts.until_it_waits("olga", "tenant create globex").1, id, "asking again approves nothing");
     assert_fails(hosts.command("olga", &format!("approval give {id} --yes")), "your own request");
     assert_fails(hosts.command("vic", &format!("approval give {id} --yes")), "needs level operator");
     assert_fails(hosts.command("vic", "tenant show globex"), "not found");
