@@ -13,7 +13,7 @@ use crate::response::keep_alive::KeepAlive;
 use crate::response::progress::Delivered;
 use crate::response::relay::cut_off;
 use bytes::Bytes;
-use openai::pass_through::usage::{TokensUsed, UsageSearch};
+use openai::reply::{Billed, UsageSearch};
 use routing::Outcome;
 use std::pin::pin;
 use std::time::Duration;
@@ -85,8 +85,8 @@ pub(crate) async fn relay_pass_through(
 }
 
 fn delivered(usage: &UsageSearch) -> Delivered {
-    let TokensUsed { prompt, answer } = usage.found().unwrap_or_default();
-    Delivered { prompt_tokens: prompt, completion_tokens: answer, ..Delivered::default() }
+    let Billed { prompt, completion, .. } = usage.meter.billed();
+    Delivered { prompt_tokens: prompt, completion_tokens: completion, ..Delivered::default() }
 }
 
 fn is(content_type: &str, kind: &str) -> bool {

@@ -33,6 +33,8 @@ pub enum BrokenAnswer {
     BadChunk,
     #[error("the stream ended without a finish reason")]
     Unfinished,
+    #[error("the server ended its response with the finish reason {0:?}, so it may be incomplete")]
+    UnknownEnd(String),
     #[error("the answer is longer than {TEXT_BYTES_MAX} bytes, or its logprobs than {LOGPROBS_BYTES_MAX}")]
     TooLong,
 }

@@ -2,8 +2,6 @@
 //!
 //! The SDKs choose the exception by HTTP status. `message` is for people, `code` for programs.
 
-mod engine;
-
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 

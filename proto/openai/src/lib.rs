@@ -6,6 +6,7 @@
 //! | [`request`] | all fields that the engine reads |
 //! | [`chunk`], [`logprobs`] | streamed answers |
 //! | [`answer`] | whole answers, assembled from chunks |
+//! | [`reply`] | what servers send: whether it is complete, whose fault an error is, and its usage |
 //! | [`responses`], [`messages`] | the Responses API and Anthropic's Messages API |
 //! | [`translate`] | what both need to become chats, and to be answered by them |
 //! | [`pass_through`], [`multipart`] | pass-through endpoints, and the forms that some of them use |
@@ -21,6 +22,7 @@ pub mod messages;
 pub mod models;
 pub mod multipart;
 pub mod pass_through;
+pub mod reply;
 pub mod request;
 pub mod responses;
 pub mod sse;

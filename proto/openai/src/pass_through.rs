@@ -1,6 +1,4 @@
-//! Pass-through endpoints. The edge reads only the model's name from the request and the [`usage`] from the answer.
-
-pub mod usage;
+//! Pass-through endpoints. The edge reads only the model's name from the request and the usage from the answer.
 
 use crate::error::{BadRequest, parse};
 use crate::multipart;

@@ -29,7 +29,7 @@ pub fn write_comment(out: &mut Vec<u8>, text: &dyn Display) {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Event<'a> {
     pub id: Option<&'a [u8]>,
-    /// The last `data` line. Engines send exactly one.
+    /// Consecutive `data` lines are joined with spaces, which mean nothing in JSON.
     pub data: Option<&'a [u8]>,
     pub comment: Option<&'a [u8]>,
 }
@@ -46,6 +46,7 @@ pub struct Framer {
     begin: usize,
     /// The next event has no end before this position.
     scanned: usize,
+    has_several_lines: bool,
 }
 
 impl Framer {
@@ -79,12 +80,30 @@ impl Framer {
                 }
                 _ => {
                     line_end += 1;
+                    self.has_several_lines = true;
                     continue;
                 }
             };
             let begin = std::mem::replace(&mut self.begin, end);
             self.scanned = end;
+            if std::mem::take(&mut self.has_several_lines) {
+                join_data(&mut self.held[begin..line_end]);
+            }
             return Some(parse(&self.held[begin..line_end]));
+        }
+    }
+}
+
+/// Overwrites the line break and the `data:` between two lines of data.
+fn join_data(lines: &mut [u8]) {
+    let (mut line, mut is_data) = (0, lines.starts_with(DATA));
+    while let Some(length) = memchr::memchr(b'\n', &lines[line..]) {
+        let end = line + length;
+        line = end + 1;
+        let was_data = std::mem::replace(&mut is_data, lines[line..].starts_with(DATA));
+        if was_data && is_data {
+            let end = if lines[..end].ends_with(b"\r") { end - 1 } else { end };
+            lines[end..line + DATA.len()].fill(b' ');
         }
     }
 }
@@ -108,6 +127,7 @@ fn parse(mut lines: &[u8]) -> Event<'_> {
     event
 }
 
+const DATA: &[u8] = b"data:";
 /// The event of one token has about 300 bytes, but models that draw send each picture in one, as Base64.
 const EVENT_BYTES_MAX: usize = 32 << 20;
 /// How much one read may add before events are taken out.
@@ -134,9 +154,11 @@ mod tests {
     fn any_cut_gives_the_same_events() {
         for line_end in ["\n", "\r\n"] {
             let stream =
-                "id: 1:2:ab\ndata: {\"a\":1}\n\n: rhumb-load x\n\ndata:[DONE]\n\n".replace('\n', line_end);
+                "id: 1:2:ab\ndata: {\"a\":1}\n\n: rhumb-load x\n\ndata:[DONE]\n\ndata: [1,\ndata:2]\n\n"
+                    .replace('\n', line_end);
             let whole = events(&[stream.as_bytes()]);
-            assert_eq!(whole.len(), 3);
+            assert_eq!(whole.len(), 4);
+            assert_eq!(whole[3].1.as_ref().unwrap().replace(' ', ""), "[1,2]");
             assert_eq!(whole[0], (Some("1:2:ab".into()), Some("{\"a\":1}".into()), None));
             assert_eq!(whole[1].2.as_deref(), Some("rhumb-load x"));
             assert_eq!(whole[2].1.as_deref(), Some("[DONE]"));

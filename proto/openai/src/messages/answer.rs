@@ -5,6 +5,7 @@
 
 use super::error;
 use crate::error::ErrorObject;
+use crate::reply::Finish;
 use crate::translate::lists::on_one_line;
 use crate::translate::reader::{End, Piece};
 use crate::translate::{Writer, to_json, write_event};
@@ -158,9 +159,9 @@ impl MessageWriter {
 
     fn stop(&self) -> Stop<'_> {
         let Some(end) = &self.end else { return Stop::default() };
-        let reason = match end.finish_reason.as_str() {
-            "length" => "max_tokens",
-            "content_filter" => "refusal",
+        let reason = match end.finish {
+            Finish::Length => "max_tokens",
+            Finish::ContentFilter => "refusal",
             _ if self.has_refused => "refusal",
             // Engines say `stop` after a call that the client has demanded.
             _ if !self.calls.is_empty() => "tool_use",

@@ -79,11 +79,13 @@ fn the_reason_for_the_end_is_translated() {
         (json!({ "finish_reason": "stop", "stop_reason": 7 }), r#""end_turn","stop_sequence":null"#),
         (json!({ "finish_reason": "stop", "stop_reason": "." }), r#""stop_sequence","stop_sequence":".""#),
         (json!({ "finish_reason": "length" }), r#""max_tokens""#),
+        (json!({ "finish_reason": "model_length" }), r#""max_tokens""#),
+        (json!({ "finish_reason": "eos_token" }), r#""end_turn""#),
         (json!({ "finish_reason": "stop", "delta": { "refusal": "No." } }), r#""refusal""#),
     ] {
         assert!(events(json!({}), &[choice]).contains(&format!(r#""stop_reason":{stop}"#)), "{stop}");
     }
-    let unfinished = events(json!({}), &[json!({ "delta": { "content": "a" } })]);
+    let unfinished = events(json!({}), &[json!({ "delta": { "content": "a" }, "finish_reason": "tired" })]);
     assert!(unfinished.contains("event: error") && !unfinished.contains("message_stop"), "{unfinished}");
 }
 

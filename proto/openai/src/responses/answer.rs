@@ -8,6 +8,7 @@ use super::request::Echo;
 use super::tools::{ClientTool, Offered, custom_input};
 use super::wire::{Body, Call, Detail, Event, Failed, Fields, Incomplete, Item, Part, Response, Status};
 use crate::error::ErrorObject;
+use crate::reply::Finish;
 use crate::translate::reader::{End, Piece};
 use crate::translate::{Writer, to_json, write_event};
 use std::mem::discriminant;
@@ -82,8 +83,8 @@ impl Writer for ResponseWriter {
     }
 
     fn finish(&mut self, end: End, out: &mut Vec<u8>) {
-        let (status, kind) = match end.finish_reason.as_str() {
-            "length" | "content_filter" => (Status::Incomplete, "response.incomplete"),
+        let (status, kind) = match end.finish {
+            Finish::Length | Finish::ContentFilter => (Status::Incomplete, "response.incomplete"),
             _ => (Status::Completed, "response.completed"),
         };
         if self.items.is_empty() {
@@ -266,7 +267,7 @@ impl ResponseWriter {
         let (created_at, model) =
             self.head.as_ref().expect("an answer begins before anything else is written");
         let reason =
-            if self.end.finish_reason == "content_filter" { "content_filter" } else { "max_output_tokens" };
+            if self.end.finish == Finish::ContentFilter { "content_filter" } else { "max_output_tokens" };
         Response {
             id: format!("{RESPONSE}{}", self.id),
             object: "response",

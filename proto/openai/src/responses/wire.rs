@@ -2,7 +2,7 @@
 
 use super::request::Echo;
 use crate::error::ErrorObject;
-use crate::translate::reader::Usage;
+use crate::reply::Billed;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
@@ -111,8 +111,8 @@ struct OutputDetails {
     reasoning_tokens: u64,
 }
 
-impl From<Usage> for ResponseUsage {
-    fn from(usage: Usage) -> Self {
+impl From<Billed> for ResponseUsage {
+    fn from(usage: Billed) -> Self {
         Self {
             input_tokens: usage.prompt,
             input_tokens_details: InputDetails { cached_tokens: usage.cached, cache_write_tokens: 0 },

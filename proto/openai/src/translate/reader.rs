@@ -1,10 +1,10 @@
 //! Takes the answer to a chat apart into pieces that are the same from every server.
 
 use crate::answer::{BrokenAnswer, TEXT_BYTES_MAX};
+use crate::reply::chunk::{self, Call, Chunk, Turn, text};
+use crate::reply::{Billed, Finish};
 use serde::Deserialize;
-use serde_json::Value;
 use serde_json::value::RawValue;
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// No text is empty.
@@ -35,20 +35,12 @@ pub(crate) enum Piece<'a> {
 
 #[derive(Default)]
 pub(crate) struct End {
-    pub(crate) finish_reason: String,
+    pub(crate) finish: Finish,
     /// The stop string that ended the answer, if the engine names it.
     pub(crate) stop: Option<String>,
-    pub(crate) usage: Option<Usage>,
+    pub(crate) usage: Option<Billed>,
     /// The extra field that the edge adds to the stream.
     pub(crate) rhumb: Option<Box<RawValue>>,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Usage {
-    pub(crate) prompt: u64,
-    pub(crate) cached: u64,
-    pub(crate) completion: u64,
-    pub(crate) reasoning: u64,
 }
 
 pub(super) struct Reader {
@@ -61,6 +53,7 @@ pub(super) struct Reader {
     call_count: usize,
     /// Of all pieces, which writers keep.
     bytes: usize,
+    finish_reason: Option<String>,
     end: End,
 }
 
@@ -69,7 +62,16 @@ type Sink<'s> = &'s mut dyn FnMut(Piece<'_>);
 impl Reader {
     pub(super) fn new(id: &str) -> Self {
         let (id, calls, end) = (id.to_owned(), BTreeMap::new(), End::default());
-        Self { id, prompt_tokens: 0, has_begun: false, calls, call_count: 0, bytes: 0, end }
+        Self {
+            id,
+            prompt_tokens: 0,
+            has_begun: false,
+            calls,
+            call_count: 0,
+            bytes: 0,
+            finish_reason: None,
+            end,
+        }
     }
 
     pub(super) fn chunk(&mut self, data: &[u8], sink: Sink<'_>) -> Result<(), BrokenAnswer> {
@@ -77,72 +79,74 @@ impl Reader {
     }
 
     pub(super) fn whole(&mut self, data: &[u8], sink: Sink<'_>) -> Result<(), BrokenAnswer> {
-        self.read(data, true, sink)?;
-        // Some servers give no reason when the answer is complete.
-        if self.bytes > 0 && self.end.finish_reason.is_empty() {
-            "stop".clone_into(&mut self.end.finish_reason);
-        }
-        Ok(())
+        self.read(data, true, sink)
     }
 
+    /// The edge ends only complete responses, so one with content needs no finish reason.
     pub(super) fn end(&mut self) -> Result<End, BrokenAnswer> {
-        Some(std::mem::take(&mut self.end))
-            .filter(|end| !end.finish_reason.is_empty())
-            .ok_or(BrokenAnswer::Unfinished)
+        let finish = match self.finish_reason.take() {
+            None if self.bytes == 0 => return Err(BrokenAnswer::Unfinished),
+            None => Finish::Stop,
+            Some(reason) => match Finish::of(&reason) {
+                None | Some(Finish::GaveUp(_)) => {
+                    return Err(BrokenAnswer::UnknownEnd(reason.chars().take(REASON_SHOWN_MAX).collect()));
+                }
+                Some(finish) => finish,
+            },
+        };
+        Ok(End { finish, ..std::mem::take(&mut self.end) })
     }
 
     fn read(&mut self, data: &[u8], is_whole: bool, sink: Sink<'_>) -> Result<(), BrokenAnswer> {
-        let chunk: Chunk<'_> = serde_json::from_slice(data).map_err(|_| BrokenAnswer::BadChunk)?;
-        self.end.usage = Usage::of(&chunk.usage).or(self.end.usage);
+        let json = chunk::as_text(data);
+        let chunk = Chunk::parse(&json).map_err(|_| BrokenAnswer::BadChunk)?;
+        self.end.usage = chunk.usage().map(|(usage, _)| usage.read()).or(self.end.usage);
         self.end.rhumb = chunk.rhumb.map(ToOwned::to_owned).or(self.end.rhumb.take());
         // The chat was requested with a single choice. The first chunk of some servers has none.
-        for choice in chunk.choices.into_iter().flatten().filter(|choice| choice.index == 0) {
+        for choice in chunk.choices().iter().filter(|choice| choice.index() == 0) {
             if !std::mem::replace(&mut self.has_begun, true) {
                 sink(Piece::Begin {
-                    created: chunk.created,
-                    model: &chunk.model,
+                    created: chunk.created.number().unwrap_or(0),
+                    model: &chunk.model.and_then(text).unwrap_or_default(),
                     prompt_tokens: self.prompt_tokens,
                 });
             }
-            let logprobs = choice.logprobs.and_then(|logprobs| logprobs.content).unwrap_or_default();
-            if let Some(delta) = if is_whole { choice.message.or(choice.delta) } else { choice.delta } {
-                self.delta(delta, &logprobs, sink)?;
+            let logprobs = choice.logprobs.and_then(|json| serde_json::from_str(json.get()).ok());
+            let logprobs = logprobs.and_then(|logprobs: Logprobs<'_>| logprobs.content).unwrap_or_default();
+            if let Some(turn) = choice.turn(is_whole) {
+                self.turn(turn, &logprobs, sink)?;
             }
-            if self.end.finish_reason.is_empty() {
-                self.end.finish_reason = choice.finish_reason.unwrap_or_default().into_owned();
-                self.end.stop = choice.stop_reason.as_str().map(str::to_owned);
+            // The last reason counts, as it does for OpenAI's SDKs.
+            if let Some(reason) = choice.finish_reason() {
+                self.finish_reason = Some(reason.into_owned());
+                self.end.stop = choice.stop().map(Into::into).or(self.end.stop.take());
             }
         }
         Ok(())
     }
 
-    fn delta(
-        &mut self,
-        delta: Delta<'_>,
-        logprobs: &[&RawValue],
-        sink: Sink<'_>,
-    ) -> Result<(), BrokenAnswer> {
-        // Some servers send the same thoughts under both names.
-        let thoughts = [&delta.reasoning, &delta.reasoning_content].into_iter().filter_map(Value::as_str);
-        if let Some(text) = thoughts.into_iter().find(|text| !text.is_empty()) {
+    fn turn(&mut self, turn: &Turn<'_>, logprobs: &[&RawValue], sink: Sink<'_>) -> Result<(), BrokenAnswer> {
+        if let Some(text) = turn.reasoning.and_then(text) {
             self.count(text.len())?;
-            sink(Piece::Reasoning(text));
+            sink(Piece::Reasoning(&text));
         }
-        if let Some(text) = delta.content.filter(|text| !text.is_empty()) {
+        if let Some(content) = turn.content {
+            let text = text(content).ok_or(BrokenAnswer::BadChunk)?;
             self.count(text.len() + logprobs.iter().map(|one| one.get().len()).sum::<usize>())?;
             sink(Piece::Text { text: &text, logprobs });
         }
-        if let Some(text) = delta.refusal.filter(|text| !text.is_empty()) {
+        if let Some(text) = turn.refusal.and_then(text) {
             self.count(text.len())?;
             sink(Piece::Refusal(&text));
         }
         // The place in the list is the only number that calls of a whole answer have.
-        (0..).zip(delta.tool_calls.into_iter().flatten()).try_for_each(|(at, call)| self.call(at, call, sink))
+        (0..).zip(&turn.tool_calls).try_for_each(|(at, call)| self.call(at, call, sink))
     }
 
-    fn call(&mut self, at: u64, call: Call<'_>, sink: Sink<'_>) -> Result<(), BrokenAnswer> {
-        let Function { name, arguments } = call.function.unwrap_or_default();
-        let [id, name, arguments] = [call.id, name, arguments].map(Option::unwrap_or_default);
+    fn call(&mut self, at: u64, call: &Call<'_>, sink: Sink<'_>) -> Result<(), BrokenAnswer> {
+        let [id, name] = [call.id, call.function.name].map(|json| json.and_then(text).unwrap_or_default());
+        let arguments = call.function.arguments.map(|json| text(json).unwrap_or(json.get().into()));
+        let arguments = arguments.unwrap_or_default();
         let index = call.index.unwrap_or(at);
         // Some servers give all calls the same index, or none. Another id with a name is another call.
         let known =
@@ -172,77 +176,6 @@ impl Reader {
     }
 }
 
-impl Usage {
-    /// A number that is missing or odd counts as 0: it must not cost the client its answer.
-    fn of(usage: &Value) -> Option<Self> {
-        let count = |value: &Value| value.as_f64().map_or(0, |count| count as u64);
-        usage.is_object().then(|| Self {
-            prompt: count(&usage["prompt_tokens"]),
-            cached: count(&usage["prompt_tokens_details"]["cached_tokens"]),
-            completion: count(&usage["completion_tokens"]),
-            reasoning: count(&usage["completion_tokens_details"]["reasoning_tokens"]),
-        })
-    }
-}
-
-/// A chunk of a chat, or a whole answer. Some servers leave out many fields.
-#[derive(Deserialize)]
-struct Chunk<'a> {
-    #[serde(default)]
-    created: u64,
-    #[serde(default, borrow)]
-    model: Cow<'a, str>,
-    #[serde(borrow)]
-    choices: Option<Vec<Choice<'a>>>,
-    #[serde(default)]
-    usage: Value,
-    #[serde(borrow)]
-    rhumb: Option<&'a RawValue>,
-}
-
-#[derive(Deserialize)]
-struct Choice<'a> {
-    #[serde(default)]
-    index: u64,
-    #[serde(borrow)]
-    delta: Option<Delta<'a>>,
-    /// In whole answers. Some servers also send it in chunks, with the whole text so far.
-    #[serde(borrow)]
-    message: Option<Delta<'a>>,
-    #[serde(borrow)]
-    logprobs: Option<Logprobs<'a>>,
-    finish_reason: Option<Cow<'a, str>>,
-    /// A string or the id of a token, from vLLM and SGLang.
-    #[serde(default, alias = "matched_stop")]
-    stop_reason: Value,
-}
-
-#[derive(Deserialize)]
-struct Delta<'a> {
-    content: Option<Cow<'a, str>>,
-    refusal: Option<Cow<'a, str>>,
-    #[serde(default)]
-    reasoning: Value,
-    #[serde(default)]
-    reasoning_content: Value,
-    #[serde(borrow)]
-    tool_calls: Option<Vec<Call<'a>>>,
-}
-
-#[derive(Deserialize)]
-struct Call<'a> {
-    index: Option<u64>,
-    id: Option<Cow<'a, str>>,
-    #[serde(borrow)]
-    function: Option<Function<'a>>,
-}
-
-#[derive(Deserialize, Default)]
-struct Function<'a> {
-    name: Option<Cow<'a, str>>,
-    arguments: Option<Cow<'a, str>>,
-}
-
 #[derive(Deserialize)]
 struct Logprobs<'a> {
     #[serde(borrow)]
@@ -251,3 +184,4 @@ struct Logprobs<'a> {
 
 /// The size of a call besides its texts, so that calls without text are limited too.
 const CALL_BYTES: usize = 256;
+const REASON_SHOWN_MAX: usize = 64;

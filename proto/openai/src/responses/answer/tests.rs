@@ -131,8 +131,8 @@ fn interrupted_stream_ends_with_failed_and_error_events() {
 
     assert_eq!(kinds(&events(answering(""), &[cut.to_owned()])), ["error"]);
     // Invalid data must not look like a complete answer.
-    for broken in ["{", "[DONE]", r#"{"error":7}"#] {
-        let written = events(answering(""), &[begun.clone(), broken.to_owned()]);
+    for broken in ["{", &chunk(r#"{"finish_reason":"tired"}"#), r#"{"error":7}"#] {
+        let written = events(answering(""), &[begun.clone(), broken.to_owned(), "[DONE]".to_owned()]);
         assert_eq!(kinds(&written)[5..], ["response.failed", "error"], "{broken}: {written}");
     }
 }

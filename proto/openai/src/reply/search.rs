@@ -1,6 +1,6 @@
 //! Finds the token usage in an answer while it is forwarded.
 
-use serde::Deserialize;
+use super::Meter;
 
 /// Searches for `usage` in an answer that arrives in parts. The answer is not kept, since embeddings can have
 /// megabytes.
@@ -20,17 +20,14 @@ pub struct UsageSearch {
     is_usage: bool,
     /// The part of the `usage` object that has arrived.
     object: Vec<u8>,
-    found: Option<TokensUsed>,
-}
-
-/// Token counts as reported by the server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct TokensUsed {
-    pub prompt: u64,
-    pub answer: u64,
+    pub meter: Meter,
 }
 
 impl UsageSearch {
+    pub fn new(meter: Meter) -> Self {
+        Self { meter, ..Self::default() }
+    }
+
     pub fn read(&mut self, part: &[u8]) {
         let mut rest = part;
         while let Some((&byte, after)) = rest.split_first() {
@@ -45,11 +42,6 @@ impl UsageSearch {
             self.step(byte);
             rest = after;
         }
-    }
-
-    /// `None` if there is no usage, or no valid numbers in it.
-    pub fn found(&self) -> Option<TokensUsed> {
-        self.found
     }
 
     fn step(&mut self, byte: u8) {
@@ -78,8 +70,11 @@ impl UsageSearch {
             }
             (None, b'}' | b']') => {
                 self.depth = self.depth.saturating_sub(1);
-                if self.depth == 1 && !self.object.is_empty() {
-                    self.found = tokens(&std::mem::take(&mut self.object)).or(self.found);
+                if self.depth == 1
+                    && !self.object.is_empty()
+                    && let Ok(usage) = serde_json::from_slice(&std::mem::take(&mut self.object))
+                {
+                    self.meter.report((&usage, true), false);
                 }
             }
             _ => {}
@@ -91,23 +86,6 @@ impl UsageSearch {
             self.name.push(byte);
         }
     }
-}
-
-/// Chats, embeddings and reranks use `prompt_tokens`, images and speech `input_tokens`. Some servers send only the sum.
-fn tokens(object: &[u8]) -> Option<TokensUsed> {
-    #[derive(Deserialize)]
-    struct Usage {
-        prompt_tokens: Option<u64>,
-        input_tokens: Option<u64>,
-        completion_tokens: Option<u64>,
-        output_tokens: Option<u64>,
-        total_tokens: Option<u64>,
-    }
-    let usage: Usage = serde_json::from_slice(object).ok()?;
-    let answer = usage.completion_tokens.or(usage.output_tokens).unwrap_or(0);
-    let prompt = usage.prompt_tokens.or(usage.input_tokens);
-    let prompt = prompt.or_else(|| usage.total_tokens?.checked_sub(answer))?;
-    Some(TokensUsed { prompt, answer })
 }
 
 const USAGE: &[u8] = b"usage";
@@ -122,7 +100,8 @@ mod tests {
     fn search(parts: &[&[u8]]) -> Option<(u64, u64)> {
         let mut search = UsageSearch::default();
         parts.iter().for_each(|part| search.read(part));
-        search.found().map(|used| (used.prompt, used.answer))
+        let billed = search.meter.billed();
+        (!search.meter.is_prompt_estimated()).then_some((billed.prompt, billed.completion))
     }
 
     #[test]
@@ -173,7 +152,7 @@ mod tests {
         /// Finds what a JSON parser would, wherever the answer is cut and whatever strings are in it.
         #[test]
         fn result_matches_a_json_parser(
-            text in ".{0,40}", key in "(usage|u|usages)", tokens in any::<u32>(), cut in any::<prop::sample::Index>()
+            text in ".{0,40}", key in "(usage|u|usages)", tokens in 1..1_000_000_u32, cut in any::<prop::sample::Index>()
         ) {
             let answer = serde_json::json!({ "a": [text, { "usage": { "total_tokens": 1 } }], key: { "total_tokens": tokens } });
             let expected = answer.get("usage").map(|_| (u64::from(tokens), 0));

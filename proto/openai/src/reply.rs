@@ -1,0 +1,156 @@
+//! Reads what servers send: chunks, whole responses, errors and usage. No other module does, so chats, translations and
+//! the ledger agree.
+//!
+//! It accepts what OpenAI's SDKs accept, which is nearly any object. A [`Reader`] decides once how a response has ended:
+//!
+//! | Result | When |
+//! |---|---|
+//! | complete | each choice has a [`Finish`] and the body ends properly, or `[DONE]` follows some content |
+//! | given up | an error that is the server's, a finish reason such as `abort`, or an early end |
+//! | the request's fault | an error whose [`Cause`] says so |
+
+pub(crate) mod chunk;
+mod error;
+mod finish;
+pub(crate) mod lenient;
+mod pattern;
+mod search;
+mod usage;
+
+pub use error::{Cause, ServerError};
+pub use finish::Finish;
+pub use search::UsageSearch;
+pub use usage::{Billed, Meter};
+
+use chunk::{Choice, Chunk};
+use pattern::Pattern;
+
+/// Reads one response of a server.
+#[derive(Debug)]
+pub struct Reader {
+    expected: Expected,
+    pub meter: Meter,
+    /// A bit for each choice, by its index.
+    begun: u128,
+    finished: u128,
+    has_content: bool,
+    has_call: bool,
+    pattern: Pattern,
+}
+
+/// What a complete response must have.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Expected {
+    pub choices: u64,
+    /// The server always names a finish reason, so `[DONE]` without one means that it gave up.
+    pub reason: bool,
+    /// The client demands a tool call, and the server does not enforce that.
+    pub call: bool,
+}
+
+/// What a chunk has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Read {
+    /// A chunk that only opens the response has none, and does not show that the engine is generating.
+    pub has_content: bool,
+    pub has_choices: bool,
+    pub has_usage: bool,
+    /// It has a finish reason.
+    pub finishes: bool,
+}
+
+/// Why a response is not complete. The text never quotes the server, which may quote the prompt.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Incomplete {
+    #[error(transparent)]
+    Error(#[from] Box<ServerError>),
+    #[error("the answer does not have the format of the OpenAI API")]
+    Malformed,
+    #[error("the stream ended without a finish reason")]
+    Unfinished,
+}
+
+impl Reader {
+    pub fn new(expected: Expected, meter: Meter) -> Self {
+        let pattern = Pattern::default();
+        Self { expected, meter, begun: 0, finished: 0, has_content: false, has_call: false, pattern }
+    }
+
+    /// Reads the data of one event other than `[DONE]`.
+    pub fn chunk(&mut self, data: &[u8]) -> Result<Read, Incomplete> {
+        if let Some(bytes) = self.pattern.text_bytes(data) {
+            self.meter.piece(bytes);
+            return Ok(Read { has_content: true, has_choices: true, ..Read::default() });
+        }
+        let json = chunk::as_text(data);
+        let chunk = Chunk::parse(&json)?;
+        let read = self.read(&chunk, false)?;
+        if let ([choice], false) = (chunk.choices(), read.has_usage || read.finishes)
+            && let Some(text) = choice.only_text()
+        {
+            self.pattern.learn(&json, text);
+        }
+        Ok(read)
+    }
+
+    /// Reads a response that is not streamed. Its form shows that it is complete, so it needs no finish reason.
+    pub fn whole(&mut self, body: &[u8]) -> Result<Read, Incomplete> {
+        let read = self.read(&Chunk::parse(&chunk::as_text(body))?, true)?;
+        self.check_call().map(|()| read)
+    }
+
+    /// Decides whether a stream is complete, after `[DONE]` or after a proper end of the body without it.
+    pub fn end(&self, has_done: bool) -> Result<(), Incomplete> {
+        if self.has_finished() || has_done && self.has_content && !self.expected.reason {
+            return self.check_call();
+        }
+        Err(Incomplete::Unfinished)
+    }
+
+    /// Whether each choice has a finish reason.
+    pub fn has_finished(&self) -> bool {
+        self.finished == self.begun && u64::from(self.finished.count_ones()) >= self.expected.choices.max(1)
+    }
+
+    fn read(&mut self, chunk: &Chunk<'_>, is_whole: bool) -> Result<Read, Incomplete> {
+        let mut read = Read { has_choices: !chunk.choices().is_empty(), ..Read::default() };
+        for choice in chunk.choices() {
+            read.finishes |= self.finish(choice)?;
+            self.has_call |= choice.turn(is_whole).is_some_and(|turn| !turn.tool_calls.is_empty());
+            if let Some(bytes) = choice.content_bytes(is_whole) {
+                read.has_content = true;
+                self.meter.piece(bytes);
+            }
+        }
+        self.has_content |= read.has_content;
+        if let Some(usage) = chunk.usage() {
+            read.has_usage = true;
+            self.meter.report(usage, read.has_content && !read.finishes && !is_whole);
+        }
+        Ok(read)
+    }
+
+    /// Returns whether the choice has finished.
+    fn finish(&mut self, choice: &Choice<'_>) -> Result<bool, Incomplete> {
+        let bit = 1 << choice.index().min((u128::BITS - 1).into());
+        self.begun |= bit;
+        let Some(reason) = choice.finish_reason() else { return Ok(false) };
+        if let Some(Finish::GaveUp(cause)) = Finish::of(&reason) {
+            return Err(Box::new(ServerError::gave_up(&reason, cause)).into());
+        }
+        // An end that was reached for another reason excuses a missing call.
+        self.has_call |= matches!(Finish::of(&reason), Some(Finish::Length | Finish::ContentFilter));
+        self.finished |= bit;
+        Ok(true)
+    }
+
+    fn check_call(&self) -> Result<(), Incomplete> {
+        match self.expected.call && !self.has_call {
+            true => Err(Box::new(ServerError::ignored_tool_choice()).into()),
+            false => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
