@@ -35,6 +35,10 @@ pub enum BrokenAnswer {
     Unfinished,
     #[error("the server ended its response with the finish reason {0:?}, so it may be incomplete")]
     UnknownEnd(String),
+    #[error("the server sent a tool call without a name")]
+    NamelessCall,
+    #[error("the model wrote no summary of the conversation, or one that is too long")]
+    NoSummary,
     #[error("the answer is longer than {TEXT_BYTES_MAX} bytes, or its logprobs than {LOGPROBS_BYTES_MAX}")]
     TooLong,
 }

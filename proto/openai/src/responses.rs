@@ -1,9 +1,11 @@
 //! `POST /v1/responses`, [translated](crate::translate) to and from chat completions.
 //!
-//! [`request`] translates a request, with its [`input`] and its [`tools`]. [`earlier`] replaces what it refers to by the
-//! items of kept responses. [`answer`] writes the response, in the shapes of [`wire`].
+//! [`request`] translates a request, with its [`input`] and its [`tools`], some of which are [`built_in`]. [`earlier`]
+//! replaces what it refers to by the items of kept responses.
+//! [`answer`] writes the response, in the shapes of [`wire`].
 
 mod answer;
+mod built_in;
 mod earlier;
 mod input;
 mod request;

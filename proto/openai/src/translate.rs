@@ -1,12 +1,20 @@
 //! Answers requests of other APIs with chats. So engines need to support only chats, and admission, retries, resumes and
 //! billing are the same for all.
 //!
-//! A request becomes a [`conversation`] and then a [`chat`]. The [`reader`] takes the chat's answer apart, and the
-//! `Writer` of an API puts it together again. [`names`] translates the fields that errors speak of.
+//! A request becomes a [`conversation`] of [`message`]s and its [`functions`], and then a [`chat`]. The [`reader`] takes
+//! the chat's answer apart, with its [`calls`] and [`attachments`], and the `Writer` of an API puts it together again.
+//! What the server needs back in the next turn travels in a [`carrier`] and in [`call_ids`]. [`names`] translates the
+//! fields that errors speak of.
 
+mod attachments;
+mod call_ids;
+mod calls;
+pub(crate) mod carrier;
 pub(crate) mod chat;
 pub(crate) mod conversation;
+pub(crate) mod functions;
 pub(crate) mod lists;
+pub(crate) mod message;
 pub(crate) mod names;
 pub(crate) mod reader;
 
@@ -36,7 +44,7 @@ pub struct Translation {
 /// Writes an answer in the form of one API. Each method appends the events of a stream to `out`.
 pub(crate) trait Writer: Send + Sync {
     fn add(&mut self, piece: Piece<'_>, out: &mut Vec<u8>);
-    fn finish(&mut self, end: End, out: &mut Vec<u8>);
+    fn finish(&mut self, end: End, out: &mut Vec<u8>) -> Result<(), BrokenAnswer>;
     fn fail(&mut self, error: &ErrorObject, out: &mut Vec<u8>);
     /// The answer as one object, after `finish`.
     fn whole(&self) -> String;
@@ -47,14 +55,8 @@ pub(crate) trait Writer: Send + Sync {
 }
 
 impl Translation {
-    pub(crate) fn new(id: &str, writer: impl Writer + 'static, names: FieldNames) -> Self {
-        Self {
-            events: Framer::default(),
-            reader: Reader::new(id),
-            writer: Box::new(writer),
-            names,
-            has_ended: false,
-        }
+    pub(crate) fn new(reader: Reader, writer: impl Writer + 'static, names: FieldNames) -> Self {
+        Self { events: Framer::default(), reader, writer: Box::new(writer), names, has_ended: false }
     }
 
     /// Sets the length of the prompt as far as it is known before the answer. Its usage comes only at its end.
@@ -88,7 +90,8 @@ impl Translation {
         // It is read as a stream of one chunk, whose events nobody gets.
         let (writer, mut unsent) = (&mut self.writer, Vec::new());
         self.reader.whole(chat, &mut |piece| writer.add(piece, &mut unsent))?;
-        writer.finish(self.reader.end()?, &mut unsent);
+        let end = self.reader.end(&mut |piece| writer.add(piece, &mut unsent))?;
+        writer.finish(end, &mut unsent)?;
         Ok(writer.whole())
     }
 
@@ -111,7 +114,10 @@ impl Translation {
         let broken =
             |broken: BrokenAnswer| ErrorObject::new(broken.to_string(), "server_error", "stream_interrupted");
         let read = match data {
-            DONE => reader.end().map(|end| writer.finish(end, out)).map_err(broken),
+            DONE => reader
+                .end(&mut |piece| writer.add(piece, out))
+                .and_then(|end| writer.finish(end, out))
+                .map_err(broken),
             _ if data.starts_with(b"{\"error\"") => Err(ErrorObject::of_engine(data)),
             _ => reader.chunk(data, &mut |piece| writer.add(piece, out)).map_err(broken),
         };

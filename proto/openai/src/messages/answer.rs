@@ -2,20 +2,34 @@
 //!
 //! Blocks are streamed one after the other. Nothing tells that a call is complete before the answer ends, so all that
 //! comes after the first call is held back until then.
+//!
+//! The signature of thoughts carries what the server has attached so far. The rest follows as redacted thinking, which is
+//! never the first block: many clients look for the text or the call there.
 
 use super::error;
+use crate::answer::BrokenAnswer;
 use crate::error::ErrorObject;
 use crate::reply::Finish;
+use crate::translate::carrier::Carrier;
 use crate::translate::lists::on_one_line;
 use crate::translate::reader::{End, Piece};
 use crate::translate::{Writer, to_json, write_event};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Thoughts {
+    Shown,
+    /// The client has not asked for them, but offers tools. Providers reject the results without the thoughts.
+    Carried,
+    Dropped,
+}
+
 pub(super) struct MessageWriter {
     id: String,
-    /// Clients that did not ask for thoughts expect the text in the first block.
-    shows_thoughts: bool,
+    thoughts: Thoughts,
+    /// What no block carries yet.
+    carrier: Carrier,
     model: String,
     prompt_tokens: u64,
     blocks: Vec<Block>,
@@ -31,11 +45,14 @@ struct Block {
     kind: Kind,
     /// For a call, its arguments.
     text: String,
+    /// For thoughts.
+    carrier: Option<String>,
 }
 
 #[derive(PartialEq, Eq)]
 enum Kind {
     Thinking,
+    Redacted,
     Text,
     Call { id: String, name: String },
 }
@@ -47,22 +64,35 @@ impl Writer for MessageWriter {
                 (self.model, self.prompt_tokens) = (model.to_owned(), prompt_tokens);
                 write(&Event::MessageStart { message: self.message() }, out);
             }
-            Piece::Reasoning(text) if self.shows_thoughts => self.append(Kind::Thinking, text, out),
-            Piece::Reasoning(_) => {}
+            Piece::Reasoning(text) => match self.thoughts {
+                Thoughts::Shown => self.append(Kind::Thinking, text, out),
+                Thoughts::Carried => self.carrier.text.push_str(text),
+                Thoughts::Dropped => {}
+            },
+            Piece::Attached(attached) => {
+                self.carrier.attached.extend(attached);
+                let unsigned = |last: &&mut Block| last.kind == Kind::Thinking && last.carrier.is_none();
+                if let Some(thoughts) = self.blocks.last_mut().filter(unsigned) {
+                    thoughts.carrier = self.carrier.seal();
+                }
+            }
             Piece::Text { text, .. } => self.append(Kind::Text, text, out),
             Piece::Refusal(text) => {
                 self.has_refused = true;
                 self.append(Kind::Text, text, out);
             }
-            Piece::Call { id, name } => {
-                let at = self.begin(Kind::Call { id: id.to_owned(), name: name.to_owned() }, out);
+            Piece::Call { id, tool } => {
+                let at = self.begin(Kind::Call { id: id.to_owned(), name: tool.name.clone() }, out);
                 self.calls.push(at);
             }
             Piece::Arguments { call, text } => self.extend(self.calls[call], text, out),
         }
     }
 
-    fn finish(&mut self, end: End, out: &mut Vec<u8>) {
+    fn finish(&mut self, end: End, out: &mut Vec<u8>) -> Result<(), BrokenAnswer> {
+        if let Some(carrier) = self.carrier.seal().filter(|_| !self.blocks.is_empty()) {
+            self.blocks.push(Block { kind: Kind::Redacted, text: String::new(), carrier: Some(carrier) });
+        }
         while self.started < self.blocks.len() {
             self.start_next(out);
         }
@@ -70,6 +100,7 @@ impl Writer for MessageWriter {
         self.end = Some(end);
         write(&Event::MessageDelta { delta: self.stop(), usage: self.usage() }, out);
         write(&Event::MessageStop, out);
+        Ok(())
     }
 
     fn fail(&mut self, failure: &ErrorObject, out: &mut Vec<u8>) {
@@ -82,10 +113,11 @@ impl Writer for MessageWriter {
 }
 
 impl MessageWriter {
-    pub(super) fn new(id: &str, shows_thoughts: bool) -> Self {
+    pub(super) fn new(id: &str, thoughts: Thoughts) -> Self {
         Self {
             id: format!("msg_{id}"),
-            shows_thoughts,
+            thoughts,
+            carrier: Carrier::default(),
             model: String::new(),
             prompt_tokens: 0,
             blocks: Vec::new(),
@@ -105,7 +137,7 @@ impl MessageWriter {
     }
 
     fn begin(&mut self, kind: Kind, out: &mut Vec<u8>) -> usize {
-        self.blocks.push(Block { kind, text: String::new() });
+        self.blocks.push(Block { kind, text: String::new(), carrier: None });
         if self.calls.is_empty() {
             self.start_next(out);
         }
@@ -122,7 +154,7 @@ impl MessageWriter {
     fn start_next(&mut self, out: &mut Vec<u8>) {
         self.stop_open(out);
         let (index, block) = (self.started, &self.blocks[self.started]);
-        write(&Event::ContentBlockStart { index, content_block: block.kind.with("", "") }, out);
+        write(&Event::ContentBlockStart { index, content_block: block.with("", "") }, out);
         if !block.text.is_empty() {
             self.write_delta(index, &block.text, out);
         }
@@ -132,7 +164,8 @@ impl MessageWriter {
     fn stop_open(&self, out: &mut Vec<u8>) {
         let Some(index) = self.started.checked_sub(1) else { return };
         if self.blocks[index].kind == Kind::Thinking {
-            write(&Event::ContentBlockDelta { index, delta: Delta::Signature { signature: SIGNATURE } }, out);
+            let signature = self.blocks[index].signature();
+            write(&Event::ContentBlockDelta { index, delta: Delta::Signature { signature } }, out);
         }
         write(&Event::ContentBlockStop { index }, out);
     }
@@ -140,7 +173,7 @@ impl MessageWriter {
     fn write_delta(&self, index: usize, text: &str, out: &mut Vec<u8>) {
         let delta = match self.blocks[index].kind {
             Kind::Thinking => Delta::Thinking { thinking: text },
-            Kind::Text => Delta::Text { text },
+            Kind::Text | Kind::Redacted => Delta::Text { text },
             Kind::Call { .. } => Delta::InputJson { partial_json: text },
         };
         write(&Event::ContentBlockDelta { index, delta }, out);
@@ -151,7 +184,7 @@ impl MessageWriter {
             id: &self.id,
             role: "assistant",
             model: &self.model,
-            content: self.blocks.iter().map(|block| block.kind.with(&block.text, SIGNATURE)).collect(),
+            content: self.blocks.iter().map(|block| block.with(&block.text, block.signature())).collect(),
             stop: self.stop(),
             usage: self.usage(),
         }
@@ -182,12 +215,17 @@ impl MessageWriter {
     }
 }
 
-impl Kind {
-    fn with<'a>(&'a self, text: &'a str, signature: &'static str) -> Content<'a> {
-        match self {
-            Self::Thinking => Content::Thinking { thinking: text, signature },
-            Self::Text => Content::Text { text },
-            Self::Call { id, name } => {
+impl Block {
+    fn signature(&self) -> &str {
+        self.carrier.as_deref().unwrap_or(SIGNATURE)
+    }
+
+    fn with<'a>(&'a self, text: &'a str, signature: &'a str) -> Content<'a> {
+        match &self.kind {
+            Kind::Thinking => Content::Thinking { thinking: text, signature },
+            Kind::Redacted => Content::RedactedThinking { data: self.signature() },
+            Kind::Text => Content::Text { text },
+            Kind::Call { id, name } => {
                 // The input must be an object, also if the model was cut off or wrote nonsense.
                 let object = |text| {
                     serde_json::from_str::<&RawValue>(text).ok().filter(|input| input.get().starts_with('{'))
@@ -237,7 +275,8 @@ struct Message<'a> {
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 enum Content<'a> {
-    Thinking { thinking: &'a str, signature: &'static str },
+    Thinking { thinking: &'a str, signature: &'a str },
+    RedactedThinking { data: &'a str },
     Text { text: &'a str },
     ToolUse { id: &'a str, name: &'a str, input: Box<RawValue> },
 }
@@ -248,7 +287,7 @@ enum Delta<'a> {
     #[serde(rename = "thinking_delta")]
     Thinking { thinking: &'a str },
     #[serde(rename = "signature_delta")]
-    Signature { signature: &'static str },
+    Signature { signature: &'a str },
     #[serde(rename = "text_delta")]
     Text { text: &'a str },
     #[serde(rename = "input_json_delta")]
@@ -271,5 +310,5 @@ struct Usage {
     output_tokens: u64,
 }
 
-/// Clients drop thoughts without a signature. It proves nothing, and is not checked.
+/// Clients drop thoughts without a signature. This one carries nothing.
 const SIGNATURE: &str = "unsigned";

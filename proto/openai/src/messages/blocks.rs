@@ -1,8 +1,12 @@
 //! Translates the content blocks of messages to those of a chat.
 
+use super::tools::{self, Tool};
 use crate::error::{BadRequest, parse_within};
-use crate::translate::conversation::{Conversation, File, Image, Part};
+use crate::translate::carrier::Carrier;
+use crate::translate::conversation::Conversation;
+use crate::translate::functions::{ClientTool, Functions};
 use crate::translate::lists::{PartCount, TextOr, on_one_line};
+use crate::translate::message::{File, Image, Part};
 use crate::translate::names::Origin;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -11,6 +15,7 @@ use std::borrow::Cow;
 #[derive(Default)]
 pub(super) struct Blocks<'a> {
     pub(super) conversation: Conversation<'a>,
+    pub(super) functions: Functions<'a>,
     count: PartCount,
 }
 
@@ -34,6 +39,23 @@ struct Block<'a> {
     content: Option<&'a RawValue>,
     is_error: Option<bool>,
     tool_name: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    signature: Option<&'a RawValue>,
+    #[serde(borrow)]
+    data: Option<&'a RawValue>,
+    #[serde(borrow)]
+    tool: Option<&'a RawValue>,
+    #[serde(borrow)]
+    tool_changes: Option<&'a RawValue>,
+}
+
+/// The tool of a block that adds or removes one.
+#[derive(Deserialize)]
+#[serde(expecting = "an object")]
+struct Changed<'a> {
+    name: Option<String>,
+    #[serde(borrow)]
+    definition: Option<Tool<'a>>,
 }
 
 #[derive(Deserialize)]
@@ -44,11 +66,13 @@ struct Source<'a> {
     media_type: Option<Cow<'a, str>>,
     data: Option<Cow<'a, str>>,
     url: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    content: Option<&'a RawValue>,
 }
 
 impl<'a> Blocks<'a> {
     pub(super) fn add_system(&mut self, system: &'a RawValue) -> Result<(), BadRequest> {
-        let mut parts = self.parts(system, "system")?;
+        let mut parts = self.parts(system, "system", 0)?;
         // Claude Code begins with a line for Anthropic's billing. It differs between requests, so no engine could reuse
         // any of the prompt.
         parts.retain(|part| {
@@ -73,34 +97,50 @@ impl<'a> Blocks<'a> {
             match (&*block.kind, role == "assistant") {
                 ("thinking", true) => {
                     self.conversation.think(origin, &block.thinking.ok_or_else(|| missing("thinking"))?);
+                    self.conversation.restore(origin, Carrier::open(block.signature).unwrap_or_default());
+                }
+                ("redacted_thinking", true) => {
+                    self.conversation.restore(origin, Carrier::open(block.data).unwrap_or_default());
                 }
                 ("tool_use", true) => {
                     let (id, name) =
                         (block.id.ok_or_else(|| missing("id"))?, block.name.ok_or_else(|| missing("name"))?);
                     let input = on_one_line(block.input.ok_or_else(|| missing("input"))?);
-                    self.conversation.call(origin, id, name, input.get().to_owned().into());
+                    let name = self.functions.name(&ClientTool::function(&name))?;
+                    self.conversation.call(origin, &id, name, input.get().to_owned().into());
                 }
                 ("tool_result", false) => {
                     let id = block.tool_use_id.ok_or_else(|| missing("tool_use_id"))?;
                     let result =
-                        block.content.map(|content| self.parts(content, &field("content"))).transpose()?;
+                        block.content.map(|content| self.parts(content, &field("content"), 0)).transpose()?;
                     // Chats have no field for it.
                     let failed = (block.is_error == Some(true)).then(|| Part::text("The tool failed."));
                     self.conversation.answer_call(
                         origin,
-                        id,
+                        &id,
                         failed.into_iter().chain(result.unwrap_or_default()).collect(),
                     );
                 }
-                // Only Anthropic can read these, or has run them itself.
-                (
-                    "redacted_thinking"
-                    | "server_tool_use"
-                    | "web_search_tool_result"
-                    | "web_fetch_tool_result",
-                    true,
-                ) => {}
-                _ => said.push(part(block, &field)?),
+                ("tool_addition" | "tool_removal", _) => self.change_tool(&block, &field("tool"))?,
+                // It replaces all that came before it. One without content has failed, and changes nothing.
+                ("compaction", _) => {
+                    if let Some(summary) = block.content {
+                        said.clear();
+                        self.conversation.forget();
+                        self.conversation.summarise(origin, parse_within(summary, &field("content"))?);
+                    }
+                    if let Some(changes) = block.tool_changes {
+                        let param = field("tool_changes");
+                        self.read(changes, &param)?
+                            .iter()
+                            .try_for_each(|one| self.change_tool(one, &param))?;
+                    }
+                }
+                ("text" | "image" | "document" | "tool_result", _) | (_, false) => {
+                    said.extend(self.part(block, &field, 0)?);
+                }
+                // The provider has run these itself, and the model's text says what it has learned from them.
+                (_, true) => {}
             }
         }
         if !said.is_empty() {
@@ -109,9 +149,67 @@ impl<'a> Blocks<'a> {
         Ok(())
     }
 
-    fn parts(&mut self, content: &'a RawValue, param: &str) -> Result<Vec<Part<'a>>, BadRequest> {
-        let blocks = self.read(content, param)?.into_iter().enumerate();
-        blocks.map(|(at, block)| part(block, &|name| format!("{param}[{at}].{name}"))).collect()
+    fn change_tool(&mut self, block: &Block<'a>, param: &str) -> Result<(), BadRequest> {
+        let changed: Changed<'a> =
+            parse_within(block.tool.ok_or_else(|| BadRequest::missing(param))?, param)?;
+        match changed.definition {
+            Some(tool) => {
+                tools::define(&mut self.functions, tool, &|name| format!("{param}.definition.{name}"))
+            }
+            None => self
+                .functions
+                .offer(block.kind == "tool_addition", |tool| Some(&tool.name) == changed.name.as_ref()),
+        }
+    }
+
+    /// `depth` counts the documents and search results around them.
+    fn parts(
+        &mut self,
+        content: &'a RawValue,
+        param: &str,
+        depth: usize,
+    ) -> Result<Vec<Part<'a>>, BadRequest> {
+        let mut parts = Vec::new();
+        for (at, block) in self.read(content, param)?.into_iter().enumerate() {
+            parts.extend(self.part(block, &|name| format!("{param}[{at}].{name}"), depth)?);
+        }
+        Ok(parts)
+    }
+
+    fn part(
+        &mut self,
+        block: Block<'a>,
+        field: &dyn Fn(&str) -> String,
+        depth: usize,
+    ) -> Result<Vec<Part<'a>>, BadRequest> {
+        let missing = |name| BadRequest::missing(field(name));
+        Ok(match (&*block.kind, depth) {
+            ("text", _) => vec![Part::text(block.text.ok_or_else(|| missing("text"))?)],
+            ("tool_reference", _) => {
+                let tool = ClientTool::function(&block.tool_name.ok_or_else(|| missing("tool_name"))?);
+                vec![Part::text(self.functions.name(&tool)?)]
+            }
+            ("search_result", 0) => {
+                let source = parse_within(block.source.ok_or_else(|| missing("source"))?, &field("source"))?;
+                let content =
+                    self.parts(block.content.ok_or_else(|| missing("content"))?, &field("content"), 1)?;
+                block.title.into_iter().chain([source]).map(Part::text).chain(content).collect()
+            }
+            ("image", _) | ("document", 0) => {
+                let source: Source<'a> =
+                    parse_within(block.source.ok_or_else(|| missing("source"))?, &field("source"))?;
+                match source.content.filter(|_| block.kind == "document") {
+                    Some(content) => self.parts(content, &field("source.content"), 1)?,
+                    None => vec![media(block, source, field)?],
+                }
+            }
+            _ => {
+                return Err(BadRequest::not_offered(
+                    field("type"),
+                    "chat completions have no such block in this place",
+                ));
+            }
+        })
     }
 
     fn read(&mut self, content: &'a RawValue, param: &str) -> Result<Vec<Block<'a>>, BadRequest> {
@@ -124,28 +222,20 @@ impl<'a> Blocks<'a> {
     }
 }
 
-fn part<'a>(block: Block<'a>, field: &dyn Fn(&str) -> String) -> Result<Part<'a>, BadRequest> {
+fn media<'a>(
+    block: Block<'a>,
+    source: Source<'a>,
+    field: &dyn Fn(&str) -> String,
+) -> Result<Part<'a>, BadRequest> {
     let required = |value: Option<Cow<'a, str>>, name| value.ok_or_else(|| BadRequest::missing(field(name)));
-    let kind = match &*block.kind {
-        "text" => return required(block.text, "text").map(Part::text),
-        "tool_reference" => return required(block.tool_name, "tool_name").map(Part::text),
-        kind @ ("image" | "document") => kind,
-        _ => {
-            return Err(BadRequest::not_offered(
-                field("type"),
-                "chat completions have no such block in this place",
-            ));
-        }
-    };
-    let source = block.source.ok_or_else(|| BadRequest::missing(field("source")))?;
-    let Source { kind: source, media_type, data, url } = parse_within(source, &field("source"))?;
+    let Source { kind: source, media_type, data, url, .. } = source;
     let data_url = |data| {
         Ok::<_, BadRequest>(
             format!("data:{};base64,{data}", required(media_type, "source.media_type")?).into(),
         )
     };
     let data = required(data, "source.data");
-    Ok(match (kind, &*source) {
+    Ok(match (&*block.kind, &*source) {
         ("image", "base64") => Part::ImageUrl { image_url: Image { url: data_url(data?)?, detail: None } },
         ("image", "url") => {
             Part::ImageUrl { image_url: Image { url: required(url, "source.url")?, detail: None } }

@@ -1,11 +1,14 @@
 //! Translates requests for `/v1/messages` to chat requests.
 
-use super::answer::MessageWriter;
+use super::answer::{MessageWriter, Thoughts};
 use super::blocks::Blocks;
+use super::tools::{self, Choice, Tool};
 use crate::error::{BadRequest, parse};
-use crate::translate::chat::{Chat, Format, Function, Prefill, Sampling, Schema, Stream, ToolChoice, Tools};
+use crate::translate::chat::{Chat, Format, Prefill, Sampling, Schema, Stream};
+use crate::translate::conversation::Finished;
 use crate::translate::lists::List;
 use crate::translate::names::{FieldNames, Origin};
+use crate::translate::reader::Reader;
 use crate::translate::{Translated, Translation, to_json};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -21,17 +24,35 @@ pub enum Purpose {
 
 /// `id` is that of the request, and becomes that of the message.
 pub fn translate(body: &[u8], id: &str, purpose: Purpose) -> Result<Translated, BadRequest> {
-    let wire: Wire<'_> = parse(body)?;
+    let mut wire: Wire<'_> = parse(body)?;
     wire.check(purpose)?;
     let mut blocks = Blocks::default();
+    for (at, tool) in wire.tools.take().into_iter().flat_map(|tools| tools.0).enumerate() {
+        tools::define(&mut blocks.functions, tool, &|name| format!("tools[{at}].{name}"))?;
+    }
     if let Some(system) = wire.system {
         blocks.add_system(system)?;
     }
+    let last_of_user = wire.messages.0.iter().rposition(|message| message.role == Role::User);
     for (at, message) in wire.messages.0.iter().enumerate() {
-        blocks.add_message(Origin::Item("messages", at), message.role.as_str().into(), message.content)?;
+        let origin = Origin::Item("messages", at);
+        let is_cleared = message.clear_at.as_deref() == Some("next_user_message") && Some(at) < last_of_user;
+        match (message.content, message.role) {
+            (_, Role::System) if is_cleared => {}
+            (Some(content), role) => blocks.add_message(origin, role.as_str().into(), content)?,
+            (None, Role::System) => {}
+            (None, _) => return Err(BadRequest::missing(origin.field("content"))),
+        }
     }
-    let (messages, origins) = blocks.conversation.finish();
-    let effort = wire.effort();
+    let Finished { messages, origins, ids } = blocks.conversation.finish();
+    let last = messages.last().ok_or(NO_MESSAGE)?;
+    let prefill = (last.role == "assistant").then_some(Prefill::ON);
+    let (tools, names) = tools::choose(blocks.functions, wire.tool_choice.take())?;
+    let thoughts = match &wire.thinking {
+        Some(thinking) if thinking.kind != "disabled" => Thoughts::Shown,
+        _ if tools.is_some() => Thoughts::Carried,
+        _ => Thoughts::Dropped,
+    };
     let schema =
         wire.output_config.as_ref().and_then(|config| config.format.as_ref()).or(wire.output_format.as_ref());
     let chat = Chat {
@@ -39,7 +60,7 @@ pub fn translate(body: &[u8], id: &str, purpose: Purpose) -> Result<Translated, 
         messages,
         stream: (wire.stream == Some(true)).then_some(Stream::WITH_USAGE),
         max_completion_tokens: wire.max_tokens,
-        tools: wire.tools()?,
+        tools,
         response_format: schema.map(|format| Format::JsonSchema {
             json_schema: Schema {
                 name: "output".into(),
@@ -48,20 +69,16 @@ pub fn translate(body: &[u8], id: &str, purpose: Purpose) -> Result<Translated, 
                 strict: None,
             },
         }),
-        reasoning_effort: effort.map(Cow::Borrowed),
+        reasoning_effort: wire.effort().map(Cow::Borrowed),
         temperature: wire.temperature,
         top_p: wire.top_p,
         sampling: Sampling { stop: wire.stop_sequences, top_k: wire.top_k, ..Sampling::default() },
-        prefill: wire
-            .messages
-            .0
-            .last()
-            .is_some_and(|last| last.role == Role::Assistant)
-            .then_some(Prefill::ON),
+        prefill,
         ..Chat::default()
     };
-    let writer = MessageWriter::new(id, effort.is_some());
-    let translation = Translation::new(id, writer, FieldNames { fields: FIELDS, origins });
+    let writer = MessageWriter::new(id, thoughts);
+    let translation =
+        Translation::new(Reader::new(id, names, ids), writer, FieldNames { fields: FIELDS, origins });
     Ok(Translated { chat: to_json(&chat).into_bytes(), translation })
 }
 
@@ -100,7 +117,11 @@ struct Wire<'a> {
 struct Message<'a> {
     role: Role,
     #[serde(borrow)]
-    content: &'a RawValue,
+    content: Option<&'a RawValue>,
+    /// Of a system message: until when the model sees it, and settings that hold from there on.
+    clear_at: Option<String>,
+    #[serde(borrow)]
+    output_config: Option<OutputConfig<'a>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -109,36 +130,6 @@ enum Role {
     User,
     Assistant,
     System,
-}
-
-#[derive(Deserialize)]
-#[serde(expecting = "an object")]
-struct Tool<'a> {
-    #[serde(rename = "type")]
-    kind: Option<String>,
-    name: Option<String>,
-    description: Option<String>,
-    #[serde(borrow)]
-    input_schema: Option<&'a RawValue>,
-    strict: Option<bool>,
-}
-
-#[derive(Deserialize)]
-#[serde(expecting = "an object")]
-struct Choice {
-    #[serde(rename = "type")]
-    kind: ChoiceKind,
-    name: Option<String>,
-    disable_parallel_tool_use: Option<bool>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum ChoiceKind {
-    Auto,
-    Any,
-    Tool,
-    None,
 }
 
 #[derive(Deserialize)]
@@ -179,9 +170,7 @@ impl Wire<'_> {
         match self.max_tokens {
             None if purpose == Purpose::Answer => Err(BadRequest::missing("max_tokens")),
             Some(0) => Err(BadRequest::OutOfRange { param: "max_tokens", expected: "at least 1" }),
-            _ if self.messages.0.is_empty() => {
-                Err(BadRequest::OutOfRange { param: "messages", expected: "at least one message" })
-            }
+            _ if self.messages.0.is_empty() => Err(NO_MESSAGE),
             _ if self.mcp_servers.as_ref().is_some_and(|servers| !servers.0.is_empty()) => Err(
                 BadRequest::not_offered("mcp_servers", "connect to them in the client, and send their tools"),
             ),
@@ -189,52 +178,25 @@ impl Wire<'_> {
         }
     }
 
-    /// `None` unless the client asks for thinking. Chats have three efforts that all engines know, and no budget.
+    /// `None` leaves it to the model. Chats have three efforts that all engines know, and no budget.
     fn effort(&self) -> Option<&'static str> {
-        let thinking = self.thinking.as_ref().filter(|thinking| thinking.kind != "disabled")?;
-        let effort = self.output_config.as_ref().and_then(|config| config.effort.as_deref());
+        let thinking = self.thinking.as_ref()?;
+        // Open models think before each turn or not at all, and some do so unless they are told not to.
+        if matches!(&*thinking.kind, "disabled" | "between_tools") {
+            return Some("none");
+        }
+        let configs = self.messages.0.iter().rev().map(|message| &message.output_config);
+        let effort =
+            configs.chain([&self.output_config]).find_map(|config| config.as_ref()?.effort.as_deref());
         Some(match (effort, thinking.budget_tokens) {
             (Some("low"), _) | (None, Some(..4096)) => "low",
             (Some("medium"), _) | (None, None | Some(..16_384)) => "medium",
             _ => "high",
         })
     }
-
-    /// Tools that only Anthropic could run or describe are left out, unless the client insists on them.
-    fn tools(&self) -> Result<Option<Tools<'_>>, BadRequest> {
-        let tools = self.tools.iter().flat_map(|tools| &tools.0).enumerate();
-        let mut functions = Vec::new();
-        for (at, tool) in tools.filter(|(_, tool)| tool.kind.as_deref().is_none_or(|kind| kind == "custom")) {
-            let missing = |name| BadRequest::missing(format!("tools[{at}].{name}"));
-            functions.push(Function {
-                name: tool.name.as_deref().ok_or_else(|| missing("name"))?.into(),
-                description: tool.description.as_deref().map(Cow::Borrowed),
-                parameters: Some(tool.input_schema.ok_or_else(|| missing("input_schema"))?),
-                strict: tool.strict,
-            });
-        }
-        let Some(Choice { kind, name, disable_parallel_tool_use }) = &self.tool_choice else {
-            return Ok(Tools::of(functions, None, None));
-        };
-        let choice = match (kind, name.as_deref()) {
-            (ChoiceKind::Auto, _) => ToolChoice::Auto,
-            (ChoiceKind::None, _) => ToolChoice::None,
-            (ChoiceKind::Any, _) if !functions.is_empty() => ToolChoice::Required,
-            (ChoiceKind::Tool, None) => return Err(BadRequest::missing("tool_choice.name")),
-            (ChoiceKind::Tool, Some(name)) if functions.iter().any(|function| function.name == name) => {
-                ToolChoice::function(name.into())
-            }
-            (ChoiceKind::Any | ChoiceKind::Tool, _) => {
-                return Err(BadRequest::not_offered(
-                    "tool_choice",
-                    "models can only call tools that have an `input_schema`",
-                ));
-            }
-        };
-        Ok(Tools::of(functions, Some(choice), disable_parallel_tool_use.map(|is_disabled| !is_disabled)))
-    }
 }
 
+const NO_MESSAGE: BadRequest = BadRequest::OutOfRange { param: "messages", expected: "at least one message" };
 /// The fields of chats that have other names here.
 const FIELDS: &[(&str, &str)] = &[
     ("max_completion_tokens", "max_tokens"),

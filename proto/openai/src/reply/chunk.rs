@@ -91,13 +91,12 @@ pub(crate) struct Call<'a> {
     pub(crate) other: Fields<'a>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default)]
 pub(crate) struct Function<'a> {
-    #[serde(borrow)]
     pub(crate) name: Option<&'a RawValue>,
     /// A string with JSON, or from some servers an object.
-    #[serde(borrow)]
     pub(crate) arguments: Option<&'a RawValue>,
+    pub(crate) other: Fields<'a>,
 }
 
 pub(crate) type Fields<'a> = Vec<(Cow<'a, str>, &'a RawValue)>;
@@ -277,10 +276,36 @@ impl<'de> Visitor<'de> for CallVisitor {
                 "type" => {}
                 "index" => call.index = serde_json::from_str(json.get()).ok().and_then(Field::count),
                 "id" => call.id = Some(json),
-                "function" => call.function = serde_json::from_str(json.get()).unwrap_or_default(),
+                "function" => {
+                    let mut from = serde_json::Deserializer::from_str(json.get());
+                    call.function = from.deserialize_map(FunctionVisitor).unwrap_or_default();
+                }
                 _ => call.other.push((name, json)),
             }
         }
         Ok(call)
+    }
+}
+
+struct FunctionVisitor;
+
+impl<'de> Visitor<'de> for FunctionVisitor {
+    type Value = Function<'de>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a function")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Function<'de>, A::Error> {
+        let mut function = Function::default();
+        while let Some((Name(name), json)) = map.next_entry::<_, &RawValue>()? {
+            match &*name {
+                _ if !has_content(json) => {}
+                "name" => function.name = Some(json),
+                "arguments" => function.arguments = Some(json),
+                _ => function.other.push((name, json)),
+            }
+        }
+        Ok(function)
     }
 }

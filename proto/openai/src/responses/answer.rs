@@ -2,23 +2,41 @@
 //!
 //! The output has an item for each run of thoughts, each message and each call. Thoughts and messages end when something
 //! else begins. Calls end with the answer, because pieces of several calls may alternate.
+//!
+//! The `encrypted_content` of thoughts carries what the server has attached so far. The rest follows in a last item of
+//! reasoning, never in the first: many clients look for the text or the call there.
 
+use super::built_in::BuiltIn;
 use super::earlier::{RESPONSE, item_id};
 use super::request::Echo;
-use super::tools::{ClientTool, Offered, custom_input};
+use super::tools::custom_input;
 use super::wire::{Body, Call, Detail, Event, Failed, Fields, Incomplete, Item, Part, Response, Status};
+use crate::answer::BrokenAnswer;
 use crate::error::ErrorObject;
 use crate::reply::Finish;
+use crate::translate::carrier::Carrier;
+use crate::translate::functions::{ClientTool, ToolKind};
 use crate::translate::reader::{End, Piece};
 use crate::translate::{Writer, to_json, write_event};
 use std::mem::discriminant;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Plain,
+    /// The client may send only the `encrypted_content` of thoughts back, and providers reject results without them.
+    CarriedThoughts,
+    /// The text is a summary, and the only item carries it.
+    Compaction,
+}
+
 pub(super) struct ResponseWriter {
     /// That of the request.
     id: String,
     echo: Echo,
-    tools: Offered,
+    mode: Mode,
+    /// What no item carries yet.
+    carrier: Carrier,
     /// The number of the next event. Atomic, so that events can borrow from the writer.
     sequence: AtomicU64,
     /// When the answer was created, and by which model; `None` before it has begun.
@@ -41,8 +59,14 @@ impl Writer for ResponseWriter {
                 self.write_state("response.created", None, out);
                 self.write_state("response.in_progress", None, out);
             }
+            Piece::Text { text, .. } if self.mode == Mode::Compaction => self.carrier.text.push_str(text),
+            _ if self.mode == Mode::Compaction => {}
+            Piece::Attached(attached) => self.carrier.attached.extend(attached),
             Piece::Reasoning(delta) => {
                 let at = self.append(Part::ReasoningText { text: String::new() }, delta, out);
+                if self.mode == Mode::CarriedThoughts {
+                    self.carrier.text.push_str(delta);
+                }
                 self.write_inside("response.reasoning_text.delta", at, Detail::Delta { delta }, out);
             }
             Piece::Text { text: delta, logprobs } => {
@@ -61,7 +85,7 @@ impl Writer for ResponseWriter {
                 let at = self.append(Part::Refusal { refusal: String::new() }, delta, out);
                 self.write_inside("response.refusal.delta", at, Detail::Delta { delta }, out);
             }
-            Piece::Call { id, name } => self.begin_call(id, name, out),
+            Piece::Call { id, tool } => self.begin_call(id, tool, out),
             Piece::Arguments { call, text: delta } => {
                 let at = self.calls[call];
                 match &mut self.items[at].body {
@@ -75,18 +99,25 @@ impl Writer for ResponseWriter {
                         );
                     }
                     // It is still inside of JSON, and is sent when that is complete.
-                    Body::CustomToolCall { input, .. } => input.push_str(delta),
-                    Body::Message { .. } | Body::Reasoning { .. } => {}
+                    Body::CustomToolCall { input: arguments, .. } | Body::BuiltInCall { arguments, .. } => {
+                        arguments.push_str(delta);
+                    }
+                    _ => {}
                 }
             }
         }
     }
 
-    fn finish(&mut self, end: End, out: &mut Vec<u8>) {
+    fn finish(&mut self, end: End, out: &mut Vec<u8>) -> Result<(), BrokenAnswer> {
         let (status, kind) = match end.finish {
             Finish::Length | Finish::ContentFilter => (Status::Incomplete, "response.incomplete"),
             _ => (Status::Completed, "response.completed"),
         };
+        if self.mode == Mode::Compaction {
+            // The client would replace its conversation with nothing.
+            let encrypted_content = self.carrier.seal().ok_or(BrokenAnswer::NoSummary)?;
+            self.open = Some(self.begin_item("cmp", Body::Compaction { encrypted_content }, out));
+        }
         if self.items.is_empty() {
             // An answer without output is an empty text.
             self.append(empty_text(), "", out);
@@ -95,8 +126,17 @@ impl Writer for ResponseWriter {
         for at in std::mem::take(&mut self.calls) {
             self.close_call(at, status, out);
         }
+        if let encrypted_content @ Some(_) = self.carrier.seal() {
+            let at = self.begin_item(
+                "rs",
+                Body::Reasoning { summary: [], content: Vec::new(), encrypted_content },
+                out,
+            );
+            self.close_item(at, Status::Completed, out);
+        }
         (self.status, self.end) = (status, end);
         self.write_state(kind, None, out);
+        Ok(())
     }
 
     /// Writes `response.failed`, followed by an `error` event, which SDKs raise as an exception.
@@ -128,11 +168,12 @@ impl Writer for ResponseWriter {
 }
 
 impl ResponseWriter {
-    pub(super) fn new(id: &str, echo: Echo, tools: Offered) -> Self {
+    pub(super) fn new(id: &str, echo: Echo, mode: Mode) -> Self {
         Self {
             id: id.to_owned(),
             echo,
-            tools,
+            mode,
+            carrier: Carrier::default(),
             sequence: AtomicU64::new(0),
             head: None,
             items: Vec::new(),
@@ -147,7 +188,9 @@ impl ResponseWriter {
     /// Adds text to the last part, or to `new` if that is of another kind. Returns the index of its item.
     fn append(&mut self, new: Part, more: &str, out: &mut Vec<u8>) -> usize {
         let (prefix, body) = match new {
-            Part::ReasoningText { .. } => ("rs", Body::Reasoning { summary: [], content: Vec::new() }),
+            Part::ReasoningText { .. } => {
+                ("rs", Body::Reasoning { summary: [], content: Vec::new(), encrypted_content: None })
+            }
             _ => ("msg", Body::Message { role: "assistant", content: Vec::new() }),
         };
         let open = self.open.filter(|at| discriminant(&self.items[*at].body) == discriminant(&body));
@@ -171,16 +214,17 @@ impl ResponseWriter {
         at
     }
 
-    fn begin_call(&mut self, id: &str, name: &str, out: &mut Vec<u8>) {
-        // Models also invent names. The client tells them so.
-        let invented = || ClientTool { namespace: None, name: name.to_owned(), is_custom: false };
-        let ClientTool { namespace, name, is_custom } =
-            self.tools.get(name).cloned().unwrap_or_else(invented);
-        let call = Call { call_id: id.to_owned(), namespace, name };
-        let at = match is_custom {
-            true => self.begin_item("ctc", Body::CustomToolCall { call, input: String::new() }, out),
-            false => self.begin_item("fc", Body::FunctionCall { call, arguments: String::new() }, out),
+    fn begin_call(&mut self, id: &str, tool: &ClientTool, out: &mut Vec<u8>) {
+        let (call_id, arguments) = (id.to_owned(), String::new());
+        let call = |call_id| Call { call_id, namespace: tool.namespace.clone(), name: tool.name.clone() };
+        let (prefix, body) = match (tool.kind, BuiltIn::named(&tool.name)) {
+            (ToolKind::BuiltIn, Some(tool)) => {
+                (tool.prefix, Body::BuiltInCall { call_id, fields: tool.call(""), tool, arguments })
+            }
+            (ToolKind::Custom, _) => ("ctc", Body::CustomToolCall { call: call(call_id), input: arguments }),
+            _ => ("fc", Body::FunctionCall { call: call(call_id), arguments }),
         };
+        let at = self.begin_item(prefix, body, out);
         self.calls.push(at);
     }
 
@@ -199,6 +243,9 @@ impl ResponseWriter {
     fn close_open(&mut self, status: Status, out: &mut Vec<u8>) {
         if let Some(at) = self.open.take() {
             self.close_part(at, out);
+            if let Body::Reasoning { encrypted_content, .. } = &mut self.items[at].body {
+                *encrypted_content = self.carrier.seal();
+            }
             self.close_item(at, status, out);
         }
     }
@@ -218,8 +265,10 @@ impl ResponseWriter {
     }
 
     fn close_call(&mut self, at: usize, status: Status, out: &mut Vec<u8>) {
-        if let Body::CustomToolCall { input, .. } = &mut self.items[at].body {
-            *input = custom_input(input);
+        match &mut self.items[at].body {
+            Body::CustomToolCall { input, .. } => *input = custom_input(input),
+            Body::BuiltInCall { fields, tool, arguments, .. } => *fields = tool.call(arguments),
+            _ => {}
         }
         match &self.items[at].body {
             Body::FunctionCall { call, arguments } => {
@@ -235,7 +284,7 @@ impl ResponseWriter {
                 );
                 self.write_inside("response.custom_tool_call_input.done", at, Detail::Input { input }, out);
             }
-            Body::Message { .. } | Body::Reasoning { .. } => {}
+            _ => {}
         }
         self.close_item(at, status, out);
     }
@@ -252,14 +301,14 @@ impl ResponseWriter {
     fn parts(&self, at: usize) -> &[Part] {
         match &self.items[at].body {
             Body::Message { content, .. } | Body::Reasoning { content, .. } => content,
-            Body::FunctionCall { .. } | Body::CustomToolCall { .. } => &[],
+            _ => &[],
         }
     }
 
     fn parts_mut(&mut self, at: usize) -> &mut [Part] {
         match &mut self.items[at].body {
             Body::Message { content, .. } | Body::Reasoning { content, .. } => content,
-            Body::FunctionCall { .. } | Body::CustomToolCall { .. } => &mut [],
+            _ => &mut [],
         }
     }
 

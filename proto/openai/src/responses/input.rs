@@ -1,13 +1,33 @@
 //! Translates the items of a request to the messages of a chat.
+//!
+//! Agents send their whole history with each turn, so one rejected item ends a conversation for good. Only items that
+//! tell the model something which a chat cannot express are rejected; records of what a provider did are left out.
 
-use super::tools::{custom_arguments, joined};
+use super::built_in::BuiltIn;
+use super::tools::{self, custom_arguments};
 use crate::error::{BadRequest, parse_within};
-use crate::translate::conversation::{Conversation, File, Image, Part};
-use crate::translate::lists::{PartCount, TextOr};
+use crate::translate::carrier::Carrier;
+use crate::translate::conversation::Conversation;
+use crate::translate::functions::{ClientTool, Functions, ToolKind};
+use crate::translate::lists::{PartCount, TextOr, on_one_line};
+use crate::translate::message::{File, Image, Part};
 use crate::translate::names::Origin;
 use serde::Deserialize;
-use serde_json::value::RawValue;
+use serde_json::json;
+use serde_json::value::{RawValue, to_raw_value};
 use std::borrow::Cow;
+
+#[derive(Default)]
+pub(super) struct Input<'a> {
+    pub(super) conversation: Conversation<'a>,
+    pub(super) functions: Functions<'a>,
+    /// The latest changes of the request's `reasoning` and `text`.
+    pub(super) reasoning: Option<&'a RawValue>,
+    pub(super) text: Option<&'a RawValue>,
+    /// The last item asks for a summary, which the client will send in place of the conversation.
+    pub(super) wants_compaction: bool,
+    count: PartCount,
+}
 
 /// An item of any type, in one flat struct: with tagged enums, serde errors do not name the wrong field.
 #[derive(Deserialize)]
@@ -16,17 +36,34 @@ struct Item<'a> {
     #[serde(rename = "type")]
     kind: Option<Cow<'a, str>>,
     role: Option<Cow<'a, str>>,
-    /// Parsed separately, like `output` and `arguments`, because other types of items have other things there.
+    id: Option<Cow<'a, str>>,
+    call_id: Option<Cow<'a, str>>,
+    name: Option<Cow<'a, str>>,
+    namespace: Option<Cow<'a, str>>,
+    status: Option<Cow<'a, str>>,
+    execution: Option<Cow<'a, str>>,
+    current_time: Option<Cow<'a, str>>,
+    /// Parsed separately, like the following, because other types of items have other things there.
     #[serde(borrow)]
     content: Option<&'a RawValue>,
     #[serde(borrow)]
     output: Option<&'a RawValue>,
     #[serde(borrow)]
     arguments: Option<&'a RawValue>,
-    call_id: Option<Cow<'a, str>>,
-    name: Option<Cow<'a, str>>,
-    namespace: Option<Cow<'a, str>>,
-    input: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    input: Option<&'a RawValue>,
+    #[serde(borrow)]
+    action: Option<&'a RawValue>,
+    #[serde(borrow)]
+    operation: Option<&'a RawValue>,
+    #[serde(borrow)]
+    tools: Option<&'a RawValue>,
+    #[serde(borrow)]
+    encrypted_content: Option<&'a RawValue>,
+    #[serde(borrow)]
+    reasoning: Option<&'a RawValue>,
+    #[serde(borrow)]
+    text: Option<&'a RawValue>,
 }
 
 #[derive(Deserialize)]
@@ -41,74 +78,180 @@ struct WirePart<'a> {
     filename: Option<Cow<'a, str>>,
     file_data: Option<Cow<'a, str>>,
     file_url: Option<Cow<'a, str>>,
+    audio_url: Option<Cow<'a, str>>,
+    encrypted_content: Option<Cow<'a, str>>,
     #[serde(borrow)]
     input_audio: Option<&'a RawValue>,
 }
 
-pub(super) fn add<'a>(
-    conversation: &mut Conversation<'a>,
-    items: &[(Origin, &'a RawValue)],
-) -> Result<(), BadRequest> {
-    let mut count = PartCount::default();
-    for &(origin, item) in items {
-        let item: Item<'a> = parse_within(item, &origin.field(""))?;
+impl<'a> Input<'a> {
+    pub(super) fn add(&mut self, items: &[(Origin, &'a RawValue)]) -> Result<(), BadRequest> {
+        for (at, &(origin, item)) in items.iter().enumerate() {
+            let item: Item<'a> = parse_within(item, &origin.field(""))?;
+            if item.kind.as_deref() == Some("compaction_trigger") && at + 1 == items.len() {
+                self.wants_compaction = true;
+                self.conversation.say(origin, "user".into(), vec![Part::text(COMPACT)]);
+            } else {
+                self.add_item(origin, item)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_item(&mut self, origin: Origin, item: Item<'a>) -> Result<(), BadRequest> {
         let missing = |name| BadRequest::missing(origin.field(name));
-        let mut parts = |json: Option<&'a RawValue>, name| {
-            let parts = content(json.ok_or_else(|| missing(name))?, &origin.field(name), &mut count)?;
-            Ok::<_, BadRequest>(parts)
-        };
         match item.kind.as_deref().unwrap_or("message") {
             "message" => {
                 let role = item.role.ok_or_else(|| missing("role"))?;
-                conversation.say(origin, role, parts(item.content, "content")?);
+                let content = self.parts(origin, item.content, "content")?;
+                self.conversation.say(origin, role, content);
             }
-            kind @ ("function_call" | "custom_tool_call") => {
-                let id = item.call_id.ok_or_else(|| missing("call_id"))?;
-                let name = joined(item.namespace.as_deref(), item.name.ok_or_else(|| missing("name"))?);
-                let arguments = match kind {
-                    "function_call" => parse_within(
-                        item.arguments.ok_or_else(|| missing("arguments"))?,
-                        &origin.field("arguments"),
-                    )?,
-                    _ => custom_arguments(&item.input.ok_or_else(|| missing("input"))?),
-                };
-                conversation.call(origin, id, name, arguments.into());
+            // From another agent of the client. Its text names the sender.
+            "agent_message" => {
+                let content = self.parts(origin, item.content, "content")?;
+                self.conversation.say(origin, "user".into(), content);
             }
-            "function_call_output" | "custom_tool_call_output" => {
-                let output = parts(item.output, "output")?;
-                conversation.answer_call(origin, item.call_id.ok_or_else(|| missing("call_id"))?, output);
+            "current_time_reminder" => {
+                let time = item.current_time.ok_or_else(|| missing("current_time"))?;
+                self.conversation.say(origin, "user".into(), vec![Part::text(format!("It is now {time}."))]);
             }
-            // A summary is not what the model thought, and encrypted thoughts are those of another provider.
-            "reasoning" if item.content.is_none() => {}
-            "reasoning" => {
-                for thoughts in parts(item.content, "content")?.iter().filter_map(Part::as_text) {
-                    conversation.think(origin, thoughts);
+            "reasoning" => self.add_reasoning(origin, &item)?,
+            // Another provider's cannot be read. The client has kept the latest messages beside it.
+            "compaction" | "compaction_summary" | "context_compaction" => {
+                if let Some(carrier) = Carrier::open(item.encrypted_content) {
+                    self.conversation.summarise(origin, carrier.text.into());
                 }
             }
-            // A provider ran these itself, and what came of them is in the messages that follow.
-            "web_search_call" | "file_search_call" | "code_interpreter_call" | "mcp_list_tools" => {}
-            _ => {
+            "additional_tools" => drop(self.add_tools(origin, &item)?),
+            "configuration_update" => {
+                (self.reasoning, self.text) = (item.reasoning.or(self.reasoning), item.text.or(self.text));
+                if let Some(update) = item.tools {
+                    tools::update(&mut self.functions, update, &origin.field("tools"))?;
+                }
+            }
+            "tool_search_call" if !item.is_run_by_client() => {}
+            "tool_search_output" => {
+                let names = self.add_tools(origin, &item)?;
+                if let Some(id) = item.call_id.as_deref().filter(|_| item.is_run_by_client()) {
+                    let found = Part::text(json!({ "tools_now_available": names }).to_string());
+                    self.conversation.answer_call(origin, id, vec![found]);
+                }
+            }
+            "function_call" | "custom_tool_call" | "shell_call" | "local_shell_call" | "apply_patch_call"
+            | "tool_search_call" => self.add_call(origin, &item)?,
+            "function_call_output"
+            | "custom_tool_call_output"
+            | "shell_call_output"
+            | "local_shell_call_output"
+            | "apply_patch_call_output" => self.add_result(origin, &item)?,
+            kind if item.content.is_some()
+                || item.role.is_some()
+                || matches!(kind, "computer_call_output" | "mcp_approval_response") =>
+            {
                 return Err(BadRequest::not_offered(
                     origin.field("type"),
                     "chat completions have no such item",
                 ));
             }
+            _ => {}
         }
+        Ok(())
     }
-    Ok(())
+
+    /// A summary is left out: it is not what the model thought.
+    fn add_reasoning(&mut self, origin: Origin, item: &Item<'a>) -> Result<(), BadRequest> {
+        let mut carrier = Carrier::open(item.encrypted_content).unwrap_or_default();
+        if carrier.text.is_empty() && item.content.is_some() {
+            carrier
+                .text
+                .extend(self.parts(origin, item.content, "content")?.iter().filter_map(Part::as_text));
+        }
+        self.conversation.restore(origin, carrier);
+        Ok(())
+    }
+
+    fn add_tools(&mut self, origin: Origin, item: &Item<'a>) -> Result<Vec<String>, BadRequest> {
+        let param = origin.field("tools");
+        tools::add(&mut self.functions, item.tools.ok_or_else(|| BadRequest::missing(&param))?, &param, None)
+    }
+
+    fn add_call(&mut self, origin: Origin, item: &Item<'a>) -> Result<(), BadRequest> {
+        let missing = |name| BadRequest::missing(origin.field(name));
+        let id = item.call_id.as_deref().ok_or_else(|| missing("call_id"))?;
+        let kind = item.kind.as_deref().unwrap_or_default().trim_end_matches("_call");
+        let (name, kind, field, arguments) = match BuiltIn::named(kind) {
+            Some(tool) => (
+                Some(tool.name),
+                ToolKind::BuiltIn,
+                tool.field,
+                item.action.or(item.operation).or(item.arguments),
+            ),
+            None if kind == "function" => {
+                (item.name.as_deref(), ToolKind::Function, "arguments", item.arguments)
+            }
+            None => (item.name.as_deref(), ToolKind::Custom, "input", item.input),
+        };
+        let name = name.ok_or_else(|| missing("name"))?.to_owned();
+        let arguments = as_text(arguments.ok_or_else(|| missing(field))?, &origin.field(field))?;
+        let arguments = if kind == ToolKind::Custom { custom_arguments(&arguments) } else { arguments };
+        let tool = ClientTool { namespace: item.namespace.as_deref().map(str::to_owned), name, kind };
+        self.conversation.call(origin, id, self.functions.name(&tool)?, arguments.into());
+        Ok(())
+    }
+
+    fn add_result(&mut self, origin: Origin, item: &Item<'a>) -> Result<(), BadRequest> {
+        // The result of a local shell has its call in `id`. Codex reports events as results that have only a name.
+        let id = [&item.call_id, &item.name, &item.id].into_iter().find_map(Option::as_deref);
+        let id = id.ok_or_else(|| BadRequest::missing(origin.field("call_id")))?;
+        let output =
+            || item.output.map(|output| as_text(output, &origin.field("output")).map(Part::text)).transpose();
+        let content = match item.kind.as_deref() {
+            Some("shell_call_output") => output()?.into_iter().collect(),
+            Some("apply_patch_call_output") => {
+                let status =
+                    if item.status.as_deref() == Some("failed") { "The patch failed." } else { "Done." };
+                [Part::text(status)].into_iter().chain(output()?).collect()
+            }
+            _ => self.parts(origin, item.output, "output")?,
+        };
+        self.conversation.answer_call(origin, id, content);
+        Ok(())
+    }
+
+    fn parts(
+        &mut self,
+        origin: Origin,
+        json: Option<&'a RawValue>,
+        name: &str,
+    ) -> Result<Vec<Part<'a>>, BadRequest> {
+        let param = origin.field(name);
+        let parts: Vec<WirePart<'a>> =
+            match parse_within(json.ok_or_else(|| BadRequest::missing(&param))?, &param)? {
+                TextOr::Text(text) => return Ok(vec![Part::text(text)]),
+                TextOr::List(parts) => parts,
+            };
+        self.count.add(parts.len(), "input")?;
+        parts
+            .into_iter()
+            .enumerate()
+            .map(|(at, one)| part(one, &|name| format!("{param}[{at}].{name}")))
+            .collect()
+    }
 }
 
-fn content<'a>(json: &'a RawValue, param: &str, count: &mut PartCount) -> Result<Vec<Part<'a>>, BadRequest> {
-    let parts: Vec<WirePart<'a>> = match parse_within(json, param)? {
-        TextOr::Text(text) => return Ok(vec![Part::text(text)]),
-        TextOr::List(parts) => parts,
-    };
-    count.add(parts.len(), "input")?;
-    parts
-        .into_iter()
-        .enumerate()
-        .map(|(at, one)| part(one, &|name| format!("{param}[{at}].{name}")))
-        .collect()
+impl Item<'_> {
+    fn is_run_by_client(&self) -> bool {
+        self.call_id.is_some() && self.execution.as_deref() != Some("server")
+    }
+}
+
+/// The text of a string, or the JSON of anything else.
+fn as_text(json: &RawValue, param: &str) -> Result<String, BadRequest> {
+    if json.get().starts_with('"') {
+        parse_within(json, param)
+    } else {
+        Ok(on_one_line(json).get().to_owned())
+    }
 }
 
 fn part<'a>(part: WirePart<'a>, field: &dyn Fn(&str) -> String) -> Result<Part<'a>, BadRequest> {
@@ -118,7 +261,11 @@ fn part<'a>(part: WirePart<'a>, field: &dyn Fn(&str) -> String) -> Result<Part<'
         "input_text" | "output_text" | "reasoning_text" | "text" => {
             Part::text(part.text.ok_or_else(|| missing("text"))?)
         }
-        "refusal" => Part::Refusal { refusal: part.refusal.ok_or_else(|| missing("refusal"))? },
+        "refusal" => Part::text(part.refusal.ok_or_else(|| missing("refusal"))?),
+        // Codex passes on what one agent tells another, believing that the provider has encrypted it.
+        "encrypted_content" => {
+            Part::text(part.encrypted_content.ok_or_else(|| missing("encrypted_content"))?)
+        }
         "input_image" => {
             let url =
                 part.image_url.ok_or_else(|| refused("file_id", "files are not stored; send `image_url`"))?;
@@ -132,8 +279,20 @@ fn part<'a>(part: WirePart<'a>, field: &dyn Fn(&str) -> String) -> Result<Part<'
             }
         }
         "input_audio" => {
-            Part::InputAudio { input_audio: part.input_audio.ok_or_else(|| missing("input_audio"))? }
+            let audio =
+                part.input_audio.map(Cow::Borrowed).or_else(|| audio(&part.audio_url?).map(Cow::Owned));
+            Part::InputAudio { input_audio: audio.ok_or_else(|| missing("input_audio"))? }
         }
         _ => return Err(refused("type", "chat completions have no such part")),
     })
 }
+
+/// The audio of a data URL, as chats have it.
+fn audio(url: &str) -> Option<Box<RawValue>> {
+    let (format, data) = url.strip_prefix("data:audio/")?.split_once(";base64,")?;
+    let format = if format == "mpeg" { "mp3" } else { format.trim_start_matches("x-") };
+    to_raw_value(&json!({ "data": data, "format": format })).ok()
+}
+
+const COMPACT: &str = "The conversation so far will be replaced by a summary. Write it now, and call no tool. Include the \
+    task, what the user has asked for or ruled out, what has been done and learned, and what remains to be done.";

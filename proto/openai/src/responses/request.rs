@@ -1,13 +1,17 @@
 //! Translates requests for `/v1/responses` to chat requests.
 
-use super::answer::ResponseWriter;
+use super::answer::{Mode, ResponseWriter};
 use super::earlier::{self, Earlier, NOT_KEPT};
-use super::{input, tools};
+use super::input::Input;
+use super::tools;
 use crate::error::{BadRequest, parse, parse_within};
 use crate::translate::chat::{Chat, Format, Sampling, Schema, Stream};
-use crate::translate::conversation::{Conversation, Part};
+use crate::translate::conversation::Finished;
+use crate::translate::functions::constant;
 use crate::translate::lists::{List, TextOr, on_one_line};
+use crate::translate::message::Part;
 use crate::translate::names::{FieldNames, Origin};
+use crate::translate::reader::Reader;
 use crate::translate::{Translated, Translation, to_json};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -64,22 +68,44 @@ impl ResponsesRequest {
             None if previous.is_some() => earlier::resolve(previous, &[], earlier)?,
             None => return Err(BadRequest::missing("input")),
         };
-        if items.is_empty() {
-            return Err(BadRequest::OutOfRange { param: "input", expected: "at least one item" });
-        }
-        let mut conversation = Conversation::default();
+        let mut input = Input::default();
         if let Some(instructions) = wire.instructions.as_deref() {
-            conversation.say(Origin::Field("instructions"), "system".into(), vec![Part::text(instructions)]);
+            input.conversation.say(
+                Origin::Field("instructions"),
+                "system".into(),
+                vec![Part::text(instructions)],
+            );
         }
-        input::add(&mut conversation, &items)?;
-        let (messages, origins) = conversation.finish();
-        let (tools, offered) = tools::translate(wire.tools, wire.tool_choice, wire.parallel_tool_calls)?;
-        let chat = to_json(&Chat { messages, tools, ..wire.settings()? }).into_bytes();
+        if let Some(tools) = wire.tools {
+            tools::add(&mut input.functions, tools, "tools", None)?;
+        }
+        input.add(&items)?;
+        let mut settings = wire.settings(&input)?;
+        let Finished { messages, origins, ids } = input.conversation.finish();
+        if items.is_empty() || messages.is_empty() {
+            return Err(BadRequest::OutOfRange {
+                param: "input",
+                expected: "at least one item that the model reads",
+            });
+        }
+        // The tools stay in the prompt, because it is cached with them.
+        let choice = if input.wants_compaction { Some(constant(r#""none""#)) } else { wire.tool_choice };
+        let (tools, names) = tools::choose(input.functions, choice, wire.parallel_tool_calls)?;
+        let mode = if input.wants_compaction {
+            settings.response_format = None;
+            Mode::Compaction
+        } else if tools.is_some() && wire.includes("reasoning.encrypted_content") {
+            Mode::CarriedThoughts
+        } else {
+            Mode::Plain
+        };
+        let chat = to_json(&Chat { messages, tools, ..settings }).into_bytes();
 
         let store = earlier.is_some() && wire.store != Some(false);
         let input_to_keep = store.then(|| to_json(&items.iter().map(|(_, item)| item).collect::<Vec<_>>()));
-        let writer = ResponseWriter::new(id, wire.into_echo(store), offered);
-        let translation = Translation::new(id, writer, FieldNames { fields: FIELDS, origins });
+        let writer = ResponseWriter::new(id, wire.into_echo(store), mode);
+        let translation =
+            Translation::new(Reader::new(id, names, ids), writer, FieldNames { fields: FIELDS, origins });
         Ok(Self { translated: Translated { chat, translation }, input_to_keep })
     }
 }
@@ -175,17 +201,21 @@ impl<'a> Wire<'a> {
     }
 
     /// The chat without its messages and tools.
-    fn settings(&self) -> Result<Chat<'_>, BadRequest> {
-        let text: Option<Text<'_>> = self.text.map(|text| parse_within(text, "text")).transpose()?;
-        let (format, verbosity) = text.map_or((None, None), |text| (text.format, text.verbosity));
-        let reasoning: Option<Reasoning<'_>> =
-            self.reasoning.map(|reasoning| parse_within(reasoning, "reasoning")).transpose()?;
+    fn settings<'s>(&'s self, input: &Input<'s>) -> Result<Chat<'s>, BadRequest> {
+        let (mut format, mut verbosity, mut effort) = (None, None, None);
+        for text in self.text.into_iter().chain(input.text) {
+            let text: Text<'_> = parse_within(text, "text")?;
+            (format, verbosity) = (text.format.or(format), text.verbosity.or(verbosity));
+        }
+        for reasoning in self.reasoning.into_iter().chain(input.reasoning) {
+            effort = parse_within::<Reasoning<'_>>(reasoning, "reasoning")?.effort.or(effort);
+        }
         Ok(Chat {
             model: &self.model,
             stream: (self.stream == Some(true)).then_some(Stream::WITH_USAGE),
             max_completion_tokens: self.max_output_tokens,
             response_format: format.map(chat_format).transpose()?.flatten(),
-            reasoning_effort: reasoning.and_then(|reasoning| reasoning.effort),
+            reasoning_effort: effort,
             verbosity,
             logprobs: self.wants_logprobs().then_some(true),
             temperature: self.temperature,
@@ -198,9 +228,11 @@ impl<'a> Wire<'a> {
     }
 
     fn wants_logprobs(&self) -> bool {
-        let included =
-            self.include.iter().flat_map(|list| &list.0).any(|name| name == "message.output_text.logprobs");
-        included || self.top_logprobs.is_some_and(|count| count > 0)
+        self.includes("message.output_text.logprobs") || self.top_logprobs.is_some_and(|count| count > 0)
+    }
+
+    fn includes(&self, wanted: &str) -> bool {
+        self.include.iter().flat_map(|list| &list.0).any(|name| name == wanted)
     }
 
     fn sampling(&self) -> Sampling<'a> {

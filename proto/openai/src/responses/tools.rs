@@ -1,29 +1,20 @@
-//! Offers the tools of a request as functions, which is all that engines know, and names their calls again.
+//! Offers the tools of a request as functions.
 //!
-//! A function in a namespace gets a joined name. A custom tool, which takes free text, becomes a function of one string.
-//! Tools that only a provider could run, such as a web search, are an offer to the model and no demand, so they are
-//! left out unless `tool_choice` insists on them.
+//! A custom tool, which takes free text, becomes a function of one string. Tools that only a provider could run, such as a
+//! web search, are an offer to the model and no demand, so they are left out unless `tool_choice` insists on them.
 
+use super::built_in::BuiltIn;
 use crate::error::{BadRequest, parse_within};
-use crate::translate::chat::{Function, ToolChoice, Tools};
-use crate::translate::lists::{LIST_MAX, List};
+use crate::translate::chat::{ToolChoice, Tools};
+use crate::translate::functions::{ClientTool, Functions, ToolKind, ToolNames, constant};
+use crate::translate::lists::List;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-/// The client's tools, by the names of their functions in the chat.
-pub(super) type Offered = BTreeMap<String, ClientTool>;
-
-#[derive(Debug, Clone)]
-pub(super) struct ClientTool {
-    pub(super) namespace: Option<String>,
-    pub(super) name: String,
-    pub(super) is_custom: bool,
-}
-
-/// A tool, or a choice of tools.
+/// A tool, a reference to one, or a choice of tools.
 #[derive(Deserialize)]
 #[serde(expecting = "an object")]
 struct Wire<'a> {
@@ -39,12 +30,24 @@ struct Wire<'a> {
     #[serde(borrow)]
     tools: Option<&'a RawValue>,
     mode: Option<Mode>,
+    /// Who runs a search for tools.
+    execution: Option<Cow<'a, str>>,
+    /// Where a shell runs.
+    environment: Option<Environment>,
 }
 
 #[derive(Deserialize)]
 #[serde(expecting = "an object")]
 struct Grammar {
     definition: Option<String>,
+}
+
+/// Computer tools have a string here.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Environment {
+    Typed { r#type: String },
+    Other(serde::de::IgnoredAny),
 }
 
 #[derive(Clone, Copy, Deserialize)]
@@ -55,128 +58,161 @@ enum Mode {
     Required,
 }
 
-#[derive(Default)]
-struct Offer<'a> {
-    functions: Vec<Function<'a>>,
-    offered: Offered,
+#[derive(Deserialize)]
+#[serde(expecting = "an object")]
+struct Update<'a> {
+    #[serde(borrow)]
+    add: Option<List<Addition<'a>>>,
+    #[serde(borrow)]
+    remove: Option<List<Wire<'a>>>,
+    #[serde(borrow)]
+    replace: Option<List<Addition<'a>>>,
 }
 
-pub(super) fn translate<'a>(
-    tools: Option<&'a RawValue>,
+#[derive(Deserialize)]
+#[serde(expecting = "an object")]
+struct Addition<'a> {
+    #[serde(borrow)]
+    definition: Option<Wire<'a>>,
+    #[serde(borrow)]
+    reference: Option<Wire<'a>>,
+}
+
+/// Offers a list of tools. Returns the names of their functions.
+pub(super) fn add<'a>(
+    functions: &mut Functions<'a>,
+    tools: &'a RawValue,
+    param: &str,
+    namespace: Option<&str>,
+) -> Result<Vec<String>, BadRequest> {
+    let List::<Wire<'a>>(tools) = parse_within(tools, param)?;
+    let mut names = Vec::new();
+    for (at, tool) in tools.into_iter().enumerate() {
+        names.extend(define(functions, tool, &|name| format!("{param}[{at}].{name}"), namespace)?);
+    }
+    Ok(names)
+}
+
+/// Applies the `tools` of a `configuration_update`.
+pub(super) fn update<'a>(
+    functions: &mut Functions<'a>,
+    update: &'a RawValue,
+    param: &str,
+) -> Result<(), BadRequest> {
+    let Update { add, remove, replace } = parse_within(update, param)?;
+    if let Some(List(removed)) = remove {
+        functions.offer(false, among(removed))?;
+    }
+    if replace.is_some() {
+        functions.offer(false, |_| true)?;
+    }
+    let mut references = Vec::new();
+    for Addition { definition, reference } in add.into_iter().chain(replace).flat_map(|list| list.0) {
+        references.extend(reference);
+        if let Some(tool) = definition {
+            define(functions, tool, &|_| param.to_owned(), None)?;
+        }
+    }
+    functions.offer(true, among(references))
+}
+
+pub(super) fn choose<'a>(
+    mut functions: Functions<'a>,
     choice: Option<&'a RawValue>,
     parallel: Option<bool>,
-) -> Result<(Option<Tools<'a>>, Offered), BadRequest> {
-    let mut offer = Offer::default();
-    if let Some(tools) = tools {
-        offer.add(tools, "tools", None)?;
-    }
-    let choice = choice.map(|choice| offer.choose(choice)).transpose()?;
-    if offer.functions.is_empty() && matches!(choice, Some(ToolChoice::Required | ToolChoice::This(_))) {
+) -> Result<(Option<Tools<'a>>, ToolNames), BadRequest> {
+    let choice = choice.map(|choice| chosen(&mut functions, choice)).transpose()?;
+    let (offered, names) = functions.finish();
+    if offered.is_empty() && matches!(choice, Some(ToolChoice::Required | ToolChoice::This(_))) {
         return Err(BadRequest::not_offered("tool_choice", ONLY_FUNCTIONS));
     }
-    Ok((Tools::of(offer.functions, choice, parallel), offer.offered))
+    Ok((Tools::of(offered, choice, parallel), names))
 }
 
-impl<'a> Offer<'a> {
-    fn add(&mut self, tools: &'a RawValue, param: &str, namespace: Option<&str>) -> Result<(), BadRequest> {
-        let List::<Wire<'a>>(tools) = parse_within(tools, param)?;
-        for (at, tool) in tools.into_iter().enumerate() {
-            let field = |name: &str| format!("{param}[{at}].{name}");
-            let name = tool.name.clone().ok_or_else(|| BadRequest::missing(field("name")));
-            match (&*tool.kind, namespace) {
-                ("namespace", None) => {
-                    let inner = tool.tools.ok_or_else(|| BadRequest::missing(field("tools")))?;
-                    self.add(inner, &field("tools"), Some(&name?))?;
-                }
-                ("function" | "custom", _) => self.add_function(name?, namespace, tool, field("name"))?,
-                _ => {}
-            }
+fn define<'a>(
+    functions: &mut Functions<'a>,
+    wire: Wire<'a>,
+    field: &dyn Fn(&str) -> String,
+    namespace: Option<&str>,
+) -> Result<Vec<String>, BadRequest> {
+    let missing = |name| BadRequest::missing(field(name));
+    let is_hosted = match &*wire.kind {
+        "namespace" if namespace.is_none() => {
+            let tools = wire.tools.ok_or_else(|| missing("tools"))?;
+            return add(functions, tools, &field("tools"), Some(&wire.name.ok_or_else(|| missing("name"))?));
         }
-        Ok(())
-    }
-
-    fn add_function(
-        &mut self,
-        name: Cow<'a, str>,
-        namespace: Option<&str>,
-        tool: Wire<'a>,
-        param: String,
-    ) -> Result<(), BadRequest> {
-        let is_custom = tool.kind == "custom";
-        let own = ClientTool { namespace: namespace.map(str::to_owned), name: name.to_string(), is_custom };
-        let name = joined(namespace, name);
-        if self
-            .offered
-            .insert(name.to_string(), own)
-            .is_some_and(|other| other.namespace.as_deref() != namespace)
-        {
-            return Err(BadRequest::not_offered(
-                param,
-                "joined with its namespace, it is the name of another tool",
-            ));
+        "function" | "custom" if wire.name.is_none() => return Err(missing("name")),
+        "computer" | "computer_use_preview" => {
+            return Err(BadRequest::not_offered(field("type"), "describe its actions as functions"));
         }
-        let Wire { mut description, mut parameters, strict, format, .. } = tool;
-        if is_custom {
-            parameters = Some(serde_json::from_str(CUSTOM_PARAMETERS).expect("JSON"));
-            if let Some(grammar) = format.and_then(|format| format.definition) {
-                description
-                    .get_or_insert_default()
-                    .to_mut()
-                    .extend(["\n\n`input` must match this grammar:\n", &grammar]);
-            }
-        }
-        self.functions.push(Function { name, description, parameters, strict });
-        match self.functions.len() {
-            ..=LIST_MAX => Ok(()),
-            _ => Err(BadRequest::OutOfRange { param: "tools", expected: "fewer" }),
+        "tool_search" => wire.execution.as_deref() != Some("client"),
+        _ => matches!(&wire.environment, Some(Environment::Typed { r#type }) if r#type != "local"),
+    };
+    let Some(tool) = wire.tool(namespace).filter(|_| !is_hosted) else { return Ok(Vec::new()) };
+    let Wire { mut description, mut parameters, strict, format, .. } = wire;
+    if let Some(built_in) = BuiltIn::named(&tool.name).filter(|_| tool.kind == ToolKind::BuiltIn) {
+        description.get_or_insert(built_in.description.into());
+        parameters.get_or_insert(constant(built_in.parameters));
+    } else if tool.kind == ToolKind::Custom {
+        parameters = Some(constant(CUSTOM_PARAMETERS));
+        if let Some(grammar) = format.and_then(|format| format.definition) {
+            description
+                .get_or_insert_default()
+                .to_mut()
+                .extend(["\n\n`input` must match this grammar:\n", &grammar]);
         }
     }
+    let name = functions.name(&tool)?;
+    functions.define(tool, description, parameters, strict)?;
+    Ok(vec![name])
+}
 
-    fn choose(&mut self, choice: &'a RawValue) -> Result<ToolChoice<'a>, BadRequest> {
-        let mode = if choice.get().starts_with('"') {
-            parse_within(choice, "tool_choice")?
-        } else {
-            let choice: Wire<'a> = parse_within(choice, "tool_choice")?;
-            match &*choice.kind {
-                "function" | "custom" => {
-                    let name = choice.name.ok_or_else(|| BadRequest::missing("tool_choice.name"))?;
-                    return Ok(ToolChoice::function(joined(choice.namespace.as_deref(), name)));
-                }
-                "allowed_tools" => self.keep_allowed(&choice)?,
-                _ => return Err(BadRequest::not_offered("tool_choice.type", ONLY_FUNCTIONS)),
+fn chosen<'a>(functions: &mut Functions<'a>, choice: &'a RawValue) -> Result<ToolChoice<'a>, BadRequest> {
+    let mode = if choice.get().starts_with('"') {
+        parse_within(choice, "tool_choice")?
+    } else {
+        let choice: Wire<'a> = parse_within(choice, "tool_choice")?;
+        match (&*choice.kind, choice.tool(None)) {
+            (_, Some(tool)) => return Ok(ToolChoice::function(functions.name(&tool)?.into())),
+            ("function" | "custom", None) => return Err(BadRequest::missing("tool_choice.name")),
+            // Chats have `allowed_tools` too, but engines do not know it. So they are offered only these.
+            ("allowed_tools", None) => {
+                let allowed = choice.tools.ok_or_else(|| BadRequest::missing("tool_choice.tools"))?;
+                let is_allowed = among(parse_within::<List<_>>(allowed, "tool_choice.tools")?.0);
+                functions.offer(false, |tool| !is_allowed(tool))?;
+                choice.mode.unwrap_or(Mode::Auto)
             }
+            _ => return Err(BadRequest::not_offered("tool_choice.type", ONLY_FUNCTIONS)),
+        }
+    };
+    Ok(match mode {
+        Mode::None => ToolChoice::None,
+        Mode::Auto => ToolChoice::Auto,
+        Mode::Required => ToolChoice::Required,
+    })
+}
+
+/// Tells whether references name a tool, or its namespace.
+fn among(references: Vec<Wire<'_>>) -> impl Fn(&ClientTool) -> bool + use<> {
+    let tools: BTreeSet<_> = references.iter().filter_map(|one| Some(one.tool(None)?.identity())).collect();
+    let namespaces = references.into_iter().filter(|one| one.kind == "namespace");
+    let namespaces: BTreeSet<_> = namespaces.filter_map(|one| one.name.map(Cow::into_owned)).collect();
+    move |tool| {
+        tools.contains(&tool.identity())
+            || tool.namespace.as_ref().is_some_and(|own| namespaces.contains(own))
+    }
+}
+
+impl Wire<'_> {
+    /// The tool that this defines or names, if a client can run it.
+    fn tool(&self, namespace: Option<&str>) -> Option<ClientTool> {
+        let (name, kind) = match &*self.kind {
+            "function" => (self.name.as_deref()?, ToolKind::Function),
+            "custom" => (self.name.as_deref()?, ToolKind::Custom),
+            other => (BuiltIn::named(other)?.name, ToolKind::BuiltIn),
         };
-        Ok(match mode {
-            Mode::None => ToolChoice::None,
-            Mode::Auto => ToolChoice::Auto,
-            Mode::Required => ToolChoice::Required,
-        })
-    }
-
-    /// Chats have `allowed_tools` too, but engines do not know it. So they are offered only these.
-    fn keep_allowed(&mut self, choice: &Wire<'a>) -> Result<Mode, BadRequest> {
-        let allowed = choice.tools.ok_or_else(|| BadRequest::missing("tool_choice.tools"))?;
-        let List::<Wire<'_>>(allowed) = parse_within(allowed, "tool_choice.tools")?;
-        let (mut names, mut namespaces) = (BTreeSet::new(), BTreeSet::new());
-        for Wire { kind, name, namespace, .. } in allowed {
-            match kind == "namespace" {
-                true => namespaces.extend(name),
-                false => names.extend(name.map(|name| joined(namespace.as_deref(), name))),
-            }
-        }
-        let is_in_namespace =
-            |name: &str| self.offered[name].namespace.as_deref().is_some_and(|own| namespaces.contains(own));
-        self.functions.retain(|function| names.contains(&function.name) || is_in_namespace(&function.name));
-        Ok(choice.mode.unwrap_or(Mode::Auto))
-    }
-}
-
-/// The name of a tool's function in the chat.
-pub(super) fn joined<'a>(namespace: Option<&str>, name: Cow<'a, str>) -> Cow<'a, str> {
-    match namespace {
-        // Codex ends some of its namespaces with the separator.
-        Some(namespace) => format!("{}__{name}", namespace.trim_end_matches('_')).into(),
-        None => name,
+        let namespace = namespace.or(self.namespace.as_deref()).map(str::to_owned);
+        Some(ClientTool { namespace, name: name.to_owned(), kind })
     }
 }
 
@@ -193,4 +229,4 @@ pub(super) fn custom_input(arguments: &str) -> String {
 const CUSTOM_PARAMETERS: &str =
     r#"{"type":"object","properties":{"input":{"type":"string"}},"required":["input"]}"#;
 const ONLY_FUNCTIONS: &str =
-    "it demands a tool that cannot be called here; models can call functions and custom tools";
+    "it demands a tool that cannot be called here; models can call tools that the client runs";

@@ -1,10 +1,12 @@
 //! The objects and events of a response, as clients get them.
 
+use super::built_in::BuiltIn;
 use super::request::Echo;
 use crate::error::ErrorObject;
 use crate::reply::Billed;
 use serde::Serialize;
 use serde_json::value::RawValue;
+use serde_json::{Map, Value};
 
 #[derive(Serialize)]
 pub(super) struct Response<'a> {
@@ -51,6 +53,11 @@ pub(super) enum Body {
     Reasoning {
         summary: [(); 0],
         content: Vec<Part>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        encrypted_content: Option<String>,
+    },
+    Compaction {
+        encrypted_content: String,
     },
     FunctionCall {
         #[serde(flatten)]
@@ -61,6 +68,17 @@ pub(super) enum Body {
         #[serde(flatten)]
         call: Call,
         input: String,
+    },
+    #[serde(untagged)]
+    BuiltInCall {
+        call_id: String,
+        /// Made of the arguments when these are complete.
+        #[serde(flatten)]
+        fields: Map<String, Value>,
+        #[serde(skip)]
+        tool: &'static BuiltIn,
+        #[serde(skip)]
+        arguments: String,
     },
 }
 

@@ -1,6 +1,6 @@
 //! The body of a chat that answers a request of another API.
 
-use super::conversation::Message;
+use super::message::Message;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -123,7 +123,7 @@ pub(crate) struct Function<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) description: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) parameters: Option<&'a RawValue>,
+    pub(crate) parameters: Option<Cow<'a, RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) strict: Option<bool>,
 }

@@ -1,11 +1,15 @@
 //! Takes the answer to a chat apart into pieces that are the same from every server.
 
+use super::attachments::Attachments;
+use super::call_ids::CallIds;
+use super::calls::{Calls, Fragment};
+use super::carrier::{Attachment, Holder};
+use super::functions::{ClientTool, ToolNames};
 use crate::answer::{BrokenAnswer, TEXT_BYTES_MAX};
 use crate::reply::chunk::{self, Call, Chunk, Turn, text};
 use crate::reply::{Billed, Finish};
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use std::collections::BTreeMap;
 
 /// No text is empty.
 pub(crate) enum Piece<'a> {
@@ -24,13 +28,15 @@ pub(crate) enum Piece<'a> {
     /// Calls are numbered from 0 in the order in which they begin.
     Call {
         id: &'a str,
-        name: &'a str,
+        tool: &'a ClientTool,
     },
     /// Those of several calls may alternate.
     Arguments {
         call: usize,
         text: &'a str,
     },
+    /// Comes when the first thoughts end, so that these can carry it, and at the end if there is more.
+    Attached(Vec<Attachment>),
 }
 
 #[derive(Default)]
@@ -43,34 +49,34 @@ pub(crate) struct End {
     pub(crate) rhumb: Option<Box<RawValue>>,
 }
 
-pub(super) struct Reader {
-    /// The request's id, of which calls without an id get theirs.
-    id: String,
+pub(crate) struct Reader {
     pub(super) prompt_tokens: u64,
     has_begun: bool,
-    /// The number and the id of the latest call, by the index that the server gave it.
-    calls: BTreeMap<u64, (usize, String)>,
-    call_count: usize,
+    has_thought: bool,
+    has_answered: bool,
+    calls: Calls,
+    attachments: Attachments,
     /// Of all pieces, which writers keep.
     bytes: usize,
     finish_reason: Option<String>,
     end: End,
 }
 
-type Sink<'s> = &'s mut dyn FnMut(Piece<'_>);
+pub(super) type Sink<'s> = &'s mut dyn FnMut(Piece<'_>);
 
 impl Reader {
-    pub(super) fn new(id: &str) -> Self {
-        let (id, calls, end) = (id.to_owned(), BTreeMap::new(), End::default());
+    /// `id` is that of the request.
+    pub(crate) fn new(id: &str, names: ToolNames, ids: CallIds) -> Self {
         Self {
-            id,
             prompt_tokens: 0,
             has_begun: false,
-            calls,
-            call_count: 0,
+            has_thought: false,
+            has_answered: false,
+            calls: Calls::new(id, names, ids),
+            attachments: Attachments::default(),
             bytes: 0,
             finish_reason: None,
-            end,
+            end: End::default(),
         }
     }
 
@@ -83,7 +89,7 @@ impl Reader {
     }
 
     /// The edge ends only complete responses, so one with content needs no finish reason.
-    pub(super) fn end(&mut self) -> Result<End, BrokenAnswer> {
+    pub(super) fn end(&mut self, sink: Sink<'_>) -> Result<End, BrokenAnswer> {
         let finish = match self.finish_reason.take() {
             None if self.bytes == 0 => return Err(BrokenAnswer::Unfinished),
             None => Finish::Stop,
@@ -94,6 +100,9 @@ impl Reader {
                 Some(finish) => finish,
             },
         };
+        self.calls.end(matches!(finish, Finish::Length | Finish::ContentFilter))?;
+        self.attach(sink);
+        self.calls.send(true, sink);
         Ok(End { finish, ..std::mem::take(&mut self.end) })
     }
 
@@ -114,7 +123,7 @@ impl Reader {
             let logprobs = choice.logprobs.and_then(|json| serde_json::from_str(json.get()).ok());
             let logprobs = logprobs.and_then(|logprobs: Logprobs<'_>| logprobs.content).unwrap_or_default();
             if let Some(turn) = choice.turn(is_whole) {
-                self.turn(turn, &logprobs, sink)?;
+                self.turn(turn, is_whole, &logprobs, sink)?;
             }
             // The last reason counts, as it does for OpenAI's SDKs.
             if let Some(reason) = choice.finish_reason() {
@@ -125,55 +134,129 @@ impl Reader {
         Ok(())
     }
 
-    fn turn(&mut self, turn: &Turn<'_>, logprobs: &[&RawValue], sink: Sink<'_>) -> Result<(), BrokenAnswer> {
-        if let Some(text) = turn.reasoning.and_then(text) {
-            self.count(text.len())?;
-            sink(Piece::Reasoning(&text));
+    fn turn(
+        &mut self,
+        turn: &Turn<'_>,
+        is_whole: bool,
+        logprobs: &[&RawValue],
+        sink: Sink<'_>,
+    ) -> Result<(), BrokenAnswer> {
+        for (name, piece) in &turn.other {
+            self.attachments.add(Holder::Message, name, piece);
         }
-        if let Some(content) = turn.content {
-            let text = text(content).ok_or(BrokenAnswer::BadChunk)?;
-            self.count(text.len() + logprobs.iter().map(|one| one.get().len()).sum::<usize>())?;
-            sink(Piece::Text { text: &text, logprobs });
+        (0..).zip(&turn.tool_calls).try_for_each(|(place, call)| self.call(place, call, is_whole))?;
+        self.calls.admit();
+        if let Some(text) = turn.reasoning.and_then(text) {
+            self.think(&text, sink)?;
+        }
+        match turn.content.map(|content| text(content).ok_or(content)) {
+            Some(Ok(text)) => self.say(&text, logprobs, sink)?,
+            Some(Err(parts)) => self.parts(parts, turn.reasoning.is_some(), sink)?,
+            None => {}
         }
         if let Some(text) = turn.refusal.and_then(text) {
             self.count(text.len())?;
+            self.answer(sink);
             sink(Piece::Refusal(&text));
         }
-        // The place in the list is the only number that calls of a whole answer have.
-        (0..).zip(&turn.tool_calls).try_for_each(|(at, call)| self.call(at, call, sink))
+        if self.calls.has_news() {
+            self.answer(sink);
+            self.calls.send(false, sink);
+        }
+        Ok(())
     }
 
-    fn call(&mut self, at: u64, call: &Call<'_>, sink: Sink<'_>) -> Result<(), BrokenAnswer> {
+    /// Mistral and others send text and thoughts as a list of parts. Other parts have no place in either API.
+    fn parts(&mut self, content: &RawValue, has_thoughts: bool, sink: Sink<'_>) -> Result<(), BrokenAnswer> {
+        for json in list(content) {
+            let part: Part<'_> = serde_json::from_str(json.get()).unwrap_or_default();
+            let thoughts = match part.kind.and_then(text).as_deref() {
+                Some("thinking" | "reasoning") => part.thinking.or(part.summary).or(part.text),
+                None | Some("text" | "output_text") => {
+                    self.say(&text(part.text.unwrap_or(json)).unwrap_or_default(), &[], sink)?;
+                    None
+                }
+                Some(_) => None,
+            };
+            for json in thoughts.filter(|_| !has_thoughts).into_iter().flat_map(list) {
+                let part: Part<'_> = serde_json::from_str(json.get()).unwrap_or_default();
+                self.think(&text(part.text.unwrap_or(json)).unwrap_or_default(), sink)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn think(&mut self, text: &str, sink: Sink<'_>) -> Result<(), BrokenAnswer> {
+        if !text.is_empty() {
+            self.count(text.len())?;
+            self.has_thought = true;
+            sink(Piece::Reasoning(text));
+        }
+        Ok(())
+    }
+
+    fn say(&mut self, text: &str, logprobs: &[&RawValue], sink: Sink<'_>) -> Result<(), BrokenAnswer> {
+        if !text.is_empty() {
+            self.count(text.len() + logprobs.iter().map(|one| one.get().len()).sum::<usize>())?;
+            self.answer(sink);
+            sink(Piece::Text { text, logprobs });
+        }
+        Ok(())
+    }
+
+    fn call(&mut self, place: u64, call: &Call<'_>, is_whole: bool) -> Result<(), BrokenAnswer> {
         let [id, name] = [call.id, call.function.name].map(|json| json.and_then(text).unwrap_or_default());
         let arguments = call.function.arguments.map(|json| text(json).unwrap_or(json.get().into()));
         let arguments = arguments.unwrap_or_default();
-        let index = call.index.unwrap_or(at);
-        // Some servers give all calls the same index, or none. Another id with a name is another call.
-        let known =
-            self.calls.get(&index).filter(|(_, known)| id.is_empty() || name.is_empty() || *known == id);
-        let number = match known {
-            Some((number, _)) => *number,
-            None => {
-                let number = self.call_count;
-                let id = if id.is_empty() { format!("call_{}_{number}", self.id) } else { id.into_owned() };
-                self.count(CALL_BYTES + id.len() + name.len())?;
-                sink(Piece::Call { id: &id, name: &name });
-                self.calls.insert(index, (number, id));
-                self.call_count += 1;
-                number
+        let before = self.calls.len();
+        let fragment = Fragment { index: call.index, place, id: &id, name: &name, arguments: &arguments };
+        let at = self.calls.add(&fragment, is_whole);
+        for (holder, fields) in
+            [(Holder::Call(at), &call.other), (Holder::Function(at), &call.function.other)]
+        {
+            for (name, piece) in fields {
+                self.attachments.add(holder.clone(), name, piece);
             }
-        };
-        if !arguments.is_empty() {
-            self.count(arguments.len())?;
-            sink(Piece::Arguments { call: number, text: &arguments });
         }
-        Ok(())
+        self.count((self.calls.len() - before) * CALL_BYTES + id.len() + name.len() + arguments.len())
+    }
+
+    /// Comes before each piece that ends thoughts.
+    fn answer(&mut self, sink: Sink<'_>) {
+        if !std::mem::replace(&mut self.has_answered, true) && self.has_thought {
+            self.attach(sink);
+        }
+    }
+
+    fn attach(&mut self, sink: Sink<'_>) {
+        let attached = self.attachments.take(|call| self.calls.client_id(call));
+        if !attached.is_empty() {
+            sink(Piece::Attached(attached));
+        }
     }
 
     fn count(&mut self, bytes: usize) -> Result<(), BrokenAnswer> {
         self.bytes += bytes;
         if self.bytes > TEXT_BYTES_MAX { Err(BrokenAnswer::TooLong) } else { Ok(()) }
     }
+}
+
+/// The elements of a list, or the value itself.
+fn list(json: &RawValue) -> Vec<&RawValue> {
+    serde_json::from_str(json.get()).unwrap_or_else(|_| vec![json])
+}
+
+#[derive(Default, Deserialize)]
+struct Part<'a> {
+    #[serde(rename = "type", borrow)]
+    kind: Option<&'a RawValue>,
+    #[serde(borrow)]
+    text: Option<&'a RawValue>,
+    /// Like `summary`, a text or a list of parts.
+    #[serde(borrow)]
+    thinking: Option<&'a RawValue>,
+    #[serde(borrow)]
+    summary: Option<&'a RawValue>,
 }
 
 #[derive(Deserialize)]

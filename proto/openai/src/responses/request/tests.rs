@@ -143,8 +143,7 @@ fn tools_of_agents_become_functions() {
         {"type":"custom_tool_call_output","call_id":"b","output":"done"},{"role":"developer","content":"Now German."}]"#;
     insta::assert_snapshot!(chat(&format!(r#"{{"model":"m",{input},{tools}}}"#)));
     let allowed = r#""tool_choice":{"type":"allowed_tools","mode":"required","tools":[{"type":"namespace","name":"git"}]}"#;
-    let only_git =
-        r#""tools":[{"type":"function","function":{"name":"git__log"}}],"tool_choice":"required"}"#;
+    let only_git = r#""tools":[{"type":"function","function":{"name":"git__log","parameters":{"properties":{},"type":"object"}}}],"tool_choice":"required"}"#;
     assert!(chat(&format!(r#"{{"model":"m","input":"hi",{tools},{allowed}}}"#)).ends_with(only_git));
     let without =
         chat(r#"{"model":"m","input":"hi","tools":[],"tool_choice":"auto","parallel_tool_calls":true}"#);

@@ -1,0 +1,109 @@
+//! A message of a chat, in its plainest form.
+
+use super::carrier::Fields;
+use serde::Serialize;
+use serde_json::value::RawValue;
+use std::borrow::Cow;
+
+#[derive(Default, Serialize)]
+pub(crate) struct Message<'a> {
+    pub(crate) role: Cow<'a, str>,
+    /// Texts in a row are one part.
+    #[serde(serialize_with = "content")]
+    pub(super) content: Vec<Part<'a>>,
+    /// vLLM reads the first name, llama.cpp, SGLang and DeepSeek the second.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) reasoning: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) reasoning_content: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) tool_calls: Vec<Call<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) tool_call_id: Option<String>,
+    #[serde(flatten)]
+    pub(super) attached: Fields,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) enum Part<'a> {
+    Text { text: Cow<'a, str> },
+    ImageUrl { image_url: Image<'a> },
+    InputAudio { input_audio: Cow<'a, RawValue> },
+    File { file: File<'a> },
+}
+
+#[derive(Serialize)]
+pub(crate) struct Image<'a> {
+    pub(crate) url: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) detail: Option<Cow<'a, str>>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct File<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) filename: Option<Cow<'a, str>>,
+    pub(crate) file_data: Cow<'a, str>,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename = "function")]
+pub(super) struct Call<'a> {
+    pub(super) id: String,
+    pub(super) function: Invocation<'a>,
+    #[serde(flatten)]
+    pub(super) attached: Fields,
+}
+
+#[derive(Serialize)]
+pub(super) struct Invocation<'a> {
+    pub(super) name: String,
+    pub(super) arguments: Cow<'a, str>,
+    #[serde(flatten)]
+    pub(super) attached: Fields,
+}
+
+impl<'a> Message<'a> {
+    pub(super) fn new(role: impl Into<Cow<'a, str>>, content: Vec<Part<'a>>) -> Self {
+        let mut message = Self { role: role.into(), ..Self::default() };
+        message.extend(content, PARAGRAPH);
+        message
+    }
+
+    /// Adds content. Only what follows the earlier text changes, so engines can reuse what they have cached.
+    pub(super) fn extend(&mut self, parts: Vec<Part<'a>>, between_texts: &str) {
+        for part in parts.into_iter().filter(|part| part.as_text() != Some("")) {
+            match (self.content.last_mut(), part) {
+                (Some(Part::Text { text }), Part::Text { text: more }) => {
+                    text.to_mut().extend([between_texts, &more]);
+                }
+                (_, part) => self.content.push(part),
+            }
+        }
+    }
+}
+
+impl<'a> Part<'a> {
+    pub(crate) fn text(text: impl Into<Cow<'a, str>>) -> Self {
+        Self::Text { text: text.into() }
+    }
+
+    pub(crate) fn as_text(&self) -> Option<&str> {
+        match self {
+            Self::Text { text } => Some(text),
+            _ => None,
+        }
+    }
+}
+
+/// Text is written as a string, because many templates support nothing else.
+fn content<S: serde::Serializer>(parts: &[Part<'_>], to: S) -> Result<S::Ok, S::Error> {
+    match parts {
+        [] => to.serialize_none(),
+        [Part::Text { text }] => to.serialize_str(text),
+        parts => parts.serialize(to),
+    }
+}
+
+pub(super) const PARAGRAPH: &str = "\n\n";
