@@ -11,7 +11,7 @@
 //! To nodes:
 //!
 //! - [`upstream`] is one request and the stream that comes back. [`credential`] is the certificate that agents see.
-//! - [`plain`] and [`plain_body`] do the same for servers without an agent.
+//! - [`plain`] and [`plain_body`] do the same for servers without an agent. [`lookup`] follows their host names.
 //!
 //! Pingora's sessions implement the protocols, but the loops around them are our own. Pingora's service has no deadline
 //! for heads, preface and handshake, accepts heads of megabytes, and loses requests when it drains.
@@ -23,6 +23,7 @@ mod head;
 mod http1;
 mod http2;
 pub(crate) mod listen;
+mod lookup;
 mod plain;
 mod plain_body;
 mod proxy_header;

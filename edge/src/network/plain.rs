@@ -3,6 +3,7 @@
 //!
 //! These servers are not trusted: the size of their answers is bounded, and ambiguous framing is refused.
 
+use super::lookup::Lookups;
 use super::plain_body::{BadFraming, Framing, Step};
 use super::upstream::UpstreamError;
 use super::workers;
@@ -47,6 +48,8 @@ struct Server {
     headers: Result<String, NoSecret>,
     /// The idle connections of each worker.
     idle: Box<[Mutex<VecDeque<Idle>>]>,
+    /// `None` if the URL has an address instead of a name.
+    lookups: Option<Arc<Lookups>>,
 }
 
 struct Idle {
@@ -69,6 +72,8 @@ pub(super) struct Exchange {
 
 struct Connection {
     stream: Stream,
+    peer: IpAddr,
+    opened: Instant,
     /// The head of the answer, then the part of its body that has been received.
     read: Vec<u8>,
     head_bytes: usize,
@@ -140,6 +145,9 @@ impl Plain {
         let known = self.servers.load().get(&key).cloned();
         // The server may be missing if the request still uses an older routing table.
         let server = known.unwrap_or_else(|| Arc::new(Server::new(key, self.workers)));
+        if let Some(lookups) = &server.lookups {
+            lookups.refresh(server.url.host());
+        }
         let answered = async {
             if let Some(connection) = server.take_idle() {
                 let began = Instant::now();
@@ -151,30 +159,32 @@ impl Plain {
                     Ok(exchange) => return Ok(exchange),
                 }
             }
-            let stream = tokio::time::timeout(CONNECT_MAX, self.connect(&server.url)).await;
-            let stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-            let connection = Connection::new(stream.map_err(|error| UpstreamError::Connect(error.into()))?);
+            let connected = tokio::time::timeout(CONNECT_MAX, self.connect(&server.url)).await;
+            let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+            let connection = connected.map_err(|error| UpstreamError::Connect(error.into()))?;
             exchange(&server, connection, method, path, headers, body).await.map_err(|failed| failed.error)
         };
         let answered = tokio::time::timeout(head_deadline, answered).await;
         answered.unwrap_or(Err(UpstreamError::Stalled(head_deadline)))
     }
 
-    async fn connect(&self, url: &BaseUrl) -> io::Result<Stream> {
+    async fn connect(&self, url: &BaseUrl) -> io::Result<Connection> {
         let tcp = match url.host().parse::<IpAddr>() {
             Ok(ip) => TcpStream::connect(self.dial_map.dialled(SocketAddr::new(ip, url.port()))).await?,
             Err(_) => TcpStream::connect((url.host(), url.port())).await?,
         };
         tcp.set_nodelay(true)?;
+        let peer = tcp.peer_addr()?.ip();
         if !url.is_tls() {
-            return Ok(Stream::Tcp(tcp));
+            return Ok(Connection::new(Stream::Tcp(tcp), peer));
         }
         let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other)?;
         let tls = self.tls.get_or_try_init(|| connector(self.authority.clone())).await?;
         // A server that speaks plain HTTP there waits for more.
         let stream = tokio::time::timeout(TLS_MAX, tls.connect(name, tcp)).await;
         let stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        Ok(Stream::Tls(Box::new(stream.map_err(|error| io::Error::new(error.kind(), NoTls(error)))?)))
+        let stream = stream.map_err(|error| io::Error::new(error.kind(), NoTls(error)))?;
+        Ok(Connection::new(Stream::Tls(Box::new(stream)), peer))
     }
 }
 
@@ -216,14 +226,17 @@ impl Server {
     fn new((url, secret, key): Account, workers: usize) -> Self {
         let headers = api_key(secret, key).map(|key| fixed_headers(&url, key.as_ref()));
         let idle = std::iter::repeat_with(Mutex::default).take(workers).collect();
-        Self { url, headers, idle }
+        let lookups = url.host().parse::<IpAddr>().is_err().then(Arc::default);
+        Self { url, headers, idle, lookups }
     }
 
     /// Takes the open connection that was used last, so that the others become idle for long enough to be closed.
     fn take_idle(&self) -> Option<Connection> {
         loop {
             let Idle { mut connection, since } = self.idle().pop_back()?;
-            if since.elapsed() < IDLE_MAX && connection.is_alive() {
+            let lookups = self.lookups.as_ref();
+            let has_moved = lookups.is_some_and(|name| name.has_moved(connection.peer, connection.opened));
+            if since.elapsed() < IDLE_MAX && !has_moved && connection.is_alive() {
                 return Some(connection);
             }
         }
@@ -369,9 +382,9 @@ struct Answer {
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 impl Connection {
-    fn new(stream: Stream) -> Self {
-        let read = Vec::with_capacity(READ_BYTES);
-        Self { stream, read, head_bytes: 0, taken: 0, written: Vec::with_capacity(READ_BYTES) }
+    fn new(stream: Stream, peer: IpAddr) -> Self {
+        let (read, written) = (Vec::with_capacity(READ_BYTES), Vec::with_capacity(READ_BYTES));
+        Self { stream, peer, opened: Instant::now(), read, head_bytes: 0, taken: 0, written }
     }
 
     /// Returns the next piece of the body as it was sent, or `None` at its end.
