@@ -15,7 +15,7 @@ use crate::request::receive::{self, Target};
 use crate::request::refusal::{self, Refusal};
 use crate::request::stop::Stop;
 use crate::request::translate;
-use crate::request::{cors, models};
+use crate::request::{cors, models, prefix};
 use crate::request_record::Record;
 use crate::response::keep_alive::KeepAlive;
 use crate::response::pass_through::relay_pass_through;
@@ -84,6 +84,7 @@ impl Edge {
             }
         };
         let (mut body, mut held) = receive::body(client, BodyBytes::none(caller.entry.clone())?).await?;
+        let session = prefix::session(client, &target, &body).await;
         if target == Target::Respond {
             body = Box::pin(translate::response(self, client, &caller, record.id, &body, &mut held)).await?;
         } else if target == Target::Message {
@@ -102,10 +103,11 @@ impl Edge {
             max_tokens: view.max_tokens,
             size: Size::of_json(&body),
             has_policy_fields: view.has_policy_fields,
+            prefix: prefix::keys(&caller.tenant, session, &view.outline, &body),
             is_passed_through: false,
             traceparent,
         };
-        let admitted = admit(self, client, &caller, parameters, &body, record).await?;
+        let admitted = admit(self, client, &caller, parameters, record).await?;
         drop(view);
         let mut attempts = Attempts::new(self, &admitted, &decision, body);
         let keep_alive = match admitted.stream {
@@ -143,10 +145,11 @@ impl Edge {
             max_tokens: Some(0),
             size: Size::of(&content_type, &body),
             has_policy_fields: true,
+            prefix: routing::Prefix::default(),
             is_passed_through: true,
             traceparent: traceparent_of(client),
         };
-        let admitted = admit(self, client, caller, parameters, &body, record).await?;
+        let admitted = admit(self, client, caller, parameters, record).await?;
         let request = PassThroughRequest { path, content_type, model };
         let relayed = relay_pass_through(self, client, &admitted, &request, decision, body, record).await;
         drop(held);

@@ -49,7 +49,7 @@ struct Request {
     prompt_tokens: u64,
     output_tokens: u64,
     blocks: Rc<[u64]>,
-    prefix: Vec<u64>,
+    prefix: routing::Prefix,
     arrived: Duration,
     has_begun: bool,
     is_over: bool,

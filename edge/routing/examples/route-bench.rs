@@ -2,7 +2,7 @@
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a program that prints what it measures")]
 
-use routing::{Health, Node, Outcome, Purpose, Region, RouteRequest, RoutingTable, route};
+use routing::{Cut, Health, Node, Outcome, Prefix, Purpose, Region, RouteRequest, RoutingTable, route};
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 use types::intent::{Agent, NodeKind};
@@ -42,7 +42,7 @@ fn frame(sequence: u64, running: u32) -> LoadFrame {
     }
 }
 
-fn request(prefix: &[u64]) -> RouteRequest<'_> {
+fn request(prefix: &Prefix) -> RouteRequest<'_> {
     RouteRequest {
         version: VERSION,
         regions: None,
@@ -65,13 +65,22 @@ fn bench(regions: usize, nodes: usize) {
         health.probe_answered(key, &frames, Duration::from_millis(20), now);
     }
     let here: RegionName = "region-3".parse().unwrap();
-    let prefix = |at: u64| [at, at + 1, at + 2, at + 3];
+    let prefix = |at: u64| {
+        let cuts = (at..at + 4).map(|key| Cut { key, permille: 500, ends_turn: false }).collect();
+        Prefix { opening: at, cuts, ..Prefix::default() }
+    };
     let per = |began: Instant, count: u32| began.elapsed().as_nanos() / u128::from(count);
 
     let began = Instant::now();
     for random in 0..u64::from(DECISIONS) {
-        let choice =
-            route(&table, &mut health, &here, request(&[]), now, random.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let choice = route(
+            &table,
+            &mut health,
+            &here,
+            request(Prefix::NONE),
+            now,
+            random.wrapping_mul(0x9e37_79b9_7f4a_7c15),
+        );
         let _ = black_box(choice);
     }
     let decision = per(began, DECISIONS);
@@ -84,7 +93,7 @@ fn bench(regions: usize, nodes: usize) {
     let with_prefix = per(began, DECISIONS);
     let began = Instant::now();
     for random in 0..u64::from(DECISIONS) {
-        let choice = route(&table, &mut health, &here, request(&[]), now, random).unwrap();
+        let choice = route(&table, &mut health, &here, request(Prefix::NONE), now, random).unwrap();
         let mut held = health.begin(&choice.node, choice.cost, now);
         health.answer_begun(&choice.node, &mut held, Duration::ZERO, now);
         health.end(&choice.node, held, Outcome::Served, now);

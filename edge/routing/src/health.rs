@@ -6,11 +6,11 @@
 //! A decision must not walk over thousands of nodes. So each signal updates one node, and with it the node's entry in
 //! the [`Pool`] of each model version in use.
 
+use crate::affinity::Affinity;
 use crate::breaker::{Outcome, Permit};
 use crate::index::Index;
 use crate::liveness::Observation;
 use crate::node::{NodeHealth, Pause};
-use crate::recent::Recent;
 use crate::request::Cost;
 use crate::signals::Readiness;
 use crate::table::RoutingTable;
@@ -26,7 +26,7 @@ pub struct Health {
     nodes: Vec<Option<NodeHealth>>,
     free: Vec<u32>,
     pub(crate) index: Index,
-    pub(crate) recent: Recent,
+    pub(crate) affinity: Affinity,
     /// Makes this edge's random choices differ from those of other edges.
     pub(crate) salt: u64,
 }
@@ -103,7 +103,8 @@ impl Health {
         if let Some(node) = self.nodes[slot as usize].as_mut() {
             node.in_flight += 1;
             node.in_flight_prefill_tokens = node.in_flight_prefill_tokens.saturating_add(cost.prefill_tokens);
-            node.versions.entry(cost.version).or_default().begin(cost.prefill_tokens, now);
+            node.in_flight_cached_tokens = node.in_flight_cached_tokens.saturating_add(cost.cached_tokens);
+            node.versions.entry(cost.version).or_default().begin(cost.uncached_tokens(), now);
             node.liveness.request_sent(now);
             permit = node.breaker.admit(now).ok();
         }
@@ -251,15 +252,6 @@ impl Health {
         self.slots.get(key).copied()
     }
 
-    /// The nodes of the table with their indices.
-    #[cfg(test)]
-    pub(crate) fn listed(&self) -> impl Iterator<Item = (u32, &NodeHealth)> {
-        self.slots
-            .values()
-            .filter_map(|slot| Some((*slot, self.slot(*slot)?)))
-            .filter(|(_, node)| node.kind.is_some())
-    }
-
     /// Whether a node can serve a version now, as far as is known.
     pub(crate) fn readiness(&self, slot: u32, version: ModelVersion, now: Monotonic) -> Readiness {
         self.slot(slot).map_or(Readiness::NotReady, |node| node.readiness(version, now))
@@ -323,10 +315,11 @@ impl Health {
 impl InFlight {
     fn prefilled(&mut self, node: &mut NodeHealth) {
         if !std::mem::replace(&mut self.begun, true) {
-            let tokens = self.cost.prefill_tokens;
-            node.in_flight_prefill_tokens = node.in_flight_prefill_tokens.saturating_sub(tokens);
+            let Cost { prefill_tokens, cached_tokens, .. } = self.cost;
+            node.in_flight_prefill_tokens = node.in_flight_prefill_tokens.saturating_sub(prefill_tokens);
+            node.in_flight_cached_tokens = node.in_flight_cached_tokens.saturating_sub(cached_tokens);
             if let Some(signals) = node.versions.get_mut(&self.cost.version) {
-                signals.prefilled(self.at, tokens);
+                signals.prefilled(self.at, self.cost.uncached_tokens());
             }
         }
     }

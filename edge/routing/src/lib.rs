@@ -15,11 +15,13 @@
 //!   servers that hang.
 //! - [`index`] and [`pool`]: sums over nodes, so that a decision does not have to look at each of them.
 //! - [`shift`] and [`slow_start`]: how fast traffic moves between regions and returns to recovered nodes.
-//! - [`recent`]: which node has which prompt prefix. [`geography`]: distances between regions.
+//! - [`affinity`]: which node has which conversation cached, in tables of [`recent`] keys.
+//! - [`geography`]: distances between regions.
 //! - [`round`]: how many attempts a request gets, how long they may take, and when a second one starts beside a slow one.
 //! - [`budgets`]: how much work may be done twice; [`hedge`] when a first token is late, and [`resume_queue`] in which
 //!   order broken streams continue.
 
+mod affinity;
 pub mod breaker;
 pub mod budgets;
 mod ejection;
@@ -47,6 +49,7 @@ pub mod table;
 pub mod version;
 mod window;
 
+pub use affinity::{Cut, Prefix};
 pub use breaker::{Breaker, Outcome};
 pub use budgets::Budgets;
 pub use explain::{Candidate, Explanation, RegionSeen, explain};

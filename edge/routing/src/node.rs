@@ -18,6 +18,9 @@ pub struct NodeHealth {
     pub in_flight: u32,
     /// Prompt tokens of those requests whose answers have not begun.
     pub in_flight_prefill_tokens: u64,
+    /// The part of them that it probably has cached. They are no load, but a node may take the time for them before it
+    /// counts as hung.
+    pub(crate) in_flight_cached_tokens: u64,
     pub(crate) key: NodeKey,
     pub(crate) hash: u64,
     /// Its address in the routing table; `None` once it has left the table.
@@ -89,6 +92,7 @@ impl NodeHealth {
             breaker: Breaker::default(),
             in_flight: 0,
             in_flight_prefill_tokens: 0,
+            in_flight_cached_tokens: 0,
             key,
             hash,
             kind: None,
@@ -163,7 +167,7 @@ impl NodeHealth {
         let EngineLoad { others, slots, kv_free_tokens } = self.engine_load;
         Load {
             outstanding: u64::from(self.in_flight) + u64::from(others),
-            queued_tokens: self.in_flight_prefill_tokens,
+            queued_tokens: self.in_flight_prefill_tokens.saturating_sub(self.in_flight_cached_tokens),
             // Requests of others do not count against the limit for this edge.
             slots: slots.map_or(received.slots + u64::from(others), u64::from),
             kv_free_tokens,

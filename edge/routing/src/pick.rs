@@ -5,23 +5,22 @@
 //! nodes and the history of signals have no influence, and edges with the same information find the same node for a
 //! prompt.
 
+use crate::affinity::{Recall, Shares};
 use crate::hash::mix;
 use crate::node::NodeState;
 use crate::pool::{Member, Pool};
-use crate::predict::{Usual, predict};
+use crate::predict::{Load, Usual, predict};
 use crate::request::{Family, Prediction, Reason};
 use crate::slow_start::{self, NODE_RAMP, WHOLE};
+use std::cell::LazyCell;
 use types::Monotonic;
 
 /// What the chosen node has to fulfil.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Criteria<'a> {
     pub(crate) prompt_tokens: u64,
-    /// Hashes of the prompt's leading blocks.
-    pub(crate) prefix: &'a [u64],
-    /// The hash of the node that last got the longest known prefix of this prompt, and the length of that prefix in
-    /// blocks.
-    pub(crate) holder: Option<(u64, usize)>,
+    pub(crate) recall: Recall,
+    pub(crate) shares: Shares<'a>,
     /// Nodes that this request was already sent to. Another replica there might work, but when a host fails, its
     /// engines die one after the other and would use up all attempts.
     pub(crate) tried: &'a [u32],
@@ -58,7 +57,15 @@ pub(crate) fn pick<'p>(
     at_home: bool,
     criteria: &Criteria<'_>,
 ) -> Option<(&'p Member, Prediction, Reason)> {
-    let first_block = criteria.prefix.first().copied();
+    let Criteria { recall, shares, .. } = criteria;
+    let held =
+        recall.holder.filter(|held| held.shared_by.is_none_or(|others| shares.may_join(held.slot, others)));
+    let own_weight = |member: &Member| slow_start::weight(member.slow_since, NODE_RAMP, criteria.now);
+    // Nodes that have started together have no older ones to leave their traffic to.
+    let most_weight = LazyCell::new(|| {
+        let eligible = pool.reachable(at_home).filter(|member| is_eligible(member, criteria));
+        eligible.map(own_weight).fold(1, u64::max)
+    });
     let (mut holder, mut hashed, mut hashed_next) = (None, Draw::NONE, Draw::NONE);
     let (mut one, mut one_next, mut other) = (Draw::NONE, Draw::NONE, Draw::NONE);
     // Nodes that are still warming up and were skipped this time. They are better than none, and one with a free slot is
@@ -68,14 +75,18 @@ pub(crate) fn pick<'p>(
         if !is_eligible(member, criteria) {
             continue;
         }
-        if criteria.holder.is_some_and(|(hash, _)| hash == member.hash) {
+        if held.is_some_and(|held| held.slot == member.slot) {
             holder = Some(member);
         }
-        let weight = slow_start::weight(member.slow_since, NODE_RAMP, criteria.now);
-        if let Some(block) = first_block {
-            let score = mix(member.hash, block);
+        let weight = match own_weight(member) {
+            WHOLE => WHOLE,
+            weight => weight * WHOLE / *most_weight,
+        };
+        if let Some(seed) = recall.seed {
+            let score = mix(member.hash, seed);
             // A node that warms up gets a growing share of these prompts.
-            if weight >= WHOLE || mix(score, 1) % WHOLE < weight {
+            let is_warm = weight >= WHOLE || mix(score, 1) % WHOLE < weight;
+            if score >= hashed_next.score && is_warm && shares.has_room(member.slot) {
                 if hashed.member.is_none() || score > hashed.score {
                     hashed_next = hashed;
                     hashed = Draw { score, member: Some(member) };
@@ -103,16 +114,14 @@ pub(crate) fn pick<'p>(
     let first = one.member.or(warming.member)?;
     // If both choices are the same node, the next best one is the second.
     let second = other.member.filter(|second| second.slot != first.slot).or(one_next.member);
-    let predicted = |member: &Member, held_blocks: usize| {
-        let blocks = criteria.prefix.len().max(1) as u64;
-        let held = criteria.prompt_tokens / blocks * (held_blocks as u64).min(blocks);
-        predict(
-            &member.load,
-            usual,
-            member.rtt_us.map(|rtt| rtt.max(usual.rtt_us / 2)),
-            criteria.prompt_tokens,
-            held,
-        )
+    let predict_at = |member: &Member, load: &Load, held_tokens| {
+        let rtt_us = member.rtt_us.map(|rtt| rtt.max(usual.rtt_us / 2));
+        predict(load, usual, rtt_us, criteria.prompt_tokens, held_tokens)
+    };
+    let predicted = |member: &Member, held_tokens| predict_at(member, &member.load, held_tokens);
+    // Prompts that a node has not reported may be cached there, so they do not drive a conversation away.
+    let known_wait_us = |member: &Member| {
+        predict_at(member, &Load { queued_tokens: member.load.reported_tokens, ..member.load }, 0).wait_us()
     };
     let mean = pool.sums.mean_outstanding();
     let better = match second {
@@ -124,15 +133,17 @@ pub(crate) fn pick<'p>(
     let holds = [holder, hashed.member, hashed_next.member];
     for (index, member) in holds.into_iter().enumerate() {
         let Some(member) = member else { continue };
-        let (blocks, slack) = match criteria.holder.filter(|_| index == 0) {
-            Some((_, blocks)) => (blocks, 2 * AFFINITY_SLACK),
-            None => (0, AFFINITY_SLACK),
-        };
-        let predicted = predicted(member, blocks);
+        let held = held.filter(|_| index == 0);
+        // Another edge may have sent the earlier turns to the node with the greatest hash.
+        let is_home = held.map_or(index == 1 && recall.has_history, |held| held.shared_by.is_none());
+        let slack = if is_home { 2 * AFFINITY_SLACK } else { AFFINITY_SLACK };
+        let predicted = predicted(member, held.map_or(0, |held| held.tokens));
         let is_bounded = member.load.outstanding(usual) <= mean.max(usual.outstanding) * 5 / 4 + slack;
-        if is_bounded && predicted.wait_us() <= balanced.wait_us().saturating_add(AFFINITY_WAIT_US_MAX)
-            || index == 0 && predicted.total_us() <= balanced.total_us()
-        {
+        let is_soon = predicted.wait_us() <= balanced.wait_us().saturating_add(AFFINITY_WAIT_US_MAX)
+            || is_home
+                && known_wait_us(member)
+                    <= known_wait_us(better).saturating_mul(2).saturating_add(balanced.prefill_us);
+        if is_bounded && is_soon || held.is_some() && predicted.total_us() <= balanced.total_us() {
             return Some((member, predicted, Reason::Affinity));
         }
     }

@@ -5,7 +5,7 @@
 //! order of the regions.
 
 use crate::hash::permille;
-use crate::pool::Pool;
+use crate::pool::{FAR_NODES_MAX, Pool};
 use crate::predict::Usual;
 use crate::request::{Purpose, RouteRequest};
 use crate::slow_start::WHOLE;
@@ -72,6 +72,11 @@ impl View {
             may_receive: pool.shift.allows(request.prompt_tokens, capacity, now),
             usual,
         }
+    }
+
+    /// The healthy nodes that the request can go to.
+    pub(crate) fn nodes(&self) -> u64 {
+        if self.at_home { self.good } else { self.good.min(FAR_NODES_MAX as u64) }
     }
 
     /// The share, in thousandths, of its own requests that it keeps.

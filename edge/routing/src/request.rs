@@ -1,5 +1,6 @@
 //! The input of a routing decision, and its result.
 
+use crate::affinity::Prefix;
 use std::time::Duration;
 use types::{ModelVersion, Monotonic, NodeKey, Priority, RegionName};
 
@@ -12,8 +13,7 @@ pub struct RouteRequest<'a> {
     pub priority: Priority,
     /// Counted by a node, or estimated from the length of the body.
     pub prompt_tokens: u64,
-    /// Hashes of the prompt's leading blocks, salted by tenant, the longest prefix last. May be empty.
-    pub prefix: &'a [u64],
+    pub prefix: &'a Prefix,
     /// Nodes that earlier attempts of this request were sent to.
     pub tried: &'a [NodeKey],
     pub purpose: Purpose,
@@ -56,6 +56,14 @@ pub struct Cost {
     pub version: ModelVersion,
     /// Assumes that the node has no part of the prompt cached.
     pub prefill_tokens: u64,
+    /// The part of them that it probably has cached.
+    pub cached_tokens: u64,
+}
+
+impl Cost {
+    pub(crate) fn uncached_tokens(&self) -> u64 {
+        self.prefill_tokens.saturating_sub(self.cached_tokens)
+    }
 }
 
 /// The node that was chosen for one attempt, and why.

@@ -5,12 +5,13 @@
 //! Health is a soft criterion: a node that fails or does not answer probes is avoided while there are others, but
 //! used before a request is rejected.
 
+use crate::affinity::Recall;
 use crate::breaker::Breaker;
 use crate::ejection;
 use crate::hash::{mix, permille};
 use crate::health::Health;
 use crate::node::{NodeHealth, NodeState};
-use crate::pick::{Criteria, pick};
+use crate::pick::{Criteria, is_eligible, pick};
 use crate::pool::{FAR_NODES_MAX, Member, Pool};
 use crate::predict::predict;
 use crate::region::{self, RegionChoice, View};
@@ -39,7 +40,7 @@ pub fn route(
         pool.shift.moved(request.prompt_tokens, now);
     }
     if request.purpose != Purpose::Hedge {
-        health.recent.remember(request.prefix, decided.hash);
+        health.affinity.remember(&request, &context.recall, decided.slot, decided.region, decided.nodes);
     }
     Ok(decided.choice)
 }
@@ -53,7 +54,8 @@ pub fn is_elsewhere(
     now: Monotonic,
     random: u64,
 ) -> bool {
-    let choice = route(table, health, here, request, now, random);
+    let context = Context::new(health, here, request, now);
+    let choice = decide(table, health, &context, request, now, random).map(|decided| decided.choice);
     choice.is_ok_and(|choice| request.tried.last() != Some(&choice.node) && !choice.reason.is_doubtful())
 }
 
@@ -62,6 +64,7 @@ pub(crate) struct Context {
     /// The eligible regions, in the order of preference.
     pub(crate) views: Vec<View>,
     pub(crate) tried: Vec<u32>,
+    recall: Recall,
     /// Fewer than half of the allowed nodes look healthy.
     pub(crate) is_panic: bool,
     /// Some allowed region has failed, or has recovered only recently.
@@ -71,7 +74,9 @@ pub(crate) struct Context {
 pub(crate) struct Decided {
     pub(crate) choice: Choice,
     region: usize,
-    hash: u64,
+    slot: u32,
+    /// The healthy nodes that it was chosen from.
+    nodes: u64,
     spilled: bool,
 }
 
@@ -130,7 +135,13 @@ impl Context {
         }
         views.sort_unstable_by_key(View::order);
         let is_panic = good * 2 < members;
-        Self { views, tried, is_panic, is_lost: is_lost || is_panic }
+        Self {
+            views,
+            tried,
+            recall: health.affinity.recall(&request),
+            is_panic,
+            is_lost: is_lost || is_panic,
+        }
     }
 }
 
@@ -200,8 +211,8 @@ pub(crate) fn decide(
     let readmitted = readmitted(health, pool, now);
     let criteria = Criteria {
         prompt_tokens: request.prompt_tokens,
-        prefix: request.prefix,
-        holder: health.recent.holder(request.prefix),
+        recall: context.recall,
+        shares: health.affinity.shares(&context.recall, view.region, view.nodes()),
         tried: &context.tried,
         family: (request.purpose == Purpose::Resume).then_some(request.family),
         readmitted: &readmitted,
@@ -210,7 +221,33 @@ pub(crate) fn decide(
     };
     let picked = pick(pool, &view.usual, view.at_home, &criteria);
     let (member, predicted, reason) = picked.ok_or_else(no_node)?;
-    decided(health, view, member, predicted, reason, spilled, request).ok_or_else(no_node)
+    let picked = match cached_elsewhere(health, context, view, &criteria, request) {
+        Some((view, member, there)) if there.total_us() < predicted.total_us() => {
+            decided(health, view, member, there, Reason::Affinity, false, request)
+        }
+        _ => decided(health, view, member, predicted, reason, spilled, request),
+    };
+    let mut picked = picked.ok_or_else(no_node)?;
+    let holder = context.recall.holder.filter(|holder| holder.slot == picked.slot);
+    picked.choice.cost.cached_tokens = holder.map_or(0, |holder| holder.tokens);
+    Ok(picked)
+}
+
+/// The node of a conversation, if it is in another allowed region than the `chosen` one. Regions spill a random part of
+/// their requests, and each turn that moves pays for the whole prompt again.
+fn cached_elsewhere<'a>(
+    health: &'a Health,
+    context: &'a Context,
+    chosen: &View,
+    criteria: &Criteria<'_>,
+    request: RouteRequest<'_>,
+) -> Option<(&'a View, &'a Member, Prediction)> {
+    let holder = context.recall.holder.filter(|holder| holder.shared_by.is_none())?;
+    let node = health.slot(holder.slot).filter(|node| node.region != chosen.region)?;
+    let view = context.views.iter().find(|view| view.region == node.region && view.tries == 0)?;
+    let member = health.index.pools(request.version)[view.region].member(node.position)?;
+    let predicted = predict(&member.load, &view.usual, None, request.prompt_tokens, holder.tokens);
+    (member.slot == holder.slot && is_eligible(member, criteria)).then_some((view, member, predicted))
 }
 
 fn decided(
@@ -223,9 +260,9 @@ fn decided(
     request: RouteRequest<'_>,
 ) -> Option<Decided> {
     let node = health.slot(member.slot)?.key.clone();
-    let cost = Cost { version: request.version, prefill_tokens: request.prompt_tokens };
+    let cost = Cost { version: request.version, prefill_tokens: request.prompt_tokens, cached_tokens: 0 };
     let choice = Choice { node, cost, predicted, reason, spilled };
-    Some(Decided { choice, region: view.region, hash: member.hash, spilled })
+    Some(Decided { choice, region: view.region, slot: member.slot, nodes: view.nodes(), spilled })
 }
 
 /// Sends one test request to a node whose ejection is over. The node must be no further away than the chosen region,

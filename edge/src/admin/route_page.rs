@@ -105,7 +105,7 @@ pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, Canno
             regions: regions.as_deref(),
             priority,
             prompt_tokens,
-            prefix: &[],
+            prefix: routing::Prefix::NONE,
             tried: &[],
             purpose: Purpose::First,
             family: routing::Family::Agents,

@@ -179,6 +179,10 @@ impl Client {
         self.session.req_header().headers.get(name).map(HeaderValue::as_bytes)
     }
 
+    pub(crate) fn headers(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        self.session.req_header().headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()))
+    }
+
     /// Whether the request has the header more than once, with different values.
     pub(crate) fn contradicts_itself(&self, name: &str) -> bool {
         let mut values = self.session.req_header().headers.get_all(name).iter();

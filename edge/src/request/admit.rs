@@ -8,12 +8,11 @@ use crate::quota::estimate::Size;
 use crate::quota::headers::RateLimits;
 use crate::quota::reserve::{Reservation, reserve};
 use crate::random;
-use crate::request::prefix;
 use crate::request::refusal::Refusal;
 use crate::request_record::Record;
 use crate::tables::tenants::Caller;
 use openai::Endpoint;
-use routing::{Model, RoutingTable, Waits};
+use routing::{Model, Prefix, RoutingTable, Waits};
 use types::intent::{EnginePriority, NearAction, PromptCache, Resume};
 use types::{ModelName, ModelVersion, Price, Priority, RequestId, TenantName, UnixMs};
 
@@ -30,6 +29,7 @@ pub(crate) struct Parameters<'a> {
     pub(crate) size: Size,
     /// Whether the body may have `priority` or `cache_salt`.
     pub(crate) has_policy_fields: bool,
+    pub(crate) prefix: Prefix,
     /// Whether the edge passes the request and its answer through without parsing them.
     pub(crate) is_passed_through: bool,
     /// The client's own header, for servers that trace requests.
@@ -56,8 +56,7 @@ pub(crate) struct Admitted {
     pub(crate) prompt_tokens: u64,
     /// What a server usually counts for such a prompt. It is billed if the server does not report it.
     pub(crate) usual_prompt: u64,
-    /// Keys of the prompt's leading blocks.
-    pub(crate) prefix: Vec<u64>,
+    pub(crate) prefix: Prefix,
     /// Whether the client wants a stream. Agents always send one.
     pub(crate) stream: bool,
     pub(crate) include_usage: bool,
@@ -97,11 +96,10 @@ pub(crate) async fn admit(
     client: &mut Client,
     caller: &Caller,
     parameters: Parameters<'_>,
-    body: &[u8],
     record: &mut Record<'_>,
 ) -> Result<Admitted, Refusal> {
     let Parameters { answers, max_tokens, size, .. } = parameters;
-    let mut admitted = prepare(edge, caller, &parameters, body, record)?;
+    let mut admitted = prepare(edge, caller, parameters, record)?;
     let tokens = edge.estimates.expected(admitted.version, size, max_tokens, answers);
     admitted.usual_prompt = tokens.usual_prompt;
     let model = admitted.model.as_str();
@@ -128,8 +126,7 @@ pub(crate) async fn admit(
 fn prepare(
     edge: &Edge,
     caller: &Caller,
-    parameters: &Parameters<'_>,
-    body: &[u8],
+    parameters: Parameters<'_>,
     record: &mut Record<'_>,
 ) -> Result<Admitted, Refusal> {
     let table = edge.routing_table()?;
@@ -150,14 +147,14 @@ fn prepare(
         has_policy_fields: parameters.has_policy_fields,
         prompt_tokens: parameters.size.tokens(),
         usual_prompt: parameters.size.tokens(),
-        prefix: prefix::keys(&caller.tenant, parameters.endpoint, body),
+        prefix: parameters.prefix,
         stream: parameters.stream,
         include_usage: parameters.include_usage,
         answers: parameters.answers,
         is_passed_through: parameters.is_passed_through,
         seed: u64::from_le_bytes(random::bytes()),
         id: record.id,
-        traceparent: parameters.traceparent.clone(),
+        traceparent: parameters.traceparent,
         created: edge.clock.wall(),
         tenant: caller.tenant.clone(),
         max_tokens: None,

@@ -1,102 +1,164 @@
-//! Computes keys of a prompt's beginning, so that requests with the same beginning go to the node that has it cached.
+//! Computes the keys by which a request finds the node that has its prompt cached.
 //!
-//! Each turn of a conversation repeats the bytes of all turns before it. So the prompt is cut into blocks of fixed
-//! length, as its bytes stand in the body, and the key of each block covers all blocks before it too. Fields in front
-//! of the prompt, such as `model` and `temperature`, do not change the keys. Keys are salted by tenant: otherwise a
-//! tenant could find out by response times what another one had sent.
+//! Each turn of a conversation repeats the bytes of all turns before it. So the prompt is cut where turns have ended, and
+//! its first turn also after some blocks, as its bytes stand in the body. The key of a cut covers all bytes before it.
+//! Other fields, such as `model` and `temperature`, do not change the keys. Keys are salted by tenant: otherwise a tenant
+//! could find out by response times what another one had sent.
 
-use openai::Endpoint;
+use crate::network::client::Client;
+use crate::request::receive::{self, Target};
+use bytes::Bytes;
+use openai::Outline;
+use routing::{Cut, Prefix};
 use siphasher::sip::SipHasher13;
-use std::hash::Hasher;
 use types::TenantName;
 
-/// The keys of a prompt's leading blocks, the longest beginning last. Empty if the prompt is shorter than a block.
-pub(crate) fn keys(tenant: &TenantName, endpoint: Endpoint, body: &[u8]) -> Vec<u64> {
-    let field: &[u8] = match endpoint {
-        Endpoint::Chat => b"\"messages\"",
-        Endpoint::Completions => b"\"prompt\"",
-    };
-    let prompt = value_of(body, field).unwrap_or_default();
-    // Different tenants get different keys for the same prompt. A tenant that knows another's name and prompt could
-    // construct a prompt with the same key, but would only gain a node. Finishing a BLAKE3 hash after each block took
-    // 40 % of the time of a 64 KB request, so only the salt uses it.
-    let salt = blake3::hash(tenant.as_str().as_bytes());
-    let mut hasher = SipHasher13::new_with_key(first_bytes(&salt));
-    let blocks = prompt.chunks_exact(BLOCK_BYTES).take(BLOCKS_MAX);
-    blocks
-        .map(|block| {
-            hasher.write(block);
-            hasher.finish()
-        })
-        .collect()
-}
-
-/// The body from the value of `field` to its end. The first match is normally the field of the outermost object,
-/// because quotes inside of texts are escaped. A contrived body can have another match, which only spoils its own keys.
-fn value_of<'a>(body: &'a [u8], field: &[u8]) -> Option<&'a [u8]> {
-    let mut from = 0;
-    loop {
-        let name_at = from + memchr::memmem::find(&body[from..], field)?;
-        let rest = body[name_at + field.len()..].trim_ascii_start();
-        if let Some(value) = rest.strip_prefix(b":") {
-            return Some(value.trim_ascii_start());
+/// A hash of the id that the client gives its session, if that is not in the chat: in headers, or in a body that is about
+/// to be translated.
+pub(crate) async fn session(client: &Client, target: &Target, body: &Bytes) -> Option<u64> {
+    let named = client.headers().filter(|(name, value)| SESSION_HEADERS.contains(name) && !value.is_empty());
+    // Subagents add an id of their own to that of the session.
+    match named.map(|(_, value)| hash_of_id(value)).reduce(u64::wrapping_add) {
+        None if matches!(target, Target::Respond | Target::Message) => {
+            Box::pin(receive::read(body, |body| session_in(body, &Outline::of(body)))).await
         }
-        from = name_at + field.len();
+        session => session,
     }
 }
 
-fn first_bytes(hash: &blake3::Hash) -> &[u8; 16] {
-    hash.as_bytes().first_chunk().expect("a hash has 32")
+pub(crate) fn keys(tenant: &TenantName, session: Option<u64>, outline: &Outline, body: &[u8]) -> Prefix {
+    let session = session.or_else(|| session_in(body, outline));
+    let prompt = body.get(outline.prompt.clone()).filter(|_| body.len() >= BLOCK_BYTES).unwrap_or_default();
+    if session.is_none() && prompt.is_empty() {
+        return Prefix::default();
+    }
+    let salt = blake3::hash(tenant.as_str().as_bytes());
+    let salt = SipHasher13::new_with_key(salt.as_bytes().first_chunk().expect("a hash has 32 bytes"));
+    let turns = outline.turn_ends.iter().map(|end| end.saturating_sub(outline.prompt.start));
+    let turns: Vec<usize> =
+        turns.chain([prompt.len()]).filter(|end| (1..=prompt.len()).contains(end)).collect();
+    let blocks = Prefix::blocks_to_cut(turns.first().map_or(0, |end| (end - 1) / BLOCK_BYTES));
+    let ends = blocks.iter().map(|blocks| (blocks * BLOCK_BYTES, false));
+    let mut checksum = Checksum::default();
+    let cuts = ends.chain(turns.iter().map(|end| (*end, outline.is_chat))).map(|(end, ends_turn)| Cut {
+        key: salt.hash(&checksum.of(&prompt[..end]).to_le_bytes()),
+        // Tools lie outside of the prompt, but templates put them first.
+        permille: 1000 - (prompt.len() - end) as u64 * 1000 / body.len() as u64,
+        ends_turn,
+    });
+    let cuts: Vec<Cut> = cuts.collect();
+    Prefix {
+        session: session.map(|session| salt.hash(&session.to_le_bytes())),
+        opening: cuts.get(blocks.len()).map_or(0, |cut| cut.key),
+        has_history: turns.len() > 1,
+        cuts,
+    }
 }
 
-/// About 256 tokens. A shorter shared beginning is not worth choosing a node for.
+/// Checksums of growing starts of one prompt. A CRC is ten times as fast as a hash. It is enough, because the salt is
+/// added later: a tenant can only make its own prompts collide.
+#[derive(Default)]
+struct Checksum {
+    crc: crc32fast::Hasher,
+    read_bytes: usize,
+}
+
+impl Checksum {
+    fn of(&mut self, start: &[u8]) -> u64 {
+        let end = start.len().clamp(self.read_bytes, READ_BYTES_MAX);
+        self.crc.update(start.get(self.read_bytes..end).unwrap_or_default());
+        self.read_bytes = end;
+        let mut crc = self.crc.clone();
+        if start.len() > READ_BYTES_MAX {
+            crc.update(&start[start.len() - BLOCK_BYTES..]);
+        }
+        (start.len() as u64) << 32 | u64::from(crc.finalize())
+    }
+}
+
+fn session_in(body: &[u8], outline: &Outline) -> Option<u64> {
+    body.get(outline.session.clone()?).map(hash_of_id)
+}
+
+fn hash_of_id(id: &[u8]) -> u64 {
+    SipHasher13::new().hash(&id[..id.len().min(BLOCK_BYTES)])
+}
+
+const SESSION_HEADERS: [&str; 8] = [
+    // Codex; older versions and pi have the underscore.
+    "session-id",
+    "session_id",
+    "thread-id",
+    "conversation_id",
+    "x-claude-code-session-id",
+    "x-claude-code-agent-id",
+    // opencode, Crush, and clients of OpenRouter.
+    "x-session-affinity",
+    "x-session-id",
+];
+/// About 256 tokens. A shorter shared start is not worth choosing a node for.
 const BLOCK_BYTES: usize = 1024;
-/// Conversations differ within their first 32 KiB, so more blocks would not change the choice of a node.
-const BLOCKS_MAX: usize = 32;
+/// Bounds the time for a large request. Longer starts are told apart by their length and their last block.
+const READ_BYTES_MAX: usize = 256 << 10;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn keys_of(tenant: &str, body: &str) -> Vec<u64> {
-        keys(&tenant.parse().unwrap(), Endpoint::Chat, body.as_bytes())
+    fn keys_of(tenant: &str, body: &str) -> Prefix {
+        keys(&tenant.parse().unwrap(), None, &Outline::of(body.as_bytes()), body.as_bytes())
     }
 
-    fn chat(front: &str, turns: usize) -> String {
-        let turn = |at| format!(r#"{{"role":"user","content":"{at} {}"}}"#, "word ".repeat(100));
-        let turns: Vec<String> = (0..turns).map(turn).collect();
-        format!(r#"{{"model":"m"{front},"messages":[{}]}}"#, turns.join(","))
+    fn chat(front: &str, system_kib: usize, question: &str, turns: usize) -> String {
+        let system = "word".repeat(system_kib * 256);
+        let turn = r#",{"role":"assistant","content":"a"},{"role":"user","content":"b"}"#;
+        let first =
+            format!(r#"{{"role":"system","content":"{system}"}},{{"role":"user","content":"{question}"}}"#);
+        format!(r#"{{"model":"m"{front},"messages":[{first}{}],"tools":[]}}"#, turn.repeat(turns))
     }
 
-    #[test]
-    fn a_growing_conversation_keeps_its_leading_keys() {
-        let (short, long) = (keys_of("acme", &chat("", 4)), keys_of("acme", &chat("", 9)));
-        assert!(short.len() >= 2 && long.len() > short.len());
-        // The last block of the short one may hold the end of the body.
-        let shared = short.len() - 1;
-        assert_eq!(short[..shared], long[..shared]);
-    }
-
-    #[test]
-    fn fields_in_front_of_the_prompt_do_not_change_its_keys() {
-        let plain = keys_of("acme", &chat("", 4));
-        assert_eq!(plain, keys_of("acme", &chat(r#","temperature":0.5,"stream":true"#, 4)));
-        assert_eq!(plain, keys_of("acme", &chat("", 4).replace(r#""messages":["#, "\"messages\" :\n [")));
+    fn shared(one: &Prefix, other: &Prefix) -> Vec<u64> {
+        let mut keys: Vec<u64> = one.cuts.iter().map(|cut| cut.key).collect();
+        keys.retain(|key| other.cuts.iter().any(|cut| cut.key == *key));
+        keys
     }
 
     #[test]
-    fn only_equal_beginnings_of_one_tenant_share_keys() {
-        let (ours, theirs) = (keys_of("acme", &chat("", 4)), keys_of("other", &chat("", 4)));
-        assert!(ours.iter().all(|key| !theirs.contains(key)));
-        let changed = keys_of("acme", &chat("", 4).replacen("0 word", "9 word", 1));
-        assert!(changed.iter().all(|key| !ours.contains(key)));
+    fn conversations_differ_after_a_system_prompt_of_any_length() {
+        for kib in [1, 60, 255, 256, 3000] {
+            let [first, second, late] =
+                [0, 1, 100].map(|turns| keys_of("acme", &chat("", kib, "one", turns)));
+            assert_eq!(shared(&first, &second).last(), first.cuts.last().map(|cut| &cut.key), "{kib}");
+            assert_eq!((second.opening, late.opening), (first.opening, first.opening));
+            assert_eq!((first.has_history, second.has_history), (false, true));
+            assert!(late.cuts.len() < 30);
+            let other = keys_of("acme", &chat("", kib, "two", 0));
+            assert_eq!(shared(&first, &other).len(), first.cuts.len() - 1, "all but the last, {kib}");
+        }
     }
 
     #[test]
-    fn the_number_of_keys_is_limited() {
-        assert!(keys_of("acme", "").is_empty());
-        assert!(keys_of("acme", r#"{"messages""#).is_empty());
-        assert!(keys_of("acme", &chat("", 1)).is_empty(), "shorter than a block");
-        assert_eq!(keys_of("acme", &chat("", 1000)).len(), BLOCKS_MAX);
+    fn a_text_that_grows_keeps_a_late_cut() {
+        let text = |kib: usize| keys_of("acme", &format!(r#"{{"prompt":"{}"}}"#, "word".repeat(kib * 256)));
+        for kib in 20..70 {
+            let (short, long) = (text(kib), text(kib + 2));
+            let last = shared(&short, &long).pop().unwrap();
+            assert!(long.cuts.iter().any(|cut| cut.key == last && cut.permille > 750), "{kib}");
+        }
+    }
+
+    #[test]
+    fn other_fields_do_not_change_the_keys_but_the_tenant_does() {
+        let named = chat(r#","temperature":0.5,"prompt_cache_key":"k""#, 4, "one", 1);
+        let (ours, theirs) = (keys_of("acme", &named), keys_of("other", &named));
+        assert_eq!(shared(&ours, &keys_of("acme", &chat("", 4, "one", 1))).len(), ours.cuts.len());
+        assert!(shared(&ours, &theirs).is_empty() && ours.session != theirs.session);
+    }
+
+    #[test]
+    fn a_short_request_has_only_its_session() {
+        assert_eq!(keys_of("acme", &chat("", 0, "one", 1)), Prefix::default());
+        let named = keys_of("acme", &chat(r#","prompt_cache_key":"k""#, 0, "one", 1));
+        assert!(named.session.is_some() && named.cuts.is_empty());
     }
 }

@@ -14,19 +14,17 @@ pub fn is_bounded(json: &[u8]) -> bool {
     walk(json, |_, _| ())
 }
 
-/// Calls `name` with each field name of the outermost object.
-pub(crate) fn each_name<'a>(json: &'a [u8], mut name: impl FnMut(Cow<'a, str>)) {
-    walk(json, |depth, quoted| {
-        let mut after = json[quoted.end..].iter().filter(|byte| !byte.is_ascii_whitespace());
-        if depth == 1 && after.next() == Some(&b':') {
-            name(string(&json[quoted]));
-        }
-    });
+/// What [`walk`] finds. The range of a string includes its quotes.
+pub(crate) enum Token {
+    Name(Range<usize>),
+    Text(Range<usize>),
+    Open(usize),
+    Close(usize),
 }
 
-/// Calls `string` with the depth and position of each string, quotes included. Returns false if it stopped because the
-/// nesting is too deep.
-fn walk(json: &[u8], mut string: impl FnMut(usize, Range<usize>)) -> bool {
+/// Calls `found` with each string and bracket, and its depth. A bracket has the depth of its content. Returns false if it
+/// stopped because the nesting is too deep.
+pub(crate) fn walk(json: &[u8], mut found: impl FnMut(usize, Token)) -> bool {
     let mut depth = 0usize;
     let mut at = 0;
     while let Some(&byte) = json.get(at) {
@@ -34,12 +32,20 @@ fn walk(json: &[u8], mut string: impl FnMut(usize, Range<usize>)) -> bool {
             b'"' => {
                 let begin = at;
                 at = end_of_string(json, at + 1);
-                if at < json.len() {
-                    string(depth, begin..at + 1);
+                match json.get(at + 1..).map(<[u8]>::trim_ascii_start) {
+                    Some([b':', ..]) => found(depth, Token::Name(begin..at + 1)),
+                    Some(_) => found(depth, Token::Text(begin..at + 1)),
+                    None => {}
                 }
             }
-            b'[' | b'{' => depth += 1,
-            b']' | b'}' => depth = depth.saturating_sub(1),
+            b'[' | b'{' => {
+                depth += 1;
+                found(depth, Token::Open(at));
+            }
+            b']' | b'}' => {
+                found(depth, Token::Close(at));
+                depth = depth.saturating_sub(1);
+            }
             _ => {}
         }
         if depth > DEPTH_MAX {
@@ -51,7 +57,7 @@ fn walk(json: &[u8], mut string: impl FnMut(usize, Range<usize>)) -> bool {
 }
 
 /// Decodes a string; empty if it is malformed.
-fn string(quoted: &[u8]) -> Cow<'_, str> {
+pub(crate) fn string(quoted: &[u8]) -> Cow<'_, str> {
     match std::str::from_utf8(&quoted[1..quoted.len() - 1]) {
         Ok(plain) if !plain.contains('\\') => Cow::Borrowed(plain),
         _ => Cow::Owned(serde_json::from_slice(quoted).unwrap_or_default()),

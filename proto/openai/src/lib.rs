@@ -2,7 +2,7 @@
 //!
 //! | Module | Content |
 //! |---|---|
-//! | [`view`] | the few fields of a request that the edge reads |
+//! | [`view`], [`outline`] | the few fields of a request that the edge reads, and where its turns end |
 //! | [`request`] | all fields that the engine reads |
 //! | [`chunk`], [`logprobs`] | streamed answers |
 //! | [`answer`] | whole answers, assembled from chunks |
@@ -21,6 +21,7 @@ pub mod logprobs;
 pub mod messages;
 pub mod models;
 pub mod multipart;
+pub mod outline;
 pub mod pass_through;
 pub mod reply;
 pub mod request;
@@ -33,6 +34,7 @@ pub use answer::{Assembler, BrokenAnswer};
 pub use chunk::{ChatChunk, CompletionChunk, FinishReason, Usage};
 pub use error::{BadRequest, ErrorObject};
 pub use logprobs::{ChatLogprobs, CompletionLogprobs};
+pub use outline::Outline;
 pub use request::{ChatRequest, CompletionRequest, Message, Prompt, Sampling};
 pub use view::RequestView;
 

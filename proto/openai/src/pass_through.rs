@@ -2,7 +2,7 @@
 
 use crate::error::{BadRequest, parse};
 use crate::multipart;
-use crate::view::check_spelling;
+use crate::outline::Outline;
 use serde::Deserialize;
 use std::borrow::Cow;
 
@@ -36,7 +36,7 @@ pub fn model<'a>(content_type: &str, body: &'a [u8]) -> Result<Cow<'a, str>, Bad
         true => multipart::field(content_type, body, "model")?.map(Cow::Borrowed),
         false => {
             let view: View<'_> = parse(body)?;
-            check_spelling(body)?;
+            Outline::of(body).check_spelling()?;
             view.model
         }
     };

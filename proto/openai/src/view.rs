@@ -2,8 +2,8 @@
 //!
 //! The engine validates all other fields.
 
-use crate::depth;
 use crate::error::{BadRequest, parse};
+use crate::outline::Outline;
 use crate::request::StreamOptions;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -23,12 +23,14 @@ pub struct RequestView {
     pub seed: Option<i64>,
     /// Whether it has `priority` or `cache_salt`, which are subject to the tenant's policy.
     pub has_policy_fields: bool,
+    pub outline: Outline,
 }
 
 impl RequestView {
     pub fn parse(body: &[u8]) -> Result<Self, BadRequest> {
         let wire: Wire<'_> = parse(body)?;
-        check_spelling(body)?;
+        let outline = Outline::of(body);
+        outline.check_spelling()?;
         let n = wire.n.unwrap_or(1);
         if !(1..=N_MAX).contains(&n) {
             return Err(BadRequest::OutOfRange { param: "n", expected: "from 1 to 128" });
@@ -41,22 +43,9 @@ impl RequestView {
             n,
             seed: wire.seed,
             has_policy_fields: wire.priority.is_some() || wire.cache_salt.is_some(),
+            outline,
         })
     }
-}
-
-/// Rejects a body that also has a field such as `Model`. Some servers accept any case, and use the last one.
-pub(crate) fn check_spelling(body: &[u8]) -> Result<(), BadRequest> {
-    let mut other = None;
-    depth::each_name(body, |name| {
-        if name.eq_ignore_ascii_case("model") && name != "model" {
-            other = Some(name);
-        }
-    });
-    other.map_or(Ok(()), |name| {
-        let reason = format!("the body also has a field {name}, which some servers would use instead");
-        Err(BadRequest::WrongType { param: "model".to_owned(), reason })
-    })
 }
 
 #[derive(Deserialize)]

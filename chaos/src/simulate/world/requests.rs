@@ -5,7 +5,8 @@ use crate::simulate::arrivals::Arrival;
 use crate::simulate::tally::Failure;
 use routing::round::{GaveUp, PaidBy, RESUMES_MAX, Round, SECOND_AGAIN_AFTER, Stage};
 use routing::{
-    Budgets, NoRoute, Outcome, Prediction, Purpose, RouteRequest, Turn, Waits, is_elsewhere, route,
+    Budgets, Cut, NoRoute, Outcome, Prediction, Prefix, Purpose, RouteRequest, Turn, Waits, is_elsewhere,
+    route,
 };
 use std::time::Duration;
 use types::{LoadFrame, NodeKey};
@@ -13,9 +14,7 @@ use types::{LoadFrame, NodeKey};
 impl World<'_> {
     pub(super) fn arrives(&mut self, arrival: Arrival) {
         let Arrival { edge, class, prompt_tokens, output_tokens, blocks } = arrival;
-        // An edge hashes blocks of about 256 tokens, and at most 32 of them.
-        let halves = blocks.iter().flat_map(|block| [2 * block, 2 * block + 1]);
-        let prefix = if self.plan.settings.affinity { halves.take(32).collect() } else { Vec::new() };
+        let prefix = prefix_of(if self.plan.settings.affinity { &blocks } else { &[] });
         let (number, now) = (self.requests.len(), clock(self.now));
         self.requests.push(Request {
             edge,
@@ -336,4 +335,17 @@ impl Request {
             family: routing::Family::Agents,
         }
     }
+}
+
+/// Traces do not show where turns end, so each prompt is cut like one text. A block of a trace is two of an edge. Its first
+/// block is the system prompt, and the second tells the conversation.
+fn prefix_of(blocks: &[u64]) -> Prefix {
+    let halves = 2 * blocks.len();
+    let cut = |half: usize| Cut {
+        key: 2 * blocks[(half - 1) / 2] + half as u64 % 2,
+        permille: (half * 1000 / halves) as u64,
+        ends_turn: false,
+    };
+    let cuts = Prefix::blocks_to_cut(halves).into_iter().map(cut).collect();
+    Prefix { opening: blocks.get(1).copied().unwrap_or(0), cuts, ..Prefix::default() }
 }

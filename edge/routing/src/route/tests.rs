@@ -1,4 +1,5 @@
 use super::*;
+use crate::affinity::Prefix;
 use crate::breaker::Outcome;
 use crate::clock::at;
 use crate::explain::explain;
@@ -9,9 +10,10 @@ use types::intent::{Agent, NodeKind, OpenAiServer};
 use types::{LoadFrame, LoadState, ModelVersion, Place, Priority, UnixMs};
 
 mod servers;
+mod sessions;
 
 const VERSION: ModelVersion = ModelVersion::from_digest([1; 32]);
-const COST: Cost = Cost { version: VERSION, prefill_tokens: 100 };
+const COST: Cost = Cost { version: VERSION, prefill_tokens: 100, cached_tokens: 0 };
 const PLACES: [(&str, f64, f64); 3] =
     [("us-east", 39.0, -77.5), ("eu-west", 53.3, -6.3), ("ap-south", 19.1, 72.9)];
 
@@ -55,7 +57,7 @@ fn request() -> RouteRequest<'static> {
         regions: None,
         priority: Priority::Standard,
         prompt_tokens: 100,
-        prefix: &[],
+        prefix: Prefix::NONE,
         tried: &[],
         purpose: Purpose::First,
         family: Family::Agents,
@@ -397,45 +399,6 @@ fn a_recovered_region_gets_its_traffic_back_gradually() {
 }
 
 #[test]
-fn a_conversation_stays_on_its_node_but_a_shared_prefix_is_spread() {
-    let nodes: Vec<String> = (0..10).map(|node| format!("us-east/n{node}")).collect();
-    let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
-    let mut world = World::of(table(&nodes));
-    world.receive_all(LoadFrame { slots: 32, ..frame() }, at(0));
-    let mut held = Vec::new();
-    let mut used = BTreeSet::new();
-    for conversation in 0..60_u64 {
-        let turns = [7, conversation * 10, conversation * 10 + 1, conversation * 10 + 2];
-        let first = world.route(RouteRequest { prefix: &turns[..2], ..request() }, 0, conversation).unwrap();
-        let mut begun = world.health.begin(&first.node, first.cost, at(0));
-        world.health.answer_begun(&first.node, &mut begun, Duration::ZERO, at(0));
-        held.push(begun);
-        let second =
-            world.route(RouteRequest { prefix: &turns, ..request() }, 0, conversation + 1000).unwrap();
-        assert_eq!((&second.node, second.reason), (&first.node, Reason::Affinity), "{conversation}");
-        used.insert(first.node);
-    }
-    assert!(used.len() >= 8, "{used:?}");
-    let most = world.health.listed().map(|(_, node)| node.in_flight).max();
-    assert!(most <= Some(14), "{most:?}");
-    // Edges find the same node for the same prefix without communication.
-    let choose = |salt: u64| {
-        let mut health = Health::new(salt);
-        health.follow(&world.table);
-        route(
-            &world.table,
-            &mut health,
-            &world.here,
-            RouteRequest { prefix: &[42], ..request() },
-            at(0),
-            salt,
-        )
-        .unwrap()
-    };
-    assert!((0..20).all(|salt| choose(salt).node == choose(0).node));
-}
-
-#[test]
 fn an_edge_uses_eight_nodes_of_a_remote_region() {
     let nodes: Vec<String> = (0..40).map(|node| format!("eu-west/n{node}")).collect();
     let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
@@ -635,7 +598,7 @@ proptest! {
     fn the_order_of_nodes_and_signals_does_not_matter(
         running in prop::collection::vec((0..20_u32, 0..10_000_u64), NODES.len()),
         order in Just((0..NODES.len()).collect::<Vec<_>>()).prop_shuffle(),
-        prefix in prop::collection::vec(any::<u64>(), 0..3),
+        session: Option<u64>,
         random: u64,
     ) {
         let mut choices = Vec::new();
@@ -648,7 +611,7 @@ proptest! {
                 let (running, queued_prefill_tokens) = running[index];
                 world.receive(NODES[index], LoadFrame { running, queued_prefill_tokens, ..frame() }, at(0));
             }
-            choices.push(world.route(RouteRequest { prefix: &prefix, ..request() }, 0, random));
+            choices.push(world.route(RouteRequest { prefix: &Prefix { session, ..Prefix::default() }, ..request() }, 0, random));
         }
         prop_assert_eq!(&choices[0], &choices[1]);
     }
