@@ -38,7 +38,15 @@ pub(crate) fn head(client: &mut Client) -> Result<Target, Refusal> {
     if !client.names_its_host() {
         return Err(Refusal::NoHost);
     }
-    target(client.method(), client.path())
+    target(client.method(), client.path()).map_err(|refusal| match refusal {
+        Refusal::WrongMethod { allowed: "POST" } if asks_for_websocket(client) => Refusal::WebSocket,
+        refusal => refusal,
+    })
+}
+
+fn asks_for_websocket(client: &Client) -> bool {
+    let mut protocols = client.header("upgrade").unwrap_or_default().split(|byte| *byte == b',');
+    client.method() == "GET" && protocols.any(|name| name.trim_ascii().eq_ignore_ascii_case(b"websocket"))
 }
 
 fn target(method: &str, path: &str) -> Result<Target, Refusal> {

@@ -17,6 +17,9 @@ pub(crate) enum Refusal {
     UnknownPath { path: String },
     #[error("method not allowed; this path accepts {allowed}")]
     WrongMethod { allowed: &'static str },
+    /// Codex tries a WebSocket first. After any other status, it retries several times before it uses POST.
+    #[error("WebSockets are not supported; send the request with POST")]
+    WebSocket,
     #[error("anthropic-version must be a date, {} or later", openai::messages::OLDEST_VERSION)]
     AnthropicVersion,
     #[error("no API key was provided; send it as `Authorization: Bearer rk_…` or as `x-api-key`")]
@@ -81,6 +84,7 @@ impl Refusal {
             Self::TwoKeys => (400, REQUEST, "invalid_http"),
             Self::UnknownPath { .. } => (404, REQUEST, "unknown_url"),
             Self::WrongMethod { .. } => (405, REQUEST, "method_not_allowed"),
+            Self::WebSocket => (426, REQUEST, "websocket_not_supported"),
             Self::NoKey | Self::BadKey | Self::ExpiredKey => (401, REQUEST, "invalid_api_key"),
             Self::ModelNotAllowed { .. } => (403, REQUEST, "model_not_allowed"),
             Self::NotReady { .. } | Self::KeptResponsesUnreachable => (503, SERVER, "not_ready"),
@@ -154,6 +158,7 @@ impl Refusal {
     pub(crate) fn allowed_methods(&self) -> Option<&'static str> {
         match self {
             Self::WrongMethod { allowed } => Some(allowed),
+            Self::WebSocket => Some("POST"),
             _ => None,
         }
     }
