@@ -1,18 +1,18 @@
 //! Renders chat messages with the model's template, in the form on which it was trained.
 
+mod transformers;
+
 use crate::manifest::Manifest;
-use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Serde;
-use minijinja::{Environment, Error, ErrorKind, context};
+use minijinja::{Environment, Error, context};
 use openai::Message;
 use serde::Deserialize;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 #[derive(Debug)]
 pub struct ChatTemplate {
     environment: Environment<'static>,
-    begin_token: String,
-    end_token: String,
 }
 
 /// Why the model's template cannot be used.
@@ -46,37 +46,36 @@ impl ChatTemplate {
         } else {
             file.chat_template.and_then(Templates::default)
         };
-        Self::new(template, file.bos_token, file.eos_token)
+        Self::new(template, &file.other)
     }
 
-    fn new(
-        template: Option<String>,
-        begin_token: Option<Token>,
-        end_token: Option<Token>,
-    ) -> Result<Self, TemplateError> {
-        let mut environment = Environment::new();
-        // The settings that transformers uses.
-        let syntax = SyntaxConfig::builder().trim_blocks(true).lstrip_blocks(true).build();
-        environment.set_syntax(syntax.expect("the usual delimiters are distinct"));
-        environment.set_unknown_method_callback(minijinja_contrib::pycompat::unknown_method_callback);
-        environment.add_function("raise_exception", |message: String| -> Result<String, Error> {
-            Err(Error::new(ErrorKind::InvalidOperation, message))
-        });
-        if let Some(template) = template {
-            environment.add_template_owned(NAME, template).map_err(TemplateError::NotJinja)?;
+    fn new(template: Option<String>, settings: &Settings) -> Result<Self, TemplateError> {
+        let mut environment = transformers::environment();
+        for (name, text) in special_tokens(settings) {
+            environment.add_global(name.to_owned(), text);
         }
-        let text = |token: Option<Token>| token.map_or(String::new(), Token::text);
-        Ok(Self { environment, begin_token: text(begin_token), end_token: text(end_token) })
+        if let Some(template) = template {
+            let source = transformers::source(&template);
+            environment.add_template_owned(NAME, source).map_err(TemplateError::NotJinja)?;
+        }
+        Ok(Self { environment })
     }
 
-    /// Returns the prompt. It has all special tokens as text, so the tokenizer must not add any.
-    pub fn render(&self, messages: &[Message], add_generation_prompt: bool) -> Result<String, RenderError> {
+    /// Returns the prompt. It has all special tokens as text, so the tokenizer must not add any. The template's clock
+    /// shows the time at which the request was `created`, so that a replica that resumes it gets the same prompt.
+    pub fn render(
+        &self,
+        messages: &[Message],
+        add_generation_prompt: bool,
+        created: u64,
+    ) -> Result<String, RenderError> {
         let template = self.environment.get_template(NAME).map_err(|_| RenderError::NoTemplate)?;
         let rendered = template.render(context! {
             messages => Serde(messages),
             add_generation_prompt,
-            bos_token => self.begin_token.as_str(),
-            eos_token => self.end_token.as_str(),
+            tools => (),
+            documents => (),
+            strftime_now => transformers::strftime_at(created),
         });
         rendered.map_err(|error| {
             RenderError::Refused(error.detail().map_or_else(|| error.kind().to_string(), str::to_owned))
@@ -84,11 +83,13 @@ impl ChatTemplate {
     }
 }
 
+type Settings = BTreeMap<String, serde_json::Value>;
+
 #[derive(Deserialize)]
 struct File {
     chat_template: Option<Templates>,
-    bos_token: Option<Token>,
-    eos_token: Option<Token>,
+    #[serde(flatten)]
+    other: Settings,
 }
 
 #[derive(Deserialize)]
@@ -104,13 +105,6 @@ struct Named {
     template: String,
 }
 
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum Token {
-    Text(String),
-    Described { content: String },
-}
-
 impl Templates {
     fn default(self) -> Option<String> {
         match self {
@@ -120,12 +114,15 @@ impl Templates {
     }
 }
 
-impl Token {
-    fn text(self) -> String {
-        match self {
-            Self::Text(text) | Self::Described { content: text } => text,
-        }
-    }
+/// The names and texts of `bos_token`, `pad_token` and the like. Of two with one name, the later counts.
+fn special_tokens(settings: &Settings) -> impl Iterator<Item = (&str, &str)> {
+    let extra = settings.get("extra_special_tokens").and_then(serde_json::Value::as_object);
+    let named =
+        settings.iter().chain(extra.into_iter().flatten()).filter(|(name, _)| name.ends_with("_token"));
+    let named =
+        named.filter_map(|(name, token)| Some((&**name, token.get("content").unwrap_or(token).as_str()?)));
+    // Templates add these to strings, even those of models that have none.
+    [("bos_token", ""), ("eos_token", "")].into_iter().chain(named)
 }
 
 const NAME: &str = "chat";
@@ -136,13 +133,15 @@ mod tests {
     use super::*;
 
     fn render(template: &str, messages: &[(&str, &str)]) -> Result<String, RenderError> {
-        let token = Token::Described { content: "<s>".to_owned() };
-        let template = ChatTemplate::new(Some(template.to_owned()), Some(token), None).unwrap();
+        let settings = r#"{"bos_token": {"content": "<s>"}, "pad_token": "<pad>", "add_bos_token": true,
+            "extra_special_tokens": {"image_token": "<image>"}}"#;
+        let template = ChatTemplate::new(Some(template.to_owned()), &serde_json::from_str(settings).unwrap());
+        let template = template.unwrap();
         let message = |(role, content): &(&str, &str)| Message {
             role: (*role).to_owned(),
             content: (*content).to_owned(),
         };
-        template.render(&messages.iter().map(message).collect::<Vec<_>>(), true)
+        template.render(&messages.iter().map(message).collect::<Vec<_>>(), true, 1_709_210_096)
     }
 
     #[test]
@@ -155,12 +154,38 @@ mod tests {
         assert_eq!(render(chatml, &[("user", "a\n")]).unwrap(), "<user>\na\n\n<assistant>");
     }
 
+    /// The expected texts are those of transformers 5.19.
+    #[test]
+    fn templates_get_what_transformers_gives_them() {
+        for (template, expected) in [
+            ("a \n {%- generation -%} b\n  {% endgeneration %}\nc {{ 'generation' }}", "ab\nc generation"),
+            ("{% set x = 1 %}{%generation%}{% set x = 2 %}{%endgeneration%}{{ x }}", "1"),
+            ("{{ strftime_now('%d %b %Y, %-m %A %H:%M') }}", "29 Feb 2024, 2 Thursday 12:34"),
+            ("{{ tools is none }} {{ documents is none }} {{ tools is defined }}", "True True True"),
+            ("{{ pad_token }}{{ image_token }}{{ add_bos_token }}{{ unk_token }}", "<pad><image>"),
+            ("{{ messages | tojson }}", r#"[{"role": "user", "content": "<é> & '\"🧭"}]"#),
+            ("{{ messages[0].content | tojson(ensure_ascii=true) }}", r#""<\u00e9> & '\"\ud83e\udded""#),
+            ("{{ {'b': 1.0, 'a': none} | tojson(separators=(',', ':')) }}", r#"{"b":1.0,"a":null}"#),
+            (
+                "{{ {'b': [], 'a': [true]} | tojson(indent=1, sort_keys=true) }}",
+                "{\n \"a\": [\n  true\n ],\n \"b\": []\n}",
+            ),
+            ("{% if true %}\r\na\r\n{% endif %}", "a\n"),
+        ] {
+            assert_eq!(render(template, &[("user", "<é> & '\"🧭")]).unwrap(), expected, "{template}");
+        }
+        let cycle = "{% set it = namespace() %}{% set it.own = it %}{{ it | tojson }}";
+        for wrong in ["{{ strftime_now('%') }}", cycle] {
+            assert!(render(wrong, &[]).is_err(), "{wrong}");
+        }
+    }
+
     #[test]
     fn the_template_s_own_error_is_returned() {
         let template = "{{ raise_exception('roles must alternate: ' + messages[0].role) }}";
         let error = render(template, &[("tool", "")]).unwrap_err().to_string();
         assert!(error.ends_with("roles must alternate: tool"), "{error}");
-        let none = ChatTemplate::new(None, None, None).unwrap();
-        assert!(matches!(none.render(&[], true), Err(RenderError::NoTemplate)));
+        let none = ChatTemplate::new(None, &Settings::new()).unwrap();
+        assert!(matches!(none.render(&[], true, 0), Err(RenderError::NoTemplate)));
     }
 }

@@ -96,7 +96,7 @@ pub fn body(served: &Served, target: Target, head: &Head, body: &[u8]) -> Result
     if token_ids.iter().any(|id| *id as usize >= served.vocabulary) {
         return Err(Refusal::ResumeToken);
     }
-    let (style, mut task) = task(served, endpoint, seed, body)?;
+    let (style, mut task) = task(served, endpoint, seed, head.created, body)?;
     if let Some(most) = head.max_tokens {
         (task.max_tokens, task.min_tokens) = (task.max_tokens.min(most), task.min_tokens.min(most));
     }
@@ -104,11 +104,17 @@ pub fn body(served: &Served, target: Target, head: &Head, body: &[u8]) -> Result
     Ok(Parsed { style, sequence: sequence.resume(&token_ids, &served.end_tokens, &served.tokenizer)? })
 }
 
-fn task(served: &Served, endpoint: Endpoint, seed: u64, body: &[u8]) -> Result<(Style, Task), Refusal> {
+fn task(
+    served: &Served,
+    endpoint: Endpoint,
+    seed: u64,
+    created: u64,
+    body: &[u8],
+) -> Result<(Style, Task), Refusal> {
     match endpoint {
         Endpoint::Chat => {
             let ChatRequest { model, messages, sampling } = ChatRequest::parse(body)?;
-            let text = served.template.render(&messages, true)?;
+            let text = served.template.render(&messages, true, created)?;
             let prompt = encode(served, &text, &sampling, false)?;
             checked(served, Inputs { endpoint, seed, model, prompt, echo: String::new(), sampling })
         }

@@ -114,7 +114,7 @@ fn messages_become_the_same_prompt() {
     let template = ChatTemplate::read(&built_in::folder(), &manifest).unwrap();
     let render = |case: &Value, generation: bool| {
         let messages: Vec<Message> = serde_json::from_value(case["messages"].clone()).unwrap();
-        template.render(&messages, generation)
+        template.render(&messages, generation, 0)
     };
     for case in golden["template"].as_array().unwrap() {
         let text = render(case, case["add_generation_prompt"].as_bool().unwrap()).unwrap();
