@@ -48,7 +48,7 @@ pub fn region_agent(config: &Path) -> anyhow::Result<()> {
 
 pub fn engine(config: engine::Config) -> anyhow::Result<()> {
     begin()?;
-    // Weights are read from start to end, which huge pages speed up. The agent's own setting would be inherited.
+    // Weights are read from start to end, which huge pages speed up.
     use_huge_pages(true);
     // The engine itself logs where it listens.
     serve(|shutdown| async { engine::run(config, shutdown, None).await.context("the engine failed") })

@@ -70,6 +70,9 @@ pub(crate) fn command(program: impl AsRef<OsStr>, log: &Path, name: &dyn Display
     command.stdout(stdout).stderr(stderr);
     // The agent's environment may hold secrets, which an engine does not need.
     command.env_clear().envs(ENVIRONMENT.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+    // The agent does without huge pages, and children inherit that. Engines are faster with them, but run without.
+    // SAFETY: the closure makes one system call, and neither allocates nor takes a lock.
+    unsafe { command.pre_exec(|| nix::sys::prctl::set_thp_disable(false).or(Ok(()))) };
     command
 }
 
@@ -178,6 +181,15 @@ mod tests {
         let has = |name: &str| environment.lines().any(|line| line.starts_with(name));
         assert!(has("RHUMB_LIFELINE=stdin") && has("PATH="), "{environment}");
         assert!(std::env::var_os("CARGO_MANIFEST_DIR").is_some() && !has("CARGO"), "{environment}");
+    }
+
+    #[tokio::test]
+    async fn an_engine_may_use_huge_pages_although_its_agent_does_not() {
+        nix::sys::prctl::set_thp_disable(true).unwrap();
+        let log = tempfile::NamedTempFile::new().unwrap();
+        command("cat", log.path(), &"cat").arg("/proc/self/status").status().await.unwrap();
+        let status = std::fs::read_to_string(log.path()).unwrap();
+        assert!(status.contains("THP_enabled:\t1"), "{status}");
     }
 
     #[test]

@@ -3,9 +3,10 @@
 
 use crate::processes::{Process, Processes, Purpose};
 use crate::replicas::launch::{self, LOG_MAX};
+use std::ffi::{OsStr, OsString};
 use std::io;
 use std::net::{IpAddr, TcpListener};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use tokio::process::Command;
@@ -47,11 +48,30 @@ pub(super) fn start(
         .args(["--host", &ip.to_string(), "--port", &address.port().to_string()])
         .args(metrics_flag(launch))
         .envs(std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited)))
+        .envs(std::env::var_os("PATH").map(|path| ("PATH", search_path(program.as_ref(), &path))))
         .envs(&launch.env)
         .stdin(Stdio::null())
         .process_group(group)
         .spawn()?;
     Ok(processes.add(purpose, address, engine, Some(guard)))
+}
+
+/// vLLM and SGLang install tools such as `ninja` beside their program, and look for them in `PATH`. So `inherited` gains
+/// the program's directory, as if its virtual environment were activated, and that of its target if it is a link.
+fn search_path(program: &Path, inherited: &OsStr) -> OsString {
+    let known: Vec<_> =
+        std::env::split_paths(inherited).filter(|directory| directory != Path::new("")).collect();
+    let file = match program.components().count() {
+        1 => known.iter().map(|directory| directory.join(program)).find(|file| file.is_file()),
+        _ => std::path::absolute(program).ok(),
+    };
+    let target = file.as_ref().and_then(|file| file.canonicalize().ok());
+    let directory = |file: Option<PathBuf>| Some(file?.parent()?.to_owned());
+    let mut all: Vec<_> = [file, target].into_iter().filter_map(directory).collect();
+    all.dedup();
+    // A known directory keeps its place. Otherwise `/usr/bin/env` would change which programs are found.
+    all.retain(|directory| !known.contains(directory));
+    std::env::join_paths(all.iter().chain(&known)).unwrap_or_else(|_| inherited.to_owned())
 }
 
 /// Without metrics, neither load nor a hang could be seen.
@@ -98,3 +118,26 @@ const INHERITED: &[&str] = &[
     "REQUESTS_CA_BUNDLE",
     "XDG_CACHE_HOME",
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_engine_finds_the_tools_beside_its_program() {
+        let root = tempfile::tempdir().unwrap();
+        let [own, links] = ["venv", "links"].map(|name| root.path().canonicalize().unwrap().join(name));
+        [&own, &links].into_iter().try_for_each(std::fs::create_dir).unwrap();
+        std::fs::write(own.join("vllm"), "").unwrap();
+        std::os::unix::fs::symlink(own.join("vllm"), links.join("vllm")).unwrap();
+        let (own, links) = (own.display(), links.display());
+        for (program, inherited, expected) in [
+            (format!("{own}/vllm"), "/bin".to_owned(), format!("{own}:/bin")),
+            (format!("{own}/vllm"), format!("/bin:{own}"), format!("/bin:{own}")),
+            (format!("{links}/vllm"), "/bin".to_owned(), format!("{links}:{own}:/bin")),
+            ("vllm".to_owned(), format!("/bin:{links}"), format!("{own}:/bin:{links}")),
+        ] {
+            assert_eq!(search_path(program.as_ref(), inherited.as_ref()), *expected, "{program}");
+        }
+    }
+}
