@@ -74,7 +74,11 @@ fn start(edge: &Arc<Edge>, key: &NodeKey, node: &Node, dead_turn: &Arc<Mutex<()>
     let (worker, edge, watched) = (edge.workers.by_turn(0), edge.clone(), target.clone());
     let watch = async move {
         if let Some(server) = watched.server_probe(&edge) {
-            tokio::join!(Box::pin(server.keep_observing()), Box::pin(server.keep_testing()));
+            tokio::join!(
+                Box::pin(server.keep_observing()),
+                Box::pin(server.keep_testing()),
+                Box::pin(server.keep_identifying()),
+            );
         }
     };
     tasks.spawn_on(watch, worker);

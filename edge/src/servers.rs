@@ -27,6 +27,10 @@ pub(crate) struct Facts {
     /// `None` until a probe was answered.
     pub(crate) run: Option<Arc<Run>>,
     pub(crate) gauges: Gauges,
+    /// `None` until the server was asked.
+    pub(crate) is_ollama: Option<bool>,
+    /// What the last readable metrics said.
+    pub(crate) takes_adapters: Option<bool>,
     /// What the last probe found.
     pub(crate) probe_fault: Option<Fault>,
     pub(crate) is_probe_late: bool,
@@ -141,6 +145,9 @@ impl Server {
             (_, Some(fault)) if fault.condition == Condition::OutOfMemory => Some(fault),
             (Some(fault), _) | (None, Some(fault)) => Some(fault),
             _ if health.is_down() => fault(Condition::Down, "it does not answer probes in time"),
+            _ if health.hangs() && facts.gauges.is_asleep => {
+                fault(Condition::Hung, "it has requests but is in sleep mode; its /wake_up ends that")
+            }
             _ if health.hangs() => fault(Condition::Hung, "it has requests but generates no tokens"),
             _ if health.breaker.would_admit(now).is_err() => {
                 fault(Condition::Failing, "its circuit breaker is open")
@@ -151,14 +158,53 @@ impl Server {
 
     fn missing_model(&self, facts: &Facts) -> Option<Fault> {
         let listing = &facts.run.as_ref()?.listing;
-        let missing = self.served_names().find(|name| listing.lacks(name))?;
+        let is_certain = facts.takes_adapters != Some(true) || facts.has_missed_model();
+        let missing = self.served_names().find(|name| is_certain && listing.lacks(name))?;
         let detail = format!("it serves {}, not {missing:?}", listing.names());
         Some(Fault { condition: Condition::WrongModel, detail })
+    }
+
+    /// Whether requests may try a name that vLLM does not list: it lists some LoRA adapters only after their first
+    /// request, which a probe must not make.
+    pub(crate) fn may_find_adapters(&self, run: &Run) -> bool {
+        let (facts, listing) = (self.facts(), &run.listing);
+        let is_plausible =
+            facts.takes_adapters.is_none() || self.served_names().any(|name| !listing.lacks(name));
+        listing.engine == Some(Engine::Vllm)
+            && (facts.takes_adapters == Some(true) || is_plausible && !facts.has_missed_model())
     }
 
     /// The models that the node should serve, by the server's names.
     pub(crate) fn served_names(&self) -> impl Iterator<Item = &str> {
         self.config.models.iter().map(|model| self.config.served_name(model))
+    }
+}
+
+impl Facts {
+    /// Records a list of models, and returns the run that it belongs to.
+    pub(crate) fn listed(&mut self, mut listing: Listing) -> Arc<Run> {
+        // After a fault, another process may answer.
+        if self.probe_fault.take().is_some() {
+            (self.run, self.request_fault, self.is_ollama) = (None, None, None);
+        }
+        listing.is_ollama |= self.is_ollama == Some(true);
+        let run = match self.run.take() {
+            Some(run) if run.listing == listing => run,
+            Some(run) if run.listing.is_router() && listing.is_router() => {
+                Arc::new(Run { listing, self_test: run.self_test.clone() })
+            }
+            before => {
+                self.request_fault.take_if(|_| before.is_some());
+                Run::new(listing)
+            }
+        };
+        self.run.insert(run).clone()
+    }
+
+    /// Whether the server has recently answered that it does not have a model.
+    fn has_missed_model(&self) -> bool {
+        let recent = self.request_fault.as_ref().filter(|(_, at)| at.elapsed() < FAULT_AGE_MAX);
+        recent.is_some_and(|(fault, _)| fault.condition == Condition::WrongModel)
     }
 }
 

@@ -1,5 +1,8 @@
 //! Watches a server without an agent. Its list of models shows that it is up and what it serves. Of a known engine, the
-//! metrics page shows load and progress, and a request for one token its configuration.
+//! metrics page shows [`load`] and progress, and a request for one token its configuration. No probe loads, unloads or
+//! wakes a model.
+
+mod load;
 
 use super::{ANSWER_MAX, Frames, INTERVAL};
 use crate::Edge;
@@ -8,11 +11,11 @@ use crate::request::receive;
 use crate::servers::{Fault, Run, Server};
 use bytes::Bytes;
 use client::follow::chain;
-use routing::{Node, NodeHealth, Observation};
+use routing::{Node, NodeHealth};
 use std::sync::Arc;
 use std::time::Duration;
-use stock::{Gauges, Listing, SelfTest};
-use tokio::time::{Instant, sleep, sleep_until};
+use stock::{Listing, SelfTest};
+use tokio::time::sleep;
 use types::{BaseUrl, Condition, LoadFrame, LoadState, NodeKey};
 
 /// Asks one server about itself.
@@ -34,7 +37,8 @@ impl ServerProbe<'_> {
         let frame = LoadFrame { state: LoadState::Serving, replicas: 1, slots, ..LoadFrame::default() };
         let (mut frames, mut weights) = (Vec::new(), Vec::new());
         for (name, served) in server.config.models.iter().zip(server.served_names()) {
-            let Some(model) = table.models.get(name).filter(|_| !run.listing.lacks(served)) else { continue };
+            let is_offered = !run.listing.lacks(served) || server.may_find_adapters(&run);
+            let Some(model) = table.models.get(name).filter(|_| is_offered) else { continue };
             for version in [model.version].into_iter().chain(model.former) {
                 frames.push((version, frame));
                 weights.extend(run.listing.weights(served).map(|weights| (version, weights)));
@@ -65,13 +69,7 @@ impl ServerProbe<'_> {
                 return Err(Fault { condition, detail: format!("it answers probes with status {status}") });
             }
         };
-        let mut facts = self.server.facts();
-        // After a fault, another process may answer.
-        if facts.probe_fault.take().is_some() || facts.run.as_ref().is_some_and(|run| run.listing != listing)
-        {
-            (facts.run, facts.request_fault) = (None, None);
-        }
-        Ok(facts.run.get_or_insert_with(|| Run::new(listing)).clone())
+        Ok(self.server.facts().listed(listing))
     }
 
     fn fault_of(self, error: &UpstreamError) -> Fault {
@@ -91,73 +89,41 @@ impl ServerProbe<'_> {
         matches!(self.fetch("/v1/v1/models", None, ANSWER_MAX).await, Ok((200, _))).then(|| url.clone())
     }
 
-    /// Tells routing each second how busy the server is, and whether it makes progress.
-    pub(super) async fn keep_observing(self) {
-        let Self { edge, key, server, .. } = self;
-        let mut read_next = Instant::now();
-        loop {
-            let began = Instant::now();
-            let gauges = if began >= read_next { self.gauges().await } else { None };
-            if gauges.is_some_and(|gauges| gauges.running.is_none()) {
-                read_next = began + USELESS_PAGE_PAUSE;
-            }
-            let gauges = gauges.unwrap_or_default();
-            let seen = {
-                let mut facts = server.facts();
-                let before = std::mem::replace(&mut facts.gauges, gauges);
-                if gauges.has_restarted_since(&before) {
-                    facts.run = facts.run.take().map(|run| Run::new(run.listing.clone()));
-                }
-                Observation {
-                    has_output: server.take_output(),
-                    has_worked: gauges.has_worked_since(&before),
-                    is_probe_late: facts.is_probe_late,
-                    running: gauges.running,
-                    waiting: gauges.waiting,
-                    kv_free_tokens: gauges.kv_free_tokens(),
-                }
-            };
-            let hung_before = self.hangs();
-            edge.health().server_observed(key, &seen, edge.clock.now());
-            if self.hangs() && !hung_before {
-                tracing::warn!(node = %key, "server has requests but generates no tokens; avoiding it until it does");
-            }
-            sleep_until(began + INTERVAL).await;
-        }
-    }
-
-    /// `None` if the server was not asked, or did not answer in time.
-    async fn gauges(self) -> Option<Gauges> {
-        let engine = self.answering_engine()?.listing.engine?;
-        let (_, page) = self.fetch("/metrics", None, INTERVAL).await.ok()?;
-        Some(receive::read(&page, move |page| Gauges::parse(engine, page)).await)
-    }
-
     /// Asks a known engine for one token after each start, and while it hangs. Other servers may charge for that.
     pub(super) async fn keep_testing(self) {
         loop {
-            if let Some(run) = self.answering_engine() {
-                if run.self_test.get().is_none() {
-                    // vLLM lists some LoRA adapters only after their first request.
-                    let unlisted: Vec<_> =
-                        self.server.served_names().filter(|name| run.listing.lacks(name)).collect();
-                    for name in unlisted {
-                        self.post(SelfTest::PATH, SelfTest::request(name)).await;
-                    }
-                    self.test(&run).await;
-                } else if self.hangs() {
-                    self.test(&run).await;
+            if let Some(run) = self.answering().filter(|run| run.listing.engine.is_some())
+                && (run.self_test.get().is_none() || self.hangs())
+                && !self.is_asleep(&run).await
+            {
+                self.test(&run).await;
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    /// Asks a server that is no known engine whether it is Ollama, once after each start.
+    pub(super) async fn keep_identifying(self) {
+        loop {
+            let is_open = self.server.facts().is_ollama.is_none();
+            if is_open && self.answering().is_some_and(|run| run.listing.may_be_ollama()) {
+                match self.fetch("/api/version", None, ANSWER_MAX).await {
+                    Ok((429 | 500.., _)) | Err(_) => sleep(IDENTIFY_PAUSE).await,
+                    Ok((_, page)) => self.server.facts().is_ollama = Some(Listing::is_ollama_version(&page)),
                 }
             }
             sleep(INTERVAL).await;
         }
     }
 
-    /// Asks for one token, and keeps what the first answer shows.
+    /// Asks for one token, and keeps what the first answer shows. Does nothing if that would load a model.
     pub(crate) async fn test(self, run: &Run) {
-        let listed = self.server.served_names().find(|name| !run.listing.lacks(name));
-        let name = listed.or_else(|| self.server.served_names().next()).unwrap_or_default();
-        let asked = self.fetch(SelfTest::PATH, Some(SelfTest::request(name)), TEST_MAX);
+        let Some(name) = run.listing.model_to_test(self.server.served_names()) else { return };
+        let path = match run.listing.is_router() {
+            true => format!("{}?{}", SelfTest::PATH, stock::sleep::NO_LOADING),
+            false => SelfTest::PATH.to_owned(),
+        };
+        let asked = self.fetch(&path, Some(SelfTest::request(name)), TEST_MAX);
         let Ok((status, answer)) = asked.await else { return };
         match status {
             200 => self.server.note_output(),
@@ -191,9 +157,9 @@ impl ServerProbe<'_> {
         Ok((status, body.unwrap_or_default().into()))
     }
 
-    fn answering_engine(self) -> Option<Arc<Run>> {
+    fn answering(self) -> Option<Arc<Run>> {
         let facts = self.server.facts();
-        facts.run.clone().filter(|run| run.listing.engine.is_some() && facts.probe_fault.is_none())
+        facts.run.clone().filter(|_| facts.probe_fault.is_none())
     }
 
     fn hangs(self) -> bool {
@@ -203,7 +169,7 @@ impl ServerProbe<'_> {
 
 /// Enough for the model list of an aggregator with all prices, and the metrics of sixty ranks of vLLM.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-/// llama.cpp and SGLang have metrics only if a flag says so, and log each request for them.
-const USELESS_PAGE_PAUSE: Duration = Duration::from_secs(10);
+/// A provider may count each request, and fail all that it does not know.
+const IDENTIFY_PAUSE: Duration = Duration::from_secs(600);
 /// The test waits in the engine's queue like any request.
 const TEST_MAX: Duration = Duration::from_secs(60);

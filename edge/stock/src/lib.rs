@@ -7,6 +7,7 @@
 //! - [`listing`]: which engine it is, and which models it serves.
 //! - [`self_test`]: how it is configured.
 //! - [`metrics`]: how busy it is.
+//! - [`sleep`]: what it may be asked without waking or loading a model.
 //! - [`condition`]: what its errors mean.
 //!
 //! [`adapt`] sets the fields of a request that clients must not choose.
@@ -32,6 +33,7 @@ mod replay;
 pub mod request;
 pub mod resume;
 pub mod self_test;
+pub mod sleep;
 pub mod transcript;
 
 pub use listing::{ListedModel, Listing};

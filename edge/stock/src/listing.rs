@@ -1,6 +1,8 @@
 //! Reads a server's answer to `GET /v1/models`: which engine it is, and what it serves.
 
 use crate::json::Object;
+use crate::sleep::Residence;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use types::Engine;
 
@@ -13,7 +15,14 @@ pub struct Listing {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedModel {
+    /// The name that requests must have.
     pub name: String,
+    /// Other names that mean this model.
+    pub aliases: Vec<String>,
+    /// The model that a LoRA adapter changes.
+    pub parent: Option<String>,
+    /// Only for the models of llama.cpp's router, which loads them on demand.
+    pub residence: Option<Residence>,
     /// The most tokens that prompt and answer may have together.
     pub context: Option<u64>,
     /// A hash of the engine and of all that it says about the weights. Engines report no digest of them.
@@ -28,18 +37,51 @@ impl Listing {
         let engine = entries.first().and_then(engine_of);
         // A gateway may list the models of several engines.
         let engine = engine.filter(|_| entries.iter().all(|entry| engine_of(entry) == engine));
-        // Ollama names the namespace of a model as its owner, and all official models are in this one.
+        // The namespace of Ollama's official models. With others, only `is_ollama_version` tells.
         let is_ollama = entries.iter().any(|entry| entry.get("owned_by") == Some("library"));
-        Some(Self { engine, is_ollama, models: entries.iter().filter_map(model_of).collect() })
+        let mut models: Vec<_> = entries.iter().filter_map(|entry| model_of(entry, engine)).collect();
+        // Engines list their one base model first, and name no context for its adapters.
+        if let ([base, others @ ..], Some(_)) = (&mut models[..], engine) {
+            for adapter in others.iter_mut().filter(|model| model.parent.is_some()) {
+                adapter.context = adapter.context.or(base.context);
+            }
+        }
+        Some(Self { engine, is_ollama, models })
+    }
+
+    /// Whether the server could be Ollama, although its list does not show that.
+    pub fn may_be_ollama(&self) -> bool {
+        self.engine.is_none() && !self.is_ollama && !self.models.is_empty()
+    }
+
+    /// Whether this is what Ollama answers to `GET /api/version`.
+    pub fn is_ollama_version(body: &[u8]) -> bool {
+        let page = serde_json::from_slice::<Object<'_>>(body).ok();
+        page.and_then(|page| page.get::<String>("version")).is_some()
+    }
+
+    /// Whether this is llama.cpp's router. Its list changes whenever it loads a model.
+    pub fn is_router(&self) -> bool {
+        self.models.first().is_some_and(|model| model.residence.is_some())
     }
 
     /// The model that answers requests for `name`.
     pub fn model(&self, name: &str) -> Option<&ListedModel> {
         match (self.engine, &self.models[..]) {
-            // These ignore the name.
-            (Some(Engine::LlamaCpp | Engine::Sglang), [only]) => Some(only),
-            (_, models) => models.iter().find(|model| model.name == name),
+            // These ignore the name, except that SGLang reads an adapter's after a colon.
+            (Some(Engine::LlamaCpp), [only]) if !self.is_router() => Some(only),
+            (Some(Engine::Sglang), [only]) if !name.contains(':') => Some(only),
+            (_, models) => {
+                let by_alias = || models.iter().find(|model| model.aliases.iter().any(|alias| alias == name));
+                models.iter().find(|model| model.name == name).or_else(by_alias)
+            }
         }
+    }
+
+    /// What a request for `name` must call the model. SGLang answers for an adapter's own name with the base model.
+    pub fn request_name<'a>(&'a self, name: &'a str) -> &'a str {
+        let adapter = || self.model(name).filter(|model| model.parent.is_some());
+        (self.engine == Some(Engine::Sglang)).then(adapter).flatten().map_or(name, |model| &model.name)
     }
 
     /// The hash of the weights behind `name`, if the engine is one whose answers can be continued.
@@ -59,9 +101,10 @@ impl Listing {
         }
     }
 
-    /// Whether requests for `name` are certain to fail. Many providers serve more names than they list.
+    /// Whether the server accepts only the names in its list, and `name` is not there. Many providers serve more names
+    /// than they list. vLLM may still find a LoRA adapter when it is first requested.
     pub fn lacks(&self, name: &str) -> bool {
-        self.engine == Some(Engine::Vllm) && self.model(name).is_none()
+        (self.engine == Some(Engine::Vllm) || self.is_router()) && self.model(name).is_none()
     }
 }
 
@@ -74,15 +117,89 @@ fn engine_of(entry: &Object<'_>) -> Option<Engine> {
     }
 }
 
-fn model_of(entry: &Object<'_>) -> Option<ListedModel> {
-    let name: String = entry.get("id")?;
+fn model_of(entry: &Object<'_>, engine: Option<Engine>) -> Option<ListedModel> {
+    let id: String = entry.get("id")?;
     let meta: Value = entry.get("meta").unwrap_or_default();
-    // vLLM and SGLang name the source of the weights. llama.cpp names the model after its file, and gives its sizes.
-    let source = entry.get("root").unwrap_or_else(|| name.clone());
-    let facts = json!([entry.json("owned_by"), source, meta["n_params"], meta["n_vocab"], meta["size"]]);
+    let status = entry.get::<Status>("status").filter(|_| engine == Some(Engine::LlamaCpp));
+    let facts = match &status {
+        // A router gives sizes only while a model is loaded.
+        Some(status) => json!([id, status.argument("--model"), status.argument("--hf-repo")]),
+        // vLLM and SGLang name the source of the weights. llama.cpp names the model after its file, and gives its sizes.
+        None => {
+            let source = entry.get("root").unwrap_or_else(|| id.clone());
+            json!([entry.json("owned_by"), source, meta["n_params"], meta["n_vocab"], meta["size"]])
+        }
+    };
     let weights = u64::from_le_bytes(*blake3::hash(facts.to_string().as_bytes()).as_bytes().first_chunk()?);
-    Some(ListedModel { name, context: entry.get("max_model_len").or(meta["n_ctx"].as_u64()), weights })
+    let parent = entry.get::<String>("parent").filter(|_| engine.is_some());
+    let (name, aliases) = match (engine, &parent) {
+        (Some(Engine::Sglang), Some(parent)) => (format!("{parent}:{id}"), vec![id]),
+        (Some(Engine::LlamaCpp), _) => (id, entry.get("aliases").unwrap_or_default()),
+        _ => (id, Vec::new()),
+    };
+    let context = entry.get("max_model_len").or(meta["n_ctx"].as_u64());
+    Some(ListedModel { name, aliases, parent, residence: status.map(Status::residence), context, weights })
+}
+
+/// What a router says about one of its models.
+#[derive(Deserialize)]
+struct Status {
+    value: String,
+    #[serde(default)]
+    args: Vec<String>,
+}
+
+impl Status {
+    fn argument(&self, flag: &str) -> Option<&String> {
+        self.args.iter().skip_while(|argument| *argument != flag).nth(1)
+    }
+
+    fn residence(self) -> Residence {
+        let may_sleep = self.argument("--sleep-idle-seconds").is_some_and(|seconds| seconds != "-1");
+        match &*self.value {
+            "loaded" => Residence::Loaded { may_sleep },
+            "loading" => Residence::Loading,
+            "sleeping" => Residence::Asleep,
+            _ => Residence::Unloaded,
+        }
+    }
 }
 
 const NAMES_SHOWN_MAX: usize = 3;
 const NAME_SHOWN_MAX: usize = 128;
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) fn listing(owner: &str, mut entries: Value) -> Listing {
+        entries.as_array_mut().unwrap().iter_mut().for_each(|entry| entry["owned_by"] = owner.into());
+        Listing::parse(json!({ "data": entries }).to_string().as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn sglang_is_asked_for_an_adapter_with_its_parent() {
+        let base = json!({"id": "s3://base", "parent": null, "max_model_len": 4096});
+        let entries = json!([base, {"id": "sql", "parent": "s3://base", "max_model_len": null}]);
+        let (sglang, vllm) = (listing("sglang", entries.clone()), listing("vllm", entries));
+        let requested = ["sql", "s3://base:sql", "s3://base"].map(|name| sglang.request_name(name));
+        assert_eq!(requested, ["s3://base:sql", "s3://base:sql", "s3://base"]);
+        assert_eq!(sglang.model("s3://base:sql").unwrap().context, Some(4096));
+        assert_eq!(vllm.request_name("sql"), "sql");
+        let alone = listing("sglang", json!([base]));
+        let is_served = ["any", "s3://base", "s3://base:sql"].map(|name| alone.model(name).is_some());
+        assert_eq!(is_served, [true, true, false]);
+    }
+
+    #[test]
+    fn a_router_serves_what_it_lists_whether_loaded_or_not() {
+        let router = |state, meta| {
+            let status = json!({"value": state, "args": ["llama-server", "--model", "a.gguf"]});
+            listing("llamacpp", json!([{"id": "a", "aliases": ["chat"], "status": status, "meta": meta}]))
+        };
+        let (unloaded, loaded) = (router("unloaded", json!(null)), router("loaded", json!({"size": 7})));
+        assert_eq!(["a", "chat", "b"].map(|name| unloaded.lacks(name)), [false, false, true]);
+        assert_eq!(unloaded.weights("a"), loaded.weights("chat"));
+        assert!(!listing("llamacpp", json!([{"id": "a"}])).lacks("b"));
+    }
+}

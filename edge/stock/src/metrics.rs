@@ -1,5 +1,6 @@
 //! Reads the load of an engine from its Prometheus page. What the page lacks is unknown, never zero.
 
+use std::collections::BTreeMap;
 use types::Engine;
 
 /// One reading of the page, summed over the engine's data-parallel ranks.
@@ -11,6 +12,10 @@ pub struct Gauges {
     pub kv_used: Option<f64>,
     /// The part of all prompt tokens that were found in the prefix cache, from 0 to 1.
     pub prefix_hits: Option<f64>,
+    /// The engine has unloaded its model.
+    pub is_asleep: bool,
+    /// Whether vLLM was started with `--enable-lora`; `None` if the page is not one of vLLM.
+    pub takes_adapters: Option<bool>,
     /// The size of the KV cache of one rank.
     kv_tokens: Option<f64>,
     steps: Option<f64>,
@@ -22,6 +27,8 @@ pub struct Gauges {
 struct Names {
     running: &'static [&'static str],
     waiting: &'static [&'static str],
+    /// How the series of these two add up.
+    total: fn(&Page<'_>, &[&str]) -> Option<f64>,
     kv_used: &'static [&'static str],
     /// A counter that grows with each step of the engine.
     steps: &'static [&'static str],
@@ -35,6 +42,7 @@ struct Names {
 const VLLM: Names = Names {
     running: &["vllm:num_requests_running"],
     waiting: &["vllm:num_requests_waiting"],
+    total: |page, names| page.sum(names),
     kv_used: &["vllm:kv_cache_usage_perc", "vllm:gpu_cache_usage_perc"],
     steps: &["vllm:generation_tokens_total"],
     work: &["vllm:prompt_tokens_total"],
@@ -53,6 +61,7 @@ const VLLM: Names = Names {
 const LLAMA_CPP: Names = Names {
     running: &["llamacpp:requests_processing"],
     waiting: &["llamacpp:requests_deferred"],
+    total: |page, names| page.sum(names),
     kv_used: &["llamacpp:kv_cache_usage_ratio"],
     steps: &["llamacpp:n_decode_total"],
     work: &["llamacpp:tokens_predicted_total"],
@@ -63,13 +72,15 @@ const LLAMA_CPP: Names = Names {
     },
 };
 
-/// Written from SGLang's documentation ("Production Metrics"), not recorded.
+/// Written from the source of SGLang 1.0, not recorded.
 const SGLANG: Names = Names {
     running: &["sglang:num_running_reqs"],
     waiting: &["sglang:num_queue_reqs"],
+    // Each priority has a series beside the total, and ranks that work on the same batch may each report it.
+    total: |page, names| page.sum_of_largest(names, "dp_rank"),
     kv_used: &["sglang:token_usage"],
-    steps: &[],
-    work: &["sglang:realtime_tokens_total", "sglang:generation_tokens_total"],
+    steps: &["sglang:realtime_tokens_total"],
+    work: &["sglang:generation_tokens_total"],
     kv_tokens: |_| None,
     prefix_hits: |page| page.mean(&["sglang:cache_hit_rate"]),
 };
@@ -83,18 +94,29 @@ impl Gauges {
         };
         let text = String::from_utf8_lossy(page);
         let page = Page(text.lines().filter_map(Sample::parse).collect());
-        let count = |names| page.sum(names).map(|count| count.min(REQUESTS_MAX) as u32);
+        let count = |metric| (names.total)(&page, metric).map(|count| count.min(REQUESTS_MAX) as u32);
         let is_part = |part: &f64| (0.0..=1.0).contains(part);
         Self {
             running: count(names.running),
             waiting: count(names.waiting),
             kv_used: page.mean(names.kv_used).filter(is_part),
             prefix_hits: (names.prefix_hits)(&page).filter(is_part),
+            is_asleep: page.0.iter().any(|sample| {
+                (sample.name, sample.value) == ("vllm:engine_sleep_state", 0.0)
+                    && sample.label("sleep_state") == Some("awake")
+            }),
+            // It has no series before the first request, but is announced in a comment.
+            takes_adapters: page.sum(VLLM.running).map(|_| text.contains("vllm:lora_requests_info")),
             kv_tokens: (names.kv_tokens)(&page).filter(|tokens| *tokens >= 1.0),
             steps: page.sum(names.steps),
             work: page.sum(names.work),
             started: page.sum(&["process_start_time_seconds"]),
         }
+    }
+
+    /// The load of an engine that sleeps, and whose page must not be read.
+    pub fn asleep() -> Self {
+        Self { running: Some(0), waiting: Some(0), is_asleep: true, ..Self::default() }
     }
 
     pub fn kv_free_tokens(&self) -> Option<u64> {
@@ -138,6 +160,11 @@ impl<'a> Sample<'a> {
         let value: f64 = rest.split_ascii_whitespace().next()?.parse().ok()?;
         (value.is_finite() && value >= 0.0).then_some(Self { name, labels, value })
     }
+
+    fn label(&self, label: &str) -> Option<&'a str> {
+        let mut pairs = self.labels.split(['{', ',']).filter_map(|pair| pair.split_once('='));
+        Some(pairs.find(|(known, _)| *known == label)?.1.trim_matches('"'))
+    }
 }
 
 impl Page<'_> {
@@ -153,15 +180,23 @@ impl Page<'_> {
         Some(self.values(names)?.iter().sum())
     }
 
+    /// Adds up the largest sample for each value of `label`.
+    fn sum_of_largest(&self, names: &[&str], label: &str) -> Option<f64> {
+        let mut largest = BTreeMap::new();
+        for sample in self.0.iter().filter(|sample| names.contains(&sample.name)) {
+            let known = largest.entry(sample.label(label)).or_insert(0.0);
+            *known = sample.value.max(*known);
+        }
+        largest.into_values().reduce(|sum, value| sum + value)
+    }
+
     fn mean(&self, names: &[&str]) -> Option<f64> {
         self.values(names).map(|values| values.iter().sum::<f64>() / values.len() as f64)
     }
 
     /// The value of a label, if it is a number.
     fn label(&self, name: &str, label: &str) -> Option<f64> {
-        let labels = self.0.iter().find(|sample| sample.name == name)?.labels;
-        let mut pairs = labels.split(['{', ',']).filter_map(|pair| pair.split_once('='));
-        pairs.find(|(known, _)| *known == label)?.1.trim_matches('"').parse().ok()
+        self.0.iter().find(|sample| sample.name == name)?.label(label)?.parse().ok()
     }
 }
 
@@ -195,6 +230,19 @@ vllm:cache_config_info{block_size="16",hash_block_size="None",kv_cache_size_toke
             assert_eq!((gauges.kv_free_tokens(), gauges.prefix_hits), (Some(400), Some(0.25)));
         }
         assert_eq!(Gauges::parse(Engine::LlamaCpp, new.as_bytes()), Gauges::default());
+    }
+
+    #[test]
+    fn sglang_s_requests_count_once() {
+        let page = r#"sglang:num_running_reqs{dp_rank="0",priority="",tp_rank="0"} 3.0
+sglang:num_running_reqs{dp_rank="0",priority="1",tp_rank="0"} 2.0
+sglang:num_running_reqs{dp_rank="0",priority="-1",tp_rank="0"} 1.0
+sglang:num_running_reqs{dp_rank="0",priority="",tp_rank="1"} 3.0
+sglang:num_running_reqs{dp_rank="1",priority="",tp_rank="2"} 4.0
+sglang:num_queue_reqs{priority="0"} 5.0
+sglang:num_queue_reqs{priority=""} 5.0"#;
+        let gauges = Gauges::parse(Engine::Sglang, page.as_bytes());
+        assert_eq!((gauges.running, gauges.waiting), (Some(7), Some(5)));
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub(crate) async fn pass_on(node: &Node, request: Request<Incoming>) -> Response
 /// What edges need. Engines have further paths, which load adapters, pause the engine or write files.
 fn is_allowed(method: &Method, path: &str) -> bool {
     match (method, path) {
-        (&Method::GET, "/v1/models" | "/metrics") => true,
+        (&Method::GET, "/v1/models" | "/metrics" | "/props" | "/api/version") => true,
         (&Method::POST, "/v1/chat/completions" | "/v1/completions" | "/detokenize" | "/apply-template") => {
             true
         }
@@ -61,7 +61,9 @@ async fn exchange(node: &Node, server: &Server, path: &str, request: Request<Inc
     };
     let mut forwarded = Request::new(body);
     *forwarded.method_mut() = head.method;
-    *forwarded.uri_mut() = path.parse().expect("the allowed paths are URIs");
+    // llama.cpp's router reads there which model is meant, and that it must not be loaded.
+    let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    *forwarded.uri_mut() = format!("{path}{query}").parse().expect("both are parts of a URI");
     *forwarded.headers_mut() = only(&head.headers, &TO_SERVER);
     forwarded.headers_mut().insert(HOST, visible(&address));
 

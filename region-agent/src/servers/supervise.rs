@@ -19,8 +19,8 @@ use stock::Gauges;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
-use types::Condition;
 use types::intent::{Launch, Supervision};
+use types::{Condition, Engine};
 
 pub(super) struct Supervisor {
     pub(super) node: Arc<Node>,
@@ -132,9 +132,12 @@ impl Supervisor {
             let next = Instant::now() + PROBE_EVERY;
             // Nobody has to act if this fails: the engine runs without a log then.
             let _ = process::bound_log(&self.log()).await;
-            let page = probe::get(address, "/metrics", PROBE_EVERY).await.ok();
+            let has_requests = !self.server.in_flight.is_empty();
+            // Reading its metrics would wake llama.cpp, or keep it awake.
+            let rests = launch.engine == Engine::LlamaCpp && watchdog.is_unused() && !has_requests;
+            let page = probe::get(address, if rests { MODELS } else { "/metrics" }, PROBE_EVERY).await.ok();
             let gauges = page.map(|page| Gauges::parse(launch.engine, page.body()));
-            let event = watchdog.judge(gauges, !self.server.in_flight.is_empty());
+            let event = watchdog.judge(gauges, has_requests);
             sleep_until(next).await;
             if let Some(event) = event {
                 return event;

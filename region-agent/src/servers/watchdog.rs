@@ -7,23 +7,32 @@ use stock::Gauges;
 #[derive(Debug, Default)]
 pub(super) struct Watchdog {
     before: Gauges,
-    /// Probes in a row that found no requests.
-    idle: u32,
+    /// How many more probes must find no requests, before the engine counts as unused.
+    idle_probes_left: u32,
 }
 
 impl Watchdog {
     /// Judges one probe. `gauges` is `None` if it got no answer. The engine's own count of requests stands still while
     /// it hangs, so `has_requests` of the agent counts too. Returns `None` if the probe proves nothing.
     pub(super) fn judge(&mut self, gauges: Option<Gauges>, has_requests: bool) -> Option<Event> {
+        let is_idle = !has_requests && gauges.and_then(|gauges| gauges.running).unwrap_or(0) == 0;
+        if !is_idle {
+            self.idle_probes_left = IDLE_PROBES;
+        }
         let Some(gauges) = gauges else { return Some(Event::ProbeMissed) };
-        let has_worked = gauges.has_worked_since(&std::mem::replace(&mut self.before, gauges));
-        let is_idle = !has_requests && gauges.running.unwrap_or(0) == 0;
-        self.idle = if is_idle { self.idle.saturating_add(1) } else { 0 };
-        match has_worked {
+        self.idle_probes_left = self.idle_probes_left.saturating_sub(is_idle.into());
+        match gauges.has_worked_since(&std::mem::replace(&mut self.before, gauges)) {
+            // A restart would load the model that an operator has unloaded.
+            _ if gauges.is_asleep => Some(Event::ProbeAnswered),
             Some(false) if !is_idle => Some(Event::ProbeMissed),
-            Some(false) if self.idle < IDLE_PROBES => None,
+            Some(false) if !self.is_unused() => None,
             _ => Some(Event::ProbeAnswered),
         }
+    }
+
+    /// Whether the engine has had no request for a while, or none yet.
+    pub(super) fn is_unused(&self) -> bool {
+        self.idle_probes_left == 0
     }
 }
 
@@ -52,5 +61,17 @@ mod tests {
             alive,
             "without metrics, an answer is enough"
         );
+    }
+
+    #[test]
+    fn a_frozen_sglang_is_stuck_and_a_sleeping_vllm_is_not() {
+        let sleeping = "vllm:generation_tokens_total 7\nvllm:engine_sleep_state{sleep_state=\"awake\"} 0";
+        for (engine, page, expected) in [
+            (types::Engine::Sglang, "sglang:realtime_tokens_total{mode=\"decode\"} 7", Event::ProbeMissed),
+            (types::Engine::Vllm, sleeping, Event::ProbeAnswered),
+        ] {
+            let (mut watchdog, gauges) = (Watchdog::default(), Gauges::parse(engine, page.as_bytes()));
+            assert_eq!([(); 2].map(|()| watchdog.judge(Some(gauges), true))[1], Some(expected), "{engine}");
+        }
     }
 }

@@ -153,10 +153,14 @@ impl Add {
             if !(1..=UNNAMED_MODELS_MAX).contains(&listing.models.len()) {
                 return Err(problem(format!("the server lists {} models", listing.models.len()), next));
             }
-            let listed = listing.models.iter().map(|model| Offer::of_listed(&model.name));
+            let listed = listing.models.iter().map(|model| match (&model.parent, &model.aliases[..]) {
+                (Some(_), [adapter]) => Offer::of_listed(adapter),
+                _ => Offer::of_listed(&model.name),
+            });
             offers = listed.collect::<Result<_, _>>().map_err(|bad| problem(bad.to_string(), next))?;
         }
         for offer in &mut offers {
+            offer.served_as = listing.request_name(offer.served_as.as_str()).parse()?;
             offer.context_length = listing.model(offer.served_as.as_str()).and_then(|model| model.context);
         }
         Ok(offers)

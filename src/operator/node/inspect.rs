@@ -27,11 +27,16 @@ impl Inspector<'_> {
             ));
         }
         for url in candidates(url) {
-            let body = self.ask(&url, Method::GET, "/models").await?;
+            let body = self.ask(&url, Method::GET, &format!("{}/models", url.path())).await?;
             let Some(listing) = Listing::parse(&body) else { continue };
             if listing.engine == Some(Engine::LlamaCpp) {
-                // It lists its models without a key. A chat without messages tests the key, and generates nothing.
-                self.ask(&url, Method::POST, "/chat/completions").await?;
+                // It lists its models without a key, but needs one for these. A chat without messages generates nothing,
+                // but would wake it. Proxies often pass on only the chat.
+                let root = url.path().strip_suffix("/v1").unwrap_or(url.path());
+                let props = self.ask(&url, Method::GET, &format!("{root}/props")).await;
+                if !props.is_ok_and(|props| stock::sleep::is_asleep(&props)) {
+                    self.ask(&url, Method::POST, &format!("{}/chat/completions", url.path())).await?;
+                }
             }
             return Ok((url, listing));
         }
@@ -66,7 +71,7 @@ impl Inspector<'_> {
 
     async fn exchange(&self, url: &BaseUrl, method: Method, path: &str) -> anyhow::Result<(u16, Bytes)> {
         let body = if method == Method::POST { "{}" } else { "" };
-        let request = Request::builder().method(method).uri(format!("{}{path}", url.path()));
+        let request = Request::builder().method(method).uri(path);
         let mut request = request.header(HOST, url.authority()).header(CONTENT_TYPE, "application/json");
         if let Some(key) = self.key.and_then(ServerKey::reveal) {
             request = request.header(AUTHORIZATION, format!("Bearer {key}"));
