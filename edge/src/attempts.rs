@@ -3,12 +3,15 @@
 //! Only the edge retries. Nothing of a node's answer reaches the client before the first event, so a node that answers
 //! with 200 and then dies costs the client only time. [`Round`] has the rules: how many attempts, how long, and what
 //! pays for them. [`race`] runs a second attempt beside a slow one, and [`resume`] continues an answer that broke off.
+//! Batch requests [`hold`] back and [`preempt`] for others.
 
 pub(crate) mod attempt;
+pub(crate) mod hold;
 pub(crate) mod lease;
 pub(crate) mod patience;
 pub(crate) mod resume_buffer;
 
+mod preempt;
 mod race;
 pub(crate) mod resume;
 
@@ -91,8 +94,9 @@ impl<'a> Attempts<'a> {
     /// otherwise reserve space for it.
     pub(crate) async fn begin(&mut self) -> Result<Box<Answering<'a>>, Stop> {
         loop {
-            let attempt = self.next_attempt()?;
-            match self.open(attempt, None).await {
+            let attempt = self.next_attempt().await?;
+            let Some(opened) = self.open_until_preempted(attempt).await else { continue };
+            match opened {
                 Ok(answering) => return Ok(Box::new(answering)),
                 Err(Failed::Request { status, body }) => {
                     return Err(Stop::Engine { status, body: body.into() });
@@ -178,11 +182,11 @@ impl<'a> Attempts<'a> {
     }
 
     /// Prepares the next attempt of this round.
-    pub(crate) fn next_attempt(&mut self) -> Result<Attempt<'a>, Refusal> {
+    pub(crate) async fn next_attempt(&mut self) -> Result<Attempt<'a>, Refusal> {
         // Listed twice, so that a node which only failed is preferred.
         let rejected = self.rejected.iter().map(|rejected| &rejected.node);
         let tried: Vec<_> = rejected.chain(self.round.tried()).cloned().collect();
-        self.choose(&tried, self.round.purpose(), None).map_err(|refused| {
+        self.choose_in_turn(&tried, self.round.purpose(), None).await.map_err(|refused| {
             self.decision.add(Event::Refused { why: refused.to_string() });
             // The failure of an attempt says more than the state of the routing table after it.
             if self.last.is_some() { self.exhausted() } else { refused }

@@ -49,6 +49,8 @@ struct Step {
 #[derive(Debug, Clone, Serialize)]
 #[serde(tag = "what", rename_all = "kebab-case")]
 pub(crate) enum Event {
+    /// The request waits for a free slot at a server.
+    Held,
     /// An attempt was sent.
     Sent {
         attempt: u32,

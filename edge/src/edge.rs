@@ -1,5 +1,6 @@
 //! The state that all requests of an edge share: tables, quotas, the health of nodes, connections and metrics.
 
+use crate::attempts::hold::Held;
 use crate::attempts::resume_buffer::{RESUME_BYTES_MAX, ResumeBuffer};
 use crate::clock::Clock;
 use crate::config::Config;
@@ -43,6 +44,7 @@ pub(crate) struct Edge {
     pub(crate) health: Mutex<Health>,
     pub(crate) servers: Servers,
     pub(crate) budgets: Mutex<Budgets>,
+    pub(crate) held: Held,
     pub(crate) resume_buffer: Arc<ResumeBuffer>,
     pub(crate) kept_responses: KeptResponses,
     pub(crate) decisions: DecisionLog,
@@ -80,6 +82,7 @@ impl Edge {
             health: Mutex::new(Health::new(random::seed())),
             servers: Servers::default(),
             budgets: Mutex::default(),
+            held: Held::default(),
             resume_buffer: ResumeBuffer::new(RESUME_BYTES_MAX),
             kept_responses,
             decisions: DecisionLog::default(),

@@ -23,6 +23,7 @@ pub(crate) struct Metrics {
     pub(crate) usage_estimated: IntCounter,
     pub(crate) kept_response_bytes: IntGauge,
     pub(crate) responses_not_copied: IntCounter,
+    pub(crate) held_requests: Gauge,
     pub(crate) preempted: IntCounter,
     pub(crate) suspicions: IntCounterVec,
     pub(crate) hedges: IntCounterVec,
@@ -188,9 +189,13 @@ impl Metrics {
                 "rhumb_edge_usage_estimated_total",
                 "Answers whose tokens were estimated, because the server did not count them.",
             ),
+            held_requests: Gauge(gauge(
+                "rhumb_edge_held_requests",
+                "Requests that wait for a free slot at a server.",
+            )),
             preempted: counter(
                 "rhumb_edge_preempted_total",
-                "Batch streams that were preempted; they continue when a slot is free.",
+                "Batch requests that were preempted; they continue when a slot is free.",
             ),
             suspicions: counters(
                 "rhumb_edge_silent_streams_total",

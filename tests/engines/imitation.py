@@ -11,6 +11,7 @@ import argparse
 import asyncio
 import codecs
 import contextlib
+import functools
 import json
 import random
 import time
@@ -38,6 +39,8 @@ class Settings:
     hangs: bool = False
     # It refuses fields that old versions do not know.
     is_old: bool = False
+    # Requests that run at once. Others wait in the order of their arrival, and all stop when their client leaves.
+    slots: int | None = None
     # Requests of other clients in its queue.
     waiting: int = 0
     # Status and message for all requests, for all but the list of models, or for that list.
@@ -110,12 +113,15 @@ def delta(request: dict, pieces: list[tuple[int, str]]) -> dict:
 class Imitation:
     def __init__(self) -> None:
         self.settings, self.requests, self.running, self.generated = Settings(), [], 0, 0
+        self.queued, self.slots = 0, functools.cache(lambda count: asyncio.Semaphore(count or 10**6))
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError), contextlib.closing(writer):
+        with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError, asyncio.CancelledError), contextlib.closing(writer):
             first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
             headers = {name.lower(): value for name, value in (line.split(": ", 1) for line in lines)}
             request = json.loads(await reader.readexactly(int(headers.get("content-length", 0))) or "{}")
+            if self.settings.slots:
+                asyncio.create_task(reader.read()).add_done_callback(asyncio.current_task().cancel)
             if answer := await self.answer(first.split()[1], headers, request, writer):
                 status, body = answer
                 body = body if status == 200 else {"error": {"message": body, "code": status}}
@@ -144,7 +150,7 @@ class Imitation:
             case "/metrics":
                 self.generated += settings.waiting
                 values = {"num_requests_running": self.running + 2 * bool(settings.waiting),
-                          "num_requests_waiting": settings.waiting, "generation_tokens_total": self.generated}
+                          "num_requests_waiting": settings.waiting + self.queued, "generation_tokens_total": self.generated}
                 return 200, "".join(f'vllm:{name}{{engine="0"}} {value}.0\n' for name, value in values.items())
             case "/detokenize" if max(request["tokens"]) < len(VOCABULARY):
                 return 200, {"prompt": decode(request["tokens"])}
@@ -155,11 +161,17 @@ class Imitation:
                     return 404, "The model does not exist."
                 if settings.is_old and (unknown := request.keys() & {"return_token_ids", "cache_salt"}):
                     return 400, f"Extra inputs are not permitted: {unknown}"
+                self.queued += 1
+                try:
+                    await self.slots(settings.slots).acquire()
+                finally:
+                    self.queued -= 1
                 self.running += 1
                 try:
                     return settings.request_error or await self.generate(request, writer)
                 finally:
                     self.running -= 1
+                    self.slots(settings.slots).release()
         return 404, "Not Found"
 
     async def generate(self, request: dict, writer: asyncio.StreamWriter) -> tuple | None:

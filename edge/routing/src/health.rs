@@ -7,6 +7,7 @@
 //! the [`Pool`] of each model version in use.
 
 use crate::affinity::Affinity;
+use crate::batch::BatchId;
 use crate::breaker::{Outcome, Permit};
 use crate::index::Index;
 use crate::liveness::Observation;
@@ -16,7 +17,7 @@ use crate::signals::Readiness;
 use crate::table::RoutingTable;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use types::{LoadFrame, ModelVersion, Monotonic, NodeKey};
+use types::{LoadFrame, ModelVersion, Monotonic, NodeKey, Priority};
 
 /// The state of all nodes of the routing table.
 #[derive(Debug, Default)]
@@ -27,6 +28,7 @@ pub struct Health {
     free: Vec<u32>,
     pub(crate) index: Index,
     pub(crate) affinity: Affinity,
+    last_batch_id: BatchId,
     /// Makes this edge's random choices differ from those of other edges.
     pub(crate) salt: u64,
 }
@@ -38,6 +40,8 @@ pub struct InFlight {
     cost: Cost,
     /// `None` if the request was sent although the breaker is open. Its outcome does not affect the breaker.
     permit: Option<Permit>,
+    /// `None` for the higher classes.
+    batch_id: Option<BatchId>,
     at: Monotonic,
     begun: bool,
 }
@@ -100,8 +104,10 @@ impl Health {
     pub fn begin(&mut self, key: &NodeKey, cost: Cost, now: Monotonic) -> InFlight {
         let slot = self.slot_of(key);
         let mut permit = None;
+        let batch_id = (cost.class == Priority::Batch).then(|| self.last_batch_id.advance());
         if let Some(node) = self.nodes[slot as usize].as_mut() {
             node.in_flight += 1;
+            node.classes.begin(batch_id);
             node.in_flight_prefill_tokens = node.in_flight_prefill_tokens.saturating_add(cost.prefill_tokens);
             node.in_flight_cached_tokens = node.in_flight_cached_tokens.saturating_add(cost.cached_tokens);
             node.versions.entry(cost.version).or_default().begin(cost.uncached_tokens(), now);
@@ -112,7 +118,21 @@ impl Health {
             true => self.refresh(slot, now),
             false => self.refresh_version(slot, cost.version, now),
         }
-        InFlight { cost, permit, at: now, begun: false }
+        InFlight { cost, permit, batch_id, at: now, begun: false }
+    }
+
+    /// Records whether a batch request at a server can be preempted. At first it cannot.
+    pub fn set_yielding(&mut self, key: &NodeKey, held: &InFlight, can_yield: bool, now: Monotonic) {
+        let Some(id) = held.batch_id else { return };
+        self.change(key, now, |node| {
+            node.classes.set_yielding(id, can_yield);
+            Changed::Node
+        });
+    }
+
+    /// Returns the batch requests to preempt for a request of a higher class that has just been sent to a server.
+    pub fn preempt(&mut self, key: &NodeKey, now: Monotonic) -> Vec<BatchId> {
+        self.node_mut(key).map(|node| node.preempt(true, now)).unwrap_or_default()
     }
 
     /// Records that the answer to a request has begun.
@@ -135,6 +155,7 @@ impl Health {
         self.change(key, now, |node| {
             let was_closed = node.breaker.is_closed();
             node.in_flight = node.in_flight.saturating_sub(1);
+            node.classes.end(held.batch_id, now);
             held.prefilled(node);
             if let Some(signals) = node.versions.get_mut(&version) {
                 signals.end(held.at);
@@ -175,12 +196,16 @@ impl Health {
         });
     }
 
-    /// Records the load and the progress of a server without an agent. Call it about once a second.
-    pub fn server_observed(&mut self, key: &NodeKey, seen: &Observation, now: Monotonic) {
+    /// Records the load and the progress of a server without an agent. Call it about once a second. Returns the batch
+    /// requests to preempt, because the engine turns out to have fewer slots.
+    pub fn server_observed(&mut self, key: &NodeKey, seen: &Observation, now: Monotonic) -> Vec<BatchId> {
+        let mut preempted = Vec::new();
         self.change(key, now, |node| {
             node.observe(seen, now);
+            preempted = node.preempt(false, now);
             Changed::Node
         });
+        preempted
     }
 
     /// Records that a probe was refused or timed out.
@@ -313,6 +338,10 @@ impl Health {
 }
 
 impl InFlight {
+    pub fn batch_id(&self) -> Option<BatchId> {
+        self.batch_id
+    }
+
     fn prefilled(&mut self, node: &mut NodeHealth) {
         if !std::mem::replace(&mut self.begun, true) {
             let Cost { prefill_tokens, cached_tokens, .. } = self.cost;

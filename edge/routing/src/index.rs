@@ -209,6 +209,7 @@ fn membership(slot: u32, node: &NodeHealth, version: ModelVersion, now: Monotoni
         state: node.state(),
         family: node.family(version),
         is_ready: readiness == Readiness::Ready,
+        has_room: node.has_room_for_batch(now),
         slow_since: node.slow_since,
         rtt_us: node.rtt_us,
         load: node.load(version, now),

@@ -16,14 +16,17 @@
 //! - [`index`] and [`pool`]: sums over nodes, so that a decision does not have to look at each of them.
 //! - [`shift`] and [`slow_start`]: how fast traffic moves between regions and returns to recovered nodes.
 //! - [`affinity`]: which node has which conversation cached, in tables of [`recent`] keys.
+//! - [`batch`]: when batch requests wait or make room at a server, whose slots [`capacity`] learns.
 //! - [`geography`]: distances between regions.
 //! - [`round`]: how many attempts a request gets, how long they may take, and when a second one starts beside a slow one.
 //! - [`budgets`]: how much work may be done twice; [`hedge`] when a first token is late, and [`resume_queue`] in which
 //!   order broken streams continue.
 
 mod affinity;
+mod batch;
 pub mod breaker;
 pub mod budgets;
+mod capacity;
 mod ejection;
 pub mod explain;
 mod geography;
@@ -50,6 +53,7 @@ pub mod version;
 mod window;
 
 pub use affinity::{Cut, Prefix};
+pub use batch::BatchId;
 pub use breaker::{Breaker, Outcome};
 pub use budgets::Budgets;
 pub use explain::{Candidate, Explanation, RegionSeen, explain};

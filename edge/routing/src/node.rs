@@ -1,5 +1,6 @@
 //! The state of one node, as this edge sees it.
 
+use crate::batch::{BatchId, Classes};
 use crate::breaker::{Breaker, Refused};
 use crate::liveness::{Liveness, Observation};
 use crate::predict::Load;
@@ -36,6 +37,7 @@ pub struct NodeHealth {
     /// The hash of engine and weights for each version whose answers a server without an agent can continue.
     pub(crate) weights: Vec<(ModelVersion, u64)>,
     pub(crate) liveness: Liveness,
+    pub(crate) classes: Classes,
     engine_load: EngineLoad,
     pub(crate) versions: BTreeMap<ModelVersion, Signals>,
     /// The smoothed round trip time.
@@ -102,6 +104,7 @@ impl NodeHealth {
             serves_only: None,
             weights: Vec::new(),
             liveness: Liveness::default(),
+            classes: Classes::default(),
             engine_load: EngineLoad::default(),
             versions: BTreeMap::new(),
             rtt_us: None,
@@ -177,6 +180,7 @@ impl NodeHealth {
 
     pub(crate) fn observe(&mut self, seen: &Observation, now: Monotonic) {
         self.liveness.observe(seen, self.in_flight, self.in_flight_prefill_tokens, now);
+        self.classes.observe(seen, now);
         let all = seen.running.unwrap_or(0).saturating_add(seen.waiting.unwrap_or(0));
         self.engine_load = EngineLoad {
             others: all.saturating_sub(self.in_flight),
@@ -208,11 +212,28 @@ impl NodeHealth {
         !self.is_down() && self.readiness(version, now) == Readiness::Ready
     }
 
-    /// True if it has as many requests of this edge as its `slots` allow, or has asked for a pause. Agents have their own
-    /// queue and are never full.
+    /// True if it has as many requests of this edge as its `slots` allow, and none can be preempted, or if it has asked for
+    /// a pause.
     pub(crate) fn is_full(&self, version: ModelVersion, now: Monotonic) -> bool {
-        matches!(&self.kind, Some(NodeKind::OpenAi(server)) if self.in_flight >= server.slots)
+        self.limit().is_some_and(|limit| self.in_flight.saturating_sub(self.classes.preemptible()) >= limit)
             || self.pause_of(version, now).is_some()
+    }
+
+    pub(crate) fn has_room_for_batch(&self, now: Monotonic) -> bool {
+        self.limit().is_none_or(|limit| self.classes.has_room(limit, now))
+    }
+
+    pub(crate) fn preempt(&mut self, for_request: bool, now: Monotonic) -> Vec<BatchId> {
+        let limit = self.limit().filter(|_| self.classes.has_batch());
+        limit.map(|limit| self.classes.preempt(limit, for_request, now)).unwrap_or_default()
+    }
+
+    /// Agents have their own queue and no limit.
+    fn limit(&self) -> Option<u32> {
+        match &self.kind {
+            Some(NodeKind::OpenAi(server)) => Some(server.slots),
+            Some(NodeKind::Agent(_)) | None => None,
+        }
     }
 
     pub(crate) fn rate_limited_for(&self, version: ModelVersion, now: Monotonic) -> Option<Duration> {
@@ -346,7 +367,7 @@ impl NodeHealth {
         self.versions.retain(|_, signals| !signals.is_idle());
         self.load_complete_at = None;
         self.paused.clear();
-        (self.weights, self.liveness, self.engine_load) = Default::default();
+        (self.weights, self.liveness, self.engine_load, self.classes.capacity) = Default::default();
         // Time zero lies in the past, so it may be tried at once.
         self.breaker.replaced(Monotonic::default());
     }

@@ -26,6 +26,7 @@ pub(crate) struct Criteria<'a> {
     pub(crate) tried: &'a [u32],
     /// For a resume: the nodes that can continue the answer.
     pub(crate) family: Option<Family>,
+    pub(crate) needs_room: bool,
     /// Hashes of nodes that may be used although their breakers are open.
     pub(crate) readmitted: &'a [u64],
     pub(crate) random: u64,
@@ -179,6 +180,7 @@ pub(crate) fn is_eligible(member: &Member, criteria: &Criteria<'_>) -> bool {
         NodeState::Recovering | NodeState::Silent => false,
     };
     is_well
+        && (member.has_room || !criteria.needs_room)
         && criteria.family.is_none_or(|family| member.family == Some(family))
         && !criteria.tried.contains(&member.slot)
 }

@@ -52,6 +52,8 @@ pub(crate) struct Member {
     pub(crate) family: Option<Family>,
     /// It has reported a ready replica.
     pub(crate) is_ready: bool,
+    /// It may get another batch request.
+    pub(crate) has_room: bool,
     pub(crate) slow_since: Option<Monotonic>,
     pub(crate) rtt_us: Option<u64>,
     pub(crate) load: Load,
@@ -66,6 +68,7 @@ pub(crate) struct Sums {
     /// Members that have reported a ready replica and answer probes.
     pub(crate) ready: u64,
     pub(crate) good: u64,
+    pub(crate) without_room: u64,
     known: u64,
     known_outstanding: u64,
     known_queued: u64,
@@ -215,6 +218,7 @@ impl Sums {
         }
         let load = &member.load;
         sum(&mut self.good, 1);
+        sum(&mut self.without_room, u64::from(!member.has_room));
         if load.is_known {
             sum(&mut self.known, 1);
             sum(&mut self.known_outstanding, load.outstanding);

@@ -31,6 +31,12 @@ pub enum Family {
 }
 
 impl RouteRequest<'_> {
+    /// Whether the attempt goes only to servers with [room for batch requests](crate::batch). A second attempt does not
+    /// wait for that, because the first one may hang.
+    pub(crate) fn needs_room(&self) -> bool {
+        self.priority == Priority::Batch && self.purpose != Purpose::Hedge
+    }
+
     /// Whether a node of this family may get the attempt. `None` is a node that cannot continue any answer.
     pub(crate) fn accepts(&self, family: Option<Family>) -> bool {
         self.purpose != Purpose::Resume || family == Some(self.family)
@@ -54,6 +60,7 @@ pub enum Purpose {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cost {
     pub version: ModelVersion,
+    pub class: Priority,
     /// Assumes that the node has no part of the prompt cached.
     pub prefill_tokens: u64,
     /// The part of them that it probably has cached.
@@ -146,8 +153,8 @@ pub enum Veto {
     NotReady,
     /// The node reports that it is shutting down and takes no new requests.
     Draining,
-    /// A server without an agent already has as many requests from this edge as its `slots` allow, or has asked for a
-    /// pause.
+    /// A server without an agent already has as many requests from this edge as its `slots` allow, has no room for
+    /// a batch request, or has asked for a pause.
     Full,
     /// The node does not answer probes, or has only just started to answer again.
     Down,
@@ -172,6 +179,9 @@ pub enum NoRoute {
     Draining,
     #[error("all eligible nodes are at their request limit")]
     Full,
+    /// The request should wait at the edge: it is a batch request, or such requests are in its way.
+    #[error("all eligible servers are busy")]
+    Busy,
     #[error("all servers of this model are at their rate limit; try again later")]
     RateLimited { wait: Duration },
     /// Only hedges get this error: other attempts use an unhealthy node rather than none.

@@ -138,6 +138,18 @@ impl Round {
         self.deadline = now + times * self.wait() + LATE_TIMES * self.replay;
     }
 
+    /// Gives the round more time, for a wait that does not count against it.
+    pub fn postpone(&mut self, by: Duration) {
+        self.deadline = self.deadline + by;
+    }
+
+    /// Records that the attempts since there were `attempts` have been preempted. They say nothing about their nodes.
+    pub fn withdraw(&mut self, attempts: u32) {
+        let withdrawn = self.attempts.saturating_sub(attempts);
+        self.tried.truncate(self.tried.len().saturating_sub(withdrawn as usize));
+        self.attempts -= withdrawn;
+    }
+
     /// Replaces the time of the round, for answers that take longer than others to begin.
     #[must_use]
     pub fn within(self, time: Duration, now: Monotonic) -> Self {

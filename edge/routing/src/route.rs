@@ -19,7 +19,7 @@ use crate::request::{Choice, Cost, Family, NoRoute, Prediction, Purpose, Reason,
 use crate::signals::Readiness;
 use crate::table::RoutingTable;
 use std::time::Duration;
-use types::{Monotonic, NodeKey, RegionName};
+use types::{Monotonic, NodeKey, Priority, RegionName};
 
 /// Chooses the node for one attempt of a request at an edge in the region `here`. `health` must follow the same
 /// `table`.
@@ -45,7 +45,7 @@ pub fn route(
     Ok(decided.choice)
 }
 
-/// Whether another healthy node than the last one tried could take the request.
+/// Whether another healthy node than the last one tried could take the request, be it after a wait for room.
 pub fn is_elsewhere(
     table: &RoutingTable,
     health: &mut Health,
@@ -56,7 +56,18 @@ pub fn is_elsewhere(
 ) -> bool {
     let context = Context::new(health, here, request, now);
     let choice = decide(table, health, &context, request, now, random).map(|decided| decided.choice);
-    choice.is_ok_and(|choice| request.tried.last() != Some(&choice.node) && !choice.reason.is_doubtful())
+    match choice {
+        Ok(choice) => request.tried.last() != Some(&choice.node) && !choice.reason.is_doubtful(),
+        Err(NoRoute::Busy) if request.needs_room() => is_elsewhere(
+            table,
+            health,
+            here,
+            RouteRequest { priority: Priority::Standard, ..request },
+            now,
+            random,
+        ),
+        Err(_) => false,
+    }
 }
 
 /// Everything that one decision is based on.
@@ -117,11 +128,12 @@ impl Context {
             let mut view = View::of(region, at_home, pool, rtt_us, &request, now);
             let is_barred = request.purpose == Purpose::Resume
                 && (pool.sums.servers > 0 || request.family != Family::Agents);
+            let is_barred = is_barred || request.needs_room() && pool.sums.without_room > 0;
             if !request.tried.is_empty() || is_barred {
                 let tries = request.tried.iter().filter(|key| key.region == there.name).count();
                 view.tries = tries.saturating_sub(REGION_TRIES_FREE);
                 view.good =
-                    untried_good(health, pool, region, at_home, &tried, is_barred.then_some(request.family));
+                    untried_good(health, pool, region, at_home, &tried, is_barred.then_some(&request));
             }
             views.push(view);
         }
@@ -145,20 +157,20 @@ impl Context {
     }
 }
 
-/// Healthy nodes of a region that the request has not tried. `family` is set if this is a resume and some nodes may be
-/// unable to continue the answer.
+/// Healthy nodes of a region that the request has not tried. `barred` is set if some of them may be unable to continue
+/// its answer, or have no room for it.
 fn untried_good(
     health: &Health,
     pool: &Pool,
     region: usize,
     at_home: bool,
     tried: &[u32],
-    family: Option<Family>,
+    barred: Option<&RouteRequest<'_>>,
 ) -> u64 {
-    if family.is_some() || !at_home && pool.members.len() > FAR_NODES_MAX {
+    if barred.is_some() || !at_home && pool.members.len() > FAR_NODES_MAX {
         let is_good = |member: &&Member| {
             member.state == NodeState::Good
-                && (family.is_none() || member.family == family)
+                && barred.is_none_or(|request| fits(request, member))
                 && !tried.contains(&member.slot)
         };
         return pool.reachable(at_home).filter(is_good).count() as u64;
@@ -169,6 +181,10 @@ fn untried_good(
         !tried[..*index].contains(*slot) && member.is_some_and(|member| member.state == NodeState::Good)
     };
     pool.sums.good - tried.iter().enumerate().filter(was_good).count() as u64
+}
+
+fn fits(request: &RouteRequest<'_>, member: &Member) -> bool {
+    request.accepts(member.family) && (member.has_room || !request.needs_room())
 }
 
 /// The decision itself. It changes nothing.
@@ -202,6 +218,13 @@ pub(crate) fn decide(
         }
         RegionChoice::NoneHealthy if request.purpose == Purpose::Hedge => return Err(no_node()),
         RegionChoice::NoneHealthy => {
+            // Waiting for a healthy server is better than trying a doubtful one.
+            let pools = health.index.pools(request.version);
+            if request.needs_room()
+                && context.views.iter().any(|view| pools[view.region].sums.without_room > 0)
+            {
+                return Err(NoRoute::Busy);
+            }
             let decided = last_resort(health, context, request, now, random, Reason::LastResort);
             return decided.ok_or_else(no_node);
         }
@@ -215,6 +238,7 @@ pub(crate) fn decide(
         shares: health.affinity.shares(&context.recall, view.region, view.nodes()),
         tried: &context.tried,
         family: (request.purpose == Purpose::Resume).then_some(request.family),
+        needs_room: request.needs_room(),
         readmitted: &readmitted,
         random: mix(random, 3),
         now,
@@ -260,7 +284,12 @@ fn decided(
     request: RouteRequest<'_>,
 ) -> Option<Decided> {
     let node = health.slot(member.slot)?.key.clone();
-    let cost = Cost { version: request.version, prefill_tokens: request.prompt_tokens, cached_tokens: 0 };
+    let cost = Cost {
+        version: request.version,
+        class: request.priority,
+        prefill_tokens: request.prompt_tokens,
+        cached_tokens: 0,
+    };
     let choice = Choice { node, cost, predicted, reason, spilled };
     Some(Decided { choice, region: view.region, slot: member.slot, nodes: view.nodes(), spilled })
 }
@@ -330,7 +359,7 @@ fn last_resort(
     for (place, view) in context.views.iter().enumerate() {
         for member in pools[view.region].reachable(view.at_home) {
             let tries = context.tried.iter().filter(|slot| **slot == member.slot).count();
-            if !request.accepts(member.family) {
+            if !fits(&request, member) {
                 continue;
             }
             if reason == Reason::Panic && (member.state == NodeState::Good || tries > 0) {
@@ -395,7 +424,7 @@ pub(crate) fn veto(
     if !request.accepts(node.family(request.version)) {
         return Some(Veto::NotReady);
     }
-    if node.is_full(request.version, now) {
+    if node.is_full(request.version, now) || request.needs_room() && !node.has_room_for_batch(now) {
         return Some(Veto::Full);
     }
     match node.state() {
@@ -426,9 +455,15 @@ fn refusal(table: &RoutingTable, health: &Health, request: RouteRequest<'_>, now
         Some(Veto::Full) => {
             let full =
                 table.nodes.keys().filter(|key| veto(health, key, table, &request, now) == Some(Veto::Full));
-            let waits = full.map(|key| health.node(key)?.rate_limited_for(request.version, now));
+            let full: Vec<&NodeHealth> = full.filter_map(|key| health.node(key)).collect();
             // `None` is the least: one node that is only busy makes it a lack of capacity.
-            waits.min().flatten().map_or(NoRoute::Full, |wait| NoRoute::RateLimited { wait })
+            match full.iter().map(|node| node.rate_limited_for(request.version, now)).min().flatten() {
+                Some(wait) => NoRoute::RateLimited { wait },
+                None if request.needs_room() || full.iter().any(|node| node.classes.has_batch()) => {
+                    NoRoute::Busy
+                }
+                None => NoRoute::Full,
+            }
         }
         Some(Veto::Down) => NoRoute::Down,
         Some(Veto::BreakerOpen { .. }) => NoRoute::BreakersOpen { wait: breakers.min().unwrap_or_default() },

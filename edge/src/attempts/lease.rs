@@ -7,7 +7,8 @@ use crate::servers::Server;
 use routing::{Choice, InFlight, Node, Outcome};
 use std::sync::Arc;
 use std::time::Instant;
-use types::{LoadFrame, ModelVersion, NodeKey};
+use tokio_util::sync::CancellationToken;
+use types::{LoadFrame, ModelVersion, NodeKey, Priority};
 
 /// Dropping it returns the lease, so that no way in which a request ends can leak one.
 pub(crate) struct Lease<'a> {
@@ -21,15 +22,66 @@ pub(crate) struct Lease<'a> {
     sent: Instant,
     /// `None` after the lease was returned.
     held: Option<InFlight>,
+    /// Cancelled when the request is preempted. Only batch requests at known engines have one: a provider may charge for
+    /// work that is given up.
+    preemption: Option<CancellationToken>,
+    /// Whether routing knows if the stream can be preempted.
+    is_assessed: bool,
 }
 
 impl<'a> Lease<'a> {
     /// Takes a lease on the chosen node, under the same lock as the choice, so that the next choice counts it.
     pub(super) fn take(edge: &'a Edge, health: &mut routing::Health, choice: &Choice, entry: Node) -> Self {
         let (node, version) = (choice.node.clone(), choice.cost.version);
-        let held = Some(health.begin(&node, choice.cost, edge.clock.now()));
+        let now = edge.clock.now();
+        let held = health.begin(&node, choice.cost, now);
         let server = edge.servers.of(&node, &entry.kind);
-        Self { edge, node, entry, server, version, sent: Instant::now(), held }
+        if server.is_some() && choice.cost.class != Priority::Batch {
+            edge.held.preempt(health.preempt(&node, now));
+        }
+        let (sent, held) = (Instant::now(), Some(held));
+        Self { edge, node, entry, server, version, sent, held, preemption: None, is_assessed: false }
+    }
+
+    /// Lets routing preempt a batch request before its answer begins, if it `can_yield`. Returns what tells of that.
+    pub(super) fn start_yielding(&mut self, can_yield: bool) -> Option<CancellationToken> {
+        let id = self.held.as_ref()?.batch_id().filter(|_| can_yield)?;
+        self.server.as_ref()?.run()?.engine()?;
+        self.preemption = Some(self.edge.held.watch(id));
+        self.set_yielding(true);
+        self.preemption.clone()
+    }
+
+    /// Whether this is a batch stream at a server that has just begun, or is preempted.
+    pub(crate) fn may_have_to_yield(&self) -> bool {
+        let is_new = !self.is_assessed && self.server.is_some();
+        self.is_preempted() || is_new && self.held.as_ref().is_some_and(|held| held.batch_id().is_some())
+    }
+
+    /// Records whether the stream `can_yield`. Returns whether it has to do so now.
+    pub(super) fn keep_yielding(&mut self, can_yield: bool) -> bool {
+        self.is_assessed = true;
+        if self.start_yielding(can_yield).is_none() {
+            self.stop_yielding();
+            self.set_yielding(false);
+        }
+        self.is_preempted()
+    }
+
+    fn is_preempted(&self) -> bool {
+        self.preemption.as_ref().is_some_and(CancellationToken::is_cancelled)
+    }
+
+    fn set_yielding(&self, can_yield: bool) {
+        if let Some(held) = &self.held {
+            self.edge.health().set_yielding(&self.node, held, can_yield, self.edge.clock.now());
+        }
+    }
+
+    fn stop_yielding(&mut self) {
+        if let Some((_, id)) = self.preemption.take().zip(self.held.as_ref().and_then(InFlight::batch_id)) {
+            self.edge.held.forget(id);
+        }
     }
 
     /// Records that the node has delivered a first event.
@@ -57,9 +109,13 @@ impl<'a> Lease<'a> {
 
     /// Returns the lease. Only the first call has an effect.
     pub(crate) fn give_back(&mut self, outcome: Outcome) {
+        self.stop_yielding();
         if let Some(held) = self.held.take() {
             let now = self.edge.clock.now();
             self.edge.health().end(&self.node, held, outcome, now);
+            if self.server.is_some() {
+                self.edge.held.slot_freed.notify_waiters();
+            }
         }
     }
 }

@@ -6,7 +6,7 @@ use routing::round::{PaidBy, SECOND_AGAIN_AFTER};
 use routing::{Family, NodeHealth, Turn};
 use std::pin::pin;
 use std::time::{Duration, Instant};
-use types::NodeKey;
+use types::{NodeKey, Priority};
 
 impl<'a> Attempts<'a> {
     /// Makes an attempt, and a second one if the first is late. `resumed` is the answer to continue, if there is one.
@@ -27,6 +27,9 @@ impl<'a> Attempts<'a> {
         let (began, region) = (Instant::now(), attempt.lease.node.region.clone());
         let second =
             self.round.second_after(attempt.predicted, &region, version, &edge.budgets(), edge.clock.now());
+        // A hedge would take a slot that is kept for the higher classes.
+        let is_yielding = self.admitted.priority == Priority::Batch && attempt.lease.server.is_some();
+        let second = second.filter(|(_, paid_by)| !is_yielding || *paid_by != PaidBy::Hedges);
         let opened = self.race(attempt, second, resumed).await;
         if opened.is_ok() && resumed.is_none() {
             // This also counts an attempt that lost to its hedge. Otherwise slow ones would vanish from the statistics.

@@ -89,18 +89,16 @@ impl<'a> Attempts<'a> {
     ) -> Round {
         let round =
             Round::resume(tokens(progress), self.admitted.waits, node, replica, self.edge.clock.now());
-        match progress.transcript() {
-            Some((origin, _)) => round.on_servers(origin.weights, origin.began.elapsed()),
-            None => round,
-        }
+        for_its_family(round, progress)
     }
 
     /// The round that continues a preempted answer. It does not use the resume budget or the queue for broken streams:
-    /// slots limit how many such answers there are, and they wait at the node, behind all other requests.
+    /// slots limit how many such answers there are, and they wait behind the requests of higher classes.
     pub(crate) fn preempted_round(&mut self, progress: &Progress) -> Round {
         self.preemptions += 1;
         self.edge.metrics.preempted.inc();
-        Round::preempted(tokens(progress), self.admitted.waits, self.edge.clock.now())
+        let round = Round::preempted(tokens(progress), self.admitted.waits, self.edge.clock.now());
+        for_its_family(round, progress)
     }
 
     /// Makes the attempts of a round until a node continues the answer.
@@ -116,7 +114,9 @@ impl<'a> Attempts<'a> {
         }
         let resumed = match progress.transcript() {
             None => self.for_agents(kept, progress).await?,
-            Some(_) if !self.pay_for_resume_on_server() => return Err(Unsaved::Budget),
+            Some(_) if !self.round.is_preempted() && !self.pay_for_resume_on_server() => {
+                return Err(Unsaved::Budget);
+            }
             Some((origin, transcript)) => Resumed::OnServer(Arc::new(Interrupted {
                 origin: origin.clone(),
                 transcript: transcript.clone(),
@@ -127,7 +127,7 @@ impl<'a> Attempts<'a> {
         self.last = None;
         loop {
             let tried = self.round.tried().to_vec();
-            let attempt = match self.choose(&tried, Purpose::Resume, Some(&resumed)) {
+            let attempt = match self.choose_in_turn(&tried, Purpose::Resume, Some(&resumed)).await {
                 Ok(attempt) => attempt,
                 // An agent would queue the request. For servers, the edge has to.
                 Err(Refusal::NoRoute(NoRoute::Full)) if self.round.is_in_time(self.edge.clock.now()) => {
@@ -205,6 +205,13 @@ impl<'a> Attempts<'a> {
     fn unsaved(&self) -> Unsaved {
         let last = self.last.as_ref().map_or_else(String::new, |failed| failed.reason.clone());
         Unsaved::Failed { attempts: self.round.attempts(), last }
+    }
+}
+
+fn for_its_family(round: Round, progress: &Progress) -> Round {
+    match progress.transcript() {
+        Some((origin, _)) => round.on_servers(origin.weights, origin.began.elapsed()),
+        None => round,
     }
 }
 

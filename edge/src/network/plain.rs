@@ -341,6 +341,16 @@ impl Exchange {
         Ok(None)
     }
 
+    /// Tells the server to stop, as dropping does.
+    pub(super) fn close(&self) {
+        let tcp = match &self.connection.stream {
+            Stream::Tcp(tcp) => tcp,
+            Stream::Tls(tls) => tls.get_ref().0,
+        };
+        // It fails only if the connection has ended already.
+        socket2::SockRef::from(tcp).shutdown(std::net::Shutdown::Both).ok();
+    }
+
     /// Keeps the connection for the next request, if the answer has ended or ends soon.
     pub(super) fn release(mut self) {
         match self.rest().now_or_never() {

@@ -306,6 +306,14 @@ impl Upstream {
         }
     }
 
+    /// Tells the node to stop, as dropping does.
+    pub(crate) async fn close(&mut self) {
+        match &mut self.way {
+            Way::Agent { session, .. } => session.shutdown().await,
+            Way::Plain(exchange) => exchange.close(),
+        }
+    }
+
     /// Reads the next bytes of a stream into its framer. Returns false at the regular end.
     pub(crate) async fn read_events(&mut self) -> Result<bool, UpstreamError> {
         match &mut self.way {

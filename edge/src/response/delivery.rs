@@ -18,7 +18,7 @@ use routing::{Outcome, Purpose};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 use tokio::time::{Instant as Timer, sleep};
-use types::NodeKey;
+use types::{Failure, NodeKey};
 
 pub(crate) struct Delivery<'a, 'b> {
     attempts: &'b mut Attempts<'a>,
@@ -92,7 +92,14 @@ impl<'a, 'b> Delivery<'a, 'b> {
     pub(crate) async fn advance(&mut self) -> Result<(), Lost> {
         // Starts here and not after the last event: a client that reads slowly does not make the node silent.
         self.waiting_since = Instant::now();
-        match self.wait().await {
+        let is_paused = self.answering.lease.may_have_to_yield()
+            && Box::pin(self.attempts.pause(&mut self.answering, &self.progress)).await;
+        let next = if is_paused {
+            Next::Broke(StreamError::Reported(Failure::Preempted))
+        } else {
+            self.wait().await
+        };
+        match next {
             Next::Events => {
                 self.patience.event_after(self.waiting_since.elapsed());
                 self.take_over()

@@ -169,6 +169,10 @@ impl Stream {
         std::mem::replace(&mut self.batch, next)
     }
 
+    pub(crate) async fn close(&mut self) {
+        self.upstream.close().await;
+    }
+
     pub(crate) fn into_upstream(self) -> Upstream {
         self.upstream
     }

@@ -31,6 +31,19 @@ impl Request<'_> {
 
     /// Whether the answer certainly cannot be continued by ids.
     pub fn needs_replay(&self, transcript: &Transcript) -> bool {
+        self.has_state() || !transcript.is_plain_ids()
+    }
+
+    /// Whether an answer of plain text can be closed at any token and continued. Where ids may not suffice, the replay
+    /// has to give the same tokens.
+    pub fn can_pause(&self) -> bool {
+        let body = &self.body;
+        let is_by_ids =
+            self.engine == Engine::Vllm && !body.is_set("stop") && !body.is_set("frequency_penalty");
+        !self.has_state() && (is_by_ids || body.get("temperature") == Some(0.0))
+    }
+
+    fn has_state(&self) -> bool {
         let body = &self.body;
         let has_tools = body.is_set("tools") && body.get("tool_choice") != Some("none");
         let has_format = body.get::<Value>("response_format").is_some_and(|format| format["type"] != "text");
@@ -40,9 +53,9 @@ impl Request<'_> {
         let has_logprobs = body.json("logprobs").is_some_and(|json| json != "false");
         // vLLM would charge it twice for a token that occurs on both sides of the cut.
         let has_penalty = self.engine == Engine::Vllm && body.is_set("presence_penalty");
-        let is_plain_text = transcript.other.is_empty() && body.get("include_reasoning") != Some(false);
+        let hides_text = body.get("include_reasoning") == Some(false);
         let has_state = has_tools || has_format || is_seeded || has_logprobs || has_penalty;
-        has_state || STATEFUL.iter().any(|name| body.is_set(name)) || !is_plain_text || !transcript.has_ids()
+        has_state || STATEFUL.iter().any(|name| body.is_set(name)) || hides_text
     }
 
     /// The call that continues the answer by its ids, or `None` if it has to be replayed. `context` is the model's

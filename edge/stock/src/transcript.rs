@@ -96,6 +96,11 @@ impl Transcript {
         !self.ids.is_empty()
     }
 
+    /// Whether it has ids, and no parser has made reasoning or tool calls of them.
+    pub fn is_plain_ids(&self) -> bool {
+        self.other.is_empty() && self.has_ids()
+    }
+
     /// The memory that it holds.
     pub fn bytes(&self) -> usize {
         let other: usize = self.other.values().map(String::capacity).sum();

@@ -42,7 +42,7 @@ impl<'a> Attempts<'a> {
         request: &PassThroughRequest,
     ) -> Result<PassThroughAnswer<'a>, Stop> {
         loop {
-            let attempt = self.next_attempt()?;
+            let attempt = self.next_attempt().await?;
             match attempt.open_pass_through(request, self.is_elsewhere()).await {
                 Ok(answer) => return Ok(answer),
                 Err(Failed::Request { status: 404 | 405, body }) if is_unknown_path(&body) => {

@@ -54,7 +54,8 @@ impl ServerProbe<'_> {
                 }
             };
             let hung_before = self.hangs();
-            edge.health().server_observed(key, &seen, edge.clock.now());
+            let preempted = edge.health().server_observed(key, &seen, edge.clock.now());
+            edge.held.preempt(preempted);
             if self.hangs() && !hung_before {
                 tracing::warn!(node = %key, "server has requests but generates no tokens; avoiding it until it does");
             }

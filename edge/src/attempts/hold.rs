@@ -1,0 +1,195 @@
+//! Holds requests at the edge until a server has room for them, and tells batch requests when they are preempted.
+//! `routing::batch` decides both.
+//!
+//! Requests wait in lanes, of which only the first asks for a route. So each tenant's requests keep their order, tenants
+//! take turns, and a request that cannot use a free slot, for example because of its region, blocks no other tenant.
+
+use super::Attempts;
+use super::attempt::Attempt;
+use super::resume::Resumed;
+use crate::decision_log::Event;
+use crate::request::refusal::Refusal;
+use routing::round::ATTEMPT_TIME_MIN;
+use routing::{BatchId, NoRoute, Purpose};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use types::{ModelVersion, NodeKey, Priority, TenantName};
+
+#[derive(Default)]
+pub(crate) struct Held {
+    state: Mutex<State>,
+    /// Notified when a request at a server has ended.
+    pub(super) slot_freed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// Each request of a lane has a reference to its lock, which is fair.
+    lanes: HashMap<Lane, Arc<tokio::sync::Mutex<()>>>,
+    requests: usize,
+    /// Of the batch requests at servers.
+    preemptions: HashMap<BatchId, CancellationToken>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Lane {
+    version: ModelVersion,
+    tenant: TenantName,
+    rank: Rank,
+}
+
+/// Lower ranks let higher ones ask first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Rank {
+    NewBatch,
+    /// It has been preempted, or an attempt has failed.
+    BegunBatch,
+    HigherClass,
+}
+
+/// A place in a lane. Dropping it gives the place up.
+struct Place<'a> {
+    held: &'a Held,
+    lane: Lane,
+    turn: Option<Arc<tokio::sync::Mutex<()>>>,
+}
+
+impl<'a> Attempts<'a> {
+    /// Chooses a node for one attempt. Waits if that only takes the end of other requests.
+    pub(super) async fn choose_in_turn(
+        &mut self,
+        tried: &[NodeKey],
+        purpose: Purpose,
+        resumed: Option<&Resumed>,
+    ) -> Result<Attempt<'a>, Refusal> {
+        let is_batch = self.admitted.priority == Priority::Batch;
+        if !is_batch || !self.edge.held.has_lane(|lane| lane.version == self.admitted.version) {
+            match self.choose(tried, purpose, resumed) {
+                Err(Refusal::NoRoute(NoRoute::Busy)) => {}
+                chosen => return chosen,
+            }
+        }
+        let rank = match (is_batch, self.count) {
+            (true, 0) => Rank::NewBatch,
+            (true, _) => Rank::BegunBatch,
+            (false, _) => Rank::HigherClass,
+        };
+        let left = self.round.deadline().since(self.edge.clock.now());
+        let (began, _counted) = (Instant::now(), self.edge.metrics.held_requests.guard());
+        // Boxed, because most requests never wait.
+        let chosen = Box::pin(tokio::time::timeout(
+            if is_batch { BATCH_WAIT_MAX } else { left.saturating_sub(ATTEMPT_TIME_MIN) },
+            self.wait_in_lane(rank, tried, purpose, resumed, began),
+        ));
+        chosen.await.unwrap_or(Err(NoRoute::Busy.into()))
+    }
+
+    async fn wait_in_lane(
+        &mut self,
+        rank: Rank,
+        tried: &[NodeKey],
+        purpose: Purpose,
+        resumed: Option<&Resumed>,
+        mut since: Instant,
+    ) -> Result<Attempt<'a>, Refusal> {
+        let (held, version) = (&self.edge.held, self.admitted.version);
+        let place =
+            held.enter(Lane { version, tenant: self.admitted.tenant.clone(), rank }).ok_or(NoRoute::Busy)?;
+        self.decision.add(Event::Held);
+        let _first = place.turn.as_ref().expect("only dropping takes it").lock().await;
+        loop {
+            let freed = held.slot_freed.notified();
+            if held.has_lane(|lane| lane.version == version && lane.rank > rank) {
+                tokio::time::sleep(HEAD_START).await;
+            }
+            if rank != Rank::HigherClass {
+                self.round.postpone(std::mem::replace(&mut since, Instant::now()).elapsed());
+            }
+            match self.choose(tried, purpose, resumed) {
+                Err(Refusal::NoRoute(NoRoute::Busy)) => {
+                    drop(tokio::time::timeout(ASK_AGAIN_AFTER, freed).await)
+                }
+                chosen => return chosen,
+            }
+        }
+    }
+}
+
+impl Held {
+    /// Returns what tells a batch request that it is preempted, until [`Self::forget`].
+    pub(super) fn watch(&self, id: BatchId) -> CancellationToken {
+        self.state().preemptions.entry(id).or_default().clone()
+    }
+
+    pub(super) fn forget(&self, id: BatchId) {
+        self.state().preemptions.remove(&id);
+    }
+
+    pub(crate) fn preempt(&self, ids: Vec<BatchId>) {
+        for id in ids {
+            self.state().preemptions.get(&id).inspect(|preemption| preemption.cancel());
+        }
+    }
+
+    /// `None` if too many requests wait.
+    fn enter(&self, lane: Lane) -> Option<Place<'_>> {
+        let mut state = self.state();
+        // Batch requests must not take the places of others.
+        let is_full = state.requests >= REQUESTS_MAX && lane.rank == Rank::NewBatch;
+        if is_full || state.lanes.get(&lane).is_some_and(|turn| Arc::strong_count(turn) > LANE_REQUESTS_MAX) {
+            return None;
+        }
+        state.requests += 1;
+        let turn = Some(state.lanes.entry(lane.clone()).or_default().clone());
+        Some(Place { held: self, lane, turn })
+    }
+
+    fn has_lane(&self, is_meant: impl Fn(&Lane) -> bool) -> bool {
+        self.state().lanes.keys().any(is_meant)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let mut state = self.held.state();
+        state.requests -= 1;
+        if self.turn.take().is_some_and(|turn| Arc::strong_count(&turn) == 2) {
+            state.lanes.remove(&self.lane);
+        }
+    }
+}
+
+/// Half of the timeout of OpenAI's SDKs, which leaves time for the answer.
+const BATCH_WAIT_MAX: Duration = Duration::from_secs(300);
+/// Each holds a connection and its body.
+const REQUESTS_MAX: usize = 8192;
+const LANE_REQUESTS_MAX: usize = 2048;
+const HEAD_START: Duration = Duration::from_millis(2);
+/// Room can also come from metrics, new servers and the passing of time.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lanes_are_bounded_and_vanish_with_their_requests() {
+        let (held, version) = (Held::default(), ModelVersion::from_digest([1; 32]));
+        let fill = |tenant: usize, rank| -> Vec<Place<'_>> {
+            let lane = Lane { version, tenant: format!("t{tenant}").parse().unwrap(), rank };
+            std::iter::from_fn(|| held.enter(lane.clone())).collect()
+        };
+        let batch = [0, 1, 2, 3, 4].map(|tenant| fill(tenant, Rank::NewBatch));
+        assert_eq!(batch.each_ref().map(Vec::len), [2048, 2048, 2048, 2048, 0]);
+        assert_eq!(fill(0, Rank::HigherClass).len(), LANE_REQUESTS_MAX);
+        drop(batch);
+        assert!(!held.has_lane(|_| true) && held.state().requests == 0);
+    }
+}

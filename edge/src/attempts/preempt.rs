@@ -1,0 +1,61 @@
+//! Ends batch requests at servers without an agent when routing preempts them, so that the client notices only a pause.
+//! An answer that has not begun is started over, and a stream is resumed.
+
+use super::Attempts;
+use super::attempt::{Answering, Attempt, Failed};
+use crate::decision_log::Event;
+use crate::request::receive;
+use crate::response::progress::Progress;
+use routing::round::PREEMPTIONS_MAX;
+use stock::Request;
+
+impl<'a> Attempts<'a> {
+    /// Makes an attempt to begin the answer. Returns `None` if it is preempted.
+    pub(super) async fn open_until_preempted(
+        &mut self,
+        mut attempt: Attempt<'a>,
+    ) -> Option<Result<Answering<'a>, Failed>> {
+        let preemption = attempt.lease.start_yielding(self.preemptions < PREEMPTIONS_MAX);
+        let (before, sent) = (self.round.attempts() - 1, attempt.number);
+        let preempted = async {
+            match preemption {
+                Some(preemption) => preemption.cancelled_owned().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            opened = self.open(attempt, None) => return Some(opened),
+            () = preempted => {}
+        }
+        self.round.withdraw(before);
+        self.round.start_timer(self.edge.clock.now());
+        self.preemptions += 1;
+        self.edge.metrics.preempted.inc();
+        self.decision.add(Event::Failed { attempt: sent, why: "preempted".to_owned() });
+        None
+    }
+
+    /// Tells routing whether a stream can be preempted. If it has been, this closes it and returns true. Call it between
+    /// two events, if [`super::lease::Lease::may_have_to_yield`].
+    pub(crate) async fn pause(&self, answering: &mut Answering<'a>, progress: &Progress) -> bool {
+        let can_pause = self.can_pause(progress).await;
+        if !answering.lease.keep_yielding(can_pause) {
+            return false;
+        }
+        answering.stream.close().await;
+        true
+    }
+
+    /// A resume that may fail is worth trying after a failure, but not worth causing one.
+    async fn can_pause(&self, progress: &Progress) -> bool {
+        let Some((origin, transcript)) = progress.transcript() else { return false };
+        let is_due = self.preemptions_left() > 0 && !progress.has_finished() && transcript.is_plain_ids();
+        let Some(engine) = origin.run.engine().filter(|_| is_due) else { return false };
+        let endpoint = self.admitted.endpoint;
+        let is_safe = move |body: &[u8]| {
+            Request::parse(engine, endpoint, body).is_some_and(|request| request.can_pause())
+        };
+        receive::read(&self.body, is_safe).await
+    }
+}
