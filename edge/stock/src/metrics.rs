@@ -14,7 +14,7 @@ pub struct Gauges {
     pub prefix_hits: Option<f64>,
     /// The engine has unloaded its model.
     pub is_asleep: bool,
-    /// Whether vLLM was started with `--enable-lora`; `None` if the page is not one of vLLM.
+    /// Whether vLLM was started with `--enable-lora`; `None` if the page is unreadable.
     pub takes_adapters: Option<bool>,
     /// The size of the KV cache of one rank.
     kv_tokens: Option<f64>,
@@ -106,7 +106,7 @@ impl Gauges {
                     && sample.label("sleep_state") == Some("awake")
             }),
             // It has no series before the first request, but is announced in a comment.
-            takes_adapters: page.sum(VLLM.running).map(|_| text.contains("vllm:lora_requests_info")),
+            takes_adapters: count(names.running).map(|_| text.contains("vllm:lora_requests_info")),
             kv_tokens: (names.kv_tokens)(&page).filter(|tokens| *tokens >= 1.0),
             steps: page.sum(names.steps),
             work: page.sum(names.work),
