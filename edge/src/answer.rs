@@ -22,6 +22,7 @@ use crate::response::pass_through::relay_pass_through;
 use crate::response::relay::relay;
 use crate::tables::tenants::Caller;
 use openai::messages::Purpose;
+use openai::view::Shape;
 use openai::{Endpoint, RequestView, pass_through};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -102,6 +103,8 @@ impl Edge {
             answers: view.n,
             max_tokens: view.max_tokens,
             size: Size::of_json(&body),
+            shape: view.shape,
+            is_translated: matches!(target, Target::Respond | Target::Message),
             has_policy_fields: view.has_policy_fields,
             prefix: prefix::keys(&caller.tenant, session, &view.outline, &body),
             is_passed_through: false,
@@ -144,6 +147,8 @@ impl Edge {
             answers: 1,
             max_tokens: Some(0),
             size: Size::of(&content_type, &body),
+            shape: Shape::default(),
+            is_translated: false,
             has_policy_fields: true,
             prefix: routing::Prefix::default(),
             is_passed_through: true,

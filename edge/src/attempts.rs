@@ -3,9 +3,11 @@
 //! Only the edge retries. Nothing of a node's answer reaches the client before the first event, so a node that answers
 //! with 200 and then dies costs the client only time. [`Round`] has the rules: how many attempts, how long, and what
 //! pays for them. [`race`] runs a second attempt beside a slow one, and [`resume`] continues an answer that broke off.
-//! Batch requests [`hold`] back and [`preempt`] for others.
+//! Batch requests [`hold`] back and [`preempt`] for others. [`blame`] decides whether an error is the fault of a server or
+//! of the request.
 
 pub(crate) mod attempt;
+pub(crate) mod blame;
 pub(crate) mod hold;
 pub(crate) mod lease;
 pub(crate) mod patience;
@@ -16,17 +18,21 @@ mod race;
 pub(crate) mod resume;
 
 use crate::Edge;
+use crate::attempts::attempt::server::rejected_with;
 use crate::attempts::attempt::{Answering, Attempt, Failed, NodeFailed, Rejection, purpose_as_str};
+use crate::attempts::blame::{Suspect, Suspects};
 use crate::attempts::lease::Lease;
 use crate::decision_log::{Decision, Event};
 use crate::request::admit::Admitted;
-use crate::request::refusal::Refusal;
+use crate::request::refusal::{self, Refusal};
 use crate::request::stop::Stop;
 use crate::tables::tenants::Residency;
 use bytes::Bytes;
+use openai::ErrorObject;
+use openai::reply::ServerError;
 use resume::Resumed;
 use routing::round::{ATTEMPTS_MAX, GaveUp, RESTARTS_MAX, Round};
-use routing::{Family, NoRoute, Node, Purpose, RouteRequest, is_elsewhere, route};
+use routing::{Family, NoRoute, Node, Outcome, Purpose, RouteRequest, is_elsewhere, route};
 use std::time::{Duration, Instant};
 use types::intent::NodeKind;
 use types::{NodeKey, header};
@@ -45,6 +51,9 @@ pub(crate) struct Attempts<'a> {
     last: Option<NodeFailed>,
     /// Nodes that would answer the same again, so they get no further attempt to begin the answer.
     rejected: Vec<Rejected>,
+    suspects: Suspects,
+    /// The body has lost its token limit, for which the context had no room.
+    is_unlimited: bool,
     restarts: u32,
     preemptions: u32,
     /// The longest time that a resume was expected to wait in the queue.
@@ -70,6 +79,8 @@ impl<'a> Attempts<'a> {
             count: 0,
             last: None,
             rejected: Vec::new(),
+            suspects: Suspects::default(),
+            is_unlimited: false,
             restarts: 0,
             preemptions: 0,
             expected_gap: Duration::ZERO,
@@ -93,16 +104,76 @@ impl<'a> Attempts<'a> {
     /// Makes attempts until an answer begins. The answer is boxed, because each future that it passes through would
     /// otherwise reserve space for it.
     pub(crate) async fn begin(&mut self) -> Result<Box<Answering<'a>>, Stop> {
-        loop {
-            let attempt = self.next_attempt().await?;
+        let stop = loop {
+            let attempt = match self.next_attempt().await {
+                Ok(attempt) => attempt,
+                Err(refusal) => break refusal.into(),
+            };
+            let is_agent = attempt.lease.server.is_none();
             let Some(opened) = self.open_until_preempted(attempt).await else { continue };
             match opened {
-                Ok(answering) => return Ok(Box::new(answering)),
+                Ok(mut answering) => {
+                    self.answered();
+                    if self.is_unlimited {
+                        UNLIMITED.clone_into(&mut answering.adjusted);
+                    }
+                    return Ok(Box::new(answering));
+                }
+                Err(Failed::Request { body, .. }) if is_agent && self.drop_limit(&body) => {}
                 Err(Failed::Request { status, body }) => {
                     return Err(Stop::Engine { status, body: body.into() });
                 }
-                Err(Failed::Node(failed)) => self.failed(failed)?,
+                Err(Failed::Node(failed)) => match self.failed(failed) {
+                    Ok(()) => {}
+                    Err(stop) => break stop,
+                },
             }
+        };
+        // Boxed, because the future is large and rarely needed.
+        Err(Box::pin(self.give_up(stop, self.admitted.endpoint.path())).await)
+    }
+
+    /// Leaves the token limit out of a translation, if the built-in engine says that its context has no room for it.
+    /// Agents ask for more than small models have, and for them the limit is only a bound.
+    fn drop_limit(&mut self, rejection: &[u8]) -> bool {
+        let is_too_long =
+            self.admitted.is_translated && ErrorObject::of_engine(rejection).is_context_exceeded();
+        let Some(body) = is_too_long.then(|| stock::dialect::without_limit(&self.body)).flatten() else {
+            return false;
+        };
+        (self.body, self.is_unlimited) = (body.into(), true);
+        self.decision.add(Event::Adjusted { fields: UNLIMITED.to_owned() });
+        true
+    }
+
+    /// Records that a node has begun or continued the answer.
+    pub(crate) fn answered(&mut self) {
+        self.suspects.answered_elsewhere(self.edge);
+    }
+
+    /// Ends a lease without blame if it is not settled whose fault the error is.
+    pub(crate) fn suspect(&mut self, lease: &mut Lease<'_>, error: &ServerError) {
+        if let Some(suspect) = Suspect::of(lease, error) {
+            self.suspects.add(suspect);
+            lease.give_back(Outcome::Unknown);
+        }
+    }
+
+    /// Settles the blame after the last attempt. Returns the error of a request that is at fault itself.
+    pub(crate) async fn fault_of_request(&mut self, path: &'static str) -> Option<Box<ServerError>> {
+        let error = self.suspects.unanswered(self.edge, self.admitted, path).await?;
+        self.decision
+            .add(Event::Refused { why: "the request fails at servers that serve others".to_owned() });
+        Some(error)
+    }
+
+    /// What the client gets after the last attempt.
+    async fn give_up(&mut self, stop: Stop, path: &'static str) -> Stop {
+        match self.fault_of_request(path).await {
+            Some(error) => {
+                Stop::Engine { status: rejected_with(&error), body: refusal::of_request(&error).into() }
+            }
+            None => stop,
         }
     }
 
@@ -119,7 +190,10 @@ impl<'a> Attempts<'a> {
         Err(self.exhausted().into())
     }
 
-    fn remember(&mut self, failed: NodeFailed) {
+    fn remember(&mut self, mut failed: NodeFailed) {
+        if let Some(suspect) = failed.suspect.take() {
+            self.suspects.add(*suspect);
+        }
         if let (Some(rejection), Some(node)) = (failed.rejection, failed.node.clone()) {
             self.rejected.push(Rejected { node, rejection, retry_after: failed.retry_after });
         }
@@ -164,7 +238,8 @@ impl<'a> Attempts<'a> {
             }
         } else {
             let retry_after = self.last.as_ref().and_then(|failed| failed.retry_after);
-            Refusal::AttemptsFailed { attempts: self.count, retry_after }
+            let said = self.last.as_ref().and_then(|failed| failed.said.clone());
+            Refusal::AttemptsFailed { attempts: self.count, retry_after, said }
         }
     }
 
@@ -253,6 +328,7 @@ impl<'a> Attempts<'a> {
             preemptions_left: self.preemptions_left(),
             from,
             interrupted,
+            earlier: self.suspects.last_error().cloned().map(Box::new),
         })
     }
 
@@ -299,3 +375,5 @@ fn route_request<'a>(
         family,
     }
 }
+
+const UNLIMITED: &str = "max_tokens=omitted";

@@ -67,6 +67,15 @@ pub(crate) enum Event {
         attempt: u32,
         why: String,
     },
+    /// A server rejected something that the edge had chosen, and was asked again with this change to its dialect.
+    AskedAgain {
+        status: u16,
+        change: String,
+    },
+    /// Hints or limits of the client were lowered or left out.
+    Adjusted {
+        fields: String,
+    },
     /// No node was found, or no more attempts were allowed.
     Refused {
         why: String,

@@ -163,8 +163,22 @@ impl Edge {
             changed.await;
         }
     }
+
+    /// Waits while a silent server may still be thinking or writing a tool call.
+    pub(crate) async fn until_stuck(&self, node: &NodeKey) {
+        let watch = async {
+            while !self.health().node(node).is_none_or(NodeHealth::is_stuck) {
+                tokio::time::sleep(STUCK_CHECK).await;
+            }
+        };
+        let _ = tokio::time::timeout(PAUSE_MAX, watch).await;
+    }
 }
 
 /// The file in `data` with this edge's share of each limit, for when it has no contact with the control plane.
 const SHARE: &str = "quota-share";
+/// Long enough to write a large file. Clients give up after ten minutes.
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(530);
+/// As often as servers are observed.
+const STUCK_CHECK: Duration = Duration::from_secs(1);
 const DOWN_GRACE: Duration = Duration::from_millis(250);

@@ -21,6 +21,7 @@ pub(crate) struct Metrics {
     pub(crate) resume_expected_seconds: Histogram,
     pub(crate) not_resumable: IntCounterVec,
     pub(crate) usage_estimated: IntCounter,
+    pub(crate) asked_again: IntCounter,
     pub(crate) kept_response_bytes: IntGauge,
     pub(crate) responses_not_copied: IntCounter,
     pub(crate) held_requests: Gauge,
@@ -184,6 +185,10 @@ impl Metrics {
             responses_not_copied: counter(
                 "rhumb_edge_responses_not_copied_total",
                 "Kept responses that no voter confirmed in time; other edges may not find them.",
+            ),
+            asked_again: counter(
+                "rhumb_edge_asked_again_total",
+                "Requests sent to a server again, without something that it had rejected.",
             ),
             usage_estimated: counter(
                 "rhumb_edge_usage_estimated_total",

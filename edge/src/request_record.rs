@@ -207,14 +207,11 @@ impl Record<'_> {
         let tokens = prompt_tokens.saturating_add(answer_tokens);
         let cost = price.map(|price| price.cost(prompt_tokens, cached_tokens, answer_tokens));
         let is_served = self.ended != Ended::Refused;
-        // The usage of a passed-through answer is unknown, so its estimate stands.
-        let is_unknown = self.ended == Ended::Complete && tokens == 0;
         // A request that failed on our side does not count against the client's limits.
         let is_our_fault = self.all_failed || self.status.is_none_or(|status| status >= 500);
         let requests = u64::from(is_served || !is_our_fault);
-        let tokens = (!is_unknown).then_some(tokens);
         reservation.settle(Used { requests, tokens, cost: cost.unwrap_or_default() });
-        if let (Ended::Complete, Some(version), false) = (self.ended, self.version, is_unknown) {
+        if let (Ended::Complete, Some(version)) = (self.ended, self.version) {
             let answer = is_unbounded.then_some(answer_tokens);
             let prompt = if self.delivered.is_prompt_estimated { 0 } else { self.prompt_tokens };
             self.edge.estimates.learn(version, size, prompt, answer);

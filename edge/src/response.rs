@@ -3,9 +3,7 @@
 pub(crate) mod alarm;
 pub(crate) mod delivery;
 pub(crate) mod keep_alive;
-mod lenient;
 pub(crate) mod pass_through;
-pub(crate) mod plain_stream;
 pub(crate) mod progress;
 pub(crate) mod relay;
 pub(crate) mod stream;

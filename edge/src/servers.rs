@@ -2,16 +2,20 @@
 //!
 //! Probes and requests write it. What routing needs of it goes on to [`routing::Health`].
 
+pub(crate) mod ask;
+
 use crate::Edge;
 use arc_swap::ArcSwap;
 use routing::{NodeHealth, RoutingTable};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
+use stock::dialect::{Lesson, Lessons};
 use stock::{Gauges, Listing, SelfTest};
+use tokio::sync::Semaphore;
 use types::intent::{NodeKind, OpenAiServer};
-use types::{Condition, Engine, Monotonic, NodeKey, ServerStatus};
+use types::{Condition, Engine, ModelVersion, Monotonic, NodeKey, ServerStatus};
 
 #[derive(Default)]
 pub(crate) struct Servers(ArcSwap<BTreeMap<NodeKey, Arc<Server>>>);
@@ -19,8 +23,16 @@ pub(crate) struct Servers(ArcSwap<BTreeMap<NodeKey, Arc<Server>>>);
 pub(crate) struct Server {
     pub(crate) config: OpenAiServer,
     has_output: AtomicBool,
+    /// The number of [`Pausing`] streams.
+    pausing: AtomicU32,
+    /// Failed requests wait here for one trial, so that many do not cause many.
+    pub(crate) trial_turn: Semaphore,
     facts: Mutex<Facts>,
 }
+
+/// A stream that has begun and may be silent for long, from a server without metrics. While there is one, silence does not
+/// show that the server hangs.
+pub(crate) struct Pausing(Arc<Server>);
 
 #[derive(Default)]
 pub(crate) struct Facts {
@@ -36,6 +48,15 @@ pub(crate) struct Facts {
     pub(crate) is_probe_late: bool,
     /// What the last request found, and when. Some faults do not affect the list of models.
     pub(crate) request_fault: Option<(Fault, Instant)>,
+    pub(crate) last_trial: Option<Trial>,
+}
+
+/// A request that shows whether the server works: one that it has answered, or a plain one that it has failed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Trial {
+    pub(crate) version: ModelVersion,
+    pub(crate) sent: Instant,
+    pub(crate) is_served: bool,
 }
 
 /// What stays the same until the server is restarted or changes its models.
@@ -43,6 +64,7 @@ pub(crate) struct Facts {
 pub(crate) struct Run {
     pub(crate) listing: Listing,
     pub(crate) self_test: OnceLock<SelfTest>,
+    lessons: Arc<Mutex<Lessons>>,
 }
 
 #[derive(Debug, Clone)]
@@ -67,6 +89,8 @@ impl Servers {
             Arc::new(Server {
                 config: config.clone(),
                 has_output: AtomicBool::new(false),
+                pausing: AtomicU32::new(0),
+                trial_turn: Semaphore::new(1),
                 facts: Mutex::default(),
             })
         }))
@@ -101,9 +125,23 @@ impl Server {
         }
     }
 
-    /// Whether an answer has advanced since the last call.
+    /// Whether an answer has advanced since the last call, or may have done so unseen.
     pub(crate) fn take_output(&self) -> bool {
-        self.has_output.swap(false, Relaxed)
+        self.has_output.swap(false, Relaxed) || self.pausing.load(Relaxed) > 0
+    }
+
+    /// `None` if its metrics show whether it works.
+    pub(crate) fn pausing(self: &Arc<Self>) -> Option<Pausing> {
+        self.facts().gauges.running.is_none().then(|| {
+            self.pausing.fetch_add(1, Relaxed);
+            Pausing(self.clone())
+        })
+    }
+
+    /// What the edge has learned to write differently for it.
+    #[allow(dead_code, reason = "about to be shown to operators")]
+    pub(crate) fn dialects(&self, now: Monotonic) -> Vec<Lesson> {
+        self.run().map(|run| run.lessons().list(now)).unwrap_or_default()
     }
 
     /// Records an error in the answer to a request, and returns what it says about the server.
@@ -180,7 +218,19 @@ impl Server {
     }
 }
 
+impl Drop for Pausing {
+    fn drop(&mut self) {
+        self.0.pausing.fetch_sub(1, Relaxed);
+    }
+}
+
 impl Facts {
+    pub(crate) fn note_trial(&mut self, version: ModelVersion, sent: Instant, is_served: bool) {
+        if self.last_trial.is_none_or(|last| last.sent <= sent) {
+            self.last_trial = Some(Trial { version, sent, is_served });
+        }
+    }
+
     /// Records a list of models, and returns the run that it belongs to.
     pub(crate) fn listed(&mut self, mut listing: Listing) -> Arc<Run> {
         // After a fault, another process may answer.
@@ -191,7 +241,7 @@ impl Facts {
         let run = match self.run.take() {
             Some(run) if run.listing == listing => run,
             Some(run) if run.listing.is_router() && listing.is_router() => {
-                Arc::new(Run { listing, self_test: run.self_test.clone() })
+                Arc::new(Run { listing, self_test: run.self_test.clone(), lessons: run.lessons.clone() })
             }
             before => {
                 self.request_fault.take_if(|_| before.is_some());
@@ -210,7 +260,11 @@ impl Facts {
 
 impl Run {
     pub(crate) fn new(listing: Listing) -> Arc<Self> {
-        Arc::new(Self { listing, self_test: OnceLock::new() })
+        Arc::new(Self { listing, self_test: OnceLock::new(), lessons: Arc::default() })
+    }
+
+    pub(crate) fn lessons(&self) -> MutexGuard<'_, Lessons> {
+        self.lessons.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The engine, if requests may use its extensions.

@@ -149,6 +149,16 @@ impl Health {
         });
     }
 
+    /// Records that a request which had ended with [`Outcome::Unknown`] was the node's fault after all.
+    pub fn failed_earlier(&mut self, key: &NodeKey, now: Monotonic) {
+        self.change(key, now, |node| {
+            if let Ok(permit) = node.breaker.admit(now) {
+                node.breaker.record(permit, Outcome::Failed, now);
+            }
+            Changed::Node
+        });
+    }
+
     /// Records the end of a request that [`Self::begin`] counted.
     pub fn end(&mut self, key: &NodeKey, mut held: InFlight, outcome: Outcome, now: Monotonic) {
         let version = held.cost.version;

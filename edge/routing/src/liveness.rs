@@ -53,6 +53,11 @@ impl Liveness {
         self.silence.next_trial
     }
 
+    /// Whether its own metrics show the hang. Without them, it may be writing a tool call.
+    pub(crate) fn is_hang_shown(&self) -> bool {
+        self.shows_steps && self.silence.next_trial.is_some()
+    }
+
     /// How long a request waits at a server that hangs, before a second attempt starts. Without metrics, the server may
     /// only be slower than was known, so each trial gets more time to show that.
     pub(crate) fn trial_time(&self) -> Duration {

@@ -140,6 +140,11 @@ impl NodeHealth {
         self.liveness.next_trial().is_some()
     }
 
+    /// True if more than silence shows that it makes no progress.
+    pub fn is_stuck(&self) -> bool {
+        self.is_down() || self.liveness.is_hang_shown()
+    }
+
     /// If it hangs: how long a request waits there before a second attempt starts.
     pub fn trial_time(&self) -> Option<Duration> {
         self.hangs().then(|| self.liveness.trial_time())

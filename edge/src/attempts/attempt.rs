@@ -1,17 +1,19 @@
 //! One attempt: sends a request to one node and waits for the first event of the answer.
 
 pub(crate) mod pass_through;
-mod server;
+pub(super) mod server;
 
+use crate::attempts::blame::Suspect;
 use crate::attempts::lease::Lease;
 use crate::attempts::resume::Interrupted;
 use crate::decision_log::{Decision, Event};
-use crate::network::upstream::{Upstream, UpstreamError};
+use crate::edge::PAUSE_MAX;
+use crate::network::upstream::{Upstream, UpstreamError, retry_after};
 use crate::request::admit::Admitted;
-use crate::response::plain_stream;
 use crate::response::progress::{Exactness, NotResumable, Origin};
-use crate::response::stream::{Kind, Stream, StreamError};
+use crate::response::stream::{Stream, StreamError};
 use bytes::Bytes;
+use openai::reply::ServerError;
 use routing::round::{ATTEMPT_TIME_MIN, Stage};
 use routing::{Outcome, Pause, Purpose};
 use std::sync::Arc;
@@ -40,6 +42,8 @@ pub(crate) struct Attempt<'a> {
     pub(crate) from: Option<StreamPosition>,
     /// The answer of a server without an agent that this attempt continues.
     pub(crate) interrupted: Option<Arc<Interrupted>>,
+    /// The unsettled error of an earlier attempt.
+    pub(crate) earlier: Option<Box<ServerError>>,
 }
 
 /// An answer that has begun, or continues on another node.
@@ -56,10 +60,11 @@ pub(crate) struct Answering<'a> {
     pub(crate) replica: Option<ReplicaId>,
     /// For an answer that a server without an agent has begun: which servers can continue it.
     pub(crate) origin: Option<Result<Origin, NotResumable>>,
+    /// The client's hints and limits that were lowered or left out.
+    pub(crate) adjusted: String,
 }
 
 /// A node's failure to begin an answer.
-#[derive(Debug)]
 pub(crate) struct NodeFailed {
     pub(crate) reason: String,
     /// How far the attempt got.
@@ -71,6 +76,10 @@ pub(crate) struct NodeFailed {
     pub(crate) rejection: Option<Rejection>,
     /// `None` until the attempt has ended.
     pub(crate) node: Option<NodeKey>,
+    /// The server's own words, for the client. They may quote the prompt, and are never logged.
+    pub(crate) said: Option<String>,
+    /// Set if it is not settled whose fault it is.
+    pub(crate) suspect: Option<Box<Suspect>>,
 }
 
 /// Why a node does not take a request that another may take.
@@ -79,6 +88,8 @@ pub(crate) enum Rejection {
     NoPath,
     NoModel,
     RateLimit,
+    /// It or its model cannot do what the request asks for.
+    Unsupported,
     /// The key or the account of this edge, which is none of the client's business.
     Account,
 }
@@ -101,6 +112,7 @@ struct Head {
     step: Option<Duration>,
     replica: Option<ReplicaId>,
     origin: Option<Result<Origin, NotResumable>>,
+    adjusted: String,
 }
 
 impl<'a> Attempt<'a> {
@@ -117,10 +129,32 @@ impl<'a> Attempt<'a> {
             biased;
             opened = self.send() => opened,
             () = edge.until_lost(&self.lease.node, is_elsewhere) => Err(Failed::Node(NodeFailed::silent(None))),
+            stalled = self.until_stalled() => Err(stalled),
         };
-        let (lease, (stream, head)) = self.opened(outcome)?;
-        let Head { start, prompt_tokens, exactness, step, replica, origin } = head;
-        Ok(Answering { lease, stream, start, prompt_tokens, exactness, step, replica, origin })
+        let may_pause = self.may_pause();
+        let (lease, (mut stream, head)) = self.opened(outcome)?;
+        if may_pause {
+            stream.expect_pauses();
+        }
+        let Head { start, prompt_tokens, exactness, step, replica, origin, adjusted } = head;
+        Ok(Answering { lease, stream, start, prompt_tokens, exactness, step, replica, origin, adjusted })
+    }
+
+    /// Whether the server may be silent for longer than the model's timeouts although it works.
+    fn may_pause(&self) -> bool {
+        let is_first = self.admitted.stream && self.interrupted.is_none();
+        self.admitted.shape.may_pause && is_first && self.lease.server.is_some()
+    }
+
+    /// Waits until such a server is late and known to be stuck.
+    async fn until_stalled(&self) -> Failed {
+        if !self.may_pause() {
+            return std::future::pending().await;
+        }
+        let began = Instant::now();
+        tokio::time::sleep_until(self.deadline.into()).await;
+        Box::pin(self.lease.edge.until_stuck(&self.lease.node)).await;
+        UpstreamError::Stalled(began.elapsed()).into()
     }
 
     /// Records the result of the attempt, and returns the lease if it failed.
@@ -163,34 +197,32 @@ impl<'a> Attempt<'a> {
     }
 
     async fn send(&self) -> Result<(Stream, Head), Failed> {
-        let deadline =
-            if self.is_silent_to_the_end() { Instant::now() + WHOLE_ANSWER_MAX } else { self.deadline };
-        let (mut stream, head) = match &self.lease.server {
-            Some(server) => self.ask_server(server, deadline).await?,
-            None => {
-                let sent = self.post(self.path, self.body.clone(), deadline).await?;
-                let (sent, head) = self.check_head(sent).await?;
-                (Stream::new(sent, Kind::Proven(head.start)), head)
-            }
-        };
-        let left = deadline.saturating_duration_since(Instant::now());
+        if let Some(server) = &self.lease.server {
+            let deadline = match (self.is_silent_to_the_end(), self.may_pause()) {
+                (true, _) => Instant::now() + WHOLE_ANSWER_MAX,
+                (false, true) => self.deadline + PAUSE_MAX,
+                (false, false) => self.deadline,
+            };
+            return self.ask_server(server, deadline).await;
+        }
+        let (sent, head) = self.check_head(self.post().await?).await?;
+        let mut stream = Stream::of_agent(sent, head.start);
+        let left = self.deadline.saturating_duration_since(Instant::now());
         let advanced = tokio::time::timeout(left, stream.advance()).await;
         match advanced.unwrap_or(Err(UpstreamError::Stalled(left).into())) {
             Ok(()) => Ok((stream, head)),
-            Err(StreamError::Refused { status, body }) => Err(Failed::Request { status, body }),
             Err(error) => Err(Failed::Node(NodeFailed::broken(&error, head.replica))),
         }
     }
 
-    /// Sends a body, and waits for the head of the response.
-    async fn post(&self, path: &str, body: Bytes, deadline: Instant) -> Result<Upstream, Failed> {
-        let left = deadline.saturating_duration_since(Instant::now());
+    /// Sends the request to an agent, and waits for the head of the response.
+    async fn post(&self) -> Result<Upstream, UpstreamError> {
+        let left = self.deadline.saturating_duration_since(Instant::now());
         // The agent gets a little less time, so that its error arrives before this attempt times out.
         let headers = self.headers(left.saturating_sub(ATTEMPT_TIME_MIN / 2));
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        let sent =
-            self.lease.edge.upstreams.send(&self.lease.entry, "POST", path, &headers, body, left).await;
-        sent.map_err(if self.is_silent_to_the_end() { Failed::after_sending } else { Failed::from })
+        let Lease { edge, entry, .. } = &self.lease;
+        edge.upstreams.send(entry, "POST", self.path, &headers, self.body.clone(), left).await
     }
 
     /// The headers of the internal protocol, and for servers without an agent those that name the request.
@@ -247,15 +279,16 @@ impl<'a> Attempt<'a> {
                 edge.health().version_missing(&self.lease.node, self.admitted.version, now);
             }
             let blameless = failure.is_some_and(|failure| !failure.is_fault());
+            let reason = format!("{region} reported {}", reported.chars().take(32).collect::<String>());
             let seconds = sent.header("retry-after").and_then(|seconds| seconds.parse().ok());
             return Err(Failed::Node(NodeFailed {
-                reason: format!("{region} reported {}", reported.chars().take(32).collect::<String>()),
-                stage: Stage::NoHead,
                 replica,
-                outcome: if blameless { Outcome::Unknown } else { Outcome::Failed },
                 retry_after: seconds.map(Duration::from_secs),
-                rejection: None,
-                node: None,
+                ..NodeFailed::new(
+                    reason,
+                    Stage::NoHead,
+                    if blameless { Outcome::Unknown } else { Outcome::Failed },
+                )
             }));
         }
         if status == 429 {
@@ -263,13 +296,14 @@ impl<'a> Attempt<'a> {
             // and concerns the node, not the client.
             let wait = (sent.header("retry-after"), sent.header("retry-after-ms"));
             return Err(Failed::Node(NodeFailed {
-                reason: format!("{region} is at capacity (status {status})"),
-                stage: Stage::NoHead,
                 replica,
-                outcome: Outcome::Unknown,
-                retry_after: plain_stream::retry_after(wait.0, wait.1),
+                retry_after: retry_after(wait.0, wait.1),
                 rejection: Some(Rejection::RateLimit),
-                node: None,
+                ..NodeFailed::new(
+                    format!("{region} is at capacity (status {status})"),
+                    Stage::NoHead,
+                    Outcome::Unknown,
+                )
             }));
         }
         if (400..500).contains(&status) && self.from.is_some() {
@@ -301,7 +335,10 @@ impl<'a> Attempt<'a> {
             ));
         }
         let step = load.map(|load| Duration::from_micros(load.step_us.into()));
-        Ok((sent, Head { start, prompt_tokens, exactness, step, replica, origin: None }))
+        Ok((
+            sent,
+            Head { start, prompt_tokens, exactness, step, replica, origin: None, adjusted: String::new() },
+        ))
     }
 
     /// The position at which the node starts the stream, and whether it has the same tokens before it as the edge.
@@ -316,7 +353,17 @@ impl<'a> Attempt<'a> {
 
 impl NodeFailed {
     fn new(reason: String, stage: Stage, outcome: Outcome) -> Self {
-        Self { reason, stage, replica: None, outcome, retry_after: None, rejection: None, node: None }
+        Self {
+            reason,
+            stage,
+            replica: None,
+            outcome,
+            retry_after: None,
+            rejection: None,
+            node: None,
+            said: None,
+            suspect: None,
+        }
     }
 
     /// A stream that broke after its head.
@@ -334,7 +381,7 @@ impl NodeFailed {
 
     /// Whether the node is healthy and only had no capacity for the request.
     fn is_spill_over(&self) -> bool {
-        self.outcome == Outcome::Unknown && self.stage == Stage::NoHead
+        self.outcome == Outcome::Unknown && self.stage == Stage::NoHead && self.suspect.is_none()
     }
 }
 

@@ -87,7 +87,9 @@ impl<'a> Lease<'a> {
     /// Records that the node has delivered a first event.
     pub(super) fn begun(&mut self) {
         if let Some(server) = &self.server {
-            server.facts().request_fault = None;
+            let mut facts = server.facts();
+            facts.request_fault = None;
+            facts.note_trial(self.version, self.sent, true);
         }
         if let Some(held) = &mut self.held {
             let (edge, after) = (self.edge, self.sent.elapsed());

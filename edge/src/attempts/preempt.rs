@@ -7,7 +7,6 @@ use crate::decision_log::Event;
 use crate::request::receive;
 use crate::response::progress::Progress;
 use routing::round::PREEMPTIONS_MAX;
-use stock::Request;
 
 impl<'a> Attempts<'a> {
     /// Makes an attempt to begin the answer. Returns `None` if it is preempted.
@@ -53,9 +52,6 @@ impl<'a> Attempts<'a> {
         let is_due = self.preemptions_left() > 0 && !progress.has_finished() && transcript.is_plain_ids();
         let Some(engine) = origin.run.engine().filter(|_| is_due) else { return false };
         let endpoint = self.admitted.endpoint;
-        let is_safe = move |body: &[u8]| {
-            Request::parse(engine, endpoint, body).is_some_and(|request| request.can_pause())
-        };
-        receive::read(&self.body, is_safe).await
+        receive::read(&self.body, move |body| stock::can_pause(engine, endpoint, body)).await
     }
 }

@@ -29,7 +29,7 @@ pub(crate) enum Resumed {
 /// The answer of a server without an agent, as far as the client has it.
 pub(crate) struct Interrupted {
     pub(super) origin: Origin,
-    pub(super) transcript: Transcript,
+    pub(super) transcript: Arc<Transcript>,
     pub(super) delivered: Delivered,
 }
 
@@ -119,7 +119,7 @@ impl<'a> Attempts<'a> {
             }
             Some((origin, transcript)) => Resumed::OnServer(Arc::new(Interrupted {
                 origin: origin.clone(),
-                transcript: transcript.clone(),
+                transcript: Arc::new(transcript.clone()),
                 delivered: progress.delivered(),
             })),
         };

@@ -267,6 +267,14 @@ impl AgentConnections {
     }
 }
 
+/// Reads `retry-after` in seconds, or OpenAI's header in milliseconds. Dates are ignored, because clocks differ.
+pub(crate) fn retry_after(seconds: Option<&str>, millis: Option<&str>) -> Option<Duration> {
+    let millis = millis.and_then(|millis| millis.trim().parse().ok()).map(Duration::from_millis);
+    let wait = millis.or_else(|| seconds?.trim().parse().ok().map(Duration::from_secs))?;
+    // No limit lasts longer than a month, and any clock can add that.
+    Some(wait.min(Duration::from_secs(31 * 24 * 3600)))
+}
+
 /// Whether the node reset this stream. Its connection still works then.
 fn was_reset(error: &pingora_core::Error) -> bool {
     error.root_cause().downcast_ref::<h2::Error>().is_some_and(h2::Error::is_reset)
@@ -431,3 +439,15 @@ const DIALS_AT_ONCE_MAX: usize = 4;
 const STREAMS_PER_CONNECTION: usize = 100;
 /// Some hundred events. For a slow client, the engine waits instead of filling the edge's memory.
 const STREAM_WINDOW_BYTES: u32 = 64 << 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_read_in_seconds_or_milliseconds() {
+        assert_eq!(retry_after(Some(" 2 "), None), Some(Duration::from_secs(2)));
+        assert_eq!(retry_after(Some("2"), Some("1500")), Some(Duration::from_millis(1500)));
+        assert_eq!(retry_after(Some("Fri, 20 Nov 2026 21:00:00 GMT"), None), None);
+    }
+}

@@ -24,7 +24,7 @@ pub(crate) struct ServerProbe<'a> {
     pub(crate) edge: &'a Edge,
     pub(crate) key: &'a NodeKey,
     pub(crate) node: &'a Node,
-    pub(crate) server: &'a Server,
+    pub(crate) server: &'a Arc<Server>,
 }
 
 impl ServerProbe<'_> {

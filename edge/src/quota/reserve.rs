@@ -26,8 +26,7 @@ pub(crate) struct Reservation {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Used {
     pub(crate) requests: u64,
-    /// `None` if unknown: then the reserved tokens count.
-    pub(crate) tokens: Option<u64>,
+    pub(crate) tokens: u64,
     /// The cost in the request's usage record, so that a budget and the ledger agree.
     pub(crate) cost: Money,
 }
@@ -158,13 +157,12 @@ impl Reservation {
         let mut buckets = quota.buckets();
         let mut can_serve_waiting = false;
         for charge in &self.charges {
-            let used = match (charge.scope.1, used.tokens) {
-                (Limit::TokensPerMinute | Limit::TokensPerDay, Some(tokens)) => units(tokens),
-                (Limit::TokensPerMinute | Limit::TokensPerDay, None) => charge.need,
+            let used = match charge.scope.1 {
+                Limit::TokensPerMinute | Limit::TokensPerDay => units(used.tokens),
                 // The slot comes back.
-                (Limit::ConcurrentRequests, _) => 0,
-                (Limit::BudgetPerMonth, _) => nanos(used.cost),
-                (Limit::RequestsPerMinute, _) => units(used.requests),
+                Limit::ConcurrentRequests => 0,
+                Limit::BudgetPerMonth => nanos(used.cost),
+                Limit::RequestsPerMinute => units(used.requests),
             };
             // If the bucket was dropped meanwhile, it was empty and had no debt.
             if (used != charge.need || !charge.spec.is_rate()) && !charge.is_waived {
@@ -185,7 +183,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.settle_charges(Used { requests: 0, tokens: Some(0), cost: Money(0) });
+        self.settle_charges(Used { requests: 0, tokens: 0, cost: Money(0) });
     }
 }
 
@@ -257,7 +255,7 @@ mod tests {
         quotas.begin_use(&tenant, &entry);
         let reservation = reserved(&entry, &tenant, DAY);
         assert_eq!(returned(&quotas, SECOND, DAY), 0);
-        reservation.settle(Used { requests: 1, tokens: Some(1_000), cost: Money(0) });
+        reservation.settle(Used { requests: 1, tokens: 1_000, cost: Money(0) });
         assert_eq!(returned(&quotas, SECOND * 20, DAY), units(59_000));
         assert!(quotas.tenants().is_empty(), "no bucket is in use");
     }

@@ -12,6 +12,7 @@ use crate::request::refusal::Refusal;
 use crate::request_record::Record;
 use crate::tables::tenants::Caller;
 use openai::Endpoint;
+use openai::view::Shape;
 use routing::{Model, Prefix, RoutingTable, Waits};
 use types::intent::{EnginePriority, NearAction, PromptCache, Resume};
 use types::{ModelName, ModelVersion, Price, Priority, RequestId, TenantName, UnixMs};
@@ -27,6 +28,9 @@ pub(crate) struct Parameters<'a> {
     /// The most tokens that an answer may have, if the client set a limit.
     pub(crate) max_tokens: Option<u64>,
     pub(crate) size: Size,
+    pub(crate) shape: Shape,
+    /// Whether the edge has written the body for a client of another API.
+    pub(crate) is_translated: bool,
     /// Whether the body may have `priority` or `cache_salt`.
     pub(crate) has_policy_fields: bool,
     pub(crate) prefix: Prefix,
@@ -52,6 +56,9 @@ pub(crate) struct Admitted {
     pub(crate) prompt_cache: PromptCache,
     /// Whether the body may have `priority` or `cache_salt`.
     pub(crate) has_policy_fields: bool,
+    pub(crate) shape: Shape,
+    /// Whether the edge has written the body for a client of another API.
+    pub(crate) is_translated: bool,
     /// Estimated from the length of the body.
     pub(crate) prompt_tokens: u64,
     /// What a server usually counts for such a prompt. It is billed if the server does not report it.
@@ -145,6 +152,8 @@ fn prepare(
         engine_priority: caller.engine_priority(),
         prompt_cache: caller.prompt_cache(),
         has_policy_fields: parameters.has_policy_fields,
+        shape: parameters.shape,
+        is_translated: parameters.is_translated,
         prompt_tokens: parameters.size.tokens(),
         usual_prompt: parameters.size.tokens(),
         prefix: parameters.prefix,

@@ -3,6 +3,7 @@
 
 use crate::quota::over_limit::OverLimit;
 use bytes::Bytes;
+use openai::reply::ServerError;
 use openai::{BadRequest, ErrorObject};
 use routing::NoRoute;
 use serde::{Deserialize, Serialize};
@@ -68,9 +69,9 @@ pub(crate) enum Refusal {
     ServersLimited { retry_after: Option<Duration> },
     #[error(transparent)]
     NoRoute(#[from] NoRoute),
-    /// The log has the reasons. Clients do not get them, because they name regions.
-    #[error("no engine answered in {attempts} attempt(s); try again")]
-    AttemptsFailed { attempts: u32, retry_after: Option<Duration> },
+    /// The log has the edge's reasons. Clients do not get them, because they name regions; only what a server has `said`.
+    #[error("no engine answered in {attempts} attempt(s); try again{}", last_error(said.as_deref()))]
+    AttemptsFailed { attempts: u32, retry_after: Option<Duration>, said: Option<String> },
 }
 
 impl Refusal {
@@ -162,6 +163,21 @@ impl Refusal {
             _ => None,
         }
     }
+}
+
+fn last_error(said: Option<&str>) -> String {
+    said.map(|said| format!(". Last error: {said}")).unwrap_or_default()
+}
+
+/// The body of an error that is the request's fault, even if the server has called it its own.
+pub(crate) fn of_request(rejection: &ServerError) -> Vec<u8> {
+    if rejection.status < 500 {
+        return rejection.body.clone();
+    }
+    let ErrorObject { message, param, code, .. } = rejection.error.clone();
+    let code = code.filter(|_| rejection.error.is_context_exceeded() || rejection.is_filtered());
+    let code = code.as_deref().unwrap_or("rejected_by_server");
+    ErrorObject { param, ..ErrorObject::new(message, "invalid_request_error", code) }.to_json().into()
 }
 
 /// The body of an engine's refusal. It stays as it is, unless it is not JSON, for example from a proxy, or frameworks

@@ -10,10 +10,12 @@ use crate::attempts::lease::Lease;
 use crate::attempts::patience::Patience;
 use crate::attempts::resume::Unsaved;
 use crate::decision_log::{Decision, Event};
+use crate::request::refusal;
 use crate::response::alarm::Alarm;
 use crate::response::progress::{NotResumable, Progress};
 use crate::response::stream::StreamError;
-use openai::BrokenAnswer;
+use openai::reply::{Cause, ServerError};
+use openai::{BrokenAnswer, ErrorObject};
 use routing::{Outcome, Purpose};
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -35,6 +37,9 @@ pub(crate) struct Delivery<'a, 'b> {
 pub(crate) enum Lost {
     #[error("{broke}; {unsaved}")]
     Unsaved { broke: StreamError, unsaved: Unsaved },
+    /// The request is at fault.
+    #[error(transparent)]
+    Rejected(Box<ServerError>),
     #[error("the stream stalled")]
     Stalled,
     #[error("the chunks do not form a valid answer")]
@@ -97,7 +102,11 @@ impl<'a, 'b> Delivery<'a, 'b> {
         let next = if is_paused {
             Next::Broke(StreamError::Reported(Failure::Preempted))
         } else {
-            self.wait().await
+            match self.wait().await {
+                // Boxed, because it is rare.
+                Next::Stalled if self.may_pause() => Box::pin(self.outwait()).await,
+                next => next,
+            }
         };
         match next {
             Next::Events => {
@@ -109,7 +118,16 @@ impl<'a, 'b> Delivery<'a, 'b> {
                 Ok(())
             }
             Next::Broke(broke) => {
+                if let StreamError::Server(error) = &broke {
+                    self.attempts.suspect(&mut self.answering.lease, error);
+                }
                 broken(self.attempts.decision, &mut self.answering.lease, &self.progress, &broke);
+                let broke = match broke {
+                    StreamError::Server(error) if error.cause == Cause::Request => {
+                        return Err(Lost::Rejected(error));
+                    }
+                    broke => broke,
+                };
                 let Answering { lease, replica, .. } = &*self.answering;
                 let round = if broke.is_preemption() {
                     self.attempts.preempted_round(&self.progress)
@@ -121,11 +139,11 @@ impl<'a, 'b> Delivery<'a, 'b> {
                 // Boxed, because the future is large and rarely needed.
                 match Box::pin(self.attempts.resume(round, &self.progress)).await {
                     Ok(answering) => self.join(answering, broke.outcome()),
-                    Err(unsaved) => self.unsaved(broke, unsaved),
+                    Err(unsaved) => Box::pin(self.unsaved(broke, unsaved)).await,
                 }
             }
             Next::Resumed(answering) => self.join(answering, Outcome::Unknown),
-            Next::Unsaved(broke, unsaved) => self.unsaved(broke, unsaved),
+            Next::Unsaved(broke, unsaved) => Box::pin(self.unsaved(broke, unsaved)).await,
             Next::Stalled => {
                 self.attempts.decision.add(Event::Lost { why: "the stream stalled".to_owned() });
                 Err(Lost::Stalled)
@@ -232,12 +250,29 @@ impl<'a, 'b> Delivery<'a, 'b> {
         Next::Stalled
     }
 
-    fn unsaved(&self, broke: StreamError, unsaved: Unsaved) -> Result<(), Lost> {
+    fn may_pause(&self) -> bool {
+        self.attempts.admitted.shape.may_pause
+            && self.answering.lease.server.is_some()
+            && !self.progress.has_finished()
+    }
+
+    /// Waits beyond the model's timeout for a server that may be thinking or writing a tool call.
+    async fn outwait(&mut self) -> Next<'a> {
+        let Answering { lease, stream, .. } = &mut *self.answering;
+        tokio::select! {
+            biased;
+            advanced = stream.advance() => advanced.map_or_else(Next::Broke, |()| Next::Events),
+            () = self.attempts.edge.until_stuck(&lease.node) => Next::Stalled,
+        }
+    }
+
+    async fn unsaved(&mut self, broke: StreamError, unsaved: Unsaved) -> Result<(), Lost> {
         if !matches!(unsaved, Unsaved::NotResumable(_)) {
             self.attempts.edge.metrics.resumes.with_label_values(&["failed"]).inc();
         }
         self.attempts.decision.add(Event::Lost { why: unsaved.to_string() });
-        Err(Lost::Unsaved { broke, unsaved })
+        let of_request = self.attempts.fault_of_request(self.attempts.admitted.endpoint.path()).await;
+        Err(of_request.map_or(Lost::Unsaved { broke, unsaved }, Lost::Rejected))
     }
 
     fn join(&mut self, answering: Box<Answering<'a>>, outcome_of_last: Outcome) -> Result<(), Lost> {
@@ -251,6 +286,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
             exactness: exactness.as_str(),
             gap_ms: u64::try_from(gap.as_millis()).unwrap_or(u64::MAX),
         });
+        self.attempts.answered();
         std::mem::replace(&mut self.answering, answering).lease.end(outcome_of_last);
         self.progress.joined(start, exactness, gap, self.attempts.expected_gap());
         self.take_over()
@@ -272,6 +308,11 @@ impl<'a, 'b> Delivery<'a, 'b> {
 /// Records a broken stream, at once, so that the next routing decisions take it into account.
 fn broken(decision: &Decision, lease: &mut Lease<'_>, progress: &Progress, broke: &StreamError) {
     let position = progress.completion_tokens();
+    if let (Some(server), StreamError::Server(error)) = (&lease.server, broke)
+        && error.cause == Cause::Server
+    {
+        server.note_error(error.status, &error.body);
+    }
     tracing::debug!(node = %lease.node, position, %broke, "stream broke");
     decision.add(Event::Broke { position, why: broke.to_string() });
     lease.give_back(broke.outcome());
@@ -295,9 +336,26 @@ impl Lost {
                 Unsaved::TooOften | Unsaved::Budget | Unsaved::NoRoute(_) => false,
             },
             Self::Unfit(_) => true,
-            Self::Stalled => false,
+            Self::Rejected(_) | Self::Stalled => false,
         }
     }
+
+    /// The data of the event that ends the client's stream.
+    pub(crate) fn to_client(&self) -> String {
+        let mut error = cut_off();
+        match self {
+            Self::Rejected(rejection) => return refusal::in_band(&refusal::of_request(rejection)),
+            Self::Unsaved { broke: StreamError::Server(said), .. } => {
+                error.message.extend(said.reason().map(|reason| format!(": {reason}")));
+            }
+            Self::Unsaved { .. } | Self::Stalled | Self::Unfit(_) => {}
+        }
+        error.to_json()
+    }
+}
+
+pub(crate) fn cut_off() -> ErrorObject {
+    ErrorObject::new("the answer was cut off before its end", "server_error", "stream_interrupted")
 }
 
 /// After the last token. The usage and `[DONE]` follow at once or not at all.

@@ -1,22 +1,26 @@
-//! Relays pass-through answers to the client as they arrive. The edge only reads the usage that they report.
+//! Relays pass-through answers to the client. The edge only reads their usage, and estimates one that is missing.
 
 use crate::Edge;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::{ANSWER_MAX, PassThroughAnswer, PassThroughRequest};
+use crate::attempts::lease::Lease;
 use crate::decision_log::Decision;
 use crate::network::client::Client;
-use crate::network::upstream::UpstreamError;
+use crate::network::upstream::{Upstream, UpstreamError};
 use crate::request::admit::Admitted;
+use crate::request::receive;
+use crate::request::refusal::Refusal;
 use crate::request::stop::Stop;
 use crate::request_record::{Ended, Record};
+use crate::response::delivery::cut_off;
 use crate::response::keep_alive::KeepAlive;
 use crate::response::progress::Delivered;
-use crate::response::relay::cut_off;
 use bytes::Bytes;
-use openai::reply::{Billed, UsageSearch};
+use openai::reply::{Billed, Meter, UsageSearch};
 use routing::Outcome;
 use std::pin::pin;
 use std::time::Duration;
+use stock::response::with_prompt_tokens;
 
 /// Relays a pass-through answer to the client.
 pub(crate) async fn relay_pass_through(
@@ -34,38 +38,66 @@ pub(crate) async fn relay_pass_through(
     let begun = keep_alive.during(client, Box::pin(attempts.begin_pass_through(request))).await?;
     record.attempted(attempts.count(), attempts.node());
     let PassThroughAnswer { lease, mut upstream, first } = begun?;
-    let content_type = upstream.header("content-type").map(str::to_owned);
-    let length = upstream.header("content-length").and_then(|length| length.parse().ok());
-    let is_refusal = upstream.status() >= 400;
-    if !is_refusal {
-        record.served_by(&lease.node.region);
-    }
-    client.begin(upstream.status(), content_type.as_deref(), length, record.request_id()).await?;
-    if is_refusal {
-        record.refused(upstream.status());
-    }
+    let (status, content_type) = (upstream.status(), upstream.header("content-type").map(str::to_owned));
+    let mut length = upstream.header("content-length").and_then(|length| length.parse().ok());
     let has_type = |kind| content_type.as_deref().is_some_and(|content_type| is(content_type, kind));
-    let is_events = has_type("text/event-stream");
-    let may_have_usage = is_events || has_type("application/json");
-    let mut usage = UsageSearch::default();
-    let mut part = first;
-    while let Some(bytes) = part {
-        if may_have_usage {
-            usage.read(&bytes);
+    let (is_events, is_json) = (has_type("text/event-stream"), has_type("application/json"));
+    let is_refusal = status >= 400;
+    let mut usage = UsageSearch::new(Meter::new(admitted.usual_prompt, 0));
+    let mut read = |part: &[u8]| {
+        if is_events || is_json {
+            usage.read(part);
         }
+        usage.meter.clone()
+    };
+
+    // JSON is held back, because its usage comes last and the client must be told what it is billed.
+    let (mut part, mut has_ended) = (first.clone().unwrap_or_default(), first.is_none());
+    if is_json && !is_refusal && length.is_none_or(|length| length <= HELD_BYTES_MAX as u64) {
+        let mut held = Vec::from(part);
+        while !has_ended && held.len() <= HELD_BYTES_MAX {
+            match keep_alive.during(client, pin!(next_part(&mut upstream))).await? {
+                Ok(Some(more)) => held.extend_from_slice(&more),
+                Ok(None) => has_ended = true,
+                Err(error) => {
+                    cut(lease, &error, record);
+                    let attempts = attempts.count();
+                    return Err(Refusal::AttemptsFailed { attempts, retry_after: None, said: None }.into());
+                }
+            }
+        }
+        part = held.into();
+    }
+    let mut meter = read(&part);
+    if !is_refusal && meter.is_prompt_estimated() && (has_ended || !is_json && !is_events) {
+        let tokens = meter.billed().prompt;
+        client.add_header("rhumb-estimated-tokens", &tokens.to_string());
+        if is_json && WITH_PROMPT_TOKENS.contains(&request.path) {
+            let told = receive::read(&part, move |json| with_prompt_tokens(json, tokens)).await;
+            part = told.map_or(part, Bytes::from);
+            length = Some(part.len() as u64);
+        }
+    }
+
+    match is_refusal {
+        true => record.refused(status),
+        false => record.served_by(&lease.node.region),
+    }
+    client.begin(status, content_type.as_deref(), length, record.request_id()).await?;
+    loop {
         // Recorded before the write, so that a client that never reads the last byte still pays for the answer.
         if !is_refusal {
-            record.delivered(delivered(&usage), Ended::ClientGone);
+            record.delivered(delivered(&meter), Ended::ClientGone);
         }
-        client.write(bytes, false).await?;
-        let next = pin!(tokio::time::timeout(STALL_MAX, upstream.read_part()));
-        let next = keep_alive.during(client, next).await?;
-        part = match next.unwrap_or(Err(UpstreamError::Stalled(STALL_MAX))) {
-            Ok(part) => part,
+        client.write(part, has_ended).await?;
+        if has_ended {
+            break;
+        }
+        match keep_alive.during(client, pin!(next_part(&mut upstream))).await? {
+            Ok(next) => (has_ended, part) = (next.is_none(), next.unwrap_or_default()),
             Err(error) => {
-                tracing::warn!(node = %lease.node, request = record.request_id(), %error, "answer cut off");
-                lease.end(Outcome::Failed);
-                record.delivered(delivered(&usage), Ended::Broken);
+                cut(lease, &error, record);
+                record.delivered(delivered(&meter), Ended::Broken);
                 if is_events {
                     // The blank line ends an incomplete event.
                     client.end_events(b"\n\n".to_vec(), &cut_off().to_json()).await?;
@@ -74,19 +106,35 @@ pub(crate) async fn relay_pass_through(
                 // incomplete.
                 return Ok(());
             }
-        };
+        }
+        meter = read(&part);
     }
-    client.write(Bytes::new(), true).await?;
     if !is_refusal {
-        record.delivered(delivered(&usage), Ended::Complete);
+        record.delivered(delivered(&meter), Ended::Complete);
     }
     lease.served(upstream, None).await;
     Ok(())
 }
 
-fn delivered(usage: &UsageSearch) -> Delivered {
-    let Billed { prompt, completion, .. } = usage.meter.billed();
-    Delivered { prompt_tokens: prompt, completion_tokens: completion, ..Delivered::default() }
+async fn next_part(upstream: &mut Upstream) -> Result<Option<Bytes>, UpstreamError> {
+    let next = tokio::time::timeout(STALL_MAX, upstream.read_part()).await;
+    next.unwrap_or(Err(UpstreamError::Stalled(STALL_MAX)))
+}
+
+fn cut(lease: Lease<'_>, error: &UpstreamError, record: &Record<'_>) {
+    tracing::warn!(node = %lease.node, request = record.request_id(), %error, "answer cut off");
+    lease.end(Outcome::Failed);
+}
+
+fn delivered(meter: &Meter) -> Delivered {
+    let Billed { prompt, cached, completion, .. } = meter.billed();
+    Delivered {
+        prompt_tokens: prompt,
+        is_prompt_estimated: meter.is_prompt_estimated(),
+        cached_tokens: cached,
+        completion_tokens: completion,
+        ..Delivered::default()
+    }
 }
 
 fn is(content_type: &str, kind: &str) -> bool {
@@ -95,3 +143,7 @@ fn is(content_type: &str, kind: &str) -> bool {
 
 /// The longest pause between two parts of an answer. Audio and images arrive in one piece or steadily.
 const STALL_MAX: Duration = Duration::from_secs(60);
+/// Enough for some hundred embeddings. A longer answer is passed on as it arrives.
+const HELD_BYTES_MAX: usize = 8 << 20;
+/// The endpoints whose answers have a `usage` with `prompt_tokens`.
+const WITH_PROMPT_TOKENS: [&str; 2] = ["/v1/embeddings", "/v1/rerank"];

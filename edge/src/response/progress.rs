@@ -32,7 +32,7 @@ pub(crate) struct Progress {
     /// Whether the answer is complete after that chunk, so that the edge can write the rest itself.
     finishes_alone: bool,
     has_usage: bool,
-    /// Servers without an agent put the usage in different places, so the edge never adds one to their streams.
+    /// False for servers without an agent, whose streams come with the usage that is billed.
     writes_usage: bool,
     is_complete: bool,
     joins: Joins,

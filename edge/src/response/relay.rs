@@ -8,7 +8,8 @@ use crate::request::stop::Stop;
 use crate::request_record::{Ended, Record};
 use crate::response::delivery::{Delivery, Lost};
 use crate::response::keep_alive::KeepAlive;
-use openai::ErrorObject;
+use bytes::Bytes;
+use openai::BrokenAnswer;
 use std::pin::pin;
 
 /// Makes attempts until one begins an answer, and relays that. Starts over if a whole answer is lost on the way.
@@ -31,6 +32,9 @@ pub(crate) async fn relay(
         record.first_token(answering.prompt_tokens);
         record.served_by(&answering.lease.node.region);
         client.expect_prompt(answering.prompt_tokens);
+        if !answering.adjusted.is_empty() {
+            Box::pin(tell_adjusted(client, &answering.adjusted)).await?;
+        }
         if attempts.admitted.stream {
             return relay_events(client, attempts, keep_alive, answering, record).await;
         }
@@ -41,6 +45,15 @@ pub(crate) async fn relay(
             Err(lost) => attempts.restart(lost.may_restart())?,
         }
     }
+}
+
+/// Tells the client which of its hints and limits were lowered or left out; in a comment, if it has the head already.
+async fn tell_adjusted(client: &mut Client, adjusted: &str) -> Result<(), Stop> {
+    match client.has_begun() {
+        true => client.write(Bytes::from(format!(": {ADJUSTED} {adjusted}\n\n")), false).await?,
+        false => client.add_header(ADJUSTED, adjusted),
+    }
+    Ok(())
 }
 
 async fn relay_events<'a>(
@@ -97,7 +110,7 @@ async fn end_broken(
 ) -> Result<(), Stop> {
     tracing::warn!(request = record.request_id(), reason = %lost, "answer cut off");
     record.broken();
-    client.end_events(events, &cut_off().to_json()).await?;
+    client.end_events(events, &lost.to_client()).await?;
     Ok(())
 }
 
@@ -129,8 +142,9 @@ async fn relay_whole<'a>(
         Err(unfit) => return Ok(Err(unfit.into())),
     };
     let json = client.translated(json.into()).await.map_err(|error| {
-        tracing::warn!(request = record.request_id(), %error, "cannot translate the answer for the client's API");
-        Refusal::AttemptsFailed { attempts: attempts.count(), retry_after: None }
+        tracing::warn!(request = record.request_id(), "cannot translate the answer for the client's API");
+        let said = matches!(error, BrokenAnswer::UnknownEnd(_)).then(|| error.to_string());
+        Refusal::AttemptsFailed { attempts: attempts.count(), retry_after: None, said }
     })?;
     let resumed = delivered.joins.exactness.map(|exactness| ("rhumb-resume", exactness.as_str()));
     // Recorded before the write, so that a client that never reads the last byte still pays for the answer.
@@ -140,6 +154,4 @@ async fn relay_whole<'a>(
     Ok(Ok(()))
 }
 
-pub(crate) fn cut_off() -> ErrorObject {
-    ErrorObject::new("the answer was cut off before its end", "server_error", "stream_interrupted")
-}
+const ADJUSTED: &str = "rhumb-adjusted";

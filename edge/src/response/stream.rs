@@ -3,16 +3,16 @@
 //! answer.
 
 use crate::network::upstream::{Upstream, UpstreamError};
-use crate::response::plain_stream::Counted;
-use crate::servers::Server;
+use crate::servers::{Pausing, Server};
 use memchr::memmem::Finder;
+use openai::reply::{Cause, Incomplete, Meter, ServerError};
 use openai::sse::{self, DONE, Event};
 use routing::Outcome;
 use std::sync::{Arc, LazyLock};
-use stock::adapt::with_model;
-use stock::{Audience, Differs, Reader, Transcript};
+use stock::response::Broken;
+use stock::{Differs, Response, Transcript};
 use types::header::{FAILURE_COMMENT, LOAD_COMMENT, WITNESS_COMMENT};
-use types::{EventId, Failure, LoadFrame, ModelName, PrefixHash, StreamBroken, StreamPosition};
+use types::{EventId, Failure, LoadFrame, PrefixHash, StreamBroken, StreamPosition};
 
 pub(crate) struct Stream {
     upstream: Upstream,
@@ -22,22 +22,19 @@ pub(crate) struct Stream {
     last_load: Option<LoadFrame>,
     /// The failure that the node reported. No more events follow.
     reported: Option<Failure>,
+    start: StreamPosition,
     /// `None` for an agent.
     server: Option<Arc<Server>>,
-    /// The name to put into each chunk, if the server has another one for the model.
-    model: Option<ModelName>,
+    _pausing: Option<Pausing>,
 }
 
-/// The kind of answer, and how far it has been read.
-pub(crate) enum Kind {
+enum Kind {
     /// A stream from an agent. The ids of its events prove that none is missing.
-    Proven(StreamPosition),
-    /// A stream from a known engine without an agent. Another server can continue it.
-    Stock(Counted, Box<Reader>),
-    /// A stream from any other server.
-    Counted(Counted),
-    /// A whole answer from a server without an agent.
-    Json(Counted, Vec<u8>),
+    Proven,
+    /// A stream from a server without an agent.
+    Events(Box<Response>),
+    /// A whole answer from such a server, as far as it has arrived.
+    Json(Box<Response>, Vec<u8>),
 }
 
 /// Checked events that the delivery has not taken over yet.
@@ -50,7 +47,7 @@ pub(crate) struct Batch {
     /// Set if the server reported a better number than the head.
     pub(crate) prompt_tokens: Option<u64>,
     pub(crate) cached_tokens: u64,
-    /// The position counts chunks, because the server has not counted tokens.
+    /// The position is an estimate, because the server has not counted tokens.
     pub(crate) is_estimated: bool,
     /// The number of tokens that the agent counted in this stream. It comes at the end.
     pub(crate) witness: Option<u64>,
@@ -73,13 +70,11 @@ pub(crate) enum StreamError {
     Reported(Failure),
     #[error("the engine reported an error")]
     EngineError,
-    #[error("the server reported status {0}")]
-    NotServed(u16),
-    /// The request is at fault, not the server.
-    #[error("the server refused the request with status {status}")]
-    Refused { status: u16, body: Vec<u8> },
-    #[error("the answer does not have the format of the OpenAI API")]
-    WrongFormat,
+    #[error(transparent)]
+    Server(Box<ServerError>),
+    /// It is malformed, or has ended early.
+    #[error(transparent)]
+    Incomplete(Incomplete),
     #[error("the answer is longer than {JSON_BYTES_MAX} bytes")]
     TooLong,
 }
@@ -89,8 +84,8 @@ impl StreamError {
     pub(crate) fn is_from_node(&self) -> bool {
         match self {
             Self::Upstream(error) => error.is_from_node(),
-            Self::EngineError | Self::NotServed(_) | Self::Refused { .. } | Self::Reported(_) => true,
-            Self::Chain(_) | Self::Differs(_) | Self::NoId | Self::WrongFormat | Self::TooLong => false,
+            Self::EngineError | Self::Server(_) | Self::Reported(_) => true,
+            Self::Chain(_) | Self::Differs(_) | Self::NoId | Self::Incomplete(_) | Self::TooLong => false,
         }
     }
 
@@ -103,38 +98,65 @@ impl StreamError {
     pub(crate) fn outcome(&self) -> Outcome {
         match self {
             Self::Reported(failure) if !failure.is_fault() => Outcome::Unknown,
-            Self::Differs(_) | Self::NotServed(_) | Self::Refused { .. } => Outcome::Unknown,
+            Self::Differs(_) => Outcome::Unknown,
+            Self::Server(error) => outcome_of(error),
             _ => Outcome::Failed,
         }
     }
 }
 
+impl From<Broken> for StreamError {
+    fn from(broken: Broken) -> Self {
+        match broken {
+            Broken::Differs(differs) => differs.into(),
+            Broken::Incomplete(Incomplete::Error(error)) => Self::Server(error),
+            Broken::Incomplete(incomplete) => Self::Incomplete(incomplete),
+        }
+    }
+}
+
+/// What a server's error means for its health, unless other requests show more.
+pub(crate) fn outcome_of(error: &ServerError) -> Outcome {
+    match error.cause {
+        Cause::Request | Cause::Unsupported | Cause::NoRoom | Cause::NotHere => Outcome::Unknown,
+        Cause::Account | Cause::Unclear | Cause::Server => Outcome::Failed,
+    }
+}
+
 impl Stream {
-    pub(crate) fn new(upstream: Upstream, kind: Kind) -> Self {
-        let batch = Batch::at(kind.start());
+    pub(crate) fn of_agent(upstream: Upstream, start: StreamPosition) -> Self {
         Self {
             upstream,
-            kind,
-            batch,
+            kind: Kind::Proven,
+            batch: Batch::at(start),
             is_done: false,
             last_load: None,
             reported: None,
+            start,
             server: None,
-            model: None,
+            _pausing: None,
         }
     }
 
     pub(crate) fn of_server(
         upstream: Upstream,
-        mut kind: Kind,
+        response: Box<Response>,
+        is_stream: bool,
         server: Arc<Server>,
-        model: &ModelName,
     ) -> Self {
-        let model = server.config.served_as.contains_key(model).then(|| model.clone());
-        if let (Kind::Stock(_, reader), Some(model)) = (&mut kind, &model) {
-            reader.rename_model(model.as_str());
-        }
-        Self { server: Some(server), model, ..Self::new(upstream, kind) }
+        let start = counted_position(response.meter());
+        let kind = if is_stream { Kind::Events(response) } else { Kind::Json(response, Vec::new()) };
+        Self { kind, server: Some(server), ..Self::of_agent(upstream, start) }
+    }
+
+    /// The position at which the answer begins or continues.
+    pub(crate) fn start(&self) -> StreamPosition {
+        self.start
+    }
+
+    /// Records that its silence says nothing about its server.
+    pub(crate) fn expect_pauses(&mut self) {
+        self._pausing = self.server.as_ref().and_then(Server::pausing);
     }
 
     /// Waits until at least one more event has been read, or the stream is complete. Comments do not end the wait.
@@ -144,7 +166,7 @@ impl Stream {
         }
         while !self.take_up_events()? {
             if !self.upstream.read_events().await? {
-                return Err(UpstreamError::EndedEarly.into());
+                return self.end(false);
             }
         }
         Ok(())
@@ -162,8 +184,8 @@ impl Stream {
 
     /// Returns the events since the last call, and adds them to the transcript if the answer has one.
     pub(crate) fn take(&mut self, transcript: Option<&mut Transcript>) -> Batch {
-        if let Kind::Stock(_, reader) = &mut self.kind {
-            reader.commit(transcript);
+        if let Kind::Events(response) = &mut self.kind {
+            response.commit(transcript);
         }
         let next = Batch::at(self.batch.position);
         std::mem::replace(&mut self.batch, next)
@@ -180,37 +202,32 @@ impl Stream {
     fn take_up_events(&mut self) -> Result<bool, StreamError> {
         let mut advanced = false;
         while !self.is_done && self.reported.is_none() {
-            let Some(event) = self.upstream.events().next_event() else { break };
-            let Event { id, data, comment } = event;
-            if let Some(frame) = comment.and_then(load_of_comment) {
-                self.last_load = Some(frame);
-            }
-            if matches!(self.kind, Kind::Proven(_)) {
+            let Some(Event { id, data, comment }) = self.upstream.events().next_event() else { break };
+            let is_done = data.is_some_and(|data| data.starts_with(DONE));
+            let Kind::Events(response) = &mut self.kind else {
+                self.last_load = comment.and_then(load_of_comment).or(self.last_load);
                 self.reported = comment.and_then(failure_of_comment);
                 self.batch.witness = comment.and_then(witness_of_comment).or(self.batch.witness);
-            }
-            let Some(data) = data else { continue };
-            let is_done = data == DONE;
-            let read = match &mut self.kind {
-                Kind::Stock(counted, reader) => self.batch.read_stock(reader, counted, data),
-                _ if is_done => Ok(true),
-                Kind::Proven(_) => {
-                    self.batch.prove(id, data).map(|()| true).inspect(|_| self.batch.add(data))
+                if let (Some(data), false) = (data, is_done) {
+                    self.batch.prove(id, data)?;
+                    self.batch.add(data, self.batch.finish_at.is_none() && finishes(data));
                 }
-                Kind::Counted(counted) | Kind::Json(counted, _) => counted.chunk(data).inspect(|_| {
-                    let renamed = self.model.as_ref().and_then(|model| with_model(data, model.as_str()));
-                    self.batch.count(counted);
-                    self.batch.add(renamed.as_deref().unwrap_or(data));
-                }),
+                (advanced, self.is_done) = (advanced || data.is_some(), is_done);
+                continue;
             };
-            match (&self.server, &read) {
-                (Some(server), Ok(true)) => server.note_output(),
-                (Some(server), Ok(false)) if self.kind.is_replaying() => server.note_output(),
-                (Some(server), Err(StreamError::EngineError)) => drop(server.note_error(500, data)),
-                _ => {}
+            match data.filter(|data| !data.trim_ascii().is_empty()) {
+                None => {}
+                Some(_) if is_done => return self.end(true).map(|()| true),
+                Some(data) => {
+                    let has_advanced =
+                        response.event(data, &mut |chunk, finishes| self.batch.add(chunk, finishes))?;
+                    self.batch.count(response.meter());
+                    if let (Some(server), true) = (&self.server, has_advanced || response.is_replaying()) {
+                        server.note_output();
+                    }
+                    advanced |= has_advanced;
+                }
             }
-            advanced |= read? || is_done;
-            self.is_done = is_done;
         }
         // Events before the failure are delivered first.
         match self.reported {
@@ -219,15 +236,22 @@ impl Stream {
         }
     }
 
+    /// Reads a server's `[DONE]`, or the proper end of a body without it.
+    fn end(&mut self, has_done: bool) -> Result<(), StreamError> {
+        let Kind::Events(response) = &mut self.kind else { return Err(UpstreamError::EndedEarly.into()) };
+        response.end(has_done, &mut |chunk, finishes| self.batch.add(chunk, finishes))?;
+        self.batch.count(response.meter());
+        self.is_done = true;
+        Ok(())
+    }
+
     async fn take_up_json(&mut self) -> Result<(), StreamError> {
-        let Kind::Json(counted, json) = &mut self.kind else { return Ok(()) };
+        let Kind::Json(response, json) = &mut self.kind else { return Ok(()) };
         if self.upstream.read_more(json).await? {
             return if json.len() <= JSON_BYTES_MAX { Ok(()) } else { Err(StreamError::TooLong) };
         }
-        counted.whole(json)?;
-        let renamed = self.model.as_ref().and_then(|model| with_model(json, model.as_str()));
-        self.batch.events = renamed.unwrap_or_else(|| std::mem::take(json));
-        self.batch.count(counted);
+        self.batch.events = response.whole(std::mem::take(json))?;
+        self.batch.count(response.meter());
         self.is_done = true;
         Ok(())
     }
@@ -261,69 +285,32 @@ impl Batch {
         Ok(())
     }
 
-    /// Adds an event of a stock engine. Returns whether it had a token for the client.
-    fn read_stock(
-        &mut self,
-        reader: &mut Reader,
-        counted: &mut Counted,
-        data: &[u8],
-    ) -> Result<bool, StreamError> {
-        let (before, mut has_content) = (reader.completion_tokens(), false);
-        let emit = |chunk: &str, audience| {
-            has_content |= counted.chunk(chunk.as_bytes())?;
-            if audience == Audience::Client {
-                self.add(chunk.as_bytes());
-            }
-            Ok::<_, StreamError>(())
-        };
-        if data == DONE { reader.end(emit) } else { reader.read(data, emit) }?;
-        counted.ids(reader.prompt_tokens(), reader.completion_tokens());
-        self.count(counted);
-        Ok(reader.has_caught_up() && (has_content || reader.completion_tokens() > before))
+    fn count(&mut self, meter: &Meter) {
+        let billed = meter.billed();
+        self.position = counted_position(meter);
+        self.prompt_tokens = (!meter.is_prompt_estimated()).then_some(billed.prompt);
+        self.cached_tokens = billed.cached;
+        self.is_estimated = meter.is_completion_estimated();
     }
 
-    fn count(&mut self, counted: &Counted) {
-        self.position = counted_position(counted);
-        self.prompt_tokens = counted.reported_prompt();
-        self.cached_tokens = counted.cached_tokens;
-        self.is_estimated = !counted.is_exact();
-    }
-
-    fn add(&mut self, data: &[u8]) {
-        if self.finish_at.is_none() && finishes(data) {
-            self.finish_at = Some(self.events.len());
+    fn add(&mut self, data: &[u8], finishes: bool) {
+        if finishes {
+            self.finish_at.get_or_insert(self.events.len());
         }
         sse::write_event(&mut self.events, None, data);
     }
 }
 
-impl Kind {
-    /// Whether the server is still generating again what the client already has.
-    fn is_replaying(&self) -> bool {
-        matches!(self, Self::Stock(_, reader) if !reader.has_caught_up())
-    }
-
-    /// The position at which the answer begins or continues.
-    pub(crate) fn start(&self) -> StreamPosition {
-        match self {
-            Self::Proven(start) => *start,
-            Self::Stock(counted, _) | Self::Counted(counted) | Self::Json(counted, _) => {
-                counted_position(counted)
-            }
-        }
-    }
-}
-
-/// Whether a chunk has a `finish_reason` that is not empty.
+/// Whether a chunk of an agent has a `finish_reason` that is not empty.
 fn finishes(data: &[u8]) -> bool {
     let mut reasons = FINISHES.find_iter(data);
     reasons.any(|at| data.get(at + FINISHES.needle().len()).is_some_and(|first| *first != b'"'))
 }
 
 /// A position that only counts tokens. No agent can continue from it.
-fn counted_position(counted: &Counted) -> StreamPosition {
+fn counted_position(meter: &Meter) -> StreamPosition {
     static NO_TOKENS: LazyLock<PrefixHash> = LazyLock::new(|| PrefixHash::of_prompt(&[]));
-    StreamPosition::at(counted.completion_tokens, *NO_TOKENS)
+    StreamPosition::at(meter.billed().completion, *NO_TOKENS)
 }
 
 fn load_of_comment(comment: &[u8]) -> Option<LoadFrame> {

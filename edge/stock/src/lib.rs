@@ -10,13 +10,16 @@
 //! - [`sleep`]: what it may be asked without waking or loading a model.
 //! - [`condition`]: what its errors mean.
 //!
-//! [`adapt`] sets the fields of a request that clients must not choose.
+//! What any server gets, and what its client gets:
+//!
+//! - [`terms`] writes the request, with the fields that clients must not choose ([`adapt`]), in the server's [`dialect`].
+//! - [`response`] turns the server's response into the client's.
 //!
 //! How a stream survives its server:
 //!
-//! 1. [`request`] asks the engine for token ids and usage.
-//! 2. [`reader`] removes them from each [`chunk`] again, and adds the chunk to a [`transcript`]. [`pattern`] does the
-//!    same faster for most chunks.
+//! 1. [`request`] asks the engine for token ids.
+//! 2. [`editor`] removes them from each [`chunk`] again, and adds the chunk to a [`transcript`]. [`pattern`] does the
+//!    same faster for most chunks, and [`prompt_ids`] for the first.
 //! 3. After a break, [`resume`] makes a request from the transcript with which another server continues.
 //! 4. Where that would change the answer, the other server starts over, and [`replay`] checks and skips what the client
 //!    already has.
@@ -24,22 +27,28 @@
 pub mod adapt;
 mod chunk;
 pub mod condition;
+pub mod dialect;
+mod editor;
 mod json;
 pub mod listing;
 pub mod metrics;
 mod pattern;
-pub mod reader;
+mod prompt_ids;
 mod replay;
-pub mod request;
-pub mod resume;
+mod request;
+pub mod response;
+mod resume;
 pub mod self_test;
 pub mod sleep;
+pub mod terms;
 pub mod transcript;
 
 pub use listing::{ListedModel, Listing};
 pub use metrics::Gauges;
-pub use reader::{Audience, Reader};
 pub use replay::Differs;
-pub use request::{Call, Obstacle, Request};
+pub use request::Obstacle;
+pub use response::Response;
+pub use resume::can_pause;
 pub use self_test::SelfTest;
+pub use terms::{Call, Terms};
 pub use transcript::Transcript;

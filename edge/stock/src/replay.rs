@@ -4,13 +4,14 @@
 
 use crate::chunk;
 use crate::json::Object;
+use crate::prompt_ids::PromptIds;
 use crate::transcript::{Channel, Transcript};
 use std::collections::{BTreeMap, VecDeque};
 
 /// What the new stream still has to repeat.
 #[derive(Debug)]
 pub(crate) struct Replay {
-    prompt: Vec<u32>,
+    prompt: PromptIds,
     ids: VecDeque<u32>,
     texts: BTreeMap<Channel, VecDeque<u8>>,
     /// The number of tool calls that had begun.
@@ -39,8 +40,8 @@ impl Replay {
     }
 
     /// Another chat template or tokenizer makes another prompt of the same request.
-    pub(crate) fn check_prompt(&self, prompt: &[u32]) -> Result<(), Differs> {
-        if self.prompt == prompt { Ok(()) } else { Err(Differs) }
+    pub(crate) fn check_prompt(&self, prompt: &PromptIds) -> Result<(), Differs> {
+        if self.prompt == *prompt || self.prompt.ids() == prompt.ids() { Ok(()) } else { Err(Differs) }
     }
 
     /// Removes what the client already has from a choice and from its `ids`.

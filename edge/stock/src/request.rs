@@ -1,13 +1,13 @@
-//! Adds to the request for a stream what the edge needs to count and resume it: token ids and usage.
+//! Asks a known engine for the token ids of a stream, which the edge needs to count and resume it.
 
+use crate::editor::Editor;
 use crate::json::Object;
-use crate::reader::Reader;
 use openai::Endpoint;
 use serde_json::value::RawValue;
 use types::Engine;
 
 /// A client's request for a stream, on its way to a known engine.
-pub struct Request<'a> {
+pub(crate) struct Request<'a> {
     pub(crate) engine: Engine,
     pub(crate) endpoint: Endpoint,
     pub(crate) body: Object<'a>,
@@ -21,16 +21,18 @@ pub(crate) struct Added {
     pub(crate) usage: bool,
 }
 
-/// What to send to a server, and the reader for its answer.
-pub struct Call {
-    pub endpoint: Endpoint,
-    pub body: String,
-    pub reader: Box<Reader>,
+/// What to send to the engine, and the editor for its chunks.
+pub(crate) struct EngineCall {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) body: String,
+    pub(crate) editor: Box<Editor>,
 }
 
 /// Why no other server could continue an answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Obstacle {
+    /// The server is not a known engine, or the response is not a stream.
+    NoIds,
     /// The engine generates several sequences.
     SeveralAnswers,
     /// Token ids say nothing about images and audio.
@@ -38,15 +40,8 @@ pub enum Obstacle {
 }
 
 impl<'a> Request<'a> {
-    /// Returns `None` if the body cannot be edited. It can still be sent as it is.
-    pub fn parse(engine: Engine, endpoint: Endpoint, body: &'a [u8]) -> Option<Self> {
-        let mut body: Object<'a> = serde_json::from_slice(body).ok()?;
-        let options = body.get::<Object<'_>>("stream_options");
-        let usage = !options.is_some_and(|options| options.is_set("include_usage"));
-        if usage {
-            // The client's other options had no effect without this one.
-            body.set_json("stream_options", r#"{"include_usage":true}"#.to_owned());
-        }
+    /// `usage` says that only the edge has asked for it.
+    pub(crate) fn new(engine: Engine, endpoint: Endpoint, mut body: Object<'a>, usage: bool) -> Self {
         let ids = match engine {
             Engine::Vllm if !body.is_set("return_token_ids") => {
                 body.set("return_token_ids", true);
@@ -60,15 +55,15 @@ impl<'a> Request<'a> {
             }
             _ => false,
         };
-        Some(Self { engine, endpoint, body, added: Added { ids, usage } })
+        Self { engine, endpoint, body, added: Added { ids, usage } }
     }
 
     /// The call that begins the answer.
-    pub fn begin(&self) -> Call {
-        Call { endpoint: self.endpoint, body: self.body.to_json(), reader: Box::new(self.reader()) }
+    pub(crate) fn begin(&self) -> EngineCall {
+        EngineCall { endpoint: self.endpoint, body: self.body.to_json(), editor: Box::new(self.editor()) }
     }
 
-    pub fn obstacle(&self) -> Option<Obstacle> {
+    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
         let is_plural = |name| self.body.get::<u64>(name).is_some_and(|count| count > 1);
         let is_several = ["n", "best_of", "n_cmpl"].into_iter().any(is_plural);
         if is_several || self.body.is_set("use_beam_search") || self.has_several_prompts() {
@@ -77,8 +72,8 @@ impl<'a> Request<'a> {
         self.has_media().then_some(Obstacle::Media)
     }
 
-    pub(crate) fn reader(&self) -> Reader {
-        Reader::new(self.engine, self.added)
+    pub(crate) fn editor(&self) -> Editor {
+        Editor::new(self.engine, self.added)
     }
 
     fn has_several_prompts(&self) -> bool {

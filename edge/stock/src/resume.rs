@@ -4,10 +4,10 @@
 //! keeps no other state of an answer than its tokens. Grammars, parsers and random number generators are such state; then
 //! the answer is replayed from its start.
 
+use crate::editor::Start;
 use crate::json::{Object, to_json};
-use crate::reader::Start;
 use crate::replay::Replay;
-use crate::request::{Call, Request};
+use crate::request::{EngineCall, Request};
 use crate::transcript::Transcript;
 use openai::Endpoint;
 use serde_json::{Value, json};
@@ -22,21 +22,25 @@ struct Cut {
     unsent: String,
 }
 
+/// Whether the stream of this request can be closed at any token and continued, as long as it is plain text.
+pub fn can_pause(engine: Engine, endpoint: Endpoint, body: &[u8]) -> bool {
+    serde_json::from_slice(body).is_ok_and(|body| Request::new(engine, endpoint, body, false).can_pause())
+}
+
 impl Request<'_> {
-    /// The call that starts the answer over. Its reader checks and skips what the client has.
-    pub fn replay(&self, transcript: &Transcript) -> Call {
-        let reader = self.reader().resuming(transcript, Start::Replay(Replay::of(transcript)));
-        Call { reader: Box::new(reader), ..self.begin() }
+    /// The call that starts the answer over. Its editor checks and skips what the client has.
+    pub(crate) fn replay(&self, transcript: &Transcript) -> EngineCall {
+        let editor = self.editor().resuming(transcript, Start::Replay(Replay::of(transcript)));
+        EngineCall { editor: Box::new(editor), ..self.begin() }
     }
 
     /// Whether the answer certainly cannot be continued by ids.
-    pub fn needs_replay(&self, transcript: &Transcript) -> bool {
+    fn needs_replay(&self, transcript: &Transcript) -> bool {
         self.has_state() || !transcript.is_plain_ids()
     }
 
-    /// Whether an answer of plain text can be closed at any token and continued. Where ids may not suffice, the replay
-    /// has to give the same tokens.
-    pub fn can_pause(&self) -> bool {
+    /// Where ids may not suffice, the replay has to give the same tokens.
+    fn can_pause(&self) -> bool {
         let body = &self.body;
         let is_by_ids =
             self.engine == Engine::Vllm && !body.is_set("stop") && !body.is_set("frequency_penalty");
@@ -60,12 +64,12 @@ impl Request<'_> {
 
     /// The call that continues the answer by its ids, or `None` if it has to be replayed. `context` is the model's
     /// context length. `post` sends a body to a path of the new server, and returns the answer if its status is 200.
-    pub async fn by_ids<Reply: Future<Output = Option<Vec<u8>>>>(
+    pub(crate) async fn by_ids<Reply: Future<Output = Option<Vec<u8>>>>(
         &self,
         transcript: &Transcript,
         context: Option<u64>,
         post: impl Fn(&'static str, String) -> Reply,
-    ) -> Option<Call> {
+    ) -> Option<EngineCall> {
         if self.needs_replay(transcript) {
             return None;
         }
@@ -79,8 +83,8 @@ impl Request<'_> {
         FOR_THE_PROMPT.iter().chain(LIMITS).for_each(|name| body.remove(name));
         let mut limit = self.limit();
         if self.engine == Engine::Vllm {
-            let prompt = Some(&transcript.prompt[..]).filter(|prompt| !prompt.is_empty())?;
-            body.set("prompt", [prompt, ids].concat());
+            let prompt = transcript.prompt.ids().filter(|prompt| !prompt.is_empty())?;
+            body.set("prompt", [&prompt, ids].concat());
             let room = context.map(|context| context.saturating_sub(prompt.len() as u64));
             limit = Some(limit.into_iter().chain(room).min()?);
             self.carry_frequency_penalty(ids, &mut body)?;
@@ -100,8 +104,8 @@ impl Request<'_> {
             body.set("min_tokens", least.saturating_sub(kept));
         }
         let start = Start::ByIds { kept, unsent, is_chat: self.endpoint == Endpoint::Chat };
-        let reader = Box::new(self.reader().resuming(transcript, start));
-        Some(Call { endpoint: Endpoint::Completions, body: body.to_json(), reader })
+        let editor = Box::new(self.editor().resuming(transcript, start));
+        Some(EngineCall { endpoint: Endpoint::Completions, body: body.to_json(), editor })
     }
 
     /// Finds the last id at which it is safe to cut.

@@ -1,5 +1,6 @@
 //! What a client has received of an answer: all that another server needs to continue it.
 
+use crate::prompt_ids::PromptIds;
 use std::collections::BTreeMap;
 
 /// An answer from its start, or the part of it that some chunks have added.
@@ -8,7 +9,7 @@ pub struct Transcript {
     /// The fields that name the answer in each chunk, as JSON.
     pub(crate) names: Vec<(&'static str, String)>,
     /// Empty if the engine does not report the ids of the prompt.
-    pub(crate) prompt: Vec<u32>,
+    pub(crate) prompt: PromptIds,
     /// The position of the first of `ids` in the answer.
     from: usize,
     pub(crate) ids: Vec<u32>,
@@ -80,7 +81,7 @@ impl Transcript {
 
     /// Forgets the contents of a part. Its buffers stay, because this happens for each token.
     pub(crate) fn clear(&mut self) {
-        (self.from, self.mark, self.prompt) = (self.position(), None, Vec::new());
+        (self.from, self.mark, self.prompt) = (self.position(), None, PromptIds::default());
         self.ids.clear();
         self.content.clear();
         self.other.clear();
@@ -104,7 +105,7 @@ impl Transcript {
     /// The memory that it holds.
     pub fn bytes(&self) -> usize {
         let other: usize = self.other.values().map(String::capacity).sum();
-        size_of::<u32>() * (self.prompt.capacity() + self.ids.capacity()) + self.content.capacity() + other
+        self.prompt.bytes() + size_of::<u32>() * self.ids.capacity() + self.content.capacity() + other
     }
 }
 

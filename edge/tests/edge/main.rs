@@ -10,6 +10,7 @@ mod alone;
 mod attacks;
 mod attempts;
 mod balancer;
+mod blame;
 mod changes;
 mod crowd;
 #[cfg(feature = "export")]

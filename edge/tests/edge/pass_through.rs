@@ -47,7 +47,7 @@ async fn a_failure_before_the_first_byte_is_invisible() {
         world.near.will([act.clone()]);
         world.near.go_on();
         world.far.will([answer(200, JSON, &[b"{\"data\":[]}"])]);
-        let got = world.post("/v1/embeddings", JSON, EMBED).await;
+        let got = world.post("/v1/moderations", JSON, EMBED).await;
         assert_eq!((got.status, got.body.as_str(), got.whole), (200, r#"{"data":[]}"#, true), "{act:?}");
         let [retried] = &world.far.seen()[..] else { panic!("{act:?}: one retry") };
         assert_eq!(retried.headers[header::ATTEMPT], "2");
@@ -63,8 +63,10 @@ async fn a_broken_answer_does_not_look_complete() {
     let world = World::start().await;
     let broken =
         |content_type| Act::Answer { status: 200, content_type, parts: &[b"data: {\"a\""], breaks: true };
-    world.near.will([broken(JSON), broken("text/event-stream; charset=utf-8")]);
-    let got = world.post("/v1/embeddings", JSON, EMBED).await;
+    world.near.will([broken(JSON), broken("audio/wav"), broken("text/event-stream; charset=utf-8")]);
+    world.near.go_on();
+    assert_eq!(world.post("/v1/embeddings", JSON, EMBED).await.status, 503);
+    let got = world.post("/v1/audio/speech", JSON, EMBED).await;
     assert_eq!((got.status, got.whole), (200, false), "{}", got.body);
     let got = world.post("/v1/audio/speech", JSON, EMBED).await;
     assert!(got.whole && got.body.starts_with("data: {\"a\"\n\ndata: {\"error\":"), "{}", got.body);
@@ -131,16 +133,22 @@ async fn an_answer_without_a_body_has_no_length_or_chunks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_usage_in_an_answer_is_counted() {
+async fn usage_is_counted_or_estimated_and_the_client_is_told() {
     let (world, voter) = World::live().await;
+    let mut told = Vec::new();
     for act in [
         answer(200, JSON, &[b"{\"data\":[[1,2]],\"usa", b"ge\":{\"prompt_tokens\":40,\"total_tokens\":40}}"]),
-        answer(200, JSON, &[b"{\"data\":[]}"]),
+        answer(200, JSON, &[b"{\"data\":", b"[]}"]),
+        answer(200, JSON, &[b"{\"usage\":{\"prompt_tokens\":0}}"]),
         answer(200, "audio/wav", &[b"{\"usage\":{\"total_tokens\":7}}"]),
     ] {
         world.near.will([act]);
-        assert_eq!(world.post("/v1/embeddings", JSON, EMBED).await.status, 200);
+        let got = world.post("/v1/embeddings", JSON, EMBED).await;
+        let body: serde_json::Value = serde_json::from_str(&got.body).unwrap();
+        let in_header = || got.headers["rhumb-estimated-tokens"].to_str().unwrap().parse().unwrap();
+        told.push(body["usage"]["prompt_tokens"].as_u64().unwrap_or_else(in_header));
     }
-    let totals = voter.until_counted(3).await.totals();
-    assert_eq!((totals.prompt_tokens, totals.completion_tokens), (40, 0), "{totals:?}");
+    assert!(told[0] == 40 && told.iter().all(|tokens| *tokens > 7), "{told:?}");
+    let totals = voter.until_counted(4).await.totals();
+    assert_eq!((totals.prompt_tokens, totals.completion_tokens), (told.iter().sum(), 0), "{totals:?}");
 }

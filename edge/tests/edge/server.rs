@@ -172,6 +172,8 @@ pub const ONE: &str = r#"{"choices":[{"index":0,"delta":{"content":"one "}}]}"#;
 pub const TWO: &str = r#"{"choices":[{"index":0,"delta":{"content":"two"},"finish_reason":"stop"}]}"#;
 pub const USAGE: &str =
     r#"{"choices":[],"usage":{"prompt_tokens":11,"completion_tokens":7,"total_tokens":18}}"#;
+pub const WHOLE: &str =
+    r#"{"choices":[{"message":{"content":"hi"}}],"usage":{"prompt_tokens":3,"completion_tokens":1}}"#;
 pub const DONE: &str = "[DONE]";
 
 async fn serve(stage: Arc<Stage>, mut stream: TcpStream, connection: usize) -> Option<()> {

@@ -3,7 +3,7 @@
 use crate::intent::{drain, node};
 use crate::node::Act;
 use crate::raw::{Connection, request};
-use crate::server::{DONE, ONE, OPENING, Reply, Server, TWO, USAGE};
+use crate::server::{DONE, ONE, OPENING, Reply, Server, TWO, USAGE, WHOLE};
 use crate::voter::Change;
 use crate::world::{SOON, Scene, World, body};
 use flate2::Compression;
@@ -15,6 +15,7 @@ use std::time::Duration;
 use types::intent::{Kind, Model, Resource};
 
 const STREAM: &str = r#", "stream":true"#;
+const WITH_USAGE: &str = r#", "stream":true, "stream_options":{"include_usage":true}"#;
 
 /// A world with a server in us-east, like the edge, and one agent far away.
 async fn world() -> (World, Server) {
@@ -59,7 +60,7 @@ async fn tokens(world: &World) -> (String, String) {
 async fn a_stream_is_passed_on_as_the_server_wrote_it() {
     let (world, server) = world().await;
     server.will([Reply::events(&[OPENING, ONE, TWO, USAGE, DONE])]);
-    let got = world.ask(STREAM).await;
+    let got = world.ask(WITH_USAGE).await;
     let events = [OPENING, ONE, TWO, USAGE, DONE].map(|event| format!("data: {event}\n\n")).concat();
     assert_eq!((got.status, got.body), (200, events));
     assert!(got.whole);
@@ -69,7 +70,7 @@ async fn a_stream_is_passed_on_as_the_server_wrote_it() {
     assert!(!seen.head.contains("x-client"), "{}", seen.head);
     let id = got.headers.get("x-request-id").unwrap().to_str().unwrap();
     assert!(seen.head.contains(&format!("\r\nx-request-id: {id}\r\n")), "{}", seen.head);
-    assert_eq!(seen.body, body(STREAM));
+    assert_eq!(seen.body, body(WITH_USAGE));
     assert_eq!(tokens(&world).await, ("11".to_owned(), "7".to_owned()), "the server's own count applies");
 }
 
@@ -110,7 +111,7 @@ async fn a_whole_answer_is_not_changed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_whole_answer_may_take_longer_than_a_first_token() {
     let (world, server) = world_where(|model| model.first_token_seconds = Some(1)).await;
-    let body = r#"{"choices":[{"message":{"content":"hi"}}]}"#;
+    let body = WHOLE;
     let rest = format!("\r\n\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     let late = Duration::from_millis(1_500);
     server.will([Reply::raw("HTTP/1.1 200 OK\r\n").then_write(late, Reply::raw(rest))]);
@@ -219,9 +220,9 @@ async fn a_stream_that_breaks_later_ends_with_an_error() {
     assert!(!got.body.contains("[DONE]") && world.far.seen().is_empty(), "{}", got.body);
 }
 
-/// There can be several finish reasons, and usage may follow late. Only `[DONE]` ends a stream.
+/// There can be several finish reasons, and usage may follow late. Only `[DONE]` or the end of the body ends a stream.
 #[tokio::test(flavor = "multi_thread")]
-async fn only_done_ends_a_servers_stream() {
+async fn a_finish_reason_alone_does_not_end_a_servers_stream() {
     let (world, server) = world().await;
     server.will([Reply::unended(&[ONE, TWO]).then_close_on_cue()]);
     let broken = crate::world::got(world.begin("anyone", STREAM).await, || server.go_on()).await;
@@ -231,7 +232,7 @@ async fn only_done_ends_a_servers_stream() {
 
     let rest = Reply::events(&[USAGE, DONE]);
     server.will([Reply::unended(&[ONE, TWO]).then_write(Duration::from_millis(400), rest)]);
-    let late = world.ask(STREAM).await;
+    let late = world.ask(WITH_USAGE).await;
     let events = [ONE, TWO, USAGE, DONE].map(|event| format!("data: {event}\n\n")).concat();
     assert_eq!((late.body, late.whole), (events, true));
     assert_eq!(tokens(&world).await.1, (2 + 7).to_string());
@@ -295,7 +296,7 @@ async fn compressed_answers_are_unpacked() {
         );
         Reply::raw([head.as_bytes(), &body].concat())
     };
-    let whole = r#"{"choices":[{"message":{"content":"hi"}}]}"#;
+    let whole = WHOLE;
     let stream = [OPENING, ONE, TWO, DONE].map(|event| format!("data: {event}\n\n")).concat();
     server.will([answer("application/json", packed(whole))]);
     assert_eq!(world.ask("").await.body, whole);

@@ -22,6 +22,7 @@ pub use finish::Finish;
 pub use search::UsageSearch;
 pub use usage::{Billed, Meter};
 
+use crate::view::Demand;
 use chunk::{Choice, Chunk};
 use pattern::Pattern;
 
@@ -34,7 +35,8 @@ pub struct Reader {
     begun: u128,
     finished: u128,
     has_content: bool,
-    has_call: bool,
+    /// It has a tool call, or a good reason for having none.
+    meets_call: bool,
     pattern: Pattern,
 }
 
@@ -42,10 +44,10 @@ pub struct Reader {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Expected {
     pub choices: u64,
-    /// The server always names a finish reason, so `[DONE]` without one means that it gave up.
-    pub reason: bool,
-    /// The client demands a tool call, and the server does not enforce that.
-    pub call: bool,
+    /// The server always ends with a finish reason and `[DONE]`.
+    pub is_strict: bool,
+    /// Set if the server is not known to enforce it.
+    pub demand: Demand,
 }
 
 /// What a chunk has.
@@ -73,7 +75,7 @@ pub enum Incomplete {
 impl Reader {
     pub fn new(expected: Expected, meter: Meter) -> Self {
         let pattern = Pattern::default();
-        Self { expected, meter, begun: 0, finished: 0, has_content: false, has_call: false, pattern }
+        Self { expected, meter, begun: 0, finished: 0, has_content: false, meets_call: false, pattern }
     }
 
     /// Reads the data of one event other than `[DONE]`.
@@ -101,7 +103,12 @@ impl Reader {
 
     /// Decides whether a stream is complete, after `[DONE]` or after a proper end of the body without it.
     pub fn end(&self, has_done: bool) -> Result<(), Incomplete> {
-        if self.has_finished() || has_done && self.has_content && !self.expected.reason {
+        let is_complete = match self.expected.is_strict {
+            // Without `[DONE]`, such a server has died, and may have taken the usage with it.
+            true => self.has_finished() && (has_done || !self.meter.is_completion_estimated()),
+            false => self.has_finished() || has_done && self.has_content,
+        };
+        if is_complete {
             return self.check_call();
         }
         Err(Incomplete::Unfinished)
@@ -116,7 +123,13 @@ impl Reader {
         let mut read = Read { has_choices: !chunk.choices().is_empty(), ..Read::default() };
         for choice in chunk.choices() {
             read.finishes |= self.finish(choice)?;
-            self.has_call |= choice.turn(is_whole).is_some_and(|turn| !turn.tool_calls.is_empty());
+            if let Some(turn) = choice.turn(is_whole) {
+                // Before the client gets a call that it has forbidden.
+                if self.expected.demand == Demand::NoCall && !turn.tool_calls.is_empty() {
+                    return Err(Box::new(ServerError::ignored_tool_choice()).into());
+                }
+                self.meets_call |= !turn.tool_calls.is_empty() || turn.refusal.is_some();
+            }
             if let Some(bytes) = choice.content_bytes(is_whole) {
                 read.has_content = true;
                 self.meter.piece(bytes);
@@ -135,17 +148,17 @@ impl Reader {
         let bit = 1 << choice.index().min((u128::BITS - 1).into());
         self.begun |= bit;
         let Some(reason) = choice.finish_reason() else { return Ok(false) };
-        if let Some(Finish::GaveUp(cause)) = Finish::of(&reason) {
+        let finish = Finish::of(&reason);
+        if let Some(Finish::GaveUp(cause)) = finish {
             return Err(Box::new(ServerError::gave_up(&reason, cause)).into());
         }
-        // An end that was reached for another reason excuses a missing call.
-        self.has_call |= matches!(Finish::of(&reason), Some(Finish::Length | Finish::ContentFilter));
+        self.meets_call |= matches!(finish, Some(Finish::Length | Finish::ContentFilter));
         self.finished |= bit;
         Ok(true)
     }
 
     fn check_call(&self) -> Result<(), Incomplete> {
-        match self.expected.call && !self.has_call {
+        match self.expected.demand == Demand::Call && !self.meets_call {
             true => Err(Box::new(ServerError::ignored_tool_choice()).into()),
             false => Ok(()),
         }

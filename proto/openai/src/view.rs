@@ -4,9 +4,12 @@
 
 use crate::error::{BadRequest, parse};
 use crate::outline::Outline;
+use crate::reply::lenient::Field;
 use crate::request::StreamOptions;
-use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+use serde_json::value::RawValue;
 use std::borrow::Cow;
 
 /// Fields that chat and completions requests have in common.
@@ -24,6 +27,40 @@ pub struct RequestView {
     /// Whether it has `priority` or `cache_salt`, which are subject to the tenant's policy.
     pub has_policy_fields: bool,
     pub outline: Outline,
+    pub shape: Shape,
+}
+
+/// What decides whether a request has to be rewritten for a server, and how long its response may pause.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Shape {
+    /// The most tokens to generate.
+    pub limit: Option<u64>,
+    /// The limit has its newer name, `max_completion_tokens`.
+    pub has_completion_limit: bool,
+    pub has_stream_options: bool,
+    pub demand: Demand,
+    /// The model may call a tool or think, and some servers send nothing while it does.
+    pub may_pause: bool,
+}
+
+/// What `tool_choice` demands of the response.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Demand {
+    #[default]
+    Nothing,
+    NoCall,
+    Call,
+}
+
+impl Demand {
+    fn of(tool_choice: &RawValue) -> Self {
+        let choice: Value = serde_json::from_str(tool_choice.get()).unwrap_or_default();
+        match choice.as_str().or(choice["type"].as_str()) {
+            Some("none") => Self::NoCall,
+            Some("required" | "any" | "function" | "custom") => Self::Call,
+            _ => Self::Nothing,
+        }
+    }
 }
 
 impl RequestView {
@@ -35,11 +72,30 @@ impl RequestView {
         if !(1..=N_MAX).contains(&n) {
             return Err(BadRequest::OutOfRange { param: "n", expected: "from 1 to 128" });
         }
+        if wire.moderation.is_some() {
+            return Err(BadRequest::not_offered("moderation", "use /v1/moderations"));
+        }
+        let max_tokens = wire.max_completion_tokens.or(wire.max_tokens);
+        let is_effort = |json: &RawValue| json.get() != "\"none\"";
+        let may_think = wire.reasoning_effort.is_some_and(is_effort)
+            || [wire.reasoning, wire.thinking, wire.include_reasoning].iter().any(Option::is_some);
+        let shape = Shape {
+            limit: max_tokens,
+            has_completion_limit: wire.max_completion_tokens.is_some(),
+            has_stream_options: wire.stream_options.is_some(),
+            demand: wire.tool_choice.filter(|_| !wire.tools.is_empty()).map(Demand::of).unwrap_or_default(),
+            may_pause: may_think || !wire.tools.is_empty() || !wire.functions.is_empty(),
+        };
         Ok(Self {
+            shape,
             model: wire.model.into_owned(),
             stream: wire.stream.unwrap_or(false),
-            include_usage: wire.stream_options.and_then(|options| options.include_usage).unwrap_or(false),
-            max_tokens: wire.max_completion_tokens.or(wire.max_tokens),
+            include_usage: wire
+                .stream_options
+                .flatten()
+                .and_then(|options| options.include_usage)
+                .unwrap_or(false),
+            max_tokens,
             n,
             seed: wire.seed,
             has_policy_fields: wire.priority.is_some() || wire.cache_salt.is_some(),
@@ -54,18 +110,36 @@ struct Wire<'a> {
     #[serde(borrow)]
     model: Cow<'a, str>,
     stream: Option<bool>,
-    stream_options: Option<StreamOptions>,
+    #[serde(default, deserialize_with = "present")]
+    stream_options: Option<Option<StreamOptions>>,
     max_tokens: Option<u64>,
     max_completion_tokens: Option<u64>,
     n: Option<u64>,
     seed: Option<i64>,
     priority: Option<IgnoredAny>,
     cache_salt: Option<IgnoredAny>,
+    moderation: Option<IgnoredAny>,
+    #[serde(default)]
+    tools: Field,
+    #[serde(default)]
+    functions: Field,
+    #[serde(borrow)]
+    tool_choice: Option<&'a RawValue>,
+    #[serde(borrow)]
+    reasoning_effort: Option<&'a RawValue>,
+    reasoning: Option<IgnoredAny>,
+    thinking: Option<IgnoredAny>,
+    include_reasoning: Option<IgnoredAny>,
     // Not needed, but named here so that duplicates are rejected.
     #[serde(rename = "messages")]
     _messages: Option<IgnoredAny>,
     #[serde(rename = "prompt")]
     _prompt: Option<IgnoredAny>,
+}
+
+/// Tells a field that is null from one that is missing.
+fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(from).map(Some)
 }
 
 /// OpenAI's limit.
@@ -101,6 +175,8 @@ mod tests {
         assert_eq!(code(r#"{"model":"m","stream":"yes"}"#), ("invalid_type".into(), at("stream")));
         assert_eq!(code(r#"{"model":"m","max_tokens":-1}"#), ("invalid_type".into(), at("max_tokens")));
         assert_eq!(code(r#"{"model":"m","max_tokens":1.5}"#), ("invalid_type".into(), at("max_tokens")));
+        let blocked = r#"{"model":"m","moderation":{"mode":"block"}}"#;
+        assert_eq!(code(blocked), ("unsupported_parameter".into(), at("moderation")));
         assert_eq!(code(r#"{"model":"m","n":0}"#), ("invalid_value".into(), at("n")));
         assert_eq!(
             code(r#"{"model":"m","stream_options":{"include_usage":1}}"#),

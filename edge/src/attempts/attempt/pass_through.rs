@@ -4,15 +4,18 @@
 //! answer. An image or an hour of speech is expensive work that the node may have done and billed, so another attempt
 //! uses the retry budget unless the node reported that it did nothing.
 
+use super::server::uneditable;
 use super::{Attempt, Failed, NodeFailed, REFUSAL_BYTES_MAX, REFUSAL_DEADLINE, Rejection, load_of};
 use crate::attempts::Attempts;
 use crate::attempts::lease::Lease;
-use crate::network::upstream::{Upstream, UpstreamError};
+use crate::network::upstream::{Upstream, UpstreamError, retry_after};
+use crate::request::receive;
 use crate::request::refusal::Refusal;
 use crate::request::stop::Stop;
-use crate::response::plain_stream::{Head, retry_after};
+use crate::servers::ask::error_of;
 use bytes::Bytes;
 use openai::ErrorObject;
+use openai::reply::{Cause, ServerError};
 use routing::Outcome;
 use routing::round::Stage;
 use std::time::{Duration, Instant};
@@ -42,9 +45,15 @@ impl<'a> Attempts<'a> {
         request: &PassThroughRequest,
     ) -> Result<PassThroughAnswer<'a>, Stop> {
         loop {
-            let attempt = self.next_attempt().await?;
+            let attempt = match self.next_attempt().await {
+                Ok(attempt) => attempt,
+                Err(refusal) => return Err(self.give_up(refusal.into(), request.path).await),
+            };
             match attempt.open_pass_through(request, self.is_elsewhere()).await {
-                Ok(answer) => return Ok(answer),
+                Ok(answer) => {
+                    self.answered();
+                    return Ok(answer);
+                }
                 Err(Failed::Request { status: 404 | 405, body }) if is_unknown_path(&body) => {
                     return Err(
                         Refusal::NotServed { path: request.path, model: request.model.clone() }.into()
@@ -53,7 +62,11 @@ impl<'a> Attempts<'a> {
                 Err(Failed::Request { status, body }) => {
                     return Err(Stop::Engine { status, body: body.into() });
                 }
-                Err(Failed::Node(failed)) => self.failed(failed)?,
+                Err(Failed::Node(failed)) => {
+                    if let Err(stop) = self.failed(failed) {
+                        return Err(self.give_up(stop, request.path).await);
+                    }
+                }
             }
         }
     }
@@ -88,7 +101,10 @@ impl<'a> Attempt<'a> {
         let body = match &self.lease.server {
             Some(server) => {
                 let engine = server.run().and_then(|run| run.engine());
-                self.adapted_body(server, engine, &request.content_type).await?
+                let (adapter, content_type) = (self.adapter(server), request.content_type.clone());
+                let adapted =
+                    receive::read(&self.body, move |body| adapter.apply(engine, &content_type, body));
+                adapted.await.map_err(uneditable)?.map_or_else(|| self.body.clone(), Bytes::from)
             }
             None => self.body.clone(),
         };
@@ -107,26 +123,28 @@ impl<'a> Attempt<'a> {
     /// Tells an answer from a refusal and from a failure of the node.
     async fn check_pass_through(&self, mut sent: Upstream) -> Result<Upstream, Failed> {
         let status = sent.status();
-        let reported = sent.header(header::FAILURE);
-        let failure: Option<Failure> = reported.and_then(|failure| failure.parse().ok());
-        let is_server = matches!(self.lease.entry.kind, NodeKind::OpenAi(_));
-        let has_no_room = status == 429
-            || (is_server && status == 503)
-            || failure.is_some_and(|failure| !failure.is_fault());
-        let is_fault = is_server && status >= 400 && Head::of(status) == Head::Fault;
         // Clients cannot follow a redirect inside the network. It does not count as a failure: otherwise requests for a
         // missing path could open the server's circuit breaker for all clients.
         let is_redirect = (300..400).contains(&status);
-        let did_nothing = has_no_room || matches!(status, 401..=403 | 407 | 503);
-        if reported.is_some() || has_no_room || is_fault || is_redirect || status >= 500 {
+        let is_passed_on =
+            || matches!(ServerError::new(status, Vec::new()).cause, Cause::Request | Cause::NotHere);
+        if let Some(server) = self.lease.server.as_ref().filter(|_| status >= 400 && !is_passed_on()) {
+            let (error, retry_after) = error_of(sent).await;
+            let did_nothing = matches!(error.cause, Cause::NoRoom | Cause::Account);
+            let stage = if did_nothing { Stage::NoHead } else { Stage::Head };
+            return Err(self.failure_by_error(server, error, stage, retry_after));
+        }
+        let reported = sent.header(header::FAILURE);
+        let failure: Option<Failure> = reported.and_then(|failure| failure.parse().ok());
+        let has_no_room = status == 429 || failure.is_some_and(|failure| !failure.is_fault());
+        if reported.is_some() || has_no_room || is_redirect || status >= 500 {
+            let stage = if has_no_room || status == 503 { Stage::NoHead } else { Stage::Head };
+            let outcome = if has_no_room || is_redirect { Outcome::Unknown } else { Outcome::Failed };
             return Err(Failed::Node(NodeFailed {
-                reason: format!("{} answered {status}", self.lease.node.region),
-                stage: if did_nothing { Stage::NoHead } else { Stage::Head },
                 replica: sent.header(header::REPLICA).and_then(|replica| replica.parse().ok()),
-                outcome: if has_no_room || is_redirect { Outcome::Unknown } else { Outcome::Failed },
                 retry_after: retry_after(sent.header("retry-after"), sent.header("retry-after-ms")),
                 rejection: Rejection::of(status, None).filter(|_| reported.is_none()),
-                node: None,
+                ..NodeFailed::new(format!("{} answered {status}", self.lease.node.region), stage, outcome)
             }));
         }
         if matches!(status, 404 | 405) {

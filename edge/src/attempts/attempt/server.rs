@@ -1,23 +1,24 @@
-//! Attempts at servers without an agent. The package `stock` makes the bodies; this sends them.
+//! Attempts at servers without an agent: what they are asked, and what their errors mean for the next attempt.
 
-use super::{Attempt, Failed, Head, NodeFailed, REFUSAL_BYTES_MAX, REFUSAL_DEADLINE, Rejection};
+use super::{Attempt, Failed, Head, NodeFailed, Rejection};
+use crate::attempts::blame::Suspect;
 use crate::attempts::resume::Interrupted;
-use crate::network::upstream::{Upstream, UpstreamError};
+use crate::decision_log::Event;
+use crate::network::upstream::UpstreamError;
 use crate::probe::server::ServerProbe;
-use crate::request::receive;
-use crate::response::plain_stream::{self, Counted};
+use crate::request::refusal;
 use crate::response::progress::{Exactness, NotResumable, Origin};
-use crate::response::stream::{Kind, Stream};
+use crate::response::stream::{Stream, outcome_of};
+use crate::servers::ask::{Asked, Question, Unanswered};
 use crate::servers::{Run, Server};
-use bytes::Bytes;
+use openai::reply::{Cause, ServerError};
 use openai::{Endpoint, ErrorObject};
 use routing::Outcome;
 use routing::round::Stage;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use stock::adapt::Adapter;
-use stock::{Call, Obstacle, Request};
-use types::Engine;
+use stock::{Obstacle, Terms};
 use types::intent::Resume;
 
 impl Attempt<'_> {
@@ -27,65 +28,68 @@ impl Attempt<'_> {
         server: &Arc<Server>,
         deadline: Instant,
     ) -> Result<(Stream, Head), Failed> {
+        let (admitted, lease, headers) = (self.admitted, &self.lease, self.headers(Duration::ZERO));
+        let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        let question = Question {
+            to: ServerProbe { edge: lease.edge, key: &lease.node, node: &lease.entry, server },
+            model: &admitted.model,
+            terms: Arc::new(self.terms(server)),
+            body: self.body.clone(),
+            headers: &headers,
+            deadline,
+            stall: admitted.waits.stall,
+            earlier: self.earlier.as_deref(),
+            replayed: self.interrupted.as_ref().map(|answer| answer.transcript.clone()),
+            decision: Some(self.decision),
+        };
         if let Some(answer) = &self.interrupted {
             let left = deadline.saturating_duration_since(Instant::now());
             // Boxed, because the future is large and rarely needed.
-            let resumed = Box::pin(tokio::time::timeout(left, self.resume(server, answer))).await;
+            let resumed = Box::pin(tokio::time::timeout(left, self.resume(&question, answer))).await;
             return resumed.unwrap_or_else(|_| Err(UpstreamError::Stalled(left).into()));
         }
-        let (admitted, run) = (self.admitted, server.run());
-        let engine = run.as_ref().and_then(|run| run.engine());
-        let body = self.adapted_body(server, engine, JSON).await?;
-        let counted = Counted::new(admitted.usual_prompt);
-        let (body, kind, origin) = match self.stock_call(engine, &body).await {
-            Some((Call { body, reader, .. }, obstacle)) => {
-                (body.into(), Kind::Stock(counted, reader), self.origin(server, run, obstacle))
-            }
-            None if admitted.stream => (body, Kind::Counted(counted), Err(NotResumable::Plain)),
-            None => (body, Kind::Json(counted, Vec::new()), Err(NotResumable::Plain)),
-        };
-        let sent = self.post(self.path, body, deadline).await?;
-        let sent = self.check_status(server, sent).await?;
-        let (stream, head) = self.reading(server, sent, kind);
-        Ok((stream, Head { origin: Some(origin), ..head }))
+        let asked = question.ask().await.map_err(|unanswered| self.failure(server, unanswered))?;
+        let Asked { stream, adjusted, obstacle, run } = asked;
+        if !adjusted.is_empty() {
+            self.decision.add(Event::Adjusted { fields: adjusted.clone() });
+        }
+        let head = Head { origin: Some(self.origin(server, run, obstacle)), adjusted, ..self.head(&stream) };
+        Ok((stream, head))
     }
 
-    /// The body with the server's name for the model, and with the fields that the tenant's policy decides.
-    pub(super) async fn adapted_body(
-        &self,
-        server: &Server,
-        engine: Option<Engine>,
-        content_type: &str,
-    ) -> Result<Bytes, Failed> {
+    /// Sets the server's name for the model, and the fields that the tenant's policy decides.
+    pub(super) fn adapter(&self, server: &Server) -> Adapter {
         let admitted = self.admitted;
         let name = server.config.served_name(&admitted.model);
-        let adapter = Adapter {
-            engine,
-            needs_max_tokens: server.run().is_some_and(|run| run.listing.is_ollama),
+        Adapter {
             model: (admitted.is_aliased || name != admitted.model.as_str()).then(|| name.to_owned()),
             tenant: admitted.tenant.clone(),
             class: admitted.priority,
             engine_priority: admitted.engine_priority,
             prompt_cache: admitted.prompt_cache,
-        };
-        if !admitted.has_policy_fields && !adapter.adds_anything() {
-            return Ok(self.body.clone());
-        }
-        let content_type = content_type.to_owned();
-        match receive::read(&self.body, move |body| adapter.apply(&content_type, body)).await {
-            Ok(adapted) => Ok(adapted.map_or_else(|| self.body.clone(), Bytes::from)),
-            Err(error) => {
-                let error = ErrorObject::new(error.to_string(), "invalid_request_error", "invalid_json");
-                Err(Failed::Request { status: 400, body: error.to_json().into() })
-            }
         }
     }
 
-    /// The request for a stream with token ids and usage, if the engine is known to accept that.
-    async fn stock_call(&self, engine: Option<Engine>, body: &Bytes) -> Option<(Call, Option<Obstacle>)> {
-        let (engine, endpoint) = (engine.filter(|_| self.admitted.stream)?, self.admitted.endpoint);
-        let begin = |request: Request<'_>| (request.begin(), request.obstacle());
-        receive::read(body, move |body| Request::parse(engine, endpoint, body).map(begin)).await
+    fn terms(&self, server: &Server) -> Terms {
+        let (admitted, delivered) = (self.admitted, self.interrupted.as_ref().map(|answer| answer.delivered));
+        Terms {
+            endpoint: admitted.endpoint,
+            stream: admitted.stream,
+            include_usage: admitted.include_usage,
+            choices: admitted.answers,
+            shape: admitted.shape,
+            body_bytes: self.body.len(),
+            is_translated: admitted.is_translated,
+            has_policy_fields: admitted.has_policy_fields,
+            policy: self.adapter(server),
+            shown_model: server
+                .config
+                .served_as
+                .contains_key(&admitted.model)
+                .then(|| admitted.model.to_string()),
+            prompt_tokens: delivered.map_or(admitted.usual_prompt, |delivered| delivered.prompt_tokens),
+            completion_tokens: delivered.map_or(0, |delivered| delivered.completion_tokens),
+        }
     }
 
     fn origin(
@@ -94,41 +98,36 @@ impl Attempt<'_> {
         run: Option<Arc<Run>>,
         obstacle: Option<Obstacle>,
     ) -> Result<Origin, NotResumable> {
-        let run = run.ok_or(NotResumable::Plain)?;
-        match (obstacle, run.listing.weights(server.config.served_name(&self.admitted.model))) {
-            (Some(Obstacle::SeveralAnswers), _) => Err(NotResumable::SeveralAnswers),
-            (Some(Obstacle::Media), _) => Err(NotResumable::Media),
-            (None, None) => Err(NotResumable::Plain),
-            (None, Some(weights)) => Ok(Origin { run, weights, began: Instant::now() }),
+        match obstacle {
+            Some(Obstacle::NoIds) => Err(NotResumable::Plain),
+            Some(Obstacle::SeveralAnswers) => Err(NotResumable::SeveralAnswers),
+            Some(Obstacle::Media) => Err(NotResumable::Media),
+            None => {
+                let run = run.ok_or(NotResumable::Plain)?;
+                let weights = run.listing.weights(server.config.served_name(&self.admitted.model));
+                Ok(Origin { run, weights: weights.ok_or(NotResumable::Plain)?, began: Instant::now() })
+            }
         }
     }
 
     /// Continues an answer by its token ids if possible, and otherwise replays it.
-    async fn resume(&self, server: &Arc<Server>, answer: &Interrupted) -> Result<(Stream, Head), Failed> {
-        let (lease, transcript) = (&self.lease, &answer.transcript);
-        let probe = ServerProbe { edge: lease.edge, key: &lease.node, node: &lease.entry, server };
-        let (run, exactness) = self.check_alike(probe, answer).await?;
-        let body = self.adapted_body(server, run.engine(), JSON).await?;
-        let request = run.engine().and_then(|engine| Request::parse(engine, self.admitted.endpoint, &body));
-        let request = request.ok_or_else(|| unsuitable("the request cannot be edited".to_owned()))?;
-        let context = run
-            .listing
-            .model(server.config.served_name(&self.admitted.model))
-            .and_then(|model| model.context);
-        let mut by_ids = request.by_ids(transcript, context, |path, body| probe.post(path, body)).await;
-        let (sent, reader) = loop {
-            let is_replay = by_ids.is_none();
-            let Call { endpoint, body, reader } = by_ids.take().unwrap_or_else(|| request.replay(transcript));
-            let sent = self.post(endpoint.path(), body.into(), self.deadline).await?;
-            // A server may accept the client's own request although it refuses the completion.
-            if is_replay || !matches!(sent.status(), 400 | 404 | 405 | 422) {
-                break (self.check_status(server, sent).await?, reader);
-            }
+    async fn resume(&self, question: &Question<'_>, answer: &Interrupted) -> Result<(Stream, Head), Failed> {
+        let (run, exactness) = self.check_alike(question.to, answer).await?;
+        let (dialect, post) = (question.dialect(Some(&run)), |path, body| question.to.post(path, body));
+        let by_ids = match question.terms.by_ids(&self.body, &dialect, &answer.transcript, post).await {
+            Some(call) => Some(question.send(call).await),
+            None => None,
         };
-        let mut counted = Counted::new(answer.delivered.prompt_tokens);
-        counted.completion_tokens = answer.delivered.completion_tokens;
-        let (stream, head) = self.reading(server, sent, Kind::Stock(counted, reader));
-        Ok((stream, Head { exactness, ..head }))
+        // A server may accept the client's own request although it rejects the completion.
+        let is_rejected = |asked: &Result<_, _>| matches!(asked, Err(Unanswered::Error { error, .. }) if matches!(error.status, 400 | 404 | 405 | 422));
+        let asked = match by_ids.filter(|asked| !is_rejected(asked)) {
+            Some(asked) => asked,
+            None => question.ask().await,
+        };
+        let Asked { stream, .. } =
+            asked.map_err(|unanswered| self.failure(question.to.server, unanswered))?;
+        let head = Head { exactness, ..self.head(&stream) };
+        Ok((stream, head))
     }
 
     /// Compares the server with the one that began the answer. It is asked again, because it may have changed its model
@@ -159,50 +158,76 @@ impl Attempt<'_> {
         Ok((run, Exactness::Approximate))
     }
 
-    /// Tells an answer from a refusal of the request and from a failure of the server.
-    async fn check_status(&self, server: &Server, mut sent: Upstream) -> Result<Upstream, Failed> {
-        let status = sent.status();
-        let head = plain_stream::Head::of(status);
-        let outcome = match head {
-            plain_stream::Head::Answer => return Ok(sent),
-            plain_stream::Head::Refusal => {
-                let body = sent.read_all(REFUSAL_BYTES_MAX, REFUSAL_DEADLINE).await?;
-                return Err(Failed::Request { status, body: body.ok_or_else(|| Failed::too_long(None))? });
+    /// Tells a rejection of the request from a failure of the server.
+    fn failure(&self, server: &Server, unanswered: Unanswered) -> Failed {
+        match unanswered {
+            Unanswered::Uneditable(_) if self.interrupted.is_some() => {
+                unsuitable("the server cannot be asked for token ids".to_owned())
             }
-            plain_stream::Head::NoRoom | plain_stream::Head::NotHere => Outcome::Unknown,
-            plain_stream::Head::Fault => Outcome::Failed,
-        };
-        let retry_after =
-            plain_stream::retry_after(sent.header("retry-after"), sent.header("retry-after-ms"));
-        let mut condition = None;
-        // Many healthy servers have no completions.
-        if head != plain_stream::Head::NotHere || self.admitted.endpoint == Endpoint::Chat {
-            let body =
-                sent.read_all(REFUSAL_BYTES_MAX, ERROR_DEADLINE).await.ok().flatten().unwrap_or_default();
-            condition = server.note_error(status, &body);
+            Unanswered::Uneditable(error) => uneditable(error),
+            Unanswered::Upstream(error) if self.is_silent_to_the_end() => Failed::after_sending(error),
+            Unanswered::Upstream(error) => error.into(),
+            Unanswered::Broken(error) => Failed::Node(NodeFailed::broken(&error, None)),
+            Unanswered::Error { error, has_head, retry_after } => self.failure_by_error(
+                server,
+                error,
+                if has_head { Stage::Head } else { Stage::NoHead },
+                retry_after,
+            ),
         }
-        let mut reason = format!("the server answered {status}");
-        reason.extend(condition.map(|condition| format!(" ({condition})")));
-        let rejection = Rejection::of(status, condition);
-        Err(Failed::Node(NodeFailed {
-            retry_after,
-            rejection,
-            ..NodeFailed::new(reason, Stage::NoHead, outcome)
-        }))
     }
 
-    fn reading(&self, server: &Arc<Server>, sent: Upstream, kind: Kind) -> (Stream, Head) {
-        let (start, prompt_tokens) = (kind.start(), self.admitted.usual_prompt);
-        let head = Head {
-            start,
-            prompt_tokens,
+    pub(super) fn failure_by_error(
+        &self,
+        server: &Server,
+        error: Box<ServerError>,
+        stage: Stage,
+        retry_after: Option<Duration>,
+    ) -> Failed {
+        if error.cause == Cause::Request {
+            return Failed::Request { status: rejected_with(&error), body: refusal::of_request(&error) };
+        }
+        let suspect = Suspect::of(&self.lease, &error);
+        // Many healthy servers have no completions.
+        let is_chat = self.admitted.endpoint == Endpoint::Chat && !self.admitted.is_passed_through;
+        let is_telling = suspect.is_none() && (error.cause != Cause::NotHere || is_chat);
+        let condition = is_telling.then(|| server.note_error(error.status, &error.body)).flatten();
+        let mut reason = error.to_string();
+        reason.extend(condition.map(|condition| format!(" ({condition})")));
+        let is_unable = (error.cause == Cause::Unsupported).then_some(Rejection::Unsupported);
+        let outcome = if suspect.is_some() { Outcome::Unknown } else { outcome_of(&error) };
+        Failed::Node(NodeFailed {
+            retry_after,
+            rejection: is_unable.or(Rejection::of(error.status, condition)),
+            said: error
+                .reason()
+                .filter(|_| matches!(error.cause, Cause::Unclear | Cause::Server) || stage == Stage::Head),
+            suspect: suspect.map(Box::new),
+            ..NodeFailed::new(reason, stage, outcome)
+        })
+    }
+
+    fn head(&self, stream: &Stream) -> Head {
+        Head {
+            start: stream.start(),
+            prompt_tokens: self.admitted.usual_prompt,
             exactness: Exactness::Exact,
             step: Some(STEP),
             replica: None,
             origin: None,
-        };
-        (Stream::of_server(sent, kind, server.clone(), &self.admitted.model), head)
+            adjusted: String::new(),
+        }
     }
+}
+
+/// The status for the client of an error that is its request's fault. With 403 or 5xx, it would doubt its key or try again.
+pub(crate) fn rejected_with(error: &ServerError) -> u16 {
+    if error.status == 403 || error.status == 424 || error.status >= 500 { 400 } else { error.status }
+}
+
+pub(super) fn uneditable(error: stock::adapt::Uneditable) -> Failed {
+    let error = ErrorObject::new(error.to_string(), "invalid_request_error", "invalid_json");
+    Failed::Request { status: 400, body: error.to_json().into() }
 }
 
 /// A server that cannot continue this answer, and has done no work for it.
@@ -210,9 +235,6 @@ fn unsuitable(reason: String) -> Failed {
     Failed::Node(NodeFailed::new(reason, Stage::NotReached, Outcome::Unknown))
 }
 
-const JSON: &str = "application/json";
 /// Servers do not report how long a step takes, and many pause their streams for each new prompt. With this, a stream
 /// may be silent for four seconds before another server is asked.
 const STEP: Duration = Duration::from_secs(1);
-/// The body of an error only serves operators, and the client is waiting for the next attempt.
-const ERROR_DEADLINE: Duration = Duration::from_millis(100);

@@ -60,7 +60,7 @@ impl ServerError {
     }
 
     pub(super) fn ignored_tool_choice() -> Self {
-        let message = "the model called no tool, and its server does not support `tool_choice`";
+        let message = "the model has not kept to `tool_choice`, which its server does not support";
         let error = ErrorObject::new(message, "invalid_request_error", "unsupported_parameter");
         Self::new(400, error.about("tool_choice").to_json().into())
     }
@@ -112,6 +112,8 @@ impl Cause {
             429 | 503 => Self::NoRoom,
             404 | 405 => Self::NotHere,
             400 | 403 | 500 if says(&words, FILTERED) => Self::Request,
+            // LM Studio
+            400 if words.contains("model has crashed") => Self::Server,
             401..=403 | 407 => Self::Account,
             // These concern the server's own state.
             408 | 409 | 425 => Self::Server,
@@ -131,7 +133,9 @@ impl ErrorObject {
     /// The error in any body. A context that is too long gets OpenAI's code and sentence, because frameworks shorten the
     /// conversation or change the model by them.
     pub fn of_engine(bytes: &[u8]) -> Self {
-        let plain = || str::from_utf8(bytes).ok().map(str::trim).filter(|text| !text.starts_with(['<', '{']));
+        // Plain text, or the start of a body that was too long.
+        let start = String::from_utf8_lossy(&bytes[..bytes.len().min(MESSAGE_SHOWN_MAX)]);
+        let plain = || Some(start.trim()).filter(|text| !text.starts_with('<'));
         let body = serde_json::from_slice(bytes).unwrap_or_else(|_| plain().into());
         let error = error_in(&body);
         let text = |value: &Value| value.as_str().filter(|text| !text.is_empty()).map(str::to_owned);

@@ -25,7 +25,7 @@ impl Finish {
     }
 }
 
-const REASONS: [(Finish, &[&str]); 6] = [
+const REASONS: [(Finish, &[&str]); 5] = [
     (
         Finish::Stop,
         &[
@@ -113,11 +113,19 @@ const REASONS: [(Finish, &[&str]); 6] = [
             "shutdown",
         ],
     ),
-    // vLLM, Mistral, OpenRouter, Cohere
-    (Finish::GaveUp(Cause::Unclear), &["error", "server_error", "internal_error", "failed"]),
-    // The model has written nonsense: Gemini, Bedrock
     (
-        Finish::GaveUp(Cause::Unsupported),
-        &["malformed_function_call", "unexpected_tool_call", "malformed_tool_use", "malformed_model_output"],
+        Finish::GaveUp(Cause::Unclear),
+        &[
+            // vLLM, Mistral, OpenRouter, Cohere
+            "error",
+            "server_error",
+            "internal_error",
+            "failed",
+            // The model has written nonsense: Gemini, Bedrock
+            "malformed_function_call",
+            "unexpected_tool_call",
+            "malformed_tool_use",
+            "malformed_model_output",
+        ],
     ),
 ];

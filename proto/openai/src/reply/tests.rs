@@ -41,7 +41,7 @@ fn a_finish_reason_that_gives_up_is_an_error_in_streams_and_whole_responses() {
         (r#"{"type":"abort","message":"paused"}"#, Err(Some(Cause::Server))),
         (r#""insufficient_system_resource""#, Err(Some(Cause::Server))),
         (r#""ERROR""#, Err(Some(Cause::Unclear))),
-        (r#""function_call_filter: MALFORMED_FUNCTION_CALL""#, Err(Some(Cause::Unsupported))),
+        (r#""function_call_filter: MALFORMED_FUNCTION_CALL""#, Err(Some(Cause::Unclear))),
     ] {
         assert_eq!(verdict(Expected::default(), &[TEXT, &finish(reason), "[DONE]"]), expected, "{reason}");
         assert_eq!(reader(Expected::default()).whole(finish(reason).as_bytes()).is_ok(), expected.is_ok());
@@ -62,9 +62,11 @@ fn a_stream_is_complete_if_sdks_can_tell_that_it_is() {
         (any, &[r#"{"choices":[{"index":1,"text":"a"}]}"#, stop], Err(None)),
         (any, &["<html>", "[DONE]"], Err(None)),
         (Expected { choices: 2, ..any }, &[TEXT, stop], Err(None)),
-        (Expected { reason: true, ..any }, &[TEXT, "[DONE]"], Err(None)),
-        (Expected { call: true, ..any }, &[TEXT, stop, "[DONE]"], Err(Some(Cause::Unsupported))),
-        (Expected { call: true, ..any }, &[call, stop, "[DONE]"], Ok(())),
+        (Expected { is_strict: true, ..any }, &[TEXT, "[DONE]"], Err(None)),
+        (Expected { is_strict: true, ..any }, &[TEXT, stop], Err(None)),
+        (Expected { demand: Demand::Call, ..any }, &[TEXT, stop, "[DONE]"], Err(Some(Cause::Unsupported))),
+        (Expected { demand: Demand::Call, ..any }, &[call, stop, "[DONE]"], Ok(())),
+        (Expected { demand: Demand::NoCall, ..any }, &[call, stop], Err(Some(Cause::Unsupported))),
     ] {
         assert_eq!(verdict(expected, events), result, "{events:?}");
     }

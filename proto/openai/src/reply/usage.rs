@@ -107,8 +107,11 @@ impl Meter {
         if prompt > 0 {
             (self.has_prompt, self.counted.prompt) = (true, prompt);
         }
+        // Some servers leave out the last token, so they may be right that a single one makes none.
+        let is_counted = completion > 0
+            || self.billed().completion <= 1 && usage.total_tokens.count() == Some(prompt.max(1));
         // A number that stands still while content comes is a preview.
-        if completion > 0 && !(goes_on && completion == self.counted.completion) {
+        if is_counted && !(goes_on && completion == self.counted.completion) {
             (self.counted.completion, self.uncounted) = (completion, 0);
         }
         self.counted.cached = cached.max(self.counted.cached).min(self.counted.prompt);

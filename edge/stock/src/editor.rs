@@ -1,24 +1,28 @@
-//! Turns the chunks of one server's stream into those that the client gets, and keeps a transcript of them.
+//! Takes the token ids out of a known engine's chunks, joins its stream to what the client has, and keeps a transcript.
 
 use crate::chunk::{self, PROMPT_IDS};
 use crate::json::{Object, list_to_json};
 use crate::pattern::Pattern;
+use crate::prompt_ids::{self, PromptIds};
 use crate::replay::{Differs, Replay};
 use crate::request::Added;
 use crate::transcript::{Channel, Mark, Transcript};
 use types::Engine;
 
 #[derive(Debug)]
-pub struct Reader {
+pub(crate) struct Editor {
     engine: Engine,
     added: Added,
     start: Start,
     /// The fields that name the answer in its first stream. Clients expect them in all chunks.
     names: Vec<(&'static str, String)>,
-    model: Option<String>,
+    /// The name to put into each chunk.
+    pub(crate) model: Option<String>,
     /// What has been read since the last call of [`Self::commit`].
     part: Transcript,
     prompt_tokens: Option<u64>,
+    /// What was cut out of the chunk that is being read.
+    cut_prompt: PromptIds,
     /// The chunk with the `finish_reason`. It waits for the usage, so that a stream never breaks between the two.
     finish: Option<String>,
     pattern: Option<Pattern>,
@@ -37,14 +41,6 @@ pub(crate) enum Start {
     ByIds { kept: usize, unsent: String, is_chat: bool },
 }
 
-/// Who an edited chunk is for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Audience {
-    Client,
-    /// It has the usage, which the client did not ask for.
-    EdgeOnly,
-}
-
 /// What a choice adds to the answer.
 #[derive(PartialEq)]
 enum News {
@@ -54,7 +50,7 @@ enum News {
     Other,
 }
 
-impl Reader {
+impl Editor {
     pub(crate) fn new(engine: Engine, added: Added) -> Self {
         Self {
             engine,
@@ -64,6 +60,7 @@ impl Reader {
             model: None,
             part: Transcript::default(),
             prompt_tokens: None,
+            cut_prompt: PromptIds::default(),
             finish: None,
             pattern: None,
             edited: String::new(),
@@ -78,17 +75,12 @@ impl Reader {
         Self { start, names: transcript.names.clone(), part: Transcript::after(from), ..self }
     }
 
-    /// Makes all chunks name this model instead of what the server calls it.
-    pub fn rename_model(&mut self, model: &str) {
-        self.model = Some(model.to_owned());
-    }
-
     /// Reads the data of one event, and calls `emit` for each chunk that results. Errors and other data that is not a
     /// chunk are emitted unchanged.
-    pub fn read<E: From<Differs>>(
+    pub(crate) fn read<E: From<Differs>>(
         &mut self,
         data: &[u8],
-        mut emit: impl FnMut(&str, Audience) -> Result<(), E>,
+        mut emit: impl FnMut(&str) -> Result<(), E>,
     ) -> Result<(), E> {
         // The lossy conversion is several times slower, even for valid text.
         let data = str::from_utf8(data).map_or_else(|_| String::from_utf8_lossy(data), Into::into);
@@ -97,18 +89,26 @@ impl Reader {
         {
             self.part.ids.extend_from_slice(&ids);
             self.add_text(pattern.channel.clone(), &text, ids.len() == 1);
-            return emit(&self.edited, Audience::Client);
+            return emit(&self.edited);
         }
-        let Some(chunk) = Object::parse(&data).filter(|chunk| !chunk.is_set("error")) else {
-            return emit(&data, Audience::Client);
+        let cut = PromptIds::cut(&data);
+        let Some(chunk) = Object::parse(cut.as_ref().map_or(&data, |(rest, _)| rest)) else {
+            return emit(&data);
         };
+        if chunk.is_set("error") {
+            return emit(&data);
+        }
+        let data = cut.as_ref().map_or(&*data, |(rest, _)| rest);
+        if let Some((_, prompt)) = &cut {
+            self.cut_prompt = PromptIds::of(prompt);
+        }
         let choices: Vec<Object<'_>> = chunk.get("choices").unwrap_or_default();
         if choices.is_empty() && chunk.is_set("usage") {
             return self.usage(chunk, emit);
         }
         self.flush(&mut emit)?;
         if !choices.iter().any(|choice| choice.is_set("finish_reason")) {
-            return self.edit(chunk, Some(&data))?.map_or(Ok(()), |edited| emit(&edited, Audience::Client));
+            return self.edit(chunk, Some(data))?.map_or(Ok(()), |edited| emit(&edited));
         }
         self.pattern = None;
         // A completion of llama.cpp has its usage in this chunk, but its chats have it in one of its own.
@@ -119,54 +119,46 @@ impl Reader {
             self.finish = Some(finish.to_json());
             return self.usage(usage, emit);
         }
-        self.finish = Some(data.to_string());
+        self.finish = Some(data.to_owned());
         Ok(())
     }
 
-    /// Reads `[DONE]`.
-    pub fn end<E: From<Differs>>(
-        &mut self,
-        emit: impl FnMut(&str, Audience) -> Result<(), E>,
-    ) -> Result<(), E> {
-        self.flush(emit)?;
-        if self.has_caught_up() { Ok(()) } else { Err(Differs.into()) }
-    }
-
     /// Whether the stream is known to continue what the client has. Until then, no chunk may be delivered.
-    pub fn has_caught_up(&self) -> bool {
+    pub(crate) fn has_caught_up(&self) -> bool {
         !matches!(&self.start, Start::Replay(replay) if !replay.has_caught_up())
     }
 
     /// Records that the emitted chunks are being delivered, in the transcript if one is kept.
-    pub fn commit(&mut self, transcript: Option<&mut Transcript>) {
+    pub(crate) fn commit(&mut self, transcript: Option<&mut Transcript>) {
         match transcript {
             Some(transcript) => transcript.append(&mut self.part),
             None => self.part.clear(),
         }
     }
 
-    pub fn prompt_tokens(&self) -> Option<u64> {
+    pub(crate) fn prompt_tokens(&self) -> Option<u64> {
         self.prompt_tokens
     }
 
     /// The tokens of the answer so far, if the engine reports each of them. llama.cpp leaves out those without text.
-    pub fn completion_tokens(&self) -> Option<u64> {
+    pub(crate) fn completion_tokens(&self) -> Option<u64> {
         Some(self.part.position() as u64).filter(|tokens| *tokens > 0 && self.engine == Engine::Vllm)
     }
 
-    fn flush<E: From<Differs>>(
+    /// Emits the chunk that waits for the usage.
+    pub(crate) fn flush<E: From<Differs>>(
         &mut self,
-        mut emit: impl FnMut(&str, Audience) -> Result<(), E>,
+        mut emit: impl FnMut(&str) -> Result<(), E>,
     ) -> Result<(), E> {
         let finish = self.finish.take();
         let Some(finish) = finish.as_deref().and_then(Object::parse) else { return Ok(()) };
-        self.edit(finish, None)?.map_or(Ok(()), |edited| emit(&edited, Audience::Client))
+        self.edit(finish, None)?.map_or(Ok(()), |edited| emit(&edited))
     }
 
     fn usage<E: From<Differs>>(
         &mut self,
         chunk: Object<'_>,
-        mut emit: impl FnMut(&str, Audience) -> Result<(), E>,
+        mut emit: impl FnMut(&str) -> Result<(), E>,
     ) -> Result<(), E> {
         // Engines add these to the last chunk, whichever that is.
         if let Some(mut finish) = self.finish.as_deref().filter(|_| self.added.usage).and_then(Object::parse)
@@ -176,8 +168,7 @@ impl Reader {
             self.finish = Some(finish.to_json());
         }
         self.flush(&mut emit)?;
-        let audience = if self.added.usage { Audience::EdgeOnly } else { Audience::Client };
-        self.edit(chunk, None)?.map_or(Ok(()), |edited| emit(&edited, audience))
+        self.edit(chunk, None)?.map_or(Ok(()), |edited| emit(&edited))
     }
 
     /// Returns the chunk for the client, or `None` if the client has all of it. `received` is the chunk as it came, if
@@ -275,16 +266,19 @@ impl Reader {
     }
 
     fn take_prompt(&mut self, object: &mut Object<'_>) -> Result<(), Differs> {
-        match (object.get::<Vec<u32>>(PROMPT_IDS), &self.start) {
-            (Some(prompt), Start::First) => {
-                self.prompt_tokens = Some(prompt.len() as u64);
-                self.part.prompt = prompt;
-            }
-            (Some(prompt), Start::Replay(replay)) => replay.check_prompt(&prompt)?,
-            (None, _) | (_, Start::ByIds { .. }) => {}
+        let prompt = match object.json(PROMPT_IDS) {
+            None => return Ok(()),
+            Some(prompt_ids::CUT_OUT) => std::mem::take(&mut self.cut_prompt),
+            Some(json) => PromptIds::of(json),
+        };
+        match &self.start {
+            Start::First if !self.added.ids => object.set_json(PROMPT_IDS, prompt.json().to_owned()),
+            _ => object.clear(PROMPT_IDS),
         }
-        if self.added.ids || !matches!(self.start, Start::First) {
-            object.clear(PROMPT_IDS);
+        match &self.start {
+            Start::First => (self.prompt_tokens, self.part.prompt) = (prompt.count(), prompt),
+            Start::Replay(replay) => replay.check_prompt(&prompt)?,
+            Start::ByIds { .. } => {}
         }
         Ok(())
     }

@@ -1,0 +1,142 @@
+//! Decides whose fault an internal error is. Servers answer 500 when they are broken, but also to requests that their
+//! template or model cannot take.
+//!
+//! So such an error counts against its server only when that is settled: another server has answered the request, or this
+//! one fails a plain request too. A request that fails the same way on servers that serve others is at fault itself.
+
+use crate::Edge;
+use crate::attempts::lease::Lease;
+use crate::probe::server::ServerProbe;
+use crate::request::admit::Admitted;
+use crate::servers::Server;
+use crate::servers::ask::{Question, Unanswered};
+use futures_util::future::join_all;
+use openai::reply::{Cause, ServerError};
+use routing::Node;
+use serde_json::json;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use types::NodeKey;
+
+/// The errors of one request that are not settled. Attempts bound their number.
+#[derive(Default)]
+pub(crate) struct Suspects(Vec<Suspect>);
+
+pub(crate) struct Suspect {
+    key: NodeKey,
+    node: Node,
+    server: Arc<Server>,
+    pub(crate) error: Box<ServerError>,
+    at: Instant,
+}
+
+impl Suspect {
+    /// `None` if the error leaves no doubt.
+    pub(crate) fn of(lease: &Lease<'_>, error: &ServerError) -> Option<Self> {
+        let is_open = matches!(error.cause, Cause::Unclear | Cause::Unsupported);
+        let (server, at) = (lease.server.clone().filter(|_| is_open)?, Instant::now());
+        Some(Self {
+            key: lease.node.clone(),
+            node: lease.entry.clone(),
+            server,
+            error: error.clone().into(),
+            at,
+        })
+    }
+
+    /// Whether the server has answered a request for the model that was sent after the error. If no client has sent one,
+    /// the edge does.
+    async fn serves_others(&self, edge: &Edge, admitted: &Admitted, path: &'static str) -> bool {
+        // A server that answers 4xx has not failed.
+        if self.error.status < 500 && self.error.cause == Cause::Unsupported {
+            return true;
+        }
+        let _turn = self.server.trial_turn.acquire().await;
+        let known = self.server.facts().last_trial.filter(|trial| trial.version == admitted.version);
+        if let Some(trial) = known.filter(|trial| trial.sent > self.at) {
+            return trial.is_served;
+        }
+        let sent = Instant::now();
+        let is_served = self.trial(edge, admitted, path).await;
+        self.server.facts().note_trial(admitted.version, sent, is_served);
+        is_served
+    }
+
+    async fn trial(&self, edge: &Edge, admitted: &Admitted, path: &'static str) -> bool {
+        let to = ServerProbe { edge, key: &self.key, node: &self.node, server: &self.server };
+        let model = self.server.config.served_name(&admitted.model);
+        let body = match path {
+            "/v1/chat/completions" => {
+                let messages = [json!({ "role": "user", "content": "Hello" })];
+                let chat =
+                    json!({ "model": model, "messages": messages, "max_completion_tokens": TRIAL_TOKENS });
+                let question =
+                    Question::own(to, &admitted.model, admitted.tenant.clone(), chat.to_string(), TRIAL_MAX);
+                let Ok(question) = question else { return false };
+                return match question.ask().await {
+                    Err(Unanswered::Error { error, .. }) => error.cause == Cause::Request,
+                    asked => asked.is_ok(),
+                };
+            }
+            "/v1/completions" => json!({ "model": model, "prompt": "Hello", "max_tokens": TRIAL_TOKENS }),
+            "/v1/embeddings" | "/v1/moderations" => json!({ "model": model, "input": "Hello" }),
+            "/v1/rerank" => json!({ "model": model, "query": "Hello", "documents": ["Hello"] }),
+            // An image or speech costs too much for a trial, so the server's words have to do.
+            _ => return self.error.cause == Cause::Unsupported,
+        };
+        to.post(path, body.to_string()).await.is_some()
+    }
+
+    fn blame(&self, edge: &Edge) {
+        edge.health().failed_earlier(&self.key, edge.clock.now());
+    }
+}
+
+impl Suspects {
+    pub(crate) fn add(&mut self, suspect: Suspect) {
+        self.0.push(suspect);
+    }
+
+    pub(crate) fn last_error(&self) -> Option<&ServerError> {
+        self.0.last().map(|suspect| &*suspect.error)
+    }
+
+    /// Another server has answered the request. One that has said that it cannot is only different.
+    pub(crate) fn answered_elsewhere(&mut self, edge: &Edge) {
+        self.0.drain(..).filter(|one| one.error.cause == Cause::Unclear).for_each(|one| one.blame(edge));
+    }
+
+    /// No server has answered the request. Returns the error if it is the request's fault.
+    pub(crate) async fn unanswered(
+        &mut self,
+        edge: &Edge,
+        admitted: &Admitted,
+        path: &'static str,
+    ) -> Option<Box<ServerError>> {
+        let all = std::mem::take(&mut self.0);
+        let is_explained = |one: &Suspect| {
+            one.error.cause == Cause::Unsupported
+                || all.iter().filter(|other| other.error.is_like(&one.error)).count() > 1
+        };
+        let is_innocent = async |one: &Suspect| {
+            let serves = tokio::time::timeout(TRIAL_MAX, one.serves_others(edge, admitted, path));
+            // A server that is too busy for the trial is not known to be broken.
+            if is_explained(one) { serves.await.ok() } else { Some(false) }
+        };
+        let verdicts = join_all(all.iter().map(is_innocent)).await;
+        let mut of_request = None;
+        for (suspect, is_innocent) in all.into_iter().zip(verdicts) {
+            match is_innocent {
+                Some(true) => of_request = Some(suspect.error),
+                Some(false) => suspect.blame(edge),
+                None => {}
+            }
+        }
+        of_request
+    }
+}
+
+/// The least that all providers accept.
+const TRIAL_TOKENS: u32 = 16;
+/// The client is waiting for its error.
+const TRIAL_MAX: Duration = Duration::from_secs(5);

@@ -1,0 +1,202 @@
+//! Asks one server for a response in its dialect, and again in another while it rejects what the edge has chosen.
+//!
+//! `stock` writes the bodies and decides what to try. Routing, retries and blame are the caller's business.
+
+use crate::decision_log::{Decision, Event};
+use crate::network::upstream::{Upstream, UpstreamError, retry_after};
+use crate::probe::server::ServerProbe;
+use crate::request::receive;
+use crate::response::stream::{Stream, StreamError};
+use crate::servers::Run;
+use bytes::Bytes;
+use openai::reply::{Cause, ServerError};
+use openai::{Endpoint, RequestView};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use stock::adapt::{Adapter, Uneditable};
+use stock::dialect::{Adjusted, Dialect, Negotiation};
+use stock::{Call, Obstacle, Terms, Transcript};
+use types::intent::{EnginePriority, PromptCache};
+use types::{ModelName, Priority, TenantName};
+
+pub(crate) struct Question<'a> {
+    pub(crate) to: ServerProbe<'a>,
+    pub(crate) model: &'a ModelName,
+    pub(crate) terms: Arc<Terms>,
+    pub(crate) body: Bytes,
+    pub(crate) headers: &'a [(&'static str, &'a str)],
+    /// For the first event of a stream, or for all of a whole response.
+    pub(crate) deadline: Instant,
+    /// The longest pause inside of a whole response.
+    pub(crate) stall: Duration,
+    /// What an earlier attempt of the request has met.
+    pub(crate) earlier: Option<&'a ServerError>,
+    /// What the client already has.
+    pub(crate) replayed: Option<Arc<Transcript>>,
+    pub(crate) decision: Option<&'a Decision>,
+}
+
+/// A stream with its first event, or a whole response.
+pub(crate) struct Asked {
+    pub(crate) stream: Stream,
+    pub(crate) adjusted: Adjusted,
+    pub(crate) obstacle: Option<Obstacle>,
+    /// What was known of the server when it was asked.
+    pub(crate) run: Option<Arc<Run>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unanswered {
+    #[error(transparent)]
+    Uneditable(#[from] Uneditable),
+    /// No head has arrived.
+    #[error(transparent)]
+    Upstream(#[from] UpstreamError),
+    #[error(transparent)]
+    Broken(StreamError),
+    /// `has_head` says that it came in a response with status 200, so the server may have done some work.
+    #[error("{error}")]
+    Error { error: Box<ServerError>, has_head: bool, retry_after: Option<Duration> },
+}
+
+impl<'a> Question<'a> {
+    /// A chat of the edge's own, which names the model as the server does. Nobody is billed for it.
+    pub(crate) fn own(
+        to: ServerProbe<'a>,
+        model: &'a ModelName,
+        tenant: TenantName,
+        chat: String,
+        within: Duration,
+    ) -> Result<Self, Uneditable> {
+        let view = RequestView::parse(chat.as_bytes()).map_err(|_| Uneditable)?;
+        let (engine_priority, prompt_cache) = (EnginePriority::Omit, PromptCache::Tenant);
+        let terms = Terms {
+            endpoint: Endpoint::Chat,
+            stream: view.stream,
+            include_usage: view.include_usage,
+            choices: view.n,
+            shape: view.shape,
+            body_bytes: chat.len(),
+            is_translated: true,
+            has_policy_fields: false,
+            policy: Adapter { model: None, tenant, class: Priority::Standard, engine_priority, prompt_cache },
+            shown_model: None,
+            prompt_tokens: 0,
+            completion_tokens: 0,
+        };
+        Ok(Self {
+            to,
+            model,
+            terms: Arc::new(terms),
+            body: chat.into(),
+            headers: &[],
+            deadline: Instant::now() + within,
+            stall: within,
+            earlier: None,
+            replayed: None,
+            decision: None,
+        })
+    }
+
+    pub(crate) async fn ask(&self) -> Result<Asked, Unanswered> {
+        let run = self.to.server.run();
+        let mut negotiation = Negotiation::new(self.dialect(run.as_deref()));
+        loop {
+            let (terms, dialect, replayed) =
+                (self.terms.clone(), negotiation.dialect(), self.replayed.clone());
+            let call = receive::read(&self.body, move |body| terms.call(body, &dialect, replayed.as_deref()));
+            match self.send(call.await?).await {
+                Ok(asked) => {
+                    if let Some(run) = run.as_ref().filter(|_| self.terms.stream || negotiation.has_changed())
+                    {
+                        run.lessons().learn(&negotiation, self.model, &self.terms, self.to.edge.clock.now());
+                    }
+                    return Ok(Asked { run, ..asked });
+                }
+                Err(Unanswered::Error { error, has_head, retry_after }) => {
+                    // Boxed, because it is rare.
+                    let again = Box::pin(self.after_rejection(negotiation, *error)).await;
+                    negotiation =
+                        again.map_err(|error| Unanswered::Error { error, has_head, retry_after })?;
+                }
+                Err(other) => return Err(other),
+            }
+        }
+    }
+
+    /// What is known of the server, with what it has taught the edge.
+    pub(crate) fn dialect(&self, run: Option<&Run>) -> Dialect {
+        let Some(run) = run else { return Dialect::default() };
+        let known = Dialect::of(&run.listing, run.engine(), self.to.server.config.served_name(self.model));
+        run.lessons().apply(known, self.model, &self.terms, self.to.edge.clock.now())
+    }
+
+    /// Sends one call.
+    pub(crate) async fn send(&self, call: Call) -> Result<Asked, Unanswered> {
+        let ServerProbe { edge, node, .. } = self.to;
+        let Call { endpoint, body, response, adjusted, obstacle } = call;
+        let body = body.map_or_else(|| self.body.clone(), Bytes::from);
+        let sent =
+            edge.upstreams.send(node, "POST", endpoint.path(), self.headers, body, self.left()).await?;
+        if sent.status() != 200 {
+            let (error, retry_after) = Box::pin(error_of(sent)).await;
+            return Err(Unanswered::Error { error, has_head: false, retry_after });
+        }
+        let mut stream = Stream::of_server(sent, response, self.terms.stream, self.to.server.clone());
+        let mut wait = self.left();
+        loop {
+            let advanced = tokio::time::timeout(wait, stream.advance()).await;
+            match advanced.unwrap_or(Err(UpstreamError::Stalled(wait).into())) {
+                Ok(()) if self.terms.stream || stream.is_done() => {
+                    return Ok(Asked { stream, adjusted, obstacle, run: None });
+                }
+                Ok(()) => wait = self.stall.min(self.left()),
+                Err(StreamError::Server(error)) => {
+                    return Err(Unanswered::Error { error, has_head: true, retry_after: None });
+                }
+                Err(broken) => return Err(Unanswered::Broken(broken)),
+            }
+        }
+    }
+
+    async fn after_rejection(
+        &self,
+        mut negotiation: Negotiation,
+        error: ServerError,
+    ) -> Result<Negotiation, Box<ServerError>> {
+        let (status, terms) = (error.status, self.terms.clone());
+        let is_repeated = self.earlier.is_some_and(|earlier| earlier.is_like(&error));
+        let next = move |body: &[u8]| {
+            negotiation.rejected(error, is_repeated, &terms, body).map(|change| (negotiation, change))
+        };
+        let (negotiation, change) = receive::read(&self.body, next).await?;
+        self.to.edge.metrics.asked_again.inc();
+        if let Some(decision) = self.decision {
+            decision.add(Event::AskedAgain { status, change });
+        }
+        Ok(negotiation)
+    }
+
+    fn left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+}
+
+/// Reads a response whose status is not 200, and its `retry-after`.
+pub(crate) async fn error_of(mut sent: Upstream) -> (Box<ServerError>, Option<Duration>) {
+    let status = sent.status();
+    let retry_after = retry_after(sent.header("retry-after"), sent.header("retry-after-ms"));
+    let is_for_client = matches!(ServerError::new(status, Vec::new()).cause, Cause::Request | Cause::Unclear);
+    let within = if is_for_client { REJECTION_WAIT_MAX } else { ERROR_WAIT_MAX };
+    let mut body = Vec::new();
+    // Validators quote the whole request, so the start of a long body has to do.
+    let read =
+        async { while body.len() <= ERROR_BYTES_MAX && sent.read_more(&mut body).await.unwrap_or(false) {} };
+    let _ = tokio::time::timeout(within, read).await;
+    (Box::new(ServerError::new(status, body)), retry_after)
+}
+
+const ERROR_BYTES_MAX: usize = 256 << 10;
+const REJECTION_WAIT_MAX: Duration = Duration::from_secs(5);
+/// The body of such an error only serves operators, and the client is waiting for the next attempt.
+const ERROR_WAIT_MAX: Duration = Duration::from_millis(100);

@@ -1,0 +1,183 @@
+//! Decides how one request is sent again after its server has rejected it.
+//!
+//! If the rejection names something that the edge added or chose, that changes. Otherwise the edge guesses, a group of
+//! quirks at a time. A change is tried only if it alters the body, and is learned only if the server then answers.
+
+use super::Dialect;
+use super::quirks::{self, Guess, QUIRKS, Quirks};
+use crate::terms::Terms;
+use openai::Endpoint;
+use openai::reply::{Cause, ServerError};
+
+#[derive(Debug, Default)]
+pub struct Negotiation {
+    pub(super) dialect: Dialect,
+    pub(super) steps: Vec<Step>,
+    /// The rejection that the last step is an answer to.
+    rejection: Option<ServerError>,
+}
+
+#[derive(Debug)]
+pub(super) struct Step {
+    pub(super) change: Change,
+    /// The server said the same after it, so it may have been needless.
+    pub(super) is_doubtful: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Named(usize),
+    Guessed(Guess, Vec<usize>),
+    LimitMax(u64),
+    NoLimit,
+}
+
+impl Negotiation {
+    pub fn new(dialect: Dialect) -> Self {
+        Self { dialect, ..Self::default() }
+    }
+
+    pub fn dialect(&self) -> Dialect {
+        self.dialect
+    }
+
+    pub fn has_changed(&self) -> bool {
+        !self.steps.is_empty()
+    }
+
+    /// Changes the dialect and returns what has changed, or returns the error that stands. `is_repeated` says that an
+    /// earlier attempt of the request has met the same error, so that it is no accident.
+    pub fn rejected(
+        &mut self,
+        error: ServerError,
+        is_repeated: bool,
+        terms: &Terms,
+        body: &[u8],
+    ) -> Result<String, Box<ServerError>> {
+        let is_about_request = matches!(error.cause, Cause::Request | Cause::Unsupported | Cause::Unclear);
+        if !is_about_request || error.is_finish_reason() || error.is_filtered() {
+            return Err(error.into());
+        }
+        let before = self.rejection.take();
+        if let (Some(step), Some(before)) = (self.steps.last_mut(), before) {
+            // The last guess has only made the request worse.
+            if matches!(step.change, Change::Guessed(Guess::OtherLimit, _)) {
+                return Err(before.into());
+            }
+            step.is_doubtful = before.is_like(&error);
+        }
+        let has_tries = self.steps.len() < STEPS_MAX;
+        let Some(change) = has_tries.then(|| self.next(&error, is_repeated, terms, body)).flatten() else {
+            return Err(error.into());
+        };
+        self.dialect = change.applied_to(self.dialect);
+        let name = change.name();
+        self.steps.push(Step { change, is_doubtful: false });
+        self.rejection = Some(error);
+        Ok(name)
+    }
+
+    fn next(&self, error: &ServerError, is_repeated: bool, terms: &Terms, body: &[u8]) -> Option<Change> {
+        let written = |dialect: &Dialect| {
+            let asks_for_ids = terms.stream && dialect.engine_with_ids().is_some();
+            terms.edit(body, dialect).ok().map(|(edited, _)| (edited, asks_for_ids))
+        };
+        let sent = written(&self.dialect);
+        let is_new = |change: &Change| {
+            self.steps.iter().all(|step| step.change != *change)
+                && written(&change.applied_to(self.dialect)) != sent
+        };
+        let words = error.words();
+        if let Some(change) = self.other_limit(error, &words, terms) {
+            return change.filter(is_new);
+        }
+        let named = quirks::named_in(&words).map(Change::Named).find(is_new);
+        let is_about_more = error.error.param.as_deref().is_some_and(|param| !is_written_by_edge(param));
+        let is_clear = is_about_more || CLEAR.iter().any(|word| words.contains(word));
+        if named.is_some() || is_clear || error.cause == Cause::Unclear && !is_repeated {
+            return named;
+        }
+        let guesses =
+            [Guess::Fields, Guess::Hints, Guess::Turns, Guess::Ids, Guess::Usage, Guess::OtherLimit];
+        let is_untried = |guess: &Guess| {
+            !self.steps.iter().any(|step| matches!(&step.change, Change::Guessed(tried, _) if tried == guess))
+        };
+        // The client of a chat has written its turns itself.
+        let guesses = guesses.into_iter().filter(|guess| *guess != Guess::Turns || terms.is_translated);
+        guesses.filter(is_untried).find_map(|guess| {
+            let may_have = |at: &usize| QUIRKS[*at].guess == Some(guess) && !self.dialect.disproved.has(*at);
+            let quirks: Vec<_> =
+                (0..QUIRKS.len()).filter(may_have).filter(|at| is_new(&Change::Named(*at))).collect();
+            let is_own_name = guess == Guess::OtherLimit && !terms.shape.has_completion_limit;
+            (!quirks.is_empty() && !is_own_name).then_some(Change::Guessed(guess, quirks))
+        })
+    }
+
+    /// `None` unless the error is about the length of the response. Then nothing else can help.
+    fn other_limit(&self, error: &ServerError, words: &str, terms: &Terms) -> Option<Option<Change>> {
+        let names_limit = LIMIT_NAMES.iter().any(|name| words.contains(name));
+        let limit = terms.shape.limit.map(|limit| limit.min(self.dialect.limit_max.unwrap_or(limit)));
+        if error.error.is_context_exceeded() {
+            // Without a limit, a completion has 16 tokens.
+            let may_help = terms.endpoint == Endpoint::Chat && (names_limit || limit >= Some(LIMIT_LARGE));
+            return Some(may_help.then_some(Change::NoLimit));
+        }
+        let message =
+            error.error.message.chars().take(words.len()).filter(|one| *one != ',').collect::<String>();
+        let numbers =
+            message.split(|one: char| !one.is_ascii_digit()).filter_map(|digits| digits.parse().ok());
+        let most = numbers.filter(|most| *most >= LIMIT_LARGE && Some(*most) < limit).max();
+        most.filter(|_| names_limit).map(|most| Some(Change::LimitMax(most)))
+    }
+}
+
+impl Change {
+    fn applied_to(&self, dialect: Dialect) -> Dialect {
+        match self {
+            Self::LimitMax(most) => Dialect { limit_max: Some(*most), ..dialect },
+            Self::NoLimit => Dialect { lacks_room: true, ..dialect },
+            Self::Named(_) | Self::Guessed(..) => Dialect {
+                quirks: self.quirks().iter().copied().fold(dialect.quirks, Quirks::with),
+                ..dialect
+            },
+        }
+    }
+
+    pub(super) fn quirks(&self) -> &[usize] {
+        match self {
+            Self::Named(at) => std::slice::from_ref(at),
+            Self::Guessed(_, quirks) => quirks,
+            Self::LimitMax(_) | Self::NoLimit => &[],
+        }
+    }
+
+    fn name(&self) -> String {
+        match self {
+            Self::LimitMax(most) => format!("at-most-{most}-tokens"),
+            Self::NoLimit => super::lessons::NO_ROOM.to_owned(),
+            Self::Named(_) | Self::Guessed(..) => {
+                self.quirks().iter().map(|at| QUIRKS[*at].name).collect::<Vec<_>>().join(", ")
+            }
+        }
+    }
+}
+
+fn is_written_by_edge(param: &str) -> bool {
+    param.is_empty() || ["messages", "tools", "body"].iter().any(|field| param.starts_with(field))
+}
+
+/// Enough for a server that names one unknown field at a time.
+const STEPS_MAX: usize = 8;
+const LIMIT_NAMES: [&str; 6] = [
+    "max_tokens",
+    "max_completion_tokens",
+    "max_new_tokens",
+    "maxoutputtokens",
+    "output tokens",
+    "completion",
+];
+/// A smaller number in an error is a status or a version, and a smaller limit rarely fills a context.
+const LIMIT_LARGE: u64 = 512;
+/// No quirk helps against a rejection with these words.
+const CLEAR: [&str; 7] =
+    ["image", "audio", "too long", "too large", "support tools", "tool choice", "tool_choice"];

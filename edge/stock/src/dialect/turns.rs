@@ -1,0 +1,116 @@
+//! Rewrites the messages of a chat for templates and APIs that accept less than OpenAI's. Each message is an object.
+//!
+//! No rewrite depends on later messages, so a conversation keeps the beginning that the server has cached.
+
+use serde_json::{Map, Value, json};
+
+pub(super) fn remove(messages: &mut [Value], field: &str) {
+    for message in of_assistant(messages) {
+        message.remove(field);
+    }
+}
+
+pub(super) fn remove_attachments(messages: &mut Vec<Value>) {
+    let known = ["role", "content", "name", "refusal", "audio", "tool_calls", "function_call", "prefix"];
+    for message in of_assistant(messages) {
+        message.retain(|name, _| {
+            known.contains(&&**name) || ["reasoning", "reasoning_content"].contains(&&**name)
+        });
+        for call in calls(message) {
+            call.retain(|name, _| ["id", "type", "function", "custom"].contains(&&**name));
+        }
+    }
+}
+
+pub(super) fn add_reasoning_content(messages: &mut Vec<Value>) {
+    for message in of_assistant(messages).filter(|message| message.contains_key("tool_calls")) {
+        if message.get("reasoning_content").and_then(Value::as_str).is_none_or(str::is_empty) {
+            // Kimi takes an empty one for a missing one.
+            message.insert("reasoning_content".into(), " ".into());
+        }
+    }
+}
+
+/// Gemini documents this value for calls that it has not made itself.
+pub(super) fn add_thought_signature(messages: &mut Vec<Value>) {
+    for call in of_assistant(messages).filter_map(|message| calls(message).next()) {
+        let signature = json!({ "google": { "thought_signature": "skip_thought_signature_validator" } });
+        call.entry("extra_content").or_insert(signature);
+    }
+}
+
+pub(super) fn fill_content(messages: &mut Vec<Value>) {
+    for message in of_assistant(messages).filter(|message| message.get("content").is_none_or(Value::is_null))
+    {
+        message.insert("content".into(), "".into());
+    }
+}
+
+pub(super) fn shorten_call_ids(messages: &mut Vec<Value>) {
+    let shorten = |id: Option<&mut Value>| {
+        let Some(Value::String(id)) = id else { return };
+        if id.len() != CALL_ID_CHARS || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+            *id = blake3::hash(id.as_bytes()).to_hex()[..CALL_ID_CHARS].to_owned();
+        }
+    };
+    for message in messages.iter_mut().filter_map(Value::as_object_mut) {
+        shorten(message.get_mut("tool_call_id"));
+        calls(message).for_each(|call| shorten(call.get_mut("id")));
+    }
+}
+
+pub(super) fn alternate(messages: &mut Vec<Value>) {
+    for mut message in std::mem::take(messages) {
+        if message["role"] == "system" || message["role"] == "developer" {
+            let is_first = messages.iter().all(|earlier| earlier["role"] == "system");
+            message["role"] = if is_first { "system" } else { "user" }.into();
+        }
+        if message["role"] == "user" && messages.last().is_some_and(|last| last["role"] == "tool") {
+            messages.push(json!({ "role": "assistant", "content": "Done." }));
+        }
+        push_joined(messages, message);
+    }
+}
+
+pub(super) fn as_user(messages: &mut Vec<Value>, role: &str) {
+    for mut message in std::mem::take(messages) {
+        if message["role"] == role {
+            message = json!({ "role": "user", "content": message["content"].take() });
+        }
+        push_joined(messages, message);
+    }
+}
+
+/// Adds a message, as a part of the last one if both are only content of one role.
+fn push_joined(messages: &mut Vec<Value>, mut message: Value) {
+    let is_content =
+        |one: &Value| one["role"] != "tool" && one["tool_calls"].is_null() && !one["content"].is_null();
+    match messages.last_mut() {
+        Some(last) if last["role"] == message["role"] && is_content(last) && is_content(&message) => {
+            last["content"] = match (last["content"].take(), message["content"].take()) {
+                (Value::String(first), Value::String(second)) => (first + "\n\n" + &second).into(),
+                (first, second) => parts(first).into_iter().chain(parts(second)).collect(),
+            };
+        }
+        _ => messages.push(message),
+    }
+}
+
+fn parts(content: Value) -> Vec<Value> {
+    match content {
+        Value::Array(parts) => parts,
+        text => vec![json!({ "type": "text", "text": text })],
+    }
+}
+
+fn of_assistant(messages: &mut [Value]) -> impl Iterator<Item = &mut Map<String, Value>> {
+    messages.iter_mut().filter(|message| message["role"] == "assistant").filter_map(Value::as_object_mut)
+}
+
+fn calls(message: &mut Map<String, Value>) -> impl Iterator<Item = &mut Map<String, Value>> {
+    let calls = message.get_mut("tool_calls").and_then(Value::as_array_mut);
+    calls.into_iter().flatten().filter_map(Value::as_object_mut)
+}
+
+/// Mistral's rule.
+const CALL_ID_CHARS: usize = 9;

@@ -1,0 +1,229 @@
+//! Turns a server's response into the client's. [`openai::reply`] reads it; this takes out what the edge has asked for,
+//! and puts in the client's name for the model and the usage that is billed.
+
+use crate::editor::Editor;
+use crate::json::{Object, list_to_json};
+use crate::replay::Differs;
+use crate::transcript::Transcript;
+use openai::reply::{Billed, Incomplete, Meter, Reader};
+
+#[derive(Debug)]
+pub struct Response {
+    relay: Relay,
+    /// For the stream of a known engine, which another can continue.
+    editor: Option<Box<Editor>>,
+}
+
+/// What the client must see.
+#[derive(Debug)]
+pub(crate) struct Shown {
+    pub(crate) model: Option<String>,
+    pub(crate) usage: bool,
+    /// A beginning of the text that the client already has.
+    pub(crate) prefill: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Broken {
+    #[error(transparent)]
+    Incomplete(#[from] Incomplete),
+    #[error(transparent)]
+    Differs(#[from] Differs),
+}
+
+/// Takes a chunk for the client, and whether it has a finish reason.
+pub type Emit<'a> = &'a mut dyn FnMut(&[u8], bool);
+
+#[derive(Debug)]
+struct Relay {
+    reader: Reader,
+    shown: Shown,
+    /// An earlier chunk, after which one with the usage can be modelled.
+    sample: Vec<u8>,
+    /// The last usage that the client was sent, if it was right at that time.
+    told: Option<Billed>,
+}
+
+impl Response {
+    pub(crate) fn new(reader: Reader, editor: Option<Box<Editor>>, shown: Shown) -> Box<Self> {
+        Box::new(Self { relay: Relay { reader, shown, sample: Vec::new(), told: None }, editor })
+    }
+
+    /// Reads the data of an event other than `[DONE]`. Returns whether the response has advanced for the client.
+    pub fn event(&mut self, data: &[u8], emit: Emit<'_>) -> Result<bool, Broken> {
+        let Self { relay, editor } = self;
+        let Some(editor) = editor else { return relay.chunk(data, emit) };
+        let (before, mut has_advanced) = (editor.completion_tokens(), false);
+        editor.read(data, |chunk| relay.chunk(chunk.as_bytes(), emit).map(|more| has_advanced |= more))?;
+        relay.reader.meter.ids(editor.prompt_tokens(), editor.completion_tokens());
+        Ok(editor.has_caught_up() && (has_advanced || editor.completion_tokens() > before))
+    }
+
+    /// Reads `[DONE]`, or the proper end of a body without it. Fails unless the response is complete.
+    pub fn end(&mut self, has_done: bool, emit: Emit<'_>) -> Result<(), Broken> {
+        let Self { relay, editor } = self;
+        if let Some(editor) = editor {
+            editor.flush(|chunk| relay.chunk(chunk.as_bytes(), emit).map(drop))?;
+            relay.reader.meter.ids(editor.prompt_tokens(), editor.completion_tokens());
+        }
+        relay.reader.end(has_done)?;
+        if self.is_replaying() {
+            return Err(Differs.into());
+        }
+        self.relay.tell_usage(emit);
+        Ok(())
+    }
+
+    /// Reads a response that is not streamed, and returns it for the client.
+    pub fn whole(&mut self, body: Vec<u8>) -> Result<Vec<u8>, Broken> {
+        let Relay { reader, shown, .. } = &mut self.relay;
+        let lacks_usage = reader.whole(&body)?.has_choices && !reader.meter.is_told();
+        if !lacks_usage && shown.model.is_none() && shown.prefill.is_none() {
+            return Ok(body);
+        }
+        let edited = edited(&body, |response| {
+            rename(response, shown);
+            if let Some(prefill) = &shown.prefill {
+                remove_prefill(response, prefill);
+            }
+            if lacks_usage {
+                set_usage(response, reader.meter.billed());
+            }
+        });
+        Ok(edited.unwrap_or(body))
+    }
+
+    pub fn meter(&self) -> &Meter {
+        &self.relay.reader.meter
+    }
+
+    /// Whether the server is still generating again what the client already has.
+    pub fn is_replaying(&self) -> bool {
+        self.editor.as_ref().is_some_and(|editor| !editor.has_caught_up())
+    }
+
+    /// Records that the emitted chunks are being delivered, in the transcript if one is kept.
+    pub fn commit(&mut self, transcript: Option<&mut Transcript>) {
+        if let Some(editor) = &mut self.editor {
+            editor.commit(transcript);
+        }
+    }
+}
+
+impl Relay {
+    fn chunk(&mut self, data: &[u8], emit: Emit<'_>) -> Result<bool, Broken> {
+        let read = self.reader.chunk(data)?;
+        let Self { reader, shown, sample, told } = self;
+        if shown.usage && sample.is_empty() && read.has_choices && data.len() <= SAMPLE_BYTES_MAX {
+            sample.extend_from_slice(data);
+        }
+        let hides_usage = read.has_usage && !shown.usage;
+        // Earlier numbers are not the last word.
+        let corrects_usage =
+            read.has_usage && shown.usage && !reader.meter.is_told() && reader.has_finished();
+        if read.has_usage {
+            *told = (corrects_usage || reader.meter.is_told()).then(|| reader.meter.billed());
+        }
+        let edit = |chunk: &mut Object<'_>| {
+            rename(chunk, shown);
+            if hides_usage {
+                chunk.remove("usage");
+            } else if corrects_usage {
+                set_usage(chunk, reader.meter.billed());
+            }
+        };
+        if read.has_choices || !hides_usage {
+            let edited = (hides_usage || corrects_usage || shown.model.is_some()).then(|| edited(data, edit));
+            emit(edited.flatten().as_deref().unwrap_or(data), read.finishes);
+        }
+        Ok(read.has_content || read.finishes)
+    }
+
+    /// Adds a chunk with the usage, if the client has asked for one and does not have the right one.
+    fn tell_usage(&self, emit: Emit<'_>) {
+        let billed = self.reader.meter.billed();
+        if !self.shown.usage || self.told == Some(billed) {
+            return;
+        }
+        let sample: Object<'_> = serde_json::from_slice(&self.sample).unwrap_or_default();
+        let mut chunk = Object::default();
+        for (name, json) in
+            sample.fields().filter(|(name, _)| matches!(*name, "id" | "object" | "created" | "model"))
+        {
+            chunk.set_json(name, json.to_owned());
+        }
+        rename(&mut chunk, &self.shown);
+        chunk.set_json("choices", list_to_json(&[]));
+        set_usage(&mut chunk, billed);
+        emit(chunk.to_json().as_bytes(), false);
+    }
+}
+
+/// The response of a pass-through endpoint with the usage that is billed. `None` if it is not an object.
+pub fn with_prompt_tokens(json: &[u8], tokens: u64) -> Option<Vec<u8>> {
+    edited(json, |response| {
+        edit_inside(response, "usage", |usage| {
+            ["prompt_tokens", "total_tokens"].into_iter().for_each(|name| usage.set(name, tokens));
+        });
+    })
+}
+
+fn edited(json: &[u8], edit: impl FnOnce(&mut Object<'_>)) -> Option<Vec<u8>> {
+    let mut object = serde_json::from_slice(json).ok()?;
+    edit(&mut object);
+    Some(object.to_json().into_bytes())
+}
+
+/// Edits the object in a field. A value of another type is replaced.
+fn edit_inside(outer: &mut Object<'_>, name: &str, edit: impl FnOnce(&mut Object<'_>)) {
+    let mut inner: Object<'_> = outer.get(name).unwrap_or_default();
+    edit(&mut inner);
+    let inner = inner.to_json();
+    outer.set_json(name, inner);
+}
+
+fn rename(response: &mut Object<'_>, shown: &Shown) {
+    if let Some(model) = shown.model.as_ref().filter(|_| response.is_set("model")) {
+        response.set("model", model);
+    }
+}
+
+/// The server's other numbers stay.
+fn set_usage(response: &mut Object<'_>, billed: Billed) {
+    edit_inside(response, "usage", |usage| {
+        usage.set("prompt_tokens", billed.prompt);
+        usage.set("completion_tokens", billed.completion);
+        usage.set("total_tokens", billed.prompt + billed.completion);
+        if billed.cached > 0 {
+            edit_inside(usage, "prompt_tokens_details", |details| {
+                details.set("cached_tokens", billed.cached)
+            });
+        }
+        if billed.reasoning > 0 {
+            edit_inside(usage, "completion_tokens_details", |details| {
+                details.set("reasoning_tokens", billed.reasoning)
+            });
+        }
+    });
+}
+
+fn remove_prefill(response: &mut Object<'_>, prefill: &str) {
+    let Some(mut choices) = response.get::<Vec<Object<'_>>>("choices") else { return };
+    for choice in &mut choices {
+        edit_inside(choice, "message", |message| {
+            if let Some(rest) =
+                message.get::<String>("content").as_ref().and_then(|text| text.strip_prefix(prefill))
+            {
+                message.set("content", rest);
+            }
+        });
+    }
+    let choices = list_to_json(&choices);
+    response.set_json("choices", choices);
+}
+
+/// A chunk of a few tokens. Models that draw send megabytes in one.
+const SAMPLE_BYTES_MAX: usize = 4 << 10;
+
+#[cfg(test)]
+mod tests;
