@@ -61,7 +61,11 @@ impl Writer for MessageWriter {
     fn add(&mut self, piece: Piece<'_>, out: &mut Vec<u8>) {
         match piece {
             Piece::Begin { model, prompt_tokens, .. } => {
-                (self.model, self.prompt_tokens) = (model.to_owned(), prompt_tokens);
+                self.prompt_tokens = prompt_tokens;
+                // When Claude Code resumes a session, it drops the thoughts of models with other names than it asks for.
+                if self.thoughts == Thoughts::Dropped {
+                    model.clone_into(&mut self.model);
+                }
                 write(&Event::MessageStart { message: self.message() }, out);
             }
             Piece::Reasoning(text) => match self.thoughts {
@@ -113,12 +117,13 @@ impl Writer for MessageWriter {
 }
 
 impl MessageWriter {
-    pub(super) fn new(id: &str, thoughts: Thoughts) -> Self {
+    /// `model` is the name in the request.
+    pub(super) fn new(id: &str, model: &str, thoughts: Thoughts) -> Self {
         Self {
             id: format!("msg_{id}"),
             thoughts,
             carrier: Carrier::default(),
-            model: String::new(),
+            model: model.to_owned(),
             prompt_tokens: 0,
             blocks: Vec::new(),
             started: 0,

@@ -76,7 +76,7 @@ pub fn translate(body: &[u8], id: &str, purpose: Purpose) -> Result<Translated, 
         prefill,
         ..Chat::default()
     };
-    let writer = MessageWriter::new(id, thoughts);
+    let writer = MessageWriter::new(id, &wire.model, thoughts);
     let translation =
         Translation::new(Reader::new(id, names, ids), writer, FieldNames { fields: FIELDS, origins });
     Ok(Translated { chat: to_json(&chat).into_bytes(), translation })

@@ -74,6 +74,14 @@ fn blocks_come_one_after_the_other_although_calls_alternate() {
 }
 
 #[test]
+fn a_message_that_may_have_thoughts_names_the_alias() {
+    let end = [json!({ "finish_reason": "stop" })];
+    let thinking = json!({ "model": "alias", "thinking": { "type": "adaptive" } });
+    assert!(events(thinking, &end).contains(r#""model":"alias""#));
+    assert!(events(json!({ "model": "alias" }), &end).contains(r#""model":"m""#));
+}
+
+#[test]
 fn the_reason_for_the_end_is_translated() {
     for (choice, stop) in [
         (json!({ "finish_reason": "stop", "stop_reason": 7 }), r#""end_turn","stop_sequence":null"#),
