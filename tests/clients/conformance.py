@@ -119,6 +119,10 @@ def thoughts_and_all_kinds_of_calls_are_as_described() -> None:
     events |= check_both("/responses", asked | {"input": 'CALL patch {"input": "+x"}'})
     kinds = ["reasoning_text", "function_call_arguments", "custom_tool_call_input"]
     equal({f"response.{kind}.{step}" for kind in kinds for step in ("delta", "done")} - events, set())
+    built_in = [{"type": "shell"}, {"type": "local_shell"}, {"type": "apply_patch"}, {"type": "tool_search", "execution": "client"}]
+    for tool in built_in:
+        check_both("/responses", asked | {"tools": [tool], "input": f"CALL {tool['type']} {{}}", "include": ["reasoning.encrypted_content"]})
+    check_both("/responses", asked | {"input": [*HI, {"type": "compaction_trigger"}]})
 
 
 class Recording(puppet.Handler):

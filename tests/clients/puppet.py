@@ -1,9 +1,10 @@
 """A server whose model does what the prompt says, because no model that runs here calls tools reliably.
 
-It is as strict as vLLM with Qwen's chat template. `CALL name {…}` in the last message of the user makes it call that tool,
-and it then repeats the result. Otherwise it says how many messages it has got.
+It rejects what vLLM, OpenAI or the chat templates of Qwen and Gemma reject. `CALL name {…}` in the last message of the user
+makes it call that tool, and it then repeats the result. Otherwise it says how many messages it has got.
 """
 
+import itertools
 import json
 import re
 import threading
@@ -28,10 +29,19 @@ def refusal(chat: dict) -> str | None:
         return "Unexpected message role."
     if "system" in roles[1:]:
         return "System message must be at the beginning."
+    if any(role == after != "tool" for role, after in itertools.pairwise(roles)):
+        return "Conversation roles must alternate user/assistant/user/assistant/..."
+    for at, message in enumerate(chat["messages"]):
+        results = itertools.takewhile(lambda one: one["role"] == "tool", chat["messages"][at + 1:])
+        ids = [call["id"] for call in message.get("tool_calls") or []]
+        if message["role"] != "tool" and sorted(ids) != sorted(result["tool_call_id"] for result in results):
+            return "An assistant message with 'tool_calls' must be followed by tool messages responding to each 'tool_call_id'."
     if chat.get("tool_choice", "none") != "none" and not chat.get("tools"):
         return "When using `tool_choice`, `tools` must be set."
     if any(tool["type"] != "function" for tool in chat.get("tools", [])):
         return "Input should be 'function'"
+    if any(not re.fullmatch(r"[a-zA-Z0-9_-]{1,64}", tool["function"]["name"]) for tool in chat.get("tools", [])):
+        return "Invalid 'tools[0].function.name': string does not match pattern."
     if "TOO LONG" in text_of(chat["messages"][-1]):
         return "request (9000 tokens) exceeds the available context size (8192 tokens), try increasing it"
     return None
@@ -45,7 +55,7 @@ def deltas(chat: dict) -> Iterator[dict]:
     for _ in range(30 if "THINK LONG" in asked else 0):
         time.sleep(0.1)
         yield {"reasoning": "."}
-    if chat.get("reasoning_effort"):
+    if chat.get("reasoning_effort", "none") != "none":
         yield {"reasoning": THOUGHTS}
     offered = [tool["function"]["name"] for tool in chat.get("tools", [])]
     if results:
@@ -60,6 +70,10 @@ def deltas(chat: dict) -> Iterator[dict]:
 
 
 class Handler(BaseHTTPRequestHandler):
+    model = MODEL
+    refusal = staticmethod(refusal)
+    deltas = staticmethod(deltas)
+
     def log_message(self, *_: object) -> None:
         pass
 
@@ -70,15 +84,15 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(body if isinstance(body, bytes) else json.dumps(body).encode())
 
     def do_GET(self) -> None:
-        self.send(200, {"data": [{"id": MODEL}]})
+        self.send(200, {"data": [{"id": self.model}]})
 
     def do_POST(self) -> None:
         chat = json.loads(self.rfile.read(int(self.headers["content-length"])))
         if self.path != "/v1/chat/completions":
             return self.send(404, {"detail": "Not Found"})
-        if message := refusal(chat):
+        if message := self.refusal(chat):
             return self.send(400, {"error": {"message": message, "type": "BadRequestError", "code": 400}})
-        head = {"id": "chatcmpl-1", "created": 1, "model": MODEL, "object": "chat.completion.chunk"}
+        head = {"id": "chatcmpl-1", "created": 1, "model": self.model, "object": "chat.completion.chunk"}
         usage = {"usage": {"prompt_tokens": 10, "completion_tokens": 2, "total_tokens": 12}}
         whole: dict = {"role": "assistant", "content": None, "refusal": None}
 
@@ -90,12 +104,14 @@ class Handler(BaseHTTPRequestHandler):
         if chat.get("stream"):
             self.send(200, b"", "text/event-stream")
         event({"delta": {"role": "assistant"}})
-        for delta in deltas(chat):
+        for delta in self.deltas(chat):
             event({"delta": delta})
             for field in delta.keys() & {"content", "reasoning"}:
                 whole[field] = (whole.get(field) or "") + delta[field]
             for call in delta.get("tool_calls", []):
-                whole.setdefault("tool_calls", [call])[0]["function"]["arguments"] += call["function"]["arguments"]
+                first = whole.setdefault("tool_calls", [call | {"function": {"name": "", "arguments": ""}}])[0]["function"]
+                for field, piece in call.get("function", {}).items():
+                    first[field] += piece
         end = {"index": 0, "logprobs": None, "finish_reason": "tool_calls" if "tool_calls" in whole else "stop"}
         if not chat.get("stream"):
             return self.send(200, head | usage | {"object": "chat.completion", "choices": [end | {"message": whole}]})

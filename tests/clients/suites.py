@@ -179,7 +179,7 @@ def main() -> int:
     others = [
         Suite("python", python("frameworks.py"), has_puppet=True),
         Suite("node", node("frameworks.mjs"), has_puppet=True),
-        Suite("agents", with_modules("agents.py"), has_puppet=True),
+        Suite("agents", with_modules("agents.py")),
         Suite("front", with_modules("front.py"), has_puppet=True),
         Suite("schemas", python("conformance.py"), has_puppet=True),
     ]
