@@ -121,27 +121,25 @@ impl BadRequest {
 
 /// Parses a body. Only if that fails, it is parsed again with a slower parser that finds the wrong field.
 pub(crate) fn parse<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, BadRequest> {
-    parse_under(json, "")
-}
-
-/// Parses a part of a body. `root` is its path in the body, for errors.
-pub(crate) fn parse_within<'a, T: Deserialize<'a>>(json: &'a RawValue, root: &str) -> Result<T, BadRequest> {
-    parse_under(json.get().as_bytes(), root)
-}
-
-fn parse_under<'a, T: Deserialize<'a>>(json: &'a [u8], root: &str) -> Result<T, BadRequest> {
     if !crate::depth::is_bounded(json) {
         return Err(BadRequest::TooDeep);
     }
-    serde_json::from_slice(json).map_err(|first| {
-        let mut again = serde_json::Deserializer::from_slice(json);
-        match serde_path_to_error::deserialize::<_, T>(&mut again) {
-            Err(traced) if traced.inner().is_data() => {
-                at_field(&within(root, &traced.path().to_string()), traced.inner())
-            }
-            _ => BadRequest::NotJson { reason: first.to_string() },
+    serde_json::from_slice(json).map_err(|error| traced::<T>(json, "", &error))
+}
+
+/// Parses a part of a body, whose depth has been checked as a whole. `root` is its path in the body, for errors.
+pub(crate) fn parse_within<'a, T: Deserialize<'a>>(json: &'a RawValue, root: &str) -> Result<T, BadRequest> {
+    serde_json::from_str(json.get()).map_err(|error| traced::<T>(json.get().as_bytes(), root, &error))
+}
+
+fn traced<'a, T: Deserialize<'a>>(json: &'a [u8], root: &str, first: &serde_json::Error) -> BadRequest {
+    let mut again = serde_json::Deserializer::from_slice(json);
+    match serde_path_to_error::deserialize::<_, T>(&mut again) {
+        Err(traced) if traced.inner().is_data() => {
+            at_field(&within(root, &traced.path().to_string()), traced.inner())
         }
-    })
+        _ => BadRequest::NotJson { reason: first.to_string() },
+    }
 }
 
 /// The path of a field in the whole body. Empty for the body itself.

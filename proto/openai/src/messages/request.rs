@@ -9,7 +9,7 @@ use crate::translate::conversation::Finished;
 use crate::translate::lists::List;
 use crate::translate::names::{FieldNames, Origin};
 use crate::translate::reader::Reader;
-use crate::translate::{Translated, Translation, to_json};
+use crate::translate::{Translated, Translation};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
@@ -79,7 +79,7 @@ pub fn translate(body: &[u8], id: &str, purpose: Purpose) -> Result<Translated, 
     let writer = MessageWriter::new(id, &wire.model, thoughts);
     let translation =
         Translation::new(Reader::new(id, names, ids), writer, FieldNames { fields: FIELDS, origins });
-    Ok(Translated { chat: to_json(&chat).into_bytes(), translation })
+    Ok(Translated { chat: chat.to_body(body), translation })
 }
 
 /// The fields of a request. Unknown fields are ignored, and so are those that concern only caching or billing.

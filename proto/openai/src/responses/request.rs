@@ -99,7 +99,7 @@ impl ResponsesRequest {
         } else {
             Mode::Plain
         };
-        let chat = to_json(&Chat { messages, tools, ..settings }).into_bytes();
+        let chat = Chat { messages, tools, ..settings }.to_body(body);
 
         let store = earlier.is_some() && wire.store != Some(false);
         let input_to_keep = store.then(|| to_json(&items.iter().map(|(_, item)| item).collect::<Vec<_>>()));

@@ -37,6 +37,18 @@ pub(crate) struct Chat<'a> {
     pub(crate) prefill: Option<Prefill>,
 }
 
+impl Chat<'_> {
+    /// A chat is about as long as the request that it was made of.
+    pub(crate) fn to_body(&self, request: &[u8]) -> Vec<u8> {
+        let mut body = Vec::with_capacity(request.len() + 256);
+        serde_json::to_writer(&mut body, self)
+            .expect("memory takes every write, and strings always serialise");
+        // Only its length counts against the tenant's limit.
+        body.shrink_to_fit();
+        body
+    }
+}
+
 /// Fields that are copied unchanged.
 #[derive(Default, Serialize)]
 pub(crate) struct Sampling<'a> {
