@@ -126,13 +126,12 @@ fn continues(known: &Value, piece: &Value, is_next: bool) -> bool {
     if ["type", "index", "id"].into_iter().any(differs) {
         return false;
     }
-    let has_index = piece.get("index").is_some_and(Value::is_number);
-    match (is_signed(known), has_text(piece)) {
-        // A signature ends its text. More text begins the next element.
-        (true, true) => known == piece,
-        (false, true) => has_index || is_next,
-        (_, false) => has_index || is_next && is_signed(piece) && has_text(known) || known == piece,
+    if piece.get("index").is_some_and(Value::is_number) {
+        return true;
     }
+    // Without numbers, a signature ends its text, and more text begins the next element.
+    let goes_on = if has_text(piece) { !is_signed(known) } else { is_signed(piece) && has_text(known) };
+    is_next && goes_on || known == piece
 }
 
 /// Its pieces are joined even if they are equal. For other strings, an equal piece is a repetition.

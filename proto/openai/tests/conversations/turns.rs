@@ -141,6 +141,10 @@ fn pieces_of_attachments_are_merged_as_their_servers_mean_them() {
             json!([{ "all": ["S"], "n": 1 }, { "all": ["S", "T"], "n": 2 }, { "all": null }]),
             json!({ "all": ["S", "T"], "n": 2 }),
         ),
+        (
+            json!([[{ "index": 0, "signature": "S" }], [{ "index": 1 }], [{ "index": 0, "text": "a" }]]),
+            json!([{ "index": 0, "signature": "S", "text": "a" }, { "index": 1 }]),
+        ),
         (json!(["S", "S"]), json!("S")),
         (json!([{ "citations": null, "blocks": [] }]), Value::Null),
     ] {
