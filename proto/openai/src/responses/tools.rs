@@ -5,7 +5,7 @@
 
 use super::built_in::BuiltIn;
 use crate::error::{BadRequest, parse_within};
-use crate::translate::chat::{ToolChoice, Tools};
+use crate::translate::chat::{Tool, ToolChoice, Tools};
 use crate::translate::functions::{ClientTool, Functions, ToolKind, ToolNames, constant};
 use crate::translate::lists::List;
 use serde::Deserialize;
@@ -123,7 +123,14 @@ pub(super) fn choose<'a>(
 ) -> Result<(Option<Tools<'a>>, ToolNames), BadRequest> {
     let choice = choice.map(|choice| chosen(&mut functions, choice)).transpose()?;
     let (offered, names) = functions.finish();
-    if offered.is_empty() && matches!(choice, Some(ToolChoice::Required | ToolChoice::This(_))) {
+    let is_possible = match &choice {
+        Some(ToolChoice::Required) => !offered.is_empty(),
+        Some(ToolChoice::This(Tool::Function { function })) => {
+            offered.iter().any(|one| one.name == function.name)
+        }
+        _ => true,
+    };
+    if !is_possible {
         return Err(BadRequest::not_offered("tool_choice", ONLY_FUNCTIONS));
     }
     Ok((Tools::of(offered, choice, parallel), names))

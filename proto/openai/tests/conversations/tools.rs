@@ -147,6 +147,8 @@ fn tools_with_their_own_items_are_functions_and_back() {
     let hosted =
         json!([{ "type": "shell", "environment": { "type": "container_auto" } }, { "type": "tool_search" }]);
     assert_eq!(Client::new(Api::Responses).with("tools", hosted).chat().get("tools"), None);
+    let choice = json!({ "type": "shell" });
+    assert_eq!(Client::new(Api::Responses).with("tool_choice", choice).rejected(), "tool_choice");
     let computer = json!([{ "type": "computer_use_preview", "environment": "browser" }]);
     assert_eq!(Client::new(Api::Responses).with("tools", computer).rejected(), "tools[0].type");
 }
