@@ -6,7 +6,7 @@
 
 use crate::capacity::{Capacity, Slots};
 use crate::liveness::Observation;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use types::Monotonic;
 
@@ -14,13 +14,22 @@ use types::Monotonic;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BatchId(u64);
 
+/// For how long a batch request can be preempted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Yields {
+    Never,
+    /// Only its first event tells whether a stream can be resumed.
+    UntilBegun,
+    ToTheEnd,
+}
+
 /// How the requests of this edge share one server.
 #[derive(Debug, Default)]
 pub(crate) struct Classes {
     batch: u32,
     higher: u32,
     /// Batch requests that can be preempted.
-    yielding: BTreeSet<BatchId>,
+    yielding: BTreeMap<BatchId, Yields>,
     /// Those that have been preempted, and are about to end.
     leaving: BTreeSet<BatchId>,
     /// When the server last had other requests than this edge's batch requests.
@@ -45,18 +54,18 @@ impl Classes {
         match id {
             Some(id) => {
                 self.batch = self.batch.saturating_sub(1);
-                self.set_yielding(id, false);
+                self.set_yielding(id, Yields::Never);
             }
             None => (self.higher, self.shared_at) = (self.higher.saturating_sub(1), Some(now)),
         }
     }
 
-    pub(crate) fn set_yielding(&mut self, id: BatchId, can_yield: bool) {
-        if !can_yield {
+    pub(crate) fn set_yielding(&mut self, id: BatchId, yields: Yields) {
+        if yields == Yields::Never {
             self.yielding.remove(&id);
             self.leaving.remove(&id);
         } else if !self.leaving.contains(&id) {
-            self.yielding.insert(id);
+            self.yielding.insert(id, yields);
         }
     }
 
@@ -80,7 +89,10 @@ impl Classes {
     pub(crate) fn has_room(&self, limit: u32, now: Monotonic) -> bool {
         let (in_flight, is_quiet) = (self.batch + self.higher, self.is_quiet(now));
         // One request of a higher class runs in the spare slots, or a server with four would lose half of them.
-        let excused = if is_quiet { self.yielding.len() as u32 } else { self.higher.min(1) };
+        let excused = match is_quiet {
+            true => self.yielding.values().filter(|yields| **yields == Yields::ToTheEnd).count() as u32,
+            false => self.higher.min(1),
+        };
         let fits = |used: u32, slots: u32| used + slots.div_ceil(SPARE_SHARE).saturating_sub(excused) < slots;
         let at_engine = in_flight + self.capacity.others();
         let fits_engine = match self.capacity.slots(is_quiet, now) {
@@ -92,20 +104,20 @@ impl Classes {
         in_flight == 0 || fits_engine && fits(in_flight, limit)
     }
 
-    /// Chooses the batch requests that have to leave now. `for_request` is set if one of a higher class has just been
-    /// sent. Only that is worth ending a test of the engine's slots.
-    pub(crate) fn preempt(&mut self, limit: u32, for_request: bool, now: Monotonic) -> Vec<BatchId> {
+    /// Chooses the batch requests that have to leave now.
+    pub(crate) fn preempt(&mut self, limit: u32, now: Monotonic) -> Vec<BatchId> {
         let is_quiet = self.is_quiet(now);
         let slots = match self.capacity.slots(is_quiet, now) {
             Slots::Confirmed(slots) => slots.min(limit),
-            Slots::Probing { likely: Some(slots), .. } if for_request => slots.min(limit),
+            // Only a request of a higher class is worth ending a test of the slots.
+            Slots::Probing { likely: Some(slots), .. } if self.higher > 0 => slots.min(limit),
             Slots::Probing { .. } | Slots::Unknown => limit,
         };
         // The other spare slots come back as batch requests end, which wastes no work.
         let needed = self.higher.max(u32::from(!is_quiet && slots > 1));
         let staying = self.batch.saturating_sub(self.leaving.len() as u32);
         let excess = (staying + needed).saturating_sub(slots);
-        let chosen: Vec<BatchId> = (0..excess).map_while(|_| self.yielding.pop_last()).collect();
+        let chosen: Vec<BatchId> = (0..excess).map_while(|_| Some(self.yielding.pop_last()?.0)).collect();
         self.leaving.extend(&chosen);
         chosen
     }

@@ -7,7 +7,7 @@
 //! the [`Pool`] of each model version in use.
 
 use crate::affinity::Affinity;
-use crate::batch::BatchId;
+use crate::batch::{BatchId, Yields};
 use crate::breaker::{Outcome, Permit};
 use crate::index::Index;
 use crate::liveness::Observation;
@@ -122,17 +122,17 @@ impl Health {
     }
 
     /// Records whether a batch request at a server can be preempted. At first it cannot.
-    pub fn set_yielding(&mut self, key: &NodeKey, held: &InFlight, can_yield: bool, now: Monotonic) {
+    pub fn set_yielding(&mut self, key: &NodeKey, held: &InFlight, yields: Yields, now: Monotonic) {
         let Some(id) = held.batch_id else { return };
         self.change(key, now, |node| {
-            node.classes.set_yielding(id, can_yield);
+            node.classes.set_yielding(id, yields);
             Changed::Node
         });
     }
 
     /// Returns the batch requests to preempt for a request of a higher class that has just been sent to a server.
     pub fn preempt(&mut self, key: &NodeKey, now: Monotonic) -> Vec<BatchId> {
-        self.node_mut(key).map(|node| node.preempt(true, now)).unwrap_or_default()
+        self.node_mut(key).map(|node| node.preempt(now)).unwrap_or_default()
     }
 
     /// Records that the answer to a request has begun.
@@ -212,7 +212,7 @@ impl Health {
         let mut preempted = Vec::new();
         self.change(key, now, |node| {
             node.observe(seen, now);
-            preempted = node.preempt(false, now);
+            preempted = node.preempt(now);
             Changed::Node
         });
         preempted

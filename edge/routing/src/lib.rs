@@ -53,7 +53,7 @@ pub mod version;
 mod window;
 
 pub use affinity::{Cut, Prefix};
-pub use batch::BatchId;
+pub use batch::{BatchId, Yields};
 pub use breaker::{Breaker, Outcome};
 pub use budgets::Budgets;
 pub use explain::{Candidate, Explanation, RegionSeen, explain};

@@ -228,9 +228,9 @@ impl NodeHealth {
         self.limit().is_none_or(|limit| self.classes.has_room(limit, now))
     }
 
-    pub(crate) fn preempt(&mut self, for_request: bool, now: Monotonic) -> Vec<BatchId> {
+    pub(crate) fn preempt(&mut self, now: Monotonic) -> Vec<BatchId> {
         let limit = self.limit().filter(|_| self.classes.has_batch());
-        limit.map(|limit| self.classes.preempt(limit, for_request, now)).unwrap_or_default()
+        limit.map(|limit| self.classes.preempt(limit, now)).unwrap_or_default()
     }
 
     /// Agents have their own queue and no limit.

@@ -4,7 +4,7 @@
 use crate::Edge;
 use crate::network::upstream::Upstream;
 use crate::servers::Server;
-use routing::{Choice, InFlight, Node, Outcome};
+use routing::{Choice, InFlight, Node, Outcome, Yields};
 use std::sync::Arc;
 use std::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -43,12 +43,12 @@ impl<'a> Lease<'a> {
         Self { edge, node, entry, server, version, sent, held, preemption: None, is_assessed: false }
     }
 
-    /// Lets routing preempt a batch request before its answer begins, if it `can_yield`. Returns what tells of that.
-    pub(super) fn start_yielding(&mut self, can_yield: bool) -> Option<CancellationToken> {
-        let id = self.held.as_ref()?.batch_id().filter(|_| can_yield)?;
+    /// Lets routing preempt a batch request at a known engine. Returns what tells of that.
+    pub(super) fn start_yielding(&mut self, yields: Yields) -> Option<CancellationToken> {
+        let id = self.held.as_ref()?.batch_id().filter(|_| yields != Yields::Never)?;
         self.server.as_ref()?.run()?.engine()?;
         self.preemption = Some(self.edge.held.watch(id));
-        self.set_yielding(true);
+        self.set_yielding(yields);
         self.preemption.clone()
     }
 
@@ -61,9 +61,9 @@ impl<'a> Lease<'a> {
     /// Records whether the stream `can_yield`. Returns whether it has to do so now.
     pub(super) fn keep_yielding(&mut self, can_yield: bool) -> bool {
         self.is_assessed = true;
-        if self.start_yielding(can_yield).is_none() {
+        if !can_yield || self.start_yielding(Yields::ToTheEnd).is_none() {
             self.stop_yielding();
-            self.set_yielding(false);
+            self.set_yielding(Yields::Never);
         }
         self.is_preempted()
     }
@@ -72,9 +72,9 @@ impl<'a> Lease<'a> {
         self.preemption.as_ref().is_some_and(CancellationToken::is_cancelled)
     }
 
-    fn set_yielding(&self, can_yield: bool) {
+    fn set_yielding(&self, yields: Yields) {
         if let Some(held) = &self.held {
-            self.edge.health().set_yielding(&self.node, held, can_yield, self.edge.clock.now());
+            self.edge.health().set_yielding(&self.node, held, yields, self.edge.clock.now());
         }
     }
 

@@ -6,6 +6,7 @@ use super::attempt::{Answering, Attempt, Failed};
 use crate::decision_log::Event;
 use crate::request::receive;
 use crate::response::progress::Progress;
+use routing::Yields;
 use routing::round::PREEMPTIONS_MAX;
 
 impl<'a> Attempts<'a> {
@@ -14,7 +15,11 @@ impl<'a> Attempts<'a> {
         &mut self,
         mut attempt: Attempt<'a>,
     ) -> Option<Result<Answering<'a>, Failed>> {
-        let preemption = attempt.lease.start_yielding(self.preemptions < PREEMPTIONS_MAX);
+        let preemption = attempt.lease.start_yielding(match self.admitted.stream {
+            _ if self.preemptions >= PREEMPTIONS_MAX => Yields::Never,
+            true => Yields::UntilBegun,
+            false => Yields::ToTheEnd,
+        });
         let (before, sent) = (self.round.attempts() - 1, attempt.number);
         let preempted = async {
             match preemption {

@@ -1,7 +1,7 @@
 //! Batch requests beside others, at an engine that serves in the order of arrival.
 
 use super::*;
-use crate::{BatchId, InFlight, Observation};
+use crate::{BatchId, InFlight, Observation, Yields};
 
 const NODE: &str = "us-east/n1";
 
@@ -10,7 +10,7 @@ struct Flooded {
     world: World,
     /// What the engine runs at once; `None` if it has no metrics.
     slots: Option<u32>,
-    can_yield: bool,
+    yields: Yields,
     batch: Vec<InFlight>,
     higher: Vec<InFlight>,
     /// Requests of other clients.
@@ -23,7 +23,7 @@ fn of_class(priority: Priority) -> RouteRequest<'static> {
 }
 
 impl Flooded {
-    fn new(limit: u32, slots: Option<u32>, can_yield: bool) -> Self {
+    fn new(limit: u32, slots: Option<u32>, yields: Yields) -> Self {
         let mut world = World::of(table(&[NODE]));
         let model = Model { version: VERSION, former: None, created: UnixMs(0), waits: Waits::default() };
         world.table.models.insert("m".parse().unwrap(), model);
@@ -31,7 +31,7 @@ impl Flooded {
         world.table.nodes.get_mut(&key(NODE)).unwrap().kind =
             NodeKind::OpenAi(OpenAiServer { slots: limit, ..server });
         world.follow();
-        Self { world, slots, can_yield, batch: Vec::new(), higher: Vec::new(), others: 0, now: 0 }
+        Self { world, slots, yields, batch: Vec::new(), higher: Vec::new(), others: 0, now: 0 }
     }
 
     /// Lets seconds pass. In each, the edge sees the metrics, the oldest batch request ends, and waiting ones are sent.
@@ -52,7 +52,7 @@ impl Flooded {
                     Ok(choice) => self.batch.push(self.world.health.begin(&node, choice.cost, now)),
                     Err(refused) => break assert_eq!(refused, NoRoute::Busy),
                 }
-                self.world.health.set_yielding(&node, self.batch.last().unwrap(), self.can_yield, now);
+                self.world.health.set_yielding(&node, self.batch.last().unwrap(), self.yields, now);
             }
             self.batch.len()
         };
@@ -86,7 +86,7 @@ impl Flooded {
 #[test]
 fn batch_has_all_slots_until_others_come_and_then_leaves_one_free() {
     for (limit, slots) in [(256, Some(4)), (4, None), (4, Some(4))] {
-        let mut server = Flooded::new(limit, slots, true);
+        let mut server = Flooded::new(limit, slots, Yields::ToTheEnd);
         assert_eq!(server.run(5)[2..], [4, 4, 4]);
         assert_eq!((server.interactive(), server.run(2)), (Ok(1), vec![3, 3]));
         server.end_interactive();
@@ -105,7 +105,8 @@ fn batch_has_all_slots_until_others_come_and_then_leaves_one_free() {
 
 #[test]
 fn what_cannot_be_preempted_never_takes_the_last_slot_and_others_wait_for_the_rest() {
-    let mut server = Flooded::new(4, None, false);
+    assert_eq!(Flooded::new(4, None, Yields::UntilBegun).run(2), [3, 3]);
+    let mut server = Flooded::new(4, None, Yields::Never);
     assert_eq!(server.run(2), [3, 3]);
     assert_eq!([(); 2].map(|()| server.interactive()), [Ok(0), Err(NoRoute::Busy)]);
     server.end(&server.batch.iter().filter_map(InFlight::batch_id).collect::<Vec<_>>());
@@ -114,7 +115,7 @@ fn what_cannot_be_preempted_never_takes_the_last_slot_and_others_wait_for_the_re
 
 #[test]
 fn a_server_with_one_slot_serves_both_classes() {
-    let mut server = Flooded::new(1, None, true);
+    let mut server = Flooded::new(1, None, Yields::ToTheEnd);
     assert_eq!((server.run(1), server.interactive(), server.run(1)), (vec![1], Ok(1), vec![0]));
     server.end_interactive();
     assert_eq!(server.run(2), [1, 1]);
@@ -122,7 +123,7 @@ fn a_server_with_one_slot_serves_both_classes() {
 
 #[test]
 fn the_slots_of_an_engine_are_found_again_when_they_change() {
-    let mut server = Flooded::new(1000, Some(200), true);
+    let mut server = Flooded::new(1000, Some(200), Yields::ToTheEnd);
     assert_eq!(server.run(10)[9], 200);
     server.slots = Some(10);
     assert_eq!(server.run(3)[2], 10);
@@ -134,7 +135,7 @@ fn the_slots_of_an_engine_are_found_again_when_they_change() {
 
 #[test]
 fn requests_of_other_edges_count_but_do_not_starve_batch() {
-    let mut server = Flooded::new(256, Some(8), true);
+    let mut server = Flooded::new(256, Some(8), Yields::ToTheEnd);
     server.others = 3;
     assert_eq!(server.run(10)[9], 4);
     server.others = 50;
@@ -143,7 +144,7 @@ fn requests_of_other_edges_count_but_do_not_starve_batch() {
 
 #[test]
 fn batch_goes_where_there_is_room_and_agents_always_have_some() {
-    let mut server = Flooded::new(4, None, false);
+    let mut server = Flooded::new(4, None, Yields::Never);
     server.run(1);
     server.world.table.nodes.insert(key("eu-west/n1"), agent());
     server.world.follow();
