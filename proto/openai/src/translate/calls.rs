@@ -94,8 +94,8 @@ impl Calls {
             call.name.push_str(name);
             call.is_name_over = false;
         }
-        if !arguments.is_empty() && !(!name.is_empty() && arguments == call.arguments && is_object(arguments))
-        {
+        let is_sent_again = !name.is_empty() && arguments == call.arguments && is_object(arguments);
+        if !arguments.is_empty() && !is_sent_again {
             if call.has_placeholder() && !arguments.trim().is_empty() {
                 call.arguments.clear();
             }
