@@ -52,9 +52,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         pass
 
 
-def stream(*deltas: dict, reason: str = "stop", **last: object) -> str:
+def stream(*deltas: dict, **last: object) -> str:
     chunks = [{"choices": [{"index": 0, "delta": delta}]} for delta in deltas]
-    chunks.append({"choices": [{"index": 0, "delta": {}, "finish_reason": reason}]} | last)
+    chunks.append({"choices": [{"index": 0, "delta": {}, "finish_reason": "stop"}]} | last)
     return "".join(f"data: {json.dumps(chunk)}\n\n" for chunk in chunks) + "data: [DONE]\n\n"
 
 
@@ -151,7 +151,10 @@ def sglang_is_asked_for_an_adapter_with_its_base_model(rig: Rig) -> None:
     rig.add(sglang.address)
     rig.until(rig.add(sglang.address, "--model", "long=base:sql", "--model", "short=sql"), state="serving")
     assert all(rig.ask(model).is_done for model in ("base", "sql", "long", "short"))
-    assert [body["model"] for body in sglang.bodies if "messages" in body] == ["base"] + ["base:sql"] * 3
+    rig.run("node", "remove", "us-east/sglang-1", "--yes")
+    rig.until(apply(rig, "by-file", sglang.address, "sql"), state="serving")
+    assert rig.ask("sql").is_done
+    assert [body["model"] for body in sglang.bodies if "messages" in body] == ["base"] + ["base:sql"] * 4
 
 
 def a_server_is_asked_once_whether_it_is_ollama(rig: Rig) -> None:

@@ -59,8 +59,9 @@ impl Attempt<'_> {
 
     /// Sets the server's name for the model, and the fields that the tenant's policy decides.
     pub(super) fn adapter(&self, server: &Server) -> Adapter {
-        let admitted = self.admitted;
+        let (admitted, run) = (self.admitted, server.run());
         let name = server.config.served_name(&admitted.model);
+        let name = run.as_ref().map_or(name, |run| run.listing.request_name(name));
         Adapter {
             model: (admitted.is_aliased || name != admitted.model.as_str()).then(|| name.to_owned()),
             tenant: admitted.tenant.clone(),
@@ -72,6 +73,8 @@ impl Attempt<'_> {
 
     fn terms(&self, server: &Server) -> Terms {
         let (admitted, delivered) = (self.admitted, self.interrupted.as_ref().map(|answer| answer.delivered));
+        let policy = self.adapter(server);
+        let is_renamed = policy.model.as_ref().is_some_and(|name| name != admitted.model.as_str());
         Terms {
             endpoint: admitted.endpoint,
             stream: admitted.stream,
@@ -81,12 +84,8 @@ impl Attempt<'_> {
             body_bytes: self.body.len(),
             is_translated: admitted.is_translated,
             has_policy_fields: admitted.has_policy_fields,
-            policy: self.adapter(server),
-            shown_model: server
-                .config
-                .served_as
-                .contains_key(&admitted.model)
-                .then(|| admitted.model.to_string()),
+            policy,
+            shown_model: is_renamed.then(|| admitted.model.to_string()),
             prompt_tokens: delivered.map_or(admitted.usual_prompt, |delivered| delivered.prompt_tokens),
             completion_tokens: delivered.map_or(0, |delivered| delivered.completion_tokens),
         }
