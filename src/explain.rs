@@ -248,7 +248,23 @@ fn route_shown(page: &Value) -> String {
         text.push('\n');
         text += &table(["EXCLUDED", "REASON"].map(str::to_owned), vetoes.into_iter().map(veto));
     }
-    text
+    text + &learned_shown(page)
+}
+
+/// What the edge writes differently for servers that have rejected something. Empty if there is nothing.
+pub fn learned_shown(page: &Value) -> String {
+    let Some(lessons) = page["learned"].as_array().filter(|lessons| !lessons.is_empty()) else {
+        return String::new();
+    };
+    let row = |lesson: &Value| {
+        let [node, name, effect] =
+            ["node", "name", "effect"].map(|name| lesson[name].as_str().unwrap_or("-").to_owned());
+        let tenants = lesson["tenants"].as_u64().map_or("all".to_owned(), |count| count.to_string());
+        let minutes = lesson["expires_in_seconds"].as_u64().unwrap_or_default().div_ceil(60);
+        [node, name, tenants, format!("{minutes} min"), effect]
+    };
+    let head = ["SERVER", "LEARNED", "TENANTS", "EXPIRES IN", "THE EDGE"].map(str::to_owned);
+    format!("\n{}", table(head, lessons.iter().map(row)))
 }
 
 fn request_shown(page: &Value) -> String {

@@ -26,6 +26,11 @@ pub fn aligned(rows: &[Vec<String>], numbers_from: usize) -> String {
     rows.iter().map(line).collect()
 }
 
+/// Text of a server on one line, and without what would control the terminal.
+pub fn printable(text: &str) -> String {
+    text.split(char::is_control).filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

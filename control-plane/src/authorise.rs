@@ -88,6 +88,8 @@ const TABLE: &[Rule] = &[
     rule("Processes/Page", NONE, Some(Viewer)),
     // Engines of other makers may log prompts.
     rule("Processes/Log", NONE, Some(Operator)),
+    // It spends tokens.
+    rule("Processes/TestServer", NONE, Some(Operator)),
     rule("Processes/Upgrade", NONE, Some(Admin)),
     rule("Watch/Subscribe", SUBSCRIBERS, Some(Viewer)),
     // Only for the node in the certificate.

@@ -14,6 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use types::access::{Holder, Trust};
+use types::{ModelName, NodeKey};
 
 type Answered = Result<Response<v1::ProcessAnswer>, Status>;
 type Question = (to_process::Message, oneshot::Sender<v1::ProcessAnswer>);
@@ -168,6 +169,17 @@ impl v1::processes_server::Processes for Processes {
 
     async fn log(&self, request: Request<v1::LogRequest>) -> Answered {
         self.ask(request.get_ref().run, to_process::Message::Log(request.into_inner())).await
+    }
+
+    async fn test_server(&self, request: Request<v1::TestServerRequest>) -> Answered {
+        let (caller, test) = (caller(&request)?, request.into_inner());
+        let (Ok(node), Ok(model)) = (test.node.parse::<NodeKey>(), test.model.parse::<ModelName>()) else {
+            return Err(Status::invalid_argument("node or model: is malformed"));
+        };
+        if test.id == 0 {
+            self.guard.record(&caller, format!("test model {model} of node/{node}")).await?;
+        }
+        self.ask(test.run, to_process::Message::TestServer(test)).await
     }
 
     async fn upgrade(&self, request: Request<v1::UpgradeRequest>) -> Answered {

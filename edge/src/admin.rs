@@ -2,6 +2,7 @@
 
 pub(crate) mod other_edges;
 pub(crate) mod route_page;
+pub(crate) mod server_tests;
 
 use crate::Edge;
 use crate::admin::other_edges::{NoExplanation, OtherEdges};

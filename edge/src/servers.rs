@@ -3,6 +3,7 @@
 //! Probes and requests write it. What routing needs of it goes on to [`routing::Health`].
 
 pub(crate) mod ask;
+pub(crate) mod checkup;
 
 use crate::Edge;
 use arc_swap::ArcSwap;
@@ -15,7 +16,7 @@ use stock::dialect::{Lesson, Lessons};
 use stock::{Gauges, Listing, SelfTest};
 use tokio::sync::Semaphore;
 use types::intent::{NodeKind, OpenAiServer};
-use types::{Condition, Engine, ModelVersion, Monotonic, NodeKey, ServerStatus};
+use types::{Condition, Engine, ModelName, ModelVersion, Monotonic, NodeKey, ServerStatus};
 
 #[derive(Default)]
 pub(crate) struct Servers(ArcSwap<BTreeMap<NodeKey, Arc<Server>>>);
@@ -81,6 +82,22 @@ impl Servers {
         self.0.store(Arc::new(servers.collect()));
     }
 
+    pub(crate) fn all(&self) -> Arc<BTreeMap<NodeKey, Arc<Server>>> {
+        self.0.load_full()
+    }
+
+    /// How many other servers could continue a stream of this one exactly.
+    pub(crate) fn count_alike(&self, key: &NodeKey, model: &ModelName) -> usize {
+        let weights = |server: &Arc<Server>| {
+            let run = server.run().filter(|_| server.config.models.contains(model))?;
+            Some((run.listing.weights(server.config.served_name(model))?, run))
+        };
+        let all = self.all();
+        let Some((own, run)) = all.get(key).and_then(weights) else { return 0 };
+        let others = all.iter().filter(|(other, _)| *other != key).filter_map(|(_, server)| weights(server));
+        others.filter(|(weights, other)| *weights == own && !other.differs_from(&run)).count()
+    }
+
     /// `None` for an agent. For a node of an older routing table, nothing is known.
     pub(crate) fn of(&self, key: &NodeKey, kind: &NodeKind) -> Option<Arc<Server>> {
         let NodeKind::OpenAi(config) = kind else { return None };
@@ -99,7 +116,7 @@ impl Servers {
 
 impl Edge {
     pub(crate) fn server_statuses(&self) -> Vec<ServerStatus> {
-        self.servers.0.load_full().keys().filter_map(|key| self.server_status(key)).collect()
+        self.servers.all().keys().filter_map(|key| self.server_status(key)).collect()
     }
 
     pub(crate) fn server_status(&self, key: &NodeKey) -> Option<ServerStatus> {
@@ -139,7 +156,6 @@ impl Server {
     }
 
     /// What the edge has learned to write differently for it.
-    #[allow(dead_code, reason = "about to be shown to operators")]
     pub(crate) fn dialects(&self, now: Monotonic) -> Vec<Lesson> {
         self.run().map(|run| run.lessons().list(now)).unwrap_or_default()
     }

@@ -1,6 +1,7 @@
 //! Starts an edge: sockets, then the shared state, then the tasks around it. The order matters; comments say why.
 
 use crate::admin::other_edges::OtherEdges;
+use crate::admin::server_tests::ServerTests;
 use crate::admin::{self, Pages};
 use crate::config::Config;
 use crate::kept_responses::KeptResponses;
@@ -104,6 +105,8 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
             public.as_ref().map(|public| identity::tls::unix_ms(public.ends()).0);
         status.public_port = public_port.map(u32::from);
     });
+    let tests = ServerTests::new(edge.clone());
+    let process = process.with_server_tests(move |request| tests.answer(request));
     background.spawn(process.attend(dialer.clone(), voters.clone(), stop.clone()));
     let probes = tokio::spawn(probe::probe_all(edge.clone())).abort_handle();
     // Quota credit is requested only now, because the edge that this one replaces has its credit under the same name.

@@ -7190,13 +7190,27 @@ pub struct UpgradeRequest {
     pub version: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TestServerRequest {
+    /// Of an edge.
+    #[prost(uint64, tag = "1")]
+    pub run: u64,
+    /// region/node
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub model: ::prost::alloc::string::String,
+    /// 0 starts the test, and `next` of the answer is its id. The status is 202 until the test has ended.
+    #[prost(uint64, tag = "4")]
+    pub id: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProcessAnswer {
     /// As in HTTP.
     #[prost(uint32, tag = "1")]
     pub status: u32,
     #[prost(bytes = "bytes", tag = "2")]
     pub body: ::prost::bytes::Bytes,
-    /// For logs: where to go on.
+    /// For logs: where to go on. For tests: their id.
     #[prost(uint64, tag = "3")]
     pub next: u64,
 }
@@ -7223,7 +7237,7 @@ pub mod from_process {
 pub struct ToProcess {
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    #[prost(oneof = "to_process::Message", tags = "2, 3, 4, 5")]
+    #[prost(oneof = "to_process::Message", tags = "2, 3, 4, 5, 6")]
     pub message: ::core::option::Option<to_process::Message>,
 }
 /// Nested message and enum types in `ToProcess`.
@@ -7239,6 +7253,8 @@ pub mod to_process {
         Log(super::LogRequest),
         #[prost(message, tag = "5")]
         Upgrade(super::UpgradeRequest),
+        #[prost(message, tag = "6")]
+        TestServer(super::TestServerRequest),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7431,6 +7447,28 @@ pub mod processes_client {
                 .insert(GrpcMethod::new("rhumb.v1.Processes", "Upgrade"));
             self.inner.unary(req, path, codec).await
         }
+        /// Asks an edge to try what works through a server, or how far it has got.
+        pub async fn test_server(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TestServerRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/rhumb.v1.Processes/TestServer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("rhumb.v1.Processes", "TestServer"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -7473,6 +7511,11 @@ pub mod processes_server {
         async fn upgrade(
             &self,
             request: tonic::Request<super::UpgradeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status>;
+        /// Asks an edge to try what works through a server, or how far it has got.
+        async fn test_server(
+            &self,
+            request: tonic::Request<super::TestServerRequest>,
         ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status>;
     }
     #[derive(Debug)]
@@ -7756,6 +7799,51 @@ pub mod processes_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UpgradeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rhumb.v1.Processes/TestServer" => {
+                    #[allow(non_camel_case_types)]
+                    struct TestServerSvc<T: Processes>(pub Arc<T>);
+                    impl<
+                        T: Processes,
+                    > tonic::server::UnaryService<super::TestServerRequest>
+                    for TestServerSvc<T> {
+                        type Response = super::ProcessAnswer;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TestServerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Processes>::test_server(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TestServerSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

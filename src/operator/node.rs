@@ -1,7 +1,8 @@
-//! `rhumb node`: adds servers without an agent, and removes and drains nodes.
+//! `rhumb node`: adds and tests servers, and removes and drains nodes.
 
 mod add;
 mod inspect;
+mod test;
 
 use crate::operator::ClusterOptions;
 use crate::operator::cluster::{Cluster, Removed, not_there};
@@ -15,6 +16,11 @@ use types::intent::{Change, DrainScope, Expect, NodeKey, Operation, ResourceId};
 pub enum Node {
     /// Put a running OpenAI-compatible server, such as vLLM, behind Rhumb; run it again to change its key or add models
     Add(Box<add::Add>),
+    /// Try what works through a server: streams, tools, a second turn, images, reasoning, usage and resumes
+    ///
+    /// An edge sends about ten requests for at most 2,000 tokens in all, and names the flag or setting that mends what
+    /// does not work. The exit code is 1 if a check fails; what the server only lacks does not count.
+    Test(test::Test),
     /// Remove a node; running requests finish
     Remove {
         /// REGION/NODE
@@ -47,6 +53,7 @@ impl Node {
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Add(add) => add.run(),
+            Self::Test(test) => test.run(),
             Self::Remove { name, yes, at } => remove(name, yes, &at),
             Self::Drain { name, how, at } => drain::begin(DrainScope::Node(name), how, &at),
             Self::Undrain { name, at } => drain::lift(DrainScope::Node(name), &at),

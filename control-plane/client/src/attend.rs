@@ -27,12 +27,14 @@ use tower::{Service, ServiceExt};
 /// What a role shows of itself.
 pub struct Process {
     page: Box<dyn Fn(Request<Empty<Bytes>>) -> Page + Send + Sync>,
+    test_server: Option<TestServer>,
     data: PathBuf,
     complete: Box<dyn Fn(&mut v1::ProcessStatus) + Send + Sync>,
     run: u64,
 }
 
 type Page = BoxFuture<'static, (StatusCode, Bytes)>;
+type TestServer = Box<dyn Fn(&v1::TestServerRequest) -> v1::ProcessAnswer + Send + Sync>;
 
 /// The page of an agent with the logs of its engines. It needs the rights for logs.
 pub const ENGINE_LOGS: &str = "/engine-logs";
@@ -54,12 +56,20 @@ impl Process {
             })
         };
         let run = u64::from(random()) << 32 | u64::from(random());
-        Self { page: Box::new(page), data, complete: Box::new(|_| {}), run }
+        Self { page: Box::new(page), test_server: None, data, complete: Box::new(|_| {}), run }
     }
 
     /// `complete` adds to each status what only this role has.
     pub fn with_status(self, complete: impl Fn(&mut v1::ProcessStatus) + Send + Sync + 'static) -> Self {
         Self { complete: Box::new(complete), ..self }
+    }
+
+    /// `answer` starts the test of a server, or tells how far it is. It must not wait.
+    pub fn with_server_tests(
+        self,
+        answer: impl Fn(&v1::TestServerRequest) -> v1::ProcessAnswer + Send + Sync + 'static,
+    ) -> Self {
+        Self { test_server: Some(Box::new(answer)), ..self }
     }
 
     /// Attends one voter after another, until `stop`.
@@ -131,7 +141,12 @@ impl Process {
                     Err(error) => (StatusCode::CONFLICT, error.to_string().into()),
                 }
             }
-            Some(to_process::Message::Page(_)) | None => (StatusCode::NOT_FOUND, Bytes::new()),
+            Some(to_process::Message::TestServer(request)) if let Some(answer) = &self.test_server => {
+                return Some(answer(&request));
+            }
+            Some(to_process::Message::Page(_) | to_process::Message::TestServer(_)) | None => {
+                (StatusCode::NOT_FOUND, Bytes::new())
+            }
         };
         Some(v1::ProcessAnswer {
             status: status.as_u16().into(),

@@ -2,10 +2,12 @@
 
 use crate::Edge;
 use crate::decision_log::Predicted;
+use crate::servers::Server;
 use openai::ErrorObject;
 use routing::{Candidate, Choice, Explanation, Purpose, RegionSeen, RouteRequest, explain};
 use serde::{Deserialize, Serialize};
-use types::{ModelName, Priority, RegionName, TenantName};
+use stock::dialect::Lesson;
+use types::{ModelName, NodeKey, Priority, RegionName, TenantName};
 
 /// The properties of the request. The defaults are those of a tenant without a policy.
 #[derive(Debug, Deserialize)]
@@ -44,6 +46,18 @@ struct Page<'a> {
     regions: Vec<Seen>,
     candidates: Vec<Candidacy>,
     vetoes: Vec<Vetoed>,
+    learned: Vec<Learned>,
+}
+
+/// Something that this edge writes differently for a server, because the server has rejected it.
+#[derive(Serialize)]
+pub(super) struct Learned {
+    node: NodeKey,
+    name: String,
+    effect: String,
+    /// For how many tenants; null for all.
+    tenants: Option<u32>,
+    expires_in_seconds: u64,
 }
 
 #[derive(Serialize)]
@@ -133,6 +147,13 @@ pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, Canno
                 Vetoed { node: node.to_string(), why: veto.as_str(), problem }
             })
             .collect(),
+        learned: edge
+            .servers
+            .all()
+            .iter()
+            .flat_map(|(key, server)| Learned::of(edge, key, server, &query.model))
+            .take(CANDIDATES_SHOWN_MAX)
+            .collect(),
     };
     Ok(serde_json::to_string(&page).expect("strings and numbers always serialise"))
 }
@@ -152,6 +173,25 @@ fn seen(seen: RegionSeen) -> Seen {
 fn candidacy(candidate: Candidate) -> Candidacy {
     let Candidate { node, predicted, in_flight, state, .. } = candidate;
     Candidacy { node: node.to_string(), state, in_flight, predicted: predicted.into() }
+}
+
+impl Learned {
+    pub(super) fn of(
+        edge: &Edge,
+        node: &NodeKey,
+        server: &Server,
+        model: &ModelName,
+    ) -> impl Iterator<Item = Self> {
+        let lessons =
+            server.dialects(edge.clock.now()).into_iter().filter(move |lesson| lesson.model == *model);
+        lessons.map(|Lesson { name, effect, tenants, expires_in, .. }| Self {
+            node: node.clone(),
+            name,
+            effect,
+            tenants,
+            expires_in_seconds: expires_in.as_secs(),
+        })
+    }
 }
 
 impl CannotExplain {

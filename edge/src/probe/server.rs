@@ -14,6 +14,7 @@ use client::follow::chain;
 use routing::{Node, NodeHealth};
 use std::sync::Arc;
 use std::time::Duration;
+use stock::sleep::NO_LOADING;
 use stock::{Listing, SelfTest};
 use tokio::time::sleep;
 use types::{BaseUrl, Condition, LoadFrame, LoadState, NodeKey};
@@ -105,25 +106,44 @@ impl ServerProbe<'_> {
     /// Asks a server that is no known engine whether it is Ollama, once after each start.
     pub(super) async fn keep_identifying(self) {
         loop {
-            let is_open = self.server.facts().is_ollama.is_none();
-            if is_open && self.answering().is_some_and(|run| run.listing.may_be_ollama()) {
-                match self.fetch("/api/version", None, ANSWER_MAX).await {
-                    Ok((429 | 500.., _)) | Err(_) => sleep(IDENTIFY_PAUSE).await,
-                    Ok((_, page)) => self.server.facts().is_ollama = Some(Listing::is_ollama_version(&page)),
-                }
+            if let Some(run) = self.answering()
+                && !self.identify(&run).await
+            {
+                sleep(IDENTIFY_PAUSE).await;
             }
             sleep(INTERVAL).await;
         }
     }
 
+    /// Like [`Self::run`], without waiting for [`Self::keep_identifying`].
+    pub(crate) async fn identified(self) -> Result<Arc<Run>, Fault> {
+        let run = self.run().await?;
+        self.identify(&run).await;
+        Ok(self.server.facts().listed(run.listing.clone()))
+    }
+
+    /// Returns false if the server was asked and gave no clear answer.
+    async fn identify(self, run: &Run) -> bool {
+        if run.listing.may_be_ollama() && self.server.facts().is_ollama.is_none() {
+            match self.fetch("/api/version", None, ANSWER_MAX).await {
+                Ok((429 | 500.., _)) | Err(_) => return false,
+                Ok((_, page)) => self.server.facts().is_ollama = Some(Listing::is_ollama_version(&page)),
+            }
+        }
+        true
+    }
+
     /// Asks for one token, and keeps what the first answer shows. Does nothing if that would load a model.
     pub(crate) async fn test(self, run: &Run) {
-        let Some(name) = run.listing.model_to_test(self.server.served_names()) else { return };
-        let path = match run.listing.is_router() {
-            true => format!("{}?{}", SelfTest::PATH, stock::sleep::NO_LOADING),
-            false => SelfTest::PATH.to_owned(),
+        let request = run.listing.model_to_test(self.server.served_names()).map(SelfTest::request);
+        let (path, body) = match request {
+            // A router may have no model loaded, and names its version here too.
+            _ if run.listing.is_router() && run.self_test.get().is_none() => ("/props".to_owned(), None),
+            None => return,
+            Some(_) if run.listing.is_router() => (format!("{}?{NO_LOADING}", SelfTest::PATH), request),
+            Some(_) => (SelfTest::PATH.to_owned(), request),
         };
-        let asked = self.fetch(&path, Some(SelfTest::request(name)), TEST_MAX);
+        let asked = self.fetch(&path, body, TEST_MAX);
         let Ok((status, answer)) = asked.await else { return };
         match status {
             200 => self.server.note_output(),

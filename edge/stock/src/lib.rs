@@ -9,6 +9,7 @@
 //! - [`metrics`]: how busy it is.
 //! - [`sleep`]: what it may be asked without waking or loading a model.
 //! - [`condition`]: what its errors mean.
+//! - [`checkup`]: what works through it.
 //!
 //! What any server gets, and what its client gets:
 //!
@@ -25,6 +26,7 @@
 //!    already has.
 
 pub mod adapt;
+pub mod checkup;
 mod chunk;
 pub mod condition;
 pub mod dialect;

@@ -27,7 +27,8 @@ impl SelfTest {
         let text = String::from_utf8_lossy(body);
         let names_field = ["return_token_ids", "cache_salt"].iter().any(|field| text.contains(field));
         Self {
-            fingerprint: Object::parse(&text).and_then(|answer| answer.get("system_fingerprint")),
+            fingerprint: Object::parse(&text)
+                .and_then(|answer| answer.get("system_fingerprint").or_else(|| answer.get("build_info"))),
             refuses_extensions: matches!(status, 400 | 422) && names_field,
         }
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
-use types::NodeKey;
 use types::access::{Holder, Role};
+use types::{ModelName, NodeKey};
 
 #[derive(Clone)]
 pub struct Process {
@@ -56,6 +56,24 @@ impl Process {
     /// Its log from a position on, or the end of the logs of its engines.
     pub async fn log(&self, from: u64, engines: bool) -> Result<ProcessAnswer, OperatorError> {
         answered(self.client.clone().log(v1::LogRequest { run: self.status.run, from, engines })).await
+    }
+
+    /// Asks an edge to test a server if `id` is 0, and otherwise for the result of that test. The status is 404 if it or
+    /// its voter is too old for that.
+    pub async fn test_server(
+        &self,
+        node: &NodeKey,
+        model: &ModelName,
+        id: u64,
+    ) -> Result<ProcessAnswer, OperatorError> {
+        let (node, model) = (node.to_string(), model.to_string());
+        let request = v1::TestServerRequest { run: self.status.run, node, model, id };
+        match answered(self.client.clone().test_server(request)).await {
+            Err(OperatorError::NoVoter(status)) if status.code() == Code::Unimplemented => {
+                Ok(ProcessAnswer { status: 404, ..ProcessAnswer::default() })
+            }
+            answered => answered,
+        }
     }
 
     /// Asks its host to install a version. The outcome appears in its status, with this id.

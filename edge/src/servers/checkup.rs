@@ -1,0 +1,187 @@
+//! Tries what works through one server, for `rhumb node test`. `stock` writes the requests and judges the responses.
+//!
+//! They take the way of a client's from the server's dialect on. Routing never hears of them, so they count for no
+//! tenant, limit or circuit breaker.
+
+use crate::network::upstream::UpstreamError;
+use crate::probe::server::ServerProbe;
+use crate::response::stream::StreamError;
+use crate::servers::Run;
+use crate::servers::ask::{Asked, Question, Unanswered};
+use client::follow::chain;
+use std::sync::Arc;
+use std::time::Duration;
+use stock::Transcript;
+use stock::checkup::{
+    Check, Checkup, Exchange, Failure, Finding, Outcome, Prompt, Resumed, Software, Verdict, counting_chat,
+};
+use tokio::time::{Instant, timeout_at};
+use types::ModelName;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Examiner<'a> {
+    to: ServerProbe<'a>,
+    run: &'a Run,
+    model: &'a ModelName,
+    checkup: Checkup,
+    deadline: Instant,
+}
+
+/// A complete response.
+struct Received {
+    body: Vec<u8>,
+    prompt_tokens: Option<u64>,
+    adjusted: String,
+    /// `None` if no resume could use it.
+    transcript: Option<Transcript>,
+}
+
+impl<'a> Examiner<'a> {
+    pub(crate) fn new(to: ServerProbe<'a>, run: &'a Run, model: &'a ModelName, deadline: Instant) -> Self {
+        Self { to, run, model, checkup: Checkup(Software::of(&run.listing)), deadline }
+    }
+
+    /// One finding for each check.
+    pub(crate) async fn findings(self) -> Vec<Finding> {
+        let checkup = self.checkup;
+        // Alone, because it may have to load the model. The others run together, so that a slow model ends in time.
+        let first = Self { deadline: self.deadline - AFTER_FIRST, ..self };
+        let stream = first.exchange(Prompt::Plain { stream: true }).await;
+        let mut findings = vec![checkup.chat(Check::Streams, &stream)];
+        if !stream.as_ref().is_err_and(Failure::ends_the_test) {
+            let whole = self.exchange(Prompt::Plain { stream: false }).await;
+            findings.push(checkup.chat(Check::WholeResponses, &whole));
+            let plain = if stream.is_ok() { &stream } else { &whole };
+            if plain.is_ok() {
+                let (turns, images, reasoning, resumed) = tokio::join!(
+                    Box::pin(self.two_turns(plain)),
+                    Box::pin(self.images()),
+                    Box::pin(self.exchange(Prompt::Reasoning)),
+                    Box::pin(self.resume()),
+                );
+                findings.push(checkup.usage(&stream, &whole));
+                findings.extend(turns);
+                findings.extend([images, checkup.reasoning(&reasoning), checkup.resume(&resumed)]);
+            }
+        }
+        let untried = Check::ALL.into_iter().skip(findings.len());
+        findings.into_iter().chain(untried.map(|check| checkup.skipped(check))).collect()
+    }
+
+    /// A call of a tool and its result, or without tools another question.
+    async fn two_turns(self, plain: &Outcome) -> [Finding; 2] {
+        let mut offered = self.exchange(Prompt::Tools { is_forced: false }).await;
+        let mut tools = self.checkup.tools(&offered, plain);
+        if tools.result == Verdict::Unproven
+            && offered.is_ok()
+            && let Ok(forced) = self.exchange(Prompt::Tools { is_forced: true }).await
+            && let Some(finding) = self.checkup.forced_tools(&forced)
+        {
+            (offered, tools) = (Ok(forced), finding);
+        }
+        let with_tools = offered.is_ok() && tools.result != Verdict::Unsupported;
+        let Ok(reply) = (if with_tools { &offered } else { plain }) else {
+            return [tools, self.checkup.skipped(Check::SecondTurn)];
+        };
+        let mut second =
+            self.checkup.chat(Check::SecondTurn, &self.exchange(Prompt::After { reply, with_tools }).await);
+        if second.result == Verdict::Works {
+            second.detail = if with_tools { "with the result of a tool" } else { "without tools" }.to_owned();
+        }
+        [tools, second]
+    }
+
+    async fn images(self) -> Finding {
+        let outcome = self.exchange(Prompt::Image).await;
+        let finding = self.checkup.images(&outcome);
+        if let (Verdict::Unproven, Ok(with)) = (finding.result, &outcome)
+            && let Ok(without) = self.exchange(Prompt::NoImage).await
+        {
+            return self.checkup.dropped_image(with, &without).unwrap_or(finding);
+        }
+        finding
+    }
+
+    /// Takes a short response for the beginning of a long one that broke, and continues it at the same server.
+    async fn resume(self) -> Result<Option<Resumed>, Failure> {
+        if self.run.engine().is_none() {
+            return Ok(None);
+        }
+        let short = self.question(counting_chat(self.served_name(), CUT_AFTER_TOKENS))?;
+        let Some(transcript) = self.receive(short.ask()).await?.transcript.map(Arc::new) else {
+            return Ok(None);
+        };
+        let long = self.question(counting_chat(self.served_name(), 2 * CUT_AFTER_TOKENS))?;
+        let long = Question { replayed: Some(transcript.clone()), ..long };
+        let (dialect, post) = (long.dialect(Some(self.run)), |path, body| self.to.post(path, body));
+        let call =
+            timeout_at(self.deadline, long.terms.by_ids(&long.body, &dialect, &transcript, post)).await;
+        let by_ids = match call.map_err(|_| Failure::Late)? {
+            Some(call) => Some(self.receive(long.send(call)).await.map(drop)),
+            None => None,
+        };
+        let by_replay = self.receive(long.ask()).await.map(drop);
+        let peers = self.to.edge.servers.count_alike(self.to.key, self.model);
+        Ok(Some(Resumed { has_ids: transcript.has_ids(), by_ids, by_replay, peers }))
+    }
+
+    async fn exchange(self, prompt: Prompt<'_>) -> Outcome {
+        let exchange = Exchange::new(prompt, self.served_name(), self.checkup.0 != Software::Other)?;
+        let Received { body, prompt_tokens, adjusted, .. } =
+            self.receive(self.question(exchange.chat.clone())?.ask()).await?;
+        exchange.read(&body, prompt_tokens, adjusted)
+    }
+
+    fn question(self, chat: String) -> Result<Question<'a>, Failure> {
+        let tenant = TENANT.parse().expect("a valid name");
+        // Longer than the test, so that only `receive` decides what is late.
+        let within = 2 * self.deadline.saturating_duration_since(Instant::now()) + AFTER_FIRST;
+        Question::own(self.to, self.model, tenant, chat, within).map_err(Failure::broken)
+    }
+
+    async fn receive(
+        self,
+        asked: impl Future<Output = Result<Asked, Unanswered>>,
+    ) -> Result<Received, Failure> {
+        let received = async {
+            let Asked { mut stream, adjusted, obstacle, .. } = asked.await.map_err(failure)?;
+            let (mut body, mut transcript) = (Vec::new(), obstacle.is_none().then(Transcript::default));
+            loop {
+                let batch = stream.take(transcript.as_mut());
+                body.extend(batch.events);
+                if body.len() > BODY_BYTES_MAX {
+                    return Err(Failure::broken("the server ignores the token limit"));
+                }
+                if stream.is_done() {
+                    let prompt_tokens = batch.prompt_tokens.filter(|_| !batch.is_estimated);
+                    return Ok(Received { body, prompt_tokens, adjusted, transcript });
+                }
+                stream.advance().await.map_err(|error| failure(Unanswered::Broken(error)))?;
+            }
+        };
+        timeout_at(self.deadline, Box::pin(received)).await.unwrap_or(Err(Failure::Late))
+    }
+
+    fn served_name(self) -> &'a str {
+        self.run.listing.request_name(self.to.server.config.served_name(self.model))
+    }
+}
+
+fn failure(unanswered: Unanswered) -> Failure {
+    match unanswered {
+        Unanswered::Error { error, .. } | Unanswered::Broken(StreamError::Server(error)) => {
+            Failure::Server(error)
+        }
+        Unanswered::Broken(StreamError::Differs(_)) => Failure::Differs,
+        Unanswered::Upstream(UpstreamError::Stalled(_)) => Failure::Late,
+        other => Failure::Broken(chain(&other)),
+    }
+}
+
+/// What the server teaches the edge during a test holds for this name, unless it holds for all.
+const TENANT: &str = "rhumb-node-test";
+/// The time that the first request must leave for the others.
+const AFTER_FIRST: Duration = Duration::from_secs(15);
+const CUT_AFTER_TOKENS: u64 = 12;
+/// Many times what the longest response of a test needs.
+const BODY_BYTES_MAX: usize = 2 << 20;
