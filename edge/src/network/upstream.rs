@@ -136,12 +136,12 @@ impl Upstreams {
     ) -> Result<Upstream, UpstreamError> {
         let server = match &node.kind {
             NodeKind::Agent(agent) => {
-                return self.send_to_agent(agent, method, path, headers, body, head_deadline).await;
+                // Boxed, because each future around this one would be as large, and is moved several times.
+                return Box::pin(self.send_to_agent(agent, method, path, headers, body, head_deadline)).await;
             }
             NodeKind::OpenAi(server) => server,
         };
         let Some(url) = server.base_url() else {
-            // Boxed, so that other requests do not carry a second copy of the large future for agents.
             return Box::pin(self.send_via_agent(node, method, path, headers, body, head_deadline)).await;
         };
         let sent =
