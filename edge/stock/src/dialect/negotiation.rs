@@ -14,7 +14,9 @@ pub struct Negotiation {
     pub(super) dialect: Dialect,
     pub(super) steps: Vec<Step>,
     /// The rejection that the last step is an answer to.
-    rejection: Option<ServerError>,
+    rejection: Option<Box<ServerError>>,
+    /// The one for the client, if nothing helps.
+    reason: Option<Box<ServerError>>,
 }
 
 #[derive(Debug)]
@@ -58,22 +60,22 @@ impl Negotiation {
         if !is_about_request || error.is_finish_reason() || error.is_filtered() {
             return Err(error.into());
         }
-        let before = self.rejection.take();
-        if let (Some(step), Some(before)) = (self.steps.last_mut(), before) {
-            // The last guess has only made the request worse.
-            if matches!(step.change, Change::Guessed(Guess::OtherLimit, _)) {
-                return Err(before.into());
-            }
+        if let (Some(step), Some(before)) = (self.steps.last_mut(), &self.rejection) {
             step.is_doubtful = before.is_like(&error);
+        }
+        // What a guess has caused is not the reason why the request failed.
+        let has_guessed = self.steps.iter().any(|step| matches!(step.change, Change::Guessed(..)));
+        if !has_guessed || error.error.is_context_exceeded() {
+            self.reason = Some(error.clone().into());
         }
         let has_tries = self.steps.len() < STEPS_MAX;
         let Some(change) = has_tries.then(|| self.next(&error, is_repeated, terms, body)).flatten() else {
-            return Err(error.into());
+            return Err(self.reason.take().unwrap_or(error.into()));
         };
         self.dialect = change.applied_to(self.dialect);
         let name = change.name();
         self.steps.push(Step { change, is_doubtful: false });
-        self.rejection = Some(error);
+        self.rejection = Some(error.into());
         Ok(name)
     }
 

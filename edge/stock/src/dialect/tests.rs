@@ -144,6 +144,14 @@ fn a_later_rejection_takes_back_the_name_of_the_limit() {
 }
 
 #[test]
+fn an_error_that_a_guess_has_caused_does_not_reach_the_client() {
+    let mut server =
+        Server::new("any", |body| Some((400, if body.get("user").is_some() { "no" } else { "who?" }.into())));
+    let (sent, told) = server.ask("acme", &json!({ "user": "u" }));
+    assert_eq!((sent.len() > 1, told), (true, Err("no".into())));
+}
+
+#[test]
 fn a_guess_that_was_needless_is_soon_taken_back() {
     let mut server = Server::new("any", |body| body.get("stream_options").map(|_| (400, "no".into())));
     let request = json!({ "reasoning_effort": "high" });
