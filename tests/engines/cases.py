@@ -133,7 +133,8 @@ def what_every_server_says_reaches_the_client(rig: Rig) -> None:
         ({"request_error": [404, "The model does not exist."]}, {}, (404, "model_not_found"), 2),
         ({"request_error": [429, "slow down"], "retry_after": 20}, {}, (429, "rate_limit_exceeded"), 2),
         ({"request_error": [429, "insufficient_quota"]}, {}, (503, "upstream_failed"), 2),
-        ({"request_error": [424, "Request failed during generation"]}, {}, (503, "upstream_failed"), 3),
+        # An error that repeats may be the request's, so the edge also tries plainer ones.
+        ({"request_error": [424, "Request failed during generation"]}, {}, (503, "upstream_failed"), range(3, 9)),
         ({"request_error": [413, "too large"]}, {}, (413, 413), 1),
         ({"request_error": [400, too_long]}, {}, (400, "context_length_exceeded"), 1),
     ]:
@@ -146,7 +147,8 @@ def what_every_server_says_reaches_the_client(rig: Rig) -> None:
         if "retry_after" in settings:
             again = rig.ask(model)
             assert (answer.retry_after, again.status) == ("20", 429) and 10 < int(again.retry_after) <= 20, again
-        assert sum(len(engine.control()) for engine in engines) == asked, settings
+        count = sum(len(engine.control()) for engine in engines)
+        assert count == asked if isinstance(asked, int) else count in asked, (settings, count)
 
 
 def servers_with_habits_of_their_own_are_used(rig: Rig) -> None:
@@ -237,12 +239,14 @@ def the_policy_decides_rank_salt_and_aliases(rig: Rig) -> None:
     assert rig.ask(model, {f"field {number}": 1 for number in range(600)} | {"priority": -9}).status == 400
 
 
-def unknown_servers_get_no_fields_and_their_usage_is_estimated(rig: Rig) -> None:
+def unknown_servers_are_asked_for_usage_and_get_no_fields_of_engines(rig: Rig) -> None:
     engine = rig.engine(owned_by="acme")
-    known, unknown = rig.model(rig.engine())[0], rig.model(engine)[0]
-    before = rig.metric("usage_estimated_total")
-    assert rig.ask(known).is_done and {chunk["model"] for chunk in rig.ask(unknown).chunks} == {unknown}
-    assert engine.control()[0].keys() == {"model", "messages", "stream", "temperature", "max_tokens"}
+    model, before = rig.model(engine)[0], rig.metric("usage_estimated_total")
+    assert {chunk["model"] for chunk in rig.ask(model).chunks} == {model}
+    assert engine.control()[0].keys() - {"max_completion_tokens"} == {
+        "model", "messages", "stream", "stream_options", "temperature", "max_tokens"}
+    engine.control(reports_usage=False)
+    assert rig.ask(model).is_done
     peers.eventually("one answer was estimated", lambda: rig.metric("usage_estimated_total") == before + 1)
 
 
@@ -266,6 +270,6 @@ CASES = [
     a_drain_waits_for_the_answers_of_a_server,
     a_key_reaches_edges_and_nobody_else,
     the_policy_decides_rank_salt_and_aliases,
-    unknown_servers_get_no_fields_and_their_usage_is_estimated,
+    unknown_servers_are_asked_for_usage_and_get_no_fields_of_engines,
     a_vllm_that_refuses_the_added_fields_gets_none,
 ]

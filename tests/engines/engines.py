@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 import urllib.request
 import venv
 from pathlib import Path
@@ -14,6 +15,10 @@ import peers
 
 INTO = peers.TARGET / "engines"
 MODEL = peers.ROOT / "engine/model"
+MODELFILE = """TEMPLATE "{{ range .Messages }}<|{{ .Role }}|>{{ .Content }}<|end|>{{ end }}<|assistant|>"
+PARAMETER stop <|end|>
+PARAMETER num_thread 1
+"""
 
 
 class NotInstalled(Exception):
@@ -40,9 +45,15 @@ class Engine:
 
     def start(self) -> None:
         command = COMMANDS[self.kind]()
-        listen = ["--host", "127.0.0.1", "--port", self.port]
-        self.process = peers.Process([*command.program, *command.first, *command.args, *listen], self.log, command.env)
+        listen, env = ["--host", "127.0.0.1", "--port", self.port], command.env
+        if self.kind == "ollama":
+            places = {"OLLAMA_HOST": self.address, "OLLAMA_MODELS": f"{self.log}.models", "HOME": str(self.log.parent)}
+            listen, env = [], env | places
+        self.process = peers.Process([*command.program, *command.first, *command.args, *listen], self.log, env)
         peers.eventually(f"{self.kind} is up", self.is_up, 600)
+        if self.kind == "ollama":
+            (file := self.log.with_name("Modelfile")).write_text(f"FROM {gguf()}\n{MODELFILE}")
+            subprocess.run([*command.program, "create", "m", "-f", file], env=os.environ | env, capture_output=True, check=True)
 
     def is_up(self) -> bool:
         assert self.process.child.poll() is None, self.log.read_text()[-2000:]
@@ -50,6 +61,17 @@ class Engine:
 
     def control(self, **settings: object) -> list[dict]:
         return control(self.address, **settings)
+
+    def running(self) -> float:
+        if self.kind == "ollama":
+            # It has no metrics, so the CPU time of a moment must tell.
+            pids = self.process.pids()
+            before = peers.cpu_seconds(pids)
+            time.sleep(0.02)
+            return peers.cpu_seconds(pids) - before
+        lines = peers.get(self.address, "/metrics")[1].splitlines()
+        names = ("vllm:num_requests_running", "llamacpp:requests_processing")
+        return sum(float(line.split()[-1]) for line in lines if line.startswith(names))
 
     def kill(self) -> None:
         self.process.end()
@@ -66,19 +88,16 @@ def imitation() -> Command:
 
 
 def llama_cpp() -> Command:
-    program, weights = shutil.which("llama-server") or INTO / "llama.cpp/bin/llama-server", INTO / "house.gguf"
-    if not os.path.exists(program):
-        conda = next(filter(None, map(shutil.which, ["micromamba", "mamba", "conda"])), None)
-        if not conda:
-            raise NotInstalled("llama.cpp needs llama-server, micromamba or conda on PATH")
-        install(conda, "create", "-qy", "-p", INTO / "llama.cpp", "-c", "conda-forge", "llama.cpp=9222=cpu*")
-    if not weights.exists():
-        python = environment("gguf", "numpy==2.4.6", "gguf==0.19.0")
-        install(python, MODEL / "to_gguf.py", weights)
+    program = from_conda("llama-server", "llama.cpp=9222=cpu*")
     # With a KV cache of half precision, a token that was prefilled has other values than one that was generated.
     exact = ["--cache-type-k", "f32", "--cache-type-v", "f32", "--flash-attn", "off"]
-    args = ["--model", weights, "--alias", "m", "--threads", 1, "--parallel", 8, "--ctx-size", 8192, "--metrics", *exact]
+    args = ["--model", gguf(), "--alias", "m", "--threads", 1, "--parallel", 8, "--ctx-size", 8192, "--metrics", *exact]
     return Command("llama.cpp", [program], [], args, {})
+
+
+def ollama() -> Command:
+    env = {"OLLAMA_NO_CLOUD": "1", "OLLAMA_NUM_PARALLEL": "8", "OLLAMA_CONTEXT_LENGTH": "1024"}
+    return Command("ollama", [from_conda("ollama", "ollama=0.24.0=cpu*")], ["serve"], [], env)
 
 
 def vllm() -> Command:
@@ -100,6 +119,23 @@ def vllm() -> Command:
     return Command("vllm", [home / "bin/vllm"], ["serve"], args, env)
 
 
+def from_conda(name: str, package: str) -> str | Path:
+    home = INTO / package.split("=")[0]
+    program = shutil.which(name) or home / "bin" / name
+    if not os.path.exists(program):
+        conda = next(filter(None, map(shutil.which, ["micromamba", "mamba", "conda"])), None)
+        if not conda:
+            raise NotInstalled(f"it needs {name}, micromamba or conda on PATH")
+        install(conda, "create", "-qy", "-p", home, "-c", "conda-forge", package)
+    return program
+
+
+def gguf() -> Path:
+    if not (weights := INTO / "house.gguf").exists():
+        install(environment("gguf", "numpy==2.4.6", "gguf==0.19.0"), MODEL / "to_gguf.py", weights)
+    return weights
+
+
 def environment(name: str, *packages: str) -> Path:
     venv.create(INTO / name, with_pip=True, clear=True)
     python = INTO / name / "bin/python"
@@ -112,4 +148,4 @@ def install(*command: object) -> None:
     subprocess.run(list(map(str, command)), check=True, stdout=sys.stderr)
 
 
-COMMANDS = {"imitation": imitation, "llama.cpp": llama_cpp, "vllm": vllm}
+COMMANDS = {"imitation": imitation, "llama.cpp": llama_cpp, "ollama": ollama, "vllm": vllm}

@@ -3,6 +3,7 @@
 The next token follows from the tokens before it, so two imitations agree. It has the habits that make resumes hard:
 characters of several tokens, text that is held back for stop strings, a prompt that is repeated if it ends inside a
 character, and seeds, penalties and parsers that start again with each request.
+On SIGTERM it ends all requests, and new ones too, with `finish_reason: "abort"` and `[DONE]`, and exits a moment later.
 
 `POST /control` changes any of `Settings`, and returns the requests since its last call.
 """
@@ -14,6 +15,7 @@ import contextlib
 import functools
 import json
 import random
+import signal
 import time
 import zlib
 from collections.abc import Iterator
@@ -37,6 +39,7 @@ class Settings:
     # Tokens in each chunk.
     group: int = 1
     hangs: bool = False
+    reports_usage: bool = True
     # It refuses fields that old versions do not know.
     is_old: bool = False
     # Requests that run at once. Others wait in the order of their arrival, and all stop when their client leaves.
@@ -114,6 +117,7 @@ class Imitation:
     def __init__(self) -> None:
         self.settings, self.requests, self.running, self.generated = Settings(), [], 0, 0
         self.queued, self.slots = 0, functools.cache(lambda count: asyncio.Semaphore(count or 10**6))
+        self.stopping = asyncio.Event()
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError, asyncio.CancelledError), contextlib.closing(writer):
@@ -180,11 +184,11 @@ class Imitation:
         prompt = list(f"{zlib.crc32(prompt.encode()):08x}".encode()) if isinstance(prompt, str) else prompt
         if max(prompt) >= len(VOCABULARY):
             return 400, "Token id is out of vocabulary"
-        limit = request.get("max_tokens", CONTEXT - len(prompt) if is_chat else 16)
+        limit = request.get("max_completion_tokens") or request.get("max_tokens", CONTEXT - len(prompt) if is_chat else 16)
         names = {"id": f"cmpl-{random.getrandbits(64):x}", "created": int(time.time()), "model": settings.name,
                  "object": "chat.completion.chunk" if is_chat else "text_completion"}
         last = {"system_fingerprint": settings.fingerprint}
-        wants_usage = request.get("stream_options", {}).get("include_usage")
+        wants_usage = settings.reports_usage and request.get("stream_options", {}).get("include_usage")
 
         def send(choices: list[dict], **more: object) -> None:
             if request.get("stream"):
@@ -198,12 +202,16 @@ class Imitation:
             writer.write(b"HTTP/1.0 200 OK\r\ncontent-type: text/event-stream\r\n\r\n")
         if is_chat:
             send([{"index": 0, "delta": {"role": "assistant", "content": ""}}], prompt_token_ids=shown(prompt))
-        ids, pieces, whole = [], [], ""
+        ids, pieces, whole, count = [], [], "", 0
         for position, (token, text, reason) in enumerate(steps(prompt, request, limit)):
             await asyncio.sleep(settings.step)
             while self.settings.hangs:
                 await asyncio.sleep(0.05)
-            self.generated += 1
+            if self.stopping.is_set():
+                reason, nothing = "abort", {"delta": {"content": ""}} if is_chat else {"text": ""}
+                send([nothing | {"index": 0, "finish_reason": reason, "token_ids": shown([])}])
+                break
+            self.generated, count = self.generated + 1, count + 1
             ids, pieces, whole = [*ids, token], [*pieces, (position, text)], whole + text
             if len(ids) < settings.group and not reason:
                 continue
@@ -215,10 +223,10 @@ class Imitation:
             send([choice], **last if reason and not wants_usage else {})
             ids, pieces = [], []
             await writer.drain()
-        count = position + 1
         usage = {"prompt_tokens": len(prompt), "completion_tokens": count, "total_tokens": len(prompt) + count}
         if not request.get("stream"):
-            return 200, names | last | {"choices": [{"index": 0, "message": {"content": whole}}], "usage": usage}
+            choice = {"index": 0, "message": {"content": whole}, "finish_reason": reason}
+            return 200, names | last | {"choices": [choice], "usage": usage}
         if wants_usage:
             send([], usage=usage, **last)
         writer.write(b"data: [DONE]\n\n")
@@ -233,8 +241,11 @@ async def main() -> None:
     parser.add_argument("--settings", type=json.loads, default={})
     options = parser.parse_args()
     imitation.settings = Settings(**options.settings)
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, imitation.stopping.set)
     server = await asyncio.start_server(imitation.serve, options.host, options.port, backlog=1024)
-    await server.serve_forever()
+    await imitation.stopping.wait()
+    await asyncio.sleep(0.3)
+    server.close()
 
 
 if __name__ == "__main__":

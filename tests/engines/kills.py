@@ -3,7 +3,7 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-import peers
+from engines import Engine
 from rig import Answer, Rig, ask
 
 
@@ -24,7 +24,7 @@ def run(rig: Rig, kind: str, streams: int, at_once: int, kills: int) -> None:
             running = [pool.submit(rig.ask, model, bodies[number], on_chunk=chunks.release) for number in numbers]
             for _ in range(at_once * (30 + 10 * (kill % 5))):
                 assert chunks.acquire(timeout=60), "no stream advances"
-            victim = max(engines, key=lambda engine: running_at(engine.address))
+            victim = max(engines, key=Engine.running)
             victim.kill()
             answers += zip(numbers, (one.result() for one in running), strict=True)
             if kill + 1 < kills:
@@ -36,8 +36,3 @@ def run(rig: Rig, kind: str, streams: int, at_once: int, kills: int) -> None:
     print(f"    {len(answers)} streams, {at_once} at once, {kills} kills: {len(pauses)} resumed, {broken} broken, "
           f"{differing} of {len(compared)} differ; longest pause of a resumed one {max(pauses, default=0):.2f} s")
     assert pauses and compared and not broken and not differing
-
-
-def running_at(address: str) -> float:
-    names = ("vllm:num_requests_running", "llamacpp:requests_processing")
-    return sum(float(line.split()[-1]) for line in peers.get(address, "/metrics")[1].splitlines() if line.startswith(names))

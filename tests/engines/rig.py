@@ -118,6 +118,20 @@ class Rig(contextlib.ExitStack):
             self.until(node, state="serving")
         return name, nodes
 
+    def offer(self, models: dict[str, list[str]]) -> None:
+        """Offers many models in one change, each on the servers with these addresses."""
+        lines = []
+        for model, addresses in models.items():
+            lines.append(f'[[model]]\nname = "{model}"')
+            lines += [f'[[node]]\nnode = "us-east/{model}-{number}"\nzone = "a"\nkind = "openai"\n'
+                      f'base_url = "http://{address}/v1"\nmodels = [{{ name = "{model}", served_as = "m" }}]'
+                      for number, address in enumerate(addresses)]
+        (file := self.folder / "nodes.toml").write_text("\n".join(lines))
+        self.run("apply", "-f", file, "--yes")
+        nodes = {f"us-east/{model}-{number}" for model, addresses in models.items() for number in range(len(addresses))}
+        peers.eventually("the servers serve", lambda: nodes <= {
+            one["name"] for one in json.loads(self.attempt("status", "--json").stdout)["servers"] if one["state"] == "serving"})
+
     def model_with_cuts(self, *engines: Engine) -> tuple[str, Plan]:
         plan = Plan()
         cutters = [self.enter_context(Cutter(engine.address, plan)) for engine in engines]
