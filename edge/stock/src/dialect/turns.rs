@@ -18,6 +18,9 @@ pub(super) fn remove_attachments(messages: &mut Vec<Value>) {
         });
         for call in calls(message) {
             call.retain(|name, _| ["id", "type", "function", "custom"].contains(&&**name));
+            if let Some(Value::Object(function)) = call.get_mut("function") {
+                function.retain(|name, _| name == "name" || name == "arguments");
+            }
         }
     }
 }
