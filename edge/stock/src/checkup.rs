@@ -66,7 +66,7 @@ pub struct Finding {
 
 pub type Outcome = Result<Reply, Failure>;
 
-/// What became of a stream that was cut short and continued.
+/// The result for a stream that was cut short and continued.
 #[derive(Debug)]
 pub struct Resumed {
     pub has_ids: bool,

@@ -101,7 +101,7 @@ impl Listing {
         }
     }
 
-    /// Whether the server accepts only the names in its list, and `name` is not there. Many providers serve more names
+    /// Whether the server accepts only the names in its list, and `name` is missing. Many providers serve more names
     /// than they list. vLLM may still find a LoRA adapter when it is first requested.
     pub fn lacks(&self, name: &str) -> bool {
         (self.engine == Some(Engine::Vllm) || self.is_router()) && self.model(name).is_none()

@@ -102,5 +102,5 @@ const REMEDIES: &[Remedy] = &[
     (&[Resume], &[Varying], &[Sglang], "start it with `--enable-deterministic-inference`"),
     (&[Resume], &[Varying], &[LlamaCpp], "start it with `--cache-type-k f32 --cache-type-v f32 --flash-attn off`"),
     (&[Resume], &[Inexact], ANY, "allow it with `rhumb tenant set NAME --resume approximate`"),
-    (&[Resume], &[Alone], ANY, "add a second server with the same engine and weights with `rhumb node add URL`"),
+    (&[Resume], &[Alone], ANY, "add a second server that has the same engine and weights"),
 ];
