@@ -159,9 +159,9 @@ def sglang_is_asked_for_an_adapter_with_its_base_model(rig: Rig) -> None:
 
 def a_server_is_asked_once_whether_it_is_ollama(rig: Rig) -> None:
     servers = [Stage(rig, {"/v1/models": listing("acme", {"id": "m"})} | more) for more in ({}, {"/api/version": {"version": "0.24.0"}})]
-    rig.model(*servers)
-    for server in servers:
+    for server, node, engine in zip(servers, rig.model(*servers)[1], (None, "ollama"), strict=True):
         assert (server.after_probes(4), server.paths.count("/api/version")) == ([], 1)
+        assert json.loads(rig.attempt("node", "test", node, "--json").stdout)["engine"] == engine
 
 
 CASES = {
