@@ -32,7 +32,7 @@ pub struct Cut {
     pub key: u64,
     /// The part of the whole prompt that a node saves if it has this start cached.
     pub permille: u64,
-    /// A request ended here. Other cuts lie at the end of a block.
+    /// A request may have ended here. Other cuts lie at the end of a block.
     pub ends_turn: bool,
 }
 

@@ -144,6 +144,9 @@ pub(crate) fn pick<'p>(
             || is_home
                 && known_wait_us(member)
                     <= known_wait_us(better).saturating_mul(2).saturating_add(balanced.prefill_us);
+        // Nor do they give the other node more than its share.
+        let is_soon =
+            is_soon || !shares.has_room(better.slot) && known_wait_us(member) <= known_wait_us(better);
         if is_bounded && is_soon || held.is_some() && predicted.total_us() <= balanced.total_us() {
             return Some((member, predicted, Reason::Affinity));
         }

@@ -34,13 +34,17 @@ pub(crate) fn keys(tenant: &TenantName, session: Option<u64>, outline: &Outline,
     }
     let salt = blake3::hash(tenant.as_str().as_bytes());
     let salt = SipHasher13::new_with_key(salt.as_bytes().first_chunk().expect("a hash has 32 bytes"));
-    let turns = outline.turn_ends.iter().map(|end| end.saturating_sub(outline.prompt.start));
-    let turns: Vec<usize> =
-        turns.chain([prompt.len()]).filter(|end| (1..=prompt.len()).contains(end)).collect();
-    let blocks = Prefix::blocks_to_cut(turns.first().map_or(0, |end| (end - 1) / BLOCK_BYTES));
-    let ends = blocks.iter().map(|blocks| (blocks * BLOCK_BYTES, false));
+    let within = |end: &usize| end.saturating_sub(outline.prompt.start).min(prompt.len());
+    let opening = outline.turn_ends.first().map_or(prompt.len(), within);
+    let turns = outline.turn_ends.iter().chain(&outline.latest_ends).map(within).chain([prompt.len()]);
+    let blocks = Prefix::blocks_to_cut(opening.saturating_sub(1) / BLOCK_BYTES);
+    let blocks = blocks.into_iter().map(|blocks| (blocks * BLOCK_BYTES, false));
+    let mut ends: Vec<_> = turns.filter(|end| *end > 0).map(|end| (end, outline.is_chat)).collect();
+    ends.extend(blocks);
+    ends.sort_by_key(|(end, _)| *end);
+    ends.dedup_by_key(|(end, _)| *end);
     let mut checksum = Checksum::default();
-    let cuts = ends.chain(turns.iter().map(|end| (*end, outline.is_chat))).map(|(end, ends_turn)| Cut {
+    let cuts = ends.iter().map(|&(end, ends_turn)| Cut {
         key: salt.hash(&checksum.of(&prompt[..end]).to_le_bytes()),
         // Tools lie outside of the prompt, but templates put them first.
         permille: 1000 - (prompt.len() - end) as u64 * 1000 / body.len() as u64,
@@ -49,8 +53,8 @@ pub(crate) fn keys(tenant: &TenantName, session: Option<u64>, outline: &Outline,
     let cuts: Vec<Cut> = cuts.collect();
     Prefix {
         session: session.map(|session| salt.hash(&session.to_le_bytes())),
-        opening: cuts.get(blocks.len()).map_or(0, |cut| cut.key),
-        has_history: turns.len() > 1,
+        opening: cuts.iter().zip(ends).find(|(_, (end, _))| *end == opening).map_or(0, |(cut, _)| cut.key),
+        has_history: !outline.turn_ends.is_empty(),
         cuts,
     }
 }
@@ -131,7 +135,7 @@ mod tests {
             assert_eq!(shared(&first, &second).last(), first.cuts.last().map(|cut| &cut.key), "{kib}");
             assert_eq!((second.opening, late.opening), (first.opening, first.opening));
             assert_eq!((first.has_history, second.has_history), (false, true));
-            assert!(late.cuts.len() < 30);
+            assert!(late.cuts.len() < 32);
             let other = keys_of("acme", &chat("", kib, "two", 0));
             assert_eq!(shared(&first, &other).len(), first.cuts.len() - 1, "all but the last, {kib}");
         }

@@ -14,6 +14,8 @@ pub struct Outline {
     /// Where the messages before an assistant's end, for the first turn and the latest ones. The requests of those turns
     /// ended there.
     pub turn_ends: Vec<usize>,
+    /// Where the last messages end, or zero. Some clients add to a conversation without the assistant's answers.
+    pub latest_ends: [usize; 4],
     /// The text of `prompt_cache_key`, or else of `session_id`, `metadata.session_id` or `metadata.user_id`.
     pub session: Option<Range<usize>>,
     /// A field such as `Model`.
@@ -39,6 +41,8 @@ impl Outline {
             }
             (3, Token::Close(at)) if field == "messages" => {
                 (message_end, outline.prompt.end) = (Some(at + 1), at + 1);
+                let [_, a, b, c] = outline.latest_ends;
+                outline.latest_ends = [a, b, c, at + 1];
             }
             (3, Token::Text(text)) if body[text.clone()] == *b"\"assistant\"" && field == "messages" => {
                 if outline.turn_ends.len() == TURNS_MAX {
