@@ -117,7 +117,7 @@ impl<'a> Attempts<'a> {
                     if self.is_unlimited {
                         UNLIMITED.clone_into(&mut answering.adjusted);
                     }
-                    return Ok(Box::new(answering));
+                    return Ok(answering);
                 }
                 Err(Failed::Request { body, .. }) if is_agent && self.drop_limit(&body) => {}
                 Err(Failed::Request { status, body }) => {
@@ -257,7 +257,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Prepares the next attempt of this round.
-    pub(crate) async fn next_attempt(&mut self) -> Result<Attempt<'a>, Refusal> {
+    pub(crate) async fn next_attempt(&mut self) -> Result<Box<Attempt<'a>>, Refusal> {
         // Listed twice, so that a node which only failed is preferred.
         let rejected = self.rejected.iter().map(|rejected| &rejected.node);
         let tried: Vec<_> = rejected.chain(self.round.tried()).cloned().collect();
@@ -268,13 +268,13 @@ impl<'a> Attempts<'a> {
         })
     }
 
-    /// Chooses a node for one attempt.
+    /// Chooses a node for one attempt. That is boxed, like the answer.
     fn choose(
         &mut self,
         tried: &[NodeKey],
         purpose: Purpose,
         resumed: Option<&Resumed>,
-    ) -> Result<Attempt<'a>, Refusal> {
+    ) -> Result<Box<Attempt<'a>>, Refusal> {
         let (edge, admitted, now) = (self.edge, self.admitted, self.edge.clock.now());
         let residency = edge.tenants.residency(&admitted.tenant);
         let (lease, choice) = {
@@ -315,7 +315,7 @@ impl<'a> Attempts<'a> {
             }
             None => (admitted.endpoint.path(), self.body.clone(), None, None),
         };
-        Ok(Attempt {
+        Ok(Box::new(Attempt {
             admitted,
             decision: self.decision,
             lease,
@@ -329,7 +329,7 @@ impl<'a> Attempts<'a> {
             from,
             interrupted,
             earlier: self.suspects.last_error().cloned().map(Box::new),
-        })
+        }))
     }
 
     /// Returns a check that tells whether another healthy node could take the next attempt of this round.

@@ -123,7 +123,10 @@ impl<'a> Attempt<'a> {
 
     /// Makes the attempt. `is_elsewhere` tells whether another node could take the request if this one stops answering.
     /// Dropping the future cancels the request at the node.
-    pub(crate) async fn open(self, is_elsewhere: impl Fn() -> bool) -> Result<Answering<'a>, Failed> {
+    pub(crate) async fn open(
+        self: Box<Self>,
+        is_elsewhere: impl Fn() -> bool,
+    ) -> Result<Box<Answering<'a>>, Failed> {
         let edge = self.lease.edge;
         let outcome = tokio::select! {
             biased;
@@ -137,7 +140,17 @@ impl<'a> Attempt<'a> {
             stream.expect_pauses();
         }
         let Head { start, prompt_tokens, exactness, step, replica, origin, adjusted } = head;
-        Ok(Answering { lease, stream, start, prompt_tokens, exactness, step, replica, origin, adjusted })
+        Ok(Box::new(Answering {
+            lease,
+            stream,
+            start,
+            prompt_tokens,
+            exactness,
+            step,
+            replica,
+            origin,
+            adjusted,
+        }))
     }
 
     /// Whether the server may be silent for longer than the model's timeouts although it works.

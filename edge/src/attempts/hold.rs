@@ -64,7 +64,7 @@ impl<'a> Attempts<'a> {
         tried: &[NodeKey],
         purpose: Purpose,
         resumed: Option<&Resumed>,
-    ) -> Result<Attempt<'a>, Refusal> {
+    ) -> Result<Box<Attempt<'a>>, Refusal> {
         let is_batch = self.admitted.priority == Priority::Batch;
         if !is_batch || !self.edge.held.has_lane(|lane| lane.version == self.admitted.version) {
             match self.choose(tried, purpose, resumed) {
@@ -94,7 +94,7 @@ impl<'a> Attempts<'a> {
         purpose: Purpose,
         resumed: Option<&Resumed>,
         mut since: Instant,
-    ) -> Result<Attempt<'a>, Refusal> {
+    ) -> Result<Box<Attempt<'a>>, Refusal> {
         let (held, version) = (&self.edge.held, self.admitted.version);
         let place =
             held.enter(Lane { version, tenant: self.admitted.tenant.clone(), rank }).ok_or(NoRoute::Busy)?;

@@ -13,24 +13,20 @@ impl<'a> Attempts<'a> {
     /// Makes an attempt to begin the answer. Returns `None` if it is preempted.
     pub(super) async fn open_until_preempted(
         &mut self,
-        mut attempt: Attempt<'a>,
-    ) -> Option<Result<Answering<'a>, Failed>> {
+        mut attempt: Box<Attempt<'a>>,
+    ) -> Option<Result<Box<Answering<'a>>, Failed>> {
         let preemption = attempt.lease.start_yielding(match self.admitted.stream {
             _ if self.preemptions >= PREEMPTIONS_MAX => Yields::Never,
             true => Yields::UntilBegun,
             false => Yields::ToTheEnd,
         });
+        let Some(preemption) = preemption else { return Some(self.open(attempt, None).await) };
         let (before, sent) = (self.round.attempts() - 1, attempt.number);
-        let preempted = async {
-            match preemption {
-                Some(preemption) => preemption.cancelled_owned().await,
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
             biased;
-            opened = self.open(attempt, None) => return Some(opened),
-            () = preempted => {}
+            // Boxed, so that other requests do not reserve space for it.
+            opened = Box::pin(self.open(attempt, None)) => return Some(opened),
+            () = preemption.cancelled() => {}
         }
         self.round.withdraw(before);
         self.round.start_timer(self.edge.clock.now());

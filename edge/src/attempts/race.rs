@@ -12,9 +12,9 @@ impl<'a> Attempts<'a> {
     /// Makes an attempt, and a second one if the first is late. `resumed` is the answer to continue, if there is one.
     pub(super) async fn open(
         &mut self,
-        attempt: Attempt<'a>,
+        attempt: Box<Attempt<'a>>,
         resumed: Option<&Resumed>,
-    ) -> Result<Answering<'a>, Failed> {
+    ) -> Result<Box<Answering<'a>>, Failed> {
         let (edge, version) = (self.edge, self.admitted.version);
         if attempt.is_silent_to_the_end() {
             // It sends nothing before the answer is complete. That says nothing about first tokens, and a second
@@ -40,10 +40,10 @@ impl<'a> Attempts<'a> {
 
     async fn race(
         &mut self,
-        attempt: Attempt<'a>,
+        attempt: Box<Attempt<'a>>,
         late: Option<(Duration, PaidBy)>,
         resumed: Option<&Resumed>,
-    ) -> Result<Answering<'a>, Failed> {
+    ) -> Result<Box<Answering<'a>>, Failed> {
         let server = attempt.lease.server.is_some().then(|| attempt.lease.node.clone());
         let is_whole = attempt.is_silent_to_the_end();
         let mut first = pin!(attempt.open(self.is_elsewhere()));
@@ -87,7 +87,7 @@ impl<'a> Attempts<'a> {
         server: Option<&NodeKey>,
         is_whole: bool,
         resumed: Option<&Resumed>,
-    ) -> Option<Attempt<'a>> {
+    ) -> Option<Box<Attempt<'a>>> {
         let (edge, began) = (self.edge, Instant::now());
         while late.is_some() || server.is_some() {
             let until_late = late.and_then(|(after, _)| after.checked_sub(began.elapsed()));

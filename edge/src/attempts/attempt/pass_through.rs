@@ -74,7 +74,7 @@ impl<'a> Attempts<'a> {
 
 impl<'a> Attempt<'a> {
     async fn open_pass_through(
-        self,
+        self: Box<Self>,
         request: &PassThroughRequest,
         is_elsewhere: impl Fn() -> bool,
     ) -> Result<PassThroughAnswer<'a>, Failed> {
