@@ -116,9 +116,11 @@ impl Affinity {
         let named = session.and_then(|key| self.sessions.get(of_version(key, request)));
         let is_shared = named.is_some_and(|named| named.branches >= SESSION_BRANCHES_MAX);
         let (id, named) = if is_shared { (None, None) } else { (session, named) };
+        // Without an answer in between, what ends like a turn may be a system prompt.
+        let is_turn = |cut: &Cut| cut.ends_turn && has_history;
         let own = longest.filter(|(_, cut, seen)| {
             seen.branches < CUT_BRANCHES_MAX
-                && (id.is_none() || cut.ends_turn)
+                && (id.is_none() || is_turn(cut))
                 && (named.is_none() || seen.session == tag(session))
         });
         let holder = |slot, shared_by| {
@@ -136,7 +138,7 @@ impl Affinity {
             seed: id.or((!cuts.is_empty()).then_some(opening)),
             has_history,
             known: longest.map(|(index, ..)| index),
-            is_next_turn: own.is_some_and(|(_, cut, _)| cut.ends_turn),
+            is_next_turn: own.is_some_and(|(_, cut, _)| is_turn(cut)),
             group: of_version(first_block.map_or(0, |cut| cut.key), request),
         }
     }

@@ -31,6 +31,7 @@ const TURNS: u64 = 5;
 fn prefix(ids: Ids, session: u64, turn: u64) -> Prefix {
     let blocks = Prefix::blocks_to_cut(60).into_iter().map(|blocks| blocks as u64);
     let blocks = blocks.map(|key| Cut { key, permille: key * 16, ends_turn: false });
+    let blocks = blocks.chain([Cut { key: 61, permille: 980, ends_turn: true }]);
     let first = if matches!(ids, Ids::OwnWithoutHistory) { turn } else { 0 };
     let turns = (first..=turn).map(|turn| Cut { key: mix(session, turn), permille: 990, ends_turn: true });
     let id = match ids {
