@@ -132,7 +132,9 @@ impl Affinity {
             (None, Some((.., seen))) if id.is_none() => Some(holder(seen.slot, Some(seen.branches.into()))),
             (None, _) => None,
         };
-        let first_block = cuts.first().filter(|cut| session.is_none() && !cut.ends_turn);
+        // Conversations with a known start are one group, whether or not they have an id.
+        let first_block =
+            cuts.first().filter(|cut| (session.is_none() || longest.is_some()) && !cut.ends_turn);
         Recall {
             holder,
             seed: id.or((!cuts.is_empty()).then_some(opening)),

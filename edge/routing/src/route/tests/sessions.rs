@@ -11,6 +11,8 @@ enum Ids {
     Own,
     /// All send the same id.
     Shared,
+    /// Every other one sends that id, and the rest none.
+    HalfShared,
     /// Each has its own id, but no turn repeats the one before.
     OwnWithoutHistory,
     /// Each request has another id.
@@ -38,6 +40,7 @@ fn prefix(ids: Ids, session: u64, turn: u64) -> Prefix {
         Ids::None => None,
         Ids::Own | Ids::OwnWithoutHistory => Some(mix(session, 100)),
         Ids::Shared => Some(1000),
+        Ids::HalfShared => session.is_multiple_of(2).then_some(1000),
         Ids::Changing => Some(mix(session, 100 + turn)),
     };
     Prefix {
@@ -100,7 +103,7 @@ fn run(world: &mut World, ids: Ids, order: Order, seed: u64) -> (u64, usize) {
 
 #[test]
 fn sessions_spread_evenly_and_each_stays_with_its_cache() {
-    for ids in [Ids::None, Ids::Own, Ids::Shared, Ids::OwnWithoutHistory, Ids::Changing] {
+    for ids in [Ids::None, Ids::Own, Ids::Shared, Ids::HalfShared, Ids::OwnWithoutHistory, Ids::Changing] {
         for order in [Order::SessionBySession, Order::TurnByTurn, Order::Concurrent] {
             let mut world = four_servers();
             for seed in 1..=100 {
