@@ -16,7 +16,8 @@ use crate::response::delivery::cut_off;
 use crate::response::keep_alive::KeepAlive;
 use crate::response::progress::Delivered;
 use bytes::Bytes;
-use openai::reply::{Billed, Meter, UsageSearch};
+use openai::reply::{Billed, Meter, Reader, UsageSearch};
+use openai::sse::Event;
 use routing::Outcome;
 use std::pin::pin;
 use std::time::Duration;
@@ -42,7 +43,7 @@ pub(crate) async fn relay_pass_through(
     let mut length = upstream.header("content-length").and_then(|length| length.parse().ok());
     let has_type = |kind| content_type.as_deref().is_some_and(|content_type| is(content_type, kind));
     let (is_events, is_json) = (has_type("text/event-stream"), has_type("application/json"));
-    let is_refusal = status >= 400;
+    let mut is_refusal = status >= 400;
     let mut usage = UsageSearch::new(Meter::new(admitted.usual_prompt, 0));
     let mut read = |part: &[u8]| {
         if is_events || is_json {
@@ -69,6 +70,8 @@ pub(crate) async fn relay_pass_through(
         part = held.into();
     }
     let mut meter = read(&part);
+    // Some servers send their errors with status 200.
+    is_refusal |= has_ended && meter.is_prompt_estimated() && is_error(&part);
     if !is_refusal && meter.is_prompt_estimated() && (has_ended || !is_json && !is_events) {
         let tokens = meter.billed().prompt;
         client.add_header("rhumb-estimated-tokens", &tokens.to_string());
@@ -126,6 +129,11 @@ fn cut(lease: Lease<'_>, error: &UpstreamError, record: &Record<'_>) {
     lease.end(Outcome::Failed);
 }
 
+fn is_error(json: &[u8]) -> bool {
+    let event = Event { stray: Some(json).filter(|json| json.len() <= ERROR_BYTES_MAX), ..Event::default() };
+    Reader::check(&event).is_err()
+}
+
 fn delivered(meter: &Meter) -> Delivered {
     let Billed { prompt, cached, completion, .. } = meter.billed();
     Delivered {
@@ -145,5 +153,7 @@ fn is(content_type: &str, kind: &str) -> bool {
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// Enough for some hundred embeddings. A longer answer is passed on as it arrives.
 const HELD_BYTES_MAX: usize = 8 << 20;
+/// A longer answer is no error, and is not parsed.
+const ERROR_BYTES_MAX: usize = 16 << 10;
 /// The endpoints whose answers have a `usage` with `prompt_tokens`.
 const WITH_PROMPT_TOKENS: [&str; 2] = ["/v1/embeddings", "/v1/rerank"];

@@ -5,7 +5,7 @@
 use crate::network::upstream::{Upstream, UpstreamError};
 use crate::servers::{Pausing, Server};
 use memchr::memmem::Finder;
-use openai::reply::{Cause, Incomplete, Meter, ServerError};
+use openai::reply::{Cause, Incomplete, Meter, Reader, ServerError};
 use openai::sse::{self, DONE, Event};
 use routing::Outcome;
 use std::sync::{Arc, LazyLock};
@@ -166,7 +166,7 @@ impl Stream {
         }
         while !self.take_up_events()? {
             if !self.upstream.read_events().await? {
-                return self.end(false);
+                return self.end_of_body();
             }
         }
         Ok(())
@@ -202,7 +202,8 @@ impl Stream {
     fn take_up_events(&mut self) -> Result<bool, StreamError> {
         let mut advanced = false;
         while !self.is_done && self.reported.is_none() {
-            let Some(Event { id, data, comment }) = self.upstream.events().next_event() else { break };
+            let Some(event) = self.upstream.events().next_event() else { break };
+            let Event { id, data, comment, .. } = event;
             let is_done = data.is_some_and(|data| data.starts_with(DONE));
             let Kind::Events(response) = &mut self.kind else {
                 self.last_load = comment.and_then(load_of_comment).or(self.last_load);
@@ -215,6 +216,7 @@ impl Stream {
                 (advanced, self.is_done) = (advanced || data.is_some(), is_done);
                 continue;
             };
+            Reader::check(&event).map_err(Broken::from)?;
             match data.filter(|data| !data.trim_ascii().is_empty()) {
                 None => {}
                 Some(_) if is_done => return self.end(true).map(|()| true),
@@ -234,6 +236,15 @@ impl Stream {
             Some(failure) if !advanced => Err(StreamError::Reported(failure)),
             _ => Ok(advanced),
         }
+    }
+
+    /// A server's last event may lack its blank line, or be an error in plain JSON.
+    fn end_of_body(&mut self) -> Result<(), StreamError> {
+        if let Kind::Events(_) = self.kind {
+            self.upstream.events().push(b"\n\n").map_err(UpstreamError::from)?;
+            self.take_up_events()?;
+        }
+        if self.is_done { Ok(()) } else { self.end(false) }
     }
 
     /// Reads a server's `[DONE]`, or the proper end of a body without it.

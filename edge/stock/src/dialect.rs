@@ -44,6 +44,8 @@ pub(crate) struct Kind {
     tool_choice: ToolChoice,
     /// A whole response begins with the text that it was asked to continue.
     pub(crate) repeats_prefill: bool,
+    /// Its usage counts only one of several choices.
+    pub(crate) counts_one_choice: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -51,30 +53,23 @@ enum ToolChoice {
     #[default]
     Unknown,
     Enforced,
-    /// It reads the choice of one function as `auto`.
+    /// It reads the choice of one function as `auto`, and ignores `required` if its template has no tools.
     OnlyWords,
     Ignored,
 }
 
-const VLLM: Kind = Kind {
+const ENGINE: Kind = Kind {
     ends_strictly: true,
-    checks_room: true,
+    checks_room: false,
     tool_choice: ToolChoice::Enforced,
     repeats_prefill: false,
+    counts_one_choice: false,
 };
+const VLLM: Kind = Kind { checks_room: true, ..ENGINE };
 const SGLANG: Kind = VLLM;
-const LLAMA_CPP: Kind = Kind {
-    ends_strictly: true,
-    checks_room: false,
-    tool_choice: ToolChoice::OnlyWords,
-    repeats_prefill: true,
-};
-const OLLAMA: Kind = Kind {
-    ends_strictly: true,
-    checks_room: false,
-    tool_choice: ToolChoice::Ignored,
-    repeats_prefill: false,
-};
+const LLAMA_CPP: Kind =
+    Kind { tool_choice: ToolChoice::OnlyWords, repeats_prefill: true, counts_one_choice: true, ..ENGINE };
+const OLLAMA: Kind = Kind { tool_choice: ToolChoice::Ignored, ..ENGINE };
 
 /// Hints and upper limits of the client that a dialect has lowered or left out, as `field=value, field=omitted`.
 pub type Adjusted = String;
@@ -114,11 +109,7 @@ impl Dialect {
 
     /// What the edge has to check in the response, because the server may ignore it.
     pub(crate) fn unenforced(&self, demand: Demand) -> Demand {
-        if matches!(self.kind.tool_choice, ToolChoice::Unknown | ToolChoice::Ignored) {
-            demand
-        } else {
-            Demand::Nothing
-        }
+        if self.kind.tool_choice == ToolChoice::Enforced { Demand::Nothing } else { demand }
     }
 
     /// Rewrites a request in this dialect.
@@ -160,10 +151,10 @@ impl Dialect {
     fn write_tool_choice(&self, body: &mut Object<'_>, terms: &Terms) {
         match (self.kind.tool_choice, terms.shape.demand) {
             (ToolChoice::Ignored, Demand::NoCall) => {
-                ["tools", "tool_choice"].into_iter().for_each(|name| body.remove(name))
+                ["tools", "tool_choice"].into_iter().for_each(|name| body.remove(name));
             }
             (ToolChoice::Ignored | ToolChoice::OnlyWords, Demand::Call) => {
-                quirks::offer_only_chosen(body, terms)
+                quirks::offer_only_chosen(body, terms);
             }
             _ => {}
         }

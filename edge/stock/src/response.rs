@@ -196,12 +196,12 @@ fn set_usage(response: &mut Object<'_>, billed: Billed) {
         usage.set("total_tokens", billed.prompt + billed.completion);
         if billed.cached > 0 {
             edit_inside(usage, "prompt_tokens_details", |details| {
-                details.set("cached_tokens", billed.cached)
+                details.set("cached_tokens", billed.cached);
             });
         }
         if billed.reasoning > 0 {
             edit_inside(usage, "completion_tokens_details", |details| {
-                details.set("reasoning_tokens", billed.reasoning)
+                details.set("reasoning_tokens", billed.reasoning);
             });
         }
     });

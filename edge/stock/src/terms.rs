@@ -2,14 +2,14 @@
 //! needs to bill and resume the response. The body is parsed at most once.
 
 use crate::adapt::{Adapter, Uneditable};
-use crate::dialect::{Adjusted, Dialect};
+use crate::dialect::{Adjusted, Dialect, Kind};
 use crate::json::Object;
 use crate::request::{EngineCall, Obstacle, Request};
 use crate::response::{Response, Shown};
 use crate::transcript::Transcript;
 use openai::Endpoint;
 use openai::reply::{Expected, Meter, Reader};
-use openai::view::Shape;
+use openai::view::{Demand, Shape};
 
 /// What the edge knows of a request without reading its body again.
 #[derive(Debug, Clone)]
@@ -134,8 +134,11 @@ impl Terms {
     }
 
     fn reader(&self, dialect: &Dialect) -> Reader {
-        let demand = dialect.unenforced(self.shape.demand);
-        let expected = Expected { choices: self.choices, is_strict: dialect.kind.ends_strictly, demand };
+        // A replay does not show the reader the calls that the client already has.
+        let demand =
+            if self.completion_tokens > 0 { Demand::Nothing } else { dialect.unenforced(self.shape.demand) };
+        let Kind { ends_strictly: is_strict, counts_one_choice, .. } = dialect.kind;
+        let expected = Expected { choices: self.choices, is_strict, counts_one_choice, demand };
         Reader::new(expected, Meter::new(self.prompt_tokens, self.completion_tokens))
     }
 

@@ -63,14 +63,18 @@ async fn a_broken_answer_does_not_look_complete() {
     let world = World::start().await;
     let broken =
         |content_type| Act::Answer { status: 200, content_type, parts: &[b"data: {\"a\""], breaks: true };
-    world.near.will([broken(JSON), broken("audio/wav"), broken("text/event-stream; charset=utf-8")]);
-    world.near.go_on();
-    assert_eq!(world.post("/v1/embeddings", JSON, EMBED).await.status, 503);
+    world.near.will([broken("audio/wav"), broken("text/event-stream; charset=utf-8")]);
     let got = world.post("/v1/audio/speech", JSON, EMBED).await;
     assert_eq!((got.status, got.whole), (200, false), "{}", got.body);
     let got = world.post("/v1/audio/speech", JSON, EMBED).await;
     assert!(got.whole && got.body.starts_with("data: {\"a\"\n\ndata: {\"error\":"), "{}", got.body);
     assert!(got.body.contains("stream_interrupted"), "{}", got.body);
+    // JSON is held back. If the break overtakes its first byte, the other node is asked.
+    world.near.will([broken(JSON)]);
+    world.far.will([answer(200, JSON, &[b"{}"])]);
+    world.near.go_on();
+    let got = world.post("/v1/moderations", JSON, EMBED).await;
+    assert!(got.whole && (got.status == 503 || got.body == "{}"), "{got:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -22,6 +22,7 @@ pub use finish::Finish;
 pub use search::UsageSearch;
 pub use usage::{Billed, Meter};
 
+use crate::sse::Event;
 use crate::view::Demand;
 use chunk::{Choice, Chunk};
 use pattern::Pattern;
@@ -46,6 +47,8 @@ pub struct Expected {
     pub choices: u64,
     /// The server always ends with a finish reason and `[DONE]`.
     pub is_strict: bool,
+    /// Its usage counts only one of several choices.
+    pub counts_one_choice: bool,
     /// Set if the server is not known to enforce it.
     pub demand: Demand,
 }
@@ -95,6 +98,18 @@ impl Reader {
         Ok(read)
     }
 
+    /// Fails if an event has an error beside its data. SDKs skip those, and would call the response complete.
+    pub fn check(event: &Event<'_>) -> Result<(), Incomplete> {
+        if let Some(error) = event.error {
+            return Err(Box::new(ServerError::in_band(error)).into());
+        }
+        let stray = event.stray.map(chunk::as_text);
+        match stray.as_deref().map(Chunk::parse) {
+            Some(Err(error @ Incomplete::Error(_))) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Reads a response that is not streamed. Its form shows that it is complete, so it needs no finish reason.
     pub fn whole(&mut self, body: &[u8]) -> Result<Read, Incomplete> {
         let read = self.read(&Chunk::parse(&chunk::as_text(body))?, true)?;
@@ -103,10 +118,14 @@ impl Reader {
 
     /// Decides whether a stream is complete, after `[DONE]` or after a proper end of the body without it.
     pub fn end(&self, has_done: bool) -> Result<(), Incomplete> {
-        let is_complete = match self.expected.is_strict {
-            // Without `[DONE]`, such a server has died, and may have taken the usage with it.
-            true => self.has_finished() && (has_done || !self.meter.is_completion_estimated()),
-            false => self.has_finished() || has_done && self.has_content,
+        let is_each_finished = self.finished != 0 && self.finished == self.begun;
+        // Some servers name no reason, or give one choice another index in each chunk.
+        let may_lack_reason = self.has_content && (self.finished == 0 || self.expected.choices <= 1);
+        let is_complete = match (has_done, self.expected.is_strict) {
+            (true, is_strict) => is_each_finished || may_lack_reason && !is_strict,
+            // Such a server has died, and may have taken the usage with it.
+            (false, true) => self.has_finished() && !self.meter.is_completion_estimated(),
+            (false, false) => self.has_finished(),
         };
         if is_complete {
             return self.check_call();
@@ -128,7 +147,8 @@ impl Reader {
                 if self.expected.demand == Demand::NoCall && !turn.tool_calls.is_empty() {
                     return Err(Box::new(ServerError::ignored_tool_choice()).into());
                 }
-                self.meets_call |= !turn.tool_calls.is_empty() || turn.refusal.is_some();
+                let is_older_call = turn.other.iter().any(|(name, _)| name == "function_call");
+                self.meets_call |= !turn.tool_calls.is_empty() || is_older_call || turn.refusal.is_some();
             }
             if let Some(bytes) = choice.content_bytes(is_whole) {
                 read.has_content = true;
@@ -139,6 +159,10 @@ impl Reader {
         if let Some(usage) = chunk.usage() {
             read.has_usage = true;
             self.meter.report(usage, read.has_content && !read.finishes && !is_whole);
+            let choices = u64::from(self.begun.count_ones());
+            if self.expected.counts_one_choice && choices > 1 {
+                self.meter.count_all(choices.div_ceil(self.expected.choices.max(1)));
+            }
         }
         Ok(read)
     }

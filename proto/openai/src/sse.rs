@@ -32,6 +32,10 @@ pub struct Event<'a> {
     /// Consecutive `data` lines are joined with spaces, which mean nothing in JSON.
     pub data: Option<&'a [u8]>,
     pub comment: Option<&'a [u8]>,
+    /// The data of an event named `error`, or a field of that name, which llama.cpp used to send.
+    pub error: Option<&'a [u8]>,
+    /// JSON without `data:`. Some servers and proxies report errors so.
+    pub stray: Option<&'a [u8]>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -108,9 +112,14 @@ fn join_data(lines: &mut [u8]) {
     }
 }
 
-fn parse(mut lines: &[u8]) -> Event<'_> {
-    let mut event = Event::default();
+fn parse(lines: &[u8]) -> Event<'_> {
+    let (mut event, mut lines) = (Event::default(), lines.strip_prefix(BYTE_ORDER_MARK).unwrap_or(lines));
+    let mut is_error = false;
     while !lines.is_empty() {
+        if matches!(lines[0], b'{' | b'[') {
+            let end = memchr::memmem::find(lines, b"\ndata:").unwrap_or(lines.len());
+            (event.stray, lines) = (Some(&lines[..end]), &lines[end..]);
+        }
         let end = memchr::memchr(b'\n', lines).unwrap_or(lines.len());
         let line = lines[..end].strip_suffix(b"\r").unwrap_or(&lines[..end]);
         lines = lines.get(end + 1..).unwrap_or_default();
@@ -121,12 +130,16 @@ fn parse(mut lines: &[u8]) -> Event<'_> {
             b"data" => event.data = value,
             b"id" => event.id = value,
             b"" => event.comment = value,
+            b"error" => event.error = value,
+            b"event" => is_error = value == Some(b"error"),
             _ => {}
         }
     }
+    event.error = event.error.or(event.data.filter(|_| is_error));
     event
 }
 
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 const DATA: &[u8] = b"data:";
 /// The event of one token has about 300 bytes, but models that draw send each picture in one, as Base64.
 const EVENT_BYTES_MAX: usize = 32 << 20;

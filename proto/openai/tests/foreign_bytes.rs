@@ -157,8 +157,9 @@ proptest! {
         ] {
             let events = String::from_utf8(translated.translation.events(chat.as_bytes())).unwrap();
             let count = |name: &str| events.matches(&format!("event: {name}\n")).count();
-            prop_assert_eq!(count(end) + count("error"), 1, "{}", events);
-            prop_assert!(count(end) == 0 || count(opens) == count(closes), "{}", events);
+            let ends = count(end) + count("response.incomplete");
+            prop_assert_eq!(ends + count("error"), 1, "{}", events);
+            prop_assert!(ends == 0 || count(opens) == count(closes), "{}", events);
         }
     }
 }

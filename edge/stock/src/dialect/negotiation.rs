@@ -26,7 +26,7 @@ pub(super) struct Step {
     pub(super) is_doubtful: bool,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Change {
     Named(usize),
     Guessed(Guess, Vec<usize>),
@@ -90,47 +90,65 @@ impl Negotiation {
                 && written(&change.applied_to(self.dialect)) != sent
         };
         let words = error.words();
-        if let Some(change) = self.other_limit(error, &words, terms) {
-            return change.filter(is_new);
-        }
-        let named = quirks::named_in(&words).map(Change::Named).find(is_new);
-        let is_about_more = error.error.param.as_deref().is_some_and(|param| !is_written_by_edge(param));
-        let is_clear = is_about_more || CLEAR.iter().any(|word| words.contains(word));
-        if named.is_some() || is_clear || error.cause == Cause::Unclear && !is_repeated {
-            return named;
-        }
-        let guesses =
-            [Guess::Fields, Guess::Hints, Guess::Turns, Guess::Ids, Guess::Usage, Guess::OtherLimit];
-        let is_untried = |guess: &Guess| {
-            !self.steps.iter().any(|step| matches!(&step.change, Change::Guessed(tried, _) if tried == guess))
-        };
-        // The client of a chat has written its turns itself.
-        let guesses = guesses.into_iter().filter(|guess| *guess != Guess::Turns || terms.is_translated);
-        guesses.filter(is_untried).find_map(|guess| {
-            let may_have = |at: &usize| QUIRKS[*at].guess == Some(guess) && !self.dialect.disproved.has(*at);
-            let quirks: Vec<_> =
-                (0..QUIRKS.len()).filter(may_have).filter(|at| is_new(&Change::Named(*at))).collect();
-            let is_own_name = guess == Guess::OtherLimit && !terms.shape.has_completion_limit;
-            (!quirks.is_empty() && !is_own_name).then_some(Change::Guessed(guess, quirks))
-        })
-    }
-
-    /// `None` unless the error is about the length of the response. Then nothing else can help.
-    fn other_limit(&self, error: &ServerError, words: &str, terms: &Terms) -> Option<Option<Change>> {
         let names_limit = LIMIT_NAMES.iter().any(|name| words.contains(name));
         let limit = terms.shape.limit.map(|limit| limit.min(self.dialect.limit_max.unwrap_or(limit)));
         if error.error.is_context_exceeded() {
             // Without a limit, a completion has 16 tokens.
             let may_help = terms.endpoint == Endpoint::Chat && (names_limit || limit >= Some(LIMIT_LARGE));
-            return Some(may_help.then_some(Change::NoLimit));
+            return may_help.then_some(Change::NoLimit).filter(is_new);
         }
-        let message =
-            error.error.message.chars().take(words.len()).filter(|one| *one != ',').collect::<String>();
-        let numbers =
-            message.split(|one: char| !one.is_ascii_digit()).filter_map(|digits| digits.parse().ok());
-        let most = numbers.filter(|most| *most >= LIMIT_LARGE && Some(*most) < limit).max();
-        most.filter(|_| names_limit).map(|most| Some(Change::LimitMax(most)))
+        let stated = limit.filter(|_| names_limit).and_then(|limit| largest_below(limit, &words));
+        let usual = (limit > Some(LIMIT_USUAL)).then_some(Change::LimitMax(LIMIT_USUAL));
+        let mut named =
+            stated.map(Change::LimitMax).into_iter().chain(quirks::named_in(&words).map(Change::Named));
+        if let Some(named) = named.find(is_new).or(usual.clone().filter(|_| names_limit)) {
+            return Some(named);
+        }
+
+        let is_about_more = error.error.param.as_deref().is_some_and(|param| !is_written_by_edge(param));
+        let is_clear = is_about_more || CLEAR.iter().any(|word| words.contains(word));
+        if is_clear || error.cause == Cause::Unclear && !is_repeated {
+            return None;
+        }
+        let is_tried = |guess: Guess| {
+            self.steps.iter().any(|step| matches!(step.change, Change::Guessed(tried, _) if tried == guess))
+        };
+        let group = |guess: Guess, is_due: bool| {
+            let may_have = |at: &usize| {
+                QUIRKS[*at].guess == Some(guess)
+                    && !self.dialect.disproved.has(*at)
+                    && is_new(&Change::Named(*at))
+            };
+            let quirks: Vec<_> =
+                (0..QUIRKS.len()).filter(|at| is_due && !is_tried(guess) && may_have(at)).collect();
+            (!quirks.is_empty()).then_some(Change::Guessed(guess, quirks))
+        };
+        // The client of a chat has chosen its turns and its limit itself.
+        group(Guess::Fields, true)
+            .or_else(|| group(Guess::Hints, true))
+            .or_else(|| group(Guess::Turns, terms.is_translated))
+            .or_else(|| group(Guess::Ids, true))
+            .or_else(|| group(Guess::Usage, true))
+            .or(usual.filter(|_| terms.is_translated))
+            .or_else(|| group(Guess::OtherLimit, terms.shape.has_completion_limit))
     }
+}
+
+/// The largest limit that an error allows, if it states one below `limit`.
+fn largest_below(limit: u64, words: &str) -> Option<u64> {
+    let mut numbers: Vec<String> = Vec::new();
+    for run in words.split(|one: char| !one.is_ascii_digit() && one != ',') {
+        for (at, digits) in run.split(',').enumerate() {
+            match numbers.last_mut() {
+                // `8,192` is one number, `1,8192` are two.
+                Some(last) if at > 0 && digits.len() == 3 => *last += digits,
+                _ => numbers.push(digits.to_owned()),
+            }
+        }
+    }
+    let numbers = numbers.iter().filter_map(|digits| digits.parse::<u64>().ok());
+    let most = numbers.filter(|most| (LIMIT_LARGE..limit).contains(most)).max()?;
+    Some(most - u64::from(words.contains("exclusive")))
 }
 
 impl Change {
@@ -170,16 +188,21 @@ fn is_written_by_edge(param: &str) -> bool {
 
 /// Enough for a server that names one unknown field at a time.
 const STEPS_MAX: usize = 8;
-const LIMIT_NAMES: [&str; 6] = [
+const LIMIT_NAMES: [&str; 9] = [
     "max_tokens",
     "max_completion_tokens",
     "max_new_tokens",
+    "maximum tokens",
+    "max tokens",
+    "tokens per min",
     "maxoutputtokens",
     "output tokens",
     "completion",
 ];
 /// A smaller number in an error is a status or a version, and a smaller limit rarely fills a context.
 const LIMIT_LARGE: u64 = 512;
+/// Nearly every model can generate this many tokens.
+const LIMIT_USUAL: u64 = 4096;
 /// No quirk helps against a rejection with these words.
 const CLEAR: [&str; 7] =
     ["image", "audio", "too long", "too large", "support tools", "tool choice", "tool_choice"];

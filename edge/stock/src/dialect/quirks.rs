@@ -49,12 +49,14 @@ enum Edit {
     Effort(&'static [&'static str], Option<&'static str>),
     Body(fn(&mut Object<'_>, &Terms)),
     Functions(fn(&mut Object<'_>)),
+    /// Edits each message in its place.
+    Each(fn(&mut [Value])),
     Messages(fn(&mut Vec<Value>)),
 }
 
 /// A set of quirks, by their places in [`QUIRKS`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Quirks(u32);
+pub(super) struct Quirks(u64);
 
 pub(super) const USAGE: usize = 0;
 pub(super) const IDS: usize = 1;
@@ -83,7 +85,7 @@ const fn effort(
 }
 
 /// They are applied in this order, and the first that a rejection names is tried first.
-pub(super) static QUIRKS: [Quirk; 30] = [
+pub(super) static QUIRKS: [Quirk; 34] = [
     Quirk {
         name: "no-stream-options",
         effect: "does not ask for usage in streams",
@@ -230,6 +232,18 @@ pub(super) static QUIRKS: [Quirk; 30] = [
         edit: Edit::Functions(make_plain),
     },
     Quirk {
+        name: "needs-descriptions",
+        effect: "gives each function a `description`",
+        says: &[&["description"]],
+        guess: None,
+        scope: Scope::Translations,
+        edit: Edit::Functions(|function| {
+            if !function.is_set("description") {
+                function.set_json("description", function.json("name").unwrap_or("null").to_owned());
+            }
+        }),
+    },
+    Quirk {
         name: "no-named-tool-choice",
         effect: "offers only the chosen function, with `required`",
         says: &[&["tool_choice", "support"], &["tool_choice", "object"]],
@@ -243,7 +257,7 @@ pub(super) static QUIRKS: [Quirk; 30] = [
         says: &[&["reasoning_content", "missing"], &["reasoning_content", "must be passed"]],
         guess: None,
         scope: Scope::Tenant,
-        edit: Edit::Messages(turns::add_reasoning_content),
+        edit: Edit::Each(turns::add_reasoning_content),
     },
     Quirk {
         name: "needs-thought-signature",
@@ -251,7 +265,7 @@ pub(super) static QUIRKS: [Quirk; 30] = [
         says: &[&["thought_signature", "missing"]],
         guess: None,
         scope: Scope::Tenant,
-        edit: Edit::Messages(turns::add_thought_signature),
+        edit: Edit::Each(turns::add_thought_signature),
     },
     Quirk {
         name: "no-reasoning-content",
@@ -259,7 +273,7 @@ pub(super) static QUIRKS: [Quirk; 30] = [
         says: &[&["reasoning_content"]],
         guess: Some(Guess::Hints),
         scope: Scope::Tenant,
-        edit: Edit::Messages(|messages| turns::remove(messages, "reasoning_content")),
+        edit: Edit::Each(|messages| turns::remove(messages, "reasoning_content")),
     },
     Quirk {
         name: "no-reasoning",
@@ -267,7 +281,7 @@ pub(super) static QUIRKS: [Quirk; 30] = [
         says: &[&["messages", "reasoning"], &["reasoning", "unknown"], &["reasoning", "extra"]],
         guess: Some(Guess::Hints),
         scope: Scope::Tenant,
-        edit: Edit::Messages(|messages| turns::remove(messages, "reasoning")),
+        edit: Edit::Each(|messages| turns::remove(messages, "reasoning")),
     },
     Quirk {
         name: "no-attachments",
@@ -280,7 +294,7 @@ pub(super) static QUIRKS: [Quirk; 30] = [
         ],
         guess: Some(Guess::Hints),
         scope: Scope::Tenant,
-        edit: Edit::Messages(turns::remove_attachments),
+        edit: Edit::Each(turns::remove_attachments),
     },
     Quirk {
         name: "no-null-content",
@@ -293,15 +307,47 @@ pub(super) static QUIRKS: [Quirk; 30] = [
         ],
         guess: Some(Guess::Turns),
         scope: Scope::Tenant,
-        edit: Edit::Messages(turns::fill_content),
+        edit: Edit::Each(turns::fill_content),
+    },
+    Quirk {
+        name: "no-empty-results",
+        effect: "puts an empty result of a tool in words",
+        says: &[&["content", "empty"]],
+        guess: Some(Guess::Turns),
+        scope: Scope::Tenant,
+        edit: Edit::Each(turns::fill_results),
+    },
+    Quirk {
+        name: "one-call-per-turn",
+        effect: "gives each earlier tool call a turn of its own",
+        says: &[&["single tool"], &["one tool call"]],
+        guess: None,
+        scope: Scope::Tenant,
+        edit: Edit::Messages(turns::split_calls),
+    },
+    Quirk {
+        name: "needs-result-names",
+        effect: "gives each result the `name` of its tool",
+        says: &[&["function_response", "name"], &["tool", "name", "required"], &["tool", "name", "missing"]],
+        guess: None,
+        scope: Scope::Tenant,
+        edit: Edit::Each(turns::name_results),
     },
     Quirk {
         name: "short-call-ids",
-        effect: "makes the ids of tool calls nine letters and digits",
-        says: &[&["call id"], &["call_id", "long"], &["call_id", "length"], &["tool_calls", ".id"]],
+        effect: "makes the ids of tool calls unique, of nine letters and digits",
+        says: &[
+            &["call id"],
+            &["tool_use", "id"],
+            &["call", "id", "unique"],
+            &["call", "id", "duplicate"],
+            &["call_id", "long"],
+            &["call_id", "length"],
+            &["tool_calls", ".id"],
+        ],
         guess: Some(Guess::Turns),
         scope: Scope::Tenant,
-        edit: Edit::Messages(turns::shorten_call_ids),
+        edit: Edit::Each(turns::shorten_call_ids),
     },
     Quirk {
         name: "alternating-roles",
@@ -395,14 +441,8 @@ impl Quirks {
                 Edit::Effort(_, None) => body.remove(EFFORT),
                 Edit::Body(edit) => edit(body, terms),
                 Edit::Functions(edit) => edit_functions(body, edit),
-                Edit::Messages(edit) => {
-                    let parse = || {
-                        let parsed: Vec<Value> = body.get("messages").unwrap_or_default();
-                        let parsed = if parsed.iter().all(Value::is_object) { parsed } else { Vec::new() };
-                        (parsed.clone(), parsed)
-                    };
-                    edit(&mut messages.get_or_insert_with(parse).0);
-                }
+                Edit::Each(edit) => edit(&mut messages.get_or_insert_with(|| messages_twice(body)).0),
+                Edit::Messages(edit) => edit(&mut messages.get_or_insert_with(|| messages_twice(body)).0),
             }
         }
         if let Some((edited, _)) = messages.filter(|(edited, before)| edited != before) {
@@ -435,6 +475,12 @@ pub(super) fn offer_only_chosen(body: &mut Object<'_>, _: &Terms) {
         body.set_json("tools", tools);
         body.set("tool_choice", "required");
     }
+}
+
+fn messages_twice(body: &Object<'_>) -> (Vec<Value>, Vec<Value>) {
+    let messages =
+        body.get("messages").filter(|all: &Vec<Value>| all.iter().all(Value::is_object)).unwrap_or_default();
+    (messages.clone(), messages)
 }
 
 fn edit_functions(body: &mut Object<'_>, edit: fn(&mut Object<'_>)) {

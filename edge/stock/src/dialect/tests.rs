@@ -98,6 +98,12 @@ fn what_a_server_rejects_is_changed_once_and_remembered() {
         (r#""max_tokens""#, 400, "'max_tokens' is not supported. Use 'max_completion_tokens' instead.", ""),
         (r#""max_completion_tokens""#, 400, "max_tokens and max_completion_tokens cannot both be set", ""),
         ("32000", 400, "the valid range of max_tokens is [1, 8192]", "max_tokens=8192"),
+        ("32000", 400, "max_tokens [1,8192]", "max_tokens=8192"),
+        ("32000", 400, "at most 16,384 completion tokens", "max_tokens=16384"),
+        ("32000", 400, "maxOutputTokens is from 1 (inclusive) to 8193 (exclusive)", "max_tokens=8192"),
+        ("32000", 400, "max_tokens is too large", "max_tokens=4096"),
+        ("32000", 400, "no", "max_tokens=4096, reasoning_effort=omitted"),
+        (r#""dark","role""#, 400, "function_response.name: Name cannot be empty", ""),
         ("reasoning_effort", 400, "\"qwen3-coder\" does not support thinking", "reasoning_effort=omitted"),
         (
             r#""high""#,
@@ -126,6 +132,27 @@ fn what_a_server_rejects_is_changed_once_and_remembered() {
             "{message}"
         );
     }
+}
+
+#[test]
+fn calls_and_results_stay_pairs_when_they_are_split_and_renamed() {
+    let turn = |ids: &[&str]| json!({ "role": "assistant", "tool_calls": ids.iter().map(|id| json!({ "id": id })).collect::<Value>() });
+    let result = |id| json!({ "role": "tool", "tool_call_id": id });
+    let mut messages = vec![
+        turn(&["call00000", "b"]),
+        result("call00000"),
+        result("b"),
+        turn(&["call00000"]),
+        result("call00000"),
+    ];
+    turns::split_calls(&mut messages);
+    turns::shorten_call_ids(&mut messages);
+    let mut ids = std::collections::BTreeSet::new();
+    for pair in messages.chunks(2) {
+        assert_eq!(pair[0]["tool_calls"], json!([{ "id": pair[1]["tool_call_id"] }]));
+        ids.insert(pair[1]["tool_call_id"].as_str().unwrap());
+    }
+    assert!(ids.len() == 3 && ids.iter().all(|id| id.len() == 9), "{ids:?}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! No rewrite depends on later messages, so a conversation keeps the beginning that the server has cached.
 
 use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 
 pub(super) fn remove(messages: &mut [Value], field: &str) {
     for message in of_assistant(messages) {
@@ -10,7 +11,7 @@ pub(super) fn remove(messages: &mut [Value], field: &str) {
     }
 }
 
-pub(super) fn remove_attachments(messages: &mut Vec<Value>) {
+pub(super) fn remove_attachments(messages: &mut [Value]) {
     let known = ["role", "content", "name", "refusal", "audio", "tool_calls", "function_call", "prefix"];
     for message in of_assistant(messages) {
         message.retain(|name, _| {
@@ -25,7 +26,7 @@ pub(super) fn remove_attachments(messages: &mut Vec<Value>) {
     }
 }
 
-pub(super) fn add_reasoning_content(messages: &mut Vec<Value>) {
+pub(super) fn add_reasoning_content(messages: &mut [Value]) {
     for message in of_assistant(messages).filter(|message| message.contains_key("tool_calls")) {
         if message.get("reasoning_content").and_then(Value::as_str).is_none_or(str::is_empty) {
             // Kimi takes an empty one for a missing one.
@@ -35,30 +36,67 @@ pub(super) fn add_reasoning_content(messages: &mut Vec<Value>) {
 }
 
 /// Gemini documents this value for calls that it has not made itself.
-pub(super) fn add_thought_signature(messages: &mut Vec<Value>) {
+pub(super) fn add_thought_signature(messages: &mut [Value]) {
     for call in of_assistant(messages).filter_map(|message| calls(message).next()) {
         let signature = json!({ "google": { "thought_signature": "skip_thought_signature_validator" } });
         call.entry("extra_content").or_insert(signature);
     }
 }
 
-pub(super) fn fill_content(messages: &mut Vec<Value>) {
+pub(super) fn fill_content(messages: &mut [Value]) {
     for message in of_assistant(messages).filter(|message| message.get("content").is_none_or(Value::is_null))
     {
         message.insert("content".into(), "".into());
     }
 }
 
-pub(super) fn shorten_call_ids(messages: &mut Vec<Value>) {
-    let shorten = |id: Option<&mut Value>| {
+pub(super) fn name_results(messages: &mut [Value]) {
+    let mut calls = Value::Null;
+    for message in messages {
+        if message["role"] == "assistant" {
+            calls = message["tool_calls"].clone();
+        }
+        let is_answered = |call: &&Value| message["role"] == "tool" && call["id"] == message["tool_call_id"];
+        if let Some(call) = calls.as_array().into_iter().flatten().find(is_answered) {
+            message["name"] = call["function"]["name"].clone();
+        }
+    }
+}
+
+pub(super) fn fill_results(messages: &mut [Value]) {
+    for message in messages.iter_mut().filter(|message| message["role"] == "tool" && message["content"] == "")
+    {
+        message["content"] = "The tool has returned nothing.".into();
+    }
+}
+
+/// Also tells calls apart to which a server has given one id in several turns.
+pub(super) fn shorten_call_ids(messages: &mut [Value]) {
+    let mut uses = BTreeMap::<String, u32>::new();
+    let mut shorten = |id: Option<&mut Value>, is_call: bool| {
         let Some(Value::String(id)) = id else { return };
-        if id.len() != CALL_ID_CHARS || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-            *id = blake3::hash(id.as_bytes()).to_hex()[..CALL_ID_CHARS].to_owned();
+        let uses = uses.entry(id.clone()).or_default();
+        *uses += u32::from(is_call);
+        if *uses > 1 || id.len() != CALL_ID_CHARS || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+            *id = blake3::hash(format!("{uses} {id}").as_bytes()).to_hex()[..CALL_ID_CHARS].to_owned();
         }
     };
     for message in messages.iter_mut().filter_map(Value::as_object_mut) {
-        shorten(message.get_mut("tool_call_id"));
-        calls(message).for_each(|call| shorten(call.get_mut("id")));
+        shorten(message.get_mut("tool_call_id"), false);
+        calls(message).for_each(|call| shorten(call.get_mut("id"), true));
+    }
+}
+
+/// Gives each call after the first a turn of its own, directly before its result.
+pub(super) fn split_calls(messages: &mut Vec<Value>) {
+    let mut later = Vec::new();
+    for mut message in std::mem::take(messages) {
+        if let Some(Value::Array(calls)) = message.get_mut("tool_calls") {
+            later = calls.split_off(calls.len().min(1));
+        } else if let Some(at) = later.iter().position(|call| call["id"] == message["tool_call_id"]) {
+            messages.push(json!({ "role": "assistant", "content": "", "tool_calls": [later.remove(at)] }));
+        }
+        messages.push(message);
     }
 }
 

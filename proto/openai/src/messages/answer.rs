@@ -11,6 +11,7 @@ use crate::answer::BrokenAnswer;
 use crate::error::ErrorObject;
 use crate::reply::Finish;
 use crate::translate::carrier::Carrier;
+use crate::translate::conversation::as_object;
 use crate::translate::lists::on_one_line;
 use crate::translate::reader::{End, Piece};
 use crate::translate::{Writer, to_json, write_event};
@@ -232,10 +233,8 @@ impl Block {
             Kind::Text => Content::Text { text },
             Kind::Call { id, name } => {
                 // The input must be an object, also if the model was cut off or wrote nonsense.
-                let object = |text| {
-                    serde_json::from_str::<&RawValue>(text).ok().filter(|input| input.get().starts_with('{'))
-                };
-                let input = object(text).or_else(|| object("{}")).expect("the second is an object");
+                let object = as_object(text.into());
+                let input = serde_json::from_str(&object).expect("it has been checked");
                 Content::ToolUse { id, name, input: on_one_line(input) }
             }
         }

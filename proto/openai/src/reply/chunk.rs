@@ -21,6 +21,9 @@ pub(crate) struct Chunk<'a> {
     usage: Object<Reported>,
     #[serde(default)]
     x_groq: Object<Beside>,
+    /// MiniMax
+    #[serde(default)]
+    base_resp: Object<Beside>,
     #[serde(default)]
     error: Field,
     /// With `detail`, the forms of an error that is not inside `error`.
@@ -33,10 +36,21 @@ pub(crate) struct Chunk<'a> {
     pub(crate) rhumb: Option<&'a RawValue>,
 }
 
+/// An object in which a provider has fields of its own.
 #[derive(Deserialize)]
 struct Beside {
     #[serde(default)]
     usage: Object<Reported>,
+    #[serde(default)]
+    error: Field,
+    #[serde(default)]
+    status_code: Field,
+}
+
+impl Beside {
+    fn is_error(&self) -> bool {
+        !self.error.is_empty() || self.status_code.count() > Some(0)
+    }
 }
 
 #[derive(Deserialize)]
@@ -112,7 +126,8 @@ impl<'a> Chunk<'a> {
         let chunk: Self = serde_json::from_str(json).map_err(|_| Incomplete::Malformed)?;
         let is_bare_error = chunk.choices.is_none() && !(chunk.message.is_empty() && chunk.detail.is_empty());
         let has_error = !chunk.error.is_empty() || chunk.choices().iter().any(|one| !one.error.is_empty());
-        if has_error || is_bare_error { Err(in_band()) } else { Ok(chunk) }
+        let is_beside = [&chunk.x_groq.0, &chunk.base_resp.0].into_iter().flatten().any(Beside::is_error);
+        if has_error || is_bare_error || is_beside { Err(in_band()) } else { Ok(chunk) }
     }
 
     pub(crate) fn choices(&self) -> &[Choice<'a>] {
@@ -238,7 +253,7 @@ impl<'de> Visitor<'de> for TurnVisitor {
                 "content" => turn.content = Some(json),
                 "refusal" => turn.refusal = Some(json),
                 "reasoning" | "reasoning_content" if json.get().starts_with('"') => {
-                    turn.reasoning = Some(json)
+                    turn.reasoning = Some(json);
                 }
                 "tool_calls" => {
                     // Older versions of TGI send one call without a list.

@@ -109,7 +109,11 @@ impl Cause {
     fn of(status: u16, error: &ErrorObject) -> Self {
         let words = words(error);
         match status {
+            // Larger than a whole limit. A pause would only hit other requests.
+            429 if words.contains("request too large") => Self::Request,
             429 | 503 => Self::NoRoom,
+            // OpenRouter
+            404 if words.contains("no endpoints found that") => Self::Unsupported,
             404 | 405 => Self::NotHere,
             400 | 403 | 500 if says(&words, FILTERED) => Self::Request,
             // LM Studio
@@ -144,8 +148,9 @@ impl ErrorObject {
             text(value).or_else(|| (value.is_array() || value.is_object()).then(|| value.to_string()))
         };
         let message = [&error["message"], &error["detail"]].into_iter().find_map(any);
+        let elsewhere = [&body["error"], &body["x_groq"]["error"], &body["base_resp"]["status_msg"], &body];
         let mut message =
-            message.or_else(|| text(&body["error"])).or_else(|| text(&body)).unwrap_or(NO_MESSAGE.into());
+            message.or_else(|| elsewhere.into_iter().find_map(text)).unwrap_or(NO_MESSAGE.into());
         // OpenRouter has the words of the provider there.
         message.extend(text(&error["metadata"]["raw"]).map(|raw| format!(": {raw}")));
         let number = error["code"].as_u64().map(|code| code.to_string());
@@ -195,6 +200,7 @@ fn is_about_context(words: &str) -> bool {
         "model length",
         "max_model_len",
         "prompt length",
+        "remaining tokens",
         "input length",
         "input token count",
         "model token limit",
@@ -206,6 +212,7 @@ fn is_about_context(words: &str) -> bool {
                 "prompt is too long",
                 "prompt too long",
                 "input is too long",
+                "range of input length",
                 "`inputs` tokens +",
                 "`inputs` must have less",
             ],
@@ -311,6 +318,8 @@ mod tests {
             (502, "list index out of range", Cause::Server),
             (403, "Your input was flagged for violence", Cause::Request),
             (403, "this key is not supported", Cause::Account),
+            (429, "Request too large: Limit 30000, Requested 50000", Cause::Request),
+            (404, "No endpoints found that support image input", Cause::Unsupported),
             (429, "maximum context length tokens per minute", Cause::NoRoom),
         ] {
             let body = format!(r#"{{"error":{{"message":"{message}"}}}}"#);

@@ -64,6 +64,12 @@ fn a_stream_is_complete_if_sdks_can_tell_that_it_is() {
         (Expected { choices: 2, ..any }, &[TEXT, stop], Err(None)),
         (Expected { is_strict: true, ..any }, &[TEXT, "[DONE]"], Err(None)),
         (Expected { is_strict: true, ..any }, &[TEXT, stop], Err(None)),
+        (Expected { is_strict: true, choices: 2, ..any }, &[TEXT, stop, "[DONE]"], Ok(())),
+        (
+            Expected { choices: 2, ..any },
+            &[r#"{"choices":[{"index":1,"text":"a"}]}"#, stop, "[DONE]"],
+            Err(None),
+        ),
         (Expected { demand: Demand::Call, ..any }, &[TEXT, stop, "[DONE]"], Err(Some(Cause::Unsupported))),
         (Expected { demand: Demand::Call, ..any }, &[call, stop, "[DONE]"], Ok(())),
         (Expected { demand: Demand::NoCall, ..any }, &[call, stop], Err(Some(Cause::Unsupported))),
@@ -82,9 +88,31 @@ fn an_error_in_a_stream_says_whose_fault_it_is() {
         (r#"[{"error":{"code":503}}]"#, Cause::NoRoom),
         (r#"{"error":{"code":401}}"#, Cause::Account),
         (r#"{"error":"out of memory"}"#, Cause::Server),
+        (r#"{"choices":[],"x_groq":{"error":"over_capacity"}}"#, Cause::Unclear),
+        (r#"{"choices":null,"base_resp":{"status_code":1000,"status_msg":"timeout"}}"#, Cause::Server),
         (r#"{"choices":[{"error":{"code":502},"finish_reason":"stop"}]}"#, Cause::Server),
     ] {
         assert_eq!(verdict(Expected::default(), &[TEXT, error, "[DONE]"]), Err(Some(cause)), "{error}");
+    }
+}
+
+#[test]
+fn an_error_beside_the_data_of_an_event_is_found() {
+    for (event, is_error) in [
+        ("error: {\"message\":\"died\"}", true),
+        ("event: error\ndata: died", true),
+        ("[{\n \"error\": {\"message\": \"died\"}\n}]\ndata: [DONE]", true),
+        ("{\"error\":\"died\"}", true),
+        ("{\"type\":\"ping\"}", false),
+        ("\u{feff}event: chunk\ndata: {}", false),
+    ] {
+        let mut framer = crate::sse::Framer::default();
+        framer.push(format!("{event}\n\n").as_bytes()).unwrap();
+        let reason = match Reader::check(&framer.next_event().unwrap()) {
+            Err(Incomplete::Error(error)) => error.reason(),
+            _ => None,
+        };
+        assert_eq!(reason.as_deref(), is_error.then_some("died"), "{event}");
     }
 }
 
@@ -106,6 +134,18 @@ fn only_chunks_with_content_count_until_the_server_has_counted() {
     assert_eq!(billed(&[TEXT, TEXT, TEXT, usage]), [7, 0, 1]);
     assert_eq!(billed(&[usage, TEXT, TEXT, TEXT]), [7, 0, 4], "a preview");
     assert_eq!(billed(&[with_usage; 3]), [7, 0, 3], "a preview in each chunk");
+}
+
+#[test]
+fn a_usage_of_one_choice_does_not_stand_for_all() {
+    let choices = [0, 1, 2].map(|index| format!(r#"{{"index":{index},"text":"a"}}"#)).join(",");
+    let whole = format!(r#"{{"choices":[{choices}],"usage":{{"prompt_tokens":7,"completion_tokens":1}}}}"#);
+    for (counts_one_choice, choices, expected) in [(false, 3, (7, 1)), (true, 3, (7, 3)), (true, 1, (100, 3))]
+    {
+        let mut reader = reader(Expected { counts_one_choice, choices, ..Expected::default() });
+        reader.whole(whole.as_bytes()).unwrap();
+        assert_eq!((reader.meter.billed().prompt, reader.meter.billed().completion), expected);
+    }
 }
 
 #[test]

@@ -23,6 +23,8 @@ pub struct Meter {
     has_prompt: bool,
     /// An estimate of what has come since the server last counted the completion.
     uncounted: u64,
+    /// The estimates of the prompt, and of all that has come.
+    estimated: Billed,
     has_ids: bool,
     /// What a client reads in the last `usage`: prompt, cached and completion.
     told: Option<[u64; 3]>,
@@ -61,7 +63,8 @@ struct Details {
 impl Meter {
     /// `prompt` is an estimate. `completion` is what the client has from earlier streams.
     pub fn new(prompt: u64, completion: u64) -> Self {
-        Self { counted: Billed { prompt, completion, ..Billed::default() }, ..Self::default() }
+        let counted = Billed { prompt, completion, ..Billed::default() };
+        Self { counted, estimated: counted, ..Self::default() }
     }
 
     pub fn billed(&self) -> Billed {
@@ -96,7 +99,17 @@ impl Meter {
     /// Adds a piece of the completion with this much text.
     pub(super) fn piece(&mut self, bytes: usize) {
         if !self.has_ids {
-            self.uncounted += if bytes <= TOKEN_BYTES_MAX { 1 } else { (bytes / BYTES_PER_TOKEN) as u64 };
+            let tokens = if bytes <= TOKEN_BYTES_MAX { 1 } else { (bytes / BYTES_PER_TOKEN) as u64 };
+            self.uncounted += tokens;
+            self.estimated.completion += tokens;
+        }
+    }
+
+    /// Falls back on the estimates after a usage that covers only one choice of one of the `prompts`.
+    pub(super) fn count_all(&mut self, prompts: u64) {
+        self.uncounted = self.estimated.completion.saturating_sub(self.counted.completion);
+        if prompts > 1 {
+            (self.has_prompt, self.counted.prompt) = (false, self.counted.prompt.max(self.estimated.prompt));
         }
     }
 

@@ -218,8 +218,8 @@ impl<'a> Finished<'a> {
 
 /// Engines parse the arguments of earlier calls for their templates, so one call that was cut off would make them reject
 /// every later turn.
-fn as_object(arguments: Cow<'_, str>) -> Cow<'_, str> {
-    match arguments.trim() {
+pub(crate) fn as_object(arguments: Cow<'_, str>) -> Cow<'_, str> {
+    match arguments.trim_matches([' ', '\t', '\r', '\n']) {
         "" => "{}".into(),
         text if text.starts_with('{') && serde_json::from_str::<IgnoredAny>(text).is_ok() => arguments,
         text => json!({ "invalid_arguments": text }).to_string().into(),

@@ -111,8 +111,9 @@ impl Reader {
         let chunk = Chunk::parse(&json).map_err(|_| BrokenAnswer::BadChunk)?;
         self.end.usage = chunk.usage().map(|(usage, _)| usage.read()).or(self.end.usage);
         self.end.rhumb = chunk.rhumb.map(ToOwned::to_owned).or(self.end.rhumb.take());
-        // The chat was requested with a single choice. The first chunk of some servers has none.
-        for choice in chunk.choices().iter().filter(|choice| choice.index() == 0) {
+        // The chat was requested with a single choice. Some servers give it another index in each chunk, or have none in
+        // the first.
+        if let Some(choice) = chunk.choices().first() {
             if !std::mem::replace(&mut self.has_begun, true) {
                 sink(Piece::Begin {
                     created: chunk.created.number().unwrap_or(0),
