@@ -18,7 +18,6 @@ mod race;
 pub(crate) mod resume;
 
 use crate::Edge;
-use crate::attempts::attempt::server::rejected_with;
 use crate::attempts::attempt::{Answering, Attempt, Failed, NodeFailed, Rejection, purpose_as_str};
 use crate::attempts::blame::{Suspect, Suspects};
 use crate::attempts::lease::Lease;
@@ -123,7 +122,7 @@ impl<'a> Attempts<'a> {
                 Err(Failed::Request { status, body }) => {
                     return Err(Stop::Engine { status, body: body.into() });
                 }
-                Err(Failed::Node(failed)) => match self.failed(failed) {
+                Err(Failed::Node(failed)) => match self.failed(*failed) {
                     Ok(()) => {}
                     Err(stop) => break stop,
                 },
@@ -170,9 +169,10 @@ impl<'a> Attempts<'a> {
     /// What the client gets after the last attempt.
     async fn give_up(&mut self, stop: Stop, path: &'static str) -> Stop {
         match self.fault_of_request(path).await {
-            Some(error) => {
-                Stop::Engine { status: rejected_with(&error), body: refusal::of_request(&error).into() }
-            }
+            Some(error) => Stop::Engine {
+                status: refusal::rejected_with(&error),
+                body: refusal::of_request(&error).into(),
+            },
             None => stop,
         }
     }

@@ -256,13 +256,14 @@ impl Facts {
         listing.is_ollama |= self.is_ollama == Some(true);
         let run = match self.run.take() {
             Some(run) if run.listing == listing => run,
-            Some(run) if run.listing.is_router() && listing.is_router() => {
-                Arc::new(Run { listing, self_test: run.self_test.clone(), lessons: run.lessons.clone() })
+            Some(run) => {
+                // A router's list changes with each model that it loads.
+                let is_same = run.listing.is_router() && listing.is_router();
+                self.request_fault.take_if(|_| !is_same);
+                let self_test = if is_same { run.self_test.clone() } else { OnceLock::new() };
+                Arc::new(Run { listing, self_test, lessons: run.lessons.clone() })
             }
-            before => {
-                self.request_fault.take_if(|_| before.is_some());
-                Run::new(listing)
-            }
+            None => Run::new(listing),
         };
         self.run.insert(run).clone()
     }

@@ -1,7 +1,7 @@
 //! One attempt: sends a request to one node and waits for the first event of the answer.
 
 pub(crate) mod pass_through;
-pub(super) mod server;
+mod server;
 
 use crate::attempts::blame::Suspect;
 use crate::attempts::lease::Lease;
@@ -96,7 +96,7 @@ pub(crate) enum Rejection {
 
 /// Why an attempt ended without an answer.
 pub(crate) enum Failed {
-    Node(NodeFailed),
+    Node(Box<NodeFailed>),
     /// The engine refused the request itself. Other engines would refuse it too.
     Request {
         status: u16,
@@ -131,7 +131,7 @@ impl<'a> Attempt<'a> {
         let outcome = tokio::select! {
             biased;
             opened = self.send() => opened,
-            () = edge.until_lost(&self.lease.node, is_elsewhere) => Err(Failed::Node(NodeFailed::silent(None))),
+            () = edge.until_lost(&self.lease.node, is_elsewhere) => Err(Failed::node(NodeFailed::silent(None))),
             stalled = self.until_stalled() => Err(stalled),
         };
         let may_pause = self.may_pause();
@@ -204,7 +204,7 @@ impl<'a> Attempt<'a> {
                 }
                 let node = Some(self.lease.node.clone());
                 self.lease.end(failed.outcome);
-                Err(Failed::Node(NodeFailed { node, ..failed }))
+                Err(Failed::node(NodeFailed { node, ..*failed }))
             }
         }
     }
@@ -224,7 +224,7 @@ impl<'a> Attempt<'a> {
         let advanced = tokio::time::timeout(left, stream.advance()).await;
         match advanced.unwrap_or(Err(UpstreamError::Stalled(left).into())) {
             Ok(()) => Ok((stream, head)),
-            Err(error) => Err(Failed::Node(NodeFailed::broken(&error, head.replica))),
+            Err(error) => Err(Failed::node(NodeFailed::broken(&error, head.replica))),
         }
     }
 
@@ -281,7 +281,7 @@ impl<'a> Attempt<'a> {
         let replica: Option<ReplicaId> =
             sent.header(header::REPLICA).and_then(|replica| replica.parse().ok());
         let failed = |reason: String, outcome, replica| {
-            Failed::Node(NodeFailed { replica, ..NodeFailed::new(reason, Stage::NoHead, outcome) })
+            Failed::node(NodeFailed { replica, ..NodeFailed::new(reason, Stage::NoHead, outcome) })
         };
         if let Some(reported) = sent.header(header::FAILURE) {
             // A newer agent may report a failure that this edge does not know. It counts as a fault of the node.
@@ -294,7 +294,7 @@ impl<'a> Attempt<'a> {
             let blameless = failure.is_some_and(|failure| !failure.is_fault());
             let reason = format!("{region} reported {}", reported.chars().take(32).collect::<String>());
             let seconds = sent.header("retry-after").and_then(|seconds| seconds.parse().ok());
-            return Err(Failed::Node(NodeFailed {
+            return Err(Failed::node(NodeFailed {
                 replica,
                 retry_after: seconds.map(Duration::from_secs),
                 ..NodeFailed::new(
@@ -308,7 +308,7 @@ impl<'a> Attempt<'a> {
             // Agents report a full node in their own header. So this comes from the engine or a proxy in front of it,
             // and concerns the node, not the client.
             let wait = (sent.header("retry-after"), sent.header("retry-after-ms"));
-            return Err(Failed::Node(NodeFailed {
+            return Err(Failed::node(NodeFailed {
                 replica,
                 retry_after: retry_after(wait.0, wait.1),
                 rejection: Some(Rejection::RateLimit),
@@ -412,16 +412,20 @@ impl Rejection {
 }
 
 impl Failed {
+    fn node(failed: NodeFailed) -> Self {
+        Self::Node(Box::new(failed))
+    }
+
     fn too_long(replica: Option<ReplicaId>) -> Self {
         let (reason, stage) = ("the engine's error response is too long".to_owned(), Stage::NoHead);
-        Self::Node(NodeFailed { replica, ..NodeFailed::new(reason, stage, Outcome::Failed) })
+        Self::node(NodeFailed { replica, ..NodeFailed::new(reason, stage, Outcome::Failed) })
     }
 
     /// A node that received the request may have done all of the work, even if it sent no head.
     fn after_sending(error: UpstreamError) -> Self {
         match Self::from(error) {
             Self::Node(failed) if failed.stage == Stage::NoHead => {
-                Self::Node(NodeFailed { stage: Stage::Head, ..failed })
+                Self::node(NodeFailed { stage: Stage::Head, ..*failed })
             }
             failed => failed,
         }
@@ -438,7 +442,7 @@ impl From<UpstreamError> for Failed {
             UpstreamError::Unavailable { .. } => Outcome::Unknown,
             _ => Outcome::Failed,
         };
-        Self::Node(NodeFailed::new(client::follow::chain(&error), stage, outcome))
+        Self::node(NodeFailed::new(client::follow::chain(&error), stage, outcome))
     }
 }
 

@@ -1,5 +1,5 @@
-//! Decides whose fault an internal error is. Servers answer 500 when they are broken, but also to requests that their
-//! template or model cannot take.
+//! Decides whose fault an error is. Servers answer 5xx when they are broken, but also to requests that their template,
+//! model or memory cannot take; firewalls answer 403 to some prompts.
 //!
 //! So such an error counts against its server only when that is settled: another server has answered the request, or this
 //! one fails a plain request too. A request that fails the same way on servers that serve others is at fault itself.
@@ -11,6 +11,7 @@ use crate::request::admit::Admitted;
 use crate::servers::Server;
 use crate::servers::ask::{Question, Unanswered};
 use futures_util::future::join_all;
+use openai::Endpoint;
 use openai::reply::{Cause, ServerError};
 use routing::Node;
 use serde_json::json;
@@ -33,7 +34,12 @@ pub(crate) struct Suspect {
 impl Suspect {
     /// `None` if the error leaves no doubt.
     pub(crate) fn of(lease: &Lease<'_>, error: &ServerError) -> Option<Self> {
-        let is_open = matches!(error.cause, Cause::Unclear | Cause::Unsupported);
+        let is_open = match error.cause {
+            Cause::Unclear | Cause::Unsupported => true,
+            Cause::Server => !error.is_finish_reason(),
+            Cause::Account => error.status == 403,
+            Cause::Request | Cause::NoRoom | Cause::NotHere => false,
+        };
         let (server, at) = (lease.server.clone().filter(|_| is_open)?, Instant::now());
         Some(Self {
             key: lease.node.clone(),
@@ -47,8 +53,8 @@ impl Suspect {
     /// Whether the server has answered a request for the model that was sent after the error. If no client has sent one,
     /// the edge does.
     async fn serves_others(&self, edge: &Edge, admitted: &Admitted, path: &'static str) -> bool {
-        // A server that answers 4xx has not failed.
-        if self.error.status < 500 && self.error.cause == Cause::Unsupported {
+        // With these statuses, a server does not claim to have failed.
+        if (self.error.status < 500 || self.error.status == 501) && self.error.cause == Cause::Unsupported {
             return true;
         }
         let _turn = self.server.trial_turn.acquire().await;
@@ -57,7 +63,10 @@ impl Suspect {
             return trial.is_served;
         }
         let sent = Instant::now();
-        let is_served = self.trial(edge, admitted, path).await;
+        // It may lack the whole endpoint.
+        let may_lack_path = self.error.cause == Cause::Unsupported && path != Endpoint::Chat.path();
+        let is_served = self.trial(edge, admitted, path).await
+            || may_lack_path && self.trial(edge, admitted, Endpoint::Chat.path()).await;
         self.server.facts().note_trial(admitted.version, sent, is_served);
         is_served
     }
@@ -88,6 +97,7 @@ impl Suspect {
     }
 
     fn blame(&self, edge: &Edge) {
+        self.server.note_error(self.error.status, &self.error.body);
         edge.health().failed_earlier(&self.key, edge.clock.now());
     }
 }
@@ -103,7 +113,7 @@ impl Suspects {
 
     /// Another server has answered the request. One that has said that it cannot is only different.
     pub(crate) fn answered_elsewhere(&mut self, edge: &Edge) {
-        self.0.drain(..).filter(|one| one.error.cause == Cause::Unclear).for_each(|one| one.blame(edge));
+        self.0.drain(..).filter(|one| one.error.cause != Cause::Unsupported).for_each(|one| one.blame(edge));
     }
 
     /// No server has answered the request. Returns the error if it is the request's fault.
@@ -124,15 +134,20 @@ impl Suspects {
             if is_explained(one) { serves.await.ok() } else { Some(false) }
         };
         let verdicts = join_all(all.iter().map(is_innocent)).await;
+        // A provider's bad moment looks the same to one request after another, so that takes two servers.
+        let is_lasting = |one: &Suspect| {
+            one.error.cause != Cause::Server
+                || all.iter().any(|other| other.key != one.key && other.error.is_like(&one.error))
+        };
         let mut of_request = None;
-        for (suspect, is_innocent) in all.into_iter().zip(verdicts) {
+        for (suspect, is_innocent) in all.iter().zip(verdicts) {
             match is_innocent {
-                Some(true) => of_request = Some(suspect.error),
+                Some(true) if is_lasting(suspect) => of_request = Some(suspect),
                 Some(false) => suspect.blame(edge),
-                None => {}
+                Some(true) | None => {}
             }
         }
-        of_request
+        of_request.map(|suspect| suspect.error.clone())
     }
 }
 

@@ -110,7 +110,7 @@ impl<'a> Attempts<'a> {
             }
             match self.choose(tried, purpose, resumed) {
                 Err(Refusal::NoRoute(NoRoute::Busy)) => {
-                    drop(tokio::time::timeout(ASK_AGAIN_AFTER, freed).await)
+                    drop(tokio::time::timeout(ASK_AGAIN_AFTER, freed).await);
                 }
                 chosen => return chosen,
             }

@@ -66,7 +66,7 @@ impl<'a> Attempts<'a> {
                 hedges.with_label_values(&[winner]).inc();
                 return Ok(answering);
             }
-            Err(Failed::Node(failed)) => (failed, winner == "first"),
+            Err(Failed::Node(failed)) => (*failed, winner == "first"),
             Err(refused) => return Err(refused),
         };
         self.round.record_failure(failed.stage, failed.replica.as_ref());

@@ -141,7 +141,7 @@ impl<'a> Attempts<'a> {
             };
             match self.open(attempt, Some(&resumed)).await {
                 Ok(answering) => return Ok(answering),
-                Err(Failed::Node(failed)) => self.failed(failed).map_err(|_| self.unsaved())?,
+                Err(Failed::Node(failed)) => self.failed(*failed).map_err(|_| self.unsaved())?,
                 // The request was valid when it began, so this says nothing about it.
                 Err(Failed::Request { .. }) => return Err(self.unsaved()),
             }

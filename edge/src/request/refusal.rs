@@ -169,9 +169,15 @@ fn last_error(said: Option<&str>) -> String {
     said.map(|said| format!(". Last error: {said}")).unwrap_or_default()
 }
 
+/// The status for an error that is the request's fault. With the server's own, the client might doubt its key or its
+/// model, or try again.
+pub(crate) fn rejected_with(error: &ServerError) -> u16 {
+    if matches!(error.status, 403 | 404 | 408 | 409 | 424 | 425 | 429 | 500..) { 400 } else { error.status }
+}
+
 /// The body of an error that is the request's fault, even if the server has called it its own.
 pub(crate) fn of_request(rejection: &ServerError) -> Vec<u8> {
-    if rejection.status < 500 {
+    if rejection.status == rejected_with(rejection) {
         return rejection.body.clone();
     }
     let ErrorObject { message, param, code, .. } = rejection.error.clone();
@@ -180,11 +186,12 @@ pub(crate) fn of_request(rejection: &ServerError) -> Vec<u8> {
     ErrorObject { param, ..ErrorObject::new(message, "invalid_request_error", code) }.to_json().into()
 }
 
-/// The body of an engine's refusal. It stays as it is, unless it is not JSON, for example from a proxy, or frameworks
+/// The body of an engine's refusal. It stays as it is, unless it is not a JSON object, for example from a proxy, or frameworks
 /// need other words for it.
 pub(crate) fn whole(refusal: Bytes) -> Bytes {
     let error = ErrorObject::of_engine(&refusal);
-    let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(&refusal).is_ok();
+    let is_json = refusal.trim_ascii_start().starts_with(b"{")
+        && serde_json::from_slice::<serde::de::IgnoredAny>(&refusal).is_ok();
     if is_json && !error.is_context_exceeded() { refusal } else { error.to_json().into() }
 }
 

@@ -308,11 +308,6 @@ impl<'a, 'b> Delivery<'a, 'b> {
 /// Records a broken stream, at once, so that the next routing decisions take it into account.
 fn broken(decision: &Decision, lease: &mut Lease<'_>, progress: &Progress, broke: &StreamError) {
     let position = progress.completion_tokens();
-    if let (Some(server), StreamError::Server(error)) = (&lease.server, broke)
-        && error.cause == Cause::Server
-    {
-        server.note_error(error.status, &error.body);
-    }
     tracing::debug!(node = %lease.node, position, %broke, "stream broke");
     decision.add(Event::Broke { position, why: broke.to_string() });
     lease.give_back(broke.outcome());

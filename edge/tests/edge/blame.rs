@@ -52,6 +52,18 @@ async fn a_request_that_fails_where_others_do_not_is_at_fault() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_temporary_error_of_one_server_is_nobodys_fault() {
+    let (world, server) = world().await;
+    for _ in 0..4 {
+        let failures = std::iter::repeat_n(Reply::json(502, "", r#"{"error":"out of memory"}"#), 3);
+        server.will(failures.chain([Reply::json(200, "", WHOLE)]));
+        let got = world.ask("").await;
+        assert!(got.status == 503 && got.body.contains("out of memory"), "{got:?}");
+    }
+    assert!(!is_ejected(&world).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_fails_every_request_is_at_fault() {
     let (world, server) = world().await;
     server.will(std::iter::repeat_n(Reply::json(500, "", ODD), 100));

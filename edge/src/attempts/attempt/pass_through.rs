@@ -63,7 +63,7 @@ impl<'a> Attempts<'a> {
                     return Err(Stop::Engine { status, body: body.into() });
                 }
                 Err(Failed::Node(failed)) => {
-                    if let Err(stop) = self.failed(failed) {
+                    if let Err(stop) = self.failed(*failed) {
                         return Err(self.give_up(stop, request.path).await);
                     }
                 }
@@ -82,7 +82,7 @@ impl<'a> Attempt<'a> {
         let opened = tokio::select! {
             biased;
             opened = self.send_pass_through(request) => opened,
-            () = edge.until_lost(&self.lease.node, is_elsewhere) => Err(Failed::Node(NodeFailed::silent(None))),
+            () = edge.until_lost(&self.lease.node, is_elsewhere) => Err(Failed::node(NodeFailed::silent(None))),
         };
         let (lease, (upstream, first)) = self.opened(opened)?;
         Ok(PassThroughAnswer { lease, upstream, first })
@@ -140,7 +140,7 @@ impl<'a> Attempt<'a> {
         if reported.is_some() || has_no_room || is_redirect || status >= 500 {
             let stage = if has_no_room || status == 503 { Stage::NoHead } else { Stage::Head };
             let outcome = if has_no_room || is_redirect { Outcome::Unknown } else { Outcome::Failed };
-            return Err(Failed::Node(NodeFailed {
+            return Err(Failed::node(NodeFailed {
                 replica: sent.header(header::REPLICA).and_then(|replica| replica.parse().ok()),
                 retry_after: retry_after(sent.header("retry-after"), sent.header("retry-after-ms")),
                 rejection: Rejection::of(status, None).filter(|_| reported.is_none()),

@@ -166,7 +166,7 @@ impl Attempt<'_> {
             Unanswered::Uneditable(error) => uneditable(error),
             Unanswered::Upstream(error) if self.is_silent_to_the_end() => Failed::after_sending(error),
             Unanswered::Upstream(error) => error.into(),
-            Unanswered::Broken(error) => Failed::Node(NodeFailed::broken(&error, None)),
+            Unanswered::Broken(error) => Failed::node(NodeFailed::broken(&error, None)),
             Unanswered::Error { error, has_head, retry_after } => self.failure_by_error(
                 server,
                 error,
@@ -184,18 +184,25 @@ impl Attempt<'_> {
         retry_after: Option<Duration>,
     ) -> Failed {
         if error.cause == Cause::Request {
-            return Failed::Request { status: rejected_with(&error), body: refusal::of_request(&error) };
+            return Failed::Request {
+                status: refusal::rejected_with(&error),
+                body: refusal::of_request(&error),
+            };
         }
         let suspect = Suspect::of(&self.lease, &error);
         // Many healthy servers have no completions.
         let is_chat = self.admitted.endpoint == Endpoint::Chat && !self.admitted.is_passed_through;
         let is_telling = suspect.is_none() && (error.cause != Cause::NotHere || is_chat);
-        let condition = is_telling.then(|| server.note_error(error.status, &error.body)).flatten();
+        if is_telling {
+            server.note_error(error.status, &error.body);
+        }
+        let condition = stock::condition::of_error(error.status, &error.body)
+            .filter(|_| is_telling || suspect.is_some() && error.cause != Cause::Unsupported);
         let mut reason = error.to_string();
         reason.extend(condition.map(|condition| format!(" ({condition})")));
         let is_unable = (error.cause == Cause::Unsupported).then_some(Rejection::Unsupported);
         let outcome = if suspect.is_some() { Outcome::Unknown } else { outcome_of(&error) };
-        Failed::Node(NodeFailed {
+        Failed::node(NodeFailed {
             retry_after,
             rejection: is_unable.or(Rejection::of(error.status, condition)),
             said: error
@@ -219,11 +226,6 @@ impl Attempt<'_> {
     }
 }
 
-/// The status for the client of an error that is its request's fault. With 403 or 5xx, it would doubt its key or try again.
-pub(crate) fn rejected_with(error: &ServerError) -> u16 {
-    if error.status == 403 || error.status == 424 || error.status >= 500 { 400 } else { error.status }
-}
-
 pub(super) fn uneditable(error: stock::adapt::Uneditable) -> Failed {
     let error = ErrorObject::new(error.to_string(), "invalid_request_error", "invalid_json");
     Failed::Request { status: 400, body: error.to_json().into() }
@@ -231,7 +233,7 @@ pub(super) fn uneditable(error: stock::adapt::Uneditable) -> Failed {
 
 /// A server that cannot continue this answer, and has done no work for it.
 fn unsuitable(reason: String) -> Failed {
-    Failed::Node(NodeFailed::new(reason, Stage::NotReached, Outcome::Unknown))
+    Failed::node(NodeFailed::new(reason, Stage::NotReached, Outcome::Unknown))
 }
 
 /// Servers do not report how long a step takes, and many pause their streams for each new prompt. With this, a stream
