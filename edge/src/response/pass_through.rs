@@ -2,14 +2,13 @@
 
 use crate::Edge;
 use crate::attempts::Attempts;
-use crate::attempts::attempt::pass_through::{ANSWER_MAX, PassThroughAnswer, PassThroughRequest};
-use crate::attempts::lease::Lease;
+use crate::attempts::attempt::pass_through::{
+    ANSWER_MAX, First, JSON, PassThroughAnswer, PassThroughRequest, has_type, next_part,
+};
 use crate::decision_log::Decision;
 use crate::network::client::Client;
-use crate::network::upstream::{Upstream, UpstreamError};
 use crate::request::admit::Admitted;
 use crate::request::receive;
-use crate::request::refusal::Refusal;
 use crate::request::stop::Stop;
 use crate::request_record::{Ended, Record};
 use crate::response::delivery::cut_off;
@@ -20,7 +19,6 @@ use openai::reply::{Billed, Meter, Reader, UsageSearch};
 use openai::sse::Event;
 use routing::Outcome;
 use std::pin::pin;
-use std::time::Duration;
 use stock::response::with_prompt_tokens;
 
 /// Relays a pass-through answer to the client.
@@ -39,10 +37,10 @@ pub(crate) async fn relay_pass_through(
     let begun = keep_alive.during(client, Box::pin(attempts.begin_pass_through(request))).await?;
     record.attempted(attempts.count(), attempts.node());
     let PassThroughAnswer { lease, mut upstream, first } = begun?;
+    let First { mut part, mut has_ended } = first;
     let (status, content_type) = (upstream.status(), upstream.header("content-type").map(str::to_owned));
     let mut length = upstream.header("content-length").and_then(|length| length.parse().ok());
-    let has_type = |kind| content_type.as_deref().is_some_and(|content_type| is(content_type, kind));
-    let (is_events, is_json) = (has_type("text/event-stream"), has_type("application/json"));
+    let (is_events, is_json) = (has_type(&upstream, "text/event-stream"), has_type(&upstream, JSON));
     let mut is_refusal = status >= 400;
     let mut usage = UsageSearch::new(Meter::new(admitted.usual_prompt, 0));
     let mut read = |part: &[u8]| {
@@ -52,23 +50,6 @@ pub(crate) async fn relay_pass_through(
         usage.meter.clone()
     };
 
-    // JSON is held back, because its usage comes last and the client must be told what it is billed.
-    let (mut part, mut has_ended) = (first.clone().unwrap_or_default(), first.is_none());
-    if is_json && !is_refusal && length.is_none_or(|length| length <= HELD_BYTES_MAX as u64) {
-        let mut held = Vec::from(part);
-        while !has_ended && held.len() <= HELD_BYTES_MAX {
-            match keep_alive.during(client, pin!(next_part(&mut upstream))).await? {
-                Ok(Some(more)) => held.extend_from_slice(&more),
-                Ok(None) => has_ended = true,
-                Err(error) => {
-                    cut(lease, &error, record);
-                    let attempts = attempts.count();
-                    return Err(Refusal::AttemptsFailed { attempts, retry_after: None, said: None }.into());
-                }
-            }
-        }
-        part = held.into();
-    }
     let mut meter = read(&part);
     // Some servers send their errors with status 200.
     is_refusal |= has_ended && meter.is_prompt_estimated() && is_error(&part);
@@ -99,7 +80,8 @@ pub(crate) async fn relay_pass_through(
         match keep_alive.during(client, pin!(next_part(&mut upstream))).await? {
             Ok(next) => (has_ended, part) = (next.is_none(), next.unwrap_or_default()),
             Err(error) => {
-                cut(lease, &error, record);
+                tracing::warn!(node = %lease.node, request = record.request_id(), %error, "answer cut off");
+                lease.end(Outcome::Failed);
                 record.delivered(delivered(&meter), Ended::Broken);
                 if is_events {
                     // The blank line ends an incomplete event.
@@ -119,16 +101,6 @@ pub(crate) async fn relay_pass_through(
     Ok(())
 }
 
-async fn next_part(upstream: &mut Upstream) -> Result<Option<Bytes>, UpstreamError> {
-    let next = tokio::time::timeout(STALL_MAX, upstream.read_part()).await;
-    next.unwrap_or(Err(UpstreamError::Stalled(STALL_MAX)))
-}
-
-fn cut(lease: Lease<'_>, error: &UpstreamError, record: &Record<'_>) {
-    tracing::warn!(node = %lease.node, request = record.request_id(), %error, "answer cut off");
-    lease.end(Outcome::Failed);
-}
-
 fn is_error(json: &[u8]) -> bool {
     let event = Event { stray: Some(json).filter(|json| json.len() <= ERROR_BYTES_MAX), ..Event::default() };
     Reader::check(&event).is_err()
@@ -145,14 +117,6 @@ fn delivered(meter: &Meter) -> Delivered {
     }
 }
 
-fn is(content_type: &str, kind: &str) -> bool {
-    content_type.split(';').next().is_some_and(|essence| essence.trim().eq_ignore_ascii_case(kind))
-}
-
-/// The longest pause between two parts of an answer. Audio and images arrive in one piece or steadily.
-const STALL_MAX: Duration = Duration::from_secs(60);
-/// Enough for some hundred embeddings. A longer answer is passed on as it arrives.
-const HELD_BYTES_MAX: usize = 8 << 20;
 /// A longer answer is no error, and is not parsed.
 const ERROR_BYTES_MAX: usize = 16 << 10;
 /// The endpoints whose answers have a `usage` with `prompt_tokens`.

@@ -43,6 +43,7 @@ async fn a_failure_before_the_first_byte_is_invisible() {
         answer(500, JSON, &[b"{}"]),
         answer(429, JSON, &[b"{}"]),
         Act::Answer { status: 200, content_type: JSON, parts: &[], breaks: true },
+        Act::Answer { status: 200, content_type: JSON, parts: &[b"{\"da"], breaks: true },
     ] {
         world.near.will([act.clone()]);
         world.near.go_on();
@@ -69,12 +70,6 @@ async fn a_broken_answer_does_not_look_complete() {
     let got = world.post("/v1/audio/speech", JSON, EMBED).await;
     assert!(got.whole && got.body.starts_with("data: {\"a\"\n\ndata: {\"error\":"), "{}", got.body);
     assert!(got.body.contains("stream_interrupted"), "{}", got.body);
-    // JSON is held back. If the break overtakes its first byte, the other node is asked.
-    world.near.will([broken(JSON)]);
-    world.far.will([answer(200, JSON, &[b"{}"])]);
-    world.near.go_on();
-    let got = world.post("/v1/moderations", JSON, EMBED).await;
-    assert!(got.whole && (got.status == 503 || got.body == "{}"), "{got:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -34,8 +34,14 @@ pub(crate) struct PassThroughRequest {
 pub(crate) struct PassThroughAnswer<'a> {
     pub(crate) lease: Lease<'a>,
     pub(crate) upstream: Upstream,
-    /// `None` if the answer is empty.
-    pub(crate) first: Option<Bytes>,
+    pub(crate) first: First,
+}
+
+/// What has arrived of an answer. JSON is read whole, because its usage comes last and the client must be told what it is
+/// billed.
+pub(crate) struct First {
+    pub(crate) part: Bytes,
+    pub(crate) has_ended: bool,
 }
 
 impl<'a> Attempts<'a> {
@@ -88,10 +94,7 @@ impl<'a> Attempt<'a> {
         Ok(PassThroughAnswer { lease, upstream, first })
     }
 
-    async fn send_pass_through(
-        &self,
-        request: &PassThroughRequest,
-    ) -> Result<(Upstream, Option<Bytes>), Failed> {
+    async fn send_pass_through(&self, request: &PassThroughRequest) -> Result<(Upstream, First), Failed> {
         let edge = self.lease.edge;
         let left = self.deadline.saturating_duration_since(Instant::now());
         let internal = self.headers(left);
@@ -117,7 +120,15 @@ impl<'a> Attempt<'a> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         let first = tokio::time::timeout(left, sent.read_part()).await;
         let first = first.unwrap_or(Err(UpstreamError::Stalled(left))).map_err(Failed::after_sending)?;
-        Ok((sent, first))
+        let mut has_ended = first.is_none();
+        let mut part = Vec::from(first.unwrap_or_default());
+        let is_held = sent.status() < 400 && has_type(&sent, JSON);
+        while is_held && !has_ended && part.len() <= HELD_BYTES_MAX {
+            let more = next_part(&mut sent).await.map_err(Failed::after_sending)?;
+            has_ended = more.is_none();
+            part.extend_from_slice(&more.unwrap_or_default());
+        }
+        Ok((sent, First { part: part.into(), has_ended }))
     }
 
     /// Tells an answer from a refusal and from a failure of the node.
@@ -156,6 +167,16 @@ impl<'a> Attempt<'a> {
     }
 }
 
+pub(crate) async fn next_part(upstream: &mut Upstream) -> Result<Option<Bytes>, UpstreamError> {
+    let next = tokio::time::timeout(STALL_MAX, upstream.read_part()).await;
+    next.unwrap_or(Err(UpstreamError::Stalled(STALL_MAX)))
+}
+
+pub(crate) fn has_type(upstream: &Upstream, kind: &str) -> bool {
+    let essence = upstream.header("content-type").and_then(|content_type| content_type.split(';').next());
+    essence.is_some_and(|essence| essence.trim().eq_ignore_ascii_case(kind))
+}
+
 /// Whether a refusal means that the server lacks the endpoint, not the model. Rhumb's own engine has codes for this;
 /// from other servers, any error that does not speak of a model means it.
 fn is_unknown_path(body: &[u8]) -> bool {
@@ -167,3 +188,8 @@ fn is_unknown_path(body: &[u8]) -> bool {
 
 /// The time that a large image may take, including the queue.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(300);
+/// The longest pause between two parts of an answer. Audio and images arrive in one piece or steadily.
+const STALL_MAX: Duration = Duration::from_secs(60);
+/// Enough for some hundred embeddings. The rest of a longer answer is passed on as it arrives.
+const HELD_BYTES_MAX: usize = 8 << 20;
+pub(crate) const JSON: &str = "application/json";
