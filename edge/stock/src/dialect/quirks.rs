@@ -338,6 +338,7 @@ pub(super) static QUIRKS: [Quirk; 34] = [
         effect: "makes the ids of tool calls unique, of nine letters and digits",
         says: &[
             &["call id"],
+            &["duplicate id"],
             &["tool_use", "id"],
             &["call", "id", "unique"],
             &["call", "id", "duplicate"],

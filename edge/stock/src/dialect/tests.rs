@@ -115,6 +115,7 @@ fn what_a_server_rejects_is_changed_once_and_remembered() {
         ("extra_content", 400, "Unknown parameter: 'messages[2].tool_calls[0].extra_content'.", ""),
         ("toolu_01", 400, "Tool call id was toolu_01 but must be a-z, A-Z, 0-9, with a length of 9.", ""),
         (r#""toolu_01"},{"content":"Well"#, 400, "Unexpected role 'user' after role 'tool'", ""),
+        ("toolu_01", 400, "duplicate ids", ""),
         (r#""system""#, 500, "System role not supported", ""),
         (r#""tool""#, 500, "Jinja Exception: Conversation roles must alternate user/assistant", ""),
         (r#""user":"#, 422, "no", ""),
