@@ -1,9 +1,9 @@
 //! The command line: all commands, with their options and help.
 
 use crate::check::Findings;
-use crate::operator;
-use crate::operator::cluster::Cluster;
-use crate::operator::context::ContextOptions;
+use crate::commands;
+use crate::commands::cluster::Cluster;
+use crate::commands::context::ContextOptions;
 use crate::options::{DATA_DEFAULT, Output};
 use crate::sandbox::claim::Subnet;
 use crate::sandbox::layout::{self, Instance, Regions};
@@ -45,21 +45,21 @@ enum Command {
     /// Stop the sandbox
     Down(Data),
     /// Show the health of the sandbox or of a cluster; exits with 1 unless all is healthy
-    Status(operator::status::Status),
+    Status(commands::status::Status),
     /// Make a new cluster, with this host as its first, and print the commands for the next ones
     Init(Box<host::init::Init>),
     /// Print the command with which a host joins the cluster
-    Invite(operator::invite::Invite),
+    Invite(commands::invite::Invite),
     /// Make this host a part of a cluster, and start its roles
     Join(host::join::Join),
     /// Take this host out of its cluster, and delete its files
     Leave(host::leave::Leave),
     /// Get an operator's credentials for a cluster
-    Login(operator::login::Login),
+    Login(commands::login::Login),
     /// Look at this host and the cluster, and say what is wrong and what to do; exits with 1 if there is a fault
     Doctor(doctor::Doctor),
     /// Install another version on one host after another; a host goes back if its roles do not become ready
-    Upgrade(operator::upgrade::Upgrade),
+    Upgrade(commands::upgrade::Upgrade),
     /// Print the log of a role: of the sandbox, or the last lines in a cluster
     Logs {
         /// `engine` prints the logs of all engines in the region
@@ -81,61 +81,61 @@ enum Command {
     Load(Box<load::Load>),
     /// Create, change, list and remove tenants and their limits
     #[command(subcommand)]
-    Tenant(operator::tenant::Tenant),
+    Tenant(commands::tenant::Tenant),
     /// Create, change, list and revoke API keys
     #[command(subcommand)]
-    Key(operator::key::Key),
+    Key(commands::key::Key),
     /// Register models and their versions, and set prices
     #[command(subcommand)]
-    Model(operator::model::Model),
+    Model(commands::model::Model),
     /// Deploy model versions to regions
     #[command(subcommand)]
-    Deployment(operator::deployment::Deployment),
+    Deployment(commands::deployment::Deployment),
     /// List regions, drain and undrain them
     #[command(subcommand)]
-    Region(operator::region::Region),
+    Region(commands::region::Region),
     /// List hosts, take them out, let them come back
     #[command(subcommand)]
-    Host(operator::hosts::Host),
+    Host(commands::hosts::Host),
     /// List and withdraw the tokens of hosts and operators
     #[command(subcommand)]
-    Token(operator::invite::Tokens),
+    Token(commands::invite::Tokens),
     /// Invite, list and remove operators, and set their levels
     #[command(subcommand)]
-    Operator(operator::operators::Operators),
+    Operator(commands::operators::Operators),
     /// Require and give the approval of a second operator
     #[command(subcommand)]
-    Approval(operator::approval::Approval),
+    Approval(commands::approval::Approval),
     /// Show, export and verify who changed what
     #[command(subcommand)]
-    Audit(operator::audit::Audit),
+    Audit(commands::audit::Audit),
     /// Revoke certificates, replace their authority
     #[command(subcommand)]
-    Certificate(operator::certificate::Certificate),
+    Certificate(commands::certificate::Certificate),
     /// Change the control plane itself
     #[command(subcommand)]
-    Cluster(operator::cluster_version::Cluster),
+    Cluster(commands::cluster_version::Cluster),
     /// Add, replace, list and remove the voters of the control plane
     #[command(subcommand)]
-    Member(operator::member::Member),
+    Member(commands::member::Member),
     /// Back up the control plane: all resources, usage, and the certificate authority, encrypted
-    Backup(operator::backup::Backup),
+    Backup(commands::backup::Backup),
     /// Make the files of a new control plane from a backup, or from the data of its last voter
     ///
     /// The cluster keeps its name and certificates. Edges and agents follow it after `rhumb cluster confirm-restore`.
-    Restore(Box<operator::restore::Restore>),
+    Restore(Box<commands::restore::Restore>),
     /// Add a server such as vLLM; remove, drain and undrain nodes
     #[command(subcommand)]
-    Node(operator::node::Node),
+    Node(commands::node::Node),
     /// Show usage and costs
     ///
     /// Shows the current month (UTC) by model unless options say otherwise. The latest seconds are missing, or more if
     /// edges cannot reach the control plane.
-    Usage(Box<operator::usage::Usage>),
+    Usage(Box<commands::usage::Usage>),
     /// Apply a file of resources: show the changes, ask, then make them
-    Apply(operator::apply::Apply),
+    Apply(commands::apply::Apply),
     /// Print resources as a file, to edit and apply
-    Get(operator::get::Get),
+    Get(commands::get::Get),
     /// Explain where an edge would send a request
     #[command(subcommand)]
     Route(explain::Route),
@@ -358,12 +358,12 @@ impl Cli {
             Command::Certificate(certificate) => certificate.run()?,
             Command::Logs { role, region, host, follow, at } => match at.named() {
                 Some(file) => {
-                    let source = operator::logs::Source {
+                    let source = commands::logs::Source {
                         role: role.of_certificate(),
                         region: &region,
                         host: host.as_ref(),
                     };
-                    operator::logs::show(&Cluster::of_context(&file)?, &source, follow)?;
+                    commands::logs::show(&Cluster::of_context(&file)?, &source, follow)?;
                 }
                 None => {
                     let paths = at.sandbox()?;

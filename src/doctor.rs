@@ -3,11 +3,11 @@
 mod cluster;
 mod host;
 
+use crate::commands::ClusterOptions;
+use crate::commands::cluster::Cluster;
+use crate::commands::hosts::Hosts;
+use crate::commands::status;
 use crate::host::layout::Layout;
-use crate::operator::ClusterOptions;
-use crate::operator::cluster::Cluster;
-use crate::operator::hosts::Hosts;
-use crate::operator::status;
 use crate::{failure, moment};
 use clap::Args;
 use serde::Serialize;

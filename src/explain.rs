@@ -2,8 +2,8 @@
 //!
 //! Both read pages of edges: through the voters of a cluster, or at the admin addresses of the sandbox or of `--edge`.
 
-use crate::operator::cluster::{Cluster, explained};
-use crate::operator::context::ContextOptions;
+use crate::commands::cluster::{Cluster, explained};
+use crate::commands::context::ContextOptions;
 use crate::options::Output;
 use crate::sandbox::{kept_layout, known_region, probe};
 use crate::table::table;

@@ -6,7 +6,7 @@
 //! - [`generate`]: writes configurations
 //! - [`host`]: sets up a real host, with a [`token`]; [`doctor`]: finds what is wrong with it
 //! - [`sandbox`]: a whole system on one host
-//! - [`operator`]: commands that read and change a cluster; [`explain`]: why requests go where they go
+//! - [`commands`]: commands that read and change a cluster; [`explain`]: why requests go where they go
 //! - [`mod@load`]: sends load and measures it
 //! - [`model`]: finds and downloads models
 //!
@@ -15,6 +15,7 @@
 
 mod check;
 mod cli;
+mod commands;
 mod doctor;
 mod duration;
 mod explain;
@@ -25,7 +26,7 @@ mod host;
 mod load;
 mod model;
 mod moment;
-mod operator;
+
 mod options;
 mod role;
 mod sandbox;

@@ -1,8 +1,8 @@
 //! What the processes of a cluster say about themselves. Pure.
 
 use super::Finding;
+use crate::commands::hosts::{Hosts, Row};
 use crate::moment::shown;
-use crate::operator::hosts::{Hosts, Row};
 use identity::Role;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -94,7 +94,7 @@ const AUTHORITY_AHEAD: Duration = Duration::from_secs(90 * DAY);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operator::hosts::Running;
+    use crate::commands::hosts::Running;
     use client::operator::processes::ProcessStatus;
 
     #[test]

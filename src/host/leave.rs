@@ -2,8 +2,8 @@
 
 use super::layout::Layout;
 use super::units;
-use crate::operator::cluster::explained;
-use crate::operator::confirm::confirm;
+use crate::commands::cluster::explained;
+use crate::commands::confirm::confirm;
 use crate::say::say;
 use anyhow::Context;
 use clap::Args;

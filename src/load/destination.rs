@@ -1,10 +1,10 @@
 //! Where requests go, and with which key: a sandbox, a cluster, or any server by its URL.
 
+use crate::commands::cluster::Cluster;
+use crate::commands::context::{self, ContextOptions};
+use crate::commands::hosts::Hosts;
 use crate::failure::WrongUsage;
 use crate::load::target::{self, Target};
-use crate::operator::cluster::Cluster;
-use crate::operator::context::{self, ContextOptions};
-use crate::operator::hosts::Hosts;
 use crate::sandbox::control::{self, Question};
 use crate::sandbox::report::Report as Sandbox;
 use crate::sandbox::{self, kept_layout};

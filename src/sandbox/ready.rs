@@ -1,8 +1,8 @@
 //! Waits until a sandbox works: first the voters, which then get the resources of the cluster; then the agents, which
 //! start engines for them; then the edges, which must answer a request.
 
+use crate::commands::{cluster, context};
 use crate::failure;
-use crate::operator::{cluster, context};
 use crate::sandbox::layout::{Host, Instance, Layout, Role};
 use crate::sandbox::paths::Paths;
 use crate::sandbox::probe::{self, ProbeError};

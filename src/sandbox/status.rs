@@ -1,7 +1,7 @@
 //! `rhumb status`: the health of each region and of the control plane, measured now.
 
-use crate::operator::status::servers::Servers;
-use crate::operator::{cluster, context};
+use crate::commands::status::servers::Servers;
+use crate::commands::{cluster, context};
 use crate::sandbox::control::{self, ControlError, Question};
 use crate::sandbox::layout::{Host, Layout, Role};
 use crate::sandbox::paths::Paths;

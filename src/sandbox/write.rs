@@ -3,6 +3,7 @@
 //! Everything is written again at each start, because certificates expire and the binary may have changed. Only the
 //! cluster's name, its certificate authority, the API key and the roles' own data are kept.
 
+use crate::commands::{context, key};
 use crate::files::{Readers, write_whole};
 use crate::generate::control_plane::ControlPlane;
 use crate::generate::edge::{Edge, Https};
@@ -10,7 +11,6 @@ use crate::generate::region_agent::RegionAgent;
 use crate::generate::settings::Setting;
 use crate::generate::voter::Voter;
 use crate::generate::{self, Site, annotated};
-use crate::operator::{context, key};
 use crate::sandbox::layout::{Host, Instance, Layout, Role};
 use crate::sandbox::paths::{self, Paths};
 use anyhow::Context;

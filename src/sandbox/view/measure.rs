@@ -3,7 +3,7 @@
 //! This must cost a laptop almost nothing, so it only reads plain pages of the admin ports. It sends no requests to
 //! models, because they would be counted as requests of clients.
 
-use crate::operator::context;
+use crate::commands::context;
 use crate::sandbox::control::{self, Answer, ControlError, Question};
 use crate::sandbox::layout::{Host, Layout, Role};
 use crate::sandbox::paths::Paths;

@@ -1,0 +1,192 @@
+//! `rhumb certificate`: revokes certificates, and changes the authority that signs them.
+
+use crate::commands::cluster::Cluster;
+use crate::commands::confirm::confirm;
+use crate::commands::hosts::Hosts;
+use crate::commands::{ClusterOptions, context, operators};
+use crate::failure::Problems;
+use crate::host::init::external;
+use crate::say::say;
+use anyhow::{Context, bail};
+use clap::Subcommand;
+use client::operator::access::RotationStep;
+use client::operator::processes::ProcessStatus;
+use identity::trusted::pin_of;
+use identity::{Authority, Role};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use time::OffsetDateTime;
+use types::access::{Holder, Order, Record};
+
+#[derive(Debug, Subcommand)]
+pub enum Certificate {
+    /// Revoke a lost certificate, with all its renewals; open connections end within a second
+    Revoke {
+        /// ROLE/REGION/HOST or operator/NAME
+        holder: Holder,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Replace the certificate authority, while everything runs
+    ///
+    /// All hosts get new certificates, and so do you. Other operators need a new token afterwards, and so do hosts that
+    /// do not run. If this is interrupted, run it again.
+    RotateAuthority {
+        /// Directory with ca.pem and ca-key.pem of your own certificate authority [default: a new one]
+        #[arg(long, value_name = "DIR")]
+        authority: Option<PathBuf>,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+}
+
+impl Certificate {
+    pub fn run(self) -> anyhow::Result<()> {
+        match self {
+            Self::Revoke { holder, at } => revoke(&at, holder),
+            Self::RotateAuthority { authority, yes, at } => rotate(authority, yes, &at),
+        }
+    }
+}
+
+pub fn revoke(at: &ClusterOptions, holder: Holder) -> anyhow::Result<()> {
+    let cluster = Cluster::open(at)?;
+    let is_known = cluster.access()?.iter().any(|record| match (record, &holder) {
+        (Record::Operator(operator), Holder::Operator(name)) => operator.name == *name,
+        (Record::Host(host), Holder::Process(role, name)) => host.name == *name && host.roles.contains(role),
+        _ => false,
+    });
+    let order = Order::Revoke(holder.clone());
+    cluster.order(&order)?;
+    if !is_known {
+        say!(
+            "note: {holder} never used a token; unless its certificate was made with the authority's key, check the name"
+        );
+    }
+    if matches!(holder, Holder::Process(Role::ControlPlane, _)) {
+        say!(
+            "note: a voter's disk has the authority's key; if that is lost too, run `rhumb certificate rotate-authority`"
+        );
+    }
+    let again = match &holder {
+        Holder::Operator(name) => format!("`rhumb operator invite {name}`"),
+        Holder::Process(_, host) => format!("`rhumb invite --host {host}`"),
+    };
+    at.output.print(&order, || format!("the certificates of {holder} are revoked; {again} gives new ones\n"))
+}
+
+fn rotate(external_dir: Option<PathBuf>, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
+    let (path, now) = (at.context.file()?, OffsetDateTime::now_utc());
+    let cluster = Cluster::of_context(&path)?;
+    let (operator, own) = (&cluster.operator, cluster.dialer.identity());
+    let name = own.current().name().clone();
+    let new = match external_dir {
+        Some(dir) => external(&dir)?,
+        None => Authority::create(&format!("{} {}", name.cluster, now.unix_timestamp()), now)?,
+    };
+    let pin = pin_of(new.certificate()).context("the certificate authority is malformed")?.to_string();
+    let members = cluster.members()?.members;
+    let hosts = Hosts::of(&cluster.access()?, &cluster.run(operator.processes()));
+    let awaited: BTreeSet<Holder> =
+        hosts.processes().map(|(host, it)| Holder::Process(it.role, host.name.clone())).collect();
+    let mut voters =
+        members.iter().map(|member| format!("{}/{}/{}", Role::ControlPlane, member.region, member.name));
+    if let Some(silent) = voters.find(|voter| !voter.parse().is_ok_and(|voter| awaited.contains(&voter))) {
+        return Err(Problems::one(
+            format!("{silent} does not answer"),
+            "all voters must run; start it, or take it out with `rhumb host remove`",
+        ));
+    }
+    let absent =
+        hosts.0.iter().filter(|host| !host.missing.is_empty()).map(|host| format!("host {}", host.name));
+    let others = operators::all(&cluster)?
+        .into_iter()
+        .filter(|it| it.name != name.name)
+        .map(|it| format!("operator {}", it.name));
+    let shut_out: Vec<String> = absent.chain(others).collect();
+    if !shut_out.is_empty() {
+        say!("these need a new token afterwards: {}", shut_out.join(", "));
+    }
+    if !confirm(
+        &format!(
+            "Replace the certificate authority for {} processes? Those that `rhumb host list` does not show are shut out.",
+            awaited.len()
+        ),
+        yes,
+    )? {
+        return Ok(());
+    }
+
+    for voter in cluster.voters.now().iter() {
+        cluster.ask(async || operator.keep_authority(voter, new.certificate(), &new.key()).await)?;
+    }
+    // The operator's own identity follows each step, so that an interruption does not lock the operator out.
+    let follow = || {
+        for record in cluster.access()? {
+            if let Record::Trust(trust) = record {
+                own.learn(&trust)?;
+            }
+        }
+        context::store(&path, &own.current())
+    };
+    let step =
+        |step| cluster.ask(async || operator.rotate(step, new.certificate()).await).and_then(|()| follow());
+    step(RotationStep::Trust)?;
+    until_all(&cluster, &awaited, "trust the new authority", |status| status.trusted.contains(&pin))?;
+    step(RotationStep::Sign)?;
+    until_all(&cluster, &awaited, "have new certificates", |status| status.issuer == pin)?;
+    own.replace(
+        cluster
+            .run(client::renew::renew_by_use(&cluster.dialer, &cluster.voters.now()))
+            .context("no voter renews your certificate; run this again")?,
+    );
+    if own.current().is_superseded() {
+        bail!("a voter still signs with the former authority; run this again");
+    }
+    context::store(&path, &own.current())?;
+    step(RotationStep::Finish)?;
+    until_all(&cluster, &awaited, "refuse the former authority", |status| status.trusted == [pin.as_str()])?;
+    say!("next: make a backup, because earlier ones have the former authority");
+    at.output.print(&serde_json::json!({ "pin": pin }), || {
+        format!("the certificate authority is replaced; its pin is {pin}\n")
+    })
+}
+
+fn until_all(
+    cluster: &Cluster,
+    awaited: &BTreeSet<Holder>,
+    what: &str,
+    is_done: impl Fn(&ProcessStatus) -> bool,
+) -> anyhow::Result<()> {
+    let deadline = Instant::now() + STEP_MAX;
+    loop {
+        let mut left = awaited.clone();
+        let processes = cluster.run(cluster.operator.processes());
+        for done in processes.into_iter().filter(|it| is_done(&it.status)) {
+            left.remove(&Holder::Process(done.role, done.host));
+        }
+        let Some(first) = left.first() else {
+            say!("all {} processes {what}", awaited.len());
+            return Ok(());
+        };
+        if Instant::now() > deadline {
+            let problem = format!(
+                "{} processes do not {what} after {} s, such as {first}",
+                left.len(),
+                STEP_MAX.as_secs()
+            );
+            return Err(Problems::one(
+                problem,
+                "everything still works; `rhumb doctor` finds the cause, then run this again",
+            ));
+        }
+        std::thread::sleep(ASK_EVERY);
+    }
+}
+
+const STEP_MAX: Duration = Duration::from_secs(120);
+const ASK_EVERY: Duration = Duration::from_millis(500);

@@ -1,0 +1,92 @@
+//! `rhumb cluster`: the version that the voters of a cluster use, and the confirmation of a restore.
+
+use crate::commands::ClusterOptions;
+use crate::commands::cluster::Cluster as Connection;
+use clap::Subcommand;
+use serde::Serialize;
+
+#[derive(Debug, Subcommand)]
+pub enum Cluster {
+    /// Use what newer releases add, once all voters run one of them
+    ///
+    /// Until then, each voter can go back to the release before. Afterwards the older release refuses its data.
+    RaiseVersion {
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Let edges and agents follow this cluster after it was restored from a backup
+    ///
+    /// Until then they keep the state from before. Check with `rhumb get` that the restored one is what you want.
+    ConfirmRestore {
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+}
+
+/// What `--json` prints of a restore.
+#[derive(Debug, Serialize)]
+struct Confirmed {
+    /// Earlier incarnations of the cluster, oldest first.
+    continues: Vec<u64>,
+    revision: u64,
+}
+
+/// What `--json` prints.
+#[derive(Debug, Serialize)]
+struct Raised {
+    before: u32,
+    now: u32,
+    held_back_by: Vec<String>,
+}
+
+impl Cluster {
+    pub fn run(&self) -> anyhow::Result<()> {
+        match self {
+            Self::RaiseVersion { at } => {
+                let reply = Connection::open(at)?.raise_version()?;
+                let raised =
+                    Raised { before: reply.before, now: reply.now, held_back_by: reply.held_back_by };
+                at.output.print(&raised, || text(&raised))?;
+                // For scripts that wait for it.
+                anyhow::ensure!(raised.held_back_by.is_empty(), "not all voters support the newest version");
+                Ok(())
+            }
+            Self::ConfirmRestore { at } => {
+                let restore = Connection::open(at)?.confirm_restore()?.restore.unwrap_or_default();
+                let confirmed = Confirmed { continues: restore.continues, revision: restore.revision };
+                at.output.print(&confirmed, || CONFIRMED.to_owned())
+            }
+        }
+    }
+}
+
+fn text(raised: &Raised) -> String {
+    let Raised { before, now, held_back_by } = raised;
+    let mut text = match before < now {
+        true => format!("the cluster uses version {now} now; it was {before}\n"),
+        false => format!("the cluster uses version {now} already\n"),
+    };
+    if !held_back_by.is_empty() {
+        let voters = held_back_by.join(", ");
+        text += &format!("a newer release runs on other voters; update {voters} and run this again\n");
+    }
+    text
+}
+
+const CONFIRMED: &str = "edges and agents follow this cluster now\n\
+    edges keep what was revoked or restricted after the backup, and log it as a warning: revoke it here too\n";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn voters_that_hold_back_are_named() {
+        let raised = Raised { before: 1, now: 1, held_back_by: vec!["c1".to_owned(), "c2".to_owned()] };
+        assert_eq!(
+            text(&raised),
+            "the cluster uses version 1 already\n\
+             a newer release runs on other voters; update c1, c2 and run this again\n"
+        );
+    }
+}

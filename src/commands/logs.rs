@@ -1,0 +1,71 @@
+//! `rhumb logs` for a cluster: the last lines that its processes have in memory.
+
+use crate::commands::cluster::Cluster;
+use crate::say::say;
+use crate::stdout::{self, Reader};
+use anyhow::bail;
+use identity::Role;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use types::{NodeName, RegionName};
+
+/// Whose log to show.
+pub struct Source<'a> {
+    /// `None` for engines.
+    pub role: Option<Role>,
+    pub region: &'a RegionName,
+    pub host: Option<&'a NodeName>,
+}
+
+pub fn show(
+    cluster: &Cluster,
+    Source { role, region, host }: &Source<'_>,
+    follow: bool,
+) -> anyhow::Result<()> {
+    let (engines, role) = (role.is_none(), role.unwrap_or(Role::RegionAgent));
+    if engines && follow {
+        bail!("the logs of engines can only be followed on their host, with `tail -f`; leave out --follow");
+    }
+    // By the run of a process, so that one that restarts is read from its first line.
+    let mut positions = BTreeMap::new();
+    loop {
+        let mut processes = cluster.run(cluster.operator.processes());
+        processes.retain(|it| {
+            it.role == role && it.host.region == **region && host.is_none_or(|host| it.host.node == *host)
+        });
+        if processes.is_empty() && positions.is_empty() {
+            // Also explains why no voter answers.
+            cluster.members()?;
+            bail!(
+                "no such {role} runs in {region} and reaches a voter; `rhumb host list` shows all, and `journalctl -u rhumb-{role}` on a host its whole log"
+            );
+        }
+        for process in &processes {
+            let position = positions.entry(process.status.run).or_insert(0);
+            let answer = match cluster.ask(async || process.log(*position, engines).await) {
+                Err(error) if follow && *position > 0 => {
+                    say!("{}: {error}", process.host);
+                    continue;
+                }
+                answer => answer?,
+            };
+            *position = answer.next;
+            let prefix = if processes.len() > 1 { format!("{} ", process.host.node) } else { String::new() };
+            // A log may repeat what clients have sent, which must not control the terminal.
+            let line = |line: &str| {
+                format!("{prefix}{}\n", line.replace(|it: char| it.is_control() && it != '\t', "\u{fffd}"))
+            };
+            if stdout::print(&String::from_utf8_lossy(&answer.body).lines().map(line).collect::<String>())?
+                == Reader::Gone
+            {
+                return Ok(());
+            }
+        }
+        if !follow {
+            return Ok(());
+        }
+        std::thread::sleep(ASK_EVERY);
+    }
+}
+
+const ASK_EVERY: Duration = Duration::from_secs(1);

@@ -1,0 +1,390 @@
+//! `rhumb member`: who belongs to the control plane. [`folder`] writes what a new host needs.
+
+mod folder;
+
+use crate::commands::ClusterOptions;
+use crate::commands::cluster::Cluster;
+use crate::commands::confirm::confirm;
+use crate::failure::Problems;
+use crate::generate::voter::Voter;
+use crate::table::table;
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use client::operator::members::{AddMember, Change, ClusterMember, VotersReply};
+use folder::{CONFIGURATION, Folder, NewMember};
+use identity::{Name, Role};
+use serde::Serialize;
+use std::path::PathBuf;
+use types::HostPort;
+use types::intent::NodeKey;
+
+#[derive(Debug, Subcommand)]
+pub enum Member {
+    /// List the voters and learners of the control plane
+    ///
+    /// A learner has all data but no vote. LAG is how many log entries a member has not applied yet.
+    List {
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Add a voter on a new host
+    ///
+    /// Writes a folder with all that the host needs, and prints the command that starts it there. The new member first
+    /// receives all data, and then gets a vote by itself.
+    Add(Add),
+    /// Give the place of a voter to a new host, for example after the loss of its disk
+    ///
+    /// Works like `rhumb member add`. The old voter leaves in the moment in which the new one gets its vote.
+    Replace(Replace),
+    /// Remove a voter or a learner
+    ///
+    /// While a voter is being replaced under the same name, this removes the new member.
+    Remove {
+        #[command(flatten)]
+        of: Named,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Give a learner a vote
+    Promote {
+        #[command(flatten)]
+        of: Named,
+    },
+    /// Let a voter lead
+    Lead {
+        #[command(flatten)]
+        of: Named,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Named {
+    /// Region and name of the member
+    #[arg(value_name = "REGION/NAME")]
+    name: NodeKey,
+    #[command(flatten)]
+    at: ClusterOptions,
+}
+
+#[derive(Debug, Args)]
+pub struct Add {
+    #[command(flatten)]
+    of: Named,
+    /// Where all other hosts reach the new one: an IP address or a host name, and a port
+    #[arg(long, value_name = "HOST:PORT")]
+    address: HostPort,
+    /// Folder to write [default: REGION-NAME]
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+    /// Give it no vote until `rhumb member promote`
+    #[arg(long)]
+    learner: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct Replace {
+    #[command(flatten)]
+    of: Named,
+    /// Where all other hosts reach the new one [default: the address of the old one]
+    #[arg(long, value_name = "HOST:PORT")]
+    address: Option<HostPort>,
+    /// Folder to write [default: REGION-NAME]
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+}
+
+/// How a new member joins.
+#[derive(Debug, Clone, Copy)]
+enum Joins {
+    AsVoter,
+    AsLearner,
+    /// The id of the voter whose place it takes.
+    InPlaceOf(u64),
+}
+
+/// What `--json` prints of a member.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+struct Row {
+    id: u64,
+    region: String,
+    name: String,
+    /// Null = not known yet.
+    address: Option<String>,
+    votes: bool,
+    leads_intent: bool,
+    leads_usage: bool,
+    /// Log entries that it has not applied; null if it does not answer.
+    lag: Option<u64>,
+    /// The id of the voter whose place it takes once it has caught up; null for others.
+    replaces: Option<u64>,
+}
+
+/// What `--json` prints of a new member.
+#[derive(Debug, Serialize)]
+struct Added {
+    id: u64,
+    region: String,
+    name: String,
+    folder: PathBuf,
+    /// To run on the new host, beside the folder.
+    command: String,
+}
+
+/// What `--json` prints of other changes.
+#[derive(Debug, Serialize)]
+struct Changed {
+    id: u64,
+    region: String,
+    name: String,
+}
+
+impl Member {
+    pub fn run(self) -> anyhow::Result<()> {
+        match self {
+            Self::List { at } => {
+                let rows = rows(&Cluster::open(&at)?.members()?);
+                at.output.print(&rows, || shown(&rows))
+            }
+            Self::Add(Add { of, address, out, learner }) => {
+                let cluster = Cluster::open(&of.at)?;
+                let members = cluster.members()?;
+                let joins = if learner { Joins::AsLearner } else { Joins::AsVoter };
+                join(&cluster, &members, &of, address, joins, out)
+            }
+            Self::Replace(Replace { of, address, out }) => {
+                let cluster = Cluster::open(&of.at)?;
+                let members = cluster.members()?;
+                let old = find(&members, &of.name, |member| member.votes)?;
+                let address = match address {
+                    Some(address) => address,
+                    None => old.address.parse().with_context(|| {
+                        format!("the address of {} is not known; give one with --address", of.name)
+                    })?,
+                };
+                join(&cluster, &members, &of, address, Joins::InPlaceOf(old.id), out)
+            }
+            Self::Remove { of, yes } => remove(&of, yes),
+            Self::Promote { of } => change(&of, |member| !member.votes, Change::Promote, "has a vote now"),
+            Self::Lead { of } => change(&of, |member| member.votes, Change::Lead, "leads now"),
+        }
+    }
+}
+
+/// Adds a member. Its folder is complete before the others know of it, so that nothing is ever half done.
+fn join(
+    cluster: &Cluster,
+    members: &VotersReply,
+    Named { name: member, at }: &Named,
+    address: HostPort,
+    joins: Joins,
+    out: Option<PathBuf>,
+) -> anyhow::Result<()> {
+    let NodeKey { region, node } = member;
+    let path = out.unwrap_or_else(|| format!("{region}-{node}").into());
+    Folder::check(&path)?;
+    let own = cluster.dialer.identity().current();
+    let certificate = Name {
+        cluster: own.name().cluster.clone(),
+        region: region.clone(),
+        role: Role::ControlPlane,
+        name: node.clone(),
+    };
+    let voter = Voter { region: region.clone(), name: node.clone(), address: address.clone() };
+    let (stays_learner, replaces) = match joins {
+        Joins::AsVoter => (false, 0),
+        Joins::AsLearner => (true, 0),
+        Joins::InPlaceOf(replaced) => (false, replaced),
+    };
+    let others = members.members.iter().filter(|member| member.votes && member.id != replaces);
+    let id = members.next_id;
+    let issued = cluster.issue(&certificate)?;
+    let (cluster_name, others) = (certificate.cluster, others.filter_map(known).collect());
+    let folder = Folder::write(&path, NewMember { cluster: cluster_name, id, voter, others, issued })?;
+    cluster.change_members(Change::Add(AddMember {
+        id,
+        region: region.to_string(),
+        name: node.to_string(),
+        address: address.to_string(),
+        stays_learner,
+        replaces,
+    }))?;
+    folder.keep().with_context(|| {
+        format!("{member} was added, but has no folder; run `rhumb member remove {member}` and try again")
+    })?;
+    let folder_name = path.file_name().unwrap_or(path.as_os_str()).to_string_lossy();
+    let command = format!("cd {folder_name} && rhumb control-plane --config {CONFIGURATION}");
+    let added = Added { id, region: region.to_string(), name: node.to_string(), folder: path, command };
+    at.output.print(&added, || welcome(&added, joins))
+}
+
+fn welcome(Added { id, region, name, folder, command }: &Added, joins: Joins) -> String {
+    let then = match joins {
+        Joins::AsVoter => "It first receives all data, and then gets a vote.".to_owned(),
+        Joins::AsLearner => "It receives all data, and gets a vote with `rhumb member promote`.".to_owned(),
+        Joins::InPlaceOf(replaced) => {
+            format!("It first receives all data, and then gets the vote of member {replaced}, which leaves.")
+        }
+    };
+    format!(
+        "{region}/{name} was added as member {id}. {then}\nCopy the folder {} to its host, and start it there:\n\n  \
+         {command}\n",
+        folder.display()
+    )
+}
+
+fn remove(of: &Named, yes: bool) -> anyhow::Result<()> {
+    let cluster = Cluster::open(&of.at)?;
+    let members = cluster.members()?;
+    // While a voter is being replaced by one of the same name, the new one is removed first.
+    let member = find(&members, &of.name, |member| !member.votes)?;
+    let question = match member.votes {
+        false => format!("Remove learner {} (member {})?", of.name, member.id),
+        true => {
+            let left = members.members.iter().filter(|member| member.votes).count().saturating_sub(1);
+            let survives = left.saturating_sub(1) / 2;
+            format!(
+                "Remove voter {} (member {})? {left} voters remain. They survive the loss of {survives}.",
+                of.name, member.id
+            )
+        }
+    };
+    if !confirm(&question, yes)? {
+        return Ok(());
+    }
+    cluster.change_members(Change::Remove(member.id))?;
+    of.print(member, "was removed; stop it and delete its data directory")
+}
+
+fn change(
+    of: &Named,
+    prefers: impl Fn(&ClusterMember) -> bool,
+    change: fn(u64) -> Change,
+    done: &str,
+) -> anyhow::Result<()> {
+    let cluster = Cluster::open(&of.at)?;
+    let members = cluster.members()?;
+    let member = find(&members, &of.name, prefers)?;
+    cluster.change_members(change(member.id))?;
+    of.print(member, done)
+}
+
+impl Named {
+    fn print(&self, member: &ClusterMember, done: &str) -> anyhow::Result<()> {
+        let (region, name) = (member.region.clone(), member.name.clone());
+        let changed = Changed { id: member.id, region, name };
+        self.at.output.print(&changed, || format!("{} (member {}) {done}\n", self.name, member.id))
+    }
+}
+
+/// The member of this name. While it is being replaced, there can be two, of which `prefers` chooses one.
+fn find<'a>(
+    members: &'a VotersReply,
+    name: &NodeKey,
+    prefers: impl Fn(&ClusterMember) -> bool,
+) -> anyhow::Result<&'a ClusterMember> {
+    let is_meant =
+        |member: &&ClusterMember| member.region == name.region.as_str() && member.name == name.node.as_str();
+    let meant = members.members.iter().filter(is_meant).max_by_key(|member| prefers(member));
+    meant.ok_or_else(|| {
+        let problem = format!("{name} is no member of the control plane");
+        let next = "`rhumb member list` shows all members".to_owned();
+        Problems { problems: vec![problem], next: vec![next] }.into()
+    })
+}
+
+/// A member as configurations list it. `None` if its address is not known yet.
+fn known(member: &ClusterMember) -> Option<(u64, Voter)> {
+    let (region, name) = (member.region.parse().ok()?, member.name.parse().ok()?);
+    Some((member.id, Voter { region, name, address: member.address.parse().ok()? }))
+}
+
+fn rows(reply: &VotersReply) -> Vec<Row> {
+    let row = |member: &ClusterMember| Row {
+        id: member.id,
+        region: member.region.clone(),
+        name: member.name.clone(),
+        address: Some(member.address.clone()).filter(|address| !address.is_empty()),
+        votes: member.votes,
+        leads_intent: member.id == reply.leader,
+        leads_usage: member.id == reply.metering_leader,
+        lag: member.lag,
+        replaces: (member.replaces != 0).then_some(member.replaces),
+    };
+    reply.members.iter().map(row).collect()
+}
+
+fn shown(rows: &[Row]) -> String {
+    let head = ["MEMBER", "ID", "ADDRESS", "ROLE", "LEADS", "LAG"];
+    let cells = |row: &Row| {
+        let role = match (row.votes, row.replaces) {
+            (true, _) => "voter".to_owned(),
+            (false, None) => "learner".to_owned(),
+            (false, Some(replaced)) => format!("learner, replaces {replaced}"),
+        };
+        let leads = match (row.leads_intent, row.leads_usage) {
+            (true, true) => "intent, usage",
+            (true, false) => "intent",
+            (false, true) => "usage",
+            (false, false) => "",
+        };
+        [
+            format!("{}/{}", row.region, row.name),
+            row.id.to_string(),
+            row.address.clone().unwrap_or_else(|| "unknown".to_owned()),
+            role,
+            leads.to_owned(),
+            row.lag.map_or_else(|| "no answer".to_owned(), |lag| lag.to_string()),
+        ]
+    };
+    table(head.map(str::to_owned), rows.iter().map(cells))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Voter 3 is lost, and member 57 takes its place under the same name.
+    fn members() -> VotersReply {
+        let member = |(id, region, lag, replaces): (u64, &str, Option<u64>, u64)| ClusterMember {
+            id,
+            region: region.to_owned(),
+            name: "c1".to_owned(),
+            address: format!("10.0.0.{id}:7001"),
+            votes: replaces == 0,
+            stays_learner: false,
+            replaces,
+            lag,
+        };
+        let members = [
+            (1, "us-east", Some(0), 0),
+            (2, "eu-west", Some(2), 0),
+            (3, "ap-south", None, 0),
+            (57, "ap-south", Some(1_200), 3),
+        ];
+        let members = members.map(member).to_vec();
+        VotersReply { members, id: 1, leader: 1, metering_leader: 2, next_id: 58 }
+    }
+
+    #[test]
+    fn list_shows_who_is_missing_and_who_comes() {
+        assert_eq!(
+            shown(&rows(&members())),
+            "MEMBER       ID  ADDRESS         ROLE                 LEADS   LAG\n\
+             us-east/c1   1   10.0.0.1:7001   voter                intent  0\n\
+             eu-west/c1   2   10.0.0.2:7001   voter                usage   2\n\
+             ap-south/c1  3   10.0.0.3:7001   voter                        no answer\n\
+             ap-south/c1  57  10.0.0.57:7001  learner, replaces 3          1200\n"
+        );
+    }
+
+    #[test]
+    fn name_of_two_members_means_the_one_that_the_command_concerns() {
+        let (members, name) = (members(), "ap-south/c1".parse().unwrap());
+        assert_eq!(find(&members, &name, |member| member.votes).unwrap().id, 3);
+        assert_eq!(find(&members, &name, |member| !member.votes).unwrap().id, 57);
+        let other = "us-east/c1".parse().unwrap();
+        assert_eq!(find(&members, &other, |member| !member.votes).unwrap().id, 1, "there is only one");
+        assert!(find(&members, &"us-east/c9".parse().unwrap(), |_| true).is_err());
+    }
+}

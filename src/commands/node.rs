@@ -1,0 +1,83 @@
+//! `rhumb node`: adds and tests servers, and removes and drains nodes.
+
+mod add;
+mod inspect;
+mod test;
+
+use crate::commands::ClusterOptions;
+use crate::commands::cluster::{Cluster, Removed, not_there};
+use crate::commands::confirm::confirm;
+use crate::commands::drain::{self, DrainOptions};
+use crate::say::say;
+use clap::Subcommand;
+use types::intent::{Change, DrainScope, Expect, NodeKey, Operation, ResourceId};
+
+#[derive(Debug, Subcommand)]
+pub enum Node {
+    /// Put a running OpenAI-compatible server, such as vLLM, behind Rhumb; run it again to change its key or add models
+    Add(Box<add::Add>),
+    /// Try what works through a server: streams, tools, a second turn, images, reasoning, usage and resumes
+    ///
+    /// An edge sends about ten requests for at most 2,000 tokens in all, and names the flag or setting that mends what
+    /// does not work. The exit code is 1 if a check fails; what the server only lacks does not count.
+    Test(test::Test),
+    /// Remove a node; running requests finish
+    Remove {
+        /// REGION/NODE
+        name: NodeKey,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Send new requests to other nodes; running ones finish
+    Drain {
+        /// REGION/NODE
+        name: NodeKey,
+        #[command(flatten)]
+        how: DrainOptions,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Send requests to a drained node again
+    Undrain {
+        /// REGION/NODE
+        name: NodeKey,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+}
+
+impl Node {
+    pub fn run(self) -> anyhow::Result<()> {
+        match self {
+            Self::Add(add) => add.run(),
+            Self::Test(test) => test.run(),
+            Self::Remove { name, yes, at } => remove(name, yes, &at),
+            Self::Drain { name, how, at } => drain::begin(DrainScope::Node(name), how, &at),
+            Self::Undrain { name, at } => drain::lift(DrainScope::Node(name), &at),
+        }
+    }
+}
+
+fn remove(name: NodeKey, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
+    let cluster = Cluster::open(at)?;
+    let (id, drain) = (ResourceId::Node(name.clone()), ResourceId::Drain(DrainScope::Node(name)));
+    let known = cluster.read(&[&id.to_string(), &drain.to_string()])?;
+    if !known.contains_key(&id) {
+        return Err(not_there(&id));
+    }
+    known.keys().for_each(|id| say!("- {id}"));
+    if !confirm("Remove it?", yes)? {
+        return Ok(());
+    }
+    let changes = known.into_iter().map(|(id, stored)| Change {
+        expect: Expect::Revision(stored.revision),
+        operation: Operation::Delete(id),
+    });
+    // One node that was named is never a mistake in size.
+    let revision = cluster.write(changes.collect(), true)?;
+    say!("removed {id} at revision {revision}");
+    at.output.print(&Removed { id, revision: Some(revision.0) }, String::new)
+}

@@ -1,0 +1,92 @@
+//! `rhumb operator`: who may use commands, and at which level.
+
+use crate::commands::ClusterOptions;
+use crate::commands::cluster::Cluster;
+use crate::commands::invite::{self, obey};
+use crate::table::table;
+use crate::{duration, moment};
+use clap::Subcommand;
+use std::time::Duration;
+use types::NodeName;
+use types::access::{Grant, Holder, Level, Operator, Order, Record};
+
+#[derive(Debug, Subcommand)]
+pub enum Operators {
+    /// Print the command with which an operator gets credentials; it revokes the earlier ones of that name
+    Invite {
+        /// Name of the person or program
+        name: NodeName,
+        /// viewer reads, operator changes resources, admin also changes the cluster and who belongs to it [default: the
+        /// level of that operator, or viewer]
+        #[arg(long)]
+        level: Option<Level>,
+        /// End the operator's access after this time, such as 30d [default: never]
+        #[arg(long, value_name = "TIME", value_parser = duration::parse_some)]
+        expires_in: Option<Duration>,
+        /// How long the token is valid
+        #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = duration::parse_some)]
+        lasts: Duration,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// List the operators who were invited
+    ///
+    /// Certificates that were made with the authority's key are not listed. They count as admin.
+    List {
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Change the level of an operator, at once
+    Set {
+        /// Name of the operator
+        name: NodeName,
+        /// viewer, operator or admin
+        #[arg(long)]
+        level: Level,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Revoke all credentials of an operator, at once
+    Remove {
+        /// Name of the operator
+        name: NodeName,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+}
+
+impl Operators {
+    pub fn run(self) -> anyhow::Result<()> {
+        match self {
+            Self::Invite { name, level, expires_in, lasts, at } => {
+                let cluster = Cluster::open(&at)?;
+                let known = all(&cluster)?.into_iter().find(|operator| operator.name == name);
+                let level = level.or(known.map(|known| known.level)).unwrap_or(Level::Viewer);
+                let grant = Grant::Operator { name, level, until_unix_ms: expires_in.map(moment::from_now) };
+                invite::print(&cluster, grant, lasts, 1, &at)
+            }
+            Self::List { at } => {
+                let all = all(&Cluster::open(&at)?)?;
+                let row = |it: &Operator| {
+                    let until = it.until_unix_ms.map_or("-".to_owned(), moment::shown);
+                    [it.name.to_string(), it.level.to_string(), moment::shown(it.enrolled_unix_ms), until]
+                };
+                at.output.print(&all, || {
+                    table(["OPERATOR", "LEVEL", "SINCE", "UNTIL"].map(str::to_owned), all.iter().map(row))
+                })
+            }
+            Self::Set { name, level, at } => {
+                obey(&at, &Order::SetLevel(name.clone(), level), &format!("{name} has level {level} now"))
+            }
+            Self::Remove { name, at } => super::certificate::revoke(&at, Holder::Operator(name)),
+        }
+    }
+}
+
+pub fn all(cluster: &Cluster) -> anyhow::Result<Vec<Operator>> {
+    let operator = |record| match record {
+        Record::Operator(operator) => Some(operator),
+        _ => None,
+    };
+    Ok(cluster.access()?.into_iter().filter_map(operator).collect())
+}
