@@ -13,6 +13,7 @@ use std::fmt;
 /// | 3 | 699b696 | `served_as` and `key` of nodes; `aliases`, `engine_priority` and `prompt_cache` of policies |
 /// | 4 | ee5804a | servers under an agent; `keep_responses_seconds` of policies; more names for tenants and policies; prices with six decimal places |
 /// | 5 | 6778a75 | invitations, levels of operators, approvals, revoked certificates, changes of the authority, the audit log |
+/// | 6 | TBD | `dialect` of servers |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -32,8 +33,10 @@ impl ClusterVersion {
     pub const TAKES_USUAL_VALUES: Self = Self(4);
     /// From this version on, writes say who made them, and can change [access](crate::access).
     pub const CONTROLS_ACCESS: Self = Self(5);
+    /// From this version on, operators can pin the dialect of a server.
+    pub const PINS_DIALECTS: Self = Self(6);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(5);
+    pub const NEWEST: Self = Self(6);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 
