@@ -1,4 +1,4 @@
-# `make packages` puts this file beside the tarball. There: docker build --tag rhumb .
+# `make packages` puts this file next to the tarball. There: docker build --tag rhumb .
 ARG BASE=debian:12-slim
 FROM ${BASE}
 ADD rhumb-*-linux.tar.gz /

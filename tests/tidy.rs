@@ -121,6 +121,29 @@ const UNCLEAR: &[(&str, &str)] = &[
     ("whom", "the actor: the client, the operator, another process"),
 ];
 
+/// Words that an SRE would not search for, and the usual term. Only pages are checked: comments and identifiers still
+/// have some of them.
+const OLD_TERMS: &[(&str, &str)] = &[
+    ("an answer", "a response"),
+    ("answer tokens", "output tokens"),
+    ("at once", "immediately, or concurrently"),
+    ("by itself", "automatically"),
+    ("folder", "directory"),
+    ("folders", "directories"),
+    ("for good", "permanently"),
+    ("former", "previous"),
+    ("is away", "is unreachable"),
+    ("kept response", "stored response"),
+    ("kept responses", "stored responses"),
+    ("mend", "fix"),
+    ("of the cluster on", "cluster version N or later"),
+    ("processor time", "CPU time"),
+    ("the answer", "the response"),
+    ("the authority", "the CA"),
+    ("the program", "the binary"),
+    ("time-out", "timeout"),
+];
+
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -228,14 +251,16 @@ fn files_are_named_for_what_they_hold() {
     assert_eq!(wrong, Vec::<String>::new());
 }
 
+/// Whether the line has the phrase as whole words.
+fn contains(line: &str, phrase: &str) -> bool {
+    line.match_indices(phrase).any(|(at, _)| {
+        let is_letter = |letter: Option<char>| letter.is_some_and(char::is_alphanumeric);
+        !is_letter(line[..at].chars().next_back()) && !is_letter(line[at + phrase.len()..].chars().next())
+    })
+}
+
 #[test]
 fn texts_are_clear() {
-    let contains = |line: &str, phrase: &str| {
-        line.match_indices(phrase).any(|(at, _)| {
-            let is_letter = |letter: Option<char>| letter.is_some_and(char::is_alphanumeric);
-            !is_letter(line[..at].chars().next_back()) && !is_letter(line[at + phrase.len()..].chars().next())
-        })
-    };
     let mut wrong = Vec::new();
     let exempt: Vec<_> = EXEMPT.iter().map(|path| root().join(path)).collect();
     for path in files_below(root()) {
@@ -280,6 +305,21 @@ fn pages() -> Vec<PathBuf> {
     let docs = files_below(&root().join("docs")).into_iter();
     let docs = docs.filter(|path| path.extension().is_some_and(|kind| kind == "md"));
     docs.chain(["README.md", "CONTRIBUTING.md"].map(|name| root().join(name))).collect()
+}
+
+#[test]
+fn pages_use_the_usual_terms() {
+    let mut wrong = Vec::new();
+    for page in pages() {
+        let text = fs::read_to_string(&page).unwrap().to_lowercase();
+        // What stands between backticks is a name or a quotation.
+        for words in prose(&text).flat_map(|line| line.split('`').step_by(2)) {
+            for (old, usual) in OLD_TERMS.iter().filter(|(old, _)| contains(words, old)) {
+                wrong.push(format!("{}: write {usual:?} instead of {old:?} in {words:?}", page.display()));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]

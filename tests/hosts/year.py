@@ -1,4 +1,4 @@
-"""A year of a cluster on three hosts: it is set up, upgraded, and has each bad day of docs/operations.md."""
+"""A year of a cluster on three hosts: it is set up, upgraded, and follows each runbook of docs/operations.md."""
 
 import json
 import os
@@ -89,8 +89,8 @@ class Year:
         return [replica["pid"] for page in pages for replica in json.loads(page)["replicas"]]
 
     def set_up(self) -> None:
-        began, commands = time.monotonic(), len(self.manual.sections["Three hosts from nothing"])
-        printed = self.manual.follow("Three hosts from nothing")
+        began, commands = time.monotonic(), len(self.manual.sections["Set up three hosts"])
+        printed = self.manual.follow("Set up three hosts")
         print(f"\n{commands} commands, {time.monotonic() - began:.0f} s to the first answer")
         assert commands <= 8 and "completion_tokens" in printed and "3, which survive the loss of 1" in printed
         self.manual.follow("Operators")
@@ -102,7 +102,7 @@ class Year:
         self.until_well()
 
     def every_day(self) -> None:
-        printed = self.manual.follow("Every day")
+        printed = self.manual.follow("Daily operations")
         assert "edge started" in printed and "us-east/us1" in printed
         self.laptop.run("rhumb deployment apply --model rhumb-house --step-time 50ms")
         eventually("the slower engines serve", lambda: len(self.engines()) == 3)
@@ -143,7 +143,7 @@ class Year:
         old = self.laptop.disk / f"home/{USER}/old"
         call("cp", "--archive", self.laptop.disk / f"home/{USER}/.config/rhumb", old)
         with self.under_load():
-            self.manual.follow("Change the authority")
+            self.manual.follow("Rotate the CA")
         assert "certificate" in (refused := self.laptop.attempt("rhumb get --context old/context.toml")).stdout
         assert refused.returncode == 1
         self.until_well()
@@ -225,7 +225,7 @@ class Year:
         assert re.search(r"entries 1 to \d+ are intact", self.manual.follow("The audit log"))
 
     def take_out(self) -> None:
-        self.manual.follow("Take a host out")
+        self.manual.follow("Remove a host")
         assert "eu1" not in self.laptop.run("rhumb host list; rhumb member list; rhumb get node")
         assert not list(self.eu1.state.glob("*/identity"))
 
