@@ -19,10 +19,9 @@ pub mod cluster_version;
 pub mod confirm;
 pub mod context;
 pub mod deployment;
-pub mod difference;
-pub mod document;
 pub mod drain;
 pub mod get;
+pub mod hints;
 pub mod history;
 pub mod hosts;
 pub mod invite;
@@ -44,3 +43,18 @@ pub mod upgrade;
 pub mod usage;
 
 pub use context::ClusterOptions;
+use operator::difference;
+
+mod document {
+    pub use operator::document::{Document, write};
+
+    #[cfg(test)]
+    pub mod tests {
+        pub fn known(text: &str) -> operator::Resources {
+            let (revision, created_unix_ms) = (types::intent::Revision(7), types::UnixMs(1));
+            let stored = |resource| types::intent::Stored { resource, revision, created_unix_ms };
+            let resources = super::Document::parse(text).unwrap().resources;
+            resources.into_iter().map(|(id, resource)| (id, stored(resource))).collect()
+        }
+    }
+}

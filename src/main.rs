@@ -20,13 +20,10 @@ mod doctor;
 mod duration;
 mod explain;
 mod failure;
-mod files;
 mod generate;
 mod host;
 mod load;
 mod model;
-mod moment;
-
 mod options;
 mod role;
 mod sandbox;
@@ -36,6 +33,8 @@ mod table;
 mod token;
 mod version;
 
+use daemon::files;
+use operator::moment;
 use std::process::ExitCode;
 
 /// A proxy allocates and frees on many threads, which is where the system's allocator is slow.
@@ -43,5 +42,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    cli::Cli::read().run().unwrap_or_else(|error| failure::report(&error))
+    cli::Cli::read().run().unwrap_or_else(|error| failure::report(&commands::hints::explain(error)))
 }

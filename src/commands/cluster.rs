@@ -1,6 +1,7 @@
 //! Reads and writes the resources of a cluster, with errors that say what to do.
 
 use crate::commands::context::{self, ClusterOptions};
+use crate::commands::hints::next_step;
 use crate::commands::unconfirmed;
 use crate::failure::Problems;
 use crate::say::say;
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use types::TenantName;
 use types::access::{Order, Record};
-use types::intent::{Change, Fault, Kind, Reason, Removal, ResourceId, Revision, Stored};
+use types::intent::{Change, Kind, Removal, ResourceId, Revision, Stored};
 use types::roll_up::Sums;
 
 /// What `--json` prints of a removal.
@@ -43,13 +44,9 @@ impl Cluster {
     }
 
     pub fn of_context(path: &Path) -> anyhow::Result<Self> {
-        let (dialer, voters) = context::dial(path)?;
-        let voters = VoterList::from(voters);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let _ = runtime.block_on(async {
-            tokio::time::timeout(UPKEEP_MAX, context::keep_current(path, &dialer, &voters)).await
-        });
-        context::note_expiry(&dialer.identity().current());
+        let cluster = runtime.block_on(context::connect(path))?;
+        let (dialer, voters) = (cluster.operator().dialer().clone(), cluster.operator().voters().clone());
         let operator = Operator::new(dialer.clone(), voters.clone());
         Ok(Self { runtime, operator, dialer, voters })
     }
@@ -261,53 +258,10 @@ pub fn not_there(id: &ResourceId) -> anyhow::Error {
     .into()
 }
 
-/// What to do about a rejected change.
-fn next_step(fault: &Fault) -> String {
-    let subject = &fault.subject;
-    match &fault.reason {
-        Reason::Exists => format!("`rhumb get {subject}` shows it; change it with `rhumb apply`"),
-        Reason::Removed { .. } => {
-            "nothing was changed; `rhumb apply --restore` brings it back from a file that contains it"
-                .to_owned()
-        }
-        Reason::Stale { .. } => {
-            format!("it was changed in the meantime; check it with `rhumb get {subject}` and try again")
-        }
-        Reason::NotFound => {
-            let kind = subject.split('/').next().unwrap_or_default();
-            format!("`rhumb get {kind}` lists what exists")
-        }
-        Reason::Unknown { id } => {
-            let kind = id.split('/').next().unwrap_or_default();
-            format!("`rhumb get {kind}` lists what exists; if {id} is right, create it first")
-        }
-        Reason::InUse { by, .. } => format!("nothing was changed; change or remove {by} first"),
-        Reason::TooMany { .. } if fault.field == "changes" => {
-            "nothing was changed; `rhumb apply --in-parts` takes more".to_owned()
-        }
-        Reason::Immutable if subject.starts_with("version/") => {
-            format!("nothing was changed; versions are immutable, see `rhumb get {subject}`")
-        }
-        Reason::Shrink { .. } => "nothing was changed; to remove this much, add `--expect-shrink`".to_owned(),
-        Reason::Contradicts { .. } => "nothing was changed; correct one of the two and try again".to_owned(),
-        Reason::Missing
-        | Reason::Malformed { .. }
-        | Reason::OutOfRange { .. }
-        | Reason::Zero
-        | Reason::Duplicate
-        | Reason::Taken { .. }
-        | Reason::Immutable
-        | Reason::TooMany { .. }
-        | Reason::Denied { .. }
-        | Reason::OldSequence { .. } => "nothing was changed; correct it and try again".to_owned(),
-    }
-}
-
 const LOOK: &str = "`rhumb status`, with the same `--context` or `--data`, shows which voters answer; requests are \
                     served without them";
 /// Electing a leader takes two or three seconds; a write waits for that and tries again.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
-const UPKEEP_MAX: Duration = Duration::from_secs(2);
 /// A little less than a request lasts.
 const APPROVAL_MAX: Duration = Duration::from_secs(55 * 60);
 const APPROVAL_PAUSE: Duration = Duration::from_secs(1);
@@ -316,7 +270,7 @@ const LEDGER_MAX: Duration = Duration::from_secs(2);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failure::Problems;
+    use types::intent::{Fault, Reason};
 
     #[test]
     fn every_fault_is_named_and_each_next_step_once() {

@@ -1,19 +1,20 @@
 //! Which cluster a command talks to, and with which identity.
 
 use crate::failure::Problems;
-use crate::files::{self, Readers, give_to, write_whole};
+use crate::files::give_to;
 use crate::options::{DATA_DEFAULT, Output};
 use crate::sandbox;
 use crate::sandbox::paths::Paths;
 use crate::say::say;
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::Args;
-use client::{Dialer, Operator, VoterAddress, VoterList};
-use identity::refusal::{Fault, utc};
-use identity::{Identity, Live};
+use client::VoterAddress;
+use identity::Identity;
+use identity::refusal::utc;
 use nix::unistd::{User, geteuid};
-use serde::{Deserialize, Serialize};
-use std::io::ErrorKind;
+use operator::Cluster;
+pub use operator::context::{File, dial};
+use operator::context::{read, write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use time::OffsetDateTime;
@@ -39,14 +40,10 @@ pub struct ClusterOptions {
     pub output: Output,
 }
 
-/// A context file.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct File {
-    /// Directory with the operator's `cert.pem`, `key.pem` and `ca.pem`, relative to this file.
-    pub identity: PathBuf,
-    /// The voters of the control plane, nearest first.
-    pub control_plane: Vec<VoterAddress>,
+impl ClusterOptions {
+    pub async fn connect(&self) -> anyhow::Result<Cluster> {
+        connect(&self.context.file()?).await
+    }
 }
 
 impl ContextOptions {
@@ -129,39 +126,6 @@ pub fn save(
     saved().with_context(|| format!("cannot save your credentials in {}", path.display()))
 }
 
-fn write(path: &Path, file: &File) -> anyhow::Result<()> {
-    Ok(write_whole(path, format!("{KEPT_CURRENT}\n{}", toml::to_string(file)?).as_bytes(), Readers::Owner)?)
-}
-
-/// Renews the certificate if it is time, and the list of voters in a file that Rhumb has written. A command also works
-/// without either, so failures only show when the certificate is about to end.
-pub async fn keep_current(path: &Path, dialer: &Dialer, voters: &VoterList) {
-    let (Ok(text), Ok(file)) = (files::read_text(path, BYTES_MAX), read(path)) else { return };
-    // Other commands may run at the same time.
-    let Some(lock) = std::fs::File::open(&file.identity).ok().filter(|dir| dir.try_lock().is_ok()) else {
-        return;
-    };
-    let renewed = client::renew::renew_by_use(dialer, &voters.now()).await;
-    let is_renewed = renewed.is_some_and(|renewed| {
-        dialer.identity().replace(renewed);
-        dialer.identity().current().store(&file.identity).is_ok()
-    });
-    let is_due = text.starts_with(KEPT_CURRENT) && (is_renewed || file.control_plane.len() < VOTERS_USUAL);
-    let has_new_voters = is_due
-        && Operator::new(dialer.clone(), voters.clone()).members().await.is_ok()
-        && *voters.now() != *file.control_plane;
-    if has_new_voters && let Ok(written) = toml::from_str::<File>(&text) {
-        let _ = write(path, &File { control_plane: voters.now().to_vec(), ..written });
-    }
-    // Under sudo, the new files would belong to root.
-    if let Some(owner) =
-        lock.metadata().ok().filter(|_| (is_renewed || has_new_voters) && geteuid().is_root())
-    {
-        let _ =
-            [&file.identity, path].into_iter().try_for_each(|path| give_to(path, owner.uid(), owner.gid()));
-    }
-}
-
 /// The file with the authority that has signed the first certificates for clients. They outlast a change of it.
 pub fn clients_authority(path: &Path) -> anyhow::Result<PathBuf> {
     let on_this_host = Some(PathBuf::from("/etc/rhumb/ca.pem"))
@@ -177,49 +141,10 @@ pub fn store(path: &Path, identity: &Identity) -> anyhow::Result<()> {
     Ok(give_to(&dir, owner.uid(), owner.gid())?)
 }
 
-/// Reads a context file and resolves the path of its identity.
-fn read(path: &Path) -> anyhow::Result<File> {
-    let text = match files::read_text(path, BYTES_MAX) {
-        Ok(text) => text,
-        Err(error) if error.kind() == ErrorKind::NotFound => bail!(
-            "{} not found; start a sandbox with `rhumb up`, get credentials for a cluster with `rhumb login`, or give \
-             a context file with `--context`",
-            path.display()
-        ),
-        Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
-    };
-    let file: File =
-        toml::from_str(&text).with_context(|| format!("{} is not a valid context file", path.display()))?;
-    if file.control_plane.is_empty() {
-        bail!("{}: control_plane: must list at least one voter", path.display());
-    }
-    let dir = path.parent().unwrap_or(Path::new("."));
-    Ok(File { identity: dir.join(file.identity), ..file })
-}
-
-/// A dialer with the identity of a context file, and the voters it lists.
-pub fn dial(path: &Path) -> anyhow::Result<(Dialer, Vec<VoterAddress>)> {
-    let File { identity: dir, control_plane } = read(path)?;
-    let identity = Identity::load(&dir).context("cannot load the operator's identity")?;
-    check(&identity, OffsetDateTime::now_utc())?;
-    Ok((Dialer::new(Live::new(identity)), control_plane))
-}
-
-/// Voters refuse a bad certificate without a word, so it is checked here.
-fn check(identity: &Identity, now: OffsetDateTime) -> anyhow::Result<()> {
-    let Err(fault) = identity.check(now) else { return Ok(()) };
-    let next = match fault {
-        Fault::NotYetValid(_) => "check the clock of this host".to_owned(),
-        _ => format!(
-            "ask an admin to run `rhumb operator invite {}`; on the host of a voter, `rhumb login` with sudo needs no token",
-            identity.name().name
-        ),
-    };
-    Err(Problems { problems: vec![format!("your certificate {fault}")], next: vec![next] }.into())
-}
-
-/// Tells the operator in time that the certificate ends, because it could not be renewed.
-pub fn note_expiry(identity: &Identity) {
+/// Connects, and tells the operator in time if the certificate could not be renewed.
+pub async fn connect(path: &Path) -> anyhow::Result<Cluster> {
+    let cluster = operator::context::connect(path).await?;
+    let identity = cluster.operator().dialer().identity().current();
     let (begin, end) = (identity.not_before(), identity.not_after());
     if identity::ends_soon(begin, end, OffsetDateTime::now_utc()) {
         say!(
@@ -227,53 +152,7 @@ pub fn note_expiry(identity: &Identity) {
             utc(end)
         );
     }
+    Ok(cluster)
 }
 
 const VARIABLE: &str = "RHUMB_CONTEXT";
-const KEPT_CURRENT: &str = "# Commands keep the list of voters current, as long as this line is here.";
-const VOTERS_USUAL: usize = 3;
-const BYTES_MAX: u64 = 1 << 20;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use identity::Authority;
-    use time::Duration;
-
-    #[test]
-    fn a_context_is_read_and_its_identity_lies_beside_it() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("operator.toml");
-        assert!(read(&path).unwrap_err().to_string().contains("`rhumb up`"));
-        std::fs::write(
-            &path,
-            "identity = 'operator'\n[[control_plane]]\naddress = '127.0.1.1:7001'\nserver_name = 'c1'\n",
-        )
-        .unwrap();
-        assert_eq!(read(&path).unwrap().identity, dir.path().join("operator"));
-        std::fs::write(&path, "identity = 'operator'\ncontrol_plane = []\n").unwrap();
-        assert!(read(&path).unwrap_err().to_string().contains("control_plane"));
-    }
-
-    #[test]
-    fn a_certificate_that_voters_would_refuse_is_named() {
-        let (dir, now) = (tempfile::tempdir().unwrap(), OffsetDateTime::now_utc());
-        let issue = |authority: &Authority| {
-            let name = "spiffe://c1/us-east/operator/ops".parse().unwrap();
-            authority.issue(&name, dir.path(), Duration::days(30), now).unwrap();
-        };
-        let problem = |now| match check(&Identity::load(dir.path()).unwrap(), now) {
-            Ok(()) => String::new(),
-            Err(error) => error.to_string(),
-        };
-        issue(&Authority::create("c1", now).unwrap());
-        assert_eq!(problem(now), "");
-        let end = utc(Identity::load(dir.path()).unwrap().not_after());
-        assert_eq!(problem(now + Duration::days(31)), format!("your certificate expired on {end}"));
-        assert!(problem(now - Duration::days(1)).contains("is not valid before"));
-        let ours = std::fs::read(dir.path().join("ca.pem")).unwrap();
-        issue(&Authority::create("c1", now).unwrap());
-        std::fs::write(dir.path().join("ca.pem"), ours).unwrap();
-        assert_eq!(problem(now), "your certificate was not signed by the certificate authority in `ca.pem`");
-    }
-}

@@ -66,6 +66,10 @@ impl Operator {
         &self.dialer
     }
 
+    pub fn voters(&self) -> &VoterList {
+        &self.voters
+    }
+
     /// Writes all changes or none, and returns the position afterwards. Retries at other voters without writing twice.
     ///
     /// After [`OperatorError::NoVoter`] it is unknown whether the write happened.

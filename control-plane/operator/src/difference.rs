@@ -1,15 +1,15 @@
 //! Compares resources with the cluster's, and turns the differences into changes that fail if someone else changes the
 //! same resources first. Pure.
 
-use crate::commands::cluster::Resources;
-use crate::commands::document::Document;
+use crate::document::Document;
 use crate::moment;
+use crate::resources::Resources;
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
 use types::UnixMs;
-use types::intent::{Change, Expect, Kind, Operation, Removal, Resource, ResourceId, Revision};
+use types::intent::{Change, Expect, Kind, Operation, Removal, Resource, ResourceId, Revision, Stored};
 
 /// One resource that differs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -21,7 +21,7 @@ pub struct Difference {
     /// Of an addition that brings back what was removed; null for all others.
     pub removed: Option<RemovedBefore>,
     #[serde(skip)]
-    change: Change,
+    pub(crate) change: Change,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -54,7 +54,7 @@ pub fn between(known: &Resources, wanted: &Document, prune: bool) -> Vec<Differe
         let left_out = known
             .iter()
             .filter(|(id, _)| wanted.kinds.contains(&id.kind()) && !wanted.resources.contains_key(*id));
-        differences.extend(left_out.map(|(id, stored)| removal(id.clone(), stored.revision)));
+        differences.extend(left_out.map(|(_, stored)| Difference::removal(stored)));
     }
     differences
 }
@@ -112,33 +112,33 @@ pub fn restored(
 
 /// The change that makes one resource as wanted; none if it is already.
 pub fn of_one(known: &Resources, wanted: &Resource) -> Option<Difference> {
-    let id = wanted.id();
-    let operation = Operation::Put(wanted.clone());
-    match known.get(&id) {
-        None => Some(Difference {
-            id,
-            action: Action::Add,
-            fields: Vec::new(),
-            removed: None,
-            change: Change { expect: Expect::Absent, operation },
-        }),
-        Some(kept) if kept.resource == *wanted => None,
-        Some(kept) => Some(Difference {
-            id,
-            action: Action::Change,
-            fields: fields(&kept.resource, wanted),
-            removed: None,
-            change: Change { expect: Expect::Revision(kept.revision), operation },
-        }),
+    Difference::new(known, wanted)
+}
+
+impl From<Change> for Difference {
+    fn from(change: Change) -> Self {
+        let action = if matches!(change.operation, Operation::Put(_)) { Action::Add } else { Action::Remove };
+        Self { id: change.operation.id(), action, fields: Vec::new(), removed: None, change }
     }
 }
 
-fn removal(id: ResourceId, revision: Revision) -> Difference {
-    let change = Change { expect: Expect::Revision(revision), operation: Operation::Delete(id.clone()) };
-    Difference { id, action: Action::Remove, fields: Vec::new(), removed: None, change }
-}
-
 impl Difference {
+    /// The change that makes one resource as wanted; none if it is already.
+    pub(crate) fn new(known: &Resources, wanted: &Resource) -> Option<Self> {
+        let put = |expect| Self::from(Change { expect, operation: Operation::Put(wanted.clone()) });
+        let Some(kept) = known.get(&wanted.id()) else { return Some(put(Expect::Absent)) };
+        (kept.resource != *wanted).then(|| Self {
+            action: Action::Change,
+            fields: fields(&kept.resource, wanted),
+            ..put(Expect::Revision(kept.revision))
+        })
+    }
+
+    pub(crate) fn removal(stored: &Stored) -> Self {
+        let operation = Operation::Delete(stored.resource.id());
+        Change { expect: Expect::Revision(stored.revision), operation }.into()
+    }
+
     pub fn into_change(self) -> Change {
         self.change
     }
@@ -233,7 +233,7 @@ pub fn inner(resource: &Resource) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::document::tests::known;
+    use crate::document::tests::known;
 
     fn lines(before: &str, after: &str, prune: bool) -> Vec<String> {
         let differences = between(&known(before), &Document::parse(after).unwrap(), prune);

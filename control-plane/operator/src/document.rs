@@ -202,7 +202,7 @@ fn plain(words: &str) -> String {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::commands::cluster::Resources;
+    use crate::resources::Resources;
     use types::UnixMs;
     use types::intent::Stored;
 

@@ -1,0 +1,110 @@
+//! Calls to the control plane, each with a timeout.
+
+use crate::error::{Changed, Error, Result};
+use crate::plan::{Applied, Plan, Unconfirmed};
+use crate::resources::Resources;
+use client::{Operator, OperatorError};
+use std::sync::Arc;
+use std::time::Duration;
+use types::access::{Order, Record};
+use types::intent::{Change, Removal, ResourceId, Revision};
+
+/// A cluster, as one identity sees it. It connects on each call, so creating one costs nothing.
+#[derive(Clone)]
+pub struct Cluster(Arc<Operator>);
+
+impl Cluster {
+    pub fn new(operator: Operator) -> Self {
+        Self(Arc::new(operator))
+    }
+
+    pub fn operator(&self) -> &Operator {
+        &self.0
+    }
+
+    /// `what`: kinds, or single resources as `<kind>/<name>`. All are read at the same revision.
+    pub async fn read(&self, what: &[&str]) -> Result<Resources> {
+        Ok(self.read_at(what).await?.1)
+    }
+
+    /// Also returns the revision.
+    pub async fn read_at(&self, what: &[&str]) -> Result<(Revision, Resources)> {
+        let (position, resources) = call(self.0.read(what)).await?;
+        Ok((position.revision, resources.into_iter().map(|stored| (stored.resource.id(), stored)).collect()))
+    }
+
+    /// The removals of these resources, for those that were removed and do not exist now.
+    pub async fn removals(&self, ids: &[ResourceId]) -> Result<Vec<Removal>> {
+        call(self.0.removals(ids)).await
+    }
+
+    /// Makes all changes or none, and returns the new revision.
+    pub async fn write(&self, changes: Vec<Change>, expects_shrink: bool) -> Result<Revision> {
+        Ok(change(Changed::Resources, self.0.write(changes, expects_shrink)).await?.revision)
+    }
+
+    /// Fails as writing the plan would, and changes nothing.
+    pub async fn check(&self, plan: &Plan) -> Result<()> {
+        if !plan.is_empty() {
+            call(self.0.check(plan.changes(), plan.expects_shrink)).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes a plan without waiting for edges. `None` if it is empty.
+    pub async fn commit(&self, plan: &Plan) -> Result<Option<Revision>> {
+        if plan.is_empty() {
+            return Ok(None);
+        }
+        self.write(plan.changes(), plan.expects_shrink).await.map(Some)
+    }
+
+    /// Writes a plan, and waits briefly until all connected edges use it.
+    pub async fn apply(&self, plan: &Plan) -> Result<Applied> {
+        let revision = self.commit(plan).await?;
+        Ok(self.confirmed(plan, revision).await)
+    }
+
+    /// The second half of [`Self::apply`], for a plan that is written already.
+    pub async fn confirmed(&self, plan: &Plan, revision: Option<Revision>) -> Applied {
+        let kinds = plan.differences.iter().map(|difference| difference.id.kind()).collect();
+        let edges = match revision {
+            Some(revision) => self.0.unconfirmed(revision, &kinds, CONFIRM_TIMEOUT).await,
+            None => Vec::new(),
+        };
+        let unconfirmed_edges = edges.iter().map(Unconfirmed::from).collect();
+        Applied { changes: plan.differences.clone(), revision, unconfirmed_edges }
+    }
+
+    /// Hosts, operators, tokens and requests for approval.
+    pub async fn access(&self) -> Result<Vec<Record>> {
+        call(self.0.access()).await
+    }
+
+    /// Changes who may do what.
+    pub async fn order(&self, order: &Order) -> Result<()> {
+        change(Changed::Access, self.0.order(order)).await
+    }
+}
+
+/// Gives a call of [`Operator`] its timeout.
+pub async fn call<T, E: Into<Error>>(call: impl Future<Output = Result<T, E>>) -> Result<T> {
+    let silent = |_| Error::unavailable(format!("no response from the control plane within {TIMEOUT:?}"));
+    tokio::time::timeout(TIMEOUT, call).await.map_err(silent)?.map_err(Into::into)
+}
+
+/// The same for a call that may take effect without a response.
+pub(crate) async fn change<T>(
+    changed: Changed,
+    change: impl Future<Output = Result<T, OperatorError>>,
+) -> Result<T> {
+    call(change).await.map_err(|error| match error {
+        Error::Unavailable { cause, .. } => Error::Unavailable { cause, uncertain: Some(changed) },
+        other => other,
+    })
+}
+
+/// Electing a leader takes two or three seconds; a write waits for that and tries again.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// Edges confirm a change within the round trip to their voter.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,0 +1,91 @@
+//! Changes that are written together, and their result. Pure.
+
+use crate::difference::Difference;
+use crate::resources::Resources;
+use client::operator::EdgeStatus;
+use serde::Serialize;
+use std::fmt;
+use types::intent::{Change, Expect, Operation, Resource, Revision, Stored};
+use types::roll_up::EdgeId;
+
+/// One write. It fails if another write has changed the same resources since they were read.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Plan {
+    pub differences: Vec<Difference>,
+    /// Allows removing a large part of a kind.
+    pub expects_shrink: bool,
+}
+
+/// The result of a change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Applied {
+    /// The resources that were added, changed or removed.
+    pub changes: Vec<Difference>,
+    /// Revision of the write; null if nothing changed.
+    pub revision: Option<Revision>,
+    /// Edges that do not use the change yet. They may still accept a revoked key, for example.
+    pub unconfirmed_edges: Vec<Unconfirmed>,
+}
+
+/// An edge that does not use a change yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Unconfirmed {
+    /// Region and name of the edge.
+    pub edge: EdgeId,
+    /// Whether it is connected to the control plane.
+    pub connected: bool,
+    /// Whether it has rejected the change and keeps its previous state.
+    pub rejected: bool,
+    /// Time since the control plane last heard from it.
+    pub silent_seconds: u64,
+}
+
+impl Plan {
+    /// Adds or changes those of the resources that differ from the known ones.
+    pub fn put(known: &Resources, wanted: impl IntoIterator<Item = Resource>) -> Self {
+        let differences = wanted.into_iter().filter_map(|resource| Difference::new(known, &resource));
+        Self { differences: differences.collect(), expects_shrink: false }
+    }
+
+    /// Removes resources that the operator has named, which is never a mistake in size.
+    pub fn remove<'a>(stored: impl IntoIterator<Item = &'a Stored>) -> Self {
+        Self { differences: stored.into_iter().map(Difference::removal).collect(), expects_shrink: true }
+    }
+
+    /// One change that was not compared with the cluster.
+    pub(crate) fn unconditional(operation: Operation) -> Self {
+        let expects_shrink = matches!(operation, Operation::Delete(_));
+        Self { differences: vec![Change { expect: Expect::Anything, operation }.into()], expects_shrink }
+    }
+
+    /// Lets additions succeed although resources of their names were removed before.
+    pub(crate) fn allowing_removed(mut self) -> Self {
+        self.differences.iter_mut().for_each(Difference::allow_removed);
+        self
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.differences.is_empty()
+    }
+
+    pub fn changes(&self) -> Vec<Change> {
+        self.differences.iter().map(|difference| difference.change.clone()).collect()
+    }
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.differences.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
+    }
+}
+
+impl From<&EdgeStatus> for Unconfirmed {
+    fn from(status: &EdgeStatus) -> Self {
+        Self {
+            edge: status.edge.clone(),
+            connected: status.is_connected,
+            rejected: status.has_rejected,
+            silent_seconds: status.silent.as_secs(),
+        }
+    }
+}
