@@ -62,9 +62,7 @@ impl AccessService {
             (RotationStep::Sign, Some(at)) => list[..=at].rotate_right(1),
             (RotationStep::Finish, Some(0)) => list.truncate(1),
             _ => {
-                return Err(Status::failed_precondition(
-                    "another operator is changing the certificate authority",
-                ));
+                return Err(Status::failed_precondition("another operator is rotating the CA"));
             }
         }
         Ok(list)
@@ -113,7 +111,7 @@ impl v1::access_server::Access for AccessService {
         // Otherwise an edge could remove a voter, or the agent that has its name on another host.
         if !has_joined || !self.0.members_on(&host).is_empty() {
             return Err(Status::failed_precondition(format!(
-                "only a host that has joined and has no voter can leave by itself; an admin can run `rhumb host remove {host}`"
+                "only a host that has joined and has no voter can remove itself; an admin can run `rhumb host remove {host}`"
             )));
         }
         self.obey(&caller, Order::RemoveHost(host), None).await

@@ -53,7 +53,7 @@ impl Backups {
         }
         let running = self.running.clone().try_acquire_owned();
         let running = running
-            .map_err(|_| Status::resource_exhausted("this voter is making another backup; retry later"))?;
+            .map_err(|_| Status::resource_exhausted("this voter is taking another backup; retry later"))?;
         self.catch_up().await.map_err(|error| unavailable(&error))?;
         let (sender, parts) = mpsc::channel(PARTS_AHEAD);
         let (backups, caller, runtime) = (self.clone(), caller.clone(), Handle::current());
@@ -61,7 +61,7 @@ impl Backups {
             let _running = running;
             let mut parts = Parts { sender, runtime, bytes: Vec::new() };
             match backups.write(raft::now(), &mut parts) {
-                Ok(()) => info!(%caller, "sent a backup, with the key of the certificate authority"),
+                Ok(()) => info!(%caller, "sent a backup, with the CA key"),
                 Err(error) => {
                     warn!(%caller, %error, "backup not sent completely");
                     // Without this, the stream would seem to end regularly.
@@ -116,8 +116,7 @@ impl Write for Parts {
     }
 }
 
-const NO_AUTHORITY: &str =
-    "this voter does not have the certificate authority, which belongs into a backup; ask another voter";
+const NO_AUTHORITY: &str = "this voter does not have the CA, which a backup must contain; ask another voter";
 /// While a backup is being written, what changes in the state takes memory twice.
 const RUNNING_MAX: usize = 1;
 const PART_BYTES: usize = 1 << 20;

@@ -45,7 +45,7 @@ pub(crate) struct Raised {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotRaised {
     #[error(
-        "voter {name} does not answer ({why}); all voters must run, because each must support the new version"
+        "voter {name} does not respond ({why}); all voters must run, because each must support the new version"
     )]
     Silent { name: String, why: String },
     #[error(transparent)]
@@ -169,11 +169,11 @@ impl v1::cluster_server::Cluster for Cluster {
         let host_name = name.host_name();
         // The certificate of a member that was removed may still be valid.
         if !self.raft.members().all.values().any(|member| member.server_name == host_name) {
-            return Err(Status::permission_denied("only members of the control plane get the authority"));
+            return Err(Status::permission_denied("only members of the control plane get the CA"));
         }
         let authority = self.renew.signer()?;
         self.guard.record(&name, "copy the key of the certificate authority".to_owned()).await?;
-        info!(to = %name, "another voter copies the certificate authority");
+        info!(to = %name, "another voter copies the CA");
         let (certificate, key) = (authority.certificate().to_owned(), authority.key());
         Ok(Response::new(v1::AuthorityReply { certificate, key }))
     }

@@ -42,7 +42,7 @@ pub struct File {
     /// Take a snapshot and shorten the log after this many entries.
     #[serde(default = "snapshot_every")]
     pub snapshot_every: u64,
-    /// Voters that this one asks for the others when it starts for the first time, and itself. To found a control
+    /// Voters that this one asks for the others when it starts for the first time, and itself. To create a control
     /// plane, list all its voters, and the same on each. Later changes are made with `rhumb member`; of them, this file
     /// only needs a new address of this voter itself.
     #[serde(rename = "members")]
@@ -50,7 +50,7 @@ pub struct File {
     /// Connect to other IP addresses than the configured ones, for example behind NAT. Ports and names stay the same.
     #[serde(default, skip_serializing_if = "DialMap::is_empty")]
     pub dial_map: DialMap,
-    /// Make encrypted backups of the control plane, with the certificate authority. The leader makes them, so all voters
+    /// Take encrypted backups of the control plane, with the CA. The leader takes them, so all voters
     /// need this. Alert on the metric `rhumb_control_plane_backup_age_seconds`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupFile>,
@@ -223,9 +223,7 @@ fn voters(problems: &mut Vec<String>, file: &File) {
 fn backup_plan(file: BackupFile, has_authority: bool, problems: &mut Vec<String>) -> Option<BackupPlan> {
     let before = problems.len();
     if !has_authority {
-        problems.push(
-            "backup: needs `authority`, because a backup contains the certificate authority".to_owned(),
-        );
+        problems.push("backup: needs `authority`, because a backup contains the CA".to_owned());
     }
     let to =
         file.to.parse::<Destination>().map_err(|error| problems.push(format!("backup.to: {error}"))).ok();

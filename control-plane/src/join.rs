@@ -40,7 +40,7 @@ impl Cluster {
             Question::Return(request) => self.readmit(&stranger, &request).await.map(Answer::Renewed),
         };
         let answer = answered.unwrap_or_else(|status| {
-            debug!(from = %stranger.from, why = status.message(), "caller without a valid certificate refused");
+            debug!(from = %stranger.from, why = status.message(), "caller without a valid certificate rejected");
             match status.code() {
                 Code::FailedPrecondition | Code::InvalidArgument => Answer::Refused(status.message().to_owned()),
                 _ => Answer::Unavailable(status.message().to_owned()),
@@ -144,7 +144,7 @@ impl Cluster {
                 let mut answer = [0; 16];
                 let read = timeout(PROOF_WITHIN, stream.read_exact(&mut answer)).await;
                 if !matches!(read, Ok(Ok(_))) || answer != proof.0 {
-                    return Err(failed(&"another host or program answers there"));
+                    return Err(failed(&"another host or process listens there"));
                 }
             }
             if role == Role::RegionAgent {

@@ -95,9 +95,9 @@ pub enum StartError {
         "`members` lists this voter with server name {listed}, but its certificate is valid for {certificate}; fix `members`"
     )]
     OtherServerName { listed: String, certificate: String },
-    #[error("cannot load the certificate authority in {}; fix `authority`", dir.display())]
+    #[error("cannot load the CA in {}; fix `authority`", dir.display())]
     Authority { dir: PathBuf, source: AuthorityError },
-    #[error("this build makes no backups; build it with the feature `backup`, or remove `[backup]`")]
+    #[error("this build cannot take backups; build it with the feature `backup`, or remove `[backup]`")]
     NotBuilt,
 }
 

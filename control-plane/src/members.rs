@@ -193,7 +193,7 @@ impl Cluster {
             return Err(Status::failed_precondition(text));
         }
         if !self.has_caught_up(to) {
-            let text = "the voter does not answer, or has not caught up; `rhumb member list` shows how much it lacks";
+            let text = "the voter does not respond, or has not caught up; `rhumb member list` shows how much it lacks";
             return Err(Status::failed_precondition(text));
         }
         let leaders =
@@ -232,7 +232,7 @@ impl Cluster {
             match timeout(FORWARD_MAX, client.change_members(request.clone())).await {
                 Ok(Ok(_)) => return Ok(()),
                 Ok(Err(status)) => last = status,
-                Err(_) => last = Status::deadline_exceeded("the leader did not answer in time"),
+                Err(_) => last = Status::deadline_exceeded("the leader did not respond in time"),
             }
         }
         Err(last)

@@ -142,7 +142,7 @@ impl Metrics {
                 ),
                 last_heard: gauges(
                     "voter_last_heard_seconds",
-                    "Time since a voter last answered the leader of the intent group. Only from the leader.",
+                    "Time since a voter last responded to the leader of the intent group. Only from the leader.",
                     "voter",
                 ),
                 exported: Mutex::default(),
@@ -156,12 +156,9 @@ impl Metrics {
                 "certificate_expiry_seconds",
                 "Unix time when this voter's certificate expires.",
             ),
-            authority_expiry: gauge(
-                "authority_expiry_seconds",
-                "Unix time when the certificate authority expires.",
-            ),
+            authority_expiry: gauge("authority_expiry_seconds", "Unix time when the CA expires."),
             writes: counters("writes_total", "Writes received by this voter, by outcome.", "outcome"),
-            write_seconds: seconds("write_seconds", "Time from receiving a write to answering it."),
+            write_seconds: seconds("write_seconds", "Time from receiving a write to responding."),
             metering_term: gauge("metering_term", "Current Raft term of the metering group."),
             metering_leader: gauge("metering_leader", "1 if this voter leads the metering group."),
             metering_log_index: gauges(
@@ -177,7 +174,7 @@ impl Metrics {
                 ),
                 last_heard: gauges(
                     "metering_voter_last_heard_seconds",
-                    "Time since a voter last answered the leader of the metering group. Only from the leader.",
+                    "Time since a voter last responded to the leader of the metering group. Only from the leader.",
                     "voter",
                 ),
                 exported: Mutex::default(),
@@ -191,7 +188,7 @@ impl Metrics {
             ),
             roll_ups: counters("roll_ups_total", "Roll-ups received from edges, by outcome.", "outcome"),
             roll_up_lines: counter("roll_up_lines_total", "Roll-up lines added to the usage ledger."),
-            roll_up_seconds: seconds("roll_up_seconds", "Time from receiving a roll-up to answering it."),
+            roll_up_seconds: seconds("roll_up_seconds", "Time from receiving a roll-up to responding."),
             subscribers: gauge("subscribers", "Open subscriptions to the intent."),
             subscribers_dropped: counter(
                 "subscribers_dropped_total",
@@ -209,7 +206,7 @@ impl Metrics {
             kept_response_bytes: gauge("kept_response_bytes", "Memory for responses that tenants keep."),
             kept_responses_evicted: counter(
                 "kept_responses_evicted_total",
-                "Inputs and outputs of kept responses that were dropped early, to make room.",
+                "Inputs and outputs of stored responses that were dropped early, to make room.",
             ),
             quota_limits: gauge("quota_limits", "Limits for which this voter tracks credit."),
             quota_customers: gauge("quota_customers", "Edges that get quota credit from this voter."),

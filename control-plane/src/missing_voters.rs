@@ -58,9 +58,9 @@ pub(crate) async fn watch(raft: Raft<State>, stop: CancellationToken) {
                     address = raft.address(id).map(|address| address.to_string()),
                     silent_seconds = silent.as_secs(),
                     consequence,
-                    "another voter does not answer"
+                    "another voter does not respond"
                 ),
-                Some(Notice::Back) => info!(voter, "the voter answers again"),
+                Some(Notice::Back) => info!(voter, "the voter responds again"),
                 None => {}
             }
         }

@@ -104,7 +104,7 @@ impl Processes {
         self.find(run).ok_or_else(gone)?.1.try_send((question, answer)).map_err(|_| gone())?;
         let answered = timeout(ANSWER_MAX, answered).await;
         answered
-            .map_err(|_| Status::deadline_exceeded("the process did not answer in time"))?
+            .map_err(|_| Status::deadline_exceeded("the process did not respond in time"))?
             .map(Response::new)
             .map_err(|_| gone())
     }

@@ -54,19 +54,17 @@ impl Renew {
 
     /// The authority, or an error after which callers try again, if possible at another voter.
     pub(crate) fn signer(&self) -> Result<Arc<Authority>, Status> {
-        self.authority().ok_or_else(|| Status::unavailable("this voter has no certificate authority"))
+        self.authority().ok_or_else(|| Status::unavailable("this voter has no CA"))
     }
 
     /// Signs the key in a certificate request (PEM). Returns the certificate (PEM).
     pub(crate) async fn sign(&self, subject: &Subject, request: &str) -> Result<v1::RenewReply, Status> {
         let Some(authority) = self.authority() else {
-            return Err(Status::failed_precondition(
-                "this voter has no certificate authority; ask another voter",
-            ));
+            return Err(Status::failed_precondition("this voter has no CA; ask another voter"));
         };
         let waited = timeout(WAIT_MAX, self.0.signing.acquire()).await;
-        let _permit =
-            waited.map_err(|_| Status::resource_exhausted("too many renewals at once; retry in a moment"))?;
+        let _permit = waited
+            .map_err(|_| Status::resource_exhausted("too many concurrent renewals; retry in a moment"))?;
         let life = if subject.name.role == Role::Operator { OPERATOR_LIFE } else { self.0.life };
         let signed = authority.sign_for(subject, request, life, OffsetDateTime::now_utc());
         let certificate = signed.map_err(|error| match error {
@@ -110,7 +108,7 @@ impl Renew {
             // The first rounds may come before the others know this voter.
             round += 1;
             if round == WARN_AFTER {
-                warn!("no other voter sends the certificate authority; this voter cannot sign certificates");
+                warn!("no other voter sends the CA; this voter cannot sign certificates");
             }
             sleep(COPY_EVERY).await;
         }
@@ -122,7 +120,7 @@ async fn obtain(dir: &Path, own: &Identity, dialer: &Dialer, voters: &VoterList)
         let stored = Authority::copy(certificate, key, own, dir);
         stored
             .inspect_err(|error| {
-                warn!(error = error as &dyn std::error::Error, "cannot store the certificate authority");
+                warn!(error = error as &dyn std::error::Error, "cannot store the CA");
             })
             .ok()
     };
@@ -154,7 +152,7 @@ pub(crate) async fn follow_trust(raft: Raft<State>, own: Arc<Live>) {
             trust.filter(|trust| known.as_ref().is_none_or(|known| !Arc::ptr_eq(known, trust)))
         {
             if let Err(error) = own.learn(&trust) {
-                error!(%error, "cannot read which certificates to accept; the former ones stay");
+                error!(%error, "cannot read which certificates to accept; the previous ones stay");
             }
             known = Some(trust);
         }
@@ -168,7 +166,7 @@ pub(crate) async fn watch_expiry(own: Arc<Live>) {
     loop {
         let expires = own.current().trusted().ends();
         if expires - OffsetDateTime::now_utc() < OPERATOR_LIFE {
-            warn!(%expires, "the certificate authority expires soon; replace it with `rhumb certificate rotate-authority`");
+            warn!(%expires, "the CA expires soon; replace it with `rhumb certificate rotate-authority`");
         }
         sleep(Duration::from_secs(86_400)).await;
     }

@@ -48,7 +48,7 @@ pub(crate) async fn remind(raft: Raft<State>, stop: CancellationToken) {
         }
         if raft.state().restored().is_some_and(|restore| !restore.is_confirmed) {
             warn!(
-                "this cluster was restored from a backup; edges and agents keep their former state until an operator \
+                "this cluster was restored from a backup; edges and agents keep their previous state until an operator \
                  runs `rhumb cluster confirm-restore`"
             );
         }

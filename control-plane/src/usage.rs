@@ -78,7 +78,7 @@ impl v1::metering_server::Metering for UsageService {
     async fn usage(&self, request: Request<v1::UsageRequest>) -> Result<Response<Self::UsageStream>, Status> {
         let query = query(&request.into_inner()).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
         let Ok(_permit) = self.queries.try_acquire() else {
-            return Err(Status::resource_exhausted("too many usage queries at once; retry in a moment"));
+            return Err(Status::resource_exhausted("too many concurrent usage queries; retry in a moment"));
         };
         self.raft.catch_up().await.map_err(|error| unavailable(&error))?;
         let snapshot = self.raft.state().snapshot(query.tenant.as_ref());

@@ -37,7 +37,7 @@ pub enum HandoverError {
     Offer(#[source] io::Error),
     #[error("the connection to the other process failed")]
     Conversation(#[source] io::Error),
-    #[error("the other process did not answer within {} s", ANSWER_MAX.as_secs())]
+    #[error("the other process did not respond within {} s", ANSWER_MAX.as_secs())]
     Late,
     #[error("the other process runs as user {found}, this process as user {own}; run both as one user")]
     Stranger { found: u32, own: u32 },

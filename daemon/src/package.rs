@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]
 pub enum NotRequested {
-    #[error("it does not run from the units of Rhumb's package, so it must be upgraded by hand")]
+    #[error("it does not run from the units of Rhumb's package, so it must be upgraded manually")]
     NoPackage,
     #[error("{0:?} is not the version of a package")]
     BadVersion(String),

@@ -81,7 +81,7 @@ async fn request(
     // SDKs show the id with a prefix, such as `chatcmpl-` or `resp_`; the header `x-request-id` has none.
     let Ok(id) = id.rsplit_once(['-', '_']).map_or(id.as_str(), |(_, id)| id).parse() else {
         return not_found(
-            "not a request id of Rhumb; for answers of other servers, use the header x-request-id",
+            "not a request id of Rhumb; for responses of other servers, use the header x-request-id",
         );
     };
     if let Some(page) = pages.edge.decisions.explain(id, &pages.name) {

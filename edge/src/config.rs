@@ -32,7 +32,7 @@ pub struct File {
     /// Directory for the edge's data, such as the last known intent, which it uses if no voter can be reached.
     pub data: PathBuf,
     /// After SIGTERM, how long the edge still accepts connections while /readyz already fails, so that load balancers
-    /// and DNS notice. Raise it if clients are refused while an edge restarts. 0 to 300.
+    /// and DNS notice. Raise it if clients cannot connect while an edge restarts. 0 to 300.
     #[serde(default = "notice_seconds")]
     pub notice_seconds: u64,
     /// How long running requests may then take to finish. 1 to 3600.
@@ -43,8 +43,8 @@ pub struct File {
     /// off.
     #[serde(default = "keep_alive_seconds")]
     pub keep_alive_seconds: u64,
-    /// Close connections of clients that are idle for this long. It must be longer than the idle time-out of a load
-    /// balancer in front, or that answers 502 now and then; Google's is 600. 1 to 3600.
+    /// Close connections of clients that are idle for this long. It must be longer than the idle timeout of a load
+    /// balancer in front, or that occasionally returns 502; Google's is 600. 1 to 3600.
     #[serde(default = "idle_seconds")]
     pub idle_seconds: u64,
     /// Addresses or networks of TCP load balancers in front of this edge. Connections from there must start with a PROXY
@@ -52,13 +52,13 @@ pub struct File {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxy_v2_from: Vec<Network>,
     /// Addresses or networks of HTTP load balancers in front of this edge. Their `x-forwarded-for` names the client in
-    /// the access log, and their connections are not bounded like those of one client.
+    /// the access log, and their connections are not limited like those of one client.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub forwarded_for_from: Vec<Network>,
     /// Origins of web pages that may call this edge from a browser; "*" allows all. They still need an API key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cors_origins: Vec<String>,
-    /// Unix socket for upgrades without refused connections: a new edge takes over the listening sockets, then the old
+    /// Unix socket for upgrades without dropped connections: a new edge takes over the listening sockets, then the old
     /// one drains.
     pub handover: Option<PathBuf>,
     /// Admin addresses of the other edges. This edge asks them about requests that it has no record of. Without them,
@@ -72,7 +72,7 @@ pub struct File {
     #[serde(default, skip_serializing_if = "DialMap::is_empty")]
     pub dial_map: DialMap,
     /// Redis server through which the edges of this region share limits. Without it, each edge has its own part. Set it
-    /// if some edges refuse a tenant's requests (`rhumb_edge_requests_total{outcome="refused"}`) while others still
+    /// if some edges reject a tenant's requests (`rhumb_edge_requests_total{outcome="refused"}`) while others still
     /// have credit. The password comes from the environment variable RHUMB_REDIS_PASSWORD.
     pub quota: Option<QuotaFile>,
 }
@@ -110,7 +110,7 @@ pub struct UsageFile {
     /// by key, version and hour; "refuse" rejects them with status 503.
     #[serde(default)]
     pub when_full: WhenFull,
-    /// Export the records as hourly Parquet files to file:///FOLDER or s3://BUCKET/PREFIX. Without it, only sums are
+    /// Export the records as hourly Parquet files to file:///DIR or s3://BUCKET/PREFIX. Without it, only sums are
     /// kept. S3 needs AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT in the environment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub export: Option<ExportFile>,

@@ -144,15 +144,15 @@ impl Metrics {
             requests_in_flight: Gauge(gauge("rhumb_edge_requests_in_flight", "Requests in progress.")),
             attempts: counters(
                 "rhumb_edge_attempts_total",
-                "Attempts to answer a request on a node, by outcome.",
+                "Attempts to serve a request on a node, by outcome.",
                 "outcome",
             ),
             first_token_seconds: seconds(
                 "rhumb_edge_first_token_seconds",
-                "Time from receiving a request's head to sending its first token.",
+                "Time from receiving a request's headers to sending its first token.",
                 &FIRST_TOKEN_SECONDS,
             ),
-            prompt_tokens: counter("rhumb_edge_prompt_tokens_total", "Prompt tokens of answered requests."),
+            prompt_tokens: counter("rhumb_edge_prompt_tokens_total", "Prompt tokens of served requests."),
             completion_tokens: counter("rhumb_edge_completion_tokens_total", "Tokens sent to clients."),
             streams_broken: counter(
                 "rhumb_edge_streams_broken_total",
@@ -184,7 +184,7 @@ impl Metrics {
             ),
             responses_not_copied: counter(
                 "rhumb_edge_responses_not_copied_total",
-                "Kept responses that no voter confirmed in time; other edges may not find them.",
+                "Stored responses that no voter confirmed in time; other edges may not find them.",
             ),
             asked_again: counter(
                 "rhumb_edge_asked_again_total",
@@ -192,7 +192,7 @@ impl Metrics {
             ),
             usage_estimated: counter(
                 "rhumb_edge_usage_estimated_total",
-                "Answers whose tokens were estimated, because the server did not count them.",
+                "Responses whose tokens were estimated, because the server did not count them.",
             ),
             held_requests: Gauge(gauge(
                 "rhumb_edge_held_requests",
@@ -218,15 +218,15 @@ impl Metrics {
                 "budget",
             ),
             quota_tenants: gauge("rhumb_edge_quota_tenants", "Tenants whose limits this edge enforces now."),
-            over_limit: counters("rhumb_edge_over_limit_total", "Requests refused by a limit.", "limit"),
+            over_limit: counters("rhumb_edge_over_limit_total", "Requests rejected by a limit.", "limit"),
             degraded: counters(
                 "rhumb_edge_degraded_total",
-                "Requests near a limit that got a lower priority or a shorter answer.",
+                "Requests near a limit that got a lower priority or a lower limit of output tokens.",
                 "action",
             ),
             paid_alone: counter(
                 "rhumb_edge_quota_alone_total",
-                "Requests admitted while no voter answered requests for quota credit.",
+                "Requests admitted while no voter was reachable for quota credit.",
             ),
             client_retries: counter(
                 "rhumb_edge_client_retries_total",
@@ -235,7 +235,7 @@ impl Metrics {
             connections: gauge("rhumb_edge_connections", "Open client connections."),
             connections_refused: counter(
                 "rhumb_edge_connections_refused_total",
-                "Client connections refused at a bound: in total, for one address, or before a PROXY header.",
+                "Client connections rejected at a limit: in total, for one address, or before a PROXY header.",
             ),
             proxy_headers_refused: counters(
                 "rhumb_edge_proxy_headers_refused_total",

@@ -152,7 +152,7 @@ fn record_late(edge: &Edge, target: &Target, waited: Duration) {
             return;
         }
     }
-    record(edge, target, Err(&down(format!("no answer within {} ms", waited.as_millis()))), waited);
+    record(edge, target, Err(&down(format!("no response within {} ms", waited.as_millis()))), waited);
 }
 
 /// Updates the node's health with the answer to a probe, or with the lack of one.
@@ -174,9 +174,9 @@ fn record(edge: &Edge, target: &Target, answered: Result<&Frames, &Fault>, took:
     if is_down != was_down {
         match answered {
             Err(fault) if is_down => {
-                tracing::warn!(node = %key, reason = fault.detail, "node does not answer probes");
+                tracing::warn!(node = %key, reason = fault.detail, "node does not respond to probes");
             }
-            _ => tracing::info!(node = %key, "node answers probes again"),
+            _ => tracing::info!(node = %key, "node responds to probes again"),
         }
         edge.node_changed.notify_waiters();
     }
@@ -206,9 +206,9 @@ async fn agent_load(edge: &Edge, node: &Node) -> Result<Frames, String> {
         return Err(format!("status {}", answer.status()));
     }
     let body = answer.read_all(ANSWER_BYTES_MAX, ANSWER_MAX).await.map_err(|error| chain(&error))?;
-    let body = body.ok_or("its answer is too long")?;
+    let body = body.ok_or("its response is too long")?;
     edge.upstreams.release(answer).await;
-    let text = String::from_utf8(body).map_err(|_| "its answer is not text")?;
+    let text = String::from_utf8(body).map_err(|_| "its response is not text")?;
     // A newer agent may write lines that this edge cannot parse. The others are still valid.
     let frames = text.lines().filter_map(|line| {
         let (version, frame) = line.split_once(' ')?;

@@ -163,7 +163,7 @@ impl Server {
     /// Records an error in the answer to a request, and returns what it says about the server.
     pub(crate) fn note_error(&self, status: u16, body: &[u8]) -> Option<Condition> {
         let condition = stock::condition::of_error(status, body)?;
-        let fault = Fault { condition, detail: format!("it answered a request with status {status}") };
+        let fault = Fault { condition, detail: format!("it responded to a request with status {status}") };
         self.facts().request_fault = Some((fault, Instant::now()));
         Some(condition)
     }
@@ -198,9 +198,9 @@ impl Server {
             // Engines exit after they have run out of memory.
             (_, Some(fault)) if fault.condition == Condition::OutOfMemory => Some(fault),
             (Some(fault), _) | (None, Some(fault)) => Some(fault),
-            _ if health.is_down() => fault(Condition::Down, "it does not answer probes in time"),
+            _ if health.is_down() => fault(Condition::Down, "it does not respond to probes in time"),
             _ if health.hangs() && facts.gauges.is_asleep => {
-                fault(Condition::Hung, "it has requests but is in sleep mode; its /wake_up ends that")
+                fault(Condition::Hung, "it has requests but is in sleep mode; call its /wake_up")
             }
             _ if health.hangs() => fault(Condition::Hung, "it has requests but generates no tokens"),
             _ if health.breaker.would_admit(now).is_err() => {

@@ -26,7 +26,7 @@ pub struct Manifest {
 /// Why a folder has no usable manifest.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    #[error("{} does not exist; use the folder with the model's files", path.display())]
+    #[error("{} does not exist; use the directory with the model's files", path.display())]
     Missing { path: PathBuf },
     #[error("cannot read {}", path.display())]
     Unreadable { path: PathBuf, source: io::Error },

@@ -63,7 +63,7 @@ pub enum Broken {
 /// Why an answer cannot be resumed after these tokens.
 #[derive(Debug, thiserror::Error)]
 pub enum NotResumable {
-    #[error("the answer has ended at token {position}")]
+    #[error("the response has ended at token {position}")]
     Ended { position: usize },
     #[error("no event ends at token {position}: it is in the middle of a character")]
     MidCharacter { position: usize },

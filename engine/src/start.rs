@@ -37,7 +37,7 @@ pub enum StartError {
     Manifest(#[from] manifest::ReadError),
     #[error(transparent)]
     Verify(#[from] manifest::VerifyError),
-    #[error("the folder has version {found}, not {expected}; use the folder of that version")]
+    #[error("the directory has version {found}, not {expected}; use the directory of that version")]
     OtherVersion { expected: ModelVersion, found: ModelVersion },
     #[error("the architecture {found} is not supported; choose a llama model")]
     Architecture { found: String },

@@ -32,7 +32,7 @@ pub enum RenderError {
     #[error("this model has no chat template; use /v1/completions")]
     NoTemplate,
     /// The template's own message, which is meant for the client.
-    #[error("the model's chat template refuses these messages: {0}")]
+    #[error("the model's chat template rejects these messages: {0}")]
     Refused(String),
 }
 

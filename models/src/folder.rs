@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
     #[error(
-        "{} has no {name}, so it is not a model in the format of transformers; give a folder with config.json, \
+        "{} has no {name}, so it is not a model in the format of transformers; give a directory with config.json, \
          tokenizer.json, tokenizer_config.json and safetensors weights",
         folder.display()
     )]

@@ -23,14 +23,14 @@ pub struct HubModel {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadSource {
-    #[error("folder {} not found", path.display())]
+    #[error("directory {} not found", path.display())]
     NoFolder { path: PathBuf },
-    #[error("{} is a file; give the folder that holds the model's files", path.display())]
+    #[error("{} is a file; give the directory that holds the model's files", path.display())]
     File { path: PathBuf },
-    #[error("cannot use the folder {}: {problem}", path.display())]
+    #[error("cannot use the directory {}: {problem}", path.display())]
     Unusable { path: PathBuf, problem: String },
     #[error(
-        "{text:?} is neither a folder nor a model on Hugging Face, which is written as OWNER/NAME or \
+        "{text:?} is neither a directory nor a model on Hugging Face, which is written as OWNER/NAME or \
          OWNER/NAME@REVISION"
     )]
     NotAName { text: String },

@@ -140,7 +140,7 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
         close.cancel();
         // Connections end with their last request.
         if tokio::time::timeout(config.drain, listeners.wait()).await.is_err() {
-            warn!("some answers were not sent in time; edges resume them elsewhere");
+            warn!("some responses were not sent in time; edges resume them elsewhere");
         }
     } else {
         finish(&config, &node, engines, &drain).await;
@@ -151,7 +151,7 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     if tokio::time::timeout(CLOSE_MAX, closed).await.is_err() {
         warn!("some connections did not close in time; ending anyway");
     }
-    info!("region agent ended");
+    info!("region agent stopped");
     Ok(())
 }
 
@@ -219,7 +219,7 @@ async fn finish(config: &Config, node: &Arc<Node>, engines: [JoinHandle<()>; 2],
     if tokio::time::timeout_at(until, node.in_flight.wait()).await.is_err() {
         warn!(
             in_flight = node.in_flight.len(),
-            "some answers were not sent in time; edges resume them elsewhere"
+            "some responses were not sent in time; edges resume them elsewhere"
         );
     }
 }

@@ -47,7 +47,7 @@ pub struct File {
     /// finishes its requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<PathBuf>,
-    /// The program to run engines with, if not the agent's own.
+    /// The binary to run engines with, if not the agent's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<PathBuf>,
     /// The stock engines that this host may start, and the command for each. Nodes of these kinds add their `args` and
@@ -174,7 +174,7 @@ impl Check {
             Err(error) => {
                 self.problem(
                     "program",
-                    format!("must be set, because the path of this program is unknown: {error}"),
+                    format!("must be set, because the path of this binary is unknown: {error}"),
                 );
                 None
             }

@@ -44,7 +44,7 @@ pub struct Engine {
 pub enum NoResponse {
     #[error("cannot connect to the engine")]
     Connect(#[source] io::Error),
-    #[error("the engine closed the connection before it answered")]
+    #[error("the engine closed the connection before it responded")]
     Lost(#[source] hyper::Error),
 }
 

@@ -141,10 +141,10 @@ impl Metrics {
                 &["reason"],
             ),
             engine_starts: counter("rhumb_agent_engine_starts_total", "Engine processes started."),
-            engine_exits: counter("rhumb_agent_engine_exits_total", "Engine processes that ended."),
+            engine_exits: counter("rhumb_agent_engine_exits_total", "Engine processes that exited."),
             probes_missed: counter(
                 "rhumb_agent_probes_missed_total",
-                "Probes that serving engines did not answer in time.",
+                "Probes to which serving engines did not respond in time.",
             ),
             waiting: gauges(
                 "rhumb_agent_waiting_requests",

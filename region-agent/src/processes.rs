@@ -114,7 +114,7 @@ impl Processes {
             // Linux opens the pipe behind this link, here for writing.
             let lifeline =
                 File::options().write(true).open(format!("/proc/{}/fd/0", guard.unwrap_or(engine)))?;
-            info!(pid = engine, %address, "engine adopted from the former agent");
+            info!(pid = engine, %address, "engine adopted from the previous agent");
             io::Result::Ok(Process {
                 address,
                 engine: engine_handle,

@@ -195,7 +195,7 @@ impl Replicas {
                     warn!(
                         replicas,
                         ports = self.options.ports,
-                        "no free engine port for some replicas; they start when others have ended"
+                        "no free engine port for some replicas; they start when others have exited"
                     );
                 } else {
                     info!("all replicas have an engine port again");

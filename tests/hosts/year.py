@@ -96,7 +96,7 @@ class Year:
         self.manual.follow("Operators")
         self.ap2.run("sudo apt install ./rhumb_*.deb")
         join = self.laptop.run("rhumb invite --region ap-south").splitlines()[-1]
-        for address, why in (("10.2.0.77", "did not answer in time"), (ADDRESSES["ap1"], "another host or program answers")):
+        for address, why in (("10.2.0.77", "did not respond in time"), (ADDRESSES["ap1"], "another host or process listens")):
             assert why in (refused := self.ap2.attempt(f"{join} --address {address}").stdout), refused
         self.ap2.run("sudo apt purge --yes rhumb")
         self.until_well()
@@ -133,7 +133,7 @@ class Year:
         with self.under_load():
             assert "2 hosts were upgraded to 0.2.0" in self.manual.follow("Upgrades")
             print("laptop$ rhumb upgrade 0.3.0\n" + (failed := self.laptop.attempt("rhumb upgrade 0.3.0").stdout), end="")
-            assert "the control-plane did not become ready with 0.3.0; the host went back to 0.2.0" in failed
+            assert "the control-plane did not become ready with 0.3.0; the host rolled back to 0.2.0" in failed
             self.until_well()
         listed = json.loads(self.laptop.run("rhumb host list --json"))
         releases = [it["release"] for host in listed for it in host["processes"]]

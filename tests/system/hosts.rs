@@ -30,7 +30,7 @@ fn a_join_names_what_is_wrong_and_can_be_run_again() {
     let for_operator = hosts.json("ada", "operator invite grace")["token"].as_str().unwrap().to_owned();
     for (token, options, words) in [
         (&good[..60], "", "incomplete or mistyped"),
-        (&foreign, "", "is not a voter of the cluster that made this token"),
+        (&foreign, "", "is not a voter of the cluster that issued this token"),
         (withdrawn["token"].as_str().unwrap(), "", "it was withdrawn"),
         (&for_operator, "", "the token is for operator grace"),
         (&good, "--roles control-plane", "the token is for a host in eu-west (edge, region-agent)"),
@@ -111,7 +111,7 @@ fn a_revoked_edge_is_shut_out_while_it_runs(hosts: &mut Hosts) {
     authority.issue_public(&["api.example"], &[], &hosts.root(7), time::Duration::days(5), now).unwrap();
     std::fs::copy(hosts.root(7).join("cert.pem"), public.join("cert.pem")).unwrap();
     eventually("a pair that does not fit is refused", WITHIN, || {
-        text(&assert_succeeds(hosts.command("ada", "logs edge eu-west"))).contains("the former one stays")
+        text(&assert_succeeds(hosts.command("ada", "logs edge eu-west"))).contains("the previous one stays")
     });
     assert_eq!(edge()["public_certificate_end_unix_ms"], end);
     std::fs::copy(hosts.root(7).join("key.pem"), public.join("key.pem")).unwrap();

@@ -29,9 +29,9 @@ pub struct Topic {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadDestination {
-    #[error("{0:?} must be file:///FOLDER or s3://BUCKET/PREFIX")]
+    #[error("{0:?} must be file:///DIR or s3://BUCKET/PREFIX")]
     Scheme(String),
-    #[error("the folder of {0:?} is not absolute; write file:///FOLDER")]
+    #[error("the directory of {0:?} is not absolute; write file:///DIR")]
     Relative(String),
     #[error("{0:?} has no valid S3 bucket name; use 3 to 63 characters of a-z, 0-9, - and .")]
     Bucket(String),

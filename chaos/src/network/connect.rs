@@ -33,7 +33,7 @@ pub(super) async fn connect(
     header: &[u8],
 ) {
     if let Err(error) = client.set_nodelay(true) {
-        debug!(%error, "client left at once");
+        debug!(%error, "client left immediately");
         return;
     }
     Closes::WithReset.set(&client);
@@ -100,7 +100,7 @@ async fn try_all(
                     return Some(target);
                 }
                 Ok(Err(error)) => debug!(target = %route.target, %error, "target refused the connection"),
-                Err(_) => debug!(target = %route.target, "target did not answer"),
+                Err(_) => debug!(target = %route.target, "target did not respond"),
             }
             back.cross(Segment::Reset).await;
             None

@@ -195,7 +195,7 @@ fn learn(dialer: &Dialer, trust: &str) {
     let trust = proto::json::parse("trust", trust.as_bytes()).map_err(|bad| bad.to_string());
     if let Err(error) = trust.and_then(|trust| dialer.identity().learn(&trust).map_err(|bad| bad.to_string()))
     {
-        tracing::error!(error, "cannot read which certificates to accept; the former ones stay");
+        tracing::error!(error, "cannot read which certificates to accept; the previous ones stay");
     }
 }
 

@@ -57,7 +57,7 @@ impl First {
         let reason = match &refusal {
             Refusal::Theirs(fault) => format!("the certificate of {name} {fault}"),
             Refusal::Ours(hint) => {
-                format!("{name} refuses the certificate of {}, valid until {valid_until}: {hint}", own.name())
+                format!("{name} rejects the certificate of {}, valid until {valid_until}: {hint}", own.name())
             }
         };
         refusals.reasons().insert(name.to_owned(), reason);
@@ -67,10 +67,10 @@ impl First {
         let address = &voter.address;
         match refusal {
             Refusal::Theirs(fault) => {
-                tracing::warn!(voter = name, %address, reason = %fault, "refused the certificate of a voter");
+                tracing::warn!(voter = name, %address, reason = %fault, "rejected the certificate of a voter");
             }
             Refusal::Ours(reason) => {
-                tracing::warn!(voter = name, %address, reason, valid_until, "a voter refuses the certificate of this process");
+                tracing::warn!(voter = name, %address, reason, valid_until, "a voter rejects the certificate of this process");
             }
         }
     }

@@ -135,7 +135,7 @@ pub(crate) async fn open(address: &HostPort, dial_map: &DialMap) -> io::Result<T
         select_ok(attempts).await.map(|(stream, _)| stream)
     };
     let opened = timeout(CONNECT_MAX, opening).await;
-    opened.map_err(|_| too_late("the host did not answer in time"))?
+    opened.map_err(|_| too_late("the host did not respond in time"))?
 }
 
 /// The addresses to connect to.

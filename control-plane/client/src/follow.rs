@@ -170,7 +170,7 @@ where
                 warned = Some(Instant::now());
                 tracing::warn!(
                     interest = self.interest.name, voter = %voter.address, reason = status.message(),
-                    "voter refuses to send updates; the last good snapshot stays in use"
+                    "voter rejects the subscription; the last good snapshot stays in use"
                 );
             }
             // After a rejected update, changes are no help: the next voter is asked for a full snapshot.
@@ -277,7 +277,10 @@ where
                     // A partial snapshot also lacks rights that were never removed. The file has them.
                     let whole = has.is_partial.then(|| self.last_good.newest()).transpose();
                     let whole = whole.map_err(|bad| {
-                        Refusal::Consumer(format!("cannot read the newest saved rights: {}", chain(&bad)))
+                        Refusal::Consumer(format!(
+                            "cannot read the newest saved permissions: {}",
+                            chain(&bad)
+                        ))
                     })?;
                     let has = whole.as_ref().unwrap_or(has);
                     keep_rights(has, &mut snapshot, restore).log(self.interest.name);

@@ -29,9 +29,9 @@ pub struct Answered {
 pub enum JoinError {
     #[error("cannot connect to {0}: {1}; give the address of a voter, and open its port in firewalls")]
     Unreachable(HostPort, io::Error),
-    #[error("{0} is not a voter of the cluster that made this token or certificate; check the address")]
+    #[error("{0} is not a voter of the cluster that issued this token or certificate; check the address")]
     OtherCluster(HostPort),
-    #[error("{0} does not answer like a voter of this release: {1}")]
+    #[error("{0} does not respond like a voter of this release: {1}")]
     NoVoter(HostPort, io::Error),
     #[error("{0}")]
     Refused(String),
@@ -77,7 +77,7 @@ async fn exchange(
     let (voter, Reply { unix_ms: then, answer }) = asked.map_err(|error| match Refusal::of(&error) {
         Some(Refusal::Theirs(_)) => JoinError::OtherCluster(address.clone()),
         Some(Refusal::Ours(hint)) => {
-            JoinError::Refused(format!("{address} refuses this certificate: {hint}"))
+            JoinError::Refused(format!("{address} rejects this certificate: {hint}"))
         }
         None => JoinError::NoVoter(address.clone(), error),
     })?;

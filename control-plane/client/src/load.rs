@@ -52,13 +52,13 @@ fn report(interest: &'static str, snapshot: &Snapshot, is_older: bool) {
     if snapshot.is_partial {
         tracing::warn!(
             interest, %revision,
-            "the newest rights may be what crashes this process: keys, tenants and policies that changed recently are \
-             refused until a voter answers; nothing that was revoked or restricted is allowed again"
+            "the newest permissions may be what crashes this process: keys, tenants and policies that changed recently are \
+             rejected until a voter responds; nothing that was revoked or restricted is allowed again"
         );
     } else if is_older {
         tracing::warn!(
             interest, %revision,
-            "an older snapshot is in use until a voter answers; this concerns routes and deployments, not the rights \
+            "an older snapshot is in use until a voter responds; this concerns routes and deployments, not the permissions \
              of tenants, which are never older"
         );
     } else {

@@ -49,7 +49,7 @@ pub enum OperatorError {
     #[error("{}", if is_from_voter(.0) { UNABLE } else { SILENT })]
     NoVoter(#[source] tonic::Status),
     /// Another voter would answer the same.
-    #[error("the control plane refused the request")]
+    #[error("the control plane rejected the request")]
     Denied(#[source] tonic::Status),
     #[error("the control plane sent an invalid reply")]
     BadAnswer(#[from] proto::BadMessage),
@@ -222,7 +222,7 @@ async fn all<M: Message>(mut stream: Streaming<M>) -> Result<Vec<M>, Status> {
     while let Some(reply) = stream.message().await? {
         bytes += reply.encoded_len() + MESSAGE_COST;
         if bytes > READ_BYTES_MAX {
-            return Err(Status::out_of_range(format!("the answer is longer than {READ_BYTES_MAX} bytes")));
+            return Err(Status::out_of_range(format!("the response is longer than {READ_BYTES_MAX} bytes")));
         }
         replies.push(reply);
     }
@@ -260,10 +260,10 @@ fn position(incarnation: u64, revision: u64) -> Position {
 }
 
 fn too_late() -> Status {
-    Status::deadline_exceeded("the voter did not answer in time")
+    Status::deadline_exceeded("the voter did not respond in time")
 }
 
-const SILENT: &str = "no voter of the control plane answered";
+const SILENT: &str = "no voter of the control plane responded";
 const UNABLE: &str = "the control plane cannot do this now";
 /// Longer than an election takes around the world, even after a split vote.
 const ASK_MAX: Duration = Duration::from_secs(8);

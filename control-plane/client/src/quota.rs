@@ -124,7 +124,7 @@ async fn open(dialer: &Dialer, voter: &VoterAddress) -> Result<Stream, Status> {
 }
 
 fn silent() -> Status {
-    Status::deadline_exceeded("the voter does not answer")
+    Status::deadline_exceeded("the voter does not respond")
 }
 
 async fn exchange_on((send, mut grants): Stream, client: &impl AllocatorClient) -> Status {

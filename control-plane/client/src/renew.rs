@@ -52,7 +52,7 @@ enum RenewError {
     NoVoter(#[source] tonic::Status),
     #[error(transparent)]
     Expired(#[from] JoinError),
-    #[error("this voter does not have the new certificate authority yet")]
+    #[error("this voter does not have the new CA yet")]
     NoAuthority,
 }
 
@@ -174,7 +174,7 @@ async fn ask(
     for voter in voters {
         let mut client = IdentityClient::new(dialer.channel(voter));
         let asked = client.renew(v1::RenewRequest { request: renewal.request().to_owned() });
-        let too_late = |_| Err(tonic::Status::deadline_exceeded("the voter did not answer in time"));
+        let too_late = |_| Err(tonic::Status::deadline_exceeded("the voter did not respond in time"));
         let certificate = match tokio::time::timeout(ASK_MAX, asked).await.unwrap_or_else(too_late) {
             Ok(reply) => reply.into_inner().certificate,
             Err(status) => {
@@ -212,11 +212,11 @@ fn report(stage: Stage, current: &Identity) {
         Stage::Young(_) | Stage::Due => {}
         Stage::Late => tracing::warn!(%expires, "certificate renewal keeps failing"),
         Stage::Last => {
-            tracing::error!(%expires, "certificate expires soon and renewal keeps failing; peers will refuse this process");
+            tracing::error!(%expires, "certificate expires soon and renewal keeps failing; peers will reject this process");
         }
         Stage::Over => {
             let host = current.name().host();
-            tracing::error!(%expires, %host, "certificate has expired; peers refuse this process until an admin runs `rhumb host readmit` for its host");
+            tracing::error!(%expires, %host, "certificate has expired; peers reject this process until an admin runs `rhumb host readmit` for its host");
         }
     }
 }

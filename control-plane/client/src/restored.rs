@@ -78,7 +78,7 @@ impl Kept {
             removed_ids = names(&self.removed),
             newer = self.newer.len(),
             newer_ids = names(&self.newer),
-            "the restored cluster has rights that were removed or changed after its backup; this process keeps the \
+            "the restored cluster has permissions that were removed or changed after its backup; this process keeps the \
              later decisions; make them in the restored cluster too"
         );
     }

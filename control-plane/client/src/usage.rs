@@ -50,7 +50,9 @@ impl RollUpSender {
         let (client, _) = self.open.get_or_insert_with(open);
         let request = v1::RollUpRequest::from(roll_up);
         let answered = timeout(ANSWERED_WITHIN, client.roll_up(request)).await;
-        Ok(answered.map_err(|_| Status::deadline_exceeded("the voter did not answer in time"))??.into_inner())
+        Ok(answered
+            .map_err(|_| Status::deadline_exceeded("the voter did not respond in time"))??
+            .into_inner())
     }
 }
 

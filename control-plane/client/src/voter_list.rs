@@ -131,7 +131,7 @@ impl VoterList {
 pub(crate) async fn ask(dialer: &Dialer, voter: &VoterAddress) -> Result<Vec<VoterAddress>, Status> {
     let mut client = ClusterClient::new(dialer.channel(voter));
     let asked = timeout(ANSWERED_WITHIN, client.voters(v1::VotersRequest {})).await;
-    let reply = asked.map_err(|_| Status::deadline_exceeded("the voter did not answer in time"))??;
+    let reply = asked.map_err(|_| Status::deadline_exceeded("the voter did not respond in time"))??;
     Ok(voters_of(reply.get_ref()))
 }
 

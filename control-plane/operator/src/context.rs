@@ -161,6 +161,6 @@ mod tests {
         let ours = std::fs::read(dir.path().join("ca.pem")).unwrap();
         issue(&Authority::create("c1", now).unwrap());
         std::fs::write(dir.path().join("ca.pem"), ours).unwrap();
-        assert_eq!(problem(now), "your certificate was not signed by the certificate authority in `ca.pem`");
+        assert_eq!(problem(now), "your certificate was not signed by the CA in `ca.pem`");
     }
 }

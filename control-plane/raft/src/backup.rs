@@ -147,7 +147,7 @@ impl Backup {
         }
         let bad_head = |what| Damage { file: path.to_owned(), offset: begin.len() as u64, what };
         if length > HEAD_BYTES_MAX {
-            return Err(bad_head(format!("a head of {length} bytes is too large")).into());
+            return Err(bad_head(format!("a header of {length} bytes is too large")).into());
         }
         let mut stored = vec![0; length as usize];
         from.read_exact(&mut stored).map_err(damaged)?;

@@ -182,7 +182,7 @@ impl LocalVoter {
             )
             && self.refusals.is_due(from, status.message(), Instant::now())
         {
-            warn!(voter = from, error = status.message(), "another voter refused a call");
+            warn!(voter = from, error = status.message(), "another voter rejected a call");
         }
     }
 }

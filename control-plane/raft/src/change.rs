@@ -25,7 +25,7 @@ pub enum NotChanged {
     /// The change may still happen. If it is half done, the leader completes it.
     #[error("no majority has confirmed the change in time")]
     Timeout,
-    #[error("openraft refuses the change: {0}")]
+    #[error("openraft rejects the change: {0}")]
     Refused(String),
     #[error("this voter has stopped")]
     Stopped,

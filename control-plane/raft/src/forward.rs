@@ -26,7 +26,7 @@ use types::{ClusterVersion, UnixMs};
 pub enum Unavailable {
     #[error("no leader is known")]
     NoLeader,
-    #[error("the leader did not answer in time")]
+    #[error("the leader did not respond in time")]
     Timeout,
     #[error("the call to the leader failed")]
     Leader(#[source] tonic::Status),

@@ -204,7 +204,7 @@ pub(crate) fn learn_members(local: &LocalVoter, told: Option<&v1::StoredMembersh
 fn outdated(local: &LocalVoter, informant: u64, missing: v1::Start, is_new: bool) -> String {
     let id = local.id;
     let Ok(missing) = Start::try_from(missing) else {
-        return format!("voter {informant} refuses the data directory of voter {id}, for an unknown reason");
+        return format!("voter {informant} rejects the data directory of voter {id}, for an unknown reason");
     };
     if missing.boot > local.boot {
         return superseded(id);
@@ -213,7 +213,7 @@ fn outdated(local: &LocalVoter, informant: u64, missing: v1::Start, is_new: bool
     format!(
         "the data directory of voter {id} {state}: voter {informant} knows of a run since {} that it lacks. With this \
          directory the voter could undo acknowledged writes, so it does not take part. If the right directory still \
-         exists, or a copy made after that run, use it. Otherwise replace the voter with `rhumb member replace`",
+         exists, or a copy taken after that run, use it. Otherwise replace the voter with `rhumb member replace`",
         time_of(missing.boot)
     )
 }

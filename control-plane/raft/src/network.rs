@@ -171,7 +171,7 @@ impl Network {
     ) -> Result<v1::MeetReply, Status> {
         let mut client = self.client(self.channels.to(id, server_name).urgent, id);
         let met = tokio::time::timeout(deadline, client.meet(timed(request, deadline))).await;
-        let met = met.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+        let met = met.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")));
         if met.as_ref().map_or_else(|status| status.code() == tonic::Code::Unimplemented, |_| true) {
             self.local.contacts.answered(id);
         }

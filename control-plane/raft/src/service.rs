@@ -204,7 +204,7 @@ impl<S: Replicated> v1::raft_server::Raft for Handler<S> {
         let requests = tokio_stream::StreamExt::map_while(request.into_inner(), move |message| {
             let request = append_request(message.ok()?);
             let log =
-                |bad: &BadMessage| error!(leader, error = %bad, "refused log entries that cannot be read");
+                |bad: &BadMessage| error!(leader, error = %bad, "rejected log entries that cannot be read");
             request.inspect_err(log).ok()
         });
         let local = self.0.0.local.clone();

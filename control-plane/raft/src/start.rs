@@ -35,8 +35,8 @@ use tracing::{error, info, warn};
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(
-        "{} is not the data directory of a voter; `rhumb member add` makes one for a new voter; if voter {id} has run \
-         before, restore the directory from a copy made after it last ran, or replace it with `rhumb member replace`",
+        "{} is not the data directory of a voter; `rhumb member add` creates one for a new voter; if voter {id} has run \
+         before, restore the directory from a copy taken after it last ran, or replace it with `rhumb member replace`",
         data.display()
     )]
     NotCreated { data: PathBuf, id: u64 },
@@ -56,7 +56,7 @@ pub enum StartError {
     Damaged { damage: Damage, repair: String },
     #[error("{what}; {repair}")]
     Incomplete { what: String, repair: String },
-    #[error("openraft refuses its settings: {0}")]
+    #[error("openraft rejects its settings: {0}")]
     Settings(String),
     #[error("openraft cannot start: {0}")]
     Raft(String),
@@ -208,7 +208,7 @@ pub(crate) fn open<S: Replicated>(data: &Path, had_progress: bool) -> Result<(Lo
     for kept in snapshots.kept().map_err(file_error(&snapshot_dir))? {
         snapshot::check::<S>(&kept).map_err(|damage| {
             let repair = match image_path.exists() {
-                true => "delete the file and start again; the voter makes a new snapshot when it needs one"
+                true => "delete the file and start again; the voter takes a new snapshot when it needs one"
                     .to_owned(),
                 false => RESTORE.to_owned(),
             };
@@ -436,7 +436,7 @@ const HEARTBEAT: Duration = Duration::from_millis(HEARTBEAT_MS);
 /// Three heartbeats and a round trip around the world.
 const LEADER_SILENT_MAX: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-const RESTORE: &str = "restore the data directory from a copy made after this voter last ran, or replace the voter \
+const RESTORE: &str = "restore the data directory from a copy taken after this voter last ran, or replace the voter \
                        with `rhumb member replace`; the others continue meanwhile";
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ enum Failed {
     Unavailable(#[from] Unavailable),
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("the task that makes backups ended unexpectedly")]
+    #[error("the task that takes backups ended unexpectedly")]
     Panicked(#[from] tokio::task::JoinError),
 }
 
@@ -31,7 +31,7 @@ pub(crate) async fn run(backups: Backups, plan: BackupPlan, metrics: Arc<Metrics
     let seal = match Seal::for_keys(&plan.recipients) {
         Ok(seal) => seal,
         // The configuration has checked them.
-        Err(error) => return warn!(%error, "no backups are made"),
+        Err(error) => return warn!(%error, "no backups are taken"),
     };
     let schedule = Arc::new(Schedule { backups, plan, seal });
     let mut standing = schedule.backups.raft.standing();
@@ -93,7 +93,7 @@ impl Schedule {
         if let Some(newest) = newest.filter(|newest| left(Some(*newest), now, 2 * self.plan.every).is_zero())
         {
             let hours = now.0.saturating_sub(newest.0) / 3_600_000;
-            warn!(to = %self.plan.to, newest_hours = hours, "backups are late; making one now");
+            warn!(to = %self.plan.to, newest_hours = hours, "backups are late; taking one now");
         }
         self.backups.catch_up().await?;
         tokio::task::spawn_blocking(move || self.make(&store, now)).await??;
@@ -104,7 +104,7 @@ impl Schedule {
         let cluster = self.cluster();
         let name = name(&cluster, now);
         store.save(&name, &self.seal, |to| self.backups.write(now, to))?;
-        info!(to = %self.plan.to, name, "backup made");
+        info!(to = %self.plan.to, name, "backup taken");
         let made = self.made(store)?;
         let surplus = made.len().saturating_sub(self.plan.keep);
         for (_, name) in &made[..surplus] {

@@ -28,7 +28,7 @@ pub struct Key(Vec<Box<dyn Identity + Send + Sync>>);
 
 #[derive(Debug, thiserror::Error)]
 pub enum BadRecipient {
-    #[error("no recipient is given; make a key with `age-keygen -o backup.key`")]
+    #[error("no recipient is given; generate a key with `age-keygen -o backup.key`")]
     Missing,
     #[error("recipient {at} is not the public key of age, which begins with age1")]
     NoKey { at: usize },
@@ -50,7 +50,7 @@ pub enum Unreadable {
     OtherKey,
     #[error("its passphrase would take too long to verify")]
     TooSlow,
-    #[error("it is not encrypted with age, or its head is damaged")]
+    #[error("it is not encrypted with age, or its header is damaged")]
     NotSealed(#[source] DecryptError),
 }
 

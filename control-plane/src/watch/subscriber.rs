@@ -258,7 +258,7 @@ impl Subscriber {
     /// exactly.
     async fn snapshot(&self) -> Result<Progress, Ended> {
         let exhausted =
-            || Ended::Refused(Status::resource_exhausted("too many snapshots at once; retry in a moment"));
+            || Ended::Refused(Status::resource_exhausted("too many concurrent snapshots; retry in a moment"));
         let acquired = timeout(self.timeouts.queue, self.snapshots.acquire());
         let permit = tokio::select! {
             () = self.stop.cancelled() => return Err(stopped()),

@@ -359,7 +359,7 @@ async fn new_cluster_uses_the_newest_version_and_an_old_one_only_when_told() {
     world.kill(2).await;
     let refused = raise(&world).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
-    assert!(refused.message().contains("voter ap-south/cp3 does not answer"), "{refused}");
+    assert!(refused.message().contains("voter ap-south/cp3 does not respond"), "{refused}");
 }
 
 async fn newest_version(world: &World) {

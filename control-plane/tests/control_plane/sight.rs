@@ -39,7 +39,7 @@ async fn a_refused_certificate_is_not_mistaken_for_silence() {
     let identity = Identity::load(&world.expired_identity(&operator())).unwrap();
     let operator = Operator::new(Dialer::new(Live::new(identity)), vec![world.address(0)]);
     let refused = operator.status().await.remove(0).unwrap_err();
-    let text = "refuses the certificate of spiffe://c1/us-east/operator/ops, valid until";
+    let text = "rejects the certificate of spiffe://c1/us-east/operator/ops, valid until";
     assert!(refused.message().contains(text), "{refused}");
     let Err(OperatorError::NoVoter(refused)) = operator.read(&["tenant"]).await else { panic!("answered") };
     assert!(refused.message().contains(text), "{refused}");

@@ -31,13 +31,13 @@ pub(crate) enum NoExplanation {
 /// Why one edge did not answer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NoAnswer {
-    #[error("no answer within {} ms", ANSWER_MAX.as_millis())]
+    #[error("no response within {} ms", ANSWER_MAX.as_millis())]
     Late,
     #[error("cannot connect: {0}")]
     Connect(std::io::Error),
     #[error("HTTP failed: {0}")]
     Broken(hyper::Error),
-    #[error("the answer was cut off or too long")]
+    #[error("the response was cut off or too long")]
     Unreadable,
     #[error("status {0}")]
     Refused(StatusCode),
@@ -110,7 +110,7 @@ async fn ask(address: SocketAddr, id: RequestId) -> Result<Option<Vec<u8>>, NoAn
 
 impl Display for Missing<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("other edges did not answer: ")?;
+        f.write_str("other edges did not respond: ")?;
         for (at, (address, reason)) in self.0.iter().enumerate() {
             write!(f, "{}{address} ({reason})", if at == 0 { "" } else { ", " })?;
         }

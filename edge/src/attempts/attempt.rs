@@ -188,7 +188,7 @@ impl<'a> Attempt<'a> {
             Err(Failed::Request { status, body }) => {
                 self.decision.add(Event::Failed {
                     attempt: self.number,
-                    why: format!("the engine refused the request with status {status}"),
+                    why: format!("the engine rejected the request with status {status}"),
                 });
                 self.lease.end(Outcome::Served);
                 Err(Failed::Request { status, body })
@@ -322,7 +322,7 @@ impl<'a> Attempt<'a> {
         if (400..500).contains(&status) && self.from.is_some() {
             // The request was valid when it began. This node may be too old to resume; others may not be.
             return Err(failed(
-                format!("{region} refused to resume the answer (status {status})"),
+                format!("{region} rejected the request to resume the response (status {status})"),
                 Outcome::Unknown,
                 replica,
             ));
@@ -335,7 +335,7 @@ impl<'a> Attempt<'a> {
         let prompt_tokens = sent.header(header::PROMPT_TOKENS).and_then(|tokens| tokens.parse().ok());
         let prompt_tokens = prompt_tokens.filter(|tokens| *tokens <= PROMPT_TOKENS_MAX);
         let (200, Some(hash), Some(prompt_tokens)) = (status, hash, prompt_tokens) else {
-            let reason = format!("{region} answered {status} without the headers of the internal protocol");
+            let reason = format!("{region} returned {status} without the headers of the internal protocol");
             return Err(failed(reason, Outcome::Failed, replica));
         };
         let (start, exactness) = self.start(hash);
@@ -386,7 +386,7 @@ impl NodeFailed {
 
     /// A node that stopped answering probes. If a replica began to answer, the node has worked on the request.
     pub(crate) fn silent(begun: Option<ReplicaId>) -> Self {
-        let reason = "the node stopped answering probes".to_owned();
+        let reason = "the node stopped responding to probes".to_owned();
         let stage = if begun.is_some() { Stage::Head } else { Stage::NotReached };
         // Failed probes keep requests away while the node is down. A circuit breaker would do so for longer.
         Self { replica: begun, ..Self::new(reason, stage, Outcome::Unknown) }

@@ -36,13 +36,13 @@ pub(crate) struct Interrupted {
 /// Why an answer cannot continue on another node.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unsaved {
-    #[error("the answer cannot be resumed: {}", .0.as_str())]
+    #[error("the response cannot be resumed: {}", .0.as_str())]
     NotResumable(NotResumable),
-    #[error("the answer has already been resumed {RESUMES_MAX} times")]
+    #[error("the response has already been resumed {RESUMES_MAX} times")]
     TooOften,
     #[error("too many streams are being resumed")]
     Budget,
-    #[error("no node can resume the answer: {0}")]
+    #[error("no node can resume the response: {0}")]
     NoRoute(NoRoute),
     #[error("resume failed after {attempts} attempts; last error: {last}")]
     Failed { attempts: u32, last: String },

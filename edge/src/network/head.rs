@@ -7,11 +7,11 @@
 /// request begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadHead {
-    #[error("each line of the request head must end in CR LF")]
+    #[error("the request line and each header must end in CR LF")]
     LineEnd,
     #[error("the request must begin with `METHOD /target HTTP/1.1`")]
     RequestLine,
-    #[error("a line of the request head is not `name: value`")]
+    #[error("a request header is not `name: value`")]
     Field,
     #[error("a header continues on a second line")]
     Folded,

@@ -35,7 +35,7 @@ async fn serve_one<A: Answer>(
         Ok(Ok(())) => {}
         Ok(Err(HeadError::Gone)) => return None,
         Ok(Err(HeadError::TooLarge)) => {
-            let message = format!("the request head is larger than {HEAD_BYTES_MAX} bytes");
+            let message = format!("the request headers are larger than {HEAD_BYTES_MAX} bytes");
             return refuse(stream, TOO_LARGE, &message, "head_too_large").await;
         }
         Ok(Err(HeadError::Bad(bad @ BadHead::TooManyFields))) => {
@@ -45,7 +45,7 @@ async fn serve_one<A: Answer>(
             return refuse(stream, "400 Bad Request", &bad.to_string(), "invalid_http").await;
         }
         Err(_) => {
-            let message = format!("the request head did not arrive within {} s", HEAD_DEADLINE.as_secs());
+            let message = format!("the request headers did not arrive within {} s", HEAD_DEADLINE.as_secs());
             return refuse(stream, "408 Request Timeout", &message, "head_timeout").await;
         }
     }

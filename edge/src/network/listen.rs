@@ -125,7 +125,7 @@ impl<A: Answer> Listener<A> {
         if refused.get() == 0 {
             tracing::warn!(
                 %from,
-                "refusing connections: this address or the edge has as many as it may. If it is a load balancer, \
+                "rejecting connections: this address or the edge has as many as it may. If it is a load balancer, \
                  name it in the configuration. Further ones are only counted, in rhumb_edge_connections_refused_total"
             );
         }

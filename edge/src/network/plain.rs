@@ -91,15 +91,15 @@ enum Stream {
 /// Why the answer of a server is invalid.
 #[derive(Debug, thiserror::Error)]
 enum BadAnswer {
-    #[error("the head is larger than {HEAD_BYTES_MAX} bytes")]
+    #[error("the response headers are larger than {HEAD_BYTES_MAX} bytes")]
     HeadTooLarge,
-    #[error("the head is not valid HTTP/1.1")]
+    #[error("the response headers are not valid HTTP/1.1")]
     Head(#[from] httparse::Error),
     #[error(transparent)]
     Framing(#[from] BadFraming),
-    #[error("the connection closed in the middle of the answer")]
+    #[error("the connection closed in the middle of the response")]
     EndedEarly,
-    #[error("the server compresses its answer with {0}, which the edge did not ask for and cannot read")]
+    #[error("the server compresses its response with {0}, which the edge did not ask for and cannot read")]
     Encoding(String),
 }
 

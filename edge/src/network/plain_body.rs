@@ -37,9 +37,9 @@ pub(super) enum Step {
 /// Framing that is invalid or ambiguous.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadFraming {
-    #[error("the `content-length` of the answer is not a single number")]
+    #[error("the `content-length` of the response is not a single number")]
     Length,
-    #[error("the answer has a `transfer-encoding` other than `chunked`, or a `content-length` beside it")]
+    #[error("the response has a `transfer-encoding` other than `chunked`, or a `content-length` as well")]
     Coding,
     #[error("a chunk does not begin with its length")]
     ChunkSize,

@@ -79,7 +79,7 @@ impl PublicCertificate {
                         let error = &error as &dyn std::error::Error;
                         warn!(
                             error,
-                            "cannot use the files of the certificate for clients; the former one stays"
+                            "cannot use the files of the certificate for clients; the previous one stays"
                         );
                     }
                 }

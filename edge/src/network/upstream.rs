@@ -62,7 +62,7 @@ pub(crate) enum UpstreamError {
     /// The agent that hosts a server did not pass the request on.
     #[error("{detail}")]
     Unavailable { condition: Condition, detail: String },
-    #[error("the connection broke before the answer began")]
+    #[error("the connection broke before the response began")]
     NoHead(#[source] Cause),
     #[error("the stream broke")]
     Broken(#[source] Cause),

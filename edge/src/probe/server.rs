@@ -67,7 +67,10 @@ impl ServerProbe<'_> {
             429 => self.server.run().map(|run| run.listing.clone()).unwrap_or_default(),
             _ => {
                 let condition = stock::condition::of_error(status, &body).unwrap_or(Condition::Failing);
-                return Err(Fault { condition, detail: format!("it answers probes with status {status}") });
+                return Err(Fault {
+                    condition,
+                    detail: format!("it responds to probes with status {status}"),
+                });
             }
         };
         Ok(self.server.facts().listed(listing))

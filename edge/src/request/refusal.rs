@@ -70,7 +70,7 @@ pub(crate) enum Refusal {
     #[error(transparent)]
     NoRoute(#[from] NoRoute),
     /// The log has the edge's reasons. Clients do not get them, because they name regions; only what a server has `said`.
-    #[error("no engine answered in {attempts} attempt(s); try again{}", last_error(said.as_deref()))]
+    #[error("no engine responded in {attempts} attempt(s); try again{}", last_error(said.as_deref()))]
     AttemptsFailed { attempts: u32, retry_after: Option<Duration>, said: Option<String> },
 }
 

@@ -42,7 +42,7 @@ pub(crate) enum Lost {
     Rejected(Box<ServerError>),
     #[error("the stream stalled")]
     Stalled,
-    #[error("the chunks do not form a valid answer")]
+    #[error("the chunks do not form a valid response")]
     Unfit(#[from] BrokenAnswer),
 }
 
@@ -203,7 +203,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
             let suspected = tokio::select! {
                 biased;
                 advanced = &mut advanced => return came(advanced),
-                () = edge.until_down(&lease.node, &is_elsewhere) => "the node stopped answering probes",
+                () = edge.until_down(&lease.node, &is_elsewhere) => "the node stopped responding to probes",
                 () = sleep(silence_max.saturating_sub(waited)) => "the stream was silent for too long",
             };
             // An agent may have another replica, but a server would only get the same request twice.
@@ -350,7 +350,7 @@ impl Lost {
 }
 
 pub(crate) fn cut_off() -> ErrorObject {
-    ErrorObject::new("the answer was cut off before its end", "server_error", "stream_interrupted")
+    ErrorObject::new("the response was cut off before its end", "server_error", "stream_interrupted")
 }
 
 /// After the last token. The usage and `[DONE]` follow at once or not at all.

@@ -80,7 +80,7 @@ pub(crate) async fn relay_pass_through(
         match keep_alive.during(client, pin!(next_part(&mut upstream))).await? {
             Ok(next) => (has_ended, part) = (next.is_none(), next.unwrap_or_default()),
             Err(error) => {
-                tracing::warn!(node = %lease.node, request = record.request_id(), %error, "answer cut off");
+                tracing::warn!(node = %lease.node, request = record.request_id(), %error, "response cut off");
                 lease.end(Outcome::Failed);
                 record.delivered(delivered(&meter), Ended::Broken);
                 if is_events {

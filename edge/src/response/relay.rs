@@ -108,7 +108,7 @@ async fn end_broken(
     lost: &Lost,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    tracing::warn!(request = record.request_id(), reason = %lost, "answer cut off");
+    tracing::warn!(request = record.request_id(), reason = %lost, "response cut off");
     record.broken();
     client.end_events(events, &lost.to_client()).await?;
     Ok(())
@@ -142,7 +142,7 @@ async fn relay_whole<'a>(
         Err(unfit) => return Ok(Err(unfit.into())),
     };
     let json = client.translated(json.into()).await.map_err(|error| {
-        tracing::warn!(request = record.request_id(), "cannot translate the answer for the client's API");
+        tracing::warn!(request = record.request_id(), "cannot translate the response for the client's API");
         let said = matches!(error, BrokenAnswer::UnknownEnd(_)).then(|| error.to_string());
         Refusal::AttemptsFailed { attempts: attempts.count(), retry_after: None, said }
     })?;

@@ -75,7 +75,7 @@ pub(crate) enum StreamError {
     /// It is malformed, or has ended early.
     #[error(transparent)]
     Incomplete(Incomplete),
-    #[error("the answer is longer than {JSON_BYTES_MAX} bytes")]
+    #[error("the response is longer than {JSON_BYTES_MAX} bytes")]
     TooLong,
 }
 

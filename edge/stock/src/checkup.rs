@@ -94,7 +94,7 @@ impl Checkup {
     }
 
     pub fn skipped(self, check: Check) -> Finding {
-        self.finding(check, Verdict::Unproven, "not tried, because the server answers no chat", None)
+        self.finding(check, Verdict::Unproven, "not tried, because no chat request succeeds", None)
     }
 
     pub fn usage(self, stream: &Outcome, whole: &Outcome) -> Finding {
@@ -103,7 +103,7 @@ impl Checkup {
         let lacking = match (is_estimated(stream), is_estimated(whole)) {
             (false, false) => return self.works(Check::Usage, "the server counts the tokens"),
             (true, false) => "streams",
-            (false, true) => "whole responses",
+            (false, true) => "non-streaming responses",
             (true, true) => "its responses",
         };
         let detail = format!("the server reports no usage in {lacking}, so bills are estimates");
@@ -137,7 +137,7 @@ impl Checkup {
 
     /// For a model that called no tool by itself. `None` if it still does not.
     pub fn forced_tools(self, reply: &Reply) -> Option<Finding> {
-        let detail = "with `tool_choice: required`; the model called none by itself";
+        let detail = "with `tool_choice: required`; the model called none on its own";
         (reply.has_valid_calls() == Some(true)).then(|| self.works(Check::Tools, detail))
     }
 

@@ -19,7 +19,7 @@ pub(crate) struct Replay {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the server's answer differs from the part that the client already has")]
+#[error("the server's response differs from the part that the client already has")]
 pub struct Differs;
 
 impl Replay {

@@ -90,7 +90,7 @@ async fn a_refusal_after_a_comment_is_an_event_of_the_stream() {
     let fail = Act::Fail(Failure::ReplicaLost);
     world.far.will([later(fail.clone()), fail.clone(), fail]);
     let failed = commented(&world, "european", || world.far.go_on()).await;
-    let error = r#"data: {"error":{"message":"no engine answered in 3 attempt(s)"#;
+    let error = r#"data: {"error":{"message":"no engine responded in 3 attempt(s)"#;
     assert!(failed.body.starts_with(error), "{failed:?}");
     assert!(failed.body.contains(r#""code":"upstream_failed"}}"#), "{failed:?}");
 

@@ -46,7 +46,7 @@ enum Next {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the engine cannot continue this answer")]
+#[error("the engine cannot continue this response")]
 struct BrokenOff;
 
 impl Writer {

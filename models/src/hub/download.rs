@@ -125,7 +125,7 @@ impl<'a> Part<'a> {
         while self.done < self.of.size {
             let before = self.done;
             let cause = match self.go_on(http, on_progress).await {
-                Ok(()) => "the answer ended early".to_owned(),
+                Ok(()) => "the response ended early".to_owned(),
                 Err(AttemptError::Cut(cause)) => cause,
                 Err(AttemptError::ForGood(error)) => return Err(error),
             };
@@ -193,7 +193,7 @@ impl<'a> Part<'a> {
             // The server ignores ranges and sends everything again.
             StatusCode::OK => self.restart().map_err(AttemptError::ForGood),
             // Signed URLs expire and servers can be busy; the hub may redirect elsewhere next time.
-            status => Err(AttemptError::Cut(format!("the answer is {status}"))),
+            status => Err(AttemptError::Cut(format!("the status is {status}"))),
         }
     }
 

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum HubError {
     #[error(
-        "no model {} on {host}, or it is private; there is no folder of that name either. Check the name, or set HF_TOKEN to a \
+        "no model {} on {host}, or it is private; there is no directory of that name either. Check the name, or set HF_TOKEN to a \
          token that can read the model",
         model.name()
     )]
@@ -37,21 +37,21 @@ pub enum HubError {
     Unsupported { model: HubModel, source: ConfigError },
     #[error("cannot use the list of weights of {}: {problem}; choose another model", model.name())]
     Index { model: HubModel, problem: String },
-    #[error("{host} refused to send {name} ({status}{reason}); {next}")]
+    #[error("{host} rejected the request for {name} ({status}{reason}); {next}")]
     Refused { host: String, name: String, status: StatusCode, reason: String, next: &'static str },
     #[error(
-        "cannot reach {host} ({cause}); check the network, and HTTPS_PROXY if there is a proxy. A folder with the model's \
+        "cannot reach {host} ({cause}); check the network, and HTTPS_PROXY if there is a proxy. A directory with the model's \
          files needs no network"
     )]
     Unreachable { host: String, cause: String },
     #[error(
-        "{} is not in the cache, and HF_HUB_OFFLINE forbids downloads; unset it, or give a folder with the model's \
+        "{} is not in the cache, and HF_HUB_OFFLINE forbids downloads; unset it, or give a directory with the model's \
          files",
         model.name()
     )]
     Offline { model: HubModel },
     #[error(
-        "{host} does not answer like Hugging Face: {problem}; check HF_ENDPOINT, and whether a proxy or login page \
+        "{host} does not respond like Hugging Face: {problem}; check HF_ENDPOINT, and whether a proxy or login page \
          interferes"
     )]
     NotAHub { host: String, problem: String },

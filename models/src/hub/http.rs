@@ -184,7 +184,7 @@ impl Http {
         let unreachable = |cause: String| HubError::Unreachable { host: host(url), cause };
         match tokio::time::timeout(patience, self.client.request(request)).await {
             Ok(answer) => answer.map_err(|error| unreachable(root(&error))),
-            Err(_) => Err(unreachable(format!("no answer within {} s", patience.as_secs()))),
+            Err(_) => Err(unreachable(format!("no response within {} s", patience.as_secs()))),
         }
     }
 

@@ -161,7 +161,7 @@ async fn errors_name_the_cause_and_what_to_do() {
         ((404, "EntryNotFound"), "has no config.json"),
         ((403, ""), "check the name"),
         ((503, ""), "try again later"),
-        ((200, ""), "does not answer like Hugging Face"),
+        ((200, ""), "does not respond like Hugging Face"),
     ] {
         server.hub().refusal = Some(refusal);
         let error = fetched("owner/tiny", &server, here.path()).await.unwrap_err().to_string();

@@ -28,18 +28,16 @@ pub enum AuthorityError {
     #[error("cannot use {}", path.display())]
     File { path: PathBuf, source: io::Error },
     #[error(
-        "cannot read the authority's key {}, which must be in PKCS #8 form; never delete it, because the cluster cannot \
-         do without it; `openssl pkcs8 -topk8 -nocrypt -in OLD -out NEW` converts a key that `openssl ecparam` made",
+        "cannot read the CA key {}, which must be in PKCS #8 form; never delete it, because the cluster cannot \
+         do without it; `openssl pkcs8 -topk8 -nocrypt -in OLD -out NEW` converts a key that `openssl ecparam` generated",
         path.display()
     )]
     Key { path: PathBuf, source: rcgen::Error },
-    #[error("{} is not an authority's certificate; copy `ca.pem` from another voter's `authority`", path.display())]
+    #[error("{} is not a CA's certificate; copy `ca.pem` from another voter's `authority`", path.display())]
     Certificate { path: PathBuf, source: rcgen::Error },
-    #[error("the copy is not the certificate authority that this cluster trusts, or its key is another one")]
+    #[error("the copy is not the CA that this cluster trusts, or its key is another one")]
     NotTrusted,
-    #[error(
-        "the authority's key does not belong to its certificate, or that has expired or may not sign others"
-    )]
+    #[error("the CA key does not belong to its certificate, or that has expired or may not sign others")]
     Unusable,
 }
 

@@ -32,13 +32,13 @@ pub struct Identity {
 
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    #[error("cannot read {}; the cluster's certificate authority must issue this process an identity", path.display())]
+    #[error("cannot read {}; the cluster's CA must issue this process an identity", path.display())]
     Read { path: PathBuf, source: PemError },
     #[error("{} is not the certificate of a cluster process", path.display())]
     Nameless { path: PathBuf, source: PeerError },
     #[error("the certificate and key in {} cannot be used together", dir.display())]
     Unusable { dir: PathBuf, source: rustls::Error },
-    #[error("cannot use the authority in {0}, or {0}/{TRUST}; copy them from another role of this cluster", dir.display())]
+    #[error("cannot use the CA in {0}, or {0}/{TRUST}; copy them from another role of this cluster", dir.display())]
     Trust { dir: PathBuf, source: Box<dyn std::error::Error + Send + Sync> },
 }
 
@@ -107,10 +107,7 @@ impl Identity {
     /// Writes all files of a new identity. `authority` is the certificate that it trusts, in PEM.
     pub fn create(&self, dir: &Path, authority: &str) -> io::Result<()> {
         if !self.trusts(authority) {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the certificate authority is another one",
-            ));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the CA is a different one"));
         }
         std::fs::create_dir_all(dir)?;
         write_public(&dir.join(CA), authority)?;

@@ -22,7 +22,7 @@ pub enum Fault {
     Expired(OffsetDateTime),
     #[error("is not valid before {}; compare the clocks of both hosts", utc(*.0))]
     NotYetValid(OffsetDateTime),
-    #[error("was not signed by the certificate authority in `ca.pem`")]
+    #[error("was not signed by the CA in `ca.pem`")]
     OtherAuthority,
     #[error("was revoked")]
     Revoked,
@@ -87,9 +87,7 @@ fn hint(alert: AlertDescription) -> Option<&'static str> {
             "it has expired or is not valid yet, by the clock of the peer"
         }
         // The second one if the authorities have the same name.
-        AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "the peer trusts another certificate authority"
-        }
+        AlertDescription::UnknownCA | AlertDescription::DecryptError => "the peer trusts a different CA",
         AlertDescription::BadCertificate => "the peer expects another host name",
         AlertDescription::CertificateRevoked => "it was revoked",
         AlertDescription::UnsupportedCertificate

@@ -25,7 +25,7 @@ pub enum RenewalError {
     Bad(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("the new certificate belongs to {found}")]
     OtherName { found: Name },
-    #[error("peers would refuse the new certificate")]
+    #[error("peers would reject the new certificate")]
     Refused(#[source] rustls::Error),
 }
 

@@ -250,11 +250,11 @@ impl Server {
         match refusal {
             Refusal::Theirs(fault) => {
                 let valid_until = refused.map(|refused| utc(refused.not_after));
-                warn!(%from, name, reason = %fault, valid_until, "refused the certificate of a client");
+                warn!(%from, name, reason = %fault, valid_until, "rejected the certificate of a client");
             }
             Refusal::Ours(reason) => {
                 let valid_until = utc(self.identity.current().not_after());
-                warn!(%from, reason, valid_until, "a client refuses the certificate of this process");
+                warn!(%from, reason, valid_until, "a client rejects the certificate of this process");
             }
         }
     }

@@ -25,7 +25,7 @@ pub struct Trusted {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the certificate of an authority is malformed")]
+#[error("the certificate of a CA is malformed")]
 pub struct BadTrust;
 
 impl Trusted {

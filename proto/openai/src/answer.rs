@@ -39,7 +39,7 @@ pub enum BrokenAnswer {
     NamelessCall,
     #[error("the model wrote no summary of the conversation, or one that is too long")]
     NoSummary,
-    #[error("the answer is longer than {TEXT_BYTES_MAX} bytes, or its logprobs than {LOGPROBS_BYTES_MAX}")]
+    #[error("the response is longer than {TEXT_BYTES_MAX} bytes, or its logprobs than {LOGPROBS_BYTES_MAX}")]
     TooLong,
 }
 

@@ -69,7 +69,7 @@ pub struct Read {
 pub enum Incomplete {
     #[error(transparent)]
     Error(#[from] Box<ServerError>),
-    #[error("the answer does not have the format of the OpenAI API")]
+    #[error("the response does not have the format of the OpenAI API")]
     Malformed,
     #[error("the stream ended without a finish reason")]
     Unfinished,

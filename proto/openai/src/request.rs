@@ -256,7 +256,7 @@ impl Wire {
             return out_of_range("top_k", "a 32-bit number");
         };
         if self.n.is_some_and(|n| n != 1) {
-            return Err(BadRequest::Unsupported { param: "n", reason: "there is one answer per request" });
+            return Err(BadRequest::Unsupported { param: "n", reason: "there is one choice per request" });
         }
         if self.repetition_penalty.is_some_and(|value| value != 1.0) {
             let reason = "use frequency_penalty or presence_penalty";
@@ -307,7 +307,7 @@ impl Wire {
     fn refuse_foreign(&self) -> Result<(), BadRequest> {
         const TOOLS: &str = "it was not trained to call tools";
         const TOKENS: &str = "the choice of tokens cannot be restricted";
-        const GRAMMAR: &str = "the format of answers cannot be enforced";
+        const GRAMMAR: &str = "the format of responses cannot be enforced";
         let may_name_no_tool = [("function_call", self.function_call), ("tool_choice", self.tool_choice)];
         let named = may_name_no_tool.into_iter().find(|(_, value)| *value == Foreign::Something);
         let others = [

@@ -22,11 +22,11 @@ pub enum Refusal {
     Draining,
     #[error("no replica of this model version is available on this node")]
     NoReplica,
-    #[error("the engine closed the connection before it answered")]
+    #[error("the engine closed the connection before it responded")]
     ReplicaLost { replica: ReplicaId },
-    #[error("the engine answered with status {status}")]
+    #[error("the engine returned status {status}")]
     ReplicaFailed { replica: ReplicaId, status: u16 },
-    #[error("the deadline passed before the answer began")]
+    #[error("the deadline passed before the response began")]
     DeadlinePassed { replica: Option<ReplicaId> },
     #[error(transparent)]
     Protocol(BadHeaders),

@@ -48,7 +48,7 @@ pub struct Exchange {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the engine broke off its answer")]
+#[error("the engine aborted its response")]
 pub struct BrokenOff(#[source] hyper::Error);
 
 impl Relay {

@@ -110,7 +110,7 @@ impl Supervisor {
                 self.stop(running, timeout).await;
             }
             (Action::Rest(delay), _) => {
-                warn!(number = self.number, ?delay, "engine ended; starting it again after a delay");
+                warn!(number = self.number, ?delay, "engine exited; starting it again after a delay");
             }
             (Action::Nothing | Action::Finish, _) | (_, None) => {}
         }
@@ -146,7 +146,7 @@ impl Supervisor {
         self.node.slots.engine_gone(&ended.engine);
         self.node.metrics.engine_exits.inc();
         let status = ended.process.wait().await;
-        info!(replica = %ended.engine.replica, %status, "engine ended");
+        info!(replica = %ended.engine.replica, %status, "engine exited");
     }
 
     /// Asks the process to end, and kills it after `timeout`.

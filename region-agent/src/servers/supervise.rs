@@ -198,10 +198,10 @@ impl Supervisor {
         let status = ended.wait().await;
         match stage {
             Stage::Starting | Stage::Serving => {
-                warn!(server = %self.server.name, status, log = %self.log().display(), "engine ended; starting it again");
-                self.stopped(&format!("ended with {status}"));
+                warn!(server = %self.server.name, status, log = %self.log().display(), "engine exited; starting it again");
+                self.stopped(&format!("exited with {status}"));
             }
-            Stage::Draining | Stage::Gone => info!(server = %self.server.name, status, "engine ended"),
+            Stage::Draining | Stage::Gone => info!(server = %self.server.name, status, "engine exited"),
         }
         self.node.metrics.engine_exits.inc();
         self.server.state().pid = None;

@@ -43,7 +43,7 @@ enum KafkaError {
     Leader(#[source] error::Error),
     #[error("the brokers did not accept the messages")]
     Produce(#[source] error::Error),
-    #[error("no answer within {} s", STEP_MAX.as_secs())]
+    #[error("no response within {} s", STEP_MAX.as_secs())]
     Slow,
 }
 

@@ -25,7 +25,7 @@ pub struct Store {
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    #[error("cannot create the folder {destination}")]
+    #[error("cannot create the directory {destination}")]
     Make { destination: Destination, source: io::Error },
     #[error("cannot use {destination}")]
     Open { destination: Destination, source: Box<object_store::Error> },

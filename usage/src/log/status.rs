@@ -34,7 +34,7 @@ pub enum Full {
     Spool,
     #[error("the usage log's disk is full")]
     NoSpace,
-    #[error("the usage log's disk returns errors or does not answer")]
+    #[error("the usage log's disk returns errors or does not respond")]
     Failing,
     #[error("the usage log is closed")]
     Stopped,
@@ -45,7 +45,7 @@ pub enum Full {
 pub enum NotDurable {
     #[error("the usage log's disk is full")]
     NoSpace,
-    #[error("the usage log's disk returns errors or does not answer")]
+    #[error("the usage log's disk returns errors or does not respond")]
     Failing,
     #[error("the usage log is closed")]
     Stopped,

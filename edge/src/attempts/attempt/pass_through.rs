@@ -155,7 +155,7 @@ impl<'a> Attempt<'a> {
                 replica: sent.header(header::REPLICA).and_then(|replica| replica.parse().ok()),
                 retry_after: retry_after(sent.header("retry-after"), sent.header("retry-after-ms")),
                 rejection: Rejection::of(status, None).filter(|_| reported.is_none()),
-                ..NodeFailed::new(format!("{} answered {status}", self.lease.node.region), stage, outcome)
+                ..NodeFailed::new(format!("{} returned {status}", self.lease.node.region), stage, outcome)
             }));
         }
         if matches!(status, 404 | 405) {

@@ -104,7 +104,7 @@ impl Connection {
         let value = timeout(within, taking).await.map_err(|_| Failure::silent())??;
         Answer::of(&value, operations.len()).ok_or_else(|| Failure {
             reason: Reason::Answer,
-            detail: "cannot read the script's answer".to_owned(),
+            detail: "cannot read the script's response".to_owned(),
         })
     }
 
@@ -171,7 +171,7 @@ types::text_enum! { Reason {
 
 impl Failure {
     fn silent() -> Self {
-        Self { reason: Reason::Timeout, detail: "no answer in time".to_owned() }
+        Self { reason: Reason::Timeout, detail: "no response in time".to_owned() }
     }
 }
 

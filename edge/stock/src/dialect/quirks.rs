@@ -147,7 +147,7 @@ pub(super) static QUIRKS: [Quirk; 34] = [
     effort("no-effort-low", "leaves out the effort `low`", &["low"], None),
     Quirk {
         name: "no-effort-with-tools",
-        effect: "sends the effort `none` beside tools",
+        effect: "sends the effort `none` if the request has tools",
         says: &[&["tools", "effort to 'none'"]],
         guess: None,
         scope: Scope::Tenant,
@@ -298,7 +298,7 @@ pub(super) static QUIRKS: [Quirk; 34] = [
     },
     Quirk {
         name: "no-null-content",
-        effect: "sends an empty `content` beside tool calls",
+        effect: "sends an empty `content` with tool calls",
         says: &[
             &["content", "null"],
             &["content", "none"],

@@ -53,14 +53,14 @@ impl ServerError {
     pub(super) fn gave_up(reason: &str, cause: Cause) -> Self {
         // Only the last word is known to come from a list.
         let reason = reason.rsplit([':', ' ']).next().unwrap_or(reason);
-        let message = format!("the server gave up with the finish reason {reason:?}");
+        let message = format!("the server aborted with the finish reason {reason:?}");
         let error = ErrorObject::new(message, "server_error", "upstream_failed");
         let (body, finish_reason) = (error.to_json().into(), Some(reason.to_owned()));
         Self { status: 500, cause, error, body, finish_reason }
     }
 
     pub(super) fn ignored_tool_choice() -> Self {
-        let message = "the model has not kept to `tool_choice`, which its server does not support";
+        let message = "the model did not follow `tool_choice`, which its server does not support";
         let error = ErrorObject::new(message, "invalid_request_error", "unsupported_parameter");
         Self::new(400, error.about("tool_choice").to_json().into())
     }
@@ -100,7 +100,7 @@ impl ServerError {
     fn summary(&self) -> String {
         match self.finish_reason {
             Some(_) => self.error.message.clone(),
-            None => format!("the server answered {}", self.status),
+            None => format!("the server returned {}", self.status),
         }
     }
 }
@@ -221,7 +221,7 @@ fn is_about_context(words: &str) -> bool {
 
 const CONTEXT_CODE: &str = "context_length_exceeded";
 const CONTEXT_SENTENCE: &str = "This model's maximum context length is";
-const NO_MESSAGE: &str = "the engine refused the request";
+const NO_MESSAGE: &str = "the engine rejected the request";
 /// Of OpenAI, Azure, OpenRouter, DeepSeek and Alibaba.
 const FILTERED: &[&str] = &[
     "content_filter",

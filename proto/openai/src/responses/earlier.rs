@@ -127,7 +127,7 @@ fn shown(id: &str) -> String {
 }
 
 pub(super) const RESPONSE: &str = "resp_";
-pub(super) const NOT_KEPT: &str = "responses of this tenant are not kept; send `store: false` and the whole conversation \
+pub(super) const NOT_KEPT: &str = "responses of this tenant are not stored; send `store: false` and the whole conversation \
     (AI SDK: providerOptions.openai.store), or ask your operator for `rhumb tenant set NAME --keep-responses 1h`";
 /// As much as a body may have.
 const BYTES_MAX: usize = 32 << 20;
