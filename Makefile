@@ -7,8 +7,8 @@ export PATH := $(HOME)/.cargo/bin:$(PATH)
 # Benchmarks use `cargo build --release`.
 BUILD := --no-default-features
 LEFT_OUT := limits in Redis, the export of usage records, and backups
-# For the first build, on one core.
-CPU_MINUTES := 15
+# The first build takes 15 minutes of CPU time on a fast machine, and up to three times that on a slow one.
+BUILD_MINUTES = $$(( 15 / $$(nproc) + 1 )) to $$(( 45 / $$(nproc) + 3 ))
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RHUMB := $(TARGET)/debug/rhumb
 
@@ -19,7 +19,7 @@ help: ## List the targets
 	@sed -n 's/^\([a-z]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST)
 
 up: prepare ## Build Rhumb and start a sandbox with three regions (MODEL=… for another model, Ctrl-C to stop)
-	@[ -x $(RHUMB) ] || echo "The first build takes about $$(( $(CPU_MINUTES) / $$(nproc) + 1 )) minutes on $$(nproc) cores. Later ones take seconds."
+	@[ -x $(RHUMB) ] || echo "The first build takes about $(BUILD_MINUTES) minutes on $$(nproc) cores. Later ones take seconds."
 	cargo build --package rhumb $(BUILD)
 	$(RHUMB) up $(if $(MODEL),--model $(MODEL))
 
