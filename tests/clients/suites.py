@@ -71,7 +71,6 @@ class Suite:
         proxies = {f"{scheme}_proxy": f"http://127.0.0.1:{NO_PROXY.getsockname()[1]}" for scheme in ("http", "https", "all")}
         proxies |= {"no_proxy": direct}
         environment = os.environ | proxies | {name.upper(): value for name, value in proxies.items()} | {
-            "RHUMB_CLIENTS_MODULES": str(install.INTO / "newest/node/node_modules"),
             "LITELLM_LOCAL_MODEL_COST_MAP": "True",
             "RHUMB_CLIENTS_WORLD": world.data,
             "RHUMB_CLIENTS_GATEWAY": gateway.start(world.endpoint),
@@ -107,18 +106,19 @@ def python(script: str, versions: str = "newest") -> Callable[[], list[str]]:
 def node(script: str, versions: str = "newest") -> Callable[[], list[str]]:
     def command():
         node, modules = install.node(versions)
-        # An ES module only finds packages in its own folder.
+        # An ES module only finds packages in its own directory, and other checkouts share the cache.
+        home = Path(tempfile.mkdtemp(dir=SCRATCH.name))
+        (home / "node_modules").symlink_to(modules)
         for name in [script, "cases.mjs", "world.mjs"]:
-            shutil.copy(HERE / name, modules / f"{script}.tmp")
-            os.replace(modules / f"{script}.tmp", modules / name)
-        return [str(node), str(modules / script)]
+            shutil.copy(HERE / name, home)
+        return [str(node), str(home / script)]
 
     return command
 
 
 def with_modules(script: str) -> Callable[[], list[str]]:
     """For a script in Python that needs packages from npm."""
-    return lambda: install.node("newest") and [sys.executable, str(HERE / script)]
+    return lambda: ["env", f"RHUMB_CLIENTS_MODULES={install.node('newest')[1]}", sys.executable, str(HERE / script)]
 
 
 def tool(name: str, script: str) -> Callable[[], list[str]]:
@@ -227,6 +227,7 @@ def main() -> int:
 
 
 ENDING = threading.Event()
+SCRATCH = tempfile.TemporaryDirectory(prefix="rhumb-clients-")
 # A port that is taken, and where nothing listens.
 NO_PROXY = socket.socket()
 NO_PROXY.bind(("127.0.0.1", 0))

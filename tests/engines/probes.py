@@ -92,7 +92,7 @@ def holds_through_probes(what: str, holds: Callable[[], bool]) -> None:
 
 
 def llama_cpp_sleeps_until_a_request_comes(rig: Rig) -> None:
-    address = llama_cpp(rig, "--model", engines.INTO / "house.gguf", "--alias", "single", *SLEEPY)
+    address = llama_cpp(rig, "--model", engines.gguf(), "--alias", "single", *SLEEPY)
     peers.eventually("it sleeps", lambda: sleeps(address))
     rig.until(rig.add(address), state="serving", running=0)
     holds_through_probes("neither `node add` nor an edge wakes it", lambda: sleeps(address))
@@ -111,7 +111,7 @@ def the_router_of_llama_cpp_loads_only_what_clients_ask_for(rig: Rig) -> None:
     engines.llama_cpp()
     (models := rig.folder / "models").mkdir()
     for name in ("first", "second"):
-        (models / f"{name}.gguf").symlink_to(engines.INTO / "house.gguf")
+        (models / f"{name}.gguf").symlink_to(engines.gguf())
     address = llama_cpp(rig, "--models-dir", models, "--models-max", 1)
 
     def states() -> list[str]:

@@ -1,16 +1,22 @@
 """Debian hosts with a real systemd, in network namespaces of their own. Their disks outlast a reboot."""
 
+import inspect
 import os
 import pty
 import shlex
-import shutil
 import subprocess
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[2]
+sys.path.append(str(REPOSITORY / "scripts"))
+
+import cache
+
 # A minimal Debian, and what the documentation's commands and the tests call.
+RELEASE = "bookworm"
 PACKAGES = "systemd,dbus,ca-certificates,curl,sudo,faketime"
 TOOLS = ["debootstrap", "systemd-nspawn=systemd-container", "ip=iproute2", "apt-ftparchive=apt-utils", "gpg",
          "gpg-agent", "buildah", "faketime", "openssl"]
@@ -31,21 +37,19 @@ def eventually(what: str, is_so: Callable[[], object], seconds: float = 60) -> N
 
 
 def clean_root() -> Path:
-    """Installs the tools and Debian once, below target/hosts."""
-    subprocess.run([REPOSITORY / "scripts/prepare", *TOOLS], check=True)
-    root = REPOSITORY / "target/hosts/bookworm"
-    if not root.exists():
-        shutil.rmtree(unfinished := root.with_suffix(".unfinished"), ignore_errors=True)
-        unfinished.mkdir(parents=True)
-        call("debootstrap", "--variant=minbase", f"--include={PACKAGES}", "bookworm", unfinished)
+    """Installs the tools and Debian once."""
+
+    def install(root: Path) -> None:
+        call("debootstrap", "--variant=minbase", f"--include={PACKAGES}", RELEASE, root)
         # Hosts have their own names, and no network but the test's.
         for path in ("etc/hostname", "etc/machine-id", "etc/apt/sources.list"):
-            (unfinished / path).unlink(missing_ok=True)
-        call("chroot", unfinished, "apt-get", "clean")
-        call("chroot", unfinished, "useradd", "--create-home", USER)
-        (unfinished / "etc/sudoers.d/test").write_text(f"Defaults !fqdn\n{USER} ALL=(ALL) NOPASSWD: ALL\n")
-        unfinished.rename(root)
-    return root
+            (root / path).unlink(missing_ok=True)
+        call("chroot", root, "apt-get", "clean")
+        call("chroot", root, "useradd", "--create-home", USER)
+        (root / "etc/sudoers.d/test").write_text(f"Defaults !fqdn\n{USER} ALL=(ALL) NOPASSWD: ALL\n")
+
+    subprocess.run([REPOSITORY / "scripts/prepare", *TOOLS], check=True)
+    return cache.cached("debian", (RELEASE, PACKAGES, inspect.getsource(install)), install)
 
 
 def overlay(root: Path, folder: Path) -> Path:
