@@ -1,6 +1,6 @@
 //! The gRPC contracts of the control plane, and the conversion between their messages and `types`.
 //!
-//! The contracts are `rhumb/v1/*.proto`; `tests/generated.rs` generates [`v1`] from them.
+//! The contracts are `rhumb/v1/*.proto`; `tests/proto/generated.rs` generates [`v1`] from them.
 //!
 //! Conversion from a message checks the form of each field (names, digests, enumerations) and that required fields are
 //! present. Whether a value fits to the rest of the configuration is checked by the control plane.

@@ -2,11 +2,13 @@
 //!
 //! [`stand_in`] is the engine. [`replicas`] and [`restart`] test a whole agent without a control plane, and [`follow`]
 //! one with a [`voter`]; [`world`] sets them up. [`change`] tests a [`node`] whose intent changes.
+//! [`ingress`] needs no processes.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod change;
 mod follow;
+mod ingress;
 mod node;
 mod replicas;
 mod restart;

@@ -1,6 +1,6 @@
 //! Sends records to the simulated brokers of librdkafka, and reads them back with librdkafka.
 
-use crate::{WAIT_MAX, held, install, keep, open};
+use super::{WAIT_MAX, held, install, keep, open};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Lines, Write};
@@ -27,7 +27,7 @@ impl Drop for Cluster {
 
 impl Cluster {
     fn start(python: &Path) -> Self {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/export/kafka_cluster.py");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/usage/export/kafka_cluster.py");
         let mut command = Command::new(python);
         command.arg(script).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut process = command.spawn().unwrap();

@@ -1,12 +1,6 @@
 //! Kills a process that writes records again and again. Each record that it reported must have been shipped, or still
 //! be in the log, exactly once.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    reason = "a test fails by panicking, and its child speaks by lines"
-)]
-
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -141,7 +135,7 @@ fn thirty_kills_neither_lose_nor_duplicate_records() {
     let mut ledger = Ledger::default();
     for life in 0..KILLS {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["child", "--exact", "--nocapture"])
+            .args(["killed::child", "--exact", "--nocapture"])
             .env(DIRECTORY, directory.path())
             .env(LIFE, life.to_string())
             .stdout(Stdio::piped())

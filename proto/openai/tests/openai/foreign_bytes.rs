@@ -1,8 +1,6 @@
 //! Parsers of foreign input never panic, use bounded memory, and give the same result however the bytes are cut. For
 //! more cases, set `PROPTEST_CASES=1000000` or use `fuzz/run`.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use openai::RequestView;
 use openai::sse::Framer;
 use proptest::prelude::*;

@@ -1,7 +1,7 @@
 //! Checks that `src/v1.rs` matches the contracts. After a change to a contract, regenerate it:
 //!
 //! ```text
-//! RHUMB_GOLDEN=write cargo test -p rhumb-proto --features generate --test generated
+//! RHUMB_GOLDEN=write cargo test -p rhumb-proto --features generate generated
 //! ```
 
 use std::fs;

@@ -1,7 +1,5 @@
 //! Roll-ups and their answers survive conversion, and errors name the malformed field.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use proptest::prelude::*;
 use prost::Message;
 use proto::v1;

@@ -1,11 +1,5 @@
 //! What edges guarantee under faults and load, checked in simulations. A failure prints its seed.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::print_stderr,
-    reason = "a test fails by panicking, and says what it skips"
-)]
-
 use chaos::simulate::arrivals::{ideal_hits, invented_trace, read_trace};
 use chaos::simulate::{Arrivals, Fault, Plan, Settings, Tally, run};
 use std::time::Duration;

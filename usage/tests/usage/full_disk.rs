@@ -1,7 +1,5 @@
 //! The usage log on a file system that is really full.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::path::Path;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! However a server cuts a turn into chunks and bytes, and orders the pieces of its calls, clients get the same, and the
 //! server gets the turn back. A failure prints its seed.
 
-use crate::client::{APIS, Client, call, calls_of};
+use super::client::{APIS, Client, call, calls_of};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use std::collections::VecDeque;

@@ -1,7 +1,5 @@
 //! Resources and writes survive conversion, and errors name the malformed field.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use proptest::prelude::*;
 use proto::v1;
 use types::intent::{

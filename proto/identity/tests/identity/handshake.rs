@@ -1,7 +1,5 @@
 //! A process accepts certificates of its own cluster only.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use identity::{Authority, CERTIFICATE_LIFE, Identity, LoadError, Name, peer_name};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, ServerConnection};

@@ -1,7 +1,5 @@
 //! Tests links between regions over the real loopback interface.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod anycast;
 mod site;
 

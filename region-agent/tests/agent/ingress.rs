@@ -3,8 +3,6 @@
 //! A stand-in passes each request to the test, which answers it. So the test decides the order of events, and does not
 //! depend on time.
 
-#![allow(clippy::unwrap_used, reason = "a test ends where something is not as it should be")]
-
 use axum::body::Body;
 use axum::response::IntoResponse;
 use bytes::Bytes;
@@ -37,11 +35,8 @@ use tokio_rustls::TlsConnector;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use types::{LoadFrame, LoadState, ModelVersion, ReplicaId, header};
 
-#[path = "ingress/preemption.rs"]
 mod preemption;
-#[path = "ingress/queue.rs"]
 mod queue;
-#[path = "ingress/stand_in.rs"]
 mod stand_in;
 
 const WAITING_MAX: usize = 2;

@@ -1,6 +1,6 @@
 //! Each tool that a client runs is offered as a function, and its calls have the client's own form.
 
-use crate::client::{Api, Client, call, calls_of, offered, outline, says};
+use super::client::{Api, Client, call, calls_of, offered, outline, says};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

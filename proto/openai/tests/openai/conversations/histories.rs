@@ -1,6 +1,6 @@
 //! Whatever order a client's history has, the chat is one that strict servers accept.
 
-use crate::client::{APIS, Api, Client, outline, says};
+use super::client::{APIS, Api, Client, outline, says};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 

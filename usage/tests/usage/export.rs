@@ -1,12 +1,6 @@
 //! Exports records to a folder, and to S3 (moto, if it can be installed). Each record must be there exactly once, even
 //! if the store or the process fails.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    reason = "a test fails by panicking, and says what it skips"
-)]
-
 #[cfg(feature = "kafka")]
 mod kafka;
 
@@ -270,7 +264,7 @@ fn records_reach_s3_although_it_starts_late_and_hangs() {
     };
     let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap().port();
     let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args(["--exact", "s3_child", "--nocapture"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    child.args(["--exact", "export::s3_child", "--nocapture"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     child.env(PLACE, "s3://raw/usage/of us").env("AWS_ENDPOINT", format!("http://127.0.0.1:{port}"));
     child.env("AWS_ALLOW_HTTP", "true").env("AWS_REGION", "us-east-1");
     child.env("AWS_ACCESS_KEY_ID", "test").env("AWS_SECRET_ACCESS_KEY", "test");

@@ -1,6 +1,6 @@
 //! Tests that an anycast address leads to the nearest edge that is ready.
 
-use crate::site::{CUT, address, dial, eventually, link, read_exactly, region};
+use super::site::{CUT, address, dial, eventually, link, read_exactly, region};
 use chaos::Network;
 use chaos::network::{Anycast, AnycastEdge, Faults, Plan};
 use std::io::{ErrorKind, Read, Write};

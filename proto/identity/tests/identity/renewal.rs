@@ -1,7 +1,5 @@
 //! Certificates are replaced while they are in use, and only by valid ones.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use identity::files::Paths;
 use identity::{
     Authority, CERTIFICATE_LIFE, Identity, Live, Name, Renewal, RenewalError, SignError, peer_name,

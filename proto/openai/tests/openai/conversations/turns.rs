@@ -1,6 +1,6 @@
 //! A server gets its turn back as it gave it, in each dialect.
 
-use crate::client::{APIS, Api, Client, call, calls_of, is_plain, outline, says};
+use super::client::{APIS, Api, Client, call, calls_of, is_plain, outline, says};
 use data_encoding::BASE64URL_NOPAD;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
