@@ -11,7 +11,7 @@ import cache
 
 TARGET = ROOT / "target"
 RHUMB = TARGET / "release/rhumb"
-EXAMPLES = TARGET / "release/examples"
+TOOLS = TARGET / "release/examples/tools"
 # Unpacked with their libraries, since installing the packages would start services.
 DEBIAN_PACKAGES = ["nginx", "haproxy", "wrk", "liblua5.3-0", "libopentracing-c-wrapper0", "libopentracing1",
                    "libluajit-5.1-2", "libluajit-5.1-common"]
@@ -297,7 +297,7 @@ def streams(address, model, headers, count, at_once, limit, spread, bodies, path
     """Sends `count` streams and returns a dictionary for each."""
     plan = {"address": address, "path": path, "headers": headers, "streams": count, "at_once": at_once,
             "limit_s": limit, "spread_s": spread, "bodies": [{"model": model, **body} for body in bodies]}
-    done = subprocess.run([EXAMPLES / "sse-client"], input=json.dumps(plan), stdout=subprocess.PIPE, text=True, check=True)
+    done = subprocess.run([TOOLS, "sse-client"], input=json.dumps(plan), stdout=subprocess.PIPE, text=True, check=True)
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 

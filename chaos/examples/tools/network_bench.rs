@@ -1,7 +1,5 @@
 //! Measures the network over the real loopback; `tests/bench/network` runs it. Prints one JSON line.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a measurement fails by panicking, and prints")]
-
 use chaos::Network;
 use chaos::network::{Forward, Plan};
 use std::fs;
@@ -10,7 +8,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
-fn main() {
+pub fn main() {
     let mut lines = Vec::new();
     for milliseconds in [0, 20, 80, 200] {
         let (p50, p99) = round_trips(Duration::from_millis(milliseconds));

@@ -1,7 +1,5 @@
 //! Runs a set of simulations, prints their results and draws them as SVG files.
 
-#![allow(clippy::print_stdout, reason = "its output is a table")]
-
 use anyhow::{Context as _, anyhow};
 use chaos::simulate::arrivals::{ideal_hits, read_trace};
 use chaos::simulate::{Arrivals, Fault, Plan, Settings, Tally, plot, run};
@@ -9,11 +7,11 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-fn main() -> anyhow::Result<()> {
-    let mut arguments = std::env::args().skip(1);
+pub fn main() -> anyhow::Result<()> {
+    let mut arguments = std::env::args().skip(2);
     let folder = arguments
         .next()
-        .ok_or_else(|| anyhow!("usage: simulate FOLDER [TRACE]; the plots are written to FOLDER"))?;
+        .ok_or_else(|| anyhow!("usage: tools simulate FOLDER [TRACE]; the plots are written to FOLDER"))?;
     let folder = Path::new(&folder);
     fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
     println!(

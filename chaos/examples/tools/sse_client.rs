@@ -4,8 +4,7 @@
 //! Reads its plan, one JSON object, from standard input. It uses plain HTTP/1.1 with one connection per stream. The
 //! benches `edge-vs-peers` and `failure-drill` run it.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a measurement fails by panicking, and prints")]
-
+use crate::{find, value};
 use bytes::{Buf, BytesMut};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -35,7 +34,7 @@ struct Plan {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() {
+pub async fn main() {
     let plan: Plan = serde_json::from_reader(io::stdin().lock()).unwrap();
     let requests: Vec<Vec<u8>> = plan.bodies.iter().map(|body| request(&plan, body)).collect();
     let plan = Arc::new((plan, requests));
@@ -139,10 +138,7 @@ enum Framing {
 
 impl Framing {
     fn of(head: &str) -> Self {
-        let value = |name: &str| {
-            head.split("\r\n").find_map(|line| line.strip_prefix(name)?.strip_prefix(':').map(str::trim))
-        };
-        match (value("transfer-encoding"), value("content-length")) {
+        match (value(head, "transfer-encoding"), value(head, "content-length")) {
             (Some("chunked"), _) => Self::Chunked(0),
             (_, Some(length)) => Self::Length(length.parse().unwrap()),
             _ => Self::UntilClose,
@@ -239,8 +235,4 @@ impl Seen {
             "events": self.events.len(), "first_ms": first, "gap_ms": gap, "total_ms": since(last),
         })
     }
-}
-
-fn find(hay: &[u8], needle: &[u8]) -> Option<usize> {
-    hay.windows(needle.len()).position(|window| window == needle)
 }

@@ -1,15 +1,14 @@
 //! A worker without a model: every stream has the same events at the same pace.
 //!
 //! ```text
-//! canned-worker [engine] --listen ADDR [--events N] [--every-ms N] [--tokens N] [--owned-by vllm]
+//! tools canned-worker [engine] --listen ADDR [--events N] [--every-ms N] [--tokens N] [--owned-by vllm]
 //! ```
 //!
 //! It is a plain OpenAI server. For a region agent it also acts as an engine: it sends positions and hashes if an
 //! annotated stream is requested, and always reports free capacity. Each event has `--tokens` tokens. The bench
 //! `edge-vs-peers` runs it. With `--owned-by vllm`, its events have token ids as those of vLLM do.
 
-#![allow(clippy::unwrap_used, reason = "a measurement fails by panicking")]
-
+use crate::{find, value};
 use bytes::BytesMut;
 use std::collections::BTreeMap;
 use std::env;
@@ -34,9 +33,9 @@ struct Worker {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() {
+pub async fn main() {
     let mut given = BTreeMap::new();
-    let mut arguments = env::args().skip(1).skip_while(|one| !one.starts_with("--"));
+    let mut arguments = env::args().skip(2).skip_while(|one| !one.starts_with("--"));
     // If a flag is given twice, the last one counts, so that a script can override those of an agent.
     while let (Some(flag), Some(value)) = (arguments.next(), arguments.next()) {
         given.insert(flag, value);
@@ -181,12 +180,4 @@ fn chunk(id: Option<EventId>, data: &str) -> String {
     let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
     let length = id.len() + data.len() + 8;
     format!("{length:x}\r\n{id}data: {data}\n\n\r\n")
-}
-
-fn value<'a>(head: &'a str, name: &str) -> Option<&'a str> {
-    head.split("\r\n").find_map(|line| line.strip_prefix(name)?.strip_prefix(':').map(str::trim))
-}
-
-fn find(hay: &[u8], needle: &[u8]) -> Option<usize> {
-    hay.windows(needle.len()).position(|window| window == needle)
 }

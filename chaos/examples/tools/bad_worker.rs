@@ -1,7 +1,7 @@
 //! A worker that fails on request: a real engine behind a proxy that breaks some of its answers.
 //!
 //! ```text
-//! bad-worker PROGRAM engine --model DIR --listen ADDR …
+//! tools bad-worker PROGRAM engine --model DIR --listen ADDR …
 //! ```
 //!
 //! Starts `PROGRAM engine …` on a port of its own and listens at ADDR itself, so a region agent can run it instead of
@@ -9,8 +9,7 @@
 //! affects; the seed decides which ones. `GET /bad` returns the number of POST requests and how many were affected.
 //! `tests/bench/failure-drill` runs it.
 
-#![allow(clippy::unwrap_used, reason = "a measurement fails by panicking")]
-
+use crate::find;
 use bytes::BytesMut;
 use std::env;
 use std::io::{self, ErrorKind};
@@ -23,8 +22,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() {
-    let mut arguments = env::args().skip(1);
+pub async fn main() {
+    let mut arguments = env::args().skip(2);
     let program = arguments.next().expect("the engine's program comes first");
     let mut arguments: Vec<String> = arguments.collect();
     let at = arguments.iter().position(|one| one == "--listen").expect("--listen ADDR") + 1;
@@ -278,10 +277,6 @@ async fn answer(
 fn whole(status: &str, body: &str) -> String {
     let length = body.len();
     format!("HTTP/1.1 {status}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}")
-}
-
-fn find(hay: &[u8], needle: &[u8]) -> Option<usize> {
-    hay.windows(needle.len()).position(|window| window == needle)
 }
 
 /// Five tokens, if each event carries one.

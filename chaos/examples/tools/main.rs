@@ -1,0 +1,30 @@
+//! The simulator, and the programs that `tests/bench` runs. The first argument names one of them.
+
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a measurement fails by panicking, and prints")]
+
+mod bad_worker;
+mod canned_worker;
+mod network_bench;
+mod simulate;
+mod sse_client;
+
+fn main() -> anyhow::Result<()> {
+    match std::env::args().nth(1).as_deref() {
+        Some("bad-worker") => bad_worker::main(),
+        Some("canned-worker") => canned_worker::main(),
+        Some("network-bench") => network_bench::main(),
+        Some("simulate") => simulate::main()?,
+        Some("sse-client") => sse_client::main(),
+        _ => anyhow::bail!("usage: tools bad-worker|canned-worker|network-bench|simulate|sse-client …"),
+    }
+    Ok(())
+}
+
+fn find(hay: &[u8], needle: &[u8]) -> Option<usize> {
+    hay.windows(needle.len()).position(|window| window == needle)
+}
+
+/// The value of a header, in an HTTP head that is in lower case.
+fn value<'a>(head: &'a str, name: &str) -> Option<&'a str> {
+    head.split("\r\n").find_map(|line| line.strip_prefix(name)?.strip_prefix(':').map(str::trim))
+}
