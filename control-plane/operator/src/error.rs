@@ -2,7 +2,8 @@
 
 use client::OperatorError;
 use tonic::Code;
-use types::intent::{Fault, ResourceId};
+use types::intent::{Fault, Kind, ResourceId};
+use types::{PolicyName, TenantName};
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -50,6 +51,8 @@ pub enum Changed {
 pub enum Unknown {
     #[error("{}: not found", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
     Resources(Vec<ResourceId>),
+    #[error("tenant/{tenant}: not found, and it has no usage from {from} to {to}")]
+    Usage { tenant: TenantName, from: String, to: String },
 }
 
 /// The input is wrong or incomplete.
@@ -58,6 +61,10 @@ pub enum Invalid {
     /// In the words of a voter.
     #[error("{0}")]
     Request(String),
+    #[error("{:?} must be a kind or KIND/NAME; the kinds are {}", .0, Kind::ALL.map(Kind::as_str).join(", "))]
+    Selection(String),
+    #[error("the start {from} must be before the end {to}")]
+    EmptyPeriod { from: String, to: String },
 }
 
 /// The state of the cluster does not allow the call.
@@ -66,6 +73,13 @@ pub enum Conflict {
     /// In the words of a voter.
     #[error("{0}")]
     State(String),
+    #[error("policy/{policy}: exists already, but tenant/{tenant} does not use it")]
+    PolicyOfOthers { policy: PolicyName, tenant: TenantName },
+    #[error("policy/{policy}: is used by {users} tenants, not only by tenant/{tenant}")]
+    SharedPolicy { policy: PolicyName, tenant: TenantName, users: usize },
+    /// A document would undo newer changes or removals; one sentence for each.
+    #[error("{}", [&changed[..], &removed[..]].concat().join("; "))]
+    Outdated { changed: Vec<String>, removed: Vec<String> },
 }
 
 /// Neither the input nor the state of the cluster is at fault.

@@ -4,6 +4,25 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use time::OffsetDateTime;
 use types::UnixMs;
 
+/// Hours since 1970, written as a day or an hour in UTC: `2026-11-20` or `2026-11-20T15`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
+#[serde(try_from = "String")]
+pub struct Hour(pub u32);
+
+impl Hour {
+    pub fn now() -> Self {
+        Self(u32::try_from(now().0 / 3_600_000).unwrap_or(u32::MAX))
+    }
+}
+
+impl TryFrom<String> for Hour {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        parse_hour(&text).map(Self)
+    }
+}
+
 pub fn now() -> UnixMs {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     UnixMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
@@ -83,7 +102,7 @@ pub fn month_of(hours: u32) -> std::ops::Range<u32> {
     first * HOURS_A_DAY..(first + days) * HOURS_A_DAY
 }
 
-const HOURS_A_DAY: u32 = 24;
+pub(crate) const HOURS_A_DAY: u32 = 24;
 
 #[cfg(test)]
 mod tests {

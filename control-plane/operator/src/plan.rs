@@ -5,7 +5,7 @@ use crate::resources::Resources;
 use client::operator::EdgeStatus;
 use serde::Serialize;
 use std::fmt;
-use types::intent::{Change, Expect, Operation, Resource, Revision, Stored};
+use types::intent::{CHANGES_MAX, Change, Expect, Kind, Operation, Resource, Revision, Stored};
 use types::roll_up::EdgeId;
 
 /// One write. It fails if another write has changed the same resources since they were read.
@@ -53,9 +53,9 @@ impl Plan {
     }
 
     /// One change that was not compared with the cluster.
-    pub(crate) fn unconditional(operation: Operation) -> Self {
+    pub(crate) fn single(expect: Expect, operation: Operation) -> Self {
         let expects_shrink = matches!(operation, Operation::Delete(_));
-        Self { differences: vec![Change { expect: Expect::Anything, operation }.into()], expects_shrink }
+        Self { differences: vec![Change { expect, operation }.into()], expects_shrink }
     }
 
     /// Lets additions succeed although resources of their names were removed before.
@@ -66,6 +66,17 @@ impl Plan {
 
     pub fn is_empty(&self) -> bool {
         self.differences.is_empty()
+    }
+
+    /// Splits it into plans that one write can hold, in an order in which each is valid after those before it.
+    pub fn parts(&self) -> Vec<Self> {
+        let mut differences = self.differences.clone();
+        if differences.len() > CHANGES_MAX {
+            differences.sort_by_key(|difference| place_in_order(&difference.change));
+        }
+        let part =
+            |part: &[Difference]| Self { differences: part.to_vec(), expects_shrink: self.expects_shrink };
+        differences.chunks(CHANGES_MAX).map(part).collect()
     }
 
     pub fn changes(&self) -> Vec<Change> {
@@ -87,5 +98,18 @@ impl From<&EdgeStatus> for Unconfirmed {
             rejected: status.has_rejected,
             silent_seconds: status.silent.as_secs(),
         }
+    }
+}
+
+/// A resource is added after those that it refers to, and removed before them.
+fn place_in_order(change: &Change) -> isize {
+    use Kind::{Deployment, Drain, Key, Model, Node, Policy, Region, Tenant, Version, Zone};
+    let id = change.operation.id();
+    let kinds = [Region, Zone, Model, Version, Node, Policy, Tenant, Key, Deployment, Drain];
+    let place = 2 * kinds.iter().position(|kind| *kind == id.kind()).unwrap_or(0).cast_signed();
+    match &change.operation {
+        Operation::Put(Resource::Node(node)) if node.host().is_some() => place + 1,
+        Operation::Put(_) => place,
+        Operation::Delete(_) => isize::MAX - place,
     }
 }

@@ -14,6 +14,8 @@
 mod hosted;
 mod limits;
 
+pub use types::intent::CHANGES_MAX;
+
 use crate::references;
 use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
@@ -448,8 +450,6 @@ fn count_max(kind: Kind) -> usize {
     }
 }
 
-/// Keeps an entry of the log small enough to be replicated within a heartbeat.
-pub const CHANGES_MAX: usize = 1_000;
 pub(crate) const FAULTS_MAX: usize = 100;
 const KEY_MODELS_MAX: usize = 64;
 /// Some servers offer models of many providers. Each model is a row in the routing table of every edge.

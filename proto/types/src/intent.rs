@@ -35,4 +35,6 @@ pub use resource_id::{BadResourceId, DrainScope, Kind, NodeKey, ResourceId};
 pub use restore::Restore;
 pub use revision::{Incarnation, Position, Revision};
 pub use treatment::{BadNearLimit, BadOnStale, EnginePriority, NearAction, NearLimit, OnStale, PromptCache};
-pub use write::{Change, ClientId, Event, Expect, Fault, Operation, Reason, Write, is_large_loss};
+pub use write::{
+    CHANGES_MAX, Change, ClientId, Event, Expect, Fault, Operation, Reason, Write, is_large_loss,
+};

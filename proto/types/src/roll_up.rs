@@ -96,7 +96,8 @@ pub enum RollUpRefusal {
 }
 
 /// What usage can be grouped by.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Dimension {
     Tenant,
     Key,
@@ -106,6 +107,16 @@ pub enum Dimension {
     Day,
     Hour,
 }
+
+crate::text_enum! { Dimension {
+    Tenant: "tenant",
+    Key: "key",
+    Model: "model",
+    Version: "version",
+    Region: "region",
+    Day: "day",
+    Hour: "hour",
+} }
 
 /// In place of the tenant, model and other names, for usage that was counted without details because the log was full.
 pub const UNKNOWN: &str = "unknown";

@@ -1,0 +1,90 @@
+//! Gets and applies resources of any kind.
+
+use crate::difference::{self, inner};
+use crate::document::Document;
+use crate::error::{Conflict, Invalid, Result, Unknown};
+use crate::{Cluster, Plan, Resources};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use types::UnixMs;
+use types::intent::{Kind, ResourceId, Revision, Stored};
+
+/// Kinds and single resources; all kinds if it is empty.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Selection(Vec<String>);
+
+/// A resource of any kind.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Row {
+    /// `KIND/NAME`.
+    pub id: ResourceId,
+    /// The write that last changed it.
+    pub revision: Revision,
+    pub created_unix_ms: UnixMs,
+    /// The fields of its kind.
+    pub resource: Value,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Options {
+    /// Also remove the resources that the document leaves out, for the kinds that it has.
+    pub prune: bool,
+    /// Allow removing a large part of a kind.
+    pub expect_shrink: bool,
+    /// Also bring back keys, tenants and policies that were removed after the document was written.
+    pub restore: bool,
+}
+
+impl Selection {
+    /// Each entry is `KIND` or `KIND/NAME`.
+    pub fn new(what: Vec<String>) -> Result<Self> {
+        let is_kind = |what: &str| Kind::ALL.iter().any(|kind| kind.as_str() == what);
+        match what.iter().find(|what| !is_kind(what) && what.parse::<ResourceId>().is_err()) {
+            Some(bad) => Err(Invalid::Selection(bad.clone()).into()),
+            None => Ok(Self(what)),
+        }
+    }
+}
+
+impl From<&Stored> for Row {
+    fn from(Stored { resource, revision, created_unix_ms }: &Stored) -> Self {
+        Self {
+            id: resource.id(),
+            revision: *revision,
+            created_unix_ms: *created_unix_ms,
+            resource: inner(resource),
+        }
+    }
+}
+
+/// Fails if a resource that is selected by name does not exist.
+pub async fn get(cluster: &Cluster, Selection(what): &Selection) -> Result<(Revision, Resources)> {
+    let what: Vec<&str> = match what.is_empty() {
+        true => Kind::ALL.map(Kind::as_str).into(),
+        false => what.iter().map(String::as_str).collect(),
+    };
+    let (revision, known) = cluster.read_at(&what).await?;
+    let ids = what.iter().filter_map(|what| what.parse().ok());
+    let missing: Vec<ResourceId> = ids.filter(|id| !known.contains_key(id)).collect();
+    if missing.is_empty() { Ok((revision, known)) } else { Err(Unknown::Resources(missing).into()) }
+}
+
+/// The changes that make the cluster as the document says. Fails if they would undo what was changed or removed after
+/// its revision. One write may not hold them all: see [`Plan::parts`].
+pub async fn plan(cluster: &Cluster, wanted: &Document, options: Options) -> Result<Plan> {
+    if wanted.kinds.is_empty() {
+        return Ok(Plan::default());
+    }
+    let kinds: Vec<&str> = wanted.kinds.iter().copied().map(Kind::as_str).collect();
+    let known = cluster.read(&kinds).await?;
+    let mut differences = difference::between(&known, wanted, options.prune);
+    let removals = cluster.removals(&difference::added(&differences)).await?;
+    let removed = difference::restored(&mut differences, &removals, wanted.revision, options.restore);
+    let changed =
+        wanted.revision.map(|since| difference::overtaken(&known, &differences, since)).unwrap_or_default();
+    if !changed.is_empty() || !removed.is_empty() {
+        return Err(Conflict::Outdated { changed, removed }.into());
+    }
+    Ok(Plan { differences, expects_shrink: options.expect_shrink })
+}

@@ -1,0 +1,43 @@
+//! Changes of limits, the same for tenants and keys. Pure.
+
+use crate::patch::{Patch, given};
+use serde::Deserialize;
+use types::Money;
+use types::intent::Limits;
+
+/// An absent limit keeps its value, and null removes it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct LimitsChange {
+    /// Requests per minute, over all regions together.
+    #[serde(deserialize_with = "given")]
+    pub requests_per_minute: Patch<u64>,
+    /// Prompt and output tokens per minute.
+    #[serde(deserialize_with = "given")]
+    pub tokens_per_minute: Patch<u64>,
+    /// Prompt and output tokens per day (UTC).
+    #[serde(deserialize_with = "given")]
+    pub tokens_per_day: Patch<u64>,
+    /// Requests that run concurrently.
+    #[serde(deserialize_with = "given")]
+    pub concurrent_requests: Patch<u64>,
+    /// Maximum cost per calendar month (UTC).
+    #[serde(deserialize_with = "given")]
+    pub budget_per_month: Patch<Money>,
+    /// How many seconds' worth of a per-minute limit one burst can use: 1 to 600, and 60 by default.
+    #[serde(deserialize_with = "given")]
+    pub burst_seconds: Patch<u32>,
+}
+
+impl LimitsChange {
+    pub fn apply_to(&self, limits: Limits) -> Limits {
+        Limits {
+            requests_per_minute: self.requests_per_minute.unwrap_or(limits.requests_per_minute),
+            tokens_per_minute: self.tokens_per_minute.unwrap_or(limits.tokens_per_minute),
+            tokens_per_day: self.tokens_per_day.unwrap_or(limits.tokens_per_day),
+            concurrent_requests: self.concurrent_requests.unwrap_or(limits.concurrent_requests),
+            budget_per_month: self.budget_per_month.unwrap_or(limits.budget_per_month),
+            burst_seconds: self.burst_seconds.unwrap_or(limits.burst_seconds),
+        }
+    }
+}

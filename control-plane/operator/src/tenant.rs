@@ -1,0 +1,336 @@
+//! Tenants. A tenant and a policy of its own look like one object here; [`history`] is what a new tenant inherits.
+
+pub mod history;
+
+use crate::error::{Conflict, Error, Result};
+use crate::limits::LimitsChange;
+use crate::patch::{Patch, given};
+use crate::resources::{Resources, all, check_revision, find, require};
+use crate::{Cluster, Plan};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use types::intent::{
+    EnginePriority, Limits, NearLimit, OnStale, Policy, PromptCache, Resource, ResourceId, Resume, Revision,
+    Stored, Tenant,
+};
+use types::{ModelName, PolicyName, Priority, RegionName, TenantName, UnixMs};
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewTenant {
+    pub name: TenantName,
+    #[serde(flatten)]
+    pub settings: TenantChange,
+}
+
+/// An absent field keeps its value. All fields but the limits go into a policy that only this tenant may have.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TenantChange {
+    /// For all regions, models and keys together.
+    pub limits: LimitsChange,
+    /// Additional limits for single models; null removes all limits of a model.
+    pub model_limits: BTreeMap<ModelName, Option<LimitsChange>>,
+    /// The regions that may serve the tenant; null for all.
+    #[serde(deserialize_with = "given")]
+    pub regions: Patch<Vec<RegionName>>,
+    /// Priority when capacity is short.
+    pub priority: Option<Priority>,
+    /// How a stream continues after its engine fails.
+    pub resume: Option<Resume>,
+    /// How limits apply while the control plane is unreachable.
+    pub on_stale: Option<OnStale>,
+    /// What happens shortly before a limit is reached; null for nothing.
+    #[serde(deserialize_with = "given")]
+    pub near_limit: Patch<NearLimit>,
+    /// More names that clients may request, and the model that each stands for; null removes a name.
+    pub aliases: BTreeMap<ModelName, Option<ModelName>>,
+    /// The `priority` that servers without an agent get.
+    pub engine_priority: Option<EnginePriority>,
+    /// Whether the tenant shares cached prompts with others.
+    pub prompt_cache: Option<PromptCache>,
+    /// How long responses of `/v1/responses` are stored; null or 0 erases them and stores none.
+    #[serde(deserialize_with = "given")]
+    pub keep_responses_seconds: Patch<u32>,
+}
+
+/// A tenant, with its policy and the defaults filled in.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Row {
+    pub name: TenantName,
+    /// Null if the tenant has the defaults.
+    pub policy: Option<PolicyName>,
+    /// The regions that may serve the tenant; null for all.
+    pub regions: Option<Vec<RegionName>>,
+    /// Priority when capacity is short.
+    pub priority: Priority,
+    /// How a stream continues after its engine fails.
+    pub resume: Resume,
+    /// How limits apply while the control plane is unreachable.
+    pub on_stale: OnStale,
+    /// What happens shortly before a limit is reached; null for nothing.
+    pub near_limit: Option<NearLimit>,
+    /// More names that clients may request, and the model that each stands for.
+    pub aliases: BTreeMap<ModelName, ModelName>,
+    /// The `priority` that servers without an agent get.
+    pub engine_priority: EnginePriority,
+    /// Whether the tenant shares cached prompts with others.
+    pub prompt_cache: PromptCache,
+    /// How long responses of `/v1/responses` are stored; null if none are.
+    pub keep_responses_seconds: Option<u32>,
+    /// For all regions, models and keys together.
+    pub limits: Limits,
+    /// Additional limits for single models.
+    pub model_limits: BTreeMap<ModelName, Limits>,
+    pub created_unix_ms: UnixMs,
+    /// The write that last changed the tenant itself, not its policy.
+    pub revision: Revision,
+    /// The write that last changed the tenant or its policy. An expected revision is compared with this.
+    #[serde(skip)]
+    pub last_revision: Revision,
+}
+
+impl NewTenant {
+    /// A policy, if the tenant needs one, and the tenant.
+    pub fn resources(&self) -> Vec<Resource> {
+        let policy = self.settings.changes_policy().then(|| Policy::named(policy_name(&self.name)));
+        self.settings.apply_to(Tenant::named(self.name.clone()), policy)
+    }
+
+    /// The write fails if the tenant exists. It may have existed before.
+    pub fn plan(&self) -> Plan {
+        Plan::put(&Resources::new(), self.resources()).allowing_removed()
+    }
+}
+
+impl TenantChange {
+    /// `known` has the tenant and its policy, or the policy of its name. A change of the policy also needs its other users.
+    pub fn plan(&self, known: &Resources, name: &TenantName, expected: Option<Revision>) -> Result<Plan> {
+        row(known, name, expected)?;
+        let (tenant, _) = require::<Tenant>(known, &ResourceId::Tenant(name.clone()))?;
+        let policy = self.changes_policy().then(|| changeable_policy(known, tenant)).transpose()?;
+        // A new policy is meant, also if a removed one had its name.
+        Ok(Plan::put(known, self.apply_to(tenant.clone(), policy)).allowing_removed())
+    }
+
+    fn changes_policy(&self) -> bool {
+        *self != Self { limits: self.limits, model_limits: self.model_limits.clone(), ..Self::default() }
+    }
+
+    fn apply_to(&self, tenant: Tenant, policy: Option<Policy>) -> Vec<Resource> {
+        let mut model_limits = BTreeMap::clone(&tenant.model_limits);
+        for (model, change) in &self.model_limits {
+            let kept = model_limits.remove(model).unwrap_or_default();
+            let limits = change.map(|change| change.apply_to(kept)).filter(|limits| !limits.is_empty());
+            model_limits.extend(limits.map(|limits| (model.clone(), limits)));
+        }
+        let tenant = Tenant {
+            name: tenant.name,
+            policy: policy.as_ref().map(|policy| policy.name.clone()).or(tenant.policy),
+            limits: self.limits.apply_to(*tenant.limits).into(),
+            model_limits: model_limits.into(),
+        };
+        let policy = policy.map(|policy| Resource::Policy(self.apply_to_policy(policy)));
+        policy.into_iter().chain([Resource::Tenant(tenant)]).collect()
+    }
+
+    fn apply_to_policy(&self, policy: Policy) -> Policy {
+        let mut aliases = BTreeMap::clone(&policy.aliases);
+        for (name, model) in self.aliases.clone() {
+            aliases.remove(&name);
+            aliases.extend(model.map(|model| (name, model)));
+        }
+        let keep_responses_seconds = self.keep_responses_seconds.unwrap_or(policy.keep_responses_seconds);
+        Policy {
+            name: policy.name,
+            regions: self.regions.clone().unwrap_or(policy.regions),
+            priority: self.priority.unwrap_or(policy.priority),
+            resume: self.resume.unwrap_or(policy.resume),
+            on_stale: self.on_stale.unwrap_or(policy.on_stale),
+            near_limit: self.near_limit.unwrap_or(policy.near_limit),
+            aliases: aliases.into(),
+            engine_priority: self.engine_priority.unwrap_or(policy.engine_priority),
+            prompt_cache: self.prompt_cache.unwrap_or(policy.prompt_cache),
+            keep_responses_seconds: keep_responses_seconds.filter(|seconds| *seconds > 0),
+        }
+    }
+}
+
+impl Row {
+    /// `known` has its policy.
+    pub fn new(known: &Resources, (tenant, stored): (&Tenant, &Stored)) -> Self {
+        let kept =
+            tenant.policy.clone().and_then(|name| require::<Policy>(known, &ResourceId::Policy(name)).ok());
+        let policy =
+            kept.map_or_else(|| Policy::named(policy_name(&tenant.name)), |(policy, _)| policy.clone());
+        Self {
+            name: tenant.name.clone(),
+            policy: tenant.policy.clone(),
+            regions: policy.regions,
+            priority: policy.priority,
+            resume: policy.resume,
+            on_stale: policy.on_stale,
+            near_limit: policy.near_limit,
+            aliases: BTreeMap::clone(&policy.aliases),
+            engine_priority: policy.engine_priority,
+            prompt_cache: policy.prompt_cache,
+            keep_responses_seconds: policy.keep_responses_seconds,
+            limits: *tenant.limits,
+            model_limits: BTreeMap::clone(&tenant.model_limits),
+            created_unix_ms: stored.created_unix_ms,
+            revision: stored.revision,
+            last_revision: kept.map_or(stored.revision, |(_, policy)| policy.revision.max(stored.revision)),
+        }
+    }
+}
+
+pub async fn get(cluster: &Cluster, name: &TenantName) -> Result<Row> {
+    row(&read_one(cluster, name).await?, name, None)
+}
+
+pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
+    Ok(rows(&cluster.read(KINDS).await?))
+}
+
+pub fn rows(known: &Resources) -> Vec<Row> {
+    all(known).map(|tenant| Row::new(known, tenant)).collect()
+}
+
+pub async fn plan_change(
+    cluster: &Cluster,
+    name: &TenantName,
+    change: &TenantChange,
+    expected: Option<Revision>,
+) -> Result<Plan> {
+    let known =
+        if change.changes_policy() { cluster.read(KINDS).await? } else { read_one(cluster, name).await? };
+    change.plan(&known, name, expected)
+}
+
+pub async fn plan_remove(cluster: &Cluster, name: &TenantName, expected: Option<Revision>) -> Result<Plan> {
+    let mut known = read_one(cluster, name).await?;
+    if users(&known, &policy_name(name)).next().is_some() {
+        known = cluster.read(KINDS).await?;
+    }
+    removal(&known, name, expected)
+}
+
+/// Also removes the policy of the same name, unless other tenants in `known` use it too.
+pub fn removal(known: &Resources, name: &TenantName, expected: Option<Revision>) -> Result<Plan> {
+    row(known, name, expected)?;
+    let policy = policy_name(name);
+    let own = users(known, &policy).eq([name]).then(|| ResourceId::Policy(policy.clone()));
+    Ok(Plan::remove(
+        [ResourceId::Tenant(name.clone())].into_iter().chain(own).filter_map(|id| known.get(&id)),
+    ))
+}
+
+/// A tenant and its policy, at one revision.
+async fn read_one(cluster: &Cluster, name: &TenantName) -> Result<Resources> {
+    let id = ResourceId::Tenant(name.clone());
+    let known = cluster.read(&[&id.to_string(), &format!("policy/{name}")]).await?;
+    match require::<Tenant>(&known, &id)?.0.policy.as_ref().is_some_and(|policy| *policy != policy_name(name))
+    {
+        true => cluster.read(&[&id.to_string(), "policy"]).await,
+        false => Ok(known),
+    }
+}
+
+fn row(known: &Resources, name: &TenantName, expected: Option<Revision>) -> Result<Row> {
+    let id = ResourceId::Tenant(name.clone());
+    let row = Row::new(known, require(known, &id)?);
+    check_revision(&id, row.last_revision, expected).map(|()| row)
+}
+
+/// The policy to change: one that only this tenant has, or a new one.
+fn changeable_policy(known: &Resources, tenant: &Tenant) -> Result<Policy> {
+    let policy = tenant.policy.clone().unwrap_or_else(|| policy_name(&tenant.name));
+    let (id, name) = (ResourceId::Policy(policy.clone()), tenant.name.clone());
+    match (&tenant.policy, find::<Policy>(known, &id), users(known, &policy).count()) {
+        (None, None, _) => Ok(Policy::named(policy)),
+        (None, Some(_), _) => Err(Conflict::PolicyOfOthers { policy, tenant: name }.into()),
+        (Some(_), None, _) => Err(Error::NotFound(id)),
+        (Some(_), Some(kept), 1) => Ok(kept.clone()),
+        (Some(_), Some(_), users) => Err(Conflict::SharedPolicy { policy, tenant: name, users }.into()),
+    }
+}
+
+fn users<'a>(known: &'a Resources, policy: &'a PolicyName) -> impl Iterator<Item = &'a TenantName> {
+    let users = all::<Tenant>(known).filter(move |(tenant, _)| tenant.policy.as_ref() == Some(policy));
+    users.map(|(tenant, _)| &tenant.name)
+}
+
+fn policy_name(tenant: &TenantName) -> PolicyName {
+    tenant.as_str().parse().expect("tenants and policies are named by the same pattern")
+}
+
+const KINDS: &[&str] = &["tenant", "policy"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::document::tests::known;
+    use serde_json::{Value, from_value, json};
+    use types::intent::Expect;
+
+    fn plan(text: &str, change: Value) -> Result<Plan> {
+        from_value::<TenantChange>(change).unwrap().plan(&known(text), &"acme".parse().unwrap(), None)
+    }
+
+    fn set(text: &str, change: Value) -> String {
+        plan(text, change).map_or_else(|error| error.to_string(), |plan| plan.to_string())
+    }
+
+    const ACME: &str = "[[tenant]]\nname = 'acme'\nlimits.requests_per_minute = 10\n\
+                        model_limits.m.tokens_per_day = 5\n";
+    const WITH_POLICY: &str =
+        "[[policy]]\nname = 'gold'\npriority = 'batch'\n[[tenant]]\nname = 'acme'\npolicy = 'gold'\n";
+
+    #[test]
+    fn a_new_tenant_gets_a_policy_only_if_needed() {
+        let new = |tenant| from_value::<NewTenant>(tenant).map(|tenant| tenant.plan().to_string());
+        assert_eq!(new(json!({"name": "a", "limits": {"requests_per_minute": 6}})).unwrap(), "+ tenant/a");
+        assert_eq!(new(json!({"name": "a", "on_stale": "floor"})).unwrap(), "+ policy/a\n+ tenant/a");
+        assert!(new(json!({"name": "a", "rpm": 6})).unwrap_err().to_string().contains("unknown field `rpm`"));
+    }
+
+    #[test]
+    fn an_absent_limit_stays_and_null_removes_one() {
+        assert_eq!(set(ACME, json!({})) + &set(ACME, json!({"limits": {"requests_per_minute": 10}})), "");
+        assert_eq!(
+            set(ACME, json!({"limits": {"tokens_per_minute": 7, "requests_per_minute": null}})),
+            "~ tenant/acme  limits.requests_per_minute: 10 -> (none)\n\
+             ~ tenant/acme  limits.tokens_per_minute: (none) -> 7"
+        );
+        assert_eq!(
+            set(ACME, json!({"model_limits": {"m": {"requests_per_minute": 3}}})),
+            "~ tenant/acme  model_limits.m.requests_per_minute: (none) -> 3"
+        );
+        assert_eq!(
+            set(ACME, json!({"model_limits": {"m": null}})),
+            "~ tenant/acme  model_limits.m.tokens_per_day: 5 -> (none)"
+        );
+        assert_eq!(set("", json!({})), "tenant/acme: not found");
+    }
+
+    #[test]
+    fn only_a_policy_of_one_tenant_is_changed() {
+        let open = || json!({"on_stale": "open"});
+        assert_eq!(set(ACME, open()), "+ policy/acme\n~ tenant/acme  policy: (none) -> \"acme\"");
+        assert_eq!(plan(ACME, open()).unwrap().changes()[0].expect, Expect::AbsentOrRemoved);
+        assert_eq!(set(WITH_POLICY, open()), "~ policy/gold  on_stale: \"hold\" -> \"open\"");
+        let shared = format!("{WITH_POLICY}[[tenant]]\nname = 'beta'\npolicy = 'gold'\n");
+        assert!(set(&shared, open()).starts_with("policy/gold: is used by 2 tenants"));
+        let other = format!("{ACME}[[policy]]\nname = 'acme'\n");
+        assert!(set(&other, open()).starts_with("policy/acme: exists already"));
+        assert!(plan(&shared, json!({"limits": {"requests_per_minute": 1}})).is_ok(), "limits are its own");
+    }
+
+    #[test]
+    fn a_change_of_the_policy_makes_an_expected_revision_stale() {
+        let (mut known, name) = (known(WITH_POLICY), "acme".parse().unwrap());
+        known.get_mut(&"policy/gold".parse().unwrap()).unwrap().revision = Revision(9);
+        assert!(row(&known, &name, Some(Revision(7))).unwrap_err().to_string().contains("is 9, not 7"));
+        assert_eq!(row(&known, &name, Some(Revision(9))).unwrap().revision, Revision(7));
+    }
+}

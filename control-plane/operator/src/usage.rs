@@ -1,0 +1,291 @@
+//! Usage and costs from the control plane's ledger.
+
+use crate::cluster::{Cluster, call};
+use crate::error::{Invalid, Result, Unknown};
+use crate::moment::{self, HOURS_A_DAY, Hour};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use types::intent::ResourceId;
+use types::roll_up::{Dimension, Sums};
+use types::usage::{Group, Question, Usage};
+use types::{KeyId, ModelName, Money, RegionName, TenantName};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Query {
+    /// Only this tenant, which may be removed already.
+    pub tenant: Option<TenantName>,
+    /// Only this key.
+    pub key: Option<KeyId>,
+    /// Only this model.
+    pub model: Option<ModelName>,
+    /// Only this region.
+    pub region: Option<RegionName>,
+    /// First day or hour (UTC), such as `2026-11-20` or `2026-11-20T15`; the start of the month by default.
+    pub from: Option<Hour>,
+    /// The day or hour (UTC) that is no longer included; the end of the month by default.
+    pub to: Option<Hour>,
+    /// What to group and sort the rows by.
+    pub by: Vec<Dimension>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Report {
+    #[serde(flatten)]
+    pub totals: Amounts,
+    /// First hour (UTC), such as `2026-11-20T15`.
+    pub from: String,
+    /// The hour that is no longer included.
+    pub to: String,
+    /// Revision of the ledger.
+    pub revision: u64,
+    /// One row per group.
+    pub by: Vec<Row>,
+    /// Why the report may differ from what the query expects, as sentences.
+    #[serde(skip)]
+    pub notes: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Row {
+    /// One field for each dimension of the query.
+    #[serde(flatten, serialize_with = "as_fields")]
+    pub group: Vec<(Dimension, String)>,
+    #[serde(flatten)]
+    pub amounts: Amounts,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct Amounts {
+    pub requests: u64,
+    /// Includes the cached tokens.
+    pub prompt_tokens: u64,
+    /// Output tokens.
+    pub completion_tokens: u64,
+    /// Prompt tokens that were in a cache.
+    pub cached_tokens: u64,
+    /// At the prices that applied when the requests started.
+    pub cost: Money,
+    /// Requests for versions without a price, which cost nothing.
+    pub unpriced_requests: u64,
+}
+
+pub async fn report(cluster: &Cluster, query: &Query) -> Result<Report> {
+    let hours = period(query.from, query.to, Hour::now())?;
+    let usage = call(cluster.operator().usage(&query.question(hours.clone()))).await?;
+    let mut report = query.report(&usage, hours);
+    let Some(tenant) = query.tenant.clone() else { return Ok(report) };
+    let id = ResourceId::Tenant(tenant.clone());
+    if cluster.read(&[&id.to_string()]).await?.is_empty() {
+        // A removed tenant still has usage; a tenant without any was probably misspelled.
+        if report.totals.requests == 0 {
+            return Err(Unknown::Usage { tenant, from: report.from, to: report.to }.into());
+        }
+        report.notes.insert(0, format!("{id} was removed; this is its past usage"));
+    }
+    Ok(report)
+}
+
+/// All usage that the ledger has of a tenant.
+pub async fn total(cluster: &Cluster, tenant: &TenantName) -> Result<Amounts> {
+    Ok(call(cluster.operator().usage(&Question::everything_of(tenant))).await?.totals.into())
+}
+
+/// Removes a tenant's usage permanently, and returns the number of rows. `progress` gets that number after each part.
+pub async fn erase(
+    cluster: &Cluster,
+    tenant: &TenantName,
+    mut progress: impl FnMut(u64) + Send,
+) -> Result<u64> {
+    let mut rows = 0;
+    while let more @ 1.. = call(cluster.operator().erase(tenant)).await? {
+        rows += more;
+        progress(rows);
+    }
+    Ok(rows)
+}
+
+/// The hours of a query; the current month by default.
+pub fn period(from: Option<Hour>, to: Option<Hour>, Hour(now): Hour) -> Result<Range<u32>> {
+    // With only an end, the month that ends there.
+    let within = to.map_or(now, |Hour(to)| now.min(to.saturating_sub(1)));
+    let from = from.map_or(moment::month_of(within).start, |from| from.0);
+    let to = to.map_or(moment::month_of(now.max(from)).end, |to| to.0);
+    if from >= to {
+        return Err(Invalid::EmptyPeriod { from: moment::hour(from), to: moment::hour(to) }.into());
+    }
+    Ok(from..to)
+}
+
+impl Query {
+    /// The ledger filters by tenant, key and time. For other filters it groups the rows, and they are filtered here.
+    fn question(&self, hours: Range<u32>) -> Question {
+        let chosen = [
+            self.key.map(|_| Dimension::Key),
+            self.model.as_ref().map(|_| Dimension::Model),
+            self.region.as_ref().map(|_| Dimension::Region),
+        ];
+        let by = self.by.iter().copied().chain(chosen.into_iter().flatten()).collect();
+        Question { tenant: self.tenant.clone(), key: self.key, hours, by }
+    }
+
+    fn is_selected(&self, group: &Group) -> bool {
+        fn fits<T: PartialEq>(wanted: Option<&T>, found: Option<&T>) -> bool {
+            wanted.is_none() || wanted == found
+        }
+        fits(self.key.as_ref(), group.key.as_ref())
+            && fits(self.model.as_ref(), group.model.as_ref())
+            && fits(self.region.as_ref(), group.region.as_ref())
+    }
+
+    fn report(&self, usage: &Usage, hours: Range<u32>) -> Report {
+        let (mut rows, mut totals) = (BTreeMap::<Vec<_>, Sums>::new(), Sums::default());
+        for (group, sums) in usage.groups.iter().filter(|(group, _)| self.is_selected(group)) {
+            totals.add(sums);
+            rows.entry(self.by.iter().map(|by| (*by, value(*by, group))).collect()).or_default().add(sums);
+        }
+        Report {
+            totals: totals.into(),
+            from: moment::hour(hours.start),
+            to: moment::hour(hours.end),
+            revision: usage.revision,
+            by: rows.into_iter().map(|(group, sums)| Row { group, amounts: sums.into() }).collect(),
+            notes: notes(&hours, &self.by, usage),
+        }
+    }
+}
+
+impl From<Sums> for Amounts {
+    fn from(sums: Sums) -> Self {
+        Self {
+            requests: sums.requests,
+            prompt_tokens: sums.prompt_tokens,
+            completion_tokens: sums.completion_tokens,
+            cached_tokens: sums.cached_tokens,
+            cost: Money(sums.cost_nanos),
+            unpriced_requests: sums.unpriced_requests,
+        }
+    }
+}
+
+fn value(by: Dimension, group: &Group) -> String {
+    let value = match by {
+        Dimension::Tenant => group.tenant.as_ref().map(ToString::to_string),
+        Dimension::Key => group.key.as_ref().map(ToString::to_string),
+        Dimension::Model => group.model.as_ref().map(ToString::to_string),
+        Dimension::Version => group.version.as_ref().map(ToString::to_string),
+        Dimension::Region => group.region.as_ref().map(ToString::to_string),
+        Dimension::Day => group.day.map(moment::day),
+        Dimension::Hour => group.hour.map(moment::hour),
+    };
+    value.unwrap_or_default()
+}
+
+fn as_fields<S: serde::Serializer>(group: &[(Dimension, String)], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(group.iter().map(|(by, value)| (by, value)))
+}
+
+/// The ledger keeps old usage by day, older usage by month, and then deletes it.
+fn notes(hours: &Range<u32>, by: &[Dimension], usage: &Usage) -> Vec<String> {
+    let Usage { hourly_from, daily_from, kept_from, .. } = *usage;
+    let cuts_a_day = |hour: u32| hour < hourly_from && !hour.is_multiple_of(HOURS_A_DAY);
+    let needs_hours = cuts_a_day(hours.start) || cuts_a_day(hours.end) || by.contains(&Dimension::Hour);
+    let notes = [
+        (hourly_from, needs_hours, "kept by day and counted in the first hour of the day"),
+        (kept_from, true, "no longer kept"),
+        (daily_from, kept_from < daily_from, "kept by month and counted on the first day of the month"),
+    ];
+    let notes = notes.into_iter().filter(|(before, matters, _)| *matters && hours.start < *before);
+    notes.map(|(before, _, how)| format!("usage before {} is {how}", moment::hour(before))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hour(text: &str) -> u32 {
+        moment::parse_hour(text).unwrap()
+    }
+
+    fn hours(from: Option<&str>, to: Option<&str>) -> String {
+        let parse = |text| Hour(hour(text));
+        let hours = period(from.map(parse), to.map(parse), parse("2026-11-21T09"));
+        hours.map_or_else(|error| error.to_string(), |it| [it.start, it.end].map(moment::hour).join(" "))
+    }
+
+    fn usage() -> Usage {
+        let group = |model: &str, region: &str, requests, cost_nanos| {
+            let group = Group {
+                model: Some(model.parse().unwrap()),
+                region: Some(region.parse().unwrap()),
+                ..Group::default()
+            };
+            let sums = Sums {
+                requests,
+                prompt_tokens: 100 * requests,
+                cached_tokens: requests,
+                completion_tokens: 7,
+                cost_nanos,
+                unpriced_requests: u64::from(cost_nanos == 0),
+            };
+            (group, sums)
+        };
+        Usage {
+            revision: 42,
+            totals: Sums::default(),
+            hourly_from: 0,
+            daily_from: 0,
+            kept_from: 0,
+            groups: vec![
+                group("small", "us-east", 3, 1_500_000_000),
+                group("large", "eu-west", 10, 12_000_000),
+                group("large", "us-east", 1, 0),
+            ],
+        }
+    }
+
+    #[test]
+    fn the_default_is_the_current_month() {
+        assert_eq!(hours(None, None), "2026-11-01T00 2026-12-01T00");
+        assert_eq!(hours(None, Some("2026-11-01")), "2026-10-01T00 2026-11-01T00");
+        assert_eq!(hours(Some("2026-09-05T07"), None), "2026-09-05T07 2026-12-01T00");
+        assert_eq!(hours(Some("2027-01-05"), None), "2027-01-05T00 2027-02-01T00");
+        assert!(hours(Some("2026-11-02"), Some("2026-11-02")).contains("must be before"));
+    }
+
+    #[test]
+    fn filters_apply_to_rows_and_totals() {
+        let query = Query { region: "us-east".parse().ok(), by: vec![Dimension::Model], ..Query::default() };
+        let question = query.question(0..1);
+        assert_eq!(question.by.iter().copied().collect::<Vec<_>>(), [Dimension::Model, Dimension::Region]);
+        let json =
+            serde_json::to_value(query.report(&usage(), hour("2026-11-01")..hour("2026-12-01"))).unwrap();
+        assert_eq!(
+            json,
+            serde_json::json!({
+                "requests": 4, "prompt_tokens": 400, "completion_tokens": 14, "cached_tokens": 4,
+                "cost": "1.5", "unpriced_requests": 1,
+                "from": "2026-11-01T00", "to": "2026-12-01T00", "revision": 42,
+                "by": [
+                    {"model": "large", "requests": 1, "prompt_tokens": 100, "completion_tokens": 7,
+                     "cached_tokens": 1, "cost": "0", "unpriced_requests": 1},
+                    {"model": "small", "requests": 3, "prompt_tokens": 300, "completion_tokens": 7,
+                     "cached_tokens": 3, "cost": "1.5", "unpriced_requests": 0},
+                ],
+            })
+        );
+    }
+
+    #[test]
+    fn a_note_says_which_days_have_no_hours() {
+        let usage = Usage { hourly_from: hour("2026-11-01"), ..Usage::default() };
+        let note =
+            |from: &str, to: &str, by: &[Dimension]| !notes(&(hour(from)..hour(to)), by, &usage).is_empty();
+        assert!(note("2026-10-01T05", "2026-11-02", &[]));
+        assert!(note("2026-10-01", "2026-10-02T05", &[]));
+        assert!(note("2026-10-01", "2026-10-02", &[Dimension::Hour]));
+        assert!(!note("2026-10-01", "2026-11-02T05", &[Dimension::Day]));
+        assert!(!note("2026-11-02T05", "2026-11-03", &[Dimension::Hour]));
+    }
+}
