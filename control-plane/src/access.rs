@@ -13,9 +13,9 @@ use std::time::Duration;
 use time::OffsetDateTime;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
-use types::NodeKey;
 use types::access::{Action, Level, Order, Record};
 use types::intent::ClientId;
+use types::{ClusterVersion, NodeKey};
 
 type Records = BoxStream<'static, Result<v1::Records, Status>>;
 type Done = Result<Response<v1::Done>, Status>;
@@ -117,10 +117,12 @@ impl v1::access_server::Access for AccessService {
         self.obey(&caller, Order::RemoveHost(host), None).await
     }
 
-    async fn list(&self, _: Request<v1::RecordsRequest>) -> Result<Response<Records>, Status> {
+    async fn list(&self, request: Request<v1::RecordsRequest>) -> Result<Response<Records>, Status> {
         // Without a leader, what this voter knows is better than nothing.
         let _ = timeout(CATCH_UP_MAX, self.0.raft.catch_up()).await;
-        Ok(in_parts(self.0.raft.state().access().records().cloned().collect()))
+        let (state, client) =
+            (self.0.raft.state(), ClusterVersion::from_client(request.get_ref().newest_version));
+        Ok(in_parts(state.access().records().filter_map(|record| record.clone().as_of(client)).collect()))
     }
 
     async fn audit(&self, request: Request<v1::AuditRequest>) -> Result<Response<Records>, Status> {

@@ -77,13 +77,12 @@ impl Guard {
     /// Waits until this voter knows all changes of access, and fails if the cluster's version has none.
     pub(crate) async fn catch_up(&self) -> Result<(), Status> {
         self.raft.catch_up().await.map_err(|error| unavailable(&error))?;
-        if self.raft.state().version() < ClusterVersion::CONTROLS_ACCESS {
-            return Err(Status::failed_precondition(format!(
-                "this needs version {} of the cluster; upgrade all hosts, then run `rhumb cluster raise-version`",
-                ClusterVersion::CONTROLS_ACCESS
-            )));
-        }
-        Ok(())
+        self.require(ClusterVersion::CONTROLS_ACCESS)
+    }
+
+    fn require(&self, version: ClusterVersion) -> Result<(), Status> {
+        let required = self.raft.state().version().require(version);
+        required.map_err(|needs| Status::failed_precondition(format!("this {needs}")))
     }
 
     /// Commits an action together with changes of resources. `session` lets a client repeat it.
@@ -96,6 +95,9 @@ impl Guard {
     ) -> Result<(), Status> {
         let (client, sequence) = session.map_or_else(new_session, Ok)?;
         self.catch_up().await?;
+        self.require(
+            changes.iter().map(|change| change.operation.since().version).fold(action.since(), Ord::max),
+        )?;
         // A host that is removed takes its nodes with it, however large a part they are.
         let expects_shrink = changes.iter().any(|change| matches!(change.operation, Operation::Delete(_)));
         let write =

@@ -39,13 +39,14 @@ impl IntentService {
         caller: &Name,
         request: v1::WriteRequest,
     ) -> Result<(WriteOutcome, v1::WriteReply), Status> {
+        let client = ClusterVersion::from_client(request.newest_version);
         match Write::try_from(request) {
             Ok(write) => {
                 // Whatever the client has put there.
                 let write = Write { act: self.guard.act(caller.holder(), None), ..write };
                 let refused = {
                     let state = self.raft.state();
-                    let faults = admission::check(&state, &write);
+                    let faults = admission::check(&state, &write, client);
                     (!faults.is_empty()).then(|| reply(state.position(), &faults))
                 };
                 if let Some(refused) = refused {
@@ -85,15 +86,16 @@ impl v1::intent_server::Intent for IntentService {
 
     async fn check(&self, request: Request<v1::WriteRequest>) -> Result<Response<v1::WriteReply>, Status> {
         self.raft.catch_up().await.map_err(|error| unavailable(&error))?;
+        let client = ClusterVersion::from_client(request.get_ref().newest_version);
         let (write, state) = (Write::try_from(request.into_inner()), self.raft.state());
         let faults = write.map(|write| {
-            [admission::check(&state, &write), state.check(&write).err().unwrap_or_default()].concat()
+            [admission::check(&state, &write, client), state.check(&write).err().unwrap_or_default()].concat()
         });
         Ok(Response::new(reply(state.position(), &faults.unwrap_or_else(|malformed| malformed))))
     }
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
-        let selection = Selection::parse(&request.into_inner().what)?;
+        let selection = Selection::parse(request.get_ref())?;
         self.raft.catch_up().await.map_err(|error| unavailable(&error))?;
         let (position, resources, mut removed) = {
             let state = self.raft.state();
@@ -155,12 +157,13 @@ struct Selection {
 }
 
 impl Selection {
-    fn parse(what: &[String]) -> Result<Self, Status> {
-        if what.is_empty() || what.len() > WHAT_MAX {
+    fn parse(v1::ReadRequest { what, newer }: &v1::ReadRequest) -> Result<Self, Status> {
+        if !(1..=WHAT_MAX).contains(&(what.len() + newer.len())) {
             return Err(Status::invalid_argument(format!("what: must have 1 to {WHAT_MAX} entries")));
         }
         let mut selection = Self::default();
-        for (at, text) in what.iter().enumerate() {
+        let known = newer.iter().filter(|text| Kind::at_start_of(text).is_some());
+        for (at, text) in what.iter().chain(known).enumerate() {
             if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.as_str() == text) {
                 selection.kinds.insert(kind);
                 continue;
@@ -211,10 +214,15 @@ mod tests {
 
     #[test]
     fn a_read_selects_kinds_and_resources() {
-        let parse =
-            |what: &[&str]| Selection::parse(&what.iter().map(ToString::to_string).collect::<Vec<_>>());
+        let texts = |texts: &[&str]| texts.iter().map(ToString::to_string).collect();
+        let with_newer = |what: &[&str], newer: &[&str]| {
+            Selection::parse(&v1::ReadRequest { what: texts(what), newer: texts(newer) })
+        };
+        let parse = |what: &[&str]| with_newer(what, &[]);
         let selection = parse(&["tenant", "model/m", "tenant", "model/m"]).unwrap();
         assert_eq!((selection.kinds.len(), selection.ids.len()), (1, 1));
+        assert_eq!(with_newer(&["tenant"], &["boss", "model/m", "boss/acme"]).unwrap(), selection);
+        assert_eq!(with_newer(&[], &["boss"]).unwrap(), Selection::default());
         let many = vec!["tenant"; WHAT_MAX + 1];
         for (what, word) in [
             (&[][..], "what"),

@@ -8,12 +8,13 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use metering::{Command, Group, Ledger, Question, Reply};
 use proto::{BadMessage, v1};
 use raft::{Raft, Unavailable};
-use state::{State, admission};
+use state::State;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 use types::TenantName;
+use types::intent::ResourceId;
 use types::roll_up::{Dimension, RollUp, RollUpRefusal, RolledUp, Sums};
 
 pub(crate) struct UsageService {
@@ -102,9 +103,9 @@ impl v1::metering_server::Metering for UsageService {
         let tenant = request.into_inner().tenant.parse();
         let tenant: TenantName =
             tenant.map_err(|error| Status::invalid_argument(format!("tenant: {error}")))?;
-        if let Some(reason) = admission::name_too_new(&self.intent.state(), tenant.as_str()) {
-            return Err(Status::invalid_argument(format!("tenant: {reason}")));
-        }
+        let required =
+            self.intent.state().version().require(ResourceId::Tenant(tenant.clone()).since().version);
+        required.map_err(|needs| Status::invalid_argument(format!("tenant: {needs}")))?;
         let what = format!("erase the usage of tenant/{tenant}");
         self.guard.approve_admin(&caller, &what).await?;
         self.guard.record(&caller, what).await?;

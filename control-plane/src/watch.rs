@@ -132,21 +132,21 @@ async fn first_message(inbound: &mut Streaming<v1::SubscriberMessage>) -> Result
 }
 
 fn parse(cluster: &str, subscribe: v1::Subscribe) -> Result<Subscription, Status> {
-    let v1::Subscribe { cluster: wanted, resume, kinds, region } = subscribe;
+    let v1::Subscribe { cluster: wanted, resume, kinds, region, newer_kinds } = subscribe;
     if wanted != cluster {
         return Err(Status::failed_precondition(format!(
             "cluster: this is {cluster}, not {}",
             quoted(&wanted)
         )));
     }
-    let kind = |text: &String| {
-        let known = Kind::ALL.into_iter().find(|kind| kind.as_str() == text);
-        known.ok_or_else(|| Status::invalid_argument(format!("kinds: unknown kind {}", quoted(text))))
-    };
-    let kinds: BTreeSet<Kind> = kinds.iter().map(kind).collect::<Result<_, _>>()?;
-    if kinds.is_empty() {
+    if kinds.is_empty() && newer_kinds.is_empty() {
         return Err(Status::invalid_argument("kinds: must not be empty"));
     }
+    let known = |text: &String| Kind::ALL.into_iter().find(|kind| kind.as_str() == text);
+    if let Some(unknown) = kinds.iter().find(|text| known(text).is_none()) {
+        return Err(Status::invalid_argument(format!("kinds: unknown kind {}", quoted(unknown))));
+    }
+    let kinds: BTreeSet<Kind> = kinds.iter().chain(&newer_kinds).filter_map(known).collect();
     let region = region.map(|region| region.parse());
     let region = region.transpose().map_err(|error| Status::invalid_argument(format!("region: {error}")))?;
     let resume = resume.map(|position| Position {
@@ -165,7 +165,17 @@ fn authorise(name: &Name, interest: &Interest) -> Result<(), Status> {
         let text = format!("region: an agent in {0} may only subscribe to {0}", name.region);
         return Err(Status::permission_denied(text));
     }
-    match interest.kinds.iter().find(|kind| matches!(kind, Kind::Tenant | Kind::Key | Kind::Policy)) {
+    let is_private = |kind: &&Kind| match kind {
+        Kind::Tenant | Kind::Key | Kind::Policy => true,
+        Kind::Region
+        | Kind::Zone
+        | Kind::Node
+        | Kind::Model
+        | Kind::Version
+        | Kind::Deployment
+        | Kind::Drain => false,
+    };
+    match interest.kinds.iter().find(is_private) {
         Some(kind) => Err(Status::permission_denied(format!("kinds: an agent may not subscribe to {kind}"))),
         None => Ok(()),
     }
@@ -195,6 +205,7 @@ mod tests {
             resume: None,
             kinds: kinds.iter().map(ToString::to_string).collect(),
             region: region.map(ToOwned::to_owned),
+            newer_kinds: Vec::new(),
         };
         parse("c1", subscribe).err().map(|status| (status.code(), status.message().to_owned()))
     }
@@ -215,6 +226,16 @@ mod tests {
             assert_eq!(refused(agent, &[kind], Some("us-east")), Some(Code::PermissionDenied), "{kind}");
         }
         assert_eq!(refused("spiffe://c1/us-east/edge/e1", &Kind::ALL, None), None);
+    }
+
+    #[test]
+    fn newer_kinds_are_served_if_known_and_skipped_otherwise() {
+        let subscribe = v1::Subscribe {
+            kinds: vec!["node".to_owned()],
+            newer_kinds: vec!["boss".to_owned(), "drain".to_owned()],
+            ..v1::Subscribe::default()
+        };
+        assert_eq!(parse("", subscribe).unwrap().interest.kinds, BTreeSet::from([Kind::Node, Kind::Drain]));
     }
 
     #[test]

@@ -53,6 +53,11 @@ pub struct OpenAiServer {
     /// accept the node and take it for down.
     #[prost(message, optional, tag = "7")]
     pub hosted: ::core::option::Option<Hosted>,
+    /// Cluster version 6 or later, like quirks. Absent: edges recognise the server themselves.
+    #[prost(string, optional, tag = "8")]
+    pub dialect: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "9")]
+    pub quirks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A server on the host of a region agent.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -363,6 +368,9 @@ pub struct WriteRequest {
     /// A types::access::Act as JSON. Only between voters and in their logs, from version 5 of the cluster on.
     #[prost(string, tag = "5")]
     pub act: ::prost::alloc::string::String,
+    /// The newest cluster version that the client supports. Absent: 5. It cannot replace a resource with newer fields.
+    #[prost(uint32, tag = "6")]
+    pub newest_version: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Fault {
@@ -404,6 +412,9 @@ pub struct ReadRequest {
     /// "<kind>" for all resources of a kind, "<kind>/<name>" for one.
     #[prost(string, repeated, tag = "1")]
     pub what: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The same for kinds that were added after cluster version 1. A voter skips those that it does not know.
+    #[prost(string, repeated, tag = "2")]
+    pub newer: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReadReply {
@@ -1101,12 +1112,15 @@ pub struct Subscribe {
     /// The state that the subscriber has. Absent: a snapshot is sent.
     #[prost(message, optional, tag = "2")]
     pub resume: ::core::option::Option<Position>,
-    /// Kinds of resources to send; at least one.
+    /// Kinds of resources to send; at least one, here or in newer_kinds.
     #[prost(string, repeated, tag = "3")]
     pub kinds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Leaves out nodes, zones, drains and deployments of other regions.
     #[prost(string, optional, tag = "4")]
     pub region: ::core::option::Option<::prost::alloc::string::String>,
+    /// Kinds that were added after cluster version 1. A voter skips those that it does not know.
+    #[prost(string, repeated, tag = "5")]
+    pub newer_kinds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Position {
@@ -6411,7 +6425,11 @@ pub struct LeaveRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Done {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordsRequest {}
+pub struct RecordsRequest {
+    /// The newest cluster version that the client supports. Absent: 5. Newer records are left out.
+    #[prost(uint32, tag = "1")]
+    pub newest_version: u32,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuditRequest {
     /// Entries with a higher number, oldest first.

@@ -15,6 +15,8 @@ impl From<&Write> for v1::WriteRequest {
             changes: write.changes.iter().map(Into::into).collect(),
             expects_shrink: write.expects_shrink,
             act: write.act.as_ref().map(json::text).unwrap_or_default(),
+            // Logs hold this message too, and have no use for it.
+            newest_version: 0,
         }
     }
 }

@@ -274,7 +274,7 @@ where
             }
             Accepted::Snapshot(mut snapshot) => {
                 if let (Some(has), Some(restore)) = (current.as_ref(), &validator.restore) {
-                    // A partial snapshot also lacks rights that were never removed. The file has them.
+                    // A partial snapshot may also lack rights that were never removed. The file has them.
                     let whole = has.is_partial.then(|| self.last_good.newest()).transpose();
                     let whole = whole.map_err(|bad| {
                         Refusal::Consumer(format!(
@@ -316,13 +316,15 @@ where
     fn subscribe(&self, resume: bool) -> v1::SubscriberMessage {
         let resumable = |snapshot: &&Snapshot| resume && !snapshot.is_partial;
         let position = self.current.lock().as_ref().filter(resumable).map(Snapshot::position);
+        let (kinds, newer_kinds) = crate::versions::split(&self.interest.kinds);
         message(v1::subscriber_message::Message::Subscribe(v1::Subscribe {
             cluster: self.interest.cluster.clone(),
             resume: position.map(|position| v1::Position {
                 incarnation: position.incarnation.0,
                 revision: position.revision.0,
             }),
-            kinds: self.interest.kinds.iter().map(ToString::to_string).collect(),
+            kinds,
+            newer_kinds,
             region: self.interest.region.as_ref().map(ToString::to_string),
         }))
     }

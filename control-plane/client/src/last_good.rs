@@ -3,6 +3,8 @@
 //! `good-<number>.picture` are the newest few, `golden.picture` is the last one that was in use for a long time. A file
 //! `<name>.trials` beside one of them counts the processes that loaded it and have not yet run long enough with it. The
 //! newest rights of tenants have a second file, `<name>.copy`, because no older ones may replace them.
+//!
+//! After an upgrade a file may lack kinds or fields, and after a rollback it may have more. Both are used.
 
 use crate::interest::Interest;
 use crate::resources::Resources;
@@ -17,6 +19,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use types::ClusterVersion;
 use types::intent::{Incarnation, Kind, Position, Revision, Stored};
 
 /// The directory of snapshots of one interest.
@@ -24,10 +27,10 @@ use types::intent::{Incarnation, Kind, Position, Revision, Stored};
 pub(crate) struct LastGood {
     dir: PathBuf,
     cluster: String,
-    kinds: Vec<String>,
+    kinds: Vec<Kind>,
     region: Option<String>,
     /// Whether the snapshots hold rights of tenants.
-    has_rights: bool,
+    pub(crate) has_rights: bool,
 }
 
 /// A snapshot that was loaded from disk, until the process has run long enough with it.
@@ -58,12 +61,12 @@ pub(crate) enum BadFile {
     NothingLeft,
 }
 
-/// What a file contains after magic number, format and checksum. Field numbers must never change, and [`next_resource`]
-/// relies on `resources` having the last.
+/// What a file contains after magic number, format and checksum. Field numbers must never change.
 #[derive(Clone, PartialEq, Message)]
 struct Content {
     #[prost(string, tag = "1")]
     cluster: String,
+    /// Sorted, and without `newer_kinds`: releases up to cluster version 5 load a file only if this list equals theirs.
     #[prost(string, repeated, tag = "2")]
     kinds: Vec<String>,
     #[prost(string, optional, tag = "3")]
@@ -77,6 +80,12 @@ struct Content {
     /// Each is a `v1::Stored`.
     #[prost(bytes = "bytes", repeated, tag = "7")]
     resources: Vec<Bytes>,
+    /// Those that were added after cluster version 1.
+    #[prost(string, repeated, tag = "8")]
+    newer_kinds: Vec<String>,
+    /// The newest cluster version that the writer supported. It has dropped all later fields.
+    #[prost(uint32, tag = "9")]
+    newest_version: u32,
 }
 
 /// Saves a snapshot as the newest good one, as a follower does once it is in use.
@@ -87,8 +96,8 @@ pub fn store(dir: &Path, interest: &Interest, snapshot: &Snapshot) -> io::Result
 impl LastGood {
     pub(crate) fn open(dir: &Path, interest: &Interest) -> io::Result<Self> {
         std::fs::create_dir_all(dir)?;
-        let mut kinds: Vec<_> = interest.kinds.iter().map(ToString::to_string).collect();
-        kinds.sort();
+        let mut kinds = interest.kinds.clone();
+        kinds.sort_by_key(|kind| kind.as_str());
         let region = interest.region.as_ref().map(ToString::to_string);
         let has_rights = interest.kinds.iter().any(|kind| rights::is_right(*kind));
         Ok(Self { dir: dir.to_owned(), cluster: interest.cluster.clone(), kinds, region, has_rights })
@@ -218,26 +227,37 @@ impl LastGood {
             Ok::<_, BadFile>(copied)
         })?;
         let (mut file, mut head) = (BufReader::new(file), Vec::new());
-        let resources = gather(&mut std::iter::from_fn(|| next_resource(&mut file, &mut head).transpose()))?;
+        let is_followed = |read: &Result<Stored, BadFile>| {
+            read.as_ref().map_or(true, |stored| self.kinds.contains(&stored.resource.kind()))
+        };
+        let all = std::iter::from_fn(|| next_resource(&mut file, &mut head).transpose());
+        let resources = gather(&mut all.filter(is_followed))?;
         let head = Content::decode(&head[..])?;
-        if head.cluster != self.cluster || head.kinds != self.kinds || head.region != self.region {
+        let saved: BTreeSet<&str> = head.kinds.iter().chain(&head.newer_kinds).map(String::as_str).collect();
+        let followed: BTreeSet<&str> = self.kinds.iter().map(|kind| kind.as_str()).collect();
+        if head.cluster != self.cluster || head.region != self.region || saved.is_disjoint(&followed) {
             return Err(BadFile::Foreign);
         }
+        let is_partial =
+            !saved.is_superset(&followed) || head.newest_version < ClusterVersion::NEWEST.number();
         let position =
             Position { incarnation: Incarnation(head.incarnation), revision: Revision(head.revision) };
         let shrink_revision = Revision(head.shrink_revision);
-        Ok(Snapshot { position, shrink_revision, resources, is_partial: false })
+        Ok(Snapshot { position, shrink_revision, resources, is_partial })
     }
 
     fn write(&self, path: &Path, snapshot: &Snapshot) -> io::Result<()> {
+        let (kinds, newer_kinds) = crate::versions::split(&self.kinds);
         let head = Content {
             cluster: self.cluster.clone(),
-            kinds: self.kinds.clone(),
+            kinds,
             region: self.region.clone(),
             incarnation: snapshot.position.incarnation.0,
             revision: snapshot.position.revision.0,
             shrink_revision: snapshot.shrink_revision.0,
             resources: Vec::new(),
+            newer_kinds,
+            newest_version: ClusterVersion::NEWEST.number(),
         };
         write_durably(path, |file| {
             let (mut checksum, mut resources) = (blake3::Hasher::new(), snapshot.resources());
@@ -327,10 +347,16 @@ fn next_resource(file: &mut impl Read, head: &mut Vec<u8>) -> Result<Option<Stor
             }
             _ => return Err(BadFile::Damaged),
         }
-        if is_resource {
-            return Ok(Some(v1::Stored::decode(&field[..])?.try_into()?));
+        if !is_resource {
+            head.append(&mut field);
+            continue;
         }
-        head.append(&mut field);
+        let stored = v1::Stored::decode(&field[..])?;
+        // Otherwise it is of a kind that only a newer release knows.
+        if stored.resource.as_ref().is_some_and(|resource| resource.resource.is_some()) {
+            return Ok(Some(stored.try_into()?));
+        }
+        field.clear();
     }
     Ok(None)
 }

@@ -15,6 +15,7 @@
 //! - [`usage`]: reports usage
 //! - [`responses`]: responses that tenants keep for their next turn
 //! - [`operator`]: reads and writes for operators
+//! - `versions`: requests that are safe with voters of an older release
 //! - [`attend`]: lets operators reach a process through a voter
 //! - [`join`]: gets the first certificate; [`renew`]: renews it
 
@@ -39,6 +40,7 @@ pub mod signal;
 pub mod snapshot;
 pub mod usage;
 mod validate;
+mod versions;
 pub mod voter_list;
 pub mod voters;
 pub mod warm;

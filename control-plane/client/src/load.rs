@@ -23,7 +23,7 @@ pub(crate) fn load(
         let reason = match last_good.attempt(path, newer.map(PathBuf::as_path), is_last_resort) {
             Ok((snapshot, trial)) => match offer(&snapshot) {
                 Ok(()) => {
-                    report(interest, &snapshot, newer.is_some());
+                    report(interest, &snapshot, newer.is_some(), last_good.has_rights);
                     return Ok(Some((snapshot, trial)));
                 }
                 Err(refused) => {
@@ -47,9 +47,9 @@ pub(crate) fn load(
     Ok(None)
 }
 
-fn report(interest: &'static str, snapshot: &Snapshot, is_older: bool) {
+fn report(interest: &'static str, snapshot: &Snapshot, is_older: bool, has_rights: bool) {
     let revision = snapshot.position.revision;
-    if snapshot.is_partial {
+    if is_older && has_rights {
         tracing::warn!(
             interest, %revision,
             "the newest permissions may be what crashes this process: keys, tenants and policies that changed recently are \

@@ -12,6 +12,7 @@ pub mod status;
 
 use crate::addresses::VoterAddress;
 use crate::dial::Dialer;
+use crate::versions;
 use crate::voter_list::VoterList;
 use futures_util::future::join_all;
 use prost::Message;
@@ -27,6 +28,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
+use types::ClusterVersion;
 use types::intent::{
     Change, ClientId, Fault, Incarnation, Position, Removal, ResourceId, Revision, Stored, Write,
 };
@@ -77,30 +79,28 @@ impl Operator {
         let mut last = self.sequence.lock().await;
         *last += 1;
         let write = Write { client: self.client, sequence: *last, changes, expects_shrink, act: None };
-        let request = v1::WriteRequest::from(&write);
-        let reply = self
-            .ask(ATTEMPT_MAX, |channel| {
-                let (mut client, request) = (client(channel), request.clone());
-                async move { client.write(request).await.map(tonic::Response::into_inner) }
-            })
-            .await?;
-        accepted(reply)
+        self.submit(&write, false).await
     }
 
     /// Fails as the write would fail now, and writes nothing.
     pub async fn check(&self, changes: Vec<Change>, expects_shrink: bool) -> Result<Position, OperatorError> {
-        let request = v1::WriteRequest::from(&Write {
-            client: self.client,
-            sequence: 1,
-            changes,
-            expects_shrink,
-            act: None,
-        });
-        let check = |channel| {
+        self.submit(&Write { client: self.client, sequence: 1, changes, expects_shrink, act: None }, true)
+            .await
+    }
+
+    async fn submit(&self, write: &Write, is_check: bool) -> Result<Position, OperatorError> {
+        let request = v1::WriteRequest { newest_version: ClusterVersion::NEWEST.number(), ..write.into() };
+        let submit = |channel| {
             let (mut client, request) = (client(channel), request.clone());
-            async move { client.check(request).await.map(tonic::Response::into_inner) }
+            async move {
+                match versions::rejection(&mut client, &write.changes).await? {
+                    Some(rejection) => Ok(rejection),
+                    None if is_check => client.check(request).await.map(tonic::Response::into_inner),
+                    None => client.write(request).await.map(tonic::Response::into_inner),
+                }
+            }
         };
-        accepted(self.ask(ATTEMPT_MAX, check).await?)
+        accepted(self.ask(ATTEMPT_MAX, submit).await?)
     }
 
     /// Reads from one consistent state. `what` lists `<kind>` or `<kind>/<name>`.
@@ -124,11 +124,11 @@ impl Operator {
     }
 
     async fn replies(&self, what: Vec<String>) -> Result<Vec<v1::ReadReply>, OperatorError> {
-        let request = v1::ReadRequest { what };
-        self.ask(ATTEMPT_MAX, |channel| {
-            let (mut client, request) = (client(channel), request.clone());
-            async move { all(client.read(request).await?.into_inner()).await }
-        })
+        let what = &what;
+        self.ask(
+            ATTEMPT_MAX,
+            |channel| async move { all(versions::read(client(channel), what).await?).await },
+        )
         .await
     }
 

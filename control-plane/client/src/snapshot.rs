@@ -12,8 +12,8 @@ pub struct Snapshot {
     /// The last earlier write that was expected to remove a large part of one kind.
     pub(crate) shrink_revision: Revision,
     pub(crate) resources: Resources,
-    /// Some resources were left out when it was loaded from disk, so changes cannot be applied to it: only a whole
-    /// snapshot can replace it.
+    /// It may lack resources or fields: they were left out when it was loaded from disk, or an older release saved it.
+    /// So changes cannot be applied to it: only a whole snapshot can replace it.
     pub(crate) is_partial: bool,
 }
 

@@ -5,12 +5,11 @@ use crate::check::FAULTS_MAX;
 use crate::state::State;
 use std::collections::BTreeMap;
 use types::ClusterVersion;
-use types::intent::{
-    EnginePriority, Fault, Node, NodeKey, Operation, PromptCache, Reason, Resource, ResourceId, Write,
-};
-use types::name::is_label;
+use types::intent::dialect::check_quirks;
+use types::intent::{Fault, Node, NodeKey, Operation, Reason, Resource, ResourceId, Write};
 
-pub fn check(state: &State, write: &Write) -> Vec<Fault> {
+/// `client` is the newest version that the writer supports.
+pub fn check(state: &State, write: &Write, client: ClusterVersion) -> Vec<Fault> {
     let puts = write.changes.iter().filter_map(|change| match &change.operation {
         Operation::Put(resource) => Some(resource),
         Operation::Delete(_) => None,
@@ -19,28 +18,13 @@ pub fn check(state: &State, write: &Write) -> Vec<Fault> {
         puts.clone().filter_map(as_node).map(|node| (&node.key, node)).collect();
     let fault = |resource: &Resource| {
         let (field, text) = invisible_text(state, resource)
-            .or_else(|| too_new(state, resource))
+            .or_else(|| drops_field(state, resource, client))
+            .or_else(|| bad_quirks(resource))
             .or_else(|| host_is_no_agent(state, &written_nodes, as_node(resource)?))?;
         Some(malformed(&resource.id(), field, text))
     };
-    // Voters of an older release would stop at a name that they cannot read, wherever it stands.
-    let deletes = write.changes.iter().filter_map(|change| match &change.operation {
-        Operation::Delete(id @ ResourceId::Tenant(name)) => Some((id, name.as_str())),
-        Operation::Delete(id @ ResourceId::Policy(name)) => Some((id, name.as_str())),
-        Operation::Delete(_) | Operation::Put(_) => None,
-    });
-    let unknown = deletes.filter_map(|(id, name)| Some(malformed(id, "name", name_too_new(state, name)?)));
-    puts.filter_map(fault).chain(unknown).take(FAULTS_MAX).collect()
-}
-
-/// Why the name of a tenant or policy cannot be written to a log yet.
-pub fn name_too_new(state: &State, name: &str) -> Option<String> {
-    needs(state, ClusterVersion::TAKES_USUAL_VALUES).filter(|_| !is_label(name))
-}
-
-fn needs(state: &State, version: ClusterVersion) -> Option<String> {
-    let advice = "update all voters and edges, then run `rhumb cluster raise-version`";
-    (state.version() < version).then(|| format!("needs version {version} of the cluster; {advice}"))
+    let too_new = write.changes.iter().filter_map(|change| change.operation.too_new_for(state.version()));
+    too_new.chain(puts.filter_map(fault)).take(FAULTS_MAX).collect()
 }
 
 fn malformed(id: &ResourceId, field: &str, text: String) -> Fault {
@@ -56,35 +40,15 @@ fn invisible_text(state: &State, resource: &Resource) -> Option<(&'static str, S
     is_refused.then(|| (field, "contains invisible characters that change the order of the text".to_owned()))
 }
 
-/// Refuses what voters of an older release would drop, or could not read.
-fn too_new(state: &State, resource: &Resource) -> Option<(&'static str, String)> {
-    use ClusterVersion as Version;
-    let (field, needed) = match resource {
-        Resource::Tenant(tenant) if !is_label(tenant.name.as_str()) => ("name", Version::TAKES_USUAL_VALUES),
-        Resource::Policy(policy) if !is_label(policy.name.as_str()) => ("name", Version::TAKES_USUAL_VALUES),
-        Resource::Tenant(tenant) if !is_label(tenant.policy.as_ref()?.as_str()) => {
-            ("policy", Version::TAKES_USUAL_VALUES)
-        }
-        Resource::Key(key) if !is_label(key.tenant.as_str()) => ("tenant", Version::TAKES_USUAL_VALUES),
-        Resource::Version(version) if version.price?.has_picos() => ("price", Version::TAKES_USUAL_VALUES),
-        Resource::Node(node) if node.host().is_some() => ("kind", Version::HOSTS_SERVERS),
-        Resource::Node(node) if node.server()?.key.is_some() => ("key", Version::ADAPTS_REQUESTS),
-        Resource::Node(node) if !node.server()?.served_as.is_empty() => {
-            ("served_as", Version::ADAPTS_REQUESTS)
-        }
-        Resource::Policy(policy) if policy.keep_responses_seconds.is_some() => {
-            ("keep_responses_seconds", Version::KEEPS_RESPONSES)
-        }
-        Resource::Policy(policy) if !policy.aliases.is_empty() => ("aliases", Version::ADAPTS_REQUESTS),
-        Resource::Policy(policy) if policy.engine_priority != EnginePriority::default() => {
-            ("engine_priority", Version::ADAPTS_REQUESTS)
-        }
-        Resource::Policy(policy) if policy.prompt_cache != PromptCache::default() => {
-            ("prompt_cache", Version::ADAPTS_REQUESTS)
-        }
-        _ => return None,
-    };
-    Some((field, needs(state, needed)?))
+/// A client of an older release reads a resource without its newer fields, and would write it back without them.
+fn drops_field(state: &State, resource: &Resource, client: ClusterVersion) -> Option<(&'static str, String)> {
+    let stored = state.get(&resource.id())?.resource.since();
+    let text = "is set, and this client is too old to know it and would remove it; upgrade the client";
+    (stored.version > client.max(resource.since().version)).then(|| (stored.field, text.to_owned()))
+}
+
+fn bad_quirks(resource: &Resource) -> Option<(&'static str, String)> {
+    Some(("quirks", check_quirks(&as_node(resource)?.server()?.quirks).err()?.to_string()))
 }
 
 fn host_is_no_agent(

@@ -33,8 +33,8 @@ async fn refusals_and_writes_are_recorded_under_the_name_in_the_certificate() {
         client: vec![3; 16].into(),
         sequence: 1,
         changes,
-        expects_shrink: false,
         act: proto::json::text(&forged),
+        ..Default::default()
     };
     world.operator(2).write(write).await.unwrap();
     let log = at(&world, 0).audit(0, 0).await.unwrap();

@@ -19,7 +19,8 @@ async fn a_read_returns_the_latest_writes_from_one_state() {
     let second = world.put((0..200).map(|at| tenant(&format!("b{at}"), 1)).chain([model("m")])).await;
     assert!(second > first);
     let what = ["tenant", "model/m", "model/none", "tenant/a1"].map(ToOwned::to_owned).to_vec();
-    let mut replies = world.operator(0).read(v1::ReadRequest { what }).await.unwrap().into_inner();
+    let mut replies =
+        world.operator(0).read(v1::ReadRequest { what, newer: Vec::new() }).await.unwrap().into_inner();
     let mut sizes = Vec::new();
     while let Some(reply) = replies.message().await.unwrap() {
         assert_eq!(reply.revision, second.0);
@@ -63,7 +64,8 @@ async fn a_repeated_write_gets_the_same_answer() {
 async fn malformed_reads_are_refused() {
     let world = World::start().await;
     for what in [vec![], vec!["boss"], vec!["tenant", "tenant/a b"], vec!["tenant"; 1_001]] {
-        let request = v1::ReadRequest { what: what.iter().map(ToString::to_string).collect() };
+        let request =
+            v1::ReadRequest { what: what.iter().map(ToString::to_string).collect(), newer: Vec::new() };
         let status = world.operator(0).read(request).await.err().unwrap();
         assert_eq!(status.code(), Code::InvalidArgument, "{status}");
     }
@@ -113,7 +115,7 @@ async fn a_voter_without_a_majority_refuses_writes_but_serves_subscribers() {
     let refused = operator.write(v1::WriteRequest::from(&write)).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
     assert!(!refused.message().is_empty());
-    let read = v1::ReadRequest { what: vec!["tenant".to_owned()] };
+    let read = v1::ReadRequest { what: vec!["tenant".to_owned()], newer: Vec::new() };
     assert_eq!(operator.read(read).await.err().unwrap().code(), Code::Unavailable);
 
     assert_eq!(live.next().await.unwrap(), Got::Bookmark);
@@ -300,13 +302,7 @@ async fn an_invalid_write_changes_nothing_and_every_fault_is_named() {
     let mut sequence = 0;
     let mut write = async |client: Vec<u8>, changes: Vec<v1::Change>| {
         sequence += 1;
-        let write = v1::WriteRequest {
-            client: client.into(),
-            sequence,
-            changes,
-            expects_shrink: false,
-            act: String::new(),
-        };
+        let write = v1::WriteRequest { client: client.into(), sequence, changes, ..Default::default() };
         faults(&operator.write(write).await.unwrap().into_inner())
     };
     let client = || vec![3; 16];

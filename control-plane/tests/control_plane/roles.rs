@@ -17,7 +17,7 @@ async fn calls(world: &World, name: &Name) -> Vec<(&'static str, Code)> {
     let code = |result: Result<(), Status>| result.err().map_or(Code::Ok, |status| status.code());
     let options = Options { kinds: vec!["node"], region: Some("us-east"), ..Options::default() };
     let keys = Options { kinds: vec!["key"], ..options.clone() };
-    let read = v1::ReadRequest { what: vec!["tenant".to_owned()] };
+    let read = v1::ReadRequest { what: vec!["tenant".to_owned()], newer: Vec::new() };
     let report = tokio_stream::iter([v1::NodeReport {
         region: name.region.to_string(),
         node: name.name.to_string(),

@@ -52,6 +52,7 @@ pub fn subscribe(options: &Options) -> v1::SubscriberMessage {
         resume,
         kinds: options.kinds.iter().map(ToString::to_string).collect(),
         region: options.region.map(ToOwned::to_owned),
+        newer_kinds: Vec::new(),
     }))
 }
 

@@ -246,7 +246,8 @@ impl World {
 
     pub async fn read(&self, what: &[&str]) -> Vec<Stored> {
         let what = what.iter().map(ToString::to_string).collect();
-        let mut replies = self.operator(0).read(v1::ReadRequest { what }).await.unwrap().into_inner();
+        let mut replies =
+            self.operator(0).read(v1::ReadRequest { what, newer: Vec::new() }).await.unwrap().into_inner();
         let mut resources = Vec::new();
         while let Some(reply) = replies.message().await.unwrap() {
             resources.extend(reply.resources.into_iter().map(|stored| Stored::try_from(stored).unwrap()));

@@ -1,6 +1,6 @@
 //! Converts nodes.
 
-use super::{aliases, aliases_wire};
+use super::{aliases, aliases_wire, choice, choice_wire};
 use crate::bad::{BadMessage, parse, parse_all, required};
 use crate::v1;
 use std::sync::Arc;
@@ -8,17 +8,19 @@ use types::ServerKey;
 use types::intent::{Agent, Hosted, Launch, Location, Node, NodeKey, NodeKind, OpenAiServer, Supervision};
 
 impl From<&Node> for v1::Node {
-    fn from(node: &Node) -> Self {
+    fn from(Node { key, zone, kind }: &Node) -> Self {
         let mut wire = Self {
-            region: node.key.region.to_string(),
-            name: node.key.node.to_string(),
-            zone: node.zone.to_string(),
-            ..Self::default()
+            region: key.region.to_string(),
+            name: key.node.to_string(),
+            zone: zone.to_string(),
+            ingress: String::new(),
+            server_name: String::new(),
+            openai: None,
         };
-        match &node.kind {
-            NodeKind::Agent(agent) => {
-                wire.ingress = agent.ingress.to_string();
-                wire.server_name = agent.server_name.clone();
+        match kind {
+            NodeKind::Agent(Agent { ingress, server_name }) => {
+                wire.ingress = ingress.to_string();
+                wire.server_name = server_name.clone();
             }
             NodeKind::OpenAi(server) => {
                 wire.openai = Some(v1::OpenAiServer {
@@ -29,6 +31,8 @@ impl From<&Node> for v1::Node {
                     served_as: aliases_wire(&server.served_as),
                     key: server.key.as_ref().map(|key| key.reveal().unwrap_or_default().to_owned()),
                     hosted: server.hosted().map(hosted_wire),
+                    dialect: choice_wire(server.dialect),
+                    quirks: server.quirks.clone(),
                 });
             }
         }
@@ -69,6 +73,8 @@ fn server(wire: v1::OpenAiServer) -> Result<OpenAiServer, BadMessage> {
             Some("") => Some(ServerKey::Hidden),
             Some(key) => Some(key.parse().map_err(|bad| BadMessage::malformed("key", bad))?),
         },
+        dialect: choice("dialect", wire.dialect)?,
+        quirks: wire.quirks,
     })
 }
 

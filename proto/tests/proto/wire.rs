@@ -88,6 +88,8 @@ fn resource() -> impl Strategy<Value = Resource> {
                 server.served_as = renamed.collect::<std::collections::BTreeMap<_, _>>().into();
                 server.key =
                     [None, Some(types::ServerKey::Hidden), "sk-1".parse().ok()][slots as usize % 3].clone();
+                server.dialect = types::intent::Dialect::ALL[slots as usize % 6];
+                server.quirks = server.models.iter().map(|name| format!("no-{name}")).collect();
                 let launch = Launch {
                     engine: types::Engine::ALL[slots as usize % 3],
                     args: vec!["--seed".to_owned(), slots.to_string()],
@@ -268,13 +270,7 @@ fn missing_and_malformed_fields_are_named() {
         v1::Change { restore: true, ..change(v1::change::What::Delete("tenant/x".to_owned())) },
         v1::Change::default(),
     ];
-    let wire = v1::WriteRequest {
-        client: vec![1].into(),
-        sequence: 1,
-        changes,
-        expects_shrink: false,
-        act: String::new(),
-    };
+    let wire = v1::WriteRequest { client: vec![1].into(), sequence: 1, changes, ..Default::default() };
     let faults = Write::try_from(wire).unwrap_err();
     let texts: Vec<_> = faults.iter().map(ToString::to_string).collect();
     assert_eq!(

@@ -8,6 +8,7 @@
 //! | [`trust`] | which certificates every process accepts |
 //! | [`audit`] | the log of all changes |
 //! | [`token`], [`join`] | how a host or an operator gets a first certificate |
+//! | `since` | the cluster version that each change and record needs |
 //! | [`digest`] | hashes |
 //!
 //! Logs, snapshots and calls hold these types as JSON. So names of fields and variants never change, and a new field
@@ -19,6 +20,7 @@ pub mod digest;
 pub mod holder;
 pub mod join;
 pub mod record;
+mod since;
 pub mod token;
 pub mod trust;
 

@@ -13,9 +13,13 @@ use std::fmt;
 /// | 3 | 699b696 | `served_as` and `key` of nodes; `aliases`, `engine_priority` and `prompt_cache` of policies |
 /// | 4 | ee5804a | servers under an agent; `keep_responses_seconds` of policies; more names for tenants and policies; prices with six decimal places |
 /// | 5 | 6778a75 | invitations, levels of operators, approvals, revoked certificates, changes of the authority, the audit log |
-/// | 6 | TBD | `dialect` of servers |
+/// | 6 | TBD | `dialect` and `quirks` of servers |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("needs cluster version {0}; upgrade all hosts, then run `rhumb cluster raise-version`")]
+pub struct NeedsVersion(ClusterVersion);
 
 impl ClusterVersion {
     pub const FIRST: Self = Self(1);
@@ -43,6 +47,15 @@ impl ClusterVersion {
     /// `None` if this release does not know the version.
     pub fn new(number: u32) -> Option<Self> {
         (Self::FIRST.0..=Self::NEWEST.0).contains(&number).then_some(Self(number))
+    }
+
+    /// The newest version that a client supports, from the number in its request. Releases up to version 5 send none.
+    pub fn from_client(number: u32) -> Self {
+        Self(number.clamp(Self::CONTROLS_ACCESS.0, Self::NEWEST.0))
+    }
+
+    pub fn require(self, needed: Self) -> Result<(), NeedsVersion> {
+        if self < needed { Err(NeedsVersion(needed)) } else { Ok(()) }
     }
 
     pub const fn number(self) -> u32 {

@@ -2,14 +2,16 @@
 //!
 //! | Module | Content |
 //! |---|---|
-//! | [`resource`], [`node`], [`hosted`] | the kinds of resources and their fields |
+//! | [`resource`], [`node`], [`hosted`], [`dialect`] | the kinds of resources and their fields |
 //! | [`resource_id`] | how a resource is named, for example `tenant/acme` |
 //! | [`limits`], [`treatment`] | limits, and the choices of a policy |
+//! | [`since`] | the cluster version that each kind and field needs |
 //! | [`rare`] | memory-saving wrapper for fields that few resources set |
 //! | [`write`] | changes, and why they are rejected |
 //! | [`removal`] | what the control plane remembers of removed resources |
 //! | [`revision`], [`restore`] | versions of the whole configuration, and how they go on after a restore |
 
+pub mod dialect;
 pub mod hosted;
 pub mod limits;
 pub mod node;
@@ -19,9 +21,11 @@ pub mod resource;
 pub mod resource_id;
 pub mod restore;
 pub mod revision;
+pub mod since;
 pub mod treatment;
 pub mod write;
 
+pub use dialect::Dialect;
 pub use hosted::{Hosted, Launch, Supervision};
 pub use limits::{BadLimit, Limit, Limits};
 pub use node::{Agent, Location, Node, NodeKind, OpenAiServer};

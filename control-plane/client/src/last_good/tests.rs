@@ -83,7 +83,7 @@ fn snapshots_of_other_clusters_and_interests_are_ignored() {
     store(dir.path(), &ours, &snapshot(1)).unwrap();
     let others = [
         Interest { cluster: "c2".to_owned(), ..ours.clone() },
-        Interest { kinds: vec![Kind::Model, Kind::Node], ..ours.clone() },
+        Interest { kinds: vec![Kind::Node], ..ours.clone() },
         Interest { region: Some("us-east".parse().unwrap()), ..ours.clone() },
     ];
     for other in others {
@@ -93,6 +93,40 @@ fn snapshots_of_other_clusters_and_interests_are_ignored() {
     let kept = LastGood::open(dir.path(), &ours).unwrap();
     assert_eq!(readable(&kept), [1]);
     assert_eq!(kept.newest().unwrap(), snapshot(1));
+}
+
+#[test]
+fn snapshots_of_other_releases_load_but_are_resumed_only_if_nothing_is_missing() {
+    let dir = TempDir::new().unwrap();
+    let kept = LastGood::open(dir.path(), &interest(&dir)).unwrap();
+    let load = |kept: &LastGood, newer_kinds: &[&str], newest_version, more: &[Bytes]| {
+        let model = v1::Stored::from(snapshot(1).resources().next().unwrap().as_ref()).encode_to_vec();
+        let content = Content {
+            cluster: "c1".to_owned(),
+            kinds: vec!["model".to_owned()],
+            resources: [more, &[model.into()]].concat(),
+            newer_kinds: newer_kinds.iter().map(ToString::to_string).collect(),
+            newest_version,
+            ..Content::default()
+        };
+        let (content, path) = (content.encode_to_vec(), dir.path().join(GOLDEN));
+        let file = [MAGIC, &FORMAT.to_le_bytes(), blake3::hash(&content).as_bytes(), &content].concat();
+        std::fs::write(&path, file).unwrap();
+        let loaded = kept.read(&path).unwrap();
+        assert_eq!(loaded.resources, snapshot(1).resources);
+        loaded.is_partial
+    };
+    let newest = ClusterVersion::NEWEST.number();
+    assert!(!load(&kept, &[], newest, &[]));
+    assert!(load(&kept, &[], 0, &[]), "an older release has dropped the fields that it does not know");
+    let with_drains = LastGood { kinds: vec![Kind::Drain, Kind::Model], ..kept.clone() };
+    assert!(load(&with_drains, &[], newest, &[]), "a kind is missing");
+    assert!(!load(&with_drains, &["drain"], newest, &[]));
+
+    // `Stored.resource`, with field 15 in its oneof.
+    let unknown = Bytes::from_static(&[1 << 3 | 2, 2, 15 << 3 | 2, 0]);
+    let unfollowed = v1::Stored::from(rights(1, &[]).resources().next().unwrap().as_ref()).encode_to_vec();
+    assert!(!load(&kept, &["boss", "tenant"], newest + 1, &[unknown, unfollowed.into()]));
 }
 
 #[test]

@@ -51,7 +51,8 @@ impl Operator {
     /// All but the audit log.
     pub async fn access(&self) -> Result<Vec<Record>, OperatorError> {
         let list = |channel| async {
-            all(AccessClient::new(channel).list(v1::RecordsRequest {}).await?.into_inner()).await
+            let request = v1::RecordsRequest { newest_version: types::ClusterVersion::NEWEST.number() };
+            all(AccessClient::new(channel).list(request).await?.into_inner()).await
         };
         records(self.ask(READ_WITHIN, list).await?)
     }

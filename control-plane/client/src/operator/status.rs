@@ -47,8 +47,8 @@ impl AskedVoter {
     /// The resources of these kinds, as this voter knows them. Without a leader, they may be old.
     pub async fn resources(&self, kinds: &[Kind]) -> Result<Vec<Stored>, Status> {
         let cluster = self.reply.as_ref().map(|reply| reply.cluster.clone()).unwrap_or_default();
-        let kinds = kinds.iter().map(ToString::to_string).collect();
-        let subscribe = v1::Subscribe { cluster, resume: None, kinds, region: None };
+        let (kinds, newer_kinds) = crate::versions::split(kinds);
+        let subscribe = v1::Subscribe { cluster, resume: None, kinds, region: None, newer_kinds };
         let message = v1::SubscriberMessage { message: Some(Message::Subscribe(subscribe)) };
         let mut client = WatchClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let snapshot = async {

@@ -7,7 +7,7 @@ use crate::world::{
 use state::admission;
 use state::check::CHANGES_MAX;
 use types::intent::{Agent, ClientId, Expect, Location, NodeKind, OpenAiServer, Resource, Write};
-use types::{ModelVersion, PerMillion, Price};
+use types::{ClusterVersion, ModelVersion, PerMillion, Price};
 
 macro_rules! with {
     ($kind:ident, $resource:expr, $($field:ident).+ = $value:expr) => {{
@@ -267,14 +267,22 @@ fn invisible_characters_are_refused_only_in_new_texts() {
     for reason in ["\u{202e}gnp", "disk\u{2028}forged line", "\u{2066}x"] {
         let mut world = World::new();
         let write = draining(reason);
-        let faults = admission::check(&world.state, &write);
+        let faults = admission::check(&world.state, &write, ClusterVersion::NEWEST);
         let [fault] = &faults[..] else { panic!("{reason:?}: {faults:?}") };
         assert_eq!((fault.subject.as_str(), fault.field.as_str()), ("drain/us-east", "reason"));
         world.write(write.changes.clone()).expect("an old log may contain it");
-        assert_eq!(admission::check(&world.state, &write), [], "it is stored already");
+        assert_eq!(
+            admission::check(&world.state, &write, ClusterVersion::NEWEST),
+            [],
+            "it is stored already"
+        );
     }
     for reason in ["disk is full", "\u{5d3}\u{5d9}\u{5e1}\u{5e7}", "\u{645}\u{6cc}\u{200c}\u{62e}"] {
-        assert_eq!(admission::check(&World::new().state, &draining(reason)), [], "{reason}");
+        assert_eq!(
+            admission::check(&World::new().state, &draining(reason), ClusterVersion::NEWEST),
+            [],
+            "{reason}"
+        );
     }
 }
 

@@ -163,9 +163,13 @@ fn a_servers_key_needs_version_3_and_survives_a_write_of_what_operators_see() {
     let first = node("https://a/v1", key, 1);
     let Command::Write(asked) = write(9, 1, first.clone()) else { unreachable!() };
     let _ = world.apply(Command::RaiseVersion(ClusterVersion::CHANGES_MEMBERS));
-    assert!(admission::check(&world.state, &asked)[0].to_string().contains("raise-version"));
+    assert!(
+        admission::check(&world.state, &asked, ClusterVersion::NEWEST)[0]
+            .to_string()
+            .contains("raise-version")
+    );
     let _ = world.apply(Command::RaiseVersion(ClusterVersion::ADAPTS_REQUESTS));
-    assert_eq!(admission::check(&world.state, &asked), []);
+    assert_eq!(admission::check(&world.state, &asked, ClusterVersion::NEWEST), []);
 
     world.put(vec![first.clone()]).unwrap();
     world.put(vec![node("https://a/v1", hidden, 2)]).unwrap();

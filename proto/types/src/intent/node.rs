@@ -2,6 +2,7 @@
 
 mod fields;
 
+use super::dialect::Dialect;
 use super::hosted::Hosted;
 use super::rare::Rare;
 use super::resource_id::{DrainScope, NodeKey};
@@ -53,6 +54,9 @@ pub struct OpenAiServer {
     pub secret: Option<SecretName>,
     /// The server's API key, if the control plane keeps it. Without this and `secret`, requests are sent without a key.
     pub key: Option<ServerKey>,
+    pub dialect: Dialect,
+    /// Changes that edges make to requests without waiting for the server to reject one.
+    pub quirks: Vec<String>,
 }
 
 /// Where a server is.
@@ -69,7 +73,8 @@ impl OpenAiServer {
 
     pub fn new(base_url: BaseUrl, models: Vec<ModelName>) -> Self {
         let (location, served_as) = (Location::Url(base_url), Rare::default());
-        Self { location, models, served_as, slots: Self::SLOTS, secret: None, key: None }
+        let (dialect, quirks) = (Dialect::Auto, Vec::new());
+        Self { location, models, served_as, slots: Self::SLOTS, secret: None, key: None, dialect, quirks }
     }
 
     pub fn base_url(&self) -> Option<&BaseUrl> {

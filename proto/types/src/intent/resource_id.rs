@@ -77,6 +77,14 @@ crate::text_enum! { Kind {
     Drain: "drain",
 } }
 
+impl Kind {
+    /// The kind in `<kind>` or `<kind>/<name>`, if this release knows it.
+    pub fn at_start_of(text: &str) -> Option<Self> {
+        let name = text.split_once('/').map_or(text, |(kind, _)| kind);
+        Self::ALL.into_iter().find(|kind| kind.as_str() == name)
+    }
+}
+
 impl ResourceId {
     pub fn kind(&self) -> Kind {
         match self {

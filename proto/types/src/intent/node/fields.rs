@@ -1,7 +1,7 @@
 //! A node as operators write it in TOML or JSON.
 
 use super::{Agent, Location, Node, NodeKind, OpenAiServer};
-use crate::intent::{Hosted, Launch, NodeKey, Supervision};
+use crate::intent::{Dialect, Hosted, Launch, NodeKey, Supervision};
 use crate::{BaseUrl, Engine, ModelName, NodeName, SecretName, ServedName, ServerKey, ZoneName};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, MapAccess, Visitor};
@@ -46,6 +46,10 @@ pub(super) struct NodeFields {
     secret: Option<SecretName>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key: Option<ServerKey>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    dialect: Option<Dialect>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    quirks: Option<Vec<String>>,
 }
 
 /// An entry of `models`: `"chat"`, or `{ name = "chat", served_as = "/data/qwen" }`.
@@ -130,6 +134,8 @@ impl TryFrom<NodeFields> for Node {
             slots: fields.slots.unwrap_or(OpenAiServer::SLOTS),
             secret: fields.secret,
             key: fields.key,
+            dialect: fields.dialect.unwrap_or_default(),
+            quirks: fields.quirks.unwrap_or_default(),
         };
         Ok(Self { key: fields.node, zone: fields.zone, kind: NodeKind::OpenAi(server) })
     }
@@ -154,6 +160,8 @@ impl NodeFields {
             ("slots", self.slots.is_some(), !is_agent),
             ("secret", self.secret.is_some(), !is_agent),
             ("key", self.key.is_some(), !is_agent),
+            ("dialect", self.dialect.is_some(), !is_agent),
+            ("quirks", self.quirks.is_some(), !is_agent),
         ];
         fields.into_iter().find(|(_, is_set, belongs)| *is_set && !belongs).map(|(field, ..)| field)
     }
@@ -221,13 +229,24 @@ impl From<Node> for NodeFields {
             slots: None,
             secret: None,
             key: None,
+            dialect: None,
+            quirks: None,
         };
         match kind {
             NodeKind::Agent(Agent { ingress, server_name }) => {
                 fields.ingress = Some(ingress);
                 fields.server_name = Some(server_name);
             }
-            NodeKind::OpenAi(OpenAiServer { location, models, served_as, slots, secret, key }) => {
+            NodeKind::OpenAi(OpenAiServer {
+                location,
+                models,
+                served_as,
+                slots,
+                secret,
+                key,
+                dialect,
+                quirks,
+            }) => {
                 let field = |name| match served_as.get(&name).cloned() {
                     Some(served_as) => ModelField::Renamed(Renamed { name, served_as }),
                     None => ModelField::Name(name),
@@ -237,6 +256,8 @@ impl From<Node> for NodeFields {
                 fields.slots = Some(slots);
                 fields.secret = secret;
                 fields.key = key;
+                fields.dialect = Some(dialect).filter(|dialect| *dialect != Dialect::Auto);
+                fields.quirks = Some(quirks).filter(|quirks| !quirks.is_empty());
             }
         }
         fields

@@ -1,0 +1,81 @@
+//! What a cluster of an older version, or a client of an older release, must not write.
+
+use crate::world::{World, delete, key, openai_node, put, server, tenant};
+use state::{Command, admission};
+use types::ClusterVersion;
+use types::intent::{Change, ClientId, Dialect, Expect, OpenAiServer, Policy, Resource, Write};
+
+fn faults(world: &World, change: Change, client: ClusterVersion) -> String {
+    let changes = vec![change];
+    let write = Write { client: ClientId([9; 16]), sequence: 1, changes, expects_shrink: false, act: None };
+    admission::check(&world.state, &write, client).iter().map(ToString::to_string).collect()
+}
+
+fn pinned(dialect: Dialect, quirks: &[&str]) -> Change {
+    let quirks = quirks.iter().map(ToString::to_string).collect();
+    let server = OpenAiServer { dialect, quirks, ..server("us-east", &["house"]) };
+    put(Expect::Anything, openai_node("us-east", server))
+}
+
+fn world_at(version: u32) -> World {
+    let mut world = World::new();
+    let _ = world.apply(Command::RaiseVersion(ClusterVersion::new(version).unwrap()));
+    world
+}
+
+#[test]
+fn each_change_is_rejected_until_the_version_of_its_newest_field() {
+    let any = |resource| put(Expect::Anything, resource);
+    let policy = Policy {
+        prompt_cache: "shared".parse().unwrap(),
+        keep_responses_seconds: Some(60),
+        ..Policy::named("gold".parse().unwrap())
+    };
+    let with_key =
+        OpenAiServer { key: "sk-1".parse().ok(), dialect: Dialect::Vllm, ..server("us-east", &[]) };
+    for (change, field, since) in [
+        (any(tenant("acme.com")), "name", 4),
+        (delete(Expect::Anything, "policy/Gold"), "name", 4),
+        (any(key(2, "acme.com")), "tenant", 4),
+        (any(Resource::Policy(policy)), "keep_responses_seconds", 4),
+        (any(openai_node("us-east", with_key)), "dialect", 6),
+        (pinned(Dialect::Auto, &["no-effort"]), "quirks", 6),
+    ] {
+        for older in 1..since {
+            let found = faults(&world_at(older), change.clone(), ClusterVersion::NEWEST);
+            assert!(
+                found.contains(&format!(": {field}: needs cluster version {since};")),
+                "{older}: {found}"
+            );
+        }
+        assert_eq!(faults(&world_at(since), change, ClusterVersion::NEWEST), "");
+    }
+}
+
+#[test]
+fn only_a_client_that_knows_a_field_can_remove_it() {
+    let (mut world, old) = (world_at(6), ClusterVersion::from_client(0));
+    assert_eq!(faults(&world, pinned(Dialect::Auto, &[]), old), "");
+    world.write(vec![pinned(Dialect::Vllm, &[])]).unwrap();
+    let found = faults(&world, pinned(Dialect::Auto, &[]), old);
+    assert!(found.starts_with("node/us-east/vllm: dialect: is set, and this client is too old"), "{found}");
+    assert_eq!(faults(&world, pinned(Dialect::Auto, &[]), ClusterVersion::NEWEST), "");
+    assert_eq!(faults(&world, pinned(Dialect::Ollama, &[]), old), "", "it has shown that it knows the field");
+    assert_eq!(faults(&world, delete(Expect::Anything, "node/us-east/vllm"), old), "");
+}
+
+#[test]
+fn quirks_must_be_known_and_consistent() {
+    let world = world_at(6);
+    let faults = |quirks| faults(&world, pinned(Dialect::Auto, quirks), ClusterVersion::NEWEST);
+    assert_eq!(faults(&["only-max-tokens", "no-user", "at-most-8192-tokens"]), "");
+    for (quirks, says) in [
+        (&["no-efort"][..], "quirks: \"no-efort\" is not a quirk; the quirks are no-stream-options, "),
+        (&["at-most-0-tokens"], "is not a quirk"),
+        (&["no-user", "no-user"], "no-user is listed twice"),
+        (&["only-max-tokens", "only-max-completion-tokens"], "contradicts only-max-tokens"),
+        (&["at-most-1-tokens", "at-most-2-tokens"], "contradicts at-most-1-tokens"),
+    ] {
+        assert!(faults(quirks).contains(says), "{}", faults(quirks));
+    }
+}

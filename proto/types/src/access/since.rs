@@ -1,0 +1,57 @@
+//! The oldest cluster version that can hold each change of access. As in [`crate::intent::since`], never add `_ =>`.
+
+#![deny(clippy::wildcard_enum_match_arm)]
+
+use super::{Action, Order, Record};
+use crate::ClusterVersion;
+
+impl Action {
+    pub fn since(&self) -> ClusterVersion {
+        match self {
+            Self::Order(order) => order.since(),
+            Self::Enrol(_)
+            | Self::RequestApproval { digest: _, what: _, level: _ }
+            | Self::Approve { id: _, level: _ }
+            | Self::Trust(_)
+            | Self::Note(_) => ClusterVersion::CONTROLS_ACCESS,
+        }
+    }
+}
+
+impl Order {
+    pub fn since(&self) -> ClusterVersion {
+        match self {
+            Self::RequireApproval(kinds) => kinds
+                .iter()
+                .flatten()
+                .map(|kind| kind.since())
+                .fold(ClusterVersion::CONTROLS_ACCESS, Ord::max),
+            Self::Invite { digest: _, grant: _, seconds: _, uses: _ }
+            | Self::Withdraw(_)
+            | Self::RemoveHost(_)
+            | Self::Readmit(_)
+            | Self::Revoke(_)
+            | Self::SetLevel(_, _) => ClusterVersion::CONTROLS_ACCESS,
+        }
+    }
+}
+
+impl Record {
+    /// What a client that supports this version can read of it. One record that it cannot parse fails its whole list.
+    pub fn as_of(self, client: ClusterVersion) -> Option<Self> {
+        let (since, record) = match self {
+            Self::ApprovalPolicy(mut kinds) => {
+                kinds.retain(|kind| kind.since() <= client);
+                (ClusterVersion::CONTROLS_ACCESS, Self::ApprovalPolicy(kinds))
+            }
+            Self::Invitation(_)
+            | Self::Host(_)
+            | Self::Operator(_)
+            | Self::Readmission { host: _, until_unix_ms: _ }
+            | Self::ApprovalRequest(_)
+            | Self::Trust(_)
+            | Self::Audit(_) => (ClusterVersion::CONTROLS_ACCESS, self),
+        };
+        (since <= client).then_some(record)
+    }
+}

@@ -1,0 +1,189 @@
+//! The oldest cluster version that can hold each kind, field and value. Voters of an older release would drop the rest,
+//! or stop at it.
+//!
+//! The patterns here name every field and variant, so a new one does not compile until it has a version. Never add `..`
+//! or `_ =>`. `field: _` says that the field is as old as its struct.
+
+#![deny(clippy::wildcard_enum_match_arm)]
+
+use super::{
+    Agent, Deployment, Dialect, Drain, DrainScope, EnginePriority, EngineSettings, Fault, Hosted, Key, Kind,
+    Launch, Limits, Location, Model, NearAction, NearLimit, Node, NodeKey, NodeKind, OnStale, OpenAiServer,
+    Operation, Placement, Policy, PromptCache, Reason, Region, Resource, ResourceId, Resume, Supervision,
+    Tenant, Version, Zone,
+};
+use crate::name::is_label;
+use crate::{ClusterVersion, Engine, Price, Priority};
+
+/// A cluster version, and the field that needs it. The field is empty if the kind itself does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Since {
+    pub version: ClusterVersion,
+    pub field: &'static str,
+}
+
+impl Since {
+    /// Of several fields, the one with the newest version is named, so that one upgrade is enough.
+    fn or(self, is_used: bool, field: &'static str, version: ClusterVersion) -> Self {
+        if is_used && version > self.version { Self { version, field } } else { self }
+    }
+
+    /// For the name of a tenant or policy.
+    fn name(self, field: &'static str, name: &str) -> Self {
+        self.or(!is_label(name), field, ClusterVersion::TAKES_USUAL_VALUES)
+    }
+
+    fn limits(self, limits: &Limits) -> Self {
+        let Limits {
+            requests_per_minute: _,
+            tokens_per_minute: _,
+            tokens_per_day: _,
+            concurrent_requests: _,
+            budget_per_month: _,
+            burst_seconds: _,
+        } = limits;
+        self
+    }
+
+    fn node(self, Node { key: NodeKey { region: _, node: _ }, zone: _, kind }: &Node) -> Self {
+        let OpenAiServer { location, models: _, served_as, slots: _, secret: _, key, dialect, quirks } =
+            match kind {
+                NodeKind::Agent(Agent { ingress: _, server_name: _ }) => return self,
+                NodeKind::OpenAi(server) => server,
+            };
+        let is_hosted = match location {
+            Location::Url(_) => false,
+            Location::Hosted(hosted) => {
+                let Hosted {
+                    agent: _,
+                    supervision:
+                        Supervision::Attach(_)
+                        | Supervision::Launch(Launch {
+                            engine: Engine::Vllm | Engine::LlamaCpp | Engine::Sglang,
+                            args: _,
+                            env: _,
+                            start_seconds: _,
+                            hang_seconds: _,
+                        }),
+                } = **hosted;
+                true
+            }
+        };
+        let is_pinned = match dialect {
+            Dialect::Auto => false,
+            Dialect::Vllm | Dialect::Sglang | Dialect::LlamaCpp | Dialect::Ollama | Dialect::Generic => true,
+        };
+        self.or(key.is_some(), "key", ClusterVersion::ADAPTS_REQUESTS)
+            .or(!served_as.is_empty(), "served_as", ClusterVersion::ADAPTS_REQUESTS)
+            .or(is_hosted, "kind", ClusterVersion::HOSTS_SERVERS)
+            .or(is_pinned, "dialect", ClusterVersion::PINS_DIALECTS)
+            .or(!quirks.is_empty(), "quirks", ClusterVersion::PINS_DIALECTS)
+    }
+
+    fn policy(self, policy: &Policy) -> Self {
+        let Policy {
+            name: _,
+            regions: _,
+            priority: Priority::Batch | Priority::Standard | Priority::Interactive,
+            resume: Resume::Exact | Resume::Approximate | Resume::Off,
+            on_stale: OnStale::Floor | OnStale::Hold | OnStale::Open,
+            near_limit:
+                None
+                | Some(NearLimit {
+                    from_percent: _,
+                    action: NearAction::LowerClass | NearAction::CapOutput { max_tokens: _ },
+                }),
+            engine_priority:
+                priority @ (EnginePriority::Omit | EnginePriority::Class | EnginePriority::Client),
+            prompt_cache: cache @ (PromptCache::Tenant | PromptCache::Shared),
+            aliases,
+            keep_responses_seconds,
+        } = policy;
+        self.or(!aliases.is_empty(), "aliases", ClusterVersion::ADAPTS_REQUESTS)
+            .or(*priority != EnginePriority::Omit, "engine_priority", ClusterVersion::ADAPTS_REQUESTS)
+            .or(*cache != PromptCache::Tenant, "prompt_cache", ClusterVersion::ADAPTS_REQUESTS)
+            .or(keep_responses_seconds.is_some(), "keep_responses_seconds", ClusterVersion::KEEPS_RESPONSES)
+    }
+}
+
+impl Kind {
+    pub fn since(self) -> ClusterVersion {
+        match self {
+            Self::Region
+            | Self::Zone
+            | Self::Node
+            | Self::Policy
+            | Self::Tenant
+            | Self::Key
+            | Self::Model
+            | Self::Version
+            | Self::Deployment
+            | Self::Drain => ClusterVersion::FIRST,
+        }
+    }
+}
+
+impl ResourceId {
+    pub fn since(&self) -> Since {
+        let since = Since { version: self.kind().since(), field: "" };
+        match self {
+            Self::Policy(name) => since.name("name", name.as_str()),
+            Self::Tenant(name) => since.name("name", name.as_str()),
+            Self::Region(_)
+            | Self::Zone(_, _)
+            | Self::Node(_)
+            | Self::Key(_)
+            | Self::Model(_)
+            | Self::Version(_)
+            | Self::Deployment(_)
+            | Self::Drain(DrainScope::Region(_) | DrainScope::Node(_)) => since,
+        }
+    }
+}
+
+impl Resource {
+    pub fn since(&self) -> Since {
+        let since = self.id().since();
+        match self {
+            Self::Region(Region { name: _, latitude_e6: _, longitude_e6: _ })
+            | Self::Zone(Zone { region: _, name: _ })
+            | Self::Model(Model { name: _, first_token_seconds: _, stall_seconds: _ })
+            | Self::Drain(Drain { scope: _, reason: _, until_unix_ms: _ }) => since,
+            Self::Node(node) => since.node(node),
+            Self::Policy(policy) => since.policy(policy),
+            Self::Tenant(Tenant { name: _, policy, limits, model_limits }) => {
+                let since = policy.as_ref().map_or(since, |policy| since.name("policy", policy.as_str()));
+                model_limits.values().fold(since.limits(limits), Since::limits)
+            }
+            Self::Key(Key { id: _, tenant, hash: _, expires_unix_ms: _, models: _, limits }) => {
+                since.name("tenant", tenant.as_str()).limits(limits)
+            }
+            Self::Version(version) => {
+                let Version { version: _, model: _, source: _, price } = &**version;
+                let price @ Price { input: _, cached_input: _, output: _ } = price.unwrap_or_default();
+                since.or(price.has_picos(), "price", ClusterVersion::TAKES_USUAL_VALUES)
+            }
+            Self::Deployment(deployment) => {
+                let Deployment { model: _, version: _, placements, engine } = &**deployment;
+                let EngineSettings { slots: _, threads: _, kv_tokens: _, step_time_ms: _ } = engine;
+                placements.iter().fold(since, |since, Placement { region: _, replicas_per_node: _ }| since)
+            }
+        }
+    }
+}
+
+impl Operation {
+    pub fn since(&self) -> Since {
+        match self {
+            Self::Put(resource) => resource.since(),
+            Self::Delete(id) => id.since(),
+        }
+    }
+
+    /// Why a cluster of this version cannot take it.
+    pub fn too_new_for(&self, cluster: ClusterVersion) -> Option<Fault> {
+        let Since { version, field } = self.since();
+        let reason = Reason::Malformed { text: cluster.require(version).err()?.to_string() };
+        Some(Fault { subject: self.id().to_string(), field: field.to_owned(), reason })
+    }
+}
