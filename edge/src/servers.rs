@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
-use stock::dialect::{Lesson, Lessons};
+use stock::dialect::{Lesson, Lessons, Pinned};
 use stock::{Gauges, Listing, SelfTest};
 use tokio::sync::Semaphore;
 use types::intent::{NodeKind, OpenAiServer};
@@ -23,6 +23,7 @@ pub(crate) struct Servers(ArcSwap<BTreeMap<NodeKey, Arc<Server>>>);
 
 pub(crate) struct Server {
     pub(crate) config: OpenAiServer,
+    pub(crate) pinned: Pinned,
     has_output: AtomicBool,
     /// The number of [`Pausing`] streams.
     pausing: AtomicU32,
@@ -105,6 +106,7 @@ impl Servers {
         Some(known.unwrap_or_else(|| {
             Arc::new(Server {
                 config: config.clone(),
+                pinned: Pinned::new(&config.quirks),
                 has_output: AtomicBool::new(false),
                 pausing: AtomicU32::new(0),
                 trial_turn: Semaphore::new(1),

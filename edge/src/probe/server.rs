@@ -17,6 +17,7 @@ use std::time::Duration;
 use stock::sleep::NO_LOADING;
 use stock::{Listing, SelfTest};
 use tokio::time::sleep;
+use types::intent::Dialect;
 use types::{BaseUrl, Condition, LoadFrame, LoadState, NodeKey};
 
 /// Asks one server about itself.
@@ -53,8 +54,9 @@ impl ServerProbe<'_> {
     pub(crate) async fn run(self) -> Result<Arc<Run>, Fault> {
         let listed = self.fetch("/v1/models", None, ANSWER_MAX).await;
         let (status, body) = listed.map_err(|error| self.fault_of(&error))?;
+        let pinned = self.server.config.dialect;
         let listing = match status {
-            200..300 => receive::read(&body, Listing::parse).await.unwrap_or_default(),
+            200..300 => receive::read(&body, move |body| Listing::parse(body, pinned)).await,
             404 if let Some(url) = self.url_without_v1().await => {
                 return Err(Fault {
                     condition: Condition::WrongUrl,
@@ -62,9 +64,9 @@ impl ServerProbe<'_> {
                 });
             }
             // Some servers have no list of models. An answer that says so is enough.
-            404 | 405 => Listing::default(),
-            401 | 403 if stock::condition::lacks_permission(&body) => Listing::default(),
-            429 => self.server.run().map(|run| run.listing.clone()).unwrap_or_default(),
+            404 | 405 => None,
+            401 | 403 if stock::condition::lacks_permission(&body) => None,
+            429 => self.server.run().map(|run| run.listing.clone()),
             _ => {
                 let condition = stock::condition::of_error(status, &body).unwrap_or(Condition::Failing);
                 return Err(Fault {
@@ -73,7 +75,7 @@ impl ServerProbe<'_> {
                 });
             }
         };
-        Ok(self.server.facts().listed(listing))
+        Ok(self.server.facts().listed(listing.unwrap_or_else(|| Listing::empty(pinned))))
     }
 
     fn fault_of(self, error: &UpstreamError) -> Fault {
@@ -127,7 +129,8 @@ impl ServerProbe<'_> {
 
     /// Returns false if the server was asked and gave no clear answer.
     async fn identify(self, run: &Run) -> bool {
-        if run.listing.may_be_ollama() && self.server.facts().is_ollama.is_none() {
+        let is_unknown = self.server.config.dialect == Dialect::Auto && run.listing.may_be_ollama();
+        if is_unknown && self.server.facts().is_ollama.is_none() {
             match self.fetch("/api/version", None, ANSWER_MAX).await {
                 Ok((429 | 500.., _)) | Err(_) => return false,
                 Ok((_, page)) => self.server.facts().is_ollama = Some(Listing::is_ollama_version(&page)),

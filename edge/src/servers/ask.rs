@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use stock::adapt::{Adapter, Uneditable};
 use stock::dialect::{Adjusted, Dialect, Negotiation};
-use stock::{Call, Obstacle, Terms, Transcript};
+use stock::{Call, Listing, Obstacle, Terms, Transcript};
 use types::intent::{EnginePriority, PromptCache};
 use types::{ModelName, Priority, TenantName};
 
@@ -126,8 +126,12 @@ impl<'a> Question<'a> {
 
     /// What is known of the server, with what it has taught the edge.
     pub(crate) fn dialect(&self, run: Option<&Run>) -> Dialect {
-        let Some(run) = run else { return Dialect::default() };
-        let known = Dialect::of(&run.listing, run.engine(), self.to.server.config.served_name(self.model));
+        let (config, pinned) = (&self.to.server.config, self.to.server.pinned);
+        let name = config.served_name(self.model);
+        let Some(run) = run else {
+            return pinned.apply(Dialect::of(&Listing::empty(config.dialect), None, name));
+        };
+        let known = pinned.apply(Dialect::of(&run.listing, run.engine(), name));
         run.lessons().apply(known, self.model, &self.terms, self.to.edge.clock.now())
     }
 

@@ -1,15 +1,17 @@
 //! What one server accepts and needs for one model, as data.
 //!
 //! A dialect begins as what is known of the server's [`Kind`]. If the server rejects a request, a [`Negotiation`] looks
-//! for one of the [`quirks`] that explains it, and [`Lessons`] keep those that did.
+//! for one of the [`quirks`] that explains it, and [`Lessons`] keep those that did. [`Pinned`] quirks need no rejection.
 
 mod lessons;
 mod negotiation;
+mod pinned;
 mod quirks;
 mod turns;
 
 pub use lessons::{Lesson, Lessons};
 pub use negotiation::Negotiation;
+pub use pinned::Pinned;
 
 use crate::Listing;
 use crate::json::Object;

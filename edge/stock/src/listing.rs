@@ -5,6 +5,7 @@ use crate::sleep::Residence;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use types::Engine;
+use types::intent::Dialect;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Listing {
@@ -30,8 +31,13 @@ pub struct ListedModel {
 }
 
 impl Listing {
-    /// Returns `None` if the body is not a list of models.
-    pub fn parse(body: &[u8]) -> Option<Self> {
+    /// Of a server that has no list of models.
+    pub fn empty(pinned: Dialect) -> Self {
+        Self { engine: pinned.engine(), is_ollama: pinned == Dialect::Ollama, models: Vec::new() }
+    }
+
+    /// Returns `None` if the body is not a list of models. A pinned dialect overrides what the list says of its server.
+    pub fn parse(body: &[u8], pinned: Dialect) -> Option<Self> {
         let page: Object<'_> = serde_json::from_slice(body).ok()?;
         let entries: Vec<Object<'_>> = page.get("data")?;
         let engine = entries.first().and_then(engine_of);
@@ -39,14 +45,19 @@ impl Listing {
         let engine = engine.filter(|_| entries.iter().all(|entry| engine_of(entry) == engine));
         // The namespace of Ollama's official models. With others, only `is_ollama_version` tells.
         let is_ollama = entries.iter().any(|entry| entry.get("owned_by") == Some("library"));
-        let mut models: Vec<_> = entries.iter().filter_map(|entry| model_of(entry, engine)).collect();
+        let mut listing = match pinned {
+            Dialect::Auto => Self { engine, is_ollama, models: Vec::new() },
+            _ => Self::empty(pinned),
+        };
+        let Self { engine, ref mut models, .. } = listing;
+        *models = entries.iter().filter_map(|entry| model_of(entry, engine)).collect();
         // Engines list their one base model first, and name no context for its adapters.
         if let ([base, others @ ..], Some(_)) = (&mut models[..], engine) {
             for adapter in others.iter_mut().filter(|model| model.parent.is_some()) {
                 adapter.context = adapter.context.or(base.context);
             }
         }
-        Some(Self { engine, is_ollama, models })
+        Some(listing)
     }
 
     /// Whether the server could be Ollama, although its list does not show that.
@@ -104,7 +115,8 @@ impl Listing {
     /// Whether the server accepts only the names in its list, and `name` is missing. Many providers serve more names
     /// than they list. vLLM may still find a LoRA adapter when it is first requested.
     pub fn lacks(&self, name: &str) -> bool {
-        (self.engine == Some(Engine::Vllm) || self.is_router()) && self.model(name).is_none()
+        let is_strict = self.engine == Some(Engine::Vllm) || self.is_router();
+        is_strict && !self.models.is_empty() && self.model(name).is_none()
     }
 }
 
@@ -174,7 +186,20 @@ pub(crate) mod tests {
 
     pub(crate) fn listing(owner: &str, mut entries: Value) -> Listing {
         entries.as_array_mut().unwrap().iter_mut().for_each(|entry| entry["owned_by"] = owner.into());
-        Listing::parse(json!({ "data": entries }).to_string().as_bytes()).unwrap()
+        Listing::parse(json!({ "data": entries }).to_string().as_bytes(), Dialect::Auto).unwrap()
+    }
+
+    #[test]
+    fn a_pinned_dialect_overrides_the_list() {
+        let parse = |owner, pinned| {
+            let page = json!({ "data": [{ "id": "m", "owned_by": owner }] }).to_string();
+            let listing = Listing::parse(page.as_bytes(), pinned).unwrap();
+            (listing.engine, listing.is_ollama, listing.weights("m").is_some())
+        };
+        assert_eq!(parse("proxy", Dialect::Vllm), (Some(Engine::Vllm), false, true));
+        assert_eq!(parse("vllm", Dialect::Ollama), (None, true, false));
+        assert_eq!(parse("library", Dialect::Generic), (None, false, false));
+        assert!(!Listing::empty(Dialect::Vllm).lacks("m"), "a proxy may hide the list too");
     }
 
     #[test]

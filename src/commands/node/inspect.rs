@@ -28,7 +28,7 @@ impl Inspector<'_> {
         }
         for url in candidates(url) {
             let body = self.ask(&url, Method::GET, &format!("{}/models", url.path())).await?;
-            let Some(listing) = Listing::parse(&body) else { continue };
+            let Some(listing) = Listing::parse(&body, types::intent::Dialect::Auto) else { continue };
             if listing.engine == Some(Engine::LlamaCpp) {
                 // It lists its models without a key, but needs one for these. A chat without messages generates nothing,
                 // but would wake it. Proxies often pass on only the chat.

@@ -40,7 +40,7 @@ struct OfModel {
 type Learned = Vec<(Fact, Monotonic)>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fact {
+pub(super) enum Fact {
     Quirk(usize),
     LimitMax(u64),
     /// A request of this size had no room for this limit, so the next turns have none either.
@@ -157,7 +157,7 @@ impl Fact {
     }
 
     /// Its name and its effect.
-    fn text(self) -> (String, String) {
+    pub(super) fn text(self) -> (String, String) {
         match self {
             Self::Quirk(at) => (QUIRKS[at].name.to_owned(), QUIRKS[at].effect.to_owned()),
             Self::LimitMax(most) => {

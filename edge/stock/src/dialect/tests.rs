@@ -32,8 +32,7 @@ pub(crate) fn terms(body: &str) -> Terms {
 
 pub(crate) fn dialect_of(owner: &str) -> Dialect {
     let page = json!({ "data": [{ "id": "m", "owned_by": owner, "max_model_len": 4096 }] });
-    let listing =
-        Listing { is_ollama: owner == "library", ..Listing::parse(page.to_string().as_bytes()).unwrap() };
+    let listing = Listing::parse(page.to_string().as_bytes(), types::intent::Dialect::Auto).unwrap();
     Dialect::of(&listing, listing.engine, "m")
 }
 
@@ -299,4 +298,21 @@ fn the_docs_list_each_quirk() {
         let row = format!("| `{}` | {} |", quirk.name, quirk.effect);
         assert!(page.contains(&row), "docs/servers.md lacks {row}");
     }
+}
+
+#[test]
+fn every_quirk_can_be_pinned() {
+    assert_eq!(quirks::QUIRKS.each_ref().map(|quirk| quirk.name), types::intent::dialect::QUIRKS);
+}
+
+#[test]
+fn pinned_quirks_hold_from_the_first_request_and_more_are_learned() {
+    let rejects = |body: &Value| body.get("verbosity").map(|_| (400, "unknown field verbosity".to_owned()));
+    let mut server = Server::new("other", rejects);
+    let names = ["no-effort", "of-a-newer-release", "at-most-100-tokens"].map(str::to_owned);
+    server.dialect = Pinned::new(&names).apply(server.dialect);
+    let fields = json!({ "reasoning_effort": "low", "max_tokens": 500, "verbosity": "low" });
+    let (sent, adjusted) = server.ask("acme", &fields);
+    assert_eq!((sent.len(), sent[0].get("reasoning_effort"), &sent[0]["max_tokens"]), (2, None, &json!(100)));
+    assert_eq!(adjusted.unwrap(), "max_tokens=100, reasoning_effort=omitted, verbosity=omitted");
 }
