@@ -1,9 +1,10 @@
 //! The engines of other makers whose extensions of the OpenAI API Rhumb knows.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Other servers may refuse fields that they do not know, so they get none.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Engine {
     Vllm,

@@ -33,6 +33,7 @@ pub mod money;
 pub mod name;
 pub mod resume;
 pub mod roll_up;
+mod schema;
 pub mod server_key;
 pub mod server_status;
 mod text;

@@ -2,6 +2,7 @@
 //!
 //! The currency itself has no name here. Amounts are written as plain decimals, never as floats.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
 use std::str::FromStr;
@@ -15,7 +16,7 @@ pub struct Money(pub u64);
 pub struct PerMillion(pub u64);
 
 /// The price of a model version's tokens.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(from = "PriceFields")]
 pub struct Price {
     pub input: PerMillion,
@@ -98,7 +99,7 @@ impl Price {
 }
 
 /// A price as written in TOML or JSON.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct PriceFields {
     input: PerMillion,

@@ -14,8 +14,8 @@ pub struct BadName {
 }
 
 macro_rules! names {
-    ($($(#[$doc:meta])* $type:ident, $kind:literal, $pattern:literal, $fits:path;)*) => {$(
-        $(#[$doc])*
+    ($(#[doc = $doc:literal] $type:ident, $kind:literal, $pattern:literal, $fits:path;)*) => {$(
+        #[doc = $doc]
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
         #[serde(try_from = "String", into = "String")]
         pub struct $type(Arc<str>);
@@ -40,6 +40,7 @@ macro_rules! names {
         }
 
         text_form! { $type }
+        crate::schema::text_schemas! { $type, $pattern, $doc; }
 
         impl fmt::Display for $type {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

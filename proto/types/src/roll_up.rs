@@ -5,6 +5,7 @@ use crate::money::Price;
 use crate::name::{ModelName, NodeName, RegionName, TenantName};
 use crate::text::{debug_as_text, text_form};
 use crate::version::ModelVersion;
+use schemars::JsonSchema;
 use std::fmt;
 use std::str::FromStr;
 
@@ -45,7 +46,7 @@ pub struct UsageLine {
     pub sums: Sums,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, JsonSchema)]
 pub struct Sums {
     pub requests: u64,
     pub prompt_tokens: u64,

@@ -1,11 +1,12 @@
 //! The state of a server without an agent, as edges report it to operators.
 
 use crate::intent::NodeKey;
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// Numbers are `None` if the server does not report them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct ServerStatus {
     #[serde(rename = "name")]
     pub node: NodeKey,
@@ -21,7 +22,7 @@ pub struct ServerStatus {
     pub prefix_hit_percent: Option<u32>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Condition {
     Serving,

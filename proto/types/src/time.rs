@@ -1,5 +1,8 @@
 //! Points in time as values. Pure code never reads a clock: its caller passes the time.
+//!
+//! [`UnixMs`] is for records, for people, and for deadlines that operators set. Durations are measured with [`Monotonic`].
 
+use schemars::JsonSchema;
 use std::ops::Add;
 use std::time::Duration;
 
@@ -26,9 +29,10 @@ impl Add<Duration> for Monotonic {
     }
 }
 
-/// Wall time in milliseconds since 1970. For records, for people, and for deadlines that operators set. Durations are
-/// measured with [`Monotonic`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+/// Wall time in milliseconds since 1970.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize, JsonSchema,
+)]
 pub struct UnixMs(pub u64);
 
 impl Add<Duration> for UnixMs {

@@ -1,9 +1,21 @@
 //! Priority classes and locations.
 
+use schemars::JsonSchema;
+
 /// The priority class of a request. When capacity is short, batch requests are refused or preempted first, then
 /// standard ones.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, serde::Serialize, serde::Deserialize,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Default,
+    serde::Serialize,
+    serde::Deserialize,
+    JsonSchema,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum Priority {

@@ -2,20 +2,21 @@
 
 use super::rare::Nothing;
 use crate::money::Money;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A field that is `None` sets no limit. A request must fit into all limits that apply: those of its tenant, of the
+/// A field that is absent sets no limit. A request must fit into all limits that apply: those of its tenant, of the
 /// tenant for this model, and of its key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Limits {
-    /// A token bucket that holds [`Self::at_once`] requests and refills evenly.
+    /// A token bucket that holds `burst_seconds`' worth of requests and refills evenly.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests_per_minute: Option<u64>,
-    /// Tokens of prompts and answers. A token bucket, like that for requests.
+    /// Tokens of prompts and responses. A token bucket, like that for requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tokens_per_minute: Option<u64>,
-    /// Tokens of prompts and answers in one UTC day.
+    /// Tokens of prompts and responses in one UTC day.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tokens_per_day: Option<u64>,
     /// Requests that run at the same time.
@@ -24,14 +25,14 @@ pub struct Limits {
     /// Maximum cost in one calendar month in UTC. Versions without a price cost nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub budget_per_month: Option<Money>,
-    /// How many seconds' worth of a per-minute limit may be used at once; [`Self::BURST_SECONDS`] if absent. Lower it
+    /// How many seconds' worth of a per-minute limit may be used in a burst; 60 if absent. Lower it
     /// if clients send floods of requests, raise it if they send batches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub burst_seconds: Option<u32>,
 }
 
 /// The kind of a limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Limit {
     RequestsPerMinute,

@@ -10,13 +10,14 @@ use crate::base_url::BaseUrl;
 use crate::name::{ModelName, SecretName, ServedName, ZoneName};
 use crate::server_key::ServerKey;
 use fields::NodeFields;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// A server that answers requests.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "NodeFields", into = "NodeFields")]
 pub struct Node {
     pub key: NodeKey,

@@ -14,13 +14,14 @@ use crate::server_key::ServerKey;
 use crate::time::UnixMs;
 use crate::units::{Place, Priority};
 use crate::version::ModelVersion;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// An independent failure domain with a location.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Region {
     pub name: RegionName,
@@ -31,7 +32,7 @@ pub struct Region {
 }
 
 /// A part of a region that can fail by itself.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Zone {
     pub region: RegionName,
@@ -39,7 +40,7 @@ pub struct Zone {
 }
 
 /// How requests of the tenants that use this policy are treated.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Policy {
     pub name: PolicyName,
@@ -71,7 +72,7 @@ pub struct Policy {
 }
 
 /// How a stream may continue after its engine failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Resume {
     /// Only where the exact tokens so far are proven to be the same.
@@ -84,7 +85,7 @@ pub enum Resume {
 }
 
 /// A customer, whose usage is counted and billed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Tenant {
     pub name: TenantName,
@@ -100,7 +101,7 @@ pub struct Tenant {
 }
 
 /// An API key of a tenant. Only a hash of its secret is stored.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Key {
     pub id: KeyId,
@@ -118,28 +119,28 @@ pub struct Key {
 }
 
 /// A model name that clients request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Model {
     pub name: ModelName,
-    /// How long a request may wait for its first token, over all attempts; [`Self::FIRST_TOKEN_SECONDS`] if absent.
+    /// How long a request may wait for its first token, over all attempts; 60 if absent.
     /// Raise it for models with long prompts, lower it if clients prefer an early error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_token_seconds: Option<u32>,
-    /// How long a stream may pause before it ends with an error; [`Self::STALL_SECONDS`] if absent. The edge asks
+    /// How long a stream may pause before it ends with an error; 30 if absent. The edge asks
     /// another node for the rest long before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stall_seconds: Option<u32>,
 }
 
 /// An immutable version of a model. Only its price can change.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Version {
     pub version: ModelVersion,
     pub model: ModelName,
-    /// Directory with the manifest and weights on each node, as `file:///path`. Empty only for
-    /// [`ModelVersion::of_servers`].
+    /// Directory with the manifest and weights on each node, as `file:///path`. Empty only for a model that
+    /// servers without an agent serve.
     pub source: String,
     /// Absent: free of charge.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -147,7 +148,7 @@ pub struct Version {
 }
 
 /// Which version a model's name stands for, and where it runs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Deployment {
     pub model: ModelName,
@@ -159,7 +160,7 @@ pub struct Deployment {
 }
 
 /// How many replicas run in a region.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Placement {
     pub region: RegionName,
@@ -168,7 +169,7 @@ pub struct Placement {
 }
 
 /// Settings of each engine of a deployment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct EngineSettings {
     /// Sequences that one replica generates at once.
@@ -183,7 +184,7 @@ pub struct EngineSettings {
 }
 
 /// Stops new requests to a region or node; running ones finish.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Drain {
     pub scope: DrainScope,
@@ -197,7 +198,7 @@ pub struct Drain {
 
 /// Any resource. Large variants are boxed where there are few of them: there may be a million tenants and keys, which
 /// would otherwise all take the size of the largest variant.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Resource {
     Region(Region),
@@ -213,10 +214,10 @@ pub enum Resource {
 }
 
 /// A resource with the metadata that the control plane adds.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Stored {
     pub resource: Resource,
-    /// The write that last changed it. [`super::Expect::Revision`] is compared with this.
+    /// The write that last changed it. A conditional write is compared with this.
     pub revision: Revision,
     /// When it was created, by the clock of the voter that proposed the write.
     pub created_unix_ms: UnixMs,

@@ -4,11 +4,14 @@ use crate::id::KeyId;
 use crate::name::{ModelName, NodeName, PolicyName, RegionName, TenantName, ZoneName};
 use crate::text::text_form;
 use crate::version::ModelVersion;
+use schemars::JsonSchema;
 use std::fmt;
 use std::str::FromStr;
 
 /// The kinds of resources.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
     Region,

@@ -1,5 +1,6 @@
 //! The choices of a policy: what happens near a limit or without a quota allocator, and what engines are told.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::num::{IntErrorKind, ParseIntError};
@@ -7,7 +8,7 @@ use std::str::FromStr;
 
 /// How an edge enforces a limit when its lease on quota has expired, because it has not reached the quota allocator for
 /// some seconds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum OnStale {
     /// Each region continues with its guaranteed share. All regions together never exceed the limit, but a tenant that
@@ -23,10 +24,10 @@ pub enum OnStale {
 }
 
 /// What happens to a tenant's requests shortly before a limit refuses them. A response header tells the client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "NearLimitFields", into = "NearLimitFields")]
 pub struct NearLimit {
-    /// Begins when this part of any limit is used, from [`Self::FROM_PERCENT_MIN`] to [`Self::FROM_PERCENT_MAX`].
+    /// Begins when this part of any limit is used, from 50 to 99.
     pub from_percent: u8,
     pub action: NearAction,
 }
@@ -46,8 +47,8 @@ impl NearLimit {
     pub const FROM_PERCENT_MAX: u8 = 99;
 }
 
-/// The fields as written in TOML or JSON. Which ones are required depends on `action`.
-#[derive(Serialize, Deserialize)]
+/// The action `cap-output` needs `max_tokens`.
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct NearLimitFields {
     from_percent: u8,
@@ -56,7 +57,7 @@ struct NearLimitFields {
     max_tokens: Option<u32>,
 }
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 enum ActionName {
     LowerClass,
@@ -143,7 +144,7 @@ crate::text_enum! { OnStale {
 pub struct BadOnStale;
 
 /// The field `priority`, by which vLLM and SGLang can order their queues.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum EnginePriority {
     /// It is removed, so that no client can put itself first.
@@ -156,7 +157,7 @@ pub enum EnginePriority {
 }
 
 /// The field `cache_salt`. The time to the first token reveals whether another request had the same prompt and salt.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum PromptCache {
     /// Each tenant has its own salt.

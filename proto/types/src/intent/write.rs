@@ -6,6 +6,7 @@ use super::revision::Revision;
 use crate::access::Act;
 use crate::text::debug_as_text;
 use crate::time::UnixMs;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
@@ -63,7 +64,7 @@ pub enum Expect {
 }
 
 /// One problem of a write.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error, JsonSchema)]
 #[error("{subject}{}{field}: {reason}", if field.is_empty() { "" } else { ": " })]
 pub struct Fault {
     /// The id of the resource; `write` for a problem of the write as a whole.
@@ -74,7 +75,7 @@ pub struct Fault {
 }
 
 /// What is wrong with the field. Programs use the variant, people the text.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error, JsonSchema)]
 #[serde(rename_all = "kebab-case", tag = "code")]
 pub enum Reason {
     #[error("is missing")]
@@ -87,7 +88,7 @@ pub enum Reason {
     Exists,
     #[error("does not exist")]
     NotFound,
-    /// Only a change with [`Expect::AbsentOrRemoved`] creates it again.
+    /// Only a change that asks to restore it creates it again.
     #[error("was removed at revision {revision}")]
     Removed { revision: Revision, removed_unix_ms: UnixMs },
     #[error("{id} does not exist")]

@@ -3,6 +3,7 @@
 use super::{Agent, Location, Node, NodeKind, OpenAiServer};
 use crate::intent::{Dialect, Hosted, Launch, NodeKey, Supervision};
 use crate::{BaseUrl, Engine, ModelName, NodeName, SecretName, ServedName, ServerKey, ZoneName};
+use schemars::JsonSchema;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -12,7 +13,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// All fields of a node. Which ones are required depends on `kind`.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NodeFields {
     node: NodeKey,
@@ -53,21 +54,21 @@ pub(super) struct NodeFields {
 }
 
 /// An entry of `models`: `"chat"`, or `{ name = "chat", served_as = "/data/qwen" }`.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
 enum ModelField {
     Name(ModelName),
     Renamed(Renamed),
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Renamed {
     name: ModelName,
     served_as: ServedName,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum KindName {
     Agent,
