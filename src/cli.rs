@@ -2,7 +2,6 @@
 
 use crate::check::Findings;
 use crate::commands;
-use crate::commands::cluster::Cluster;
 use crate::commands::context::ContextOptions;
 use crate::options::{DATA_DEFAULT, Output};
 use crate::sandbox::claim::Subnet;
@@ -363,7 +362,7 @@ impl Cli {
                         region: &region,
                         host: host.as_ref(),
                     };
-                    commands::logs::show(&Cluster::of_context(&file)?, &source, follow)?;
+                    commands::logs::show(&file, &source, follow)?;
                 }
                 None => {
                     let paths = at.sandbox()?;
@@ -471,8 +470,9 @@ impl Data {
 }
 
 impl Engine {
-    fn config(self) -> anyhow::Result<engine::Config> {
-        let Found { folder, manifest, name, .. } = model::find(&self.model)?;
+    #[tokio::main(flavor = "current_thread")]
+    async fn config(self) -> anyhow::Result<engine::Config> {
+        let Found { folder, manifest, name, .. } = model::find(&self.model).await?;
         let cores = || {
             let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
             cores.min(THREADS_MAX)

@@ -4,7 +4,6 @@ mod cluster;
 mod host;
 
 use crate::commands::ClusterOptions;
-use crate::commands::cluster::Cluster;
 use crate::commands::hosts::Hosts;
 use crate::commands::status;
 use crate::host::layout::Layout;
@@ -48,10 +47,13 @@ impl Doctor {
         let context = self.at.context.file()?;
         if !is_host || context.exists() {
             found.looked_at.push("the cluster");
-            match Cluster::of_context(&context) {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            match runtime.block_on(crate::commands::context::connect(&context)) {
                 Ok(cluster) => {
-                    found.findings.extend(cluster::findings(&Hosts::ask(&cluster), moment::now()));
-                    found.findings.extend(cluster.run(status::ask(&cluster.operator)).findings());
+                    found
+                        .findings
+                        .extend(cluster::findings(&runtime.block_on(Hosts::ask(&cluster)), moment::now()));
+                    found.findings.extend(runtime.block_on(status::ask(cluster.operator())).findings());
                 }
                 Err(error) if is_host => {
                     found.findings.push(Finding::of(&error, "`rhumb login` gets new credentials"));

@@ -2,7 +2,6 @@
 //!
 //! Both read pages of edges: through the voters of a cluster, or at the admin addresses of the sandbox or of `--edge`.
 
-use crate::commands::cluster::{Cluster, explained};
 use crate::commands::context::ContextOptions;
 use crate::options::Output;
 use crate::sandbox::{kept_layout, known_region, probe};
@@ -80,7 +79,7 @@ impl Edges {
             return first_page(ask_addresses(&self.edge, path));
         }
         if let Some(file) = self.context.named() {
-            return first_page(ask_cluster(&Cluster::of_context(&file)?, from, path)?);
+            return first_page(ask_cluster(&file, from, path)?);
         }
         let paths = self.context.sandbox()?;
         if let Some(from) = from {
@@ -133,16 +132,22 @@ async fn ask_addresses(edges: &[SocketAddr], path: &str) -> Vec<Answer> {
     join_all(edges.iter().map(ask)).await
 }
 
-fn ask_cluster(cluster: &Cluster, from: Option<&RegionName>, path: &str) -> anyhow::Result<Vec<Answer>> {
-    let mut edges = cluster.run(cluster.operator.processes());
+#[tokio::main(flavor = "current_thread")]
+async fn ask_cluster(
+    file: &std::path::Path,
+    from: Option<&RegionName>,
+    path: &str,
+) -> anyhow::Result<Vec<Answer>> {
+    let cluster = crate::commands::context::connect(file).await?;
+    let mut edges = cluster.operator().processes().await;
     edges.retain(|it| it.role == Role::Edge && from.is_none_or(|from| it.host.region == *from));
     if edges.is_empty() {
         // Also explains why no voter answers.
-        cluster.members()?;
+        operator::member::list(&cluster).await?;
         bail!("no such edge reaches a voter; `rhumb host list` shows all, and --edge asks one directly");
     }
     let ask = async |edge: &Process| {
-        let answer = edge.page(path).await.map_err(|error| explained(error).to_string());
+        let answer = edge.page(path).await.map_err(|error| operator::Error::from(error).to_string());
         let status = |status: u32| {
             status
                 .try_into()
@@ -152,7 +157,7 @@ fn ask_cluster(cluster: &Cluster, from: Option<&RegionName>, path: &str) -> anyh
         };
         (edge.host.to_string(), answer.map(|answer| (status(answer.status), answer.body)))
     };
-    Ok(cluster.run(join_all(edges.iter().map(ask))))
+    Ok(join_all(edges.iter().map(ask)).await)
 }
 
 /// The page from the first edge that has it. If none does, the error lists what each one answered.

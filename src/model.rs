@@ -7,14 +7,14 @@ use models::{Found, Progress, Settings, Source};
 use std::io::IsTerminal;
 use std::path::Path;
 
-/// For commands that have nothing else to do meanwhile.
-pub fn find(text: &Path) -> anyhow::Result<Found> {
+/// Shows the progress of a download.
+pub async fn find(text: &Path) -> anyhow::Result<Found> {
     let source = Source::of(text)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut shown = Download::on_stderr();
-    let found = runtime.block_on(models::find(&source, &Settings::of_this_process(), &mut |progress| {
+    let found = models::find(&source, &Settings::of_this_process(), &mut |progress| {
         shown.show(progress);
-    }));
+    })
+    .await;
     shown.end();
     found.with_context(|| format!("cannot use the model {source}"))
 }

@@ -19,8 +19,13 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("daemon", "daemon", false, &[]),
     // It answers what operators ask a process about itself.
     ("client", "control-plane/client", false, &["types", "proto", "identity", "quota", "daemon"]),
-    // It reads files as roles do.
-    ("operator", "control-plane/operator", false, &["types", "proto", "identity", "client", "daemon"]),
+    // It reads files as roles do, and a new server as edges do.
+    (
+        "operator",
+        "control-plane/operator",
+        false,
+        &["types", "proto", "identity", "client", "stock", "daemon"],
+    ),
     ("state", "control-plane/state", true, &["types"]),
     ("metering", "control-plane/metering", true, &["types"]),
     // Voters connect to each other and renew their certificates with the client, like edges and agents.

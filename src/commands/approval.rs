@@ -1,16 +1,12 @@
 //! `rhumb approval`: changes that take two operators.
 
-use crate::commands::ClusterOptions;
-use crate::commands::cluster::Cluster;
 use crate::commands::confirm::confirm;
-use crate::commands::invite::obey;
-use crate::moment;
+use crate::commands::{ClusterOptions, change};
 use crate::say::say;
-use anyhow::Context;
 use clap::Subcommand;
-use serde::Serialize;
+use operator::access;
 use std::collections::BTreeSet;
-use types::access::{ApprovalRequest, Order, Record};
+use types::access::{ApprovalRequest, Order};
 use types::intent::Kind;
 
 #[derive(Debug, Subcommand)]
@@ -45,39 +41,28 @@ pub enum Approval {
     },
 }
 
-/// What `--json` prints.
-#[derive(Debug, Default, Serialize)]
-struct Approvals {
-    /// Null if nothing needs approval.
-    kinds: Option<BTreeSet<Kind>>,
-    waiting: Vec<ApprovalRequest>,
-}
-
 impl Approval {
-    pub fn run(self) -> anyhow::Result<()> {
+    #[tokio::main(flavor = "current_thread")]
+    pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Require { kinds, at } => {
                 let kinds = Some(kinds.into_iter().collect());
-                obey(&at, &Order::RequireApproval(kinds.clone()), &policy(kinds.as_ref()))
+                change::order(&at, &Order::RequireApproval(kinds.clone()), &policy(kinds.as_ref())).await
             }
-            Self::Off { at } => obey(&at, &Order::RequireApproval(None), &policy(None)),
+            Self::Off { at } => change::order(&at, &Order::RequireApproval(None), &policy(None)).await,
             Self::List { at } => {
-                let found = read(&Cluster::open(&at)?)?;
+                let found = access::approvals(&at.connect().await?).await?;
                 let requests = || {
-                    found.waiting.iter().map(|request| format!("\n{}\n", shown(request))).collect::<String>()
+                    found.waiting.iter().map(|request| format!("\n{}\n", render(request))).collect::<String>()
                 };
                 at.output.print(&found, || format!("{}\n{}", policy(found.kinds.as_ref()), requests()))
             }
             Self::Give { id, yes, at } => {
-                let cluster = Cluster::open(&at)?;
-                let request =
-                    read(&cluster)?.waiting.into_iter().find(|request| request.digest.short() == id);
-                let request = request.with_context(|| {
-                    format!("no request {id} waits for approval; `rhumb approval list` shows all")
-                })?;
-                say!("{}", shown(&request));
+                let cluster = at.connect().await?;
+                let request = access::request(&cluster, &id).await?;
+                say!("{}", render(&request));
                 if confirm("Approve this?", yes)? {
-                    cluster.ask(async || cluster.operator.approve(&id).await)?;
+                    access::approve(&cluster, &id).await?;
                     at.output
                         .print(&request, || format!("approved; {} can do this for an hour\n", request.by))?;
                 }
@@ -87,20 +72,6 @@ impl Approval {
     }
 }
 
-fn read(cluster: &Cluster) -> anyhow::Result<Approvals> {
-    let mut found = Approvals::default();
-    for record in cluster.access()? {
-        match record {
-            Record::ApprovalPolicy(kinds) => found.kinds = Some(kinds),
-            Record::ApprovalRequest(it) if it.approved_by.is_none() && it.expires_unix_ms > moment::now() => {
-                found.waiting.push(it);
-            }
-            _ => {}
-        }
-    }
-    Ok(found)
-}
-
 fn policy(kinds: Option<&BTreeSet<Kind>>) -> String {
     let Some(kinds) = kinds else { return "nothing needs approval".to_owned() };
     kinds.iter().fold("these need approval: all that only admins may do".to_owned(), |text, kind| {
@@ -108,7 +79,7 @@ fn policy(kinds: Option<&BTreeSet<Kind>>) -> String {
     })
 }
 
-fn shown(request: &ApprovalRequest) -> String {
+fn render(request: &ApprovalRequest) -> String {
     format!("{}: {} wants to\n  {}", request.digest.short(), request.by, request.what.replace('\n', "\n  "))
 }
 

@@ -29,7 +29,6 @@ impl Backup {
 #[cfg(feature = "backup")]
 mod make {
     use super::Backup;
-    use crate::commands::cluster::explained;
     use crate::commands::context;
     use crate::failure::WrongUsage;
     use client::Operator;
@@ -60,7 +59,7 @@ mod make {
                 tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
             let store = Store::create(&place.within, runtime.handle().clone())?;
             let operator = Operator::new(dialer, voters);
-            let mut parts = runtime.block_on(operator.backup()).map_err(explained)?;
+            let mut parts = runtime.block_on(operator.backup()).map_err(operator::Error::from)?;
             let saved = store.save(&place.name, &seal, |to| {
                 while let Some(part) = runtime.block_on(parts.message()).map_err(io::Error::other)? {
                     to.write_all(&part.bytes)?;

@@ -1,9 +1,9 @@
 //! `rhumb certificate`: revokes certificates, and changes the authority that signs them.
 
-use crate::commands::cluster::Cluster;
+use crate::commands::change::approved;
 use crate::commands::confirm::confirm;
 use crate::commands::hosts::Hosts;
-use crate::commands::{ClusterOptions, context, operators};
+use crate::commands::{ClusterOptions, context};
 use crate::failure::Problems;
 use crate::host::init::external;
 use crate::say::say;
@@ -13,6 +13,8 @@ use client::operator::access::RotationStep;
 use client::operator::processes::ProcessStatus;
 use identity::trusted::pin_of;
 use identity::{Authority, Role};
+use operator::cluster::call;
+use operator::{Cluster, access, member};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -28,12 +30,12 @@ pub enum Certificate {
         #[command(flatten)]
         at: ClusterOptions,
     },
-    /// Replace the certificate authority, while everything runs
+    /// Replace the CA, while everything runs
     ///
     /// All hosts get new certificates, and so do you. Other operators need a new token afterwards, and so do hosts that
     /// do not run. If this is interrupted, run it again.
     RotateAuthority {
-        /// Directory with ca.pem and ca-key.pem of your own certificate authority [default: a new one]
+        /// Directory with ca.pem and ca-key.pem of your own CA [default: a new one]
         #[arg(long, value_name = "DIR")]
         authority: Option<PathBuf>,
         /// Do not ask for confirmation
@@ -45,31 +47,28 @@ pub enum Certificate {
 }
 
 impl Certificate {
-    pub fn run(self) -> anyhow::Result<()> {
+    #[tokio::main(flavor = "current_thread")]
+    pub async fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Revoke { holder, at } => revoke(&at, holder),
-            Self::RotateAuthority { authority, yes, at } => rotate(authority, yes, &at),
+            Self::Revoke { holder, at } => revoke(&at, holder).await,
+            Self::RotateAuthority { authority, yes, at } => rotate(authority, yes, &at).await,
         }
     }
 }
 
-pub fn revoke(at: &ClusterOptions, holder: Holder) -> anyhow::Result<()> {
-    let cluster = Cluster::open(at)?;
-    let is_known = cluster.access()?.iter().any(|record| match (record, &holder) {
-        (Record::Operator(operator), Holder::Operator(name)) => operator.name == *name,
-        (Record::Host(host), Holder::Process(role, name)) => host.name == *name && host.roles.contains(role),
-        _ => false,
-    });
+pub async fn revoke(at: &ClusterOptions, holder: Holder) -> anyhow::Result<()> {
+    let cluster = at.connect().await?;
+    let is_known = access::has_joined(&cluster, &holder).await?;
     let order = Order::Revoke(holder.clone());
-    cluster.order(&order)?;
+    approved(|| cluster.order(&order)).await?;
     if !is_known {
         say!(
-            "note: {holder} never used a token; unless its certificate was made with the authority's key, check the name"
+            "note: {holder} never used a token; unless its certificate was issued with the CA's key, check the name"
         );
     }
     if matches!(holder, Holder::Process(Role::ControlPlane, _)) {
         say!(
-            "note: a voter's disk has the authority's key; if that is lost too, run `rhumb certificate rotate-authority`"
+            "note: a voter's disk has the CA's key; if that is lost too, run `rhumb certificate rotate-authority`"
         );
     }
     let again = match &holder {
@@ -79,31 +78,32 @@ pub fn revoke(at: &ClusterOptions, holder: Holder) -> anyhow::Result<()> {
     at.output.print(&order, || format!("the certificates of {holder} are revoked; {again} gives new ones\n"))
 }
 
-fn rotate(external_dir: Option<PathBuf>, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
+async fn rotate(external_dir: Option<PathBuf>, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
     let (path, now) = (at.context.file()?, OffsetDateTime::now_utc());
-    let cluster = Cluster::of_context(&path)?;
-    let (operator, own) = (&cluster.operator, cluster.dialer.identity());
+    let cluster = context::connect(&path).await?;
+    let (operator, own) = (cluster.operator(), cluster.operator().dialer().identity());
     let name = own.current().name().clone();
     let new = match external_dir {
         Some(dir) => external(&dir)?,
         None => Authority::create(&format!("{} {}", name.cluster, now.unix_timestamp()), now)?,
     };
     let pin = pin_of(new.certificate()).context("the certificate authority is malformed")?.to_string();
-    let members = cluster.members()?.members;
-    let hosts = Hosts::of(&cluster.access()?, &cluster.run(operator.processes()));
+    let members = member::list(&cluster).await?.all;
+    let hosts = Hosts::of(&cluster.access().await?, &operator.processes().await);
     let awaited: BTreeSet<Holder> =
         hosts.processes().map(|(host, it)| Holder::Process(it.role, host.name.clone())).collect();
     let mut voters =
         members.iter().map(|member| format!("{}/{}/{}", Role::ControlPlane, member.region, member.name));
     if let Some(silent) = voters.find(|voter| !voter.parse().is_ok_and(|voter| awaited.contains(&voter))) {
         return Err(Problems::one(
-            format!("{silent} does not answer"),
+            format!("{silent} does not respond"),
             "all voters must run; start it, or take it out with `rhumb host remove`",
         ));
     }
     let absent =
         hosts.0.iter().filter(|host| !host.missing.is_empty()).map(|host| format!("host {}", host.name));
-    let others = operators::all(&cluster)?
+    let others = access::operators(&cluster)
+        .await?
         .into_iter()
         .filter(|it| it.name != name.name)
         .map(|it| format!("operator {}", it.name));
@@ -121,42 +121,43 @@ fn rotate(external_dir: Option<PathBuf>, yes: bool, at: &ClusterOptions) -> anyh
         return Ok(());
     }
 
-    for voter in cluster.voters.now().iter() {
-        cluster.ask(async || operator.keep_authority(voter, new.certificate(), &new.key()).await)?;
+    let key = new.key();
+    for voter in operator.voters().now().iter() {
+        approved(|| call(operator.keep_authority(voter, new.certificate(), &key))).await?;
     }
     // The operator's own identity follows each step, so that an interruption does not lock the operator out.
-    let follow = || {
-        for record in cluster.access()? {
+    let step = async |step| {
+        approved(|| call(operator.rotate(step, new.certificate()))).await?;
+        for record in cluster.access().await? {
             if let Record::Trust(trust) = record {
                 own.learn(&trust)?;
             }
         }
         context::store(&path, &own.current())
     };
-    let step =
-        |step| cluster.ask(async || operator.rotate(step, new.certificate()).await).and_then(|()| follow());
-    step(RotationStep::Trust)?;
-    until_all(&cluster, &awaited, "trust the new authority", |status| status.trusted.contains(&pin))?;
-    step(RotationStep::Sign)?;
-    until_all(&cluster, &awaited, "have new certificates", |status| status.issuer == pin)?;
+    step(RotationStep::Trust).await?;
+    until_all(&cluster, &awaited, "trust the new authority", |status| status.trusted.contains(&pin)).await?;
+    step(RotationStep::Sign).await?;
+    until_all(&cluster, &awaited, "have new certificates", |status| status.issuer == pin).await?;
     own.replace(
-        cluster
-            .run(client::renew::renew_by_use(&cluster.dialer, &cluster.voters.now()))
+        client::renew::renew_by_use(operator.dialer(), &operator.voters().now())
+            .await
             .context("no voter renews your certificate; run this again")?,
     );
     if own.current().is_superseded() {
-        bail!("a voter still signs with the former authority; run this again");
+        bail!("a voter still signs with the previous CA; run this again");
     }
     context::store(&path, &own.current())?;
-    step(RotationStep::Finish)?;
-    until_all(&cluster, &awaited, "refuse the former authority", |status| status.trusted == [pin.as_str()])?;
-    say!("next: make a backup, because earlier ones have the former authority");
+    step(RotationStep::Finish).await?;
+    until_all(&cluster, &awaited, "refuse the former authority", |status| status.trusted == [pin.as_str()])
+        .await?;
+    say!("next: take a backup, because earlier ones have the previous CA");
     at.output.print(&serde_json::json!({ "pin": pin }), || {
         format!("the certificate authority is replaced; its pin is {pin}\n")
     })
 }
 
-fn until_all(
+async fn until_all(
     cluster: &Cluster,
     awaited: &BTreeSet<Holder>,
     what: &str,
@@ -165,7 +166,7 @@ fn until_all(
     let deadline = Instant::now() + STEP_MAX;
     loop {
         let mut left = awaited.clone();
-        let processes = cluster.run(cluster.operator.processes());
+        let processes = cluster.operator().processes().await;
         for done in processes.into_iter().filter(|it| is_done(&it.status)) {
             left.remove(&Holder::Process(done.role, done.host));
         }
@@ -184,7 +185,7 @@ fn until_all(
                 "everything still works; `rhumb doctor` finds the cause, then run this again",
             ));
         }
-        std::thread::sleep(ASK_EVERY);
+        tokio::time::sleep(ASK_EVERY).await;
     }
 }
 

@@ -1,15 +1,15 @@
 //! `rhumb cluster`: the version that the voters of a cluster use, and the confirmation of a restore.
 
 use crate::commands::ClusterOptions;
-use crate::commands::cluster::Cluster as Connection;
+use crate::commands::change::approved;
 use clap::Subcommand;
-use serde::Serialize;
+use operator::cluster_version::{Raised, confirm_restore, raise};
 
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
     /// Use what newer releases add, once all voters run one of them
     ///
-    /// Until then, each voter can go back to the release before. Afterwards the older release refuses its data.
+    /// Until then, each voter can roll back to the previous release. Afterwards that release rejects its data.
     RaiseVersion {
         #[command(flatten)]
         at: ClusterOptions,
@@ -23,38 +23,21 @@ pub enum Cluster {
     },
 }
 
-/// What `--json` prints of a restore.
-#[derive(Debug, Serialize)]
-struct Confirmed {
-    /// Earlier incarnations of the cluster, oldest first.
-    continues: Vec<u64>,
-    revision: u64,
-}
-
-/// What `--json` prints.
-#[derive(Debug, Serialize)]
-struct Raised {
-    before: u32,
-    now: u32,
-    held_back_by: Vec<String>,
-}
-
 impl Cluster {
-    pub fn run(&self) -> anyhow::Result<()> {
+    #[tokio::main(flavor = "current_thread")]
+    pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::RaiseVersion { at } => {
-                let reply = Connection::open(at)?.raise_version()?;
-                let raised =
-                    Raised { before: reply.before, now: reply.now, held_back_by: reply.held_back_by };
+                let cluster = at.connect().await?;
+                let raised = approved(|| raise(&cluster)).await?;
                 at.output.print(&raised, || text(&raised))?;
                 // For scripts that wait for it.
                 anyhow::ensure!(raised.held_back_by.is_empty(), "not all voters support the newest version");
                 Ok(())
             }
             Self::ConfirmRestore { at } => {
-                let restore = Connection::open(at)?.confirm_restore()?.restore.unwrap_or_default();
-                let confirmed = Confirmed { continues: restore.continues, revision: restore.revision };
-                at.output.print(&confirmed, || CONFIRMED.to_owned())
+                let cluster = at.connect().await?;
+                at.output.print(&approved(|| confirm_restore(&cluster)).await?, || CONFIRMED.to_owned())
             }
         }
     }

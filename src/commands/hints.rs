@@ -1,10 +1,11 @@
 //! Adds to the errors of the library what to type next.
 
-use crate::failure::Problems;
+use crate::failure::{Problems, WrongUsage};
 use identity::refusal;
-use operator::error::{Changed, Unknown};
+use operator::error::{Changed, Conflict, Failure, Invalid, Unknown};
 use operator::{Error, context};
 use std::collections::BTreeSet;
+use types::ModelName;
 use types::intent::{Fault, Reason};
 
 /// Other errors stay as they are.
@@ -18,6 +19,11 @@ pub fn explain(error: anyhow::Error) -> anyhow::Error {
         Some(Error::Rejected(faults)) => faults.iter().map(ToString::to_string).collect(),
         Some(Error::Unknown(Unknown::Resources(ids))) => {
             ids.iter().map(|id| format!("{id}: not found")).collect()
+        }
+        Some(Error::Conflict(Conflict::Outdated { changed, removed })) => [&changed[..], removed].concat(),
+        Some(Error::Invalid(Invalid::Selection(_))) => return WrongUsage(error.to_string()).into(),
+        Some(Error::Invalid(Invalid::EmptyPeriod { from, to })) => {
+            return WrongUsage(format!("--from {from} must be before --to {to}")).into();
         }
         _ => vec![format!("{error:#}")],
     };
@@ -41,10 +47,80 @@ fn next_steps(error: &Error) -> Vec<String> {
         }
         Error::NotFound(id) => &format!("`rhumb get {}` lists what exists", id.kind()),
         Error::AwaitsApproval { id } => &format!("a second operator must run `rhumb approval give {id}`"),
-        Error::Unknown(Unknown::Resources(_)) => "`rhumb get` lists everything that exists",
+        Error::Conflict(Conflict::Outdated { changed, removed }) => {
+            let steps = [
+                (true, "nothing was changed; run `rhumb get` again and edit the new file"),
+                (!changed.is_empty(), "or remove `revision` from the file, to overwrite the other changes"),
+                (!removed.is_empty(), "or add `--restore`, to bring back what was removed"),
+            ];
+            return steps
+                .into_iter()
+                .filter(|(applies, _)| *applies)
+                .map(|(_, step)| step.to_owned())
+                .collect();
+        }
+        Error::Conflict(Conflict::PolicyOfOthers { policy, .. } | Conflict::SharedPolicy { policy, .. }) => {
+            &format!("`rhumb get policy/{policy}` prints it as a file; change it for all with `rhumb apply`")
+        }
+        Error::Conflict(Conflict::NodeName(_)) => "choose another `--name`",
+        Error::Conflict(Conflict::NotPackaged(_)) => {
+            "upgrade it by hand, or name the other hosts with --host"
+        }
+        Error::Conflict(Conflict::VoterBehind(_)) => {
+            "`rhumb status` shows which; when all are well, run this again"
+        }
+        Error::Failed(Failure::Upgrade { .. }) => {
+            "later hosts were not touched; `journalctl -u 'rhumb-*'` on that host says more"
+        }
+        Error::Unknown(unknown) => &for_unknown(unknown),
+        Error::Invalid(invalid) => return Vec::from_iter(for_invalid(invalid)),
+        Error::NeedsUpgrade(problem) if !problem.contains("raise-version") => {
+            "update them with `rhumb upgrade`; `rhumb host list` shows their releases"
+        }
         _ => return Vec::new(),
     };
     vec![step.to_owned()]
+}
+
+fn for_unknown(unknown: &Unknown) -> String {
+    String::from(match unknown {
+        Unknown::Resources(_) => "`rhumb get` lists everything that exists",
+        Unknown::Usage { .. } => {
+            "`rhumb tenant list` lists tenants; `rhumb usage --by tenant --from DAY` lists those with usage"
+        }
+        Unknown::Version { model, .. } => return format!("`rhumb model show {model}` shows its versions"),
+        Unknown::Member(_) => "`rhumb member list` shows all members",
+        Unknown::Host(_) | Unknown::Edge => "`rhumb host list` shows all hosts",
+        Unknown::Joined(_) => "`rhumb host list` shows all hosts, and --roles sets the roles of a new one",
+        Unknown::Request(_) => "`rhumb approval list` shows all requests",
+    })
+}
+
+fn for_invalid(invalid: &Invalid) -> Option<String> {
+    Some(String::from(match invalid {
+        Invalid::Version { model, versions } if versions.is_empty() => {
+            return Some(format!("add one with `rhumb model add {model} DIR`"));
+        }
+        Invalid::Version { versions, .. } => {
+            let listed: String = versions.iter().map(|version| format!("\n    {version}")).collect();
+            return Some(format!("choose one with `--version`:{listed}"));
+        }
+        Invalid::NoPlacements(_) => "choose where it runs with `--regions`",
+        Invalid::NotListed { .. } | Invalid::ModelsToOffer(_) | Invalid::ModelName(_) => {
+            "name the models with `--model NAME`, or `--model NAME=SERVED` to offer one under another name"
+        }
+        Invalid::NoRegion | Invalid::NoZone(_) => {
+            "name it with `--region`; `rhumb get zone` lists regions and zones"
+        }
+        Invalid::NotAServer(_) => {
+            "name a server, as `rhumb status` lists them; `rhumb load` sends requests to built-in engines"
+        }
+        Invalid::ModelToTest { models, .. } => {
+            let names: Vec<_> = models.iter().map(ModelName::as_str).collect();
+            return Some(format!("name one with `--model`: {}", names.join(", ")));
+        }
+        _ => return None,
+    }))
 }
 
 fn for_context(error: &context::Error) -> Option<String> {
@@ -65,7 +141,7 @@ fn for_context(error: &context::Error) -> Option<String> {
 }
 
 /// What to do about a rejected change.
-pub fn next_step(fault: &Fault) -> String {
+fn next_step(fault: &Fault) -> String {
     let subject = &fault.subject;
     match &fault.reason {
         Reason::Exists => format!("`rhumb get {subject}` shows it; change it with `rhumb apply`"),
@@ -108,3 +184,29 @@ pub fn next_step(fault: &Fault) -> String {
 
 const STATUS: &str = "`rhumb status`, with the same `--context` or `--data`, shows which voters respond; requests are \
                     served without them";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_fault_is_named_and_each_next_step_once() {
+        let fault = |field: &str, reason| Fault {
+            subject: "tenant/acme".to_owned(),
+            field: field.to_owned(),
+            reason,
+        };
+        let error = explain(
+            Error::Rejected(vec![
+                fault("limits.requests_per_minute", Reason::OutOfRange { value: 0, least: 1, most: 9 }),
+                fault("limits.tokens_per_minute", Reason::OutOfRange { value: 0, least: 1, most: 9 }),
+                fault("policy", Reason::Unknown { id: "policy/gold".to_owned() }),
+            ])
+            .into(),
+        );
+        let Problems { problems, next } = error.downcast_ref().unwrap();
+        assert_eq!(problems[0], "tenant/acme: limits.requests_per_minute: 0 is not between 1 and 9");
+        assert_eq!((problems.len(), next.len()), (3, 2));
+        assert!(next.iter().any(|step| step.contains("rhumb get policy")));
+    }
+}

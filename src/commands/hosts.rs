@@ -1,22 +1,20 @@
 //! `rhumb host`: the hosts of a cluster, and what runs on them.
 
 use crate::commands::ClusterOptions;
-use crate::commands::cluster::Cluster;
+use crate::commands::change::{self, approved};
 use crate::commands::confirm::confirm;
-use crate::commands::invite::obey;
 use crate::host::units;
 use crate::moment;
 use crate::say::say;
 use crate::table::table;
-use anyhow::bail;
 use clap::Subcommand;
 use client::operator::processes::{Process, ProcessStatus};
 use identity::Role;
+use operator::{Cluster, access};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use types::access::{Order, Record};
-use types::intent::ResourceId;
 use types::{NodeKey, UnixMs};
 
 #[derive(Debug, Subcommand)]
@@ -26,7 +24,7 @@ pub enum Host {
         #[command(flatten)]
         at: ClusterOptions,
     },
-    /// Take a host out for good: remove its voter and its nodes, and revoke its certificates
+    /// Take a host out permanently: remove its voter and its nodes, and revoke its certificates
     Remove {
         /// Region and name of the host
         #[arg(value_name = "REGION/NAME")]
@@ -78,42 +76,39 @@ pub struct Running {
 }
 
 impl Host {
-    pub fn run(self) -> anyhow::Result<()> {
+    #[tokio::main(flavor = "current_thread")]
+    pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::List { at } => {
-                let cluster = Cluster::open(&at)?;
-                let hosts = Hosts::of(&cluster.access()?, &cluster.run(cluster.operator.processes()));
+                let cluster = at.connect().await?;
+                let hosts = Hosts::of(&cluster.access().await?, &cluster.operator().processes().await);
                 at.output.print(&hosts, || hosts.table())
             }
-            Self::Remove { name, yes, at } => remove(&name, yes, &at),
-            Self::Readmit { name, at } => obey(
-                &at,
-                &Order::Readmit(name.clone()),
-                &format!("for one hour, {name} may renew certificates that have expired"),
-            ),
+            Self::Remove { name, yes, at } => remove(&name, yes, &at).await,
+            Self::Readmit { name, at } => {
+                change::order(
+                    &at,
+                    &Order::Readmit(name.clone()),
+                    &format!("for one hour, {name} may renew certificates that have expired"),
+                )
+                .await
+            }
         }
     }
 }
 
-fn remove(name: &NodeKey, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
-    let cluster = Cluster::open(at)?;
-    let is_voter = cluster
-        .members()?
-        .members
-        .iter()
-        .any(|it| (&*it.region, &*it.name) == (name.region.as_str(), name.node.as_str()));
-    let has_node = !cluster.read(&[&ResourceId::Node(name.clone()).to_string()])?.is_empty();
-    if !is_voter && !has_node && !Hosts::ask(&cluster).0.iter().any(|host| host.name == *name) {
-        bail!("the cluster has no host {name}; `rhumb host list` shows all");
-    }
-    if !confirm(&format!("Take {name} out for good? Requests that run there are resumed elsewhere."), yes)? {
+async fn remove(name: &NodeKey, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
+    let cluster = at.connect().await?;
+    let is_voter = access::has_member(&cluster, name).await?;
+    if !confirm(&format!("Take {name} out permanently? Requests that run there are resumed elsewhere."), yes)?
+    {
         return Ok(());
     }
     let order = Order::RemoveHost(name.clone());
-    cluster.order(&order)?;
+    approved(|| cluster.order(&order)).await?;
     if is_voter {
         say!(
-            "note: {name} had the authority's key; unless you wipe its disk, run `rhumb certificate rotate-authority`"
+            "note: {name} had the CA's key; unless you wipe its disk, run `rhumb certificate rotate-authority`"
         );
     }
     at.output.print(&order, || format!("{name} is removed; `rhumb leave --local` deletes its files there\n"))
@@ -121,9 +116,9 @@ fn remove(name: &NodeKey, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> 
 
 impl Hosts {
     /// As much as can be learnt, also without a leader and from older releases.
-    pub fn ask(cluster: &Cluster) -> Self {
-        let records = async { tokio::time::timeout(RECORDS_MAX, cluster.operator.access()).await };
-        let (records, processes) = cluster.run(async { tokio::join!(records, cluster.operator.processes()) });
+    pub async fn ask(cluster: &Cluster) -> Self {
+        let records = tokio::time::timeout(RECORDS_MAX, cluster.access());
+        let (records, processes) = tokio::join!(records, cluster.operator().processes());
         Self::of(&records.ok().and_then(Result::ok).unwrap_or_default(), &processes)
     }
 

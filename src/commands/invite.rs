@@ -1,31 +1,28 @@
 //! `rhumb invite` and `rhumb token`: tokens with which hosts join.
 
-use crate::commands::ClusterOptions;
-use crate::commands::cluster::{Cluster, Resources};
+use crate::commands::{ClusterOptions, change};
 use crate::failure::WrongUsage;
 use crate::sandbox::places;
 use crate::say::say;
 use crate::table::table;
-use crate::token::random_secret;
 use crate::{duration, moment};
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use client::Operator;
 use identity::Role;
+use operator::Cluster;
+use operator::invitation::{self, Invited, NewInvitation};
 use serde::Serialize;
-use std::collections::BTreeSet;
 use std::time::Duration;
-use types::access::join::port;
-use types::access::{Grant, Invitation, Order, Record, Token};
-use types::intent::{Change, Expect, Operation, Region, Resource, ResourceId, Zone};
-use types::{NodeKey, RegionName, UnixMs, ZoneName};
+use types::access::{Grant, Invitation, Order};
+use types::intent::Region;
+use types::{NodeKey, RegionName, ZoneName};
 
 #[derive(Debug, Args)]
 pub struct Invite {
     /// Region of a new host; it is created if it does not exist
     #[arg(long, value_name = "NAME", required_unless_present = "host")]
     region: Option<RegionName>,
-    /// Let a host take this name, after the loss of its disk or to move it. Its former certificates are revoked when the
+    /// Let a host take this name, after the loss of its disk or to move it. Its previous certificates are revoked when the
     /// token is used
     #[arg(long, value_name = "REGION/NAME", conflicts_with_all = ["region", "uses"])]
     host: Option<NodeKey>,
@@ -36,7 +33,7 @@ pub struct Invite {
     /// Availability zone of the host [default: the one it had, or a]
     #[arg(long, value_name = "NAME")]
     zone: Option<ZoneName>,
-    /// Number of hosts that may use the token, for a group that scales by itself
+    /// Number of hosts that may use the token, for a group that scales automatically
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     uses: u32,
     /// How long the token is valid, up to a year
@@ -64,78 +61,44 @@ pub enum Tokens {
 
 /// What `--json` prints of a new token.
 #[derive(Debug, Serialize)]
-struct Invited {
-    id: String,
-    token: String,
-    voter: String,
-    expires_unix_ms: UnixMs,
-    command: String,
+struct WithCommand<'a> {
+    #[serde(flatten)]
+    invited: Invited,
+    command: &'a str,
 }
 
 impl Invite {
-    pub fn run(self) -> anyhow::Result<()> {
+    #[tokio::main(flavor = "current_thread")]
+    pub async fn run(self) -> anyhow::Result<()> {
         if self.roles.iter().flatten().any(|role| *role == Role::Operator) {
             return Err(
                 WrongUsage("--roles: operators get a token from `rhumb operator invite`".to_owned()).into()
             );
         }
-        let cluster = Cluster::open(&self.at)?;
-        let region_name =
-            self.host.as_ref().map(|host| &host.region).or(self.region.as_ref()).context("give --region")?;
-        let node = self.host.clone().map(|host| ResourceId::Node(host).to_string());
-        let known =
-            cluster.read(&["region", "zone"].into_iter().chain(node.as_deref()).collect::<Vec<_>>())?;
-        let roles = match &self.roles {
-            Some(roles) => roles.iter().copied().collect(),
-            None => self.usual_roles(&cluster)?,
+        let cluster = self.at.connect().await?;
+        let host = self.host.as_ref();
+        let region = host.map(|host| &host.region).or(self.region.as_ref()).context("give --region")?.clone();
+        let roles = match self.roles {
+            Some(roles) => roles.into_iter().collect(),
+            None => invitation::default_roles(&cluster, host, self.uses).await?,
         };
-        let zone_name =
-            self.zone.clone().or_else(|| zone_of_node(&known)).map_or_else(|| ZONE.parse(), Ok)?;
-        let mut missing = Vec::new();
-        missing.extend(
-            (!known.contains_key(&ResourceId::Region(region_name.clone()))).then(|| region(region_name)),
-        );
-        missing.extend(Some(zone(region_name, &zone_name)).filter(|zone| !known.contains_key(&zone.id())));
-        if !missing.is_empty() {
-            let ids: Vec<String> = missing.iter().map(|resource| resource.id().to_string()).collect();
-            cluster.write(
-                missing
-                    .into_iter()
-                    .map(|it| Change { expect: Expect::Absent, operation: Operation::Put(it) })
-                    .collect(),
-                false,
-            )?;
+        let zone = self.zone.unwrap_or(invitation::default_zone(&cluster, host).await?);
+        let plan = operator::region::plan_zone(&cluster, &region, &zone, locate).await?;
+        if change::approved(|| cluster.commit(&plan)).await?.is_some() {
+            let ids: Vec<String> = plan.differences.iter().map(|added| added.id.to_string()).collect();
             say!("added {}", ids.join(" and "));
         }
-        let name = self.host.clone().map(|host| host.node);
-        let grant = Grant::Host { region: region_name.clone(), zone: zone_name, name, roles };
-        print(&cluster, grant, self.lasts, self.uses, &self.at)
-    }
-
-    fn usual_roles(&self, cluster: &Cluster) -> anyhow::Result<BTreeSet<Role>> {
-        if let Some(name) = &self.host {
-            let known = cluster.access()?.into_iter().find_map(|record| match record {
-                Record::Host(host) if host.name == *name => Some(host.roles),
-                _ => None,
-            });
-            return known.with_context(|| format!("no host {name} has joined; `rhumb host list` shows all, and --roles sets those of a new one"));
-        }
-        let wants_voter = self.uses == 1 && cluster.members()?.members.len() < 3;
-        Ok(Role::OF_HOSTS.into_iter().filter(|role| wants_voter || *role != Role::ControlPlane).collect())
+        let grant = Grant::Host { region, zone, name: self.host.map(|host| host.node), roles };
+        print(&cluster, grant, self.lasts, self.uses, &self.at).await
     }
 }
 
 impl Tokens {
-    pub fn run(self) -> anyhow::Result<()> {
+    #[tokio::main(flavor = "current_thread")]
+    pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::List { at } => {
-                let invitation = |record| match record {
-                    Record::Invitation(invitation) => Some(invitation),
-                    _ => None,
-                };
-                let mut all: Vec<Invitation> =
-                    Cluster::open(&at)?.access()?.into_iter().filter_map(invitation).collect();
-                all.sort_by_key(|invitation| invitation.expires_unix_ms);
+                let all = invitation::list(&at.connect().await?).await?;
                 let row = |it: &Invitation| {
                     [
                         it.digest.short(),
@@ -149,81 +112,35 @@ impl Tokens {
                 })
             }
             Self::Withdraw { id, at } => {
-                obey(&at, &Order::Withdraw(id.clone()), &format!("token {id} is withdrawn"))
+                change::order(&at, &Order::Withdraw(id.clone()), &format!("token {id} is withdrawn")).await
             }
         }
     }
 }
 
-/// Gives an order, and says that it is done.
-pub fn obey(at: &ClusterOptions, order: &Order, done: &str) -> anyhow::Result<()> {
-    Cluster::open(at)?.order(order)?;
-    at.output.print(order, || format!("{done}\n"))
-}
-
-/// Makes a token, and prints the command that uses it.
-pub fn print(
+/// Generates a token, and prints the command that uses it.
+pub async fn print(
     cluster: &Cluster,
     grant: Grant,
     lasts: Duration,
     uses: u32,
     at: &ClusterOptions,
 ) -> anyhow::Result<()> {
-    let (order, token) = order(&cluster.operator, grant.clone(), lasts, uses)?;
-    let members = cluster.members()?;
-    let is_replaced = |member: &&proto::v1::ClusterMember| matches!(&grant, Grant::Host { region, name: Some(name), .. } if (region.as_str(), name.as_str()) == (&*member.region, &*member.name));
-    let answering =
-        members.members.iter().filter(|member| member.lag.is_some() && !member.address.is_empty());
-    let voter =
-        answering.max_by_key(|member| (!is_replaced(member), member.votes, member.id == members.leader));
-    let voter = &voter.context("no voter knows its address yet; try again")?.address;
-    let voter = voter
-        .strip_suffix(&format!(":{}", port(Role::ControlPlane)))
-        .unwrap_or(voter)
-        .trim_matches(['[', ']'])
-        .to_owned();
-    cluster.order(&order)?;
+    let new = NewInvitation::generate(cluster, grant.clone(), lasts, uses)?;
+    let invited = change::approved(|| new.register(cluster)).await?;
     let verb = if matches!(grant, Grant::Host { .. }) { "sudo rhumb join" } else { "rhumb login" };
-    let (expires_unix_ms, command) = (moment::from_now(lasts), format!("{verb} {voter} {}", token.reveal()));
     let times = if uses == 1 { "once".to_owned() } else { format!("{uses} times") };
-    say!("for {grant}; works {times}, until {}:", moment::shown(expires_unix_ms));
-    let invited =
-        Invited { id: token.secret.digest().short(), token: token.reveal(), voter, expires_unix_ms, command };
-    at.output.print(&invited, || format!("{}\n", invited.command))
+    say!("for {grant}; works {times}, until {}:", moment::shown(invited.expires_unix_ms));
+    let command = &format!("{verb} {} {}", invited.voter, invited.token);
+    at.output.print(&WithCommand { invited, command }, || format!("{command}\n"))
 }
 
-/// A new token, and the order that makes it valid.
-pub fn order(
-    operator: &Operator,
-    grant: Grant,
-    lasts: Duration,
-    uses: u32,
-) -> anyhow::Result<(Order, Token)> {
-    let pin = operator.dialer().identity().current().trusted().pins().first().copied();
-    let token =
-        Token { secret: random_secret()?, pin: pin.context("the certificate authority is malformed")? };
-    Ok((Order::Invite { digest: token.secret.digest(), grant, seconds: lasts.as_secs(), uses }, token))
-}
-
-pub fn region(name: &RegionName) -> Resource {
+pub fn locate(name: &RegionName) -> Region {
     if places::known(name).is_none() {
         say!(
             "note: the place of {name} is not known, and edges route by distance; correct it in the output of `rhumb get \
              region`, and apply that"
         );
     }
-    Resource::Region(Region::at(name.clone(), places::of(name)))
+    Region::at(name.clone(), places::of(name))
 }
-
-pub fn zone(region: &RegionName, name: &ZoneName) -> Resource {
-    Resource::Zone(Zone { region: region.clone(), name: name.clone() })
-}
-
-fn zone_of_node(known: &Resources) -> Option<ZoneName> {
-    known.values().find_map(|stored| match &stored.resource {
-        Resource::Node(node) => Some(node.zone.clone()),
-        _ => None,
-    })
-}
-
-pub const ZONE: &str = "a";

@@ -2,6 +2,8 @@
 
 use crate::duration;
 use clap::Args;
+use operator::limits::LimitsChange;
+use operator::patch::Patch;
 use std::str::FromStr;
 use types::Money;
 use types::intent::{BadLimit, Limit, Limits};
@@ -12,10 +14,10 @@ pub struct LimitOptions {
     /// Requests per minute, over all regions together
     #[arg(long, value_name = "N", value_parser = whole, allow_negative_numbers = true)]
     requests_per_minute: Option<u64>,
-    /// Prompt and completion tokens per minute
+    /// Prompt and output tokens per minute
     #[arg(long, value_name = "N", value_parser = whole, allow_negative_numbers = true)]
     tokens_per_minute: Option<u64>,
-    /// Prompt and completion tokens per day (UTC)
+    /// Prompt and output tokens per day (UTC)
     #[arg(long, value_name = "N", value_parser = whole, allow_negative_numbers = true)]
     tokens_per_day: Option<u64>,
     /// Requests that run at the same time
@@ -24,7 +26,7 @@ pub struct LimitOptions {
     /// Maximum cost per calendar month (UTC), such as 250.00; prices come from `rhumb model price`
     #[arg(long, value_name = "AMOUNT", allow_negative_numbers = true)]
     budget_per_month: Option<Money>,
-    /// How many seconds' worth of a per-minute limit can be used at once: 1s to 600s [default: 60s]
+    /// How many seconds' worth of a per-minute limit one burst can use: 1s to 600s [default: 60s]
     #[arg(long, value_name = "TIME", value_parser = burst, allow_negative_numbers = true)]
     burst: Option<u32>,
 }
@@ -45,30 +47,23 @@ enum Removal {
 }
 
 impl LimitOptions {
-    /// The limits with those from the command line replaced.
-    pub fn over(&self, limits: Limits) -> Limits {
-        Limits {
-            requests_per_minute: self.requests_per_minute.or(limits.requests_per_minute),
-            tokens_per_minute: self.tokens_per_minute.or(limits.tokens_per_minute),
-            tokens_per_day: self.tokens_per_day.or(limits.tokens_per_day),
-            concurrent_requests: self.concurrent_requests.or(limits.concurrent_requests),
-            budget_per_month: self.budget_per_month.or(limits.budget_per_month),
-            burst_seconds: self.burst.or(limits.burst_seconds),
+    pub fn change(&self, removed: &RemovedLimits) -> LimitsChange {
+        LimitsChange {
+            requests_per_minute: removed.or(Removal::One(Limit::RequestsPerMinute), self.requests_per_minute),
+            tokens_per_minute: removed.or(Removal::One(Limit::TokensPerMinute), self.tokens_per_minute),
+            tokens_per_day: removed.or(Removal::One(Limit::TokensPerDay), self.tokens_per_day),
+            concurrent_requests: removed
+                .or(Removal::One(Limit::ConcurrentRequests), self.concurrent_requests),
+            budget_per_month: removed.or(Removal::One(Limit::BudgetPerMonth), self.budget_per_month),
+            burst_seconds: removed.or(Removal::Burst, self.burst),
         }
     }
 }
 
 impl RemovedLimits {
-    pub fn from(&self, limits: Limits) -> Limits {
-        self.lifted.iter().fold(limits, |limits, lift| match lift {
-            Removal::All => Limits::default(),
-            Removal::Burst => Limits { burst_seconds: None, ..limits },
-            Removal::One(Limit::RequestsPerMinute) => Limits { requests_per_minute: None, ..limits },
-            Removal::One(Limit::TokensPerMinute) => Limits { tokens_per_minute: None, ..limits },
-            Removal::One(Limit::TokensPerDay) => Limits { tokens_per_day: None, ..limits },
-            Removal::One(Limit::ConcurrentRequests) => Limits { concurrent_requests: None, ..limits },
-            Removal::One(Limit::BudgetPerMonth) => Limits { budget_per_month: None, ..limits },
-        })
+    fn or<T>(&self, limit: Removal, value: Option<T>) -> Patch<T> {
+        (value.is_some() || self.lifted.contains(&limit) || self.lifted.contains(&Removal::All))
+            .then_some(value)
     }
 }
 
@@ -85,7 +80,7 @@ impl FromStr for Removal {
 }
 
 /// All limits in one line.
-pub fn shown(limits: &Limits) -> String {
+pub fn render(limits: &Limits) -> String {
     let amounts = Limit::ALL.into_iter().filter_map(|limit| {
         let amount = limit.shown(limits.get(limit)?);
         Some(match limit {
@@ -103,7 +98,7 @@ pub fn shown(limits: &Limits) -> String {
 
 fn whole(text: &str) -> Result<u64, &'static str> {
     let is_digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    // Refusals of voters hold signed numbers, and would name another number than the one that was typed.
+    // Errors of voters hold signed numbers, and would name another number than the one that was typed.
     let fits = text.parse().ok().filter(|number| i64::try_from(*number).is_ok());
     fits.ok_or(if is_digits { "too large" } else { WHOLE })
 }
@@ -145,14 +140,14 @@ mod tests {
         };
         let after = |words: &str| {
             let Line { typed, lifted } = line(words).unwrap();
-            typed.over(lifted.from(kept))
+            typed.change(&lifted).apply_to(kept)
         };
         assert_eq!(after(""), kept);
         assert_eq!(after("--tokens-per-day 7").tokens_per_day, Some(7));
         let fewer = after("--no-limit requests-per-minute,burst --no-limit budget-per-month");
         assert_eq!(fewer, Limits::default());
         let other = after("--no-limit all --requests-per-minute 9 --burst 2m --budget-per-month 0.5");
-        assert_eq!(shown(&other), "9 requests/min, budget 0.5/month, burst 120s");
+        assert_eq!(render(&other), "9 requests/min, budget 0.5/month, burst 120s");
     }
 
     #[test]

@@ -1,11 +1,13 @@
 //! `rhumb logs` for a cluster: the last lines that its processes have in memory.
 
-use crate::commands::cluster::Cluster;
+use crate::commands::context;
 use crate::say::say;
 use crate::stdout::{self, Reader};
 use anyhow::bail;
 use identity::Role;
+use operator::cluster::call;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 use types::{NodeName, RegionName};
 
@@ -17,11 +19,13 @@ pub struct Source<'a> {
     pub host: Option<&'a NodeName>,
 }
 
-pub fn show(
-    cluster: &Cluster,
+#[tokio::main(flavor = "current_thread")]
+pub async fn show(
+    context: &Path,
     Source { role, region, host }: &Source<'_>,
     follow: bool,
 ) -> anyhow::Result<()> {
+    let cluster = context::connect(context).await?;
     let (engines, role) = (role.is_none(), role.unwrap_or(Role::RegionAgent));
     if engines && follow {
         bail!("the logs of engines can only be followed on their host, with `tail -f`; leave out --follow");
@@ -29,20 +33,20 @@ pub fn show(
     // By the run of a process, so that one that restarts is read from its first line.
     let mut positions = BTreeMap::new();
     loop {
-        let mut processes = cluster.run(cluster.operator.processes());
+        let mut processes = cluster.operator().processes().await;
         processes.retain(|it| {
             it.role == role && it.host.region == **region && host.is_none_or(|host| it.host.node == *host)
         });
         if processes.is_empty() && positions.is_empty() {
-            // Also explains why no voter answers.
-            cluster.members()?;
+            // Also explains why no voter responds.
+            operator::member::list(&cluster).await?;
             bail!(
                 "no such {role} runs in {region} and reaches a voter; `rhumb host list` shows all, and `journalctl -u rhumb-{role}` on a host its whole log"
             );
         }
         for process in &processes {
             let position = positions.entry(process.status.run).or_insert(0);
-            let answer = match cluster.ask(async || process.log(*position, engines).await) {
+            let answer = match call(process.log(*position, engines)).await {
                 Err(error) if follow && *position > 0 => {
                     say!("{}: {error}", process.host);
                     continue;
@@ -64,7 +68,7 @@ pub fn show(
         if !follow {
             return Ok(());
         }
-        std::thread::sleep(ASK_EVERY);
+        tokio::time::sleep(ASK_EVERY).await;
     }
 }
 

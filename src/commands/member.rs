@@ -3,16 +3,15 @@
 mod folder;
 
 use crate::commands::ClusterOptions;
-use crate::commands::cluster::Cluster;
+use crate::commands::change::approved;
 use crate::commands::confirm::confirm;
-use crate::failure::Problems;
 use crate::generate::voter::Voter;
 use crate::table::table;
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use client::operator::members::{AddMember, Change, ClusterMember, VotersReply};
 use folder::{CONFIGURATION, Folder, NewMember};
-use identity::{Name, Role};
+use operator::Cluster;
+use operator::member::{self, AddMember, Change, Member as Row, Members};
 use serde::Serialize;
 use std::path::PathBuf;
 use types::HostPort;
@@ -29,8 +28,8 @@ pub enum Member {
     },
     /// Add a voter on a new host
     ///
-    /// Writes a folder with all that the host needs, and prints the command that starts it there. The new member first
-    /// receives all data, and then gets a vote by itself.
+    /// Writes a directory with all that the host needs, and prints the command that starts it there. The new member first
+    /// receives all data, and then gets a vote automatically.
     Add(Add),
     /// Give the place of a voter to a new host, for example after the loss of its disk
     ///
@@ -74,7 +73,7 @@ pub struct Add {
     /// Where all other hosts reach the new one: an IP address or a host name, and a port
     #[arg(long, value_name = "HOST:PORT")]
     address: HostPort,
-    /// Folder to write [default: REGION-NAME]
+    /// Directory to write [default: REGION-NAME]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Give it no vote until `rhumb member promote`
@@ -89,7 +88,7 @@ pub struct Replace {
     /// Where all other hosts reach the new one [default: the address of the old one]
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<HostPort>,
-    /// Folder to write [default: REGION-NAME]
+    /// Directory to write [default: REGION-NAME]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }
@@ -103,23 +102,6 @@ enum Joins {
     InPlaceOf(u64),
 }
 
-/// What `--json` prints of a member.
-#[derive(Debug, PartialEq, Eq, Serialize)]
-struct Row {
-    id: u64,
-    region: String,
-    name: String,
-    /// Null = not known yet.
-    address: Option<String>,
-    votes: bool,
-    leads_intent: bool,
-    leads_usage: bool,
-    /// Log entries that it has not applied; null if it does not answer.
-    lag: Option<u64>,
-    /// The id of the voter whose place it takes once it has caught up; null for others.
-    replaces: Option<u64>,
-}
-
 /// What `--json` prints of a new member.
 #[derive(Debug, Serialize)]
 struct Added {
@@ -127,7 +109,7 @@ struct Added {
     region: String,
     name: String,
     folder: PathBuf,
-    /// To run on the new host, beside the folder.
+    /// To run on the new host, next to the directory.
     command: String,
 }
 
@@ -140,77 +122,72 @@ struct Changed {
 }
 
 impl Member {
-    pub fn run(self) -> anyhow::Result<()> {
+    #[tokio::main(flavor = "current_thread")]
+    pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::List { at } => {
-                let rows = rows(&Cluster::open(&at)?.members()?);
-                at.output.print(&rows, || shown(&rows))
+                let rows = member::list(&at.connect().await?).await?.all;
+                at.output.print(&rows, || render(&rows))
             }
             Self::Add(Add { of, address, out, learner }) => {
-                let cluster = Cluster::open(&of.at)?;
-                let members = cluster.members()?;
+                let cluster = of.at.connect().await?;
+                let members = member::list(&cluster).await?;
                 let joins = if learner { Joins::AsLearner } else { Joins::AsVoter };
-                join(&cluster, &members, &of, address, joins, out)
+                join(&cluster, &members, &of, address, joins, out).await
             }
             Self::Replace(Replace { of, address, out }) => {
-                let cluster = Cluster::open(&of.at)?;
-                let members = cluster.members()?;
-                let old = find(&members, &of.name, |member| member.votes)?;
+                let cluster = of.at.connect().await?;
+                let members = member::list(&cluster).await?;
+                let old = members.find(&of.name, true)?;
                 let address = match address {
                     Some(address) => address,
-                    None => old.address.parse().with_context(|| {
+                    None => old.address.as_ref().and_then(|it| it.parse().ok()).with_context(|| {
                         format!("the address of {} is not known; give one with --address", of.name)
                     })?,
                 };
-                join(&cluster, &members, &of, address, Joins::InPlaceOf(old.id), out)
+                join(&cluster, &members, &of, address, Joins::InPlaceOf(old.id), out).await
             }
-            Self::Remove { of, yes } => remove(&of, yes),
-            Self::Promote { of } => change(&of, |member| !member.votes, Change::Promote, "has a vote now"),
-            Self::Lead { of } => change(&of, |member| member.votes, Change::Lead, "leads now"),
+            Self::Remove { of, yes } => remove(&of, yes).await,
+            Self::Promote { of } => change(&of, false, Change::Promote, "has a vote now").await,
+            Self::Lead { of } => change(&of, true, Change::Lead, "leads now").await,
         }
     }
 }
 
-/// Adds a member. Its folder is complete before the others know of it, so that nothing is ever half done.
-fn join(
+/// Adds a member. Its directory is complete before the others know of it, so that nothing is ever half done.
+async fn join(
     cluster: &Cluster,
-    members: &VotersReply,
-    Named { name: member, at }: &Named,
+    members: &Members,
+    Named { name: host, at }: &Named,
     address: HostPort,
     joins: Joins,
     out: Option<PathBuf>,
 ) -> anyhow::Result<()> {
-    let NodeKey { region, node } = member;
+    let NodeKey { region, node } = host;
     let path = out.unwrap_or_else(|| format!("{region}-{node}").into());
     Folder::check(&path)?;
-    let own = cluster.dialer.identity().current();
-    let certificate = Name {
-        cluster: own.name().cluster.clone(),
-        region: region.clone(),
-        role: Role::ControlPlane,
-        name: node.clone(),
-    };
     let voter = Voter { region: region.clone(), name: node.clone(), address: address.clone() };
     let (stays_learner, replaces) = match joins {
         Joins::AsVoter => (false, 0),
         Joins::AsLearner => (true, 0),
         Joins::InPlaceOf(replaced) => (false, replaced),
     };
-    let others = members.members.iter().filter(|member| member.votes && member.id != replaces);
+    let others = members.voters().filter(|member| member.id != replaces).filter_map(known).collect();
     let id = members.next_id;
-    let issued = cluster.issue(&certificate)?;
-    let (cluster_name, others) = (certificate.cluster, others.filter_map(known).collect());
+    let issued = approved(|| member::issue(cluster, host)).await?;
+    let cluster_name = issued.identity.name().cluster.clone();
     let folder = Folder::write(&path, NewMember { cluster: cluster_name, id, voter, others, issued })?;
-    cluster.change_members(Change::Add(AddMember {
+    let add = Change::Add(AddMember {
         id,
         region: region.to_string(),
         name: node.to_string(),
         address: address.to_string(),
         stays_learner,
         replaces,
-    }))?;
+    });
+    approved(|| member::change(cluster, add.clone())).await?;
     folder.keep().with_context(|| {
-        format!("{member} was added, but has no folder; run `rhumb member remove {member}` and try again")
+        format!("{host} was added, but has no directory; run `rhumb member remove {host}` and try again")
     })?;
     let folder_name = path.file_name().unwrap_or(path.as_os_str()).to_string_lossy();
     let command = format!("cd {folder_name} && rhumb control-plane --config {CONFIGURATION}");
@@ -227,21 +204,21 @@ fn welcome(Added { id, region, name, folder, command }: &Added, joins: Joins) ->
         }
     };
     format!(
-        "{region}/{name} was added as member {id}. {then}\nCopy the folder {} to its host, and start it there:\n\n  \
+        "{region}/{name} was added as member {id}. {then}\nCopy the directory {} to its host, and start it there:\n\n  \
          {command}\n",
         folder.display()
     )
 }
 
-fn remove(of: &Named, yes: bool) -> anyhow::Result<()> {
-    let cluster = Cluster::open(&of.at)?;
-    let members = cluster.members()?;
+async fn remove(of: &Named, yes: bool) -> anyhow::Result<()> {
+    let cluster = of.at.connect().await?;
+    let members = member::list(&cluster).await?;
     // While a voter is being replaced by one of the same name, the new one is removed first.
-    let member = find(&members, &of.name, |member| !member.votes)?;
+    let member = members.find(&of.name, false)?;
     let question = match member.votes {
         false => format!("Remove learner {} (member {})?", of.name, member.id),
         true => {
-            let left = members.members.iter().filter(|member| member.votes).count().saturating_sub(1);
+            let left = members.voters().count().saturating_sub(1);
             let survives = left.saturating_sub(1) / 2;
             format!(
                 "Remove voter {} (member {})? {left} voters remain. They survive the loss of {survives}.",
@@ -252,69 +229,33 @@ fn remove(of: &Named, yes: bool) -> anyhow::Result<()> {
     if !confirm(&question, yes)? {
         return Ok(());
     }
-    cluster.change_members(Change::Remove(member.id))?;
+    approved(|| member::change(&cluster, Change::Remove(member.id))).await?;
     of.print(member, "was removed; stop it and delete its data directory")
 }
 
-fn change(
-    of: &Named,
-    prefers: impl Fn(&ClusterMember) -> bool,
-    change: fn(u64) -> Change,
-    done: &str,
-) -> anyhow::Result<()> {
-    let cluster = Cluster::open(&of.at)?;
-    let members = cluster.members()?;
-    let member = find(&members, &of.name, prefers)?;
-    cluster.change_members(change(member.id))?;
+async fn change(of: &Named, votes: bool, change: fn(u64) -> Change, done: &str) -> anyhow::Result<()> {
+    let cluster = of.at.connect().await?;
+    let members = member::list(&cluster).await?;
+    let member = members.find(&of.name, votes)?;
+    approved(|| member::change(&cluster, change(member.id))).await?;
     of.print(member, done)
 }
 
 impl Named {
-    fn print(&self, member: &ClusterMember, done: &str) -> anyhow::Result<()> {
+    fn print(&self, member: &Row, done: &str) -> anyhow::Result<()> {
         let (region, name) = (member.region.clone(), member.name.clone());
         let changed = Changed { id: member.id, region, name };
         self.at.output.print(&changed, || format!("{} (member {}) {done}\n", self.name, member.id))
     }
 }
 
-/// The member of this name. While it is being replaced, there can be two, of which `prefers` chooses one.
-fn find<'a>(
-    members: &'a VotersReply,
-    name: &NodeKey,
-    prefers: impl Fn(&ClusterMember) -> bool,
-) -> anyhow::Result<&'a ClusterMember> {
-    let is_meant =
-        |member: &&ClusterMember| member.region == name.region.as_str() && member.name == name.node.as_str();
-    let meant = members.members.iter().filter(is_meant).max_by_key(|member| prefers(member));
-    meant.ok_or_else(|| {
-        let problem = format!("{name} is no member of the control plane");
-        let next = "`rhumb member list` shows all members".to_owned();
-        Problems { problems: vec![problem], next: vec![next] }.into()
-    })
-}
-
 /// A member as configurations list it. `None` if its address is not known yet.
-fn known(member: &ClusterMember) -> Option<(u64, Voter)> {
+fn known(member: &Row) -> Option<(u64, Voter)> {
     let (region, name) = (member.region.parse().ok()?, member.name.parse().ok()?);
-    Some((member.id, Voter { region, name, address: member.address.parse().ok()? }))
+    Some((member.id, Voter { region, name, address: member.address.as_ref()?.parse().ok()? }))
 }
 
-fn rows(reply: &VotersReply) -> Vec<Row> {
-    let row = |member: &ClusterMember| Row {
-        id: member.id,
-        region: member.region.clone(),
-        name: member.name.clone(),
-        address: Some(member.address.clone()).filter(|address| !address.is_empty()),
-        votes: member.votes,
-        leads_intent: member.id == reply.leader,
-        leads_usage: member.id == reply.metering_leader,
-        lag: member.lag,
-        replaces: (member.replaces != 0).then_some(member.replaces),
-    };
-    reply.members.iter().map(row).collect()
-}
-
-fn shown(rows: &[Row]) -> String {
+fn render(rows: &[Row]) -> String {
     let head = ["MEMBER", "ID", "ADDRESS", "ROLE", "LEADS", "LAG"];
     let cells = |row: &Row| {
         let role = match (row.votes, row.replaces) {
@@ -343,9 +284,10 @@ fn shown(rows: &[Row]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use client::operator::members::{ClusterMember, VotersReply};
 
     /// Voter 3 is lost, and member 57 takes its place under the same name.
-    fn members() -> VotersReply {
+    fn members() -> Members {
         let member = |(id, region, lag, replaces): (u64, &str, Option<u64>, u64)| ClusterMember {
             id,
             region: region.to_owned(),
@@ -363,13 +305,13 @@ mod tests {
             (57, "ap-south", Some(1_200), 3),
         ];
         let members = members.map(member).to_vec();
-        VotersReply { members, id: 1, leader: 1, metering_leader: 2, next_id: 58 }
+        VotersReply { members, id: 1, leader: 1, metering_leader: 2, next_id: 58 }.into()
     }
 
     #[test]
     fn list_shows_who_is_missing_and_who_comes() {
         assert_eq!(
-            shown(&rows(&members())),
+            render(&members().all),
             "MEMBER       ID  ADDRESS         ROLE                 LEADS   LAG\n\
              us-east/c1   1   10.0.0.1:7001   voter                intent  0\n\
              eu-west/c1   2   10.0.0.2:7001   voter                usage   2\n\
@@ -381,10 +323,10 @@ mod tests {
     #[test]
     fn name_of_two_members_means_the_one_that_the_command_concerns() {
         let (members, name) = (members(), "ap-south/c1".parse().unwrap());
-        assert_eq!(find(&members, &name, |member| member.votes).unwrap().id, 3);
-        assert_eq!(find(&members, &name, |member| !member.votes).unwrap().id, 57);
+        assert_eq!(members.find(&name, true).unwrap().id, 3);
+        assert_eq!(members.find(&name, false).unwrap().id, 57);
         let other = "us-east/c1".parse().unwrap();
-        assert_eq!(find(&members, &other, |member| !member.votes).unwrap().id, 1, "there is only one");
-        assert!(find(&members, &"us-east/c9".parse().unwrap(), |_| true).is_err());
+        assert_eq!(members.find(&other, false).unwrap().id, 1, "there is only one");
+        assert!(members.find(&"us-east/c9".parse().unwrap(), true).is_err());
     }
 }

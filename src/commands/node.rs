@@ -5,12 +5,12 @@ mod inspect;
 mod test;
 
 use crate::commands::ClusterOptions;
-use crate::commands::cluster::{Cluster, Removed, not_there};
+use crate::commands::change::{self, Removed};
 use crate::commands::confirm::confirm;
 use crate::commands::drain::{self, DrainOptions};
 use crate::say::say;
 use clap::Subcommand;
-use types::intent::{Change, DrainScope, Expect, NodeKey, Operation, ResourceId};
+use types::intent::{DrainScope, NodeKey, ResourceId};
 
 #[derive(Debug, Subcommand)]
 pub enum Node {
@@ -18,7 +18,7 @@ pub enum Node {
     Add(Box<add::Add>),
     /// Try what works through a server: streams, tools, a second turn, images, reasoning, usage and resumes
     ///
-    /// An edge sends about ten requests for at most 2,000 tokens in all, and names the flag or setting that mends what
+    /// An edge sends about ten requests for at most 2,000 tokens in all, and names the flag or setting that fixes what
     /// does not work. The exit code is 1 if a check fails; what the server only lacks does not count.
     Test(test::Test),
     /// Remove a node; running requests finish
@@ -50,34 +50,26 @@ pub enum Node {
 }
 
 impl Node {
-    pub fn run(self) -> anyhow::Result<()> {
+    #[tokio::main(flavor = "current_thread")]
+    pub async fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Add(add) => add.run(),
-            Self::Test(test) => test.run(),
-            Self::Remove { name, yes, at } => remove(name, yes, &at),
-            Self::Drain { name, how, at } => drain::begin(DrainScope::Node(name), how, &at),
-            Self::Undrain { name, at } => drain::lift(DrainScope::Node(name), &at),
+            Self::Add(add) => add.run().await,
+            Self::Test(test) => test.run().await,
+            Self::Remove { name, yes, at } => remove(name, yes, &at).await,
+            Self::Drain { name, how, at } => drain::begin(DrainScope::Node(name), how, &at).await,
+            Self::Undrain { name, at } => drain::lift(DrainScope::Node(name), &at).await,
         }
     }
 }
 
-fn remove(name: NodeKey, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
-    let cluster = Cluster::open(at)?;
-    let (id, drain) = (ResourceId::Node(name.clone()), ResourceId::Drain(DrainScope::Node(name)));
-    let known = cluster.read(&[&id.to_string(), &drain.to_string()])?;
-    if !known.contains_key(&id) {
-        return Err(not_there(&id));
-    }
-    known.keys().for_each(|id| say!("- {id}"));
+async fn remove(name: NodeKey, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
+    let cluster = at.connect().await?;
+    let plan = operator::node::plan_remove(&cluster, &name).await?;
+    say!("{plan}");
     if !confirm("Remove it?", yes)? {
         return Ok(());
     }
-    let changes = known.into_iter().map(|(id, stored)| Change {
-        expect: Expect::Revision(stored.revision),
-        operation: Operation::Delete(id),
-    });
-    // One node that was named is never a mistake in size.
-    let revision = cluster.write(changes.collect(), true)?;
+    let (id, revision) = (ResourceId::Node(name), change::write(&cluster, &plan).await?);
     say!("removed {id} at revision {revision}");
-    at.output.print(&Removed { id, revision: Some(revision.0) }, String::new)
+    at.output.print(&Removed { id, revision: Some(revision) }, String::new)
 }

@@ -1,14 +1,13 @@
 //! `rhumb operator`: who may use commands, and at which level.
 
-use crate::commands::ClusterOptions;
-use crate::commands::cluster::Cluster;
-use crate::commands::invite::{self, obey};
+use crate::commands::{ClusterOptions, change, invite};
 use crate::table::table;
 use crate::{duration, moment};
 use clap::Subcommand;
+use operator::{access, invitation};
 use std::time::Duration;
 use types::NodeName;
-use types::access::{Grant, Holder, Level, Operator, Order, Record};
+use types::access::{Grant, Holder, Level, Operator, Order};
 
 #[derive(Debug, Subcommand)]
 pub enum Operators {
@@ -31,12 +30,12 @@ pub enum Operators {
     },
     /// List the operators who were invited
     ///
-    /// Certificates that were made with the authority's key are not listed. They count as admin.
+    /// Certificates that were issued with the CA's key are not listed. They count as admin.
     List {
         #[command(flatten)]
         at: ClusterOptions,
     },
-    /// Change the level of an operator, at once
+    /// Change the level of an operator, immediately
     Set {
         /// Name of the operator
         name: NodeName,
@@ -46,7 +45,7 @@ pub enum Operators {
         #[command(flatten)]
         at: ClusterOptions,
     },
-    /// Revoke all credentials of an operator, at once
+    /// Revoke all credentials of an operator, immediately
     Remove {
         /// Name of the operator
         name: NodeName,
@@ -56,17 +55,17 @@ pub enum Operators {
 }
 
 impl Operators {
-    pub fn run(self) -> anyhow::Result<()> {
+    #[tokio::main(flavor = "current_thread")]
+    pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Invite { name, level, expires_in, lasts, at } => {
-                let cluster = Cluster::open(&at)?;
-                let known = all(&cluster)?.into_iter().find(|operator| operator.name == name);
-                let level = level.or(known.map(|known| known.level)).unwrap_or(Level::Viewer);
+                let cluster = at.connect().await?;
+                let level = level.unwrap_or(invitation::default_level(&cluster, &name).await?);
                 let grant = Grant::Operator { name, level, until_unix_ms: expires_in.map(moment::from_now) };
-                invite::print(&cluster, grant, lasts, 1, &at)
+                invite::print(&cluster, grant, lasts, 1, &at).await
             }
             Self::List { at } => {
-                let all = all(&Cluster::open(&at)?)?;
+                let all = access::operators(&at.connect().await?).await?;
                 let row = |it: &Operator| {
                     let until = it.until_unix_ms.map_or("-".to_owned(), moment::shown);
                     [it.name.to_string(), it.level.to_string(), moment::shown(it.enrolled_unix_ms), until]
@@ -76,17 +75,14 @@ impl Operators {
                 })
             }
             Self::Set { name, level, at } => {
-                obey(&at, &Order::SetLevel(name.clone(), level), &format!("{name} has level {level} now"))
+                change::order(
+                    &at,
+                    &Order::SetLevel(name.clone(), level),
+                    &format!("{name} has level {level} now"),
+                )
+                .await
             }
-            Self::Remove { name, at } => super::certificate::revoke(&at, Holder::Operator(name)),
+            Self::Remove { name, at } => super::certificate::revoke(&at, Holder::Operator(name)).await,
         }
     }
-}
-
-pub fn all(cluster: &Cluster) -> anyhow::Result<Vec<Operator>> {
-    let operator = |record| match record {
-        Record::Operator(operator) => Some(operator),
-        _ => None,
-    };
-    Ok(cluster.access()?.into_iter().filter_map(operator).collect())
 }

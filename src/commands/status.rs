@@ -4,7 +4,6 @@ pub mod report;
 pub mod servers;
 
 use crate::commands::ClusterOptions;
-use crate::commands::cluster::Cluster;
 use crate::commands::hosts::Hosts;
 use crate::say::say;
 use crate::{moment, sandbox};
@@ -38,10 +37,12 @@ impl Status {
         let Some(file) = context.named() else {
             return sandbox::status::run(&context.sandbox()?, output.json);
         };
-        let cluster = Cluster::of_context(&file)?;
-        let (report, hosts) = (cluster.run(ask(&cluster.operator)), Hosts::ask(&cluster));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let cluster = runtime.block_on(super::context::connect(&file))?;
+        let (report, hosts) =
+            (runtime.block_on(ask(cluster.operator())), runtime.block_on(Hosts::ask(&cluster)));
         let own_certificate_end_unix_ms =
-            identity::tls::unix_ms(cluster.dialer.identity().current().not_after());
+            identity::tls::unix_ms(cluster.operator().dialer().identity().current().not_after());
         let hosts_text = hosts.authority_ends().map(|authority| {
             let (authority, own) = (moment::shown(authority), moment::shown(own_certificate_end_unix_ms));
             format!(

@@ -7,8 +7,7 @@ use super::install::{self, OwnVoter, Setup};
 use super::join::{self, Joiner, OwnOptions};
 use super::layout::{self, Layout};
 use super::{step, units};
-use crate::commands::cluster::{self, explained};
-use crate::commands::{context, invite, key, login};
+use crate::commands::{context, invite, login};
 use crate::failure::{Problems, WrongUsage};
 use crate::generate::Site;
 use crate::generate::control_plane::ControlPlane;
@@ -19,6 +18,8 @@ use anyhow::Context;
 use clap::Args;
 use client::{Dialer, Operator};
 use identity::{Authority, CERTIFICATE_LIFE, Identity, Live, Name, Role};
+use operator::invitation::{self, NewInvitation};
+use operator::{Cluster, Plan, Resources, key};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::net::UdpSocket;
@@ -29,8 +30,7 @@ use tokio_util::sync::CancellationToken;
 use types::access::join::port;
 use types::access::{Grant, Level, Token};
 use types::intent::{
-    Change, Deployment, EngineSettings, Expect, Key, Model, Operation, Placement, Rare, Resource, Tenant,
-    Version,
+    Deployment, EngineSettings, Key, Model, Placement, Rare, Resource, Tenant, Version, Zone,
 };
 use types::{ApiKey, DialMap, HostPort, ModelName, NodeKey, NodeName, RegionName, TenantName, ZoneName};
 
@@ -50,7 +50,7 @@ pub struct Init {
     )]
     roles: Vec<Role>,
     /// Availability zone of these hosts
-    #[arg(long, value_name = "NAME", default_value = invite::ZONE)]
+    #[arg(long, value_name = "NAME", default_value = invitation::ZONE)]
     zone: ZoneName,
     /// Name of the cluster [default: a random one]
     #[arg(long, value_name = "NAME")]
@@ -179,7 +179,7 @@ impl Init {
         let stop = CancellationToken::new();
         let running = tokio::spawn(control_plane::run(prepared, stop.clone()));
         let operator = Operator::new(Dialer::new(Live::new(Identity::load(&founder)?)), vec![voter.listed()]);
-        let filled = self.fill(&operator, &voter, &cluster, address).await;
+        let filled = self.fill(&Cluster::new(operator), &voter, &cluster, address).await;
         stop.cancel();
         running.await??;
         let mut founded = filled?;
@@ -190,29 +190,30 @@ impl Init {
     /// Writes the first resources, and lets this host and its operator join.
     async fn fill(
         &self,
-        operator: &Operator,
+        founded: &Cluster,
         voter: &Voter,
         cluster: &str,
         address: &str,
     ) -> anyhow::Result<Founded> {
-        operator.raise_version().await.map_err(|error| {
+        operator::cluster_version::raise(founded).await.map_err(|error| {
             let next = "give an address of this host with --address, and open its port 7001 in firewalls";
-            Problems::one(
-                format!("this host does not reach itself at {}: {}", voter.address, explained(error)),
-                next,
-            )
+            Problems::one(format!("this host does not reach itself at {}: {error}", voter.address), next)
         })?;
-        let key = (!self.empty && self.roles.len() == Role::OF_HOSTS.len()).then(key::draw).transpose()?;
-        let places =
-            self.regions.iter().flat_map(|region| [invite::region(region), invite::zone(region, &self.zone)]);
+        let key =
+            (!self.empty && self.roles.len() == Role::OF_HOSTS.len()).then(key::generate).transpose()?;
+        let places = self.regions.iter().flat_map(|region| {
+            [
+                Resource::Region(invite::locate(region)),
+                Resource::Zone(Zone { region: region.clone(), name: self.zone.clone() }),
+            ]
+        });
         let demo = key.as_ref().map(|key| self.demo(key)).transpose()?;
-        let put = |resource| Change { expect: Expect::Absent, operation: Operation::Put(resource) };
-        cluster::write(operator, places.chain(demo.into_iter().flatten()).map(put).collect(), false).await?;
+        founded.commit(&Plan::put(&Resources::new(), places.chain(demo.into_iter().flatten()))).await?;
 
         let invite = async |grant| {
-            let (order, token) = invite::order(operator, grant, TOKENS_LAST, 1)?;
-            operator.order(&order).await.map_err(explained)?;
-            anyhow::Ok(token)
+            let new = NewInvitation::generate(founded, grant, TOKENS_LAST, 1)?;
+            founded.order(&new.order()).await?;
+            anyhow::Ok(new.token)
         };
         let host = |region: &RegionName, name, roles| Grant::Host {
             region: region.clone(),

@@ -2,7 +2,6 @@
 
 use super::layout::Layout;
 use super::units;
-use crate::commands::cluster::explained;
 use crate::commands::confirm::confirm;
 use crate::say::say;
 use anyhow::Context;
@@ -58,7 +57,7 @@ impl Leave {
         if let Some(member) = member {
             let dialer = Dialer::new(Live::new(Identity::load(&member.identity)?)).through(member.dial_map);
             let left = Operator::new(dialer, VoterList::open(member.voters, &member.data)).leave().await;
-            left.map_err(explained).context(
+            left.map_err(operator::Error::from).context(
                 "the roles are stopped, but the host has not left; if `rhumb host list` no longer has it, add --local",
             )?;
             say!("{} has left its cluster", member.host);

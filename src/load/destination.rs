@@ -1,6 +1,5 @@
 //! Where requests go, and with which key: a sandbox, a cluster, or any server by its URL.
 
-use crate::commands::cluster::Cluster;
 use crate::commands::context::{self, ContextOptions};
 use crate::commands::hosts::Hosts;
 use crate::failure::WrongUsage;
@@ -72,7 +71,8 @@ impl DestinationOptions {
             ))
             .into());
         };
-        let hosts = Hosts::ask(&Cluster::of_context(file)?);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let hosts = runtime.block_on(Hosts::ask(&runtime.block_on(context::connect(file))?));
         let authority = self.cacert.clone().map_or_else(|| context::clients_authority(file), Ok)?;
         let mut targets = Vec::new();
         for (host, edge) in hosts

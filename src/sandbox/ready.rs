@@ -1,7 +1,6 @@
 //! Waits until a sandbox works: first the voters, which then get the resources of the cluster; then the agents, which
 //! start engines for them; then the edges, which must answer a request.
 
-use crate::commands::{cluster, context};
 use crate::failure;
 use crate::sandbox::layout::{Host, Instance, Layout, Role};
 use crate::sandbox::paths::Paths;
@@ -11,7 +10,6 @@ use crate::sandbox::replicas;
 use crate::sandbox::seed::{Answers, Current, Goal, Seed};
 use anyhow::Context;
 use bytes::Bytes;
-use client::Operator;
 use http::StatusCode;
 use serde::Deserialize;
 use std::time::Duration;
@@ -115,13 +113,12 @@ pub async fn endpoint(layout: &Layout, deadline: Instant) -> Result<(), NotReady
 
 /// Changes the cluster's resources as this start needs them, and returns all of them.
 async fn write_intent(paths: &Paths, seed: &Seed) -> anyhow::Result<Current> {
-    let (dialer, voters) = context::dial(&paths.context())?;
-    let operator = Operator::new(dialer, voters);
+    let cluster = operator::context::open(&paths.context())?;
     let kinds = Kind::ALL.map(Kind::as_str);
-    let known = cluster::read(&operator, &kinds).await?;
+    let known = cluster.read(&kinds).await?;
     if known.is_empty() {
         // The voters do this themselves while a cluster is empty, which it is not for long here.
-        operator.raise_version().await.context("cannot raise the version of the new cluster")?;
+        cluster.operator().raise_version().await.context("cannot raise the version of the new cluster")?;
     }
     let batches = seed.plan(&known);
     if batches.is_empty() {
@@ -129,9 +126,9 @@ async fn write_intent(paths: &Paths, seed: &Seed) -> anyhow::Result<Current> {
     }
     for batch in batches {
         // Leaving out most regions is allowed.
-        cluster::write(&operator, batch, true).await?;
+        cluster.write(batch, true).await?;
     }
-    cluster::read(&operator, &kinds).await
+    Ok(cluster.read(&kinds).await?)
 }
 
 fn first(regions: &[RegionName]) -> RegionName {

@@ -1,7 +1,7 @@
 //! `rhumb status`: the health of each region and of the control plane, measured now.
 
+use crate::commands::context;
 use crate::commands::status::servers::Servers;
-use crate::commands::{cluster, context};
 use crate::sandbox::control::{self, ControlError, Question};
 use crate::sandbox::layout::{Host, Layout, Role};
 use crate::sandbox::paths::Paths;
@@ -149,7 +149,8 @@ async fn control_plane(paths: &Paths, voters: usize) -> anyhow::Result<ControlPl
 
 /// Regions that are drained; None if the control plane does not answer in time.
 pub async fn drained(operator: &Operator) -> Option<BTreeSet<RegionName>> {
-    let known = tokio::time::timeout(DRAINS_MAX, cluster::read(operator, &["drain"])).await.ok()?.ok()?;
+    let (_, known) = tokio::time::timeout(DRAINS_MAX, operator.read(&["drain"])).await.ok()?.ok()?;
+    let known: operator::Resources = known.into_iter().map(|it| (it.resource.id(), it)).collect();
     let region = |id| match id {
         ResourceId::Drain(DrainScope::Region(region)) => Some(region),
         // A region of a sandbox has one node, so draining the node drains the region.

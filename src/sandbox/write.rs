@@ -3,7 +3,6 @@
 //! Everything is written again at each start, because certificates expire and the binary may have changed. Only the
 //! cluster's name, its certificate authority, the API key and the roles' own data are kept.
 
-use crate::commands::{context, key};
 use crate::files::{Readers, write_whole};
 use crate::generate::control_plane::ControlPlane;
 use crate::generate::edge::{Edge, Https};
@@ -16,6 +15,7 @@ use crate::sandbox::paths::{self, Paths};
 use anyhow::Context;
 use identity::Authority;
 use identity::authority::CERTIFICATE_LIFE;
+use operator::{context, key};
 use serde::Serialize;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -106,7 +106,7 @@ fn life(wished: Option<Duration>) -> anyhow::Result<time::Duration> {
 /// The sandbox's API key; created if it does not exist.
 pub fn api_key(paths: &Paths) -> anyhow::Result<ApiKey> {
     let path = paths.api_key();
-    let text = kept(&path, || Ok(key::draw()?.reveal()))?;
+    let text = kept(&path, || Ok(key::generate()?.reveal()))?;
     ApiKey::parse(&text).with_context(|| format!("{} is damaged; remove it to get a new key", path.display()))
 }
 

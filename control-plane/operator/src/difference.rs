@@ -47,9 +47,9 @@ pub struct Field {
 }
 
 /// All differences. With `prune`, resources that the file leaves out are removed, for the kinds it has.
-pub fn between(known: &Resources, wanted: &Document, prune: bool) -> Vec<Difference> {
+pub(crate) fn between(known: &Resources, wanted: &Document, prune: bool) -> Vec<Difference> {
     let mut differences: Vec<Difference> =
-        wanted.resources.values().filter_map(|resource| of_one(known, resource)).collect();
+        wanted.resources.values().filter_map(|resource| Difference::new(known, resource)).collect();
     if prune {
         let left_out = known
             .iter()
@@ -60,7 +60,7 @@ pub fn between(known: &Resources, wanted: &Document, prune: bool) -> Vec<Differe
 }
 
 /// Changes to resources that were also changed by others after revision `since`, one line each.
-pub fn overtaken(known: &Resources, differences: &[Difference], since: Revision) -> Vec<String> {
+pub(crate) fn overtaken(known: &Resources, differences: &[Difference], since: Revision) -> Vec<String> {
     let newer = |difference: &Difference| {
         let changed = known.get(&difference.id)?.revision;
         let id = &difference.id;
@@ -72,7 +72,7 @@ pub fn overtaken(known: &Resources, differences: &[Difference], since: Revision)
 }
 
 /// The additions of kinds whose removals the control plane remembers.
-pub fn added(differences: &[Difference]) -> Vec<ResourceId> {
+pub(crate) fn added(differences: &[Difference]) -> Vec<ResourceId> {
     let is_asked =
         |difference: &&Difference| difference.action == Action::Add && difference.id.kind().is_remembered();
     differences.iter().filter(is_asked).map(|difference| difference.id.clone()).collect()
@@ -80,7 +80,7 @@ pub fn added(differences: &[Difference]) -> Vec<ResourceId> {
 
 /// Marks additions that bring back what was removed. Returns those that the file must not bring back, one line each:
 /// all that were removed after its revision and, without a revision, keys. With `restore` it may bring back everything.
-pub fn restored(
+pub(crate) fn restored(
     differences: &mut [Difference],
     removals: &[Removal],
     since: Option<Revision>,
@@ -110,11 +110,6 @@ pub fn restored(
     refused
 }
 
-/// The change that makes one resource as wanted; none if it is already.
-pub fn of_one(known: &Resources, wanted: &Resource) -> Option<Difference> {
-    Difference::new(known, wanted)
-}
-
 impl From<Change> for Difference {
     fn from(change: Change) -> Self {
         let action = if matches!(change.operation, Operation::Put(_)) { Action::Add } else { Action::Remove };
@@ -139,12 +134,8 @@ impl Difference {
         Change { expect: Expect::Revision(stored.revision), operation }.into()
     }
 
-    pub fn into_change(self) -> Change {
-        self.change
-    }
-
     /// Lets an addition succeed although the resource was removed before.
-    pub fn allow_removed(&mut self) {
+    pub(crate) fn allow_removed(&mut self) {
         if self.change.expect == Expect::Absent {
             self.change.expect = Expect::AbsentOrRemoved;
         }
@@ -289,7 +280,7 @@ mod tests {
         });
         let refused = restored(&mut differences, &removals, since.map(Revision), restore);
         let shown = differences.iter().map(ToString::to_string).collect();
-        let expects = differences.into_iter().map(|difference| difference.into_change().expect);
+        let expects = differences.into_iter().map(|difference| difference.change.expect);
         let allowed = expects.filter(|expect| *expect == Expect::AbsentOrRemoved).count();
         assert_eq!(allowed, if restore { 2 } else { 2 - refused.len() });
         (refused, shown)
@@ -345,10 +336,8 @@ mod tests {
     fn changes_fail_if_others_changed_the_same_resource() {
         let known = known(TWO);
         let wanted = Document::parse("[[tenant]]\nname = 'acme'\n[[tenant]]\nname = 'new'\n").unwrap();
-        let expects: Vec<Expect> = between(&known, &wanted, true)
-            .into_iter()
-            .map(|difference| difference.into_change().expect)
-            .collect();
+        let expects: Vec<Expect> =
+            between(&known, &wanted, true).into_iter().map(|difference| difference.change.expect).collect();
         let kept = Expect::Revision(Revision(7));
         assert_eq!(expects, [kept, Expect::Absent, kept]);
     }

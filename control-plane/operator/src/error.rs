@@ -1,9 +1,10 @@
 //! How calls fail. An API can map each variant of [`Error`] to one status, and the command line adds what to do next.
 
 use client::OperatorError;
+use client::operator::members::IssueError;
 use tonic::Code;
 use types::intent::{Fault, Kind, ResourceId};
-use types::{PolicyName, TenantName};
+use types::{BadName, ModelName, ModelVersion, NodeKey, PolicyName, RegionName, ServedName, TenantName};
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -53,6 +54,18 @@ pub enum Unknown {
     Resources(Vec<ResourceId>),
     #[error("tenant/{tenant}: not found, and it has no usage from {from} to {to}")]
     Usage { tenant: TenantName, from: String, to: String },
+    #[error("model/{model}: has no version {version}")]
+    Version { model: ModelName, version: ModelVersion },
+    #[error("{0} is no member of the control plane")]
+    Member(NodeKey),
+    #[error("the cluster has no host {0}")]
+    Host(NodeKey),
+    #[error("no host {0} has joined")]
+    Joined(NodeKey),
+    #[error("no such edge reaches a voter")]
+    Edge,
+    #[error("no request {0} waits for approval")]
+    Request(String),
 }
 
 /// The input is wrong or incomplete.
@@ -65,6 +78,32 @@ pub enum Invalid {
     Selection(String),
     #[error("the start {from} must be before the end {to}")]
     EmptyPeriod { from: String, to: String },
+    /// No version is named, and the model has none or several.
+    #[error("model/{model}: {}", match versions.len() {
+        0 => "has no version yet".to_owned(),
+        count => format!("has {count} versions and none is deployed"),
+    })]
+    Version { model: ModelName, versions: Vec<ModelVersion> },
+    #[error("deployment/{0}: is new, so it must say where it runs")]
+    NoPlacements(ModelName),
+    #[error("the server has {listed}, not {model:?}")]
+    NotListed { model: ServedName, listed: String },
+    /// No models are named, and the server lists none or too many.
+    #[error("the server lists {0} models")]
+    ModelsToOffer(usize),
+    #[error(transparent)]
+    ModelName(#[from] BadName),
+    #[error("the server's region is not known")]
+    NoRegion,
+    #[error("region {0} does not exist, or has no zone")]
+    NoZone(RegionName),
+    #[error("node/{0} is a region agent, not a server")]
+    NotAServer(NodeKey),
+    #[error("node/{node} {}", match named {
+        Some(model) => format!("does not serve {model}"),
+        None => format!("serves {} models", models.len()),
+    })]
+    ModelToTest { node: NodeKey, named: Option<ModelName>, models: Vec<ModelName> },
 }
 
 /// The state of the cluster does not allow the call.
@@ -80,6 +119,12 @@ pub enum Conflict {
     /// A document would undo newer changes or removals; one sentence for each.
     #[error("{}", [&changed[..], &removed[..]].concat().join("; "))]
     Outdated { changed: Vec<String>, removed: Vec<String> },
+    #[error("another node in {0} has this name")]
+    NodeName(RegionName),
+    #[error("{0} does not run from the units of Rhumb's package")]
+    NotPackaged(NodeKey),
+    #[error("a voter is missing or behind, so the one on {0} must not restart")]
+    VoterBehind(NodeKey),
 }
 
 /// Neither the input nor the state of the cluster is at fault.
@@ -89,6 +134,10 @@ pub enum Failure {
     BadReply(#[source] proto::BadMessage),
     #[error("cannot get random bytes from the operating system: {0}")]
     Random(getrandom::Error),
+    #[error(transparent)]
+    Issue(Box<identity::RenewalError>),
+    #[error("{host}: {why}")]
+    Upgrade { host: NodeKey, why: String },
     #[error("{0}")]
     Other(String),
 }
@@ -115,6 +164,15 @@ impl From<OperatorError> for Error {
                     _ => Failure::Other(text).into(),
                 }
             }
+        }
+    }
+}
+
+impl From<IssueError> for Error {
+    fn from(error: IssueError) -> Self {
+        match error {
+            IssueError::Operator(error) => error.into(),
+            IssueError::Request(error) => Failure::Issue(error.into()).into(),
         }
     }
 }

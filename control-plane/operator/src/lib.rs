@@ -7,26 +7,56 @@
 //! - [`context`]: connects with a context file; [`cluster`]: reads and writes; [`error`]: how calls fail
 //! - [`resources`], [`difference`], [`plan`]: what exists, and what would change; [`document`]: resources as TOML
 //! - [`apply`]: gets and applies resources of any kind
-//! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`usage`]; [`drain`]
+//! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`usage`]
+//! - [`model`], [`price`], [`deployment`]; [`region`], [`node`], [`drain`]
+//! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`audit`]
 //! - [`moment`]: the clock, and times as text
 
+pub mod access;
 pub mod apply;
+pub mod audit;
 pub mod cluster;
+pub mod cluster_version;
 pub mod context;
+pub mod deployment;
 pub mod difference;
 pub mod document;
 pub mod drain;
 pub mod error;
+pub mod invitation;
 pub mod key;
 pub mod limits;
+pub mod member;
+pub mod model;
 pub mod moment;
+pub mod node;
 pub mod patch;
 pub mod plan;
+pub mod price;
+pub mod region;
 pub mod resources;
 pub mod tenant;
+pub mod upgrade;
 pub mod usage;
 
 pub use cluster::Cluster;
 pub use error::{Error, Result};
 pub use plan::{Applied, Plan};
 pub use resources::Resources;
+
+/// Handlers of servers need futures that are `Send`, which an async closure can prevent unnoticed.
+#[cfg(test)]
+#[allow(dead_code, reason = "it only has to compile")]
+fn futures_are_send(cluster: &Cluster, host: &types::NodeKey, document: &document::Document) -> impl Send {
+    async move {
+        let scope = types::intent::DrainScope::Node(host.clone());
+        let plan = apply::plan(cluster, document, apply::Options::default()).await?;
+        cluster.apply(&plan).await?;
+        drain::wait(cluster, &scope, |_| ()).await?;
+        usage::report(cluster, &usage::Query::default()).await?;
+        node::test::Test::start(cluster, host, None, None).await?.finish().await?;
+        access::has_member(cluster, host).await?;
+        upgrade::plan(cluster, "", &[]).await?;
+        upgrade::install(cluster, host, "").await
+    }
+}

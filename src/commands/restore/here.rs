@@ -2,7 +2,6 @@
 //! Other hosts then join as voters.
 
 use super::Restore;
-use crate::commands::invite::ZONE;
 use crate::failure::WrongUsage;
 use crate::generate::voter::Voter;
 use crate::host::install::{self, OwnVoter, Setup};
@@ -12,6 +11,7 @@ use crate::say::say;
 use anyhow::Context;
 use control_plane::{NewVoter, VoterConfig};
 use identity::{Authority, CERTIFICATE_LIFE, Identity, Name, Role};
+use operator::invitation::ZONE;
 use time::OffsetDateTime;
 use types::access::join::port;
 use types::{HostPort, NodeKey};

@@ -4,14 +4,15 @@
 //! only in total since their start. So each record carries the tokens that the region agent counted for that answer,
 //! and these are compared.
 
-use super::{Amounts, HOUR_MS, Reconcile, this_hour};
-use crate::commands::cluster::Cluster;
+use super::{Reconcile, cells};
 use crate::failure::{Problems, WrongUsage};
-use crate::moment;
+use crate::moment::{self, Hour};
 use crate::say::say;
 use crate::table::aligned;
 use anyhow::Context;
 use client::operator::metering::{self, Group, Question};
+use operator::cluster::call;
+use operator::usage::{Amounts, period};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -84,19 +85,19 @@ struct Counted {
 }
 
 impl Reconcile {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        let wanted = self.during.hours(this_hour())?;
+    pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
+        let wanted = period(self.during.from, self.during.to, Hour::now())?;
         let store = Store::open(&self.raw).context("cannot open the raw records")?;
-        let cluster = Cluster::open(&self.at)?;
-        let ask = |hours, by: &[Dimension]| {
+        let cluster = self.at.connect().await?;
+        let ask = async |hours, by: &[Dimension]| {
             let by = by.iter().copied().collect();
-            cluster.usage(&Question { tenant: None, key: None, hours, by })
+            call(cluster.operator().usage(&Question { tenant: None, key: None, hours, by })).await
         };
         // A month has hundreds of hours, and many are empty.
-        let overview = ask(wanted.clone(), &[Dimension::Hour])?;
+        let overview = ask(wanted.clone(), &[Dimension::Hour]).await?;
         let in_use: BTreeSet<u32> = overview.groups.into_iter().filter_map(|(group, _)| group.hour).collect();
         let (end, which) = match self.open_hours {
-            true => (this_hour() + 1, "have started"),
+            true => (Hour::now().0 + 1, "have started"),
             false => (over_before(moment::now().0), "are over"),
         };
         // Older usage is kept by day and cannot be compared by hour.
@@ -116,7 +117,7 @@ impl Reconcile {
         // One hour at a time, to bound the memory.
         for hour in hours.clone() {
             // Raw records first: usage that arrives meanwhile belongs to later hours.
-            let rows = cluster.run(raw.hour(hour)).with_context(|| {
+            let rows = raw.hour(hour).await.with_context(|| {
                 format!("cannot read the raw records of {} in {}", moment::hour(hour), self.raw)
             })?;
             if rows.is_empty() && !in_use.contains(&hour) {
@@ -128,7 +129,7 @@ impl Reconcile {
                 witness.add(row);
             }
             let by = [Dimension::Tenant, Dimension::Model, Dimension::Version, Dimension::Hour];
-            let usage = ask(hour..hour + 1, &by)?;
+            let usage = ask(hour..hour + 1, &by).await?;
             if usage.hourly_from > hour {
                 say!("note: {} is skipped: the ledger has just merged its day", moment::hour(hour));
                 continue;
@@ -253,7 +254,7 @@ impl Report {
                 for (side, amounts) in [("ledger", &difference.ledger), ("raw", &difference.raw)] {
                     let of =
                         [difference.hour.clone(), tenant.clone(), difference.model.clone(), side.to_owned()];
-                    rows.push(of.into_iter().chain(amounts.cells()).collect());
+                    rows.push(of.into_iter().chain(cells(amounts)).collect());
                 }
             }
             text += &aligned(&rows, 4);
@@ -264,7 +265,7 @@ impl Report {
                 "request {request} of {tenant} in {hour}: {delivered_tokens} tokens delivered, {counted_tokens} counted by its region agent\n"
             );
         }
-        let [requests, prompt, _, completion, cost] = self.raw.cells();
+        let [requests, prompt, _, completion, cost] = cells(&self.raw);
         let (from, to) = (&self.from, &self.to);
         text += &format!(
             "raw records from {from} to {to}: {requests} requests, {prompt} prompt and {completion} completion tokens, cost {cost}\n"
@@ -316,6 +317,7 @@ fn over_before(unix_ms: u64) -> u32 {
 
 const LATE_MS: u64 = 5 * 60_000;
 const EXAMPLES_MAX: usize = 20;
+const HOUR_MS: u64 = 3_600_000;
 
 #[cfg(test)]
 mod tests {

@@ -1,0 +1,32 @@
+//! The version that the voters of a cluster use, and the confirmation of a restore.
+
+use crate::Result;
+use crate::cluster::{Cluster, call};
+use serde::Serialize;
+
+#[derive(Debug, Serialize)]
+pub struct Raised {
+    pub before: u32,
+    pub now: u32,
+    /// Voters whose release does not support the newest version of the others.
+    pub held_back_by: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Restored {
+    /// Earlier incarnations of the cluster, oldest first.
+    pub continues: Vec<u64>,
+    pub revision: u64,
+}
+
+/// Makes the cluster use the newest version that all voters support.
+pub async fn raise(cluster: &Cluster) -> Result<Raised> {
+    let reply = call(cluster.operator().raise_version()).await?;
+    Ok(Raised { before: reply.before, now: reply.now, held_back_by: reply.held_back_by })
+}
+
+/// Lets edges and agents follow a restored cluster.
+pub async fn confirm_restore(cluster: &Cluster) -> Result<Restored> {
+    let restore = call(cluster.operator().confirm_restore()).await?.restore.unwrap_or_default();
+    Ok(Restored { continues: restore.continues, revision: restore.revision })
+}

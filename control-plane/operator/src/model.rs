@@ -1,0 +1,137 @@
+//! Models and their versions.
+
+use crate::resources::{Resources, all, find, require};
+use crate::{Cluster, Plan, Result};
+use serde::{Deserialize, Serialize};
+use types::intent::{Deployment, Model, Resource, ResourceId, Revision, Stored, Version};
+use types::{ModelName, ModelVersion, Price, UnixMs};
+
+/// An absent field keeps its value.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Timeouts {
+    /// How long a request may wait for its first token: 1 to 600.
+    pub first_token_seconds: Option<u32>,
+    /// How long a stream may stall: 1 to 600.
+    pub stall_seconds: Option<u32>,
+}
+
+/// Files on the nodes, as a version of a model.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewVersion {
+    pub model: ModelName,
+    /// The digest of the files.
+    pub version: ModelVersion,
+    /// Their directory on each node, as `file:///path`.
+    pub source: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Row {
+    pub name: ModelName,
+    /// The deployed version.
+    pub deployed: Option<ModelVersion>,
+    pub versions: Vec<VersionRow>,
+    pub first_token_seconds: u32,
+    pub stall_seconds: u32,
+    pub created_unix_ms: UnixMs,
+    pub revision: Revision,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct VersionRow {
+    pub version: ModelVersion,
+    pub source: String,
+    /// Null if it is free.
+    pub price: Option<Price>,
+    pub created_unix_ms: UnixMs,
+    pub revision: Revision,
+}
+
+impl Timeouts {
+    fn apply_to(self, known: &Resources, name: &ModelName) -> Model {
+        let kept = find(known, &ResourceId::Model(name.clone())).cloned();
+        let model = kept.unwrap_or_else(|| Model::named(name.clone()));
+        Model {
+            first_token_seconds: self.first_token_seconds.or(model.first_token_seconds),
+            stall_seconds: self.stall_seconds.or(model.stall_seconds),
+            ..model
+        }
+    }
+}
+
+impl Row {
+    fn new(known: &Resources, (model, stored): (&Model, &Stored)) -> Self {
+        let row = |(version, stored): (&Version, &Stored)| VersionRow {
+            version: version.version,
+            source: version.source.clone(),
+            price: version.price,
+            created_unix_ms: stored.created_unix_ms,
+            revision: stored.revision,
+        };
+        let mut versions: Vec<_> = versions(known, &model.name).map(row).collect();
+        versions.sort_by_key(|row| row.revision);
+        Self {
+            name: model.name.clone(),
+            deployed: deployed(known, &model.name).map(|deployment| deployment.version),
+            versions,
+            first_token_seconds: model.first_token_seconds.unwrap_or(Model::FIRST_TOKEN_SECONDS),
+            stall_seconds: model.stall_seconds.unwrap_or(Model::STALL_SECONDS),
+            created_unix_ms: stored.created_unix_ms,
+            revision: stored.revision,
+        }
+    }
+}
+
+pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
+    let known = cluster.read(KINDS).await?;
+    Ok(all(&known).map(|model| Row::new(&known, model)).collect())
+}
+
+pub async fn get(cluster: &Cluster, name: &ModelName) -> Result<Row> {
+    let known = cluster.read(KINDS).await?;
+    Ok(Row::new(&known, require(&known, &ResourceId::Model(name.clone()))?))
+}
+
+/// Also adds the model if it is new. A version that exists keeps its price.
+pub async fn plan_add(cluster: &Cluster, new: &NewVersion, timeouts: Timeouts) -> Result<Plan> {
+    let NewVersion { model, version, source } = new.clone();
+    let known = cluster.read(&["model", &format!("version/{version}")]).await?;
+    let price = find::<Version>(&known, &ResourceId::Version(version)).and_then(|kept| kept.price);
+    let version = Resource::Version(Box::new(Version { version, model, source, price }));
+    Ok(Plan::put(&known, [Resource::Model(timeouts.apply_to(&known, &new.model)), version]))
+}
+
+pub async fn plan_change(cluster: &Cluster, name: &ModelName, timeouts: Timeouts) -> Result<Plan> {
+    let known = cluster.read(&["model"]).await?;
+    require::<Model>(&known, &ResourceId::Model(name.clone()))?;
+    Ok(Plan::put(&known, [Resource::Model(timeouts.apply_to(&known, name))]))
+}
+
+pub(crate) fn versions<'a>(
+    known: &'a Resources,
+    model: &ModelName,
+) -> impl Iterator<Item = (&'a Version, &'a Stored)> {
+    all::<Version>(known).filter(move |(version, _)| version.model == *model)
+}
+
+pub(crate) fn deployed<'a>(known: &'a Resources, model: &ModelName) -> Option<&'a Deployment> {
+    find(known, &ResourceId::Deployment(model.clone()))
+}
+
+const KINDS: &[&str] = &["model", "version", "deployment"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::document::tests::known;
+
+    #[test]
+    fn timeouts_that_are_not_given_stay() {
+        let known = known("[[model]]\nname = 'm'\nfirst_token_seconds = 5\nstall_seconds = 6\n");
+        let model = Timeouts { stall_seconds: Some(7), ..Timeouts::default() }
+            .apply_to(&known, &"m".parse().unwrap());
+        assert_eq!((model.first_token_seconds, model.stall_seconds), (Some(5), Some(7)));
+    }
+}

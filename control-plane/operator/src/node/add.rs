@@ -1,0 +1,201 @@
+//! Makes a running server a node, with the models that it lists.
+
+use crate::error::{Conflict, Invalid, Result};
+use crate::resources::{Resources, all};
+use crate::{Cluster, Plan};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use stock::Listing;
+use types::intent::{Model, Node, NodeKey, NodeKind, OpenAiServer, Resource, ResourceId};
+use types::{BadName, BaseUrl, Engine, ModelName, NodeName, RegionName, ServedName, ServerKey, ZoneName};
+
+/// If a node has this URL already, it is changed, and keeps what is not given.
+#[derive(Debug, Clone)]
+pub struct NewServer {
+    /// Where the server has its API.
+    pub url: BaseUrl,
+    /// The only region by default.
+    pub region: Option<RegionName>,
+    /// The default if the cluster has several regions.
+    pub home: Option<RegionName>,
+    /// The first zone of the region by default.
+    pub zone: Option<ZoneName>,
+    /// The engine and a number by default.
+    pub name: Option<NodeName>,
+    /// All that the server lists if it is empty.
+    pub models: Vec<Offer>,
+    pub key: Option<ServerKey>,
+    /// Concurrent requests from each edge.
+    pub slots: Option<u32>,
+}
+
+/// A model of the server, and the name that clients request it by.
+#[derive(Debug, Clone, Serialize)]
+pub struct Offer {
+    pub name: ModelName,
+    pub served_as: ServedName,
+    /// Null if the server does not report it.
+    pub context_length: Option<u64>,
+}
+
+/// The node as it is after the plan.
+#[derive(Debug, Serialize)]
+pub struct Server {
+    pub node: NodeKey,
+    pub base_url: BaseUrl,
+    /// Null if it is none that Rhumb knows.
+    pub engine: Option<&'static str>,
+    pub models: Vec<Offer>,
+    #[serde(skip)]
+    pub is_new: bool,
+}
+
+impl NewServer {
+    /// `listing` is what the server says of itself.
+    pub async fn plan(&self, cluster: &Cluster, listing: &Listing) -> Result<(Plan, Server)> {
+        let known = cluster.read(&["zone", "node", "model"]).await?;
+        let before = all::<Node>(&known).map(|(node, _)| node).find(|node| self.means(node));
+        let models = self.offers(listing, before.and_then(Node::server))?;
+        let server = self.server(&models, before.and_then(Node::server));
+        let (node, zone) = match before {
+            Some(before) => (before.key.clone(), self.zone.clone().unwrap_or_else(|| before.zone.clone())),
+            None => self.place(&known, listing.engine)?,
+        };
+        let new_models = server.models.iter().map(|name| Resource::Model(Model::named(name.clone())));
+        let mut wanted: Vec<_> = new_models.filter(|model| !known.contains_key(&model.id())).collect();
+        wanted.push(Resource::Node(Box::new(Node {
+            key: node.clone(),
+            zone,
+            kind: NodeKind::OpenAi(server),
+        })));
+        let (base_url, engine) = (self.url.clone(), listing.engine.map(Engine::as_str));
+        Ok((Plan::put(&known, wanted), Server { node, base_url, engine, models, is_new: before.is_none() }))
+    }
+
+    /// Whether this node, which exists already, is meant.
+    fn means(&self, node: &Node) -> bool {
+        node.server().and_then(OpenAiServer::base_url) == Some(&self.url)
+            && self.region.as_ref().is_none_or(|region| *region == node.key.region)
+            && self.name.as_ref().is_none_or(|name| *name == node.key.node)
+    }
+
+    /// A node that exists keeps its models, and gains only those that are named.
+    fn offers(&self, listing: &Listing, before: Option<&OpenAiServer>) -> Result<Vec<Offer>, Invalid> {
+        if let Some(missing) =
+            self.models.iter().find(|offer| listing.model(offer.served_as.as_str()).is_none())
+        {
+            return Err(Invalid::NotListed { model: missing.served_as.clone(), listed: listing.names() });
+        }
+        let mut offers = self.models.clone();
+        if let Some(before) = before {
+            for name in
+                before.models.iter().filter(|name| self.models.iter().all(|offer| offer.name != **name))
+            {
+                offers.push(Offer {
+                    name: name.clone(),
+                    served_as: before.served_name(name).parse()?,
+                    context_length: None,
+                });
+            }
+            // The order stays, so that the same call changes nothing the second time.
+            offers.sort_by_key(|offer| {
+                before.models.iter().position(|name| *name == offer.name).unwrap_or(usize::MAX)
+            });
+        } else if offers.is_empty() {
+            if !(1..=UNNAMED_MODELS_MAX).contains(&listing.models.len()) {
+                return Err(Invalid::ModelsToOffer(listing.models.len()));
+            }
+            let listed = listing.models.iter().map(|model| match (&model.parent, &model.aliases[..]) {
+                (Some(_), [adapter]) => Offer::from_listed(adapter),
+                _ => Offer::from_listed(&model.name),
+            });
+            offers = listed.collect::<Result<_, _>>()?;
+        }
+        for offer in &mut offers {
+            offer.served_as = listing.request_name(offer.served_as.as_str()).parse()?;
+            offer.context_length = listing.model(offer.served_as.as_str()).and_then(|model| model.context);
+        }
+        Ok(offers)
+    }
+
+    fn server(&self, offers: &[Offer], before: Option<&OpenAiServer>) -> OpenAiServer {
+        let mut server = before.cloned().unwrap_or_else(|| OpenAiServer::new(self.url.clone(), Vec::new()));
+        let renamed = offers.iter().filter(|offer| offer.name.as_str() != offer.served_as.as_str());
+        let renamed: BTreeMap<_, _> =
+            renamed.map(|offer| (offer.name.clone(), offer.served_as.clone())).collect();
+        server.served_as = renamed.into();
+        server.models = offers.iter().map(|offer| offer.name.clone()).collect();
+        server.slots = self.slots.unwrap_or(server.slots);
+        if self.key.is_some() {
+            (server.key, server.secret) = (self.key.clone(), None);
+        }
+        server
+    }
+
+    /// The name and the zone of a new node.
+    fn place(&self, known: &Resources, engine: Option<Engine>) -> Result<(NodeKey, ZoneName)> {
+        let mut first_zones = BTreeMap::new();
+        for id in known.keys() {
+            if let ResourceId::Zone(region, zone) = id {
+                first_zones.entry(region).or_insert(zone);
+            }
+        }
+        let only = first_zones.keys().next().copied().filter(|_| first_zones.len() == 1).cloned();
+        let region = self.region.clone().or(only).or_else(|| self.home.clone()).ok_or(Invalid::NoRegion)?;
+        let zone = self.zone.as_ref().or(first_zones.get(&region).copied());
+        let zone = zone.ok_or_else(|| Invalid::NoZone(region.clone()))?;
+        let key = |node| NodeKey { region: region.clone(), node };
+        let is_free = |key: &NodeKey| !known.contains_key(&ResourceId::Node(key.clone()));
+        let stem = engine.map_or("server", Engine::as_str).replace('.', "-");
+        let node = match self.name.clone() {
+            Some(name) => Some(key(name)).filter(is_free),
+            None => (1..).filter_map(|number| format!("{stem}-{number}").parse().ok()).map(key).find(is_free),
+        };
+        Ok((node.ok_or_else(|| Conflict::NodeName(region.clone()))?, zone.clone()))
+    }
+}
+
+impl Offer {
+    /// Offers a model under the server's name, or under the nearest one that Rhumb allows.
+    fn from_listed(served: &str) -> Result<Self, BadName> {
+        let is_path = served.starts_with(['/', '.', '~']);
+        let name =
+            if is_path { served.trim_end_matches('/').rsplit('/').next().unwrap_or(served) } else { served };
+        let name = name.trim_start_matches(|letter: char| !letter.is_ascii_alphanumeric());
+        let name =
+            name.replace(|letter: char| !letter.is_ascii_alphanumeric() && !"._:/".contains(letter), "-");
+        Ok(Self { name: name.parse()?, served_as: served.parse()?, context_length: None })
+    }
+}
+
+impl FromStr for Offer {
+    type Err = BadName;
+
+    fn from_str(text: &str) -> Result<Self, BadName> {
+        let Some((name, served)) = text.split_once('=') else { return Self::from_listed(text) };
+        Ok(Self { name: name.parse()?, served_as: served.parse()?, context_length: None })
+    }
+}
+
+/// A provider lists hundreds, and an operator hardly wants to offer all of them.
+const UNNAMED_MODELS_MAX: usize = 32;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_name_of_a_server_can_be_offered() {
+        for (served, name) in [
+            ("meta-llama/Llama-3.1-8B", "meta-llama/Llama-3.1-8B"),
+            ("/data/models/Qwen2.5-7B/", "Qwen2.5-7B"),
+            ("./my model.gguf", "my-model.gguf"),
+            ("@cf/meta/llama", "cf/meta/llama"),
+            ("Qwen/Qwen3-8B+lora_a", "Qwen/Qwen3-8B-lora_a"),
+        ] {
+            let offer = Offer::from_listed(served).unwrap();
+            assert_eq!((offer.name.as_str(), offer.served_as.as_str()), (name, served));
+        }
+    }
+}

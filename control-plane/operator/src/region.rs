@@ -1,0 +1,48 @@
+//! Regions and their zones.
+
+use crate::resources::{all, find};
+use crate::{Cluster, Plan, Result};
+use serde::Serialize;
+use types::intent::{Drain, DrainScope, Node, Region, Resource, ResourceId, Revision, Stored, Zone};
+use types::{RegionName, ZoneName};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Row {
+    pub name: RegionName,
+    /// Millionths of a degree, north positive.
+    pub latitude_e6: i32,
+    /// Millionths of a degree, east positive.
+    pub longitude_e6: i32,
+    /// The number of its nodes.
+    pub nodes: usize,
+    /// Null if it is not drained.
+    pub drain: Option<Drain>,
+    /// The write that last changed the region.
+    pub revision: Revision,
+}
+
+pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
+    let known = cluster.read(&["region", "node", "drain"]).await?;
+    let row = |(region, stored): (&Region, &Stored)| Row {
+        name: region.name.clone(),
+        latitude_e6: region.latitude_e6,
+        longitude_e6: region.longitude_e6,
+        nodes: all::<Node>(&known).filter(|(node, _)| node.key.region == region.name).count(),
+        drain: find(&known, &ResourceId::Drain(DrainScope::Region(region.name.clone()))).cloned(),
+        revision: stored.revision,
+    };
+    Ok(all(&known).map(row).collect())
+}
+
+/// Adds a zone if it is missing, and its region too. `locate` is only called for a new region.
+pub async fn plan_zone(
+    cluster: &Cluster,
+    region: &RegionName,
+    zone: &ZoneName,
+    locate: impl FnOnce(&RegionName) -> Region + Send,
+) -> Result<Plan> {
+    let known = cluster.read(&["region", "zone"]).await?;
+    let is_new = !known.contains_key(&ResourceId::Region(region.clone()));
+    let zone = Resource::Zone(Zone { region: region.clone(), name: zone.clone() });
+    Ok(Plan::put(&known, is_new.then(|| Resource::Region(locate(region))).into_iter().chain([zone])))
+}

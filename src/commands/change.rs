@@ -1,0 +1,122 @@
+//! The steps of a change: waits for a second operator, writes, and names the edges that do not use it yet.
+
+use crate::commands::ClusterOptions;
+use crate::say::say;
+use operator::difference::Action;
+use operator::plan::Unconfirmed;
+use operator::{Cluster, Error, Plan, Result};
+use serde::Serialize;
+use std::fmt::Display;
+use std::time::{Duration, Instant};
+use types::access::Order;
+use types::intent::{Kind, ResourceId, Revision};
+
+/// What `--json` prints of a change: its own fields, and the edges that do not use it yet.
+#[derive(Debug, Serialize)]
+pub struct Confirmed<T> {
+    #[serde(flatten)]
+    pub change: T,
+    pub unconfirmed_edges: Vec<Unconfirmed>,
+}
+
+/// What `--json` prints of a removal.
+#[derive(Debug, Serialize)]
+pub struct Removed {
+    pub id: ResourceId,
+    /// Null if there was nothing to remove.
+    pub revision: Option<Revision>,
+}
+
+/// Repeats a call until a second operator has approved it, if it needs that.
+pub async fn approved<T>(call: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let mut since: Option<Instant> = None;
+    loop {
+        match call().await {
+            Err(Error::AwaitsApproval { id }) if since.is_none() => {
+                say!("waiting for a second operator to run `rhumb approval give {id}`; Ctrl-C gives up");
+                since = Some(Instant::now());
+            }
+            Err(Error::AwaitsApproval { .. })
+                if since.is_some_and(|since| since.elapsed() < APPROVAL_TIMEOUT) => {}
+            result => return result,
+        }
+        tokio::time::sleep(APPROVAL_POLL_INTERVAL).await;
+    }
+}
+
+/// Writes a plan that is not empty.
+pub async fn write(cluster: &Cluster, plan: &Plan) -> Result<Revision> {
+    approved(|| cluster.write(plan.changes(), plan.expects_shrink)).await
+}
+
+/// Shows and writes a plan, or says that `subject` is up to date.
+pub async fn set(cluster: &Cluster, plan: &Plan, subject: impl Display) -> Result<Option<Revision>> {
+    if plan.is_empty() {
+        say!("nothing to do: {subject} is up to date");
+        return Ok(None);
+    }
+    say!("{plan}");
+    let revision = write(cluster, plan).await?;
+    say!("changed at revision {revision}");
+    Ok(Some(revision))
+}
+
+/// Gives an order, and says that it is done.
+pub async fn order(at: &ClusterOptions, order: &Order, done: &str) -> anyhow::Result<()> {
+    let cluster = at.connect().await?;
+    approved(|| cluster.order(order)).await?;
+    at.output.print(order, || format!("{done}\n"))
+}
+
+/// Waits briefly for all connected edges, and names those that do not use a plan. An edge without a connection goes on
+/// with what it knows, so it may still accept a revoked key.
+pub async fn unconfirmed(cluster: &Cluster, plan: &Plan, revision: Option<Revision>) -> Vec<Unconfirmed> {
+    let edges = cluster.confirmed(plan, revision).await.unconfirmed_edges;
+    let is_revocation =
+        plan.differences.iter().all(|it| it.action == Action::Remove && it.id.kind() == Kind::Key);
+    for edge in edges.iter().take(NAMED_MAX) {
+        say!("{}", render(edge, if is_revocation { "rejects the key" } else { "follows" }));
+    }
+    if edges.len() > NAMED_MAX {
+        say!("{} more edges have not confirmed it; `--json` lists all", edges.len() - NAMED_MAX);
+    }
+    edges
+}
+
+fn render(Unconfirmed { edge, rejected, silent_seconds, .. }: &Unconfirmed, later: &str) -> String {
+    if *rejected {
+        return format!("{edge} has rejected it and keeps its previous state; the log of the edge says why");
+    }
+    let silent = match silent_seconds {
+        0..120 => format!("{silent_seconds} s"),
+        120..7_200 => format!("{} min", silent_seconds / 60),
+        _ => format!("{} h", silent_seconds / 3_600),
+    };
+    format!("{edge} has not confirmed it; last heard {silent} ago; it {later} once it is connected again")
+}
+
+/// A little less than a request for approval lasts.
+const APPROVAL_TIMEOUT: Duration = Duration::from_secs(55 * 60);
+const APPROVAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const NAMED_MAX: usize = 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edge_is_named_with_the_time_since_it_was_heard() {
+        let edge = |silent_seconds, rejected| Unconfirmed {
+            edge: "ap-south/e1".parse().unwrap(),
+            connected: false,
+            rejected,
+            silent_seconds,
+        };
+        let expected = "ap-south/e1 has not confirmed it; last heard 40 s ago; \
+                        it rejects the key once it is connected again";
+        assert_eq!(render(&edge(40, false), "rejects the key"), expected);
+        assert!(render(&edge(150, false), "follows").contains("last heard 2 min ago; it follows"));
+        assert!(render(&edge(7_200, false), "follows").contains("last heard 2 h ago"));
+        assert!(render(&edge(0, true), "follows").contains("has rejected it"));
+    }
+}
