@@ -1,10 +1,11 @@
 //! What an operator can pin of a server's dialect, where edges would otherwise have to find it out.
 
 use crate::engine::Engine;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The software that edges take a server for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Dialect {
     /// Whatever its list of models shows.
