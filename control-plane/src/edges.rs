@@ -5,9 +5,10 @@
 
 use crate::watch::SUBSCRIBERS_MAX;
 use metering::Log;
+use parking_lot::{Mutex, MutexGuard};
 use proto::edges::EdgeStatus;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use types::intent::{Kind, Revision};
 use types::roll_up::EdgeId;
@@ -61,7 +62,7 @@ impl Edges {
 
     fn known(&self) -> MutexGuard<'_, Known> {
         // No holder of this lock panics half-way through a change.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

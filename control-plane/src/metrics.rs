@@ -3,6 +3,7 @@
 use identity::Identity;
 use identity::server::Refused;
 use metering::Ledger;
+use parking_lot::Mutex;
 use prometheus::{
     Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder,
     register_histogram_with_registry, register_int_counter_vec_with_registry,
@@ -12,7 +13,6 @@ use prometheus::{
 use raft::{Member, Raft, Replicated};
 use state::State;
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use types::{ClusterVersion, UnixMs};
 
@@ -242,7 +242,7 @@ impl Metrics {
     /// `None` if this voter does not make the backups.
     #[cfg(feature = "backup")]
     pub(crate) fn set_newest_backup(&self, at: Option<UnixMs>) {
-        *self.newest_backup.lock().unwrap_or_else(PoisonError::into_inner) = at;
+        *self.newest_backup.lock() = at;
     }
 
     pub(crate) fn count_sent(&self, sent: Sent) {
@@ -279,7 +279,7 @@ impl Metrics {
         self.certificate_expiry.set(identity.not_after().unix_timestamp());
         self.authority_expiry.set(identity.trusted().ends().unix_timestamp());
         // Locked to the end, so that another reader does not reset the age meanwhile.
-        let newest = self.newest_backup.lock().unwrap_or_else(PoisonError::into_inner);
+        let newest = self.newest_backup.lock();
         self.backup_age.reset();
         if let Some(newest) = *newest {
             let age_seconds = raft::now().0.saturating_sub(newest.0) / 1_000;
@@ -296,7 +296,7 @@ impl VoterMetrics {
         let is_leader = raft.standing().borrow().is_leader;
         let (members, health) = (raft.members(), raft.health());
         let newest = health.iter().filter_map(|member| member.logged).max();
-        let mut exported = self.exported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut exported = self.exported.lock();
         let mut left = std::mem::take(&mut *exported);
         for health in health.iter().filter(|health| is_leader && members.is_voter(health.id)) {
             let Some(name) = members.all.get(&health.id).map(Member::full_name) else { continue };

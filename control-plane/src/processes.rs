@@ -4,9 +4,10 @@ use crate::authorise::{caller, peer};
 use crate::guard::Guard;
 use crate::listener::shutting_down;
 use identity::Live;
+use parking_lot::Mutex;
 use proto::v1::{self, from_process, to_process};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -90,7 +91,7 @@ impl Processes {
                         heard = Instant::now();
                         let clock_ahead_ms = status.unix_ms.checked_signed_diff(raft::now().0).unwrap_or(i64::MAX);
                         let status = v1::ProcessStatus { name: name.clone(), address: address.clone(), clock_ahead_ms, ..status };
-                        self.attending().streams.entry(stream).and_modify(|(_, known, _)| *known = Some(status));
+                        self.attending.lock().streams.entry(stream).and_modify(|(_, known, _)| *known = Some(status));
                     }
                     Some(_) => {}
                 },
@@ -110,15 +111,11 @@ impl Processes {
     }
 
     fn find(&self, run: u64) -> Option<(Holder, mpsc::Sender<Question>)> {
-        let attending = self.attending();
+        let attending = self.attending.lock();
         let mut newest_first = attending.streams.values().rev();
         let (holder, _, questions) =
             newest_first.find(|(_, status, _)| status.as_ref().is_some_and(|it| it.run == run))?;
         Some((holder.clone(), questions.clone()))
-    }
-
-    fn attending(&self) -> MutexGuard<'_, Attending> {
-        self.attending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -134,7 +131,7 @@ impl v1::processes_server::Processes for Processes {
         let (holder, address) = (peer.subject.name.holder(), peer.from.ip().to_canonical().to_string());
         let ((ask, questions), (send, sent)) = (mpsc::channel(QUEUED_MAX), mpsc::channel(2 * QUEUED_MAX));
         let stream = {
-            let mut attending = self.attending();
+            let mut attending = self.attending.lock();
             if attending.streams.values().filter(|(other, ..)| *other == holder).count() >= SAME_NAME_MAX {
                 return Err(Status::resource_exhausted("too many processes have this name"));
             }
@@ -147,7 +144,7 @@ impl v1::processes_server::Processes for Processes {
         tokio::spawn(async move {
             let ended =
                 processes.converse((stream, holder.to_string(), address), received, questions, &send).await;
-            processes.attending().streams.remove(&stream);
+            processes.attending.lock().streams.remove(&stream);
             // The process notices the end of the stream in any case.
             let _ = ended.map_err(|status| send.try_send(Err(status)));
         });
@@ -159,7 +156,7 @@ impl v1::processes_server::Processes for Processes {
         _: Request<v1::ListProcessesRequest>,
     ) -> Result<Response<v1::ProcessStatuses>, Status> {
         let processes =
-            self.attending().streams.values().filter_map(|(_, status, _)| status.clone()).collect();
+            self.attending.lock().streams.values().filter_map(|(_, status, _)| status.clone()).collect();
         Ok(Response::new(v1::ProcessStatuses { processes }))
     }
 

@@ -22,11 +22,12 @@ use central::Central;
 use client::Dialer;
 use connections::Connections;
 use metering::Ledger;
+use parking_lot::{Mutex, MutexGuard};
 use proto::v1::quota_server::QuotaServer;
 use raft::Raft;
 use state::State;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
@@ -167,7 +168,7 @@ impl Quota {
 
     fn allocators(&self) -> MutexGuard<'_, Allocators> {
         // After a panic, half a change is credit that is never spent.
-        self.0.allocators.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.allocators.lock()
     }
 }
 

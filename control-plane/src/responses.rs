@@ -3,11 +3,12 @@
 use crate::metrics::Metrics;
 use client::responses::store::Store;
 use client::responses::{MESSAGE_BYTES_MAX, Owner, SWEEP_EVERY, id_of, items_of, items_wire, owner_of};
+use parking_lot::Mutex;
 use proto::v1;
 use proto::v1::responses_server::ResponsesServer;
 use raft::Raft;
 use state::State;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
 use types::RegionName;
@@ -36,7 +37,7 @@ impl Responses {
     pub(crate) async fn keep_sweeping(self) {
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
-            let mut store = self.store();
+            let mut store = self.store.lock();
             store.sweep(|owner| self.keep_for(owner), self.opened.elapsed());
             self.metrics.kept_response_bytes.set(store.bytes().try_into().unwrap_or(i64::MAX));
         }
@@ -55,10 +56,6 @@ impl Responses {
         };
         policy.keeps_responses_in(&self.region)
     }
-
-    fn store(&self) -> MutexGuard<'_, Store> {
-        self.store.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 #[tonic::async_trait]
@@ -69,7 +66,7 @@ impl v1::responses_server::Responses for Responses {
         self.keep_for(&owner)
             .ok_or_else(|| Status::failed_precondition("the tenant keeps no responses in this region"))?;
         for items in items.into_iter().filter_map(items_of) {
-            let evicted = self.store().put(&owner, &items, self.opened.elapsed());
+            let evicted = self.store.lock().put(&owner, &items, self.opened.elapsed());
             self.metrics.kept_responses_evicted.inc_by(evicted);
         }
         Ok(Response::new(v1::KeepReply {}))
@@ -79,7 +76,7 @@ impl v1::responses_server::Responses for Responses {
         let v1::FetchRequest { owner, ids } = request.into_inner();
         let (owner, ids) = (owner_of(owner)?, ids.iter().filter_map(id_of).collect::<Vec<_>>());
         let keep = self.keep_for(&owner).unwrap_or_default();
-        let found = self.store().get(&owner, &ids, keep, self.opened.elapsed());
+        let found = self.store.lock().get(&owner, &ids, keep, self.opened.elapsed());
         Ok(Response::new(v1::FetchReply { items: found.into_iter().map(items_wire).collect() }))
     }
 }

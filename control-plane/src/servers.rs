@@ -2,11 +2,11 @@
 //! operators ask each of them.
 
 use crate::authorise::caller;
+use parking_lot::{Mutex, MutexGuard};
 use proto::servers::{MESSAGE_BYTES_MAX, report_interval};
 use proto::v1;
 use proto::v1::servers_server::ServersServer;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tonic::{Request, Response, Status};
 use types::ServerStatus;
@@ -27,8 +27,7 @@ impl Servers {
     }
 
     fn current(&self) -> MutexGuard<'_, BTreeMap<String, Report>> {
-        let (mut reports, now) =
-            (self.by_edge.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let (mut reports, now) = (self.by_edge.lock(), Instant::now());
         reports.retain(|_, report| now < report.expires);
         reports
     }

@@ -1,8 +1,8 @@
 //! The last lines of this process's log, in memory. Operators read them from afar, wherever standard error leads.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Adds what is written to it to the log.
 pub struct Writer;
@@ -49,7 +49,7 @@ impl Ring {
 }
 
 fn log() -> MutexGuard<'static, Ring> {
-    LOG.lock().unwrap_or_else(PoisonError::into_inner)
+    LOG.lock()
 }
 
 /// More than a thousand lines.

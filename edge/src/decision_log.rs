@@ -2,12 +2,13 @@
 //!
 //! Steps are kept as values; they are turned into JSON only when an operator asks for a request.
 
+use parking_lot::Mutex;
 use routing::Prediction;
 use serde::Serialize;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use types::{ModelVersion, NodeKey, RequestId, TenantName, UnixMs};
 
@@ -136,7 +137,7 @@ impl DecisionLog {
         let (progress, steps) = (Mutex::default(), self.steps.clone());
         let decision =
             Arc::new(Decision { id, began: Instant::now(), began_unix_ms, tenant, progress, steps });
-        let mut ring = lock(&self.ring);
+        let mut ring = self.ring.lock();
         ring.push_back(decision.clone());
         if ring.len() > REQUESTS_MAX {
             ring.pop_front();
@@ -154,7 +155,7 @@ impl DecisionLog {
 
     /// JSON of one request; `edge` is the name of this edge.
     pub(crate) fn explain(&self, id: RequestId, edge: &str) -> Option<String> {
-        let found = lock(&self.ring).iter().rev().find(|decision| decision.id == id).cloned();
+        let found = self.ring.lock().iter().rev().find(|decision| decision.id == id).cloned();
         found.map(|decision| decision.to_json(edge))
     }
 }
@@ -162,7 +163,7 @@ impl DecisionLog {
 impl Decision {
     pub(crate) fn add(&self, event: Event) {
         let at_us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let mut progress = lock(&self.progress);
+        let mut progress = self.progress.lock();
         if progress.steps.len() < STEPS_OF_ONE_MAX {
             progress.steps.push(Step { at_us, event });
             self.steps.fetch_add(1, Relaxed);
@@ -172,11 +173,11 @@ impl Decision {
     }
 
     pub(crate) fn version_chosen(&self, version: ModelVersion) {
-        lock(&self.progress).version = Some(version);
+        self.progress.lock().version = Some(version);
     }
 
     pub(crate) fn ended(&self, ending: Ending) {
-        lock(&self.progress).ended = Some(ending);
+        self.progress.lock().ended = Some(ending);
     }
 
     fn to_json(&self, edge: &str) -> String {
@@ -192,7 +193,7 @@ impl Decision {
             /// Null while the request is running.
             ended: Option<&'a Ending>,
         }
-        let progress = lock(&self.progress);
+        let progress = self.progress.lock();
         let page = Page {
             id: self.id.to_string(),
             edge,
@@ -217,14 +218,9 @@ impl From<Prediction> for Predicted {
 
 impl Drop for Decision {
     fn drop(&mut self) {
-        let steps = self.progress.get_mut().unwrap_or_else(PoisonError::into_inner).steps.len();
+        let steps = self.progress.get_mut().steps.len();
         self.steps.fetch_sub(steps, Relaxed);
     }
-}
-
-/// Ignores poisoning: a panic in one request must not end others.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A few minutes' worth on a busy edge.

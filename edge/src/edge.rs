@@ -21,8 +21,9 @@ use crate::usage_log::Recorder;
 use arc_swap::ArcSwapOption;
 use identity::Live;
 use identity::files::Paths;
+use parking_lot::{Mutex, MutexGuard};
 use routing::{Budgets, Health, NodeHealth, RoutingTable};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -129,11 +130,11 @@ impl Edge {
 
     pub(crate) fn health(&self) -> MutexGuard<'_, Health> {
         // All requests need this lock, so a panic of one of them must not stop the others.
-        self.health.lock().unwrap_or_else(PoisonError::into_inner)
+        self.health.lock()
     }
 
     pub(crate) fn budgets(&self) -> MutexGuard<'_, Budgets> {
-        self.budgets.lock().unwrap_or_else(PoisonError::into_inner)
+        self.budgets.lock()
     }
 
     pub(crate) fn update_load(&self, node: &NodeKey, version: ModelVersion, frame: Option<LoadFrame>) {

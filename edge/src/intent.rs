@@ -8,8 +8,9 @@ use crate::config::Config;
 use crate::tables::routing_table;
 use client::follow::OpenError;
 use client::{Changed, Dialer, Follower, FollowerState, Interest, Snapshot, VoterList};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -73,7 +74,7 @@ impl Followers {
 
 impl Refusals {
     fn all(&self) -> MutexGuard<'_, BTreeMap<&'static str, String>> {
-        self.0.lock().expect("no holder of this lock panics")
+        self.0.lock()
     }
 }
 

@@ -8,7 +8,8 @@ use client::responses::remote::{Remote, Unreachable};
 use client::responses::store::Store;
 use client::responses::{ItemsId, Owner, SWEEP_EVERY};
 use openai::responses::{Earlier, References};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use types::RequestId;
 
@@ -29,10 +30,6 @@ impl KeptResponses {
     pub(crate) fn new(remote: Remote) -> Self {
         Self { store: Mutex::default(), remote }
     }
-
-    fn store(&self) -> MutexGuard<'_, Store> {
-        self.store.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Edge {
@@ -46,7 +43,7 @@ impl Edge {
         let outputs = references.outputs.into_iter().filter_map(id(false));
         let mut ids: Vec<_> = references.previous.and_then(id(true)).into_iter().chain(outputs).collect();
         let keep = self.keeps_responses_for(owner).unwrap_or_default();
-        let mut found = self.kept_responses.store().get(owner, &ids, keep, self.uptime());
+        let mut found = self.kept_responses.store.lock().get(owner, &ids, keep, self.uptime());
         found.sort_by_key(|(id, _)| *id);
         ids.retain(|id| found.binary_search_by_key(id, |(id, _)| *id).is_err());
         if !ids.is_empty() {
@@ -66,7 +63,7 @@ impl Edge {
     pub(crate) async fn keep_sweeping_responses(self: Arc<Self>) {
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
-            let mut store = self.kept_responses.store();
+            let mut store = self.kept_responses.store.lock();
             store.sweep(|owner| self.keeps_responses_for(owner), self.uptime());
             self.metrics.kept_response_bytes.set(store.bytes().try_into().unwrap_or(i64::MAX));
         }
@@ -88,7 +85,7 @@ impl Keeper {
             .map(|(is_input, json)| (ItemsId { response: id, is_input }, json.into()));
         if policy.keeps_responses_in(&edge.region).is_some() {
             for items in &items {
-                edge.kept_responses.store().put(&owner, items, edge.uptime());
+                edge.kept_responses.store.lock().put(&owner, items, edge.uptime());
             }
         }
         // While no voter answers, not every response should wait for one.

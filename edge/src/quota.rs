@@ -29,9 +29,10 @@ mod conformance;
 
 use crate::tables::tenants::{TenantEntries, TenantEntry};
 use ::quota::{Ask, Contact, Share};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
 use tokio::sync::Notify;
@@ -66,16 +67,12 @@ impl Quotas {
     }
 
     pub(crate) fn contact(&self) -> Contact {
-        *self.contact.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn active(&self) -> MutexGuard<'_, BTreeMap<TenantName, Arc<TenantEntry>>> {
-        self.active.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.contact.lock()
     }
 
     /// A request is about to use the tenant's buckets. A tenant that was deleted and created again has new ones.
     fn begin_use(&self, tenant: &TenantName, entry: &Arc<TenantEntry>) {
-        let mut active = self.active();
+        let mut active = self.active.lock();
         if !active.get(tenant).is_some_and(|known| Arc::ptr_eq(known, entry)) {
             active.insert(tenant.clone(), entry.clone());
         }
@@ -83,19 +80,15 @@ impl Quotas {
 
     /// A request of the tenant waits for credit, which has to be asked for at once.
     fn ask_soon(&self, tenant: &TenantName) {
-        self.urgent().insert(tenant.clone());
+        self.urgent.lock().insert(tenant.clone());
         self.is_urgent.notify_one();
-    }
-
-    fn urgent(&self) -> MutexGuard<'_, BTreeSet<TenantName>> {
-        self.urgent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// What to ask for tenants whose requests wait.
     fn urgent_asks(&self, now: Duration, wall: UnixMs) -> Vec<Ask> {
-        let urgent = std::mem::take(&mut *self.urgent());
+        let urgent = std::mem::take(&mut *self.urgent.lock());
         let entries: Vec<_> = {
-            let active = self.active();
+            let active = self.active.lock();
             urgent
                 .into_iter()
                 .filter_map(|tenant| active.get(&tenant).cloned().map(|entry| (tenant, entry)))
@@ -109,7 +102,7 @@ impl Quotas {
         // Not under the lock, which each request with a limit needs.
         let tenants = self.tenants().into_iter();
         let asks = tenants.flat_map(|(tenant, entry)| entry.quota().asks(&tenant, now, wall)).collect();
-        self.active().retain(|_, entry| {
+        self.active.lock().retain(|_, entry| {
             // This map and the table of tenants hold one reference each. Others belong to running requests, which may
             // still give credit back. A deleted tenant is not in the table.
             let holders = Arc::strong_count(entry);
@@ -125,7 +118,7 @@ impl Quotas {
 
     /// Tenants with a bucket in use.
     pub(crate) fn tenants(&self) -> TenantEntries {
-        self.active().iter().map(|(tenant, entry)| (tenant.clone(), entry.clone())).collect()
+        self.active.lock().iter().map(|(tenant, entry)| (tenant.clone(), entry.clone())).collect()
     }
 
     fn save_share(&self, Share { millionths, voters }: Share) {

@@ -7,10 +7,11 @@ pub(crate) mod checkup;
 
 use crate::Edge;
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
 use routing::{NodeHealth, RoutingTable};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use stock::dialect::{Lesson, Lessons, Pinned};
 use stock::{Gauges, Listing, SelfTest};
@@ -129,7 +130,7 @@ impl Edge {
 
 impl Server {
     pub(crate) fn facts(&self) -> MutexGuard<'_, Facts> {
-        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.facts.lock()
     }
 
     pub(crate) fn run(&self) -> Option<Arc<Run>> {
@@ -283,7 +284,7 @@ impl Run {
     }
 
     pub(crate) fn lessons(&self) -> MutexGuard<'_, Lessons> {
-        self.lessons.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lessons.lock()
     }
 
     /// The engine, if requests may use its extensions.

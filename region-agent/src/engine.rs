@@ -10,10 +10,11 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -115,7 +116,7 @@ impl Engine {
     /// cache than was known.
     pub fn observe(&self, frame: LoadFrame) -> bool {
         let kv_before = self.kv_tokens.fetch_max(frame.kv_free_tokens, Ordering::Relaxed);
-        let mut load = lock(&self.load);
+        let mut load = self.load.lock();
         let is_older = load.is_some_and(|known| known.boot == frame.boot && known.sequence > frame.sequence);
         if !is_older {
             *load = Some(frame);
@@ -128,7 +129,7 @@ impl Engine {
     }
 
     pub fn load(&self) -> Option<LoadFrame> {
-        *lock(&self.load)
+        *self.load.lock()
     }
 
     async fn connection(&self) -> io::Result<Connection> {
@@ -160,7 +161,7 @@ impl Engine {
 
     async fn idle_connection(&self) -> Option<Connection> {
         loop {
-            let mut connection = lock(&self.idle).pop()?;
+            let mut connection = self.idle.lock().pop()?;
             let ready = tokio::time::timeout(SETTLE_MAX, connection.sender.ready());
             if matches!(ready.await, Ok(Ok(()))) {
                 connection.was_idle = true;
@@ -187,7 +188,7 @@ impl Connection {
     /// The answer has ended: frees the slot and keeps the connection for the next request.
     pub fn finish(self) {
         let Some(slot) = self.release() else { return };
-        let mut idle = lock(&slot.engine.idle);
+        let mut idle = slot.engine.idle.lock();
         // More connections than slots are never busy at once.
         if idle.len() < slot.engine.slots as usize {
             idle.push(self);
@@ -195,11 +196,11 @@ impl Connection {
     }
 
     fn hold(&self, slot: Slot) {
-        *lock(&self.slot) = Some(slot);
+        *self.slot.lock() = Some(slot);
     }
 
     fn release(&self) -> Option<Slot> {
-        lock(&self.slot).take()
+        self.slot.lock().take()
     }
 }
 
@@ -213,11 +214,6 @@ impl Drop for Connection {
 struct Socket {
     driver: http1::Connection<TokioIo<TcpStream>, Upload>,
     _slot: HeldSlot,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No change under these locks can panic half-way.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Engines listen on loopback, which connects in microseconds unless the engine hangs and its backlog is full.

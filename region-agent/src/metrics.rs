@@ -4,6 +4,7 @@ use crate::dispatch::{CLASSES, QueueStatus};
 use crate::replicas::life::Stage;
 use crate::replicas::status::NodeStatus;
 use client::FollowerState;
+use parking_lot::Mutex;
 use prometheus::{
     Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder,
     register_histogram_with_registry, register_int_counter_vec_with_registry,
@@ -11,7 +12,6 @@ use prometheus::{
     register_int_gauge_with_registry,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 use time::OffsetDateTime;
 use types::{Failure, ModelVersion};
 
@@ -190,7 +190,7 @@ impl Metrics {
 
     /// All metrics in the text format of Prometheus.
     pub fn render(&self, current: &Current) -> Vec<u8> {
-        let _one_at_a_time = self.rendering.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.rendering.lock();
         // Otherwise versions that no longer run here would keep their last values.
         for gauges in [&self.waiting, &self.waiting_tenants, &self.running, &self.replicas] {
             gauges.reset();

@@ -6,6 +6,7 @@
 //! engine that it would otherwise start.
 
 use crate::replicas::placement::ReplicaSpec;
+use parking_lot::Mutex;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -13,8 +14,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::io::unix::AsyncFd;
 use tokio::process::Child;
@@ -92,12 +93,12 @@ impl Processes {
     }
 
     pub(crate) fn inherited(&self) -> Vec<Purpose> {
-        self.notes().iter().map(|note| note.purpose.clone()).collect()
+        self.inherited.lock().iter().map(|note| note.purpose.clone()).collect()
     }
 
     /// Engines that were not adopted end with the former agent.
     pub(crate) fn forget_inherited(&self) {
-        for path in self.notes().drain(..).filter_map(|note| self.path_of(note.engine)) {
+        for path in self.inherited.lock().drain(..).filter_map(|note| self.path_of(note.engine)) {
             // If it stays, the next agent finds that its process has ended.
             let _ = std::fs::remove_file(path);
         }
@@ -106,7 +107,7 @@ impl Processes {
     /// The former agent's engine for this purpose, if there is one.
     pub(crate) fn adopt(self: &Arc<Self>, purpose: &Purpose) -> Option<Process> {
         let Note { address, engine, guard, .. } =
-            self.notes().extract_if(.., |note| note.purpose == *purpose).next()?;
+            self.inherited.lock().extract_if(.., |note| note.purpose == *purpose).next()?;
         let adopted = || {
             let (note, all) = (self.path_of(engine), self.clone());
             let (engine_handle, guard_handle) =
@@ -160,10 +161,6 @@ impl Processes {
 
     fn path_of(&self, pid: u32) -> Option<PathBuf> {
         Some(self.dir.as_ref()?.join(format!("{pid}.json")))
-    }
-
-    fn notes(&self) -> MutexGuard<'_, Vec<Note>> {
-        self.inherited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

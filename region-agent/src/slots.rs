@@ -2,8 +2,9 @@
 
 use crate::dispatch::{Action, Decision, Dispatch, QueueStatus, Refused, SlotRequest, Ticket};
 use crate::engine::Engine;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -63,7 +64,7 @@ impl Slots {
     pub async fn take(self: &Arc<Self>, request: SlotRequest) -> Result<Slot, Refused> {
         let version = request.version;
         let (entry, results) = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             let (decision, actions) = state.dispatch.request(request, self.now());
             let entry = match decision {
                 Decision::Refused(refused) => Entry::Decided(Err(refused)),
@@ -142,16 +143,16 @@ impl Slots {
     }
 
     pub fn is_draining(&self) -> bool {
-        self.lock().dispatch.is_draining()
+        self.state.lock().dispatch.is_draining()
     }
 
     pub fn status(&self) -> BTreeMap<ModelVersion, QueueStatus> {
-        self.lock().dispatch.status()
+        self.state.lock().dispatch.status()
     }
 
     /// The queue of one version and the latest load of its engines, at one moment.
     pub fn load(&self, version: ModelVersion) -> Option<VersionLoad> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let status = state.dispatch.status_of(version)?;
         state.readings += 1;
         let load = |replica: &ReplicaId| Some((replica.clone(), state.engines.get(replica)?.load()?));
@@ -163,7 +164,7 @@ impl Slots {
     /// Changes the state and delivers the results to waiting requests.
     fn change(self: &Arc<Self>, change: impl FnOnce(&mut State, Monotonic) -> Vec<Action>) {
         let results = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             let actions = change(&mut state, self.now());
             state.carry_out(self, actions)
         };
@@ -180,7 +181,7 @@ impl Slots {
             };
             let Some(Ok(mut slot)) = undelivered else { continue };
             slot.is_held = false;
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.preempt.remove(&slot.ticket);
             let actions = state.dispatch.release(slot.engine.version, slot.ticket, self.now());
             results.extend(state.carry_out(self, actions));
@@ -190,11 +191,6 @@ impl Slots {
     /// Called under the lock, so that time never goes backwards for the dispatch.
     fn now(&self) -> Monotonic {
         Monotonic::from_micros(u64::try_from(self.epoch.elapsed().as_micros()).unwrap_or(u64::MAX))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // No call can panic while the state is half changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,11 +5,12 @@ use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
@@ -155,13 +156,13 @@ impl Target {
 
     pub async fn connect(&self) -> Result<Connection, ConnectError> {
         self.dial().await.inspect_err(|error| {
-            let mut reasons = self.reasons.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut reasons = self.reasons.lock();
             reasons.entry(error.code()).or_insert_with(|| error.reason());
         })
     }
 
     pub fn reasons(&self) -> Reasons {
-        self.reasons.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.reasons.lock().clone()
     }
 
     async fn dial(&self) -> Result<Connection, ConnectError> {
@@ -187,7 +188,7 @@ impl Target {
 
     /// Returns a connection whose answer was read to the end.
     pub fn give_back(&self, connection: Connection) {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         let is_full = idle.len() >= self.idle_max;
         if is_full {
             idle.pop_front();
@@ -199,7 +200,7 @@ impl Target {
     }
 
     fn pop(&self) -> Option<Idle> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop_back()
+        self.idle.lock().pop_back()
     }
 }
 
@@ -293,7 +294,7 @@ mod tests {
         for _ in 0..5 {
             target.give_back(target.connect().await.unwrap());
         }
-        assert_eq!(target.idle.lock().unwrap().len(), 2);
+        assert_eq!(target.idle.lock().len(), 2);
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Collects what all clients do and see, on one clock.
 
 use history::{Call, Key, Observed, Operation, Outcome, Subscriber, Update};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use types::Monotonic;
 use types::intent::Revision;
@@ -65,7 +65,7 @@ impl Record {
 
     /// Returns the index of the operation.
     pub fn add(&self, operation: Operation) -> usize {
-        let mut seen = self.seen();
+        let mut seen = self.seen.lock();
         match &operation.call {
             Call::Write { changes, outcome: Outcome::Written(position) } => {
                 self.acknowledged.fetch_add(1, Ordering::SeqCst);
@@ -83,35 +83,31 @@ impl Record {
 
     /// The newest revision of a resource that any client has seen.
     pub fn revision(&self, key: &Key) -> Option<Revision> {
-        self.seen().revisions.get(key).copied()
+        self.seen.lock().revisions.get(key).copied()
     }
 
     /// Returns the index of a new subscriber.
     pub fn subscriber(&self) -> usize {
-        let mut seen = self.seen();
+        let mut seen = self.seen.lock();
         seen.subscribers.push(Subscriber::default());
         seen.subscribers.len() - 1
     }
 
     pub fn update(&self, subscriber: usize, update: Update) {
-        self.seen().subscribers[subscriber].updates.push(update);
+        self.seen.lock().subscribers[subscriber].updates.push(update);
     }
 
     /// The revision that each subscriber has.
     pub fn subscribers(&self) -> Vec<Revision> {
-        let seen = self.seen();
+        let seen = self.seen.lock();
         let last = |subscriber: &Subscriber| subscriber.updates.last().map(|update| update.position.revision);
         seen.subscribers.iter().map(|subscriber| last(subscriber).unwrap_or_default()).collect()
     }
 
     /// Everything so far.
     pub fn take(&self) -> (Vec<Operation>, Vec<Subscriber>) {
-        let Seen { operations, subscribers, .. } = std::mem::take(&mut *self.seen());
+        let Seen { operations, subscribers, .. } = std::mem::take(&mut *self.seen.lock());
         (operations, subscribers)
-    }
-
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,10 +5,11 @@
 
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 use tokio::io::Interest;
@@ -59,7 +60,7 @@ impl Alarms {
     }
 
     pub(super) fn alarm(self: &Arc<Self>) -> Alarm {
-        let mut set = self.set.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut set = self.set.lock();
         set.next_id += 1;
         Alarm { alarms: Arc::clone(self), id: set.next_id, at: None }
     }
@@ -81,7 +82,7 @@ impl Alarms {
             }
             let (now, mut due) = (self.clock.now(), Vec::new());
             {
-                let mut set = self.set.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut set = self.set.lock();
                 while let Some(first) = set.wakers.first_entry().filter(|first| first.key().0 <= now) {
                     due.push(first.remove());
                 }
@@ -114,7 +115,7 @@ impl Alarm {
         if at.is_none() && self.at.is_none() {
             return;
         }
-        let mut set = self.alarms.set.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut set = self.alarms.set.lock();
         if let Some(before) = self.at.take() {
             set.wakers.remove(&(before, self.id));
         }

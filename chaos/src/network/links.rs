@@ -5,10 +5,11 @@ use crate::network::faults::Faults;
 use crate::network::link::{FlowId, Head, Link, Segment};
 use crate::network::plan::Plan;
 use crate::network::report::LinkReport;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use types::RegionName;
@@ -65,17 +66,17 @@ impl Links {
     }
 
     pub(super) fn distance(&self, link: LinkId) -> Duration {
-        self.state().links[link.0].distance
+        self.state.lock().links[link.0].distance
     }
 
     pub(super) fn is_cut(&self, link: LinkId) -> bool {
-        self.state().links[link.0].faults.is_cut
+        self.state.lock().links[link.0].faults.is_cut
     }
 
     pub(super) fn set(&self, link: LinkId, faults: Faults) {
         let now = self.clock.now();
         let woken: Vec<Waker> = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.links[link.0].set(now, faults);
             let here = state.waiting.values().filter(|(at, _)| *at == link);
             here.map(|(_, waker)| waker.clone()).collect()
@@ -84,7 +85,7 @@ impl Links {
     }
 
     pub(super) fn report(&self) -> Vec<LinkReport> {
-        let state = self.state();
+        let state = self.state.lock();
         let pairs = self.regions.iter().flat_map(|from| self.regions.iter().map(move |to| (from, to)));
         pairs
             .zip(&state.links)
@@ -106,7 +107,7 @@ impl Links {
 
     /// `dialled` is true for the direction in which the connection was opened.
     pub(super) fn open(self: &Arc<Self>, link: LinkId, dialled: bool) -> Way {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let flow = FlowId(state.next_flow);
         state.next_flow += 1;
         state.links[link.0].open(flow, dialled);
@@ -116,16 +117,12 @@ impl Links {
     pub(super) fn alarm(&self) -> Alarm {
         self.alarms.alarm()
     }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Way {
     /// See [`Link::room`].
     pub(super) fn room(&self) -> usize {
-        let state = self.links.state();
+        let state = self.links.state.lock();
         state.links[self.link.0].room(self.flow, state.weight >= WEIGHT_MAX)
     }
 
@@ -137,7 +134,7 @@ impl Way {
     /// See [`Link::take`]. The task is woken when the link's faults change.
     pub(super) fn take(&self, context: &Context<'_>) -> Head {
         let now = self.links.clock.now();
-        let mut state = self.links.state();
+        let mut state = self.links.state.lock();
         let State { links, waiting, weight, .. } = &mut *state;
         let link = &mut links[self.link.0];
         *weight -= link.weight;
@@ -179,7 +176,7 @@ impl Way {
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut Link, FlowId) -> T) -> T {
-        let mut state = self.links.state();
+        let mut state = self.links.state.lock();
         let State { links, weight, .. } = &mut *state;
         let link = &mut links[self.link.0];
         *weight -= link.weight;
@@ -192,7 +189,7 @@ impl Way {
 impl Drop for Way {
     fn drop(&mut self) {
         self.with(Link::close);
-        self.links.state().waiting.remove(&self.flow);
+        self.links.state.lock().waiting.remove(&self.flow);
     }
 }
 

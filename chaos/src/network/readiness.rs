@@ -1,8 +1,9 @@
 //! Checks whether edges accept requests.
 
+use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -16,7 +17,7 @@ pub(super) struct Readiness(Arc<Mutex<Option<Instant>>>);
 impl Readiness {
     /// True if the edge was ready within the last second.
     pub(super) fn is_ready(&self) -> bool {
-        let ready_at = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let ready_at = *self.0.lock();
         ready_at.is_some_and(|at| at.elapsed() < HOLDS)
     }
 
@@ -31,7 +32,7 @@ impl Readiness {
                 Err(_) => None,
             };
             if let Some(ready_at) = ready_at {
-                *self.0.lock().unwrap_or_else(PoisonError::into_inner) = ready_at;
+                *self.0.lock() = ready_at;
             }
             sleep(PAUSE).await;
         }

@@ -3,10 +3,11 @@
 use crate::addresses::VoterAddress;
 use identity::Identity;
 use identity::refusal::{Refusal, Warnings, utc};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -40,11 +41,7 @@ pub(crate) struct First {
 impl Refusals {
     /// Why connections to this voter fail, if a certificate is the reason.
     pub(crate) fn reason(&self, voter: &VoterAddress) -> Option<String> {
-        self.reasons().get(&voter.server_name).cloned()
-    }
-
-    fn reasons(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.reasons.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reasons.lock().get(&voter.server_name).cloned()
     }
 }
 
@@ -60,7 +57,7 @@ impl First {
                 format!("{name} rejects the certificate of {}, valid until {valid_until}: {hint}", own.name())
             }
         };
-        refusals.reasons().insert(name.to_owned(), reason);
+        refusals.reasons.lock().insert(name.to_owned(), reason);
         if !refusals.warnings.is_due(name, Instant::now()) {
             return;
         }
@@ -76,7 +73,7 @@ impl First {
     }
 
     fn succeeded(&self) {
-        self.refusals.reasons().remove(&self.voter.server_name);
+        self.refusals.reasons.lock().remove(&self.voter.server_name);
     }
 }
 

@@ -5,8 +5,9 @@
 use crate::interest::Timeouts;
 use crate::last_good::{LastGood, Trial};
 use crate::snapshot::{Snapshot, Undo};
+use parking_lot::{Mutex, MutexGuard};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -52,12 +53,12 @@ impl Current {
     /// Held while one update is applied; never across an await.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Option<Snapshot>> {
         // Every holder leaves the snapshot consistent before anything that could panic.
-        self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
+        self.snapshot.lock()
     }
 
     /// Tells the saver that the snapshot has changed.
     pub(crate) fn save_within(&self, patience: Duration) {
-        let mut due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut due = self.due.lock();
         *due = due.iter().copied().chain([Instant::now() + patience]).min();
         self.changed.send_replace(());
     }
@@ -92,7 +93,7 @@ impl Saver {
             tokio::select! {
                 changed = self.changed.changed() => match changed {
                     Ok(()) => {
-                        let asked = self.due.lock().unwrap_or_else(PoisonError::into_inner).take();
+                        let asked = self.due.lock().take();
                         due = due.into_iter().chain(asked).min();
                         (is_copied, is_golden) = (false, false);
                         copy_at = Instant::now() + self.timeouts.copy;
@@ -130,7 +131,7 @@ impl Saver {
 
     /// Returns whether nothing is left to write.
     async fn write(&self, store: fn(&LastGood, &Snapshot) -> io::Result<()>) -> bool {
-        let snapshot = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let snapshot = self.snapshot.lock().clone();
         // Without what was left out of it, a partial snapshot must not become the newest one on disk.
         let Some(snapshot) = snapshot.filter(|snapshot| !snapshot.is_partial) else { return true };
         let last_good = self.last_good.clone();
@@ -202,6 +203,6 @@ mod tests {
         for seconds in [60, 0, 60] {
             current.save_within(Duration::from_secs(seconds));
         }
-        assert!(current.due.lock().unwrap().is_some_and(|due| due <= Instant::now()));
+        assert!(current.due.lock().is_some_and(|due| due <= Instant::now()));
     }
 }

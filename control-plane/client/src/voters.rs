@@ -5,8 +5,8 @@ use crate::dial::Dialer;
 use crate::quota::AllocatorClient;
 use ::quota::Quorum;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -25,7 +25,7 @@ pub async fn watch_voters(dialer: &Dialer, voters: &[VoterAddress], customer: &i
             let dialled = began.elapsed();
             let is_refused = dialer.is_refused(&places).await;
             let until = {
-                let mut quorum = quorum.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut quorum = quorum.lock();
                 let now = began.elapsed();
                 match is_refused {
                     Some(true) => quorum.refused(server_name, dialled, now),

@@ -5,12 +5,12 @@
 //! majority would have to find each other first.
 
 use client::last_good::write_durably;
+use parking_lot::Mutex;
 use proto::v1;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tracing::{info, warn};
 use types::HostPort;
 
@@ -63,7 +63,7 @@ impl AddressBook {
 
     /// All places where a member may be, the most likely one first.
     pub(crate) fn places(&self, id: u64) -> Vec<HostPort> {
-        let announced = self.known().announced.get(&id).map(|announced| announced.address.clone());
+        let announced = self.known.lock().announced.get(&id).map(|announced| announced.address.clone());
         let configured =
             self.configured.get(&id).filter(|configured| Some(*configured) != announced.as_ref());
         announced.into_iter().chain(configured.cloned()).collect()
@@ -80,12 +80,12 @@ impl AddressBook {
     }
 
     fn all(&self) -> Vec<(u64, Announced)> {
-        self.known().announced.iter().map(|(id, announced)| (*id, announced.clone())).collect()
+        self.known.lock().announced.iter().map(|(id, announced)| (*id, announced.clone())).collect()
     }
 
     /// Takes over what is newer.
     pub(crate) fn learn(&self, told: impl IntoIterator<Item = (u64, Announced)>) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         for (id, new) in told {
             let before = known.announced.get(&id);
             if before.is_some_and(|before| *before >= new) {
@@ -107,7 +107,7 @@ impl AddressBook {
 
     /// Forgets the addresses of all other members.
     pub(crate) fn keep(&self, members: &BTreeSet<u64>) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         let before = known.announced.len();
         known.announced.retain(|id, _| *id == self.own || members.contains(id));
         known.is_unsaved |= known.announced.len() != before;
@@ -116,7 +116,7 @@ impl AddressBook {
     /// Writes the file if anything changed. Blocks until it is on disk.
     pub(crate) fn save(&self) -> io::Result<()> {
         let announced = {
-            let mut known = self.known();
+            let mut known = self.known.lock();
             if !std::mem::take(&mut known.is_unsaved) {
                 return Ok(());
             }
@@ -128,11 +128,6 @@ impl AddressBook {
         };
         let text = toml::to_string(&announced).map_err(io::Error::other)?;
         write_durably(&self.path, |file| file.write_all(text.as_bytes()))
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        // No call can panic while the addresses are inconsistent.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

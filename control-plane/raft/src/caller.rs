@@ -5,10 +5,11 @@ use crate::process::{Boot, Boots, Contacts, Failure, LastContact, superseded};
 use crate::replicated::Replicated;
 use crate::starts::Starts;
 use identity::{Name, Role};
+use parking_lot::Mutex;
 use state::State;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
@@ -48,7 +49,7 @@ pub(crate) struct Refusals(Mutex<BTreeMap<u64, (String, Instant)>>);
 impl Refusals {
     /// Whether to log a refusal: if its reason is new, or was logged a while ago.
     fn is_due(&self, from: u64, reason: &str, now: Instant) -> bool {
-        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.0.lock();
         logged.retain(|_, (_, at)| now.saturating_duration_since(*at) < LOG_AGAIN_AFTER);
         if logged.get(&from).is_some_and(|(known, _)| known == reason) {
             return false;

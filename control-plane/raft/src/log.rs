@@ -9,13 +9,14 @@ use crate::wire::{Entry, LogId, Payload, TypeConfig, Vote, payload, payload_to_w
 use openraft::OptionalSend;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use raft_log::RaftLog;
 use raft_log::api::raft_log_writer::RaftLogWriter;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -118,11 +119,11 @@ impl Log {
 
     // A panic in a thread that held the lock does no harm: raft-log stays consistent or fails for good.
     fn read(&self) -> RwLockReadGuard<'_, RaftLog<Format>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, RaftLog<Format>> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.write()
     }
 }
 

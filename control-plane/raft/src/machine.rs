@@ -12,9 +12,10 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{EntryPayload, OptionalSend};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use proto::v1;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// openraft with this state machine.
@@ -78,7 +79,7 @@ impl<S: Replicated> Machine<S> {
 
     pub(crate) fn state(&self) -> RwLockReadGuard<'_, S> {
         // Applying an entry never fails half-way. A panic in it stops openraft, and then the process.
-        self.0.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.read()
     }
 
     pub(crate) fn recent(&self) -> &S::Recent {
@@ -121,7 +122,7 @@ impl<S: Replicated> Machine<S> {
     pub(crate) fn apply_batch(&self, batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         let (mut changes, mut replies) = (Vec::new(), Vec::with_capacity(batch.len()));
         let head = {
-            let mut state = self.0.state.write().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.0.state.write();
             let mut applied = self.applied();
             for (entry, responder) in batch {
                 let id = entry.log_id;
@@ -183,7 +184,7 @@ impl<S: Replicated> Machine<S> {
         }
         let sum = self.image().replace::<S>(new.all_records(), &head)?;
         let old = {
-            let mut state = self.0.state.write().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.0.state.write();
             let mut applied = self.applied();
             *applied = Applied { last: meta.last_log_id, membership: meta.last_membership };
             std::mem::replace(&mut *state, new)
@@ -196,15 +197,15 @@ impl<S: Replicated> Machine<S> {
     }
 
     fn applied(&self) -> MutexGuard<'_, Applied> {
-        self.0.applied.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.applied.lock()
     }
 
     fn checksums(&self) -> MutexGuard<'_, Checksums> {
-        self.0.checksums.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.checksums.lock()
     }
 
     fn image(&self) -> MutexGuard<'_, Image> {
-        self.0.image.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.image.lock()
     }
 }
 

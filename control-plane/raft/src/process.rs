@@ -1,11 +1,11 @@
 //! Finds out whether another process runs as the same voter, and records why this one must stop.
 
 use crate::members::Members;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
@@ -58,14 +58,14 @@ pub(crate) struct Boots(Mutex<BTreeMap<u64, Boot>>);
 impl Boots {
     /// Returns false if a newer start is known.
     pub(crate) fn record(&self, voter: u64, boot: Boot) -> bool {
-        let mut boots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut boots = self.0.lock();
         let newest = boots.entry(voter).or_insert(boot);
         *newest = boot.max(*newest);
         *newest == boot
     }
 
     pub(crate) fn newest(&self, voter: u64) -> Option<Boot> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&voter).copied()
+        self.0.lock().get(&voter).copied()
     }
 }
 
@@ -79,11 +79,11 @@ impl LastContact {
     }
 
     pub(crate) fn renew(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.0.lock() = Instant::now();
     }
 
     pub(crate) fn elapsed(&self) -> Duration {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
+        self.0.lock().elapsed()
     }
 }
 
@@ -136,7 +136,7 @@ impl Contacts {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Contact>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

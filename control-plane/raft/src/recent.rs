@@ -5,9 +5,10 @@
 //! subscribers receive a full snapshot unless they are up to date.
 
 use crate::replicated::Feed;
+use parking_lot::Mutex;
 use state::{State, Written};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::watch;
 use types::intent::Revision;
 
@@ -29,7 +30,7 @@ impl Feed<State> for Recent {
     fn add(&self, written: Written) {
         let revision = written.revision;
         {
-            let mut ring = self.ring();
+            let mut ring = self.ring.lock();
             ring.events += written.events.len();
             ring.writes.push_back(Arc::new(written));
             while ring.events > EVENTS_MAX || ring.writes.len() > WRITES_MAX {
@@ -48,14 +49,14 @@ impl Feed<State> for Recent {
 
 impl Recent {
     fn reset(&self, revision: Revision) {
-        *self.ring() = Ring { from: revision, ..Ring::default() };
+        *self.ring.lock() = Ring { from: revision, ..Ring::default() };
         self.newest.send_replace(revision);
     }
 
     /// All writes after `revision`. `None` if the buffer does not reach back so far, or if `revision` is newer than the
     /// state.
     pub fn after(&self, revision: Revision) -> Option<Vec<Arc<Written>>> {
-        let ring = self.ring();
+        let ring = self.ring.lock();
         let newest = ring.writes.back().map_or(ring.from, |written| written.revision);
         if revision < ring.from || revision > newest {
             return None;
@@ -67,11 +68,6 @@ impl Recent {
     /// Follows the newest revision.
     pub fn newest(&self) -> watch::Receiver<Revision> {
         self.newest.subscribe()
-    }
-
-    fn ring(&self) -> MutexGuard<'_, Ring> {
-        // No call can panic while the buffer is inconsistent.
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -11,6 +11,7 @@ use crate::damage::Damage;
 use crate::tables::Tables;
 use crate::wire::{Meta, meta};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 use proto::v1;
 use proto::v1::snapshot_record::Record as RecordBytes;
@@ -18,7 +19,6 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 use types::ClusterVersion;
 
@@ -74,21 +74,18 @@ impl Snapshots {
         let Some(path) = kept.into_iter().next() else { return Ok(None) };
         let size_and_time = size_and_time(&path).map_err(|error| unreadable(&path, 0, &error))?;
         let is_same = |verified: &&Verified| verified.path == path && verified.size_and_time == size_and_time;
-        let known = self.verified().as_ref().filter(is_same).map(|verified| verified.meta.clone());
+        let known = self.verified.lock().as_ref().filter(is_same).map(|verified| verified.meta.clone());
         let meta = match known {
             Some(meta) => meta,
             None => {
                 let head = check::<S>(&path)?;
                 let meta = meta_of(&head).map_err(|what| Damage { file: path.clone(), offset: 0, what })?;
-                *self.verified() = Some(Verified { meta: meta.clone(), path: path.clone(), size_and_time });
+                *self.verified.lock() =
+                    Some(Verified { meta: meta.clone(), path: path.clone(), size_and_time });
                 meta
             }
         };
         Ok(Some((meta, SnapshotFile { path, is_kept: true })))
-    }
-
-    fn verified(&self) -> MutexGuard<'_, Option<Verified>> {
-        self.verified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Makes an empty file for a snapshot that will be written or received.
@@ -129,7 +126,7 @@ impl Snapshots {
         file.is_kept = true;
         File::open(&self.dir)?.sync_all()?;
         let meta = meta_of(head).map_err(io::Error::other)?;
-        *self.verified() =
+        *self.verified.lock() =
             Some(Verified { meta, path: file.path.clone(), size_and_time: size_and_time(&file.path)? });
         for old in self.kept()?.into_iter().skip(KEPT) {
             std::fs::remove_file(old)?;

@@ -9,12 +9,12 @@
 use crate::StartError;
 use crate::process::Boot;
 use client::last_good::write_durably;
+use parking_lot::Mutex;
 use proto::{BadMessage, v1};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// One start of a voter's process.
@@ -76,22 +76,22 @@ impl Starts {
 
     /// Whether the log of an earlier start held anything.
     pub(crate) fn had_progress(&self) -> bool {
-        self.known().file.own.iter().any(|start| start.progress > 0)
+        self.known.lock().file.own.iter().any(|start| start.progress > 0)
     }
 
     pub(crate) fn own(&self) -> Vec<Start> {
-        self.known().file.own.clone()
+        self.known.lock().file.own.clone()
     }
 
     pub(crate) fn newest(&self, voter: u64) -> Option<Start> {
-        self.known().file.others.get(&voter.to_string()).copied()
+        self.known.lock().file.others.get(&voter.to_string()).copied()
     }
 
     /// Records that the log has changed, and all that was learned of others. Blocks until it is on disk.
     pub(crate) fn save(&self, has_changed: bool) -> io::Result<()> {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.lock();
         let mut file = {
-            let mut known = self.known();
+            let mut known = self.known.lock();
             let is_unsaved = std::mem::take(&mut known.is_unsaved);
             if !has_changed && !is_unsaved {
                 return Ok(());
@@ -105,7 +105,7 @@ impl Starts {
         save(&self.path, &file)?;
         // Others must not learn of progress before it is on disk. If the disk is full, they would take the directory for
         // an older copy after the restart.
-        self.known().file.own = file.own;
+        self.known.lock().file.own = file.own;
         Ok(())
     }
 
@@ -115,7 +115,7 @@ impl Starts {
     pub(crate) fn meet(&self, voter: u64, starts: &[Start]) -> io::Result<Option<Start>> {
         let Some(current) = starts.last() else { return Ok(None) };
         let before = {
-            let mut known = self.known();
+            let mut known = self.known.lock();
             let before = known.file.others.get(&voter.to_string()).copied();
             if let Some(newest) = before.filter(|newest| !is_in(newest, starts)) {
                 return Ok(Some(newest));
@@ -130,11 +130,6 @@ impl Starts {
             self.save(false)?;
         }
         Ok(None)
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        // No call can panic while the starts are inconsistent.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,9 +1,9 @@
 //! The latest load report of each node. Reports that are too old are left out, because their load is unknown, not zero.
 
+use parking_lot::Mutex;
 use proto::signal::NodeReport;
 use proto::v1;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use types::NodeKey;
 
@@ -31,12 +31,12 @@ struct Entry {
 impl Reports {
     /// Adds a report from an agent. Returns false if there are too many nodes.
     pub(super) fn add(&self, report: NodeReport, now: Instant) -> bool {
-        self.tables().own.add(report, now)
+        self.tables.lock().own.add(report, now)
     }
 
     /// Adds reports from another voter, which sets the age of each.
     pub(super) fn add_from_voter(&self, reports: Vec<NodeReport>, now: Instant) {
-        let mut tables = self.tables();
+        let mut tables = self.tables.lock();
         for report in reports {
             if report.age > AGE_MAX {
                 continue;
@@ -48,7 +48,7 @@ impl Reports {
 
     /// Removes reports that are too old to send.
     pub(super) fn remove_old(&self, now: Instant) {
-        let mut tables = self.tables();
+        let mut tables = self.tables.lock();
         let Tables { own, others } = &mut *tables;
         for table in [own, others] {
             table.0.retain(|_, entry| now.saturating_duration_since(entry.made) <= AGE_MAX);
@@ -57,12 +57,12 @@ impl Reports {
 
     /// The reports that agents sent to this voter.
     pub(super) fn own(&self, now: Instant) -> Vec<v1::NodeReport> {
-        self.tables().own.0.values().filter_map(|entry| entry.to_wire(now)).collect()
+        self.tables.lock().own.0.values().filter_map(|entry| entry.to_wire(now)).collect()
     }
 
     /// The newest report of each node, from any voter.
     pub(super) fn all(&self, now: Instant) -> Vec<v1::NodeReport> {
-        let tables = self.tables();
+        let tables = self.tables.lock();
         let mut newest: BTreeMap<&NodeKey, &Entry> = tables.own.0.iter().collect();
         for (node, entry) in &tables.others.0 {
             let own = newest.entry(node).or_insert(entry);
@@ -75,11 +75,7 @@ impl Reports {
 
     /// The number of nodes that report to this voter.
     pub(super) fn count(&self) -> usize {
-        self.tables().own.0.len()
-    }
-
-    fn tables(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tables.lock().own.0.len()
     }
 }
 
@@ -143,7 +139,7 @@ mod tests {
         assert_eq!(to_wire(&reports.all(now)), all);
         assert_eq!(to_wire(&reports.all(at(start, 5_600))), [("eu-west/n2".to_owned(), 4_700)]);
         reports.remove_old(at(start, 60_000));
-        assert_eq!((reports.count(), reports.tables().others.0.len()), (0, 0));
+        assert_eq!((reports.count(), reports.tables.lock().others.0.len()), (0, 0));
     }
 
     #[test]
@@ -153,7 +149,7 @@ mod tests {
             vec![report("us-east/n1", 5_001), report("us-east/n2", u64::MAX)],
             Instant::now(),
         );
-        assert_eq!(reports.tables().others.0.len(), 0);
+        assert_eq!(reports.tables.lock().others.0.len(), 0);
     }
 
     #[test]

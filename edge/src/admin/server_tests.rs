@@ -9,10 +9,11 @@ use crate::probe::server::ServerProbe;
 use crate::servers::Server;
 use crate::servers::checkup::Examiner;
 use http::StatusCode;
+use parking_lot::Mutex;
 use proto::v1::{ProcessAnswer, TestServerRequest};
 use serde::Serialize;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use stock::checkup::{Finding, Software};
 use tokio::time::Instant;
@@ -65,7 +66,7 @@ impl ServerTests {
     }
 
     pub(crate) fn answer(&self, request: &TestServerRequest) -> ProcessAnswer {
-        let mut tests = self.tests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tests = self.tests.lock();
         let id = if request.id == 0 { self.start(&mut tests, request) } else { Ok(request.id) };
         let next = id.clone().unwrap_or_default();
         let (status, body) = match id.and_then(|id| result_of(&tests, id)) {

@@ -9,10 +9,11 @@ use super::attempt::Attempt;
 use super::resume::Resumed;
 use crate::decision_log::Event;
 use crate::request::refusal::Refusal;
+use parking_lot::Mutex;
 use routing::round::ATTEMPT_TIME_MIN;
 use routing::{BatchId, NoRoute, Purpose};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -121,22 +122,22 @@ impl<'a> Attempts<'a> {
 impl Held {
     /// Returns what tells a batch request that it is preempted, until [`Self::forget`].
     pub(super) fn watch(&self, id: BatchId) -> CancellationToken {
-        self.state().preemptions.entry(id).or_default().clone()
+        self.state.lock().preemptions.entry(id).or_default().clone()
     }
 
     pub(super) fn forget(&self, id: BatchId) {
-        self.state().preemptions.remove(&id);
+        self.state.lock().preemptions.remove(&id);
     }
 
     pub(crate) fn preempt(&self, ids: Vec<BatchId>) {
         for id in ids {
-            self.state().preemptions.get(&id).inspect(|preemption| preemption.cancel());
+            self.state.lock().preemptions.get(&id).inspect(|preemption| preemption.cancel());
         }
     }
 
     /// `None` if too many requests wait.
     fn enter(&self, lane: Lane) -> Option<Place<'_>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         // Batch requests must not take the places of others.
         let is_full = state.requests >= REQUESTS_MAX && lane.rank == Rank::NewBatch;
         if is_full || state.lanes.get(&lane).is_some_and(|turn| Arc::strong_count(turn) > LANE_REQUESTS_MAX) {
@@ -148,17 +149,13 @@ impl Held {
     }
 
     fn has_lane(&self, is_meant: impl Fn(&Lane) -> bool) -> bool {
-        self.state().lanes.keys().any(is_meant)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().lanes.keys().any(is_meant)
     }
 }
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        let mut state = self.held.state();
+        let mut state = self.held.state.lock();
         state.requests -= 1;
         if self.turn.take().is_some_and(|turn| Arc::strong_count(&turn) == 2) {
             state.lanes.remove(&self.lane);
@@ -190,6 +187,6 @@ mod tests {
         assert_eq!(batch.each_ref().map(Vec::len), [2048, 2048, 2048, 2048, 0]);
         assert_eq!(fill(0, Rank::HigherClass).len(), LANE_REQUESTS_MAX);
         drop(batch);
-        assert!(!held.has_lane(|_| true) && held.state().requests == 0);
+        assert!(!held.has_lane(|_| true) && held.state.lock().requests == 0);
     }
 }

@@ -4,8 +4,9 @@
 //! The name is looked up again in the background, and connections to an address that it has lost get no further request.
 //! The others stay open, which saves their TLS handshakes, and keeps a server in use while the resolver is down.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 #[derive(Default)]
@@ -41,7 +42,7 @@ impl Lookups {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

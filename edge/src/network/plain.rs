@@ -10,6 +10,7 @@ use super::workers;
 use arc_swap::ArcSwap;
 use flate2::write::MultiGzDecoder;
 use futures_util::FutureExt;
+use parking_lot::{Mutex, MutexGuard};
 use routing::RoutingTable;
 use rustls::pki_types::ServerName;
 use rustls::pki_types::pem::PemObject;
@@ -19,7 +20,7 @@ use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -253,8 +254,8 @@ impl Server {
         idle.push_back(Idle { connection, since: now });
     }
 
-    fn idle(&self) -> std::sync::MutexGuard<'_, VecDeque<Idle>> {
-        self.idle[workers::index()].lock().unwrap_or_else(PoisonError::into_inner)
+    fn idle(&self) -> MutexGuard<'_, VecDeque<Idle>> {
+        self.idle[workers::index()].lock()
     }
 }
 

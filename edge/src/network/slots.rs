@@ -1,10 +1,11 @@
 //! Bounds the number of client connections: in total, for each address, and for load balancers that have not sent the
 //! client's address yet.
 
+use parking_lot::Mutex;
 use prometheus::IntGauge;
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 pub(super) struct Slots {
     taken: Arc<Mutex<Taken>>,
@@ -43,7 +44,7 @@ impl Slots {
 
     /// Returns `None` if one of the bounds is reached.
     pub(super) fn take(&self, of: Owner) -> Option<Slot> {
-        let mut taken = lock(&self.taken);
+        let mut taken = self.taken.lock();
         if taken.total >= CONNECTIONS_MAX || !taken.add(of) {
             return None;
         }
@@ -54,14 +55,14 @@ impl Slots {
 
     #[cfg(test)]
     pub(super) fn held_by(&self, address: IpAddr) -> usize {
-        lock(&self.taken).by_address.get(&address).copied().unwrap_or_default()
+        self.taken.lock().by_address.get(&address).copied().unwrap_or_default()
     }
 }
 
 impl Slot {
     /// Counts the connection for another owner. Returns false if that already has as many as it may have.
     pub(super) fn name(&mut self, named: Owner) -> bool {
-        let mut taken = lock(&self.taken);
+        let mut taken = self.taken.lock();
         if !taken.add(named) {
             return false;
         }
@@ -73,7 +74,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut taken = lock(&self.taken);
+        let mut taken = self.taken.lock();
         taken.total -= 1;
         taken.remove(self.of);
         self.connections.dec();
@@ -107,10 +108,6 @@ impl Taken {
             }
         }
     }
-}
-
-fn lock(taken: &Mutex<Taken>) -> MutexGuard<'_, Taken> {
-    taken.lock().expect("no holder of this lock panics")
 }
 
 /// An idle connection costs some 40 KiB (measured with 5,000), which is 0.8 GiB at the bound. One with many HTTP/2
@@ -164,7 +161,7 @@ mod tests {
         let mut slot = slots.take(Owner::Unnamed).unwrap();
         assert!(slot.name(OTHER), "the balancer's other clients are let in");
         drop((named, slot));
-        let taken = lock(&slots.taken);
+        let taken = slots.taken.lock();
         assert_eq!((taken.total, taken.unnamed, taken.by_address.len()), (0, 0, 0), "nothing is kept");
         assert_eq!(slots.connections.get(), 0);
     }

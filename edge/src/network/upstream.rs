@@ -6,6 +6,7 @@ use super::workers;
 use bytes::Bytes;
 use identity::Live;
 use openai::sse::{EventTooLong, Framer};
+use parking_lot::Mutex;
 use pingora_core::connectors::ConnectorOptions;
 use pingora_core::connectors::http::Connector;
 use pingora_core::protocols::http::client::HttpSession;
@@ -14,7 +15,7 @@ use pingora_http::RequestHeader;
 use routing::{Node, RoutingTable};
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use types::intent::{Agent, NodeKind};
@@ -119,7 +120,7 @@ impl Upstreams {
         };
         let names: HashSet<String> = table.nodes.values().filter_map(name).collect();
         for AgentConnections { dials, .. } in &self.agents {
-            let mut dials = dials.lock().expect("no holder of this lock panics");
+            let mut dials = dials.lock();
             dials.retain(|name, _| names.contains(name.as_str()));
         }
     }
@@ -261,7 +262,7 @@ impl AgentConnections {
     }
 
     fn dials(&self, peer: &HttpPeer) -> Arc<Semaphore> {
-        let mut dials = self.dials.lock().expect("no holder of this lock panics");
+        let mut dials = self.dials.lock();
         let of_node = dials.entry(peer.sni.clone());
         of_node.or_insert_with(|| Arc::new(Semaphore::new(DIALS_AT_ONCE_MAX))).clone()
     }

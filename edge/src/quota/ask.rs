@@ -3,7 +3,7 @@
 use crate::Edge;
 use ::quota::{Ask, Grant, Share};
 use client::quota::AllocatorClient;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 /// An edge as a client of the voters.
@@ -13,7 +13,7 @@ impl AllocatorClient for EdgeClient {
     fn asks(&self) -> Vec<Ask> {
         let edge = &self.0;
         let asks = edge.quotas.asks(edge.uptime(), edge.clock.wall());
-        let active = edge.quotas.active().len();
+        let active = edge.quotas.active.lock().len();
         edge.metrics.quota_tenants.set(i64::try_from(active).unwrap_or(i64::MAX));
         asks
     }
@@ -30,7 +30,7 @@ impl AllocatorClient for EdgeClient {
         let edge = &self.0;
         let now = edge.uptime();
         let changed = {
-            let mut contact = edge.quotas.contact.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut contact = edge.quotas.contact.lock();
             let before = contact.share();
             contact.received(share, now);
             (contact.share() != before).then_some(contact.share())
@@ -40,7 +40,7 @@ impl AllocatorClient for EdgeClient {
             edge.quotas.save_share(share);
         }
         for grant in grants {
-            let entry = edge.quotas.active().get(&grant.limit.tenant).cloned();
+            let entry = edge.quotas.active.lock().get(&grant.limit.tenant).cloned();
             // The tenant was deleted, so its credit is lost.
             let Some(entry) = entry else { continue };
             let scope = (grant.limit.subject.clone(), grant.limit.limit);
@@ -54,7 +54,7 @@ impl AllocatorClient for EdgeClient {
     }
 
     fn lost(&self) {
-        for entry in self.0.quotas.active().values() {
+        for entry in self.0.quotas.active.lock().values() {
             entry.quota().buckets().values_mut().for_each(|bucket| bucket.local.connection_changed());
         }
     }
@@ -68,6 +68,6 @@ impl AllocatorClient for EdgeClient {
     fn no_leader_until(&self, until: Instant) {
         let now = self.0.uptime();
         let until = now + until.saturating_duration_since(Instant::now());
-        self.0.quotas.contact.lock().unwrap_or_else(PoisonError::into_inner).set_no_leader_until(until, now);
+        self.0.quotas.contact.lock().set_no_leader_until(until, now);
     }
 }

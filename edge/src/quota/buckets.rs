@@ -1,8 +1,8 @@
 //! The buckets of one tenant: this edge's credit of each limit.
 
 use ::quota::{Ask, Kind, LimitId, LimitSpec, LocalBucket, Subject, Window};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use types::intent::Limit;
@@ -45,6 +45,6 @@ impl TenantQuota {
     }
 
     pub(super) fn buckets(&self) -> MutexGuard<'_, BTreeMap<Scope, Box<Bucket>>> {
-        self.buckets.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buckets.lock()
     }
 }

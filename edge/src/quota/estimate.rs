@@ -1,7 +1,7 @@
 //! Estimates how many tokens a request will use, from earlier requests for the same model version.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use types::ModelVersion;
 
 /// One for all requests of an edge, with an entry for each version.
@@ -139,8 +139,8 @@ impl Estimates {
         }
     }
 
-    fn all(&self) -> std::sync::MutexGuard<'_, BTreeMap<ModelVersion, Estimate>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn all(&self) -> MutexGuard<'_, BTreeMap<ModelVersion, Estimate>> {
+        self.0.lock()
     }
 }
 

@@ -22,7 +22,8 @@ use ::redis::{Client, RedisResult};
 use arc_swap::ArcSwapOption;
 use connection::{Answer, Connection, Failure, Operation, Reason};
 use futures_util::{StreamExt, stream};
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -325,8 +326,7 @@ impl Redis {
 
     /// Logs a change of the server's state.
     fn log_change(&self, state: Logged, why: impl std::fmt::Display) {
-        let before =
-            std::mem::replace(&mut *self.logged.lock().unwrap_or_else(PoisonError::into_inner), state);
+        let before = std::mem::replace(&mut *self.logged.lock(), state);
         if before == state {
             return;
         }

@@ -9,12 +9,13 @@ use crate::quota::buckets::TenantQuota;
 use ::quota::Subject;
 use client::responses::Owner;
 use client::{Changed, Event, Snapshot};
+use parking_lot::RwLock;
 use row::{KeyRow, PolicyRow, TenantRow};
 use std::collections::{HashMap, HashSet};
 use std::mem;
 use std::ops::Deref;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use subtle::ConstantTimeEq;
 use types::intent::{
     EnginePriority, Key, Kind, Limits, NearLimit, OnStale, Policy, PromptCache, Resource, ResourceId, Resume,
@@ -94,7 +95,7 @@ impl TenantTable {
     pub(crate) fn owner(&self, shown: &ApiKey, now: UnixMs) -> Result<Caller, KeyRefused> {
         let hash = shown.hash();
         let (key, tenant) = {
-            let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
+            let rows = self.rows.read();
             let rows = rows.as_ref().ok_or(KeyRefused::NoTable)?;
             let key = rows.keys.get(&shown.id()).cloned();
             let tenant = key.as_ref().and_then(|key| rows.tenant_of(key));
@@ -113,7 +114,7 @@ impl TenantTable {
     }
 
     fn add_entry(&self, tenant: &TenantName) -> Arc<TenantEntry> {
-        let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
+        let mut rows = self.rows.write();
         // If the tenant was deleted just now, its last requests are still answered, but no entry is kept.
         let rows = rows.as_mut().filter(|rows| rows.tenants.contains(tenant));
         rows.map(|rows| rows.entries.entry(tenant.clone()).or_default().clone()).unwrap_or_default()
@@ -127,7 +128,7 @@ impl TenantTable {
                 if !problems.is_empty() {
                     return Err(problems);
                 }
-                let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
+                let mut rows = self.rows.write();
                 rows.get_or_insert_default().change(events);
             }
             Changed::These(_) | Changed::Whole => {
@@ -145,7 +146,7 @@ impl TenantTable {
                 }
                 let gone = self.served_but_not_in(&whole);
                 let before = {
-                    let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
+                    let mut rows = self.rows.write();
                     // Entries are kept, because their requests are still in progress.
                     whole.entries =
                         rows.as_mut().map(|rows| mem::take(&mut rows.entries)).unwrap_or_default();
@@ -160,14 +161,14 @@ impl TenantTable {
     }
 
     fn served_but_not_in(&self, whole: &Rows) -> Vec<TenantName> {
-        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.rows.read();
         let asked = rows.iter().flat_map(|rows| rows.entries.keys());
         asked.filter(|name| !whole.tenants.contains(*name)).cloned().collect()
     }
 
     /// Where the tenant's requests may go now.
     pub(crate) fn residency(&self, tenant: &TenantName) -> Residency {
-        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.rows.read();
         Residency(rows.as_ref().and_then(|rows| rows.policy_of(rows.tenants.get(tenant)?)))
     }
 
@@ -180,17 +181,17 @@ impl TenantTable {
 
     /// The policy that a tenant has now. `None` if it has none or was removed.
     pub(crate) fn policy_of_owner(&self, owner: &Owner) -> Option<impl Deref<Target = Policy> + use<>> {
-        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.rows.read();
         let rows = rows.as_ref()?;
         rows.policy_of(rows.tenants.get(&owner.tenant).filter(|tenant| tenant.owner() == *owner)?)?
     }
 
     pub(crate) fn is_loaded(&self) -> bool {
-        self.rows.read().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.rows.read().is_some()
     }
 
     pub(crate) fn counts(&self) -> Counts {
-        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.rows.read();
         let count = |rows: &Rows| Counts { keys: rows.keys.len(), tenants: rows.tenants.len() };
         rows.as_ref().map_or(Counts::default(), count)
     }

@@ -4,12 +4,13 @@
 //! processes left, one at a time: it sends their records and removes them. A process that takes over from a running one
 //! finds that log locked, creates its own, and adopts the old one once the old process has ended.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use usage::{EdgeId, OpenError, Options, REFUSED, UsageLog};
 
@@ -74,7 +75,7 @@ impl Spool {
         if let Err(error) = File::create(directory.join(REFUSED)) {
             tracing::error!(directory = %directory.display(), %error, "failed to mark a rejected usage log");
         }
-        self.skipped().insert(directory.to_owned(), None);
+        self.skipped.lock().insert(directory.to_owned(), None);
     }
 
     /// Removes a log whose records have all been sent. Blocks.
@@ -86,7 +87,7 @@ impl Spool {
         drop(log);
         if has_unknown_files {
             tracing::warn!(directory = %directory.display(), "usage log kept: its directory has unknown files");
-            self.skipped().insert(directory, None);
+            self.skipped.lock().insert(directory, None);
             return Ok(());
         }
         fs::remove_dir_all(&directory).map_err(|source| self.failed("remove a usage log", source))
@@ -125,23 +126,19 @@ impl Spool {
                         "found unsent usage of another edge; run an edge of that name to send it"
                     ),
                 }
-                self.skipped().insert(directory, None);
+                self.skipped.lock().insert(directory, None);
                 None
             }
             Err(error) => {
                 tracing::error!(directory = %directory.display(), ?error, "failed to open a usage log; trying later");
-                self.skipped().insert(directory.to_owned(), Some(now + RETRY_PAUSE));
+                self.skipped.lock().insert(directory.to_owned(), Some(now + RETRY_PAUSE));
                 None
             }
         }
     }
 
     fn is_skipped(&self, directory: &Path, now: Instant) -> bool {
-        self.skipped().get(directory).is_some_and(|until| until.is_none_or(|until| now < until))
-    }
-
-    fn skipped(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Option<Instant>>> {
-        self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
+        self.skipped.lock().get(directory).is_some_and(|until| until.is_none_or(|until| now < until))
     }
 
     fn directory(&self, number: u32) -> PathBuf {

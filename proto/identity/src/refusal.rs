@@ -6,12 +6,12 @@
 
 use crate::files::Identity;
 use crate::tls::{peer_name, validity};
+use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{AlertDescription, CertificateError};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use time::OffsetDateTime;
 
@@ -110,7 +110,7 @@ impl Identity {
 impl Warnings {
     /// Whether to warn about this peer now.
     pub fn is_due(&self, peer: &str, now: Instant) -> bool {
-        let mut warned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned = self.0.lock();
         warned.retain(|_, at| now.saturating_duration_since(*at) < WARN_EVERY);
         let is_due = warned.len() < PEERS_MAX && !warned.contains_key(peer);
         if is_due {

@@ -1,9 +1,10 @@
 //! The state of each hosted server: written by its supervisor, read by requests and by operators.
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio_util::task::TaskTracker;
 use types::{Condition, NodeName};
 
@@ -45,16 +46,16 @@ impl Servers {
         let state = State { condition: Condition::Loading, detail, address: None, pid: None, starts: 0 };
         let server =
             Arc::new(Server { name: name.clone(), in_flight: TaskTracker::new(), state: Mutex::new(state) });
-        lock(&self.0).insert(name.clone(), server.clone());
+        self.0.lock().insert(name.clone(), server.clone());
         server
     }
 
     pub(crate) fn remove(&self, name: &NodeName) {
-        lock(&self.0).remove(name);
+        self.0.lock().remove(name);
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<Server>> {
-        lock(&self.0).get(name).cloned()
+        self.0.lock().get(name).cloned()
     }
 
     pub(crate) fn pages(&self) -> Vec<ServerPage> {
@@ -63,13 +64,13 @@ impl Servers {
             state: server.state().clone(),
             running: server.in_flight.len(),
         };
-        lock(&self.0).values().map(page).collect()
+        self.0.lock().values().map(page).collect()
     }
 }
 
 impl Server {
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     pub(crate) fn set(&self, condition: Condition, detail: impl Into<String>) {
@@ -86,9 +87,4 @@ impl ServerPage {
     pub(crate) fn is_loading(&self) -> bool {
         self.state.condition == Condition::Loading
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No change under these locks can panic half-way.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -10,7 +10,8 @@ use crate::log::status::{Full, FullSince, NotDurable, Options, QUEUE_MAX, RECORD
 use crate::log::ticket::{Live, Ticket};
 use crate::record::{Closed, Record};
 use crate::tally::{Tallies, TallyOf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
 use types::UnixMs;
@@ -82,11 +83,11 @@ impl Shared {
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         // A panic cannot leave the state inconsistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn recent(&self) -> MutexGuard<'_, Recent> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recent.lock()
     }
 
     pub(crate) fn begin(self: &Arc<Self>, record: Record) -> Result<Ticket, Full> {
@@ -159,7 +160,7 @@ impl Shared {
             if has_work || state.is_stopping || left.is_zero() {
                 return state.is_stopping;
             }
-            state = self.wake.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            self.wake.wait_for(&mut state, left);
         }
     }
 

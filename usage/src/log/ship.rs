@@ -5,7 +5,6 @@ use crate::log::batch::{Batch, Entry, Item};
 use crate::log::frame::{Frame, RECORD_FRAME_MAX};
 use crate::log::read::{Piece, SegmentReader};
 use std::io::{self, ErrorKind};
-use std::sync::PoisonError;
 
 /// A segment could not be read. It may succeed later.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +57,7 @@ impl UsageLog {
         };
         let mut bytes_left = bytes_max;
         let next = {
-            let mut next = self.next_batches.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut next = self.next_batches.lock();
             let found = next.iter().position(|next| next.after == sequence);
             found.map(|found| next.remove(found))
         };
@@ -121,7 +120,7 @@ impl UsageLog {
 
     /// Remembers where the records after this sequence begin, so that the next call does not read anything twice.
     fn remember(&self, after: u64, (segment, offset): (u64, u64)) {
-        let mut all = self.next_batches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.next_batches.lock();
         if all.len() >= READERS_MAX {
             all.remove(0);
         }

@@ -3,8 +3,9 @@
 use crate::log::journal_entry::Draft;
 use crate::log::shared::Shared;
 use crate::record::{Closed, Outcome, Record, Served};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use types::RequestId;
 
@@ -25,14 +26,14 @@ impl Ticket {
     }
 
     pub fn id(&self) -> RequestId {
-        self.live.state().record.id
+        self.live.state.lock().record.id
     }
 
     /// A node has begun to answer. Call it again when another node continues the answer.
     pub fn served(&self, served: Served) {
         let draft = Draft::served(&served);
         let is_news = {
-            let mut state = self.live.state();
+            let mut state = self.live.state.lock();
             served.write_to(&mut state.record);
             !std::mem::replace(&mut state.is_queued, true)
         };
@@ -58,7 +59,7 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         if !self.is_closed {
-            let served = Served::of(&self.live.state().record);
+            let served = Served::of(&self.live.state.lock().record);
             self.end(Closed {
                 outcome: Outcome::Failed,
                 ended_ms: u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX),
@@ -99,23 +100,18 @@ impl Live {
 
     /// Returns the record for writing, and allows it to be queued again.
     pub(crate) fn take(&self) -> Record {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.is_queued = false;
         self.with_progress(&state.record)
     }
 
     pub(crate) fn record(&self) -> Record {
-        self.with_progress(&self.state().record)
+        self.with_progress(&self.state.lock().record)
     }
 
     fn with_progress(&self, record: &Record) -> Record {
         let completion_tokens = self.completion_tokens.load(Ordering::Relaxed).max(record.completion_tokens);
         Record { completion_tokens, ..record.clone() }
-    }
-
-    fn state(&self) -> MutexGuard<'_, LiveState> {
-        // A panic cannot leave the state inconsistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -9,6 +9,7 @@ use client::VoterAddress;
 use control_plane::{File, VoterEntry};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use std::ffi::OsString;
 use std::fmt;
 use std::fs::OpenOptions;
@@ -17,7 +18,6 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use types::RegionName;
 
@@ -125,7 +125,7 @@ impl Voter {
 
     /// Starts the process, unless it runs.
     pub fn start(&self) -> anyhow::Result<()> {
-        let mut process = self.process();
+        let mut process = self.process.lock();
         if let Some(running) = process.as_mut()
             && running.try_wait()?.is_none()
         {
@@ -150,7 +150,7 @@ impl Voter {
 
     /// Sends a signal to the process, if it runs.
     pub fn signal(&self, signal: Signal) {
-        if let Some(process) = self.process().as_mut()
+        if let Some(process) = self.process.lock().as_mut()
             // Not reaped yet, so the id is still its own.
             && matches!(process.try_wait(), Ok(None))
         {
@@ -160,7 +160,7 @@ impl Voter {
 
     /// Ends the process at once, and returns when it is gone.
     pub fn kill(&self) {
-        if let Some(process) = self.process().as_mut() {
+        if let Some(process) = self.process.lock().as_mut() {
             let _ = process.kill();
             let _ = process.wait();
             leftovers(process.id()).iter().for_each(|file| drop(std::fs::remove_file(file)));
@@ -177,11 +177,11 @@ impl Voter {
 
     /// How the process ended. `None` while it runs.
     pub fn ended(&self) -> Option<ExitStatus> {
-        self.process().as_mut()?.try_wait().ok()?
+        self.process.lock().as_mut()?.try_wait().ok()?
     }
 
     pub fn is_paused(&self) -> bool {
-        let Some(process) = self.process().as_ref().map(Child::id) else { return false };
+        let Some(process) = self.process.lock().as_ref().map(Child::id) else { return false };
         let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
         stat.rsplit(") ").next().is_some_and(|state| state.starts_with('T'))
     }
@@ -225,10 +225,6 @@ impl Voter {
 
     fn log(&self) -> PathBuf {
         self.home.join("log")
-    }
-
-    fn process(&self) -> MutexGuard<'_, Option<Child>> {
-        self.process.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,10 +4,11 @@ use super::{Items, ItemsId, MESSAGE_BYTES_MAX, Owner, items_of, items_wire};
 use crate::{Dialer, VoterAddress, VoterList};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use identity::Name;
+use parking_lot::Mutex;
 use proto::v1;
 use proto::v1::responses_client::ResponsesClient;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -95,8 +96,7 @@ impl Remote {
                 Name::region_of_host(&voter.server_name).is_some_and(|own| regions.contains(&own))
             })
         };
-        let (voters, mut channels) =
-            (self.voters.now(), self.channels.lock().unwrap_or_else(PoisonError::into_inner));
+        let (voters, mut channels) = (self.voters.now(), self.channels.lock());
         channels.retain(|(voter, _)| voters.contains(voter));
         let client = |voter: &VoterAddress| {
             let at = channels.iter().position(|(known, _)| known == voter).unwrap_or_else(|| {

@@ -195,7 +195,7 @@ proptest! {
             } else {
                 whole.take(&snapshot(&resources), Changed::Whole).unwrap();
             }
-            let (in_place, whole) = (table.rows.read().unwrap(), whole.rows.read().unwrap());
+            let (in_place, whole) = (table.rows.read(), whole.rows.read());
             let (in_place, whole) = (in_place.as_ref().unwrap(), whole.as_ref().unwrap());
             prop_assert_eq!(contents(in_place), contents(whole));
         }

@@ -3,9 +3,10 @@
 //! The bounds also apply per host: a host that opens connections and stays silent uses up its own share and leaves
 //! the other hosts theirs.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
@@ -43,7 +44,7 @@ impl Unauthenticated {
     /// None if there are too many connections, in total or from this host.
     pub(super) fn enter(&self, from: IpAddr) -> Option<Slot<'_>> {
         let address = host(from);
-        let mut hosts = self.hosts();
+        let mut hosts = self.hosts.lock();
         if hosts.values().map(|host| host.connections).sum::<usize>() >= UNAUTHENTICATED_MAX {
             return None;
         }
@@ -56,10 +57,6 @@ impl Unauthenticated {
         }
         host.connections += 1;
         Some(Slot { all: self, host: address, handshakes: host.handshakes.clone() })
-    }
-
-    fn hosts(&self) -> MutexGuard<'_, HashMap<IpAddr, Host>> {
-        self.hosts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -78,7 +75,7 @@ impl<'a> Slot<'a> {
 
 impl Drop for Slot<'_> {
     fn drop(&mut self) {
-        let mut hosts = self.all.hosts();
+        let mut hosts = self.all.hosts.lock();
         if let Some(host) = hosts.get_mut(&self.host) {
             host.connections -= 1;
             if host.connections == 0 {
@@ -128,7 +125,7 @@ mod tests {
         assert!(all.enter(address(2)).is_some());
         drop(slots);
         assert!(all.enter(address(1)).is_some());
-        assert!(all.hosts().is_empty(), "hosts without connections are removed");
+        assert!(all.hosts.lock().is_empty(), "hosts without connections are removed");
     }
 
     #[test]
