@@ -20,7 +20,7 @@ use crate::request_record::Record;
 use crate::response::keep_alive::KeepAlive;
 use crate::response::pass_through::relay_pass_through;
 use crate::response::relay::relay;
-use crate::tables::tenants::Caller;
+use crate::tenant_table::Caller;
 use openai::messages::Purpose;
 use openai::view::Shape;
 use openai::{Endpoint, RequestView, pass_through};

@@ -25,7 +25,7 @@ use crate::decision_log::{Decision, Event};
 use crate::request::admit::Admitted;
 use crate::request::refusal::{self, Refusal};
 use crate::request::stop::Stop;
-use crate::tables::tenants::Residency;
+use crate::tenant_table::Residency;
 use bytes::Bytes;
 use openai::ErrorObject;
 use openai::reply::ServerError;

@@ -16,7 +16,7 @@ use crate::quota::store::Store;
 use crate::random;
 use crate::request::refusal::Refusal;
 use crate::servers::Servers;
-use crate::tables::tenants::TenantTable;
+use crate::tenant_table::TenantTable;
 use crate::usage_log::Recorder;
 use arc_swap::ArcSwapOption;
 use identity::Live;

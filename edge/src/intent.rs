@@ -5,10 +5,10 @@
 
 use crate::Edge;
 use crate::config::Config;
-use crate::tables::routing_table;
 use client::follow::OpenError;
 use client::{Changed, Dialer, Follower, FollowerState, Interest, Snapshot, VoterList};
 use parking_lot::{Mutex, MutexGuard};
+use routing::from_intent;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -42,13 +42,13 @@ pub(crate) fn open(edge: &Arc<Edge>, config: &Config, cluster: &str) -> Result<F
         keep: config.data.join(name),
     };
     let routing = consumer(edge, ROUTING, |edge, snapshot, _| {
-        let table = routing_table::of(snapshot.resources().map(AsRef::as_ref), &edge.region)?;
+        let table = from_intent::build(snapshot.resources().map(AsRef::as_ref), &edge.region)?;
         edge.follow(table);
         Ok(())
     });
     let tenants = consumer(edge, TENANTS, |edge, snapshot, changed| edge.tenants.take(snapshot, changed));
     Ok(Followers {
-        routing: Follower::open(interest(ROUTING, &routing_table::KINDS), routing)?,
+        routing: Follower::open(interest(ROUTING, &from_intent::KINDS), routing)?,
         tenants: Follower::open(interest(TENANTS, &[Kind::Policy, Kind::Tenant, Kind::Key]), tenants)?,
     })
 }

@@ -12,7 +12,7 @@
 //! What requests rest on:
 //!
 //! - [`start`] and [`shutdown`] run an edge with its [`config`]; [`mod@edge`] is the state that requests share.
-//! - [`intent`] receives what operators configured, and [`tables`] holds it in the form that requests need.
+//! - [`intent`] receives what operators configured, and [`tenant_table`] holds the keys, tenants and policies of it.
 //! - [`probe`] finds out which nodes are up, and [`servers`] keeps what is known of those without an agent.
 //! - [`admin`] and [`metrics`] show operators what the edge does.
 //! - [`clock`] and [`random`] are the only sources of time and randomness for decisions.
@@ -37,7 +37,7 @@ mod response;
 mod servers;
 mod shutdown;
 mod start;
-mod tables;
+mod tenant_table;
 mod usage_log;
 
 pub use config::{BadConfig, Config, File, IDLE_SECONDS, NotBuilt};

@@ -27,7 +27,7 @@ mod waiting;
 #[cfg(test)]
 mod conformance;
 
-use crate::tables::tenants::{TenantEntries, TenantEntry};
+use crate::tenant_table::{TenantEntries, TenantEntry};
 use ::quota::{Ask, Contact, Share};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,6 +6,7 @@
 //! In reading order:
 //!
 //! - [`table`]: the routing table, the snapshot of regions, nodes and models that decisions are based on.
+//!   [`from_intent`] builds it.
 //! - [`mod@request`]: the input of a decision, and its result.
 //! - [`mod@version`]: which version of a model a request gets.
 //! - [`mod@route`]: chooses the node for one attempt; [`mod@region`] chooses the region and [`pick`] the node in it, by
@@ -29,6 +30,7 @@ pub mod budgets;
 mod capacity;
 mod ejection;
 pub mod explain;
+pub mod from_intent;
 mod geography;
 mod hash;
 pub mod health;

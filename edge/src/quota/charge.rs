@@ -2,7 +2,7 @@
 
 use super::buckets::{Bucket, Scope};
 use super::estimate::{Expected, Tokens};
-use crate::tables::tenants::Caller;
+use crate::tenant_table::Caller;
 use ::quota::{CREDIT_MAX, Credit, LimitSpec, LocalBucket, UNIT, units};
 use types::intent::Limit;
 use types::{Money, Price, UnixMs};

@@ -15,7 +15,7 @@ use super::buckets::{Bucket, Scope};
 use super::store::{Claim, Conditions, Denied, QuotaStore};
 use crate::config::REDIS_PASSWORD;
 use crate::metrics::Metrics;
-use crate::tables::tenants::{TenantEntries, TenantEntry};
+use crate::tenant_table::{TenantEntries, TenantEntry};
 use ::quota::shared_bucket::SHARED_BUCKET_MAX;
 use ::quota::{Credit, LimitSpec, LocalBucket, Shortage, Subject};
 use ::redis::{Client, RedisResult};

@@ -6,7 +6,7 @@ use super::over_limit::OverLimit;
 use super::store::{Claim, Conditions, QuotaStore};
 use super::waiting::Waiting;
 use crate::Edge;
-use crate::tables::tenants::{Caller, TenantEntry};
+use crate::tenant_table::{Caller, TenantEntry};
 use ::quota::{Kind, LocalBucket, Shortage, UNIT, Window, units};
 use std::sync::Arc;
 use std::time::Duration;

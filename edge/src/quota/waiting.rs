@@ -2,7 +2,7 @@
 
 use super::buckets::Scope;
 use super::charge::Charge;
-use crate::tables::tenants::TenantEntry;
+use crate::tenant_table::TenantEntry;
 use ::quota::Credit;
 use std::sync::Arc;
 

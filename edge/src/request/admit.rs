@@ -10,7 +10,7 @@ use crate::quota::reserve::{Reservation, reserve};
 use crate::random;
 use crate::request::refusal::Refusal;
 use crate::request_record::Record;
-use crate::tables::tenants::Caller;
+use crate::tenant_table::Caller;
 use openai::Endpoint;
 use openai::view::Shape;
 use routing::{Model, Prefix, RoutingTable, Waits};

@@ -2,7 +2,7 @@
 
 use crate::network::client::Client;
 use crate::request::refusal::Refusal;
-use crate::tables::tenants::{Caller, KeyRefused, TenantTable};
+use crate::tenant_table::{Caller, KeyRefused, TenantTable};
 use types::{ApiKey, UnixMs};
 
 pub(crate) fn authenticate(tenants: &TenantTable, client: &Client, now: UnixMs) -> Result<Caller, Refusal> {

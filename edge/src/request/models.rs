@@ -5,7 +5,7 @@ use crate::network::client::{Api, Client};
 use crate::request::admit;
 use crate::request::stop::Stop;
 use crate::request_record::Record;
-use crate::tables::tenants::Caller;
+use crate::tenant_table::Caller;
 use openai::messages::models as anthropic;
 use openai::models::{Model, ModelList};
 use serde::Serialize;

@@ -11,7 +11,7 @@ use crate::request::receive;
 use crate::request::refusal::Refusal;
 use crate::request::stop::Stop;
 use crate::request_record::Record;
-use crate::tables::tenants::Caller;
+use crate::tenant_table::Caller;
 use bytes::Bytes;
 use openai::RequestView;
 use openai::messages::{self, Purpose};

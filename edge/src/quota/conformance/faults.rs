@@ -9,7 +9,7 @@ use crate::quota::buckets::TenantQuota;
 use crate::quota::charge::Charge;
 use crate::quota::redis::Redis;
 use crate::quota::store::{Claim, Conditions, QuotaStore};
-use crate::tables::tenants::TenantEntry;
+use crate::tenant_table::TenantEntry;
 use ::quota::{Contact, Credit, Grant, LimitId, LimitSpec, Share, Shortage, Subject, UNIT, units};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

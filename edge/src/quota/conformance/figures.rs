@@ -7,7 +7,7 @@ use crate::quota::Quotas;
 use crate::quota::charge::Charge;
 use crate::quota::redis::Redis;
 use crate::quota::store::{Claim, Conditions, Embedded, QuotaStore, Store};
-use crate::tables::tenants::TenantEntry;
+use crate::tenant_table::TenantEntry;
 use ::quota::{Contact, Credit, Grant, LimitId, LimitSpec, Subject, UNIT, units};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -6,7 +6,7 @@ use crate::quota::charge::Charge;
 use crate::quota::redis::Redis;
 use crate::quota::store::{Claim, Conditions, QuotaStore, Store};
 use crate::quota::waiting::Waiting;
-use crate::tables::tenants::TenantEntry;
+use crate::tenant_table::TenantEntry;
 use ::quota::{
     Allocator, Ask, ClientId, Contact, Credit, Grant, Issuer, LimitId, LimitSpec, Share, Shortage, Subject,
 };

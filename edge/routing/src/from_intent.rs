@@ -1,18 +1,17 @@
-//! Builds the routing table from a snapshot of the intent. This is pure, so that a snapshot is checked before it is
-//! used.
+//! Builds the routing table from a snapshot of the intent, and checks the snapshot before it is used.
 
-use routing::{Model, Node, Region, RoutingTable, Via};
+use crate::{Model, Node, Region, RoutingTable, Via};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use types::intent::{self, Deployment, Drain, DrainScope, Kind, NodeKind, Resource, ResourceId, Stored};
 use types::{ModelName, ModelVersion, NodeKey, RegionName, UnixMs};
 
 /// The kinds of resources that the table is built from.
-pub(crate) const KINDS: [Kind; 7] =
+pub const KINDS: [Kind; 7] =
     [Kind::Region, Kind::Zone, Kind::Node, Kind::Model, Kind::Version, Kind::Deployment, Kind::Drain];
 
 /// Returns the table for an edge in the region `here`, or all problems of the snapshot.
-pub(crate) fn of<'a>(
+pub fn build<'a>(
     snapshot: impl Iterator<Item = &'a Stored>,
     here: &RegionName,
 ) -> Result<RoutingTable, Vec<String>> {
@@ -161,7 +160,7 @@ fn reach_through_agents(nodes: &mut BTreeMap<NodeKey, Node>, hosted: Vec<(&NodeK
 #[cfg(test)]
 mod tests {
     use super::*;
-    use routing::Waits;
+    use crate::Waits;
     use std::time::Duration;
     use types::intent::{EngineSettings, Placement, Revision, Version, Zone};
 
@@ -240,7 +239,7 @@ mod tests {
     fn made(resources: Vec<Resource>) -> Result<RoutingTable, Vec<String>> {
         let store = |resource| Stored { resource, revision: Revision(1), created_unix_ms: UnixMs(7_000) };
         let snapshot: Vec<Stored> = resources.into_iter().map(store).collect();
-        of(snapshot.iter(), &"us-east".parse().unwrap())
+        build(snapshot.iter(), &"us-east".parse().unwrap())
     }
 
     /// One model that agents run, one that is placed nowhere, and one without a deployment.
