@@ -3,7 +3,7 @@
 use crate::voter_list::VoterList;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
-use types::HostPort;
+use types::{Backoff, HostPort};
 
 /// One voter, as in configuration files, which list the nearest first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,14 +51,8 @@ impl Tour {
             self.failures = self.failures.saturating_add(1);
         }
         let round = self.failures / self.count() as u32;
-        jittered((WAIT_MIN * 2_u32.saturating_pow(round.min(16))).min(WAIT_MAX), random)
+        BACKOFF.jittered(round, random)
     }
-}
-
-/// Between half of `wait` and all of it, so that clients that lost the same voter do not reach the next one all at
-/// once.
-pub fn jittered(wait: Duration, random: u32) -> Duration {
-    wait / 2 + (wait / 2).mul_f64(f64::from(random) / f64::from(u32::MAX))
 }
 
 /// A random number, or the largest one if the system has none to give: missing jitter is no reason to stop.
@@ -66,8 +60,7 @@ pub fn random() -> u32 {
     getrandom::u32().unwrap_or(u32::MAX)
 }
 
-const WAIT_MIN: Duration = Duration::from_millis(200);
-const WAIT_MAX: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), max: Duration::from_secs(5) };
 const SERVICE_MIN: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
@@ -93,6 +86,5 @@ mod tests {
         fail(60);
         assert_eq!(fail(60).0, 0, "after a long service the nearest is next");
         assert!(Tour::new(Vec::<VoterAddress>::new().into()).voter().is_none());
-        assert_eq!(jittered(Duration::from_secs(2), 0), Duration::from_secs(1));
     }
 }

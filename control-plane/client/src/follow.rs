@@ -1,6 +1,6 @@
 //! Keeps one subscriber's snapshot of the intent up to date: loaded from disk at start, then updated live by any voter.
 
-use crate::addresses::{Tour, VoterAddress, jittered, random};
+use crate::addresses::{Tour, VoterAddress, random};
 use crate::dial::Dialer;
 use crate::interest::{Interest, Timeouts};
 use crate::last_good::{LastGood, Trial};
@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use types::Backoff;
 use types::intent::{Position, Revision};
 
 /// Follows one interest for one consumer, which is called with every new snapshot.
@@ -250,9 +251,9 @@ where
                     let error = refusal.to_string().chars().take(NACK_CHARS_MAX).collect();
                     let nack = v1::Nack { revision: revision.0, error };
                     let _ = send.try_send(message(v1::subscriber_message::Message::Nack(nack)));
-                    let wait = self.timeouts.refused * 2_u32.pow(self.refusals.min(16));
+                    let backoff = Backoff { first: self.timeouts.refused, max: REFUSED_WAIT_MAX };
+                    let retry_at = Instant::now() + backoff.jittered(self.refusals, random());
                     self.refusals = self.refusals.saturating_add(1);
-                    let retry_at = Instant::now() + jittered(wait.min(REFUSED_WAIT_MAX), random());
                     refused =
                         Some(Refused { revision, newest: revision, remedy: refusal.remedy(), retry_at });
                 }

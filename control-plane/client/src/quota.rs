@@ -16,6 +16,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
+use types::Backoff;
 
 /// The client of an allocator: an edge with its buckets, or a voter with its own allocator.
 pub trait AllocatorClient: Sync {
@@ -49,19 +50,18 @@ pub async fn keep_asking(
     let voters = voters.into();
     let asking = async {
         let mut tour = Tour::new(voters.clone());
-        let mut pause = RETURN_PAUSE_MIN;
+        let mut short_stays = 0;
         while let Some(voter) = tour.voter() {
             let began = Instant::now();
             let nearest = voters.now().first().filter(|_| !tour.is_at_nearest()).cloned();
             let (voter, status) = tokio::select! {
                 status = exchange(&dialer, &voter, &client) => (voter, status),
-                (nearest, stream) = until_accepted(&dialer, nearest, pause) => {
+                (nearest, stream) = until_accepted(&dialer, nearest, RETURN.delay(short_stays)) => {
                     client.lost();
                     let returned = Instant::now();
                     let status = exchange_on(stream, &client).await;
                     // A voter that accepts edges and drops them must not keep them away from the others.
-                    let has_lasted = returned.elapsed() > RETURN_PAUSE_MAX;
-                    pause = if has_lasted { RETURN_PAUSE_MIN } else { RETURN_PAUSE_MAX.min(2 * pause) };
+                    short_stays = if returned.elapsed() > RETURN.max { 0 } else { short_stays + 1 };
                     (nearest, status)
                 }
             };
@@ -230,8 +230,7 @@ fn unsigned(credit: Credit) -> u64 {
 }
 
 /// How often the nearest voter is asked while another one answers.
-const RETURN_PAUSE_MIN: Duration = Duration::from_secs(1);
-const RETURN_PAUSE_MAX: Duration = Duration::from_secs(30);
+const RETURN: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(30) };
 const EACH: Duration = Duration::from_millis(100);
 /// Two nearby processes would exchange thousands of messages a second while a bucket fills.
 const PAUSE: Duration = Duration::from_millis(5);

@@ -3,7 +3,7 @@
 //! Open connections keep the certificate they began with; new ones use the new one. A process that cannot renew keeps
 //! running until the certificate expires, and logs the problem with rising severity.
 
-use crate::addresses::{VoterAddress, jittered, random};
+use crate::addresses::{VoterAddress, random};
 use crate::dial::Dialer;
 use crate::follow::chain;
 use crate::join::{self, JoinError};
@@ -17,6 +17,7 @@ use std::time::Duration;
 use time::OffsetDateTime;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use types::Backoff;
 use types::access::Trust;
 use types::access::join::{Answer, Question};
 
@@ -244,8 +245,7 @@ fn life(of: &Identity) -> Duration {
 
 /// The wait after a failure. It grows, but dozens of attempts still fit into the rest of the certificate's life.
 fn wait(failures: u32, life: Duration, random: u32) -> Duration {
-    let most = (life / 100).clamp(WAIT_MIN, WAIT_MAX);
-    jittered((WAIT_MIN * 2_u32.saturating_pow(failures.min(16))).min(most), random)
+    Backoff { first: WAIT_MIN, max: (life / 100).clamp(WAIT_MIN, WAIT_MAX) }.jittered(failures, random)
 }
 
 const ASK_MAX: Duration = Duration::from_secs(5);

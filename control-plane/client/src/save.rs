@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
+use types::Backoff;
 
 /// The snapshot in use, shared by the follower and its saver.
 pub(crate) struct Current {
@@ -88,7 +89,7 @@ impl Saver {
         let (mut write_at, mut copy_at) = (start, start + self.timeouts.copy);
         let mut golden_at = start + self.timeouts.golden;
         let mut passed_at = start + self.timeouts.trial;
-        let mut pause = self.timeouts.write;
+        let (backoff, mut failures) = (Backoff { first: self.timeouts.write, max: PAUSE_MAX }, 0);
         loop {
             tokio::select! {
                 changed = self.changed.changed() => match changed {
@@ -105,8 +106,8 @@ impl Saver {
                     if self.write(LastGood::store).await {
                         due = None;
                     }
-                    pause = if due.is_some() { (pause * 2).min(PAUSE_MAX) } else { self.timeouts.write };
-                    write_at = Instant::now() + pause;
+                    failures = if due.is_some() { failures + 1 } else { 0 };
+                    write_at = Instant::now() + backoff.delay(failures);
                 }
                 () = sleep_until(copy_at), if !is_copied && due.is_none() => {
                     is_copied = self.write(LastGood::store_copy).await;

@@ -3,7 +3,7 @@
 //! It begins with the configuration. After that, voters tell who they are and where, so that processes follow when
 //! voters are replaced or move, without changed files. Edges and agents keep the list on disk.
 
-use crate::addresses::{Tour, VoterAddress, jittered, random};
+use crate::addresses::{Tour, VoterAddress, random};
 use crate::dial::Dialer;
 use crate::last_good::write_durably;
 use identity::{Name, Role};
@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
+use types::backoff::jitter;
 
 /// Cheap to clone. All clones see each change.
 #[derive(Clone)]
@@ -74,7 +75,7 @@ impl VoterList {
         let keeping = async {
             loop {
                 self.refresh(&dialer).await;
-                sleep(jittered(REFRESH_EVERY, random())).await;
+                sleep(jitter(REFRESH_EVERY, random())).await;
             }
         };
         stop.run_until_cancelled(keeping).await;

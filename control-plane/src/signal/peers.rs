@@ -1,7 +1,7 @@
 //! Receives the reports that other voters got from agents, on a stream from each, which is opened again when it ends.
 
 use super::Signal;
-use client::addresses::{jittered, random};
+use client::addresses::random;
 use client::{Dialer, VoterAddress, VoterList};
 use futures_util::future::join_all;
 use proto::signal::NodeReport;
@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
 use tracing::debug;
+use types::Backoff;
 
 /// Receives reports from all other voters until `stop`.
 pub(crate) async fn follow_peers(others: VoterList, dialer: Dialer, signal: Signal) {
@@ -45,7 +46,7 @@ async fn follow_peer(voter: &VoterAddress, dialer: &Dialer, signal: &Signal) -> 
         let Err(status) = receive(&mut client, signal).await;
         debug!(voter = voter.server_name, %status, "stream of load reports from another voter ended");
         failures = if began.elapsed() > SETTLED_AFTER { 0 } else { failures + 1 };
-        tokio::time::sleep(pause(failures)).await;
+        tokio::time::sleep(BACKOFF.jittered(failures, random())).await;
     }
 }
 
@@ -62,15 +63,9 @@ async fn receive(client: &mut SignalClient<Channel>, signal: &Signal) -> Result<
     Err(Status::unavailable("the voter closed the stream"))
 }
 
-/// Doubles up to a maximum, with jitter, so that voters do not reconnect in step.
-fn pause(failures: u32) -> Duration {
-    jittered(PAUSE_MIN.saturating_mul(1 << failures.min(8)).min(PAUSE_MAX), random())
-}
-
 /// Voters send each second.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(250), max: Duration::from_secs(5) };
 /// Enough for the largest number of nodes.
 const PICTURE_BYTES_MAX: usize = 64 * 1024 * 1024;

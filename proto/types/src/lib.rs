@@ -10,11 +10,13 @@
 //! | [`limit_id`] | how a limit is named outside of its resource |
 //! | [`header`], [`event`], [`resume`], [`load`], [`failure`] | the protocol between edges and region agents |
 //! | [`base_url`], [`host_port`], [`dial_map`] | where to connect to |
+//! | [`backoff`] | when to retry |
 //! | [`cluster_version`], [`majority`] | which rules the voters of a cluster use, and how many may fail |
 //! | [`roll_up`], [`usage`] | usage in sums: as edges report it, and as operators query it |
 
 pub mod access;
 pub mod api_key;
+pub mod backoff;
 pub mod base_url;
 pub mod calendar;
 pub mod cluster_version;
@@ -43,6 +45,7 @@ pub mod usage;
 pub mod version;
 
 pub use api_key::{ApiKey, BadApiKey, KeyHash};
+pub use backoff::Backoff;
 pub use base_url::{BadBaseUrl, BaseUrl};
 pub use calendar::Month;
 pub use cluster_version::ClusterVersion;

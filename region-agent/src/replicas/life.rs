@@ -11,7 +11,7 @@
 //! Pure: [`crate::replicas::supervise`] waits for the next event, asks this module what to do, and does it.
 
 use std::time::Duration;
-use types::Monotonic;
+use types::{Backoff, Monotonic};
 
 #[derive(Debug)]
 pub struct Life {
@@ -20,8 +20,8 @@ pub struct Life {
     pub starts: u32,
     /// It ended or was killed, and has not served since.
     pub is_failing: bool,
-    /// The delay before the next restart.
-    backoff: Duration,
+    /// Restarts since it last served for a long time.
+    retries: u32,
     patience: Patience,
 }
 
@@ -119,13 +119,7 @@ enum Phase {
 impl Life {
     /// Starts at once. `starts` counts earlier starts with the same number.
     pub fn new(starts: u32, patience: Patience, now: Monotonic) -> Self {
-        Self {
-            phase: Phase::Resting { until: now },
-            starts,
-            is_failing: false,
-            backoff: BACKOFF_FIRST,
-            patience,
-        }
+        Self { phase: Phase::Resting { until: now }, starts, is_failing: false, retries: 0, patience }
     }
 
     pub fn on(&mut self, event: Event, now: Monotonic) -> Action {
@@ -204,22 +198,21 @@ impl Life {
     /// A crash after a long time of service does not mean that the next start will fail, so the delay is short again.
     fn note_service(&mut self, since: Monotonic, now: Monotonic) {
         if now.since(since) >= SERVED_WELL {
-            self.backoff = BACKOFF_FIRST;
+            self.retries = 0;
         }
     }
 
     fn rest(&mut self, now: Monotonic) -> Action {
         self.is_failing = true;
-        let rest = self.backoff;
-        self.backoff = (rest * 2).min(BACKOFF_MAX);
+        let rest = BACKOFF.delay(self.retries);
+        self.retries += 1;
         self.phase = Phase::Resting { until: now + rest };
         Action::Rest(rest)
     }
 }
 
-const BACKOFF_FIRST: Duration = Duration::from_millis(200);
 /// So an engine that can never start costs the host one attempt every half minute.
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), max: Duration::from_secs(30) };
 const SERVED_WELL: Duration = Duration::from_secs(60);
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
-use types::UnixMs;
+use types::{Backoff, UnixMs};
 
 /// A destination for rows.
 pub trait Sink: Send + Sync + 'static {
@@ -100,11 +100,11 @@ impl<S: Sink> Exporter<S> {
     }
 
     async fn take_until_done(&mut self) {
-        let mut wait = WAIT_MIN;
+        let mut retry = 0;
         while let Err(error) = self.take_all().await {
             self.failed(&*error);
-            sleep(wait).await;
-            wait = (wait * 2).min(WAIT_MAX);
+            sleep(BACKOFF.delay(retry)).await;
+            retry += 1;
         }
     }
 
@@ -132,11 +132,11 @@ impl<S: Sink> Exporter<S> {
     }
 
     async fn put_until_done(&mut self) {
-        let mut wait = WAIT_MIN;
+        let mut retry = 0;
         while let Err(error) = self.put().await {
             self.failed(&*error);
-            sleep(wait).await;
-            wait = (wait * 2).min(WAIT_MAX);
+            sleep(BACKOFF.delay(retry)).await;
+            retry += 1;
         }
     }
 
@@ -191,6 +191,4 @@ const BATCH_MAX: usize = 8_192;
 const BATCH_BYTES_MAX: u64 = 8 << 20;
 /// Pause between batches while the log is busy.
 const REST: Duration = Duration::from_secs(1);
-/// Pause after errors, doubled each time.
-const WAIT_MIN: Duration = Duration::from_millis(500);
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(500), max: Duration::from_secs(60) };
