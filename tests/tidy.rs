@@ -16,6 +16,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("routing", "edge/routing", true, &["types"]),
     ("stock", "edge/stock", true, &["types", "openai"]),
     ("quota", "quota", true, &["types"]),
+    ("disk", "disk", false, &[]),
     ("daemon", "daemon", false, &[]),
     // It answers what operators ask a process about itself.
     ("client", "control-plane/client", false, &["types", "proto", "identity", "quota", "daemon"]),
@@ -87,6 +88,9 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         ],
     ),
 ];
+
+/// What every package may use, unless it is pure.
+const FOR_ALL: &[&str] = &["disk"];
 
 /// A pure package has no clock, randomness, sockets, tokio or logs, and only ordered maps, so that runs can be
 /// repeated.
@@ -193,11 +197,11 @@ fn rust_files_below(folder: &Path) -> Vec<PathBuf> {
 #[test]
 fn packages_use_only_what_the_table_allows() {
     let mut wrong = Vec::new();
-    for (name, folder, _, allowed) in PACKAGES {
+    for (name, folder, pure, allowed) in PACKAGES {
         let text = fs::read_to_string(root().join(folder).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = toml::from_str(&text).unwrap();
         for used in ours_in(&manifest, "dependencies") {
-            if !allowed.contains(&used.as_str()) {
+            if !allowed.contains(&used.as_str()) && (*pure || !FOR_ALL.contains(&used.as_str())) {
                 wrong.push(format!("{name} uses {used}"));
             }
         }

@@ -1,17 +1,8 @@
-//! Reads the files that operators bring, and replaces files atomically.
+//! Reads the files that operators bring, and changes owners.
 
-use std::ffi::OsString;
-use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
-
-/// Who may read a file.
-#[derive(Debug, Clone, Copy)]
-pub enum Readers {
-    Owner,
-    Everybody,
-}
 
 /// Reads a file, or standard input for `-`. It is UTF-8, or UTF-16 with a byte order mark, as PowerShell writes it.
 pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<String> {
@@ -48,24 +39,6 @@ fn decode(bytes: Vec<u8>) -> Result<String, Vec<u8>> {
     text.ok_or(bytes)
 }
 
-/// Writes to a temporary file and renames it, so that neither a reader nor a power cut sees half of it.
-pub fn write_whole(path: &Path, content: &[u8], readers: Readers) -> io::Result<()> {
-    let mut name = OsString::from(".");
-    name.push(path.file_name().ok_or(io::ErrorKind::InvalidInput)?);
-    name.push(".unfinished");
-    let unfinished = path.with_file_name(name);
-    let mode = match readers {
-        Readers::Owner => 0o600,
-        Readers::Everybody => 0o644,
-    };
-    // A temporary file that an interrupted run left may have other permissions.
-    let _ = std::fs::remove_file(&unfinished);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&unfinished)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    std::fs::rename(unfinished, path)
-}
-
 /// Changes the owner of a file, or of a directory and all in it. Follows no links.
 pub fn give_to(path: &Path, user: u32, group: u32) -> io::Result<()> {
     if path.symlink_metadata()?.is_dir() {
@@ -77,7 +50,6 @@ pub fn give_to(path: &Path, user: u32, group: u32) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::PermissionsExt;
 
     #[test]
     fn text_is_read_as_editors_save_it() {
@@ -87,17 +59,5 @@ mod tests {
             assert_eq!(read(bytes).as_deref(), Some("ok"), "{bytes:?}");
         }
         assert_eq!([read(b"\xff\xfeo"), read(b"\xff"), read(b"too long")], [None, None, None]);
-    }
-
-    #[test]
-    fn a_file_is_replaced_and_leaves_nothing_beside_it() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("key");
-        std::fs::write(dir.path().join(".key.unfinished"), "half").unwrap();
-        write_whole(&path, b"one", Readers::Everybody).unwrap();
-        write_whole(&path, b"two", Readers::Owner).unwrap();
-        assert_eq!(std::fs::read(&path).unwrap(), b"two");
-        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(dir.path().read_dir().unwrap().count(), 1);
     }
 }

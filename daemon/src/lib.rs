@@ -3,7 +3,7 @@
 //! - [`systemd`]: tells the service manager how the process is
 //! - [`handover`]: passes listening sockets to the process that replaces this one
 //! - [`package`]: the installed package, and how to ask for another version
-//! - [`files`]: reads the files of operators, and replaces files atomically
+//! - [`files`]: reads the files of operators
 //! - [`recent_log`]: the last lines of the log, for `rhumb logs`
 
 pub mod files;

@@ -33,9 +33,7 @@ pub fn request_upgrade(id: u64, version: &str) -> Result<(), NotRequested> {
     if !is_version(version) {
         return Err(NotRequested::BadVersion(version.chars().take(VERSION_BYTES_MAX).collect()));
     }
-    let unfinished = path.with_extension("unfinished");
-    std::fs::write(&unfinished, format!("{id} {version}\n")).map_err(NotRequested::Write)?;
-    std::fs::rename(unfinished, path).map_err(NotRequested::Write)
+    disk::write_unsynced(&path, format!("{id} {version}\n")).map_err(NotRequested::Write)
 }
 
 /// The id and the outcome of the last upgrade, or 0. `None` if nothing installs packages for this process.

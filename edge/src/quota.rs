@@ -122,10 +122,7 @@ impl Quotas {
     }
 
     fn save_share(&self, Share { millionths, voters }: Share) {
-        let new = self.share_file.with_extension("new");
-        let written = std::fs::write(&new, format!("{millionths} {voters}"))
-            .and_then(|()| std::fs::rename(&new, &self.share_file));
-        if let Err(error) = written {
+        if let Err(error) = disk::write_unsynced(&self.share_file, format!("{millionths} {voters}")) {
             tracing::warn!(path = %self.share_file.display(), %error, "cannot save this edge's share of limits; after a restart it uses the old one");
         }
     }

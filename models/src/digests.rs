@@ -60,15 +60,8 @@ impl Digests {
     fn keep(&self, file: &Metadata, digest: &str) {
         let Some(path) = self.entry_path(file) else { return };
         let text = serde_json::to_vec(&Entry::new(file, digest)).expect("numbers and text always serialise");
-        let unfinished = path.with_extension(std::process::id().to_string());
-        let written = path
-            .parent()
-            .map_or(Ok(()), std::fs::create_dir_all)
-            .and_then(|()| std::fs::write(&unfinished, text))
-            .and_then(|()| std::fs::rename(&unfinished, &path));
-        if written.is_err() {
-            let _ = std::fs::remove_file(&unfinished);
-        }
+        let created = path.parent().map_or(Ok(()), std::fs::create_dir_all);
+        let _ = created.and_then(|()| disk::write_unsynced(&path, text));
     }
 
     /// One small file per inode, so that processes that start together do not wait for each other.

@@ -7,10 +7,10 @@ use crate::failure::WrongUsage;
 use crate::generate::voter::{self, Voter, VoterOption};
 use crate::generate::{Site, annotated, control_plane as generated};
 use crate::host::layout::Layout;
+use crate::moment;
 use crate::options::Output;
 use crate::say::say;
 use crate::table::table;
-use crate::{files, moment};
 use anyhow::{Context, bail};
 use clap::Args;
 use control_plane::{AuthorityPem, Backup, BackupHead, NewVoter, Survivor, VoterConfig};
@@ -344,7 +344,7 @@ fn write_identities(
 }
 
 fn write(path: &Path, text: &str) -> anyhow::Result<()> {
-    files::write_whole(path, text.as_bytes(), files::Readers::Everybody)
+    disk::write_atomically(path, text, disk::Readers::Everybody)
         .with_context(|| format!("cannot write {}", path.display()))
 }
 

@@ -5,7 +5,7 @@
 
 use super::layout::{self, Layout};
 use super::units;
-use crate::files::{Readers, give_to, write_whole};
+use crate::files::give_to;
 use crate::generate::control_plane::ControlPlane;
 use crate::generate::edge::{Edge, Https};
 use crate::generate::region_agent::{RegionAgent, usual_commands};
@@ -16,6 +16,7 @@ use crate::role::configuration;
 use crate::sandbox::built_in_model;
 use crate::say::say;
 use anyhow::Context;
+use disk::{Readers, write_atomically};
 use identity::{Authority, CERTIFICATE_LIFE, Identity, Role};
 use nix::unistd::User;
 use std::fs::{self, DirBuilder, Permissions};
@@ -123,7 +124,7 @@ impl Setup {
                 if !is_worth_keeping(&paths.certificate, &note, &layout.clients_authority()) {
                     open_to_all(&layout.public())?;
                     write_public(&paths.certificate, &format!("{note}{certificate}"))?;
-                    write_whole(&paths.key, key.as_bytes(), Readers::Owner)?;
+                    write_atomically(&paths.key, key, Readers::Owner)?;
                     owner.as_ref().map_or(Ok(()), |owner| {
                         give_to(&paths.key, owner.uid.as_raw(), owner.gid.as_raw())
                     })?;
@@ -288,7 +289,7 @@ fn open_to_all(dir: &Path) -> std::io::Result<()> {
 }
 
 fn write_public(path: &Path, text: &str) -> std::io::Result<()> {
-    write_whole(path, text.as_bytes(), Readers::Everybody)?;
+    write_atomically(path, text, Readers::Everybody)?;
     fs::set_permissions(path, Permissions::from_mode(0o644))
 }
 

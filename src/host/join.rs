@@ -4,11 +4,11 @@ use super::install::{self, OwnVoter, Setup};
 use super::layout::{self, Layout};
 use super::{step, units};
 use crate::failure::Problems;
-use crate::files::{Readers, write_whole};
 use crate::token::{self, Certificates, TokenOptions, random_secret};
 use anyhow::{Context, bail};
 use clap::Args;
 use client::{Dialer, Operator};
+use disk::{Readers, write_atomically};
 use identity::{Identity, Live, Name, Renewal, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -238,7 +238,7 @@ fn claim(layout: &Layout) -> anyhow::Result<Secret> {
         return Ok(Secret(kept));
     }
     let claim = random_secret()?;
-    write_whole(&path, &claim.0, Readers::Owner)
+    write_atomically(&path, claim.0, Readers::Owner)
         .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(claim)
 }

@@ -1,6 +1,6 @@
 //! The built-in model, so that a sandbox answers without a download.
 
-use crate::files::{Readers, write_whole};
+use disk::{Readers, write_atomically};
 use engine::manifest::{self, Manifest};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -32,7 +32,8 @@ pub fn keep(models: &Path) -> Result<BuiltInModel, KeepError> {
         let path = dir.join(name);
         let is_kept = std::fs::read(&path).is_ok_and(|kept| kept == *content);
         if !is_kept {
-            write_whole(&path, content, Readers::Everybody).map_err(|source| KeepError { path, source })?;
+            write_atomically(&path, content, Readers::Everybody)
+                .map_err(|source| KeepError { path, source })?;
         }
     }
     Ok(BuiltInModel { dir, version })

@@ -2,10 +2,10 @@
 //!
 //! It is saved in the data directory, so that the next start serves the same model and other commands know its name.
 
-use crate::files::{Readers, write_whole};
 use crate::sandbox::built_in_model::{self, BuiltInModel};
 use crate::sandbox::paths::Paths;
 use anyhow::Context;
+use disk::{Readers, write_atomically};
 use engine::manifest::Manifest;
 use models::{Found, Progress, Settings, Source};
 use serde::{Deserialize, Serialize};
@@ -112,7 +112,8 @@ fn kept(paths: &Paths) -> anyhow::Result<Option<Kept>> {
 fn keep(paths: &Paths, kept: &Kept) -> anyhow::Result<()> {
     let path = paths.model();
     let text = serde_json::to_vec(kept).context("plain data serialises")?;
-    write_whole(&path, &text, Readers::Everybody).with_context(|| format!("cannot write {}", path.display()))
+    write_atomically(&path, &text, Readers::Everybody)
+        .with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn built_in_name() -> ModelName {

@@ -3,7 +3,6 @@
 //! Everything is written again at each start, because certificates expire and the binary may have changed. Only the
 //! cluster's name, its certificate authority, the API key and the roles' own data are kept.
 
-use crate::files::{Readers, write_whole};
 use crate::generate::control_plane::ControlPlane;
 use crate::generate::edge::{Edge, Https};
 use crate::generate::region_agent::RegionAgent;
@@ -13,6 +12,7 @@ use crate::generate::{self, Site, annotated};
 use crate::sandbox::layout::{Host, Instance, Layout, Role};
 use crate::sandbox::paths::{self, Paths};
 use anyhow::Context;
+use disk::{Readers, write_atomically};
 use identity::Authority;
 use identity::authority::CERTIFICATE_LIFE;
 use operator::{context, key};
@@ -75,7 +75,7 @@ pub fn everything(
     write_operator(layout, paths, &cluster, &authority, now)?;
     // Last: after this, other commands find the sandbox, and the next start knows that the voters have data.
     let kept = serde_json::to_vec(layout).context("plain data serialises")?;
-    write_whole(&paths.layout(), &kept, Readers::Everybody)
+    write_atomically(&paths.layout(), &kept, Readers::Everybody)
         .with_context(|| format!("cannot write {}", paths.layout().display()))?;
     Ok(Written { cluster, key, key_is_new })
 }
@@ -125,7 +125,7 @@ fn kept(path: &Path, make: impl FnOnce() -> anyhow::Result<String>) -> anyhow::R
         Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
     }
     let text = make()?;
-    write_whole(path, format!("{text}\n").as_bytes(), Readers::Owner)
+    write_atomically(path, format!("{text}\n"), Readers::Owner)
         .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(text)
 }
@@ -259,7 +259,7 @@ fn write_text(path: &Path, text: &str) -> anyhow::Result<()> {
     if let Some(dir) = path.parent() {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     }
-    write_whole(path, text.as_bytes(), Readers::Everybody)
+    write_atomically(path, text, Readers::Everybody)
         .with_context(|| format!("cannot write {}", path.display()))
 }
 

@@ -76,7 +76,7 @@ fn nothing_outlives_a_killed_sandbox(world: &World) {
 /// As after a power loss: the lock names an old process, the socket has no listener, and there is half a file.
 fn a_sandbox_starts_after_a_power_loss(world: &mut World, key: &str) {
     assert!(world.data().join("up.lock").exists() && world.data().join("up.sock").exists());
-    std::fs::write(world.data().join(".sandbox.json.unfinished"), "{\"subnet\":").unwrap();
+    std::fs::write(world.data().join("sandbox.json.unfinished"), "{\"subnet\":").unwrap();
     world.restart();
     assert_eq!(world.key(), key);
     assert_eq!(world.post(0, "/v1/chat/completions", &world.chat("Hello", r#","max_tokens":1"#)).status, 200);

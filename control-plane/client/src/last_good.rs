@@ -11,13 +11,13 @@ use crate::resources::Resources;
 use crate::rights;
 use crate::snapshot::Snapshot;
 use bytes::Bytes;
+use disk::{Readers, write_atomically, write_atomically_with};
 use prost::Message;
 use prost::encoding::{WireType, decode_varint};
 use proto::{BadMessage, v1};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use types::ClusterVersion;
 use types::intent::{Incarnation, Kind, Position, Revision, Stored};
@@ -259,7 +259,8 @@ impl LastGood {
             newer_kinds,
             newest_version: ClusterVersion::NEWEST.number(),
         };
-        write_durably(path, |file| {
+        // Snapshots of edges have the API keys of servers.
+        write_atomically_with(path, Readers::Owner, |file| {
             let (mut checksum, mut resources) = (blake3::Hasher::new(), snapshot.resources());
             file.seek(SeekFrom::Start(CONTENT_AT as u64))?;
             let mut part = head;
@@ -311,7 +312,7 @@ impl Trial {
     }
 
     fn record(&self, trials: u32) -> io::Result<()> {
-        write_durably(&self.trials, |file| file.write_all(trials.to_string().as_bytes()))
+        write_atomically(&self.trials, trials.to_string(), Readers::Owner)
     }
 }
 
@@ -372,19 +373,6 @@ fn next_varint(file: &mut impl Read, field: &mut Vec<u8>) -> Result<Option<u64>,
         }
     }
     Ok(None)
-}
-
-/// Writes a temporary file and renames it, so that the file is either complete or as before.
-pub fn write_durably(path: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
-    let mut unfinished = path.as_os_str().to_owned();
-    unfinished.push(".unfinished");
-    // Snapshots of edges have the API keys of servers.
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
-    write(&mut file)?;
-    file.sync_all()?;
-    std::fs::rename(&unfinished, path)?;
-    // Without this, a crash may undo the rename.
-    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
 }
 
 fn remove(path: &Path) -> io::Result<()> {

@@ -5,11 +5,10 @@
 
 use crate::addresses::{Tour, VoterAddress, random};
 use crate::dial::Dialer;
-use crate::last_good::write_durably;
+use disk::{Readers, write_atomically};
 use identity::{Name, Role};
 use proto::v1;
 use proto::v1::cluster_client::ClusterClient;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,7 +120,7 @@ impl VoterList {
             "the voters of the control plane changed"
         );
         let Some(file) = self.0.file.clone() else { return };
-        let saved = move || write_durably(&file, |file| file.write_all(text.as_bytes()));
+        let saved = move || write_atomically(&file, text, Readers::Owner);
         let saved = tokio::task::spawn_blocking(saved).await.map_err(std::io::Error::other);
         if let Err(error) = saved.and_then(|saved| saved) {
             tracing::warn!(%error, "cannot save the list of voters; a restart begins with the one before");

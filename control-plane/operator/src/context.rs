@@ -2,7 +2,8 @@
 
 use crate::Cluster;
 use client::{Dialer, Operator, VoterAddress};
-use daemon::files::{self, Readers, give_to, write_whole};
+use daemon::files::{self, give_to};
+use disk::{Readers, write_atomically};
 use identity::refusal::Fault;
 use identity::{Identity, Live, LoadError};
 use nix::unistd::geteuid;
@@ -79,7 +80,7 @@ pub fn read(path: &Path) -> Result<File, Error> {
 /// Writes a context file whose list of voters [`connect`] keeps current.
 pub fn write(path: &Path, file: &File) -> io::Result<()> {
     let text = toml::to_string(file).map_err(io::Error::other)?;
-    write_whole(path, format!("{KEPT_CURRENT}\n{text}").as_bytes(), Readers::Owner)
+    write_atomically(path, format!("{KEPT_CURRENT}\n{text}"), Readers::Owner)
 }
 
 /// Renews the certificate if it is time, and the list of voters in a file that Rhumb has written. A command also works

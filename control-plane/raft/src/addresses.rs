@@ -4,12 +4,12 @@
 //! found by all others as soon as it reaches one of them. The replicated log holds no addresses: to change one there, a
 //! majority would have to find each other first.
 
-use client::last_good::write_durably;
+use disk::{Readers, write_atomically};
 use parking_lot::Mutex;
 use proto::v1;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use tracing::{info, warn};
 use types::HostPort;
@@ -127,7 +127,7 @@ impl AddressBook {
                 .collect::<BTreeMap<_, _>>()
         };
         let text = toml::to_string(&announced).map_err(io::Error::other)?;
-        write_durably(&self.path, |file| file.write_all(text.as_bytes()))
+        write_atomically(&self.path, text, Readers::Owner)
     }
 }
 

@@ -8,12 +8,12 @@
 
 use crate::StartError;
 use crate::process::Boot;
-use client::last_good::write_durably;
+use disk::{Readers, write_atomically};
 use parking_lot::Mutex;
 use proto::{BadMessage, v1};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -144,7 +144,7 @@ fn is_in(newest: &Start, starts: &[Start]) -> bool {
 
 fn save(path: &Path, file: &File) -> io::Result<()> {
     let text = toml::to_string(file).map_err(io::Error::other)?;
-    write_durably(path, |file| file.write_all(text.as_bytes()))
+    write_atomically(path, text, Readers::Owner)
 }
 
 impl From<Start> for v1::Start {

@@ -3,11 +3,11 @@
 use crate::StartError;
 use crate::process::Boot;
 use crate::replicated::Replicated;
-use client::last_good::write_durably;
+use disk::{Readers, write_atomically};
 use serde::{Deserialize, Serialize};
 use state::State;
 use std::fs::{File, Permissions, TryLockError};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use tracing::warn;
@@ -88,7 +88,7 @@ pub(crate) fn empty_but_for(folder: &Path, allowed: &[&str]) -> Result<(), Start
 
 fn create_one(folder: &Path, file: &VoterFile) -> Result<(), StartError> {
     let text = toml::to_string(file).expect("numbers and strings can be written as TOML");
-    write_durably(&folder.join(NAME), |file| file.write_all(text.as_bytes()))
+    write_atomically(&folder.join(NAME), text, Readers::Owner)
         .map_err(|source| StartError::File { path: folder.to_owned(), source })
 }
 
@@ -143,7 +143,7 @@ pub(crate) fn raise_format(folder: &Path, to: ClusterVersion) -> io::Result<()> 
     let file = toml::from_str(&std::fs::read_to_string(&path)?).map_err(io::Error::other)?;
     let file = VoterFile { format: to.number(), ..file };
     let text = toml::to_string(&file).map_err(io::Error::other)?;
-    write_durably(&path, |file| file.write_all(text.as_bytes()))
+    write_atomically(&path, text, Readers::Owner)
 }
 
 /// Closes the directory to other users of the host, because its files name tenants and their usage.
@@ -184,7 +184,7 @@ pub(crate) fn boot(data: &Path, now_unix_ms: u64, random: u64) -> Result<(Option
     };
     let unix_ms = before.map_or(now_unix_ms, |before| now_unix_ms.max(before.unix_ms + 1));
     let boot = Boot { unix_ms, random };
-    write_durably(&path, |file| writeln!(file, "{boot}"))
+    write_atomically(&path, format!("{boot}\n"), Readers::Owner)
         .map_err(|source| StartError::File { path, source })?;
     Ok((before, boot))
 }

@@ -7,12 +7,13 @@
 use crate::name::{Name, Subject};
 use crate::tls::{PeerError, provider, subject, validity};
 use crate::trusted::{Chain, Trusted, pin};
+use disk::{Readers, write_atomically};
 use rustls::pki_types::pem::{Error as PemError, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, symlink};
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use time::OffsetDateTime;
@@ -238,7 +239,6 @@ fn switch_to(dir: &Path, certificate: &str, key: &str) -> io::Result<()> {
     std::fs::create_dir(dir.join(next))?;
     write_public(&dir.join(next).join(CERTIFICATE), certificate)?;
     write_private(&dir.join(next).join(KEY), key)?;
-    File::open(dir.join(next))?.sync_all()?;
     link(Path::new(next), &pair)?;
     File::open(dir)?.sync_all()?;
     // Nobody needs the old key any more, except a thief.
@@ -261,21 +261,11 @@ fn link(target: &Path, path: &Path) -> io::Result<()> {
 }
 
 pub(crate) fn write_public(path: &Path, pem: &str) -> io::Result<()> {
-    write(path, pem, 0o644)
+    write_atomically(path, pem, Readers::Everybody)
 }
 
 pub(crate) fn write_private(path: &Path, pem: &str) -> io::Result<()> {
-    write(path, pem, 0o600)
-}
-
-/// Writes to a second file and renames it, so that a reader never sees half a key.
-fn write(path: &Path, pem: &str, mode: u32) -> io::Result<()> {
-    let unfinished = path.with_added_extension("unfinished");
-    let _ = std::fs::remove_file(&unfinished);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&unfinished)?;
-    file.write_all(pem.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(unfinished, path)
+    write_atomically(path, pem, Readers::Owner)
 }
 
 pub(crate) const CA: &str = "ca.pem";

@@ -1,13 +1,13 @@
 //! Writes the folder from which a new member of the control plane starts: configuration, identity, and an empty data
 //! directory with its id.
 
-use crate::files::{Readers, write_whole};
 use crate::generate::Site;
 use crate::generate::annotated;
 use crate::generate::control_plane::{ControlPlane, settings};
 use crate::generate::voter::Voter;
 use anyhow::{Context, bail};
 use client::operator::members::Issued;
+use disk::{Readers, write_atomically};
 use identity::authority::CERTIFICATE_LIFE;
 use std::ffi::OsString;
 use std::fs;
@@ -54,7 +54,7 @@ impl Folder {
         issued.identity.create(&at.join(IDENTITY), &issued.authority).with_context(failed)?;
         control_plane::create_joining(&at.join(DATA), &cluster, id).with_context(failed)?;
         let config = configuration(id, voter, others)?;
-        write_whole(&at.join(CONFIGURATION), config.as_bytes(), Readers::Everybody).with_context(failed)?;
+        write_atomically(&at.join(CONFIGURATION), config, Readers::Everybody).with_context(failed)?;
         Ok(folder)
     }
 

@@ -118,9 +118,7 @@ impl Voter {
     /// Moves the wall clock of the voter, from the next second on. It stays so after a restart.
     pub fn move_clock(&self, hours: i32) -> std::io::Result<()> {
         // libfaketime must never see half of it.
-        let unfinished = self.clock().with_extension("unfinished");
-        std::fs::write(&unfinished, format!("{hours:+}h\n"))?;
-        std::fs::rename(unfinished, self.clock())
+        disk::write_unsynced(&self.clock(), format!("{hours:+}h\n"))
     }
 
     /// Starts the process, unless it runs.
