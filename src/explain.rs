@@ -4,7 +4,7 @@
 
 use crate::commands::context::ContextOptions;
 use crate::options::Output;
-use crate::sandbox::{kept_layout, known_region, probe};
+use crate::sandbox::{kept_layout, known_region};
 use crate::table::table;
 use anyhow::{Context, bail};
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use client::operator::processes::Process;
 use futures_util::future::join_all;
 use http::StatusCode;
 use identity::Role;
+use outbound::probe;
 use serde_json::Value;
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -127,7 +128,7 @@ impl Request {
 #[tokio::main(flavor = "current_thread")]
 async fn ask_addresses(edges: &[SocketAddr], path: &str) -> Vec<Answer> {
     let ask = async |edge: &SocketAddr| {
-        (edge.to_string(), probe::get(*edge, path, None).await.map_err(|error| error.to_string()))
+        (edge.to_string(), probe::get(*edge, path).await.map_err(|error| error.to_string()))
     };
     join_all(edges.iter().map(ask)).await
 }

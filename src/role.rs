@@ -8,11 +8,11 @@ pub mod logging;
 
 use crate::check;
 use crate::host::layout::Configured;
-use crate::sandbox::probe;
 use anyhow::Context;
 use identity::Role;
 use nix::sys::prctl::set_thp_disable;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use outbound::probe;
 use std::path::Path;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
@@ -74,7 +74,7 @@ fn keep_watchdog(config: &Path, role: Role) -> anyhow::Result<()> {
     let watch = move || {
         loop {
             std::thread::sleep(WATCHDOG_EVERY);
-            if runtime.block_on(probe::get(admin, "/livez", None)).is_ok() {
+            if runtime.block_on(probe::get(admin, "/livez")).is_ok() {
                 daemon::systemd::is_alive();
             }
         }

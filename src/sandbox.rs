@@ -5,7 +5,7 @@
 //! - [`claim`]: locks, so that two sandboxes never share data or addresses
 //! - [`write`], [`seed`]: configurations of the roles, and the resources of the cluster
 //! - [`served_model`], [`built_in_model`]: the model to serve
-//! - [`supervise`], [`ready`], [`probe`], [`replicas`]: the processes, and whether they are ready
+//! - [`supervise`], [`ready`], [`replicas`]: the processes, and whether they are ready
 //! - [`progress`], [`report`]: what `up` prints
 //! - [`up`], [`detach`]: `rhumb up`; [`control`]: how the other commands talk to it
 //! - [`down`], [`status`], [`ps`], [`start`], [`link`], [`logs`], [`view`]: the other commands
@@ -20,7 +20,6 @@ pub mod link;
 pub mod logs;
 pub mod paths;
 pub mod places;
-pub mod probe;
 pub mod progress;
 pub mod ps;
 pub mod ready;

@@ -17,6 +17,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("stock", "edge/stock", true, &["types", "openai"]),
     ("quota", "quota", true, &["types"]),
     ("disk", "disk", false, &[]),
+    ("outbound", "outbound", false, &[]),
     ("daemon", "daemon", false, &[]),
     // It answers what operators ask a process about itself.
     ("client", "control-plane/client", false, &["types", "proto", "identity", "quota", "daemon"]),
@@ -90,7 +91,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
 ];
 
 /// What every package may use, unless it is pure.
-const FOR_ALL: &[&str] = &["disk"];
+const FOR_ALL: &[&str] = &["disk", "outbound"];
 
 /// A pure package has no clock, randomness, sockets, tokio or logs, and only ordered maps, so that runs can be
 /// repeated.

@@ -1,9 +1,8 @@
 //! Settings for downloads from the environment: the same variables as for Hugging Face's own clients.
 
 use crate::digests::Digests;
-use hyper_util::client::proxy::matcher::Matcher;
+use outbound::Proxies;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Debug, Clone)]
@@ -21,7 +20,7 @@ pub struct Settings {
     /// `HF_HUB_OFFLINE`: do not use the network.
     pub is_offline: bool,
     /// `HTTPS_PROXY`, `NO_PROXY` and similar variables.
-    pub proxies: Arc<Matcher>,
+    pub proxies: Proxies,
     /// The pause before an interrupted download continues.
     pub pause: Duration,
     /// Rhumb's own cache; none if the user has no home directory.
@@ -30,15 +29,10 @@ pub struct Settings {
 
 impl Settings {
     pub fn of_this_process() -> Self {
-        let proxies = Arc::new(Matcher::from_env());
-        Self::from(|name| std::env::var(name).ok(), std::env::home_dir().as_deref(), proxies)
+        Self::from(|name| std::env::var(name).ok(), std::env::home_dir().as_deref())
     }
 
-    pub fn from(
-        variable: impl Fn(&str) -> Option<String>,
-        home: Option<&Path>,
-        proxies: Arc<Matcher>,
-    ) -> Self {
+    pub fn from(variable: impl Fn(&str) -> Option<String>, home: Option<&Path>) -> Self {
         // An empty variable counts as unset, as for the hub's own clients.
         let variable = |name: &str| {
             variable(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
@@ -71,7 +65,7 @@ impl Settings {
             answer_max: seconds("HF_HUB_ETAG_TIMEOUT"),
             silence_max: seconds("HF_HUB_DOWNLOAD_TIMEOUT"),
             is_offline: is_set("HF_HUB_OFFLINE"),
-            proxies,
+            proxies: Proxies::from_variables(variable),
             pause: PAUSE,
             own_cache: caches.map(|caches| caches.join("rhumb")),
         }
@@ -97,7 +91,7 @@ mod tests {
         let of = |name: &str| {
             variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
         };
-        Settings::from(of, Some(Path::new("/home/me")), Arc::new(Matcher::builder().build()))
+        Settings::from(of, Some(Path::new("/home/me")))
     }
 
     #[test]

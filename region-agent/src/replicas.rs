@@ -2,14 +2,13 @@
 //! tells the supervisors.
 //!
 //! [`placement`] makes the plan. Each replica has a number, which determines its port, and a supervisor
-//! ([`supervise`]) that follows its [`life`]: it starts the process ([`launch`]), probes it ([`probe`]) and publishes
+//! ([`supervise`]) that follows its [`life`]: it starts the process ([`launch`]), probes it and publishes
 //! its [`status`]. The number is free again when the supervisor has ended.
 
 pub(crate) mod clock;
 pub mod launch;
 pub mod life;
 pub mod placement;
-pub(crate) mod probe;
 pub mod status;
 mod supervise;
 

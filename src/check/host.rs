@@ -1,9 +1,9 @@
 //! Checks what a role needs of its host: ports, directories, and the data of a voter.
 
 use super::{Findings, sentence};
-use crate::sandbox::probe;
 use identity::Identity;
 use nix::unistd::{AccessFlags, access};
+use outbound::probe;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
@@ -73,7 +73,5 @@ impl Findings {
 
 #[tokio::main(flavor = "current_thread")]
 async fn has_metrics(admin: SocketAddr, prefix: &str) -> bool {
-    probe::get(admin, "/metrics", None)
-        .await
-        .is_ok_and(|(_, page)| String::from_utf8_lossy(&page).contains(prefix))
+    probe::get(admin, "/metrics").await.is_ok_and(|(_, page)| String::from_utf8_lossy(&page).contains(prefix))
 }

@@ -3,11 +3,11 @@
 use super::layout::Layout;
 use super::step;
 use crate::failure::Problems;
-use crate::sandbox::probe;
 use crate::say::say;
 use anyhow::{Context, bail};
 use http::StatusCode;
 use identity::Role;
+use outbound::probe;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
@@ -62,7 +62,7 @@ pub async fn start(layout: &Layout, roles: &[Role]) -> anyhow::Result<bool> {
 
 /// Why the role with this admin address is not ready; `None` if it is.
 pub async fn waits_for(admin: SocketAddr) -> Option<String> {
-    match probe::get(admin, "/readyz", None).await {
+    match probe::get(admin, "/readyz").await {
         Ok((StatusCode::OK, _)) => None,
         Ok((_, reason)) => Some(String::from_utf8_lossy(&reason).trim_end().replace('\n', "; ")),
         Err(error) => Some(error.to_string()),

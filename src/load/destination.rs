@@ -10,6 +10,7 @@ use crate::sandbox::{self, kept_layout};
 use anyhow::Context;
 use clap::Args;
 use http::HeaderValue;
+use outbound::Trust;
 use std::path::{Path, PathBuf};
 use types::{HostPort, RegionName};
 
@@ -86,9 +87,7 @@ impl DestinationOptions {
             };
             let scheme = if edge.public_certificate_end_unix_ms.is_some() { "https" } else { "http" };
             let region = Some(host.name.region.to_string());
-            targets.push(Target::new(&format!("{scheme}://{address}/v1"), region, || {
-                target::trust(Some(&authority))
-            })?);
+            targets.push(Target::new(&format!("{scheme}://{address}/v1"), region, Trust::Only(&authority))?);
         }
         anyhow::ensure!(!targets.is_empty(), "no such edge reaches a voter; `rhumb host list` shows all");
         let place = format!("{} edges", targets.len());
@@ -96,7 +95,7 @@ impl DestinationOptions {
     }
 
     fn at_url(&self, url: &str) -> anyhow::Result<Destination> {
-        let target = Target::new(url, None, || target::trust(self.cacert.as_deref()));
+        let target = Target::new(url, None, self.cacert.as_deref().map_or(Trust::System, Trust::Only));
         let target = target.map_err(|error| match error.downcast::<target::UrlError>() {
             Ok(bad) => WrongUsage(bad.to_string()).into(),
             Err(error) => error.context("cannot set up TLS"),
@@ -118,7 +117,6 @@ impl DestinationOptions {
         control::ask(&paths, &Question::Processes)?;
         let (key, model) = (sandbox::write::api_key(&paths)?, sandbox::served_model::name(&paths)?);
         let sandbox = Sandbox::new(&layout, &paths, &key, &model);
-        let no_tls = || Err(target::TrustError::NoSystemRoots);
         let mut targets = Vec::new();
         for (at, name) in self.regions.iter().enumerate() {
             if self.regions[..at].contains(name) {
@@ -128,11 +126,11 @@ impl DestinationOptions {
                 sandbox.regions.iter().find(|region| region.name == *name).ok_or_else(|| {
                     WrongUsage(format!("no region {name}; the sandbox has {}", layout.regions))
                 })?;
-            targets.push(Target::new(&region.edge, Some(name.to_string()), no_tls)?);
+            targets.push(Target::new(&region.edge, Some(name.to_string()), Trust::System)?);
         }
         let place = match targets.is_empty() {
             true => {
-                targets.push(Target::new(&sandbox.endpoint, None, no_tls)?);
+                targets.push(Target::new(&sandbox.endpoint, None, Trust::System)?);
                 sandbox.endpoint
             }
             false => {

@@ -123,7 +123,8 @@ const TICK: Duration = Duration::from_millis(100);
 mod tests {
     use super::*;
     use crate::load::arrivals::{Poisson, Span};
-    use crate::load::target::{Target, TrustError};
+    use crate::load::target::Target;
+    use outbound::Trust;
     use tokio::net::TcpListener;
 
     /// Half a second of arrivals to a server that never answers; stopped when `stops_at` requests run.
@@ -138,7 +139,7 @@ mod tests {
         };
         let stop = CancellationToken::new();
         let client = Client {
-            targets: vec![Target::new(&url, None, || Err(TrustError::NoSystemRoots)).unwrap()],
+            targets: vec![Target::new(&url, None, Trust::System).unwrap()],
             authorization: None,
             model: "m".to_owned(),
             streams: true,

@@ -3,7 +3,7 @@
 use crate::load::answer::{self, Step, Stream};
 use crate::load::arrivals::Arrival;
 use crate::load::record::{Outcome, Received, Record};
-use crate::load::target::{Connection, Target};
+use crate::load::target::{Connection, Target, code_and_reason};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
@@ -114,7 +114,7 @@ impl Client {
         };
         let body = serde_json::to_vec(&body).expect("plain data serialises");
         let mut request = Request::post(&target.path)
-            .header(HOST, &target.authority)
+            .header(HOST, &target.server.authority)
             .header(USER_AGENT, concat!("rhumb-load/", env!("CARGO_PKG_VERSION")))
             .header(CONTENT_TYPE, "application/json");
         if let Some(authorization) = &self.authorization {
@@ -129,7 +129,7 @@ async fn answered(
     target: &Target,
     request: Request<Full<Bytes>>,
 ) -> Result<(Connection, Response<Incoming>), &'static str> {
-    let mut connection = target.connection().await.map_err(|error| error.code())?;
+    let mut connection = target.connection().await.map_err(|error| code_and_reason(&error).0)?;
     let mut refused = match connection.sender.try_send_request(request).await {
         Ok(response) => return Ok((connection, response)),
         Err(refused) => refused,
@@ -138,7 +138,7 @@ async fn answered(
     let Some(request) = refused.take_message().filter(|_| connection.is_used) else {
         return Err(code(refused.error()));
     };
-    let mut connection = target.connect().await.map_err(|error| error.code())?;
+    let mut connection = target.connect().await.map_err(|error| code_and_reason(&error).0)?;
     let sent = connection.sender.send_request(request).await;
     sent.map(|response| (connection, response)).map_err(|error| code(&error))
 }
@@ -204,8 +204,8 @@ mod tests {
     use super::*;
     use crate::load::prompt::Prompt;
     use crate::load::record::Kind;
-    use crate::load::target::TrustError;
     use hyper_util::rt::TokioIo;
+    use outbound::Trust;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
@@ -248,7 +248,7 @@ mod tests {
             connections
         });
         let client = Client {
-            targets: vec![Target::new(&url, None, || Err(TrustError::NoSystemRoots)).unwrap()],
+            targets: vec![Target::new(&url, None, Trust::System).unwrap()],
             authorization: None,
             model: "m".to_owned(),
             streams,
@@ -310,7 +310,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_answer_that_came_to_its_done_is_served_even_if_the_run_ends_right_then() {
-        let target = Target::new("http://127.0.0.1:1/v1", None, || Err(TrustError::NoSystemRoots)).unwrap();
+        let target = Target::new("http://127.0.0.1:1/v1", None, Trust::System).unwrap();
         // Without a network in between it is certain when everything that was sent was also read.
         let (near, mut far) = tokio::io::duplex(1 << 16);
         let (sender, driver) = hyper::client::conn::http1::handshake(TokioIo::new(near)).await.unwrap();
@@ -345,7 +345,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/v1", listener.local_addr().unwrap());
         drop(listener);
-        let target = Target::new(&url, None, || Err(TrustError::NoSystemRoots)).unwrap();
-        assert_eq!(target.connect().await.err().map(|error| error.code()), Some("connect_refused"));
+        let target = Target::new(&url, None, Trust::System).unwrap();
+        assert_eq!(
+            target.connect().await.err().map(|error| code_and_reason(&error).0),
+            Some("connect_refused")
+        );
     }
 }

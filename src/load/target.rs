@@ -3,32 +3,19 @@
 use http::Uri;
 use http_body_util::Full;
 use hyper::body::Bytes;
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::http1::SendRequest;
+use outbound::{ConnectError, Server, Trust};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::net::{TcpStream, lookup_host};
-use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
 
 /// An endpoint and its idle connections.
 pub struct Target {
     /// None for a URL.
     pub region: Option<String>,
     pub path: String,
-    /// As in the `Host` header.
-    pub authority: String,
-    host: String,
-    port: u16,
-    tls: Option<(TlsConnector, ServerName<'static>)>,
+    pub server: Server,
     /// Maximum number of idle connections.
     pub idle_max: usize,
     /// The last used connection is at the end and is taken first, so that unneeded ones get old and are closed.
@@ -65,37 +52,9 @@ pub enum UrlError {
     Extra,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub enum TrustError {
-    #[error("cannot read certificates from {}", path.display())]
-    Read { path: PathBuf, source: pem::Error },
-    #[error("{} contains no valid certificate", .0.display())]
-    Useless(PathBuf),
-    #[error("cannot find this host's certificate authorities; give a file with `--cacert`")]
-    NoSystemRoots,
-    #[error("this build does not support TLS")]
-    Provider(#[source] rustls::Error),
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum ConnectError {
-    #[error("cannot resolve the host name")]
-    LookUp(#[source] io::Error),
-    #[error("cannot connect")]
-    Tcp(#[source] io::Error),
-    #[error("the TLS handshake failed")]
-    Tls(#[source] io::Error),
-    #[error("the HTTP handshake failed")]
-    Http(#[source] hyper::Error),
-}
-
 impl Target {
-    /// `trust` is only called for `https`.
-    pub fn new(
-        url: &str,
-        region: Option<String>,
-        trust: impl FnOnce() -> Result<Arc<ClientConfig>, TrustError>,
-    ) -> anyhow::Result<Self> {
+    /// `trust` is only loaded for `https`.
+    pub fn new(url: &str, region: Option<String>, trust: Trust<'_>) -> anyhow::Result<Self> {
         let not_url = || UrlError::NotUrl(url.to_owned());
         let uri: Uri = url.parse().map_err(|_| not_url())?;
         let authority = uri.authority().ok_or_else(not_url)?;
@@ -120,20 +79,14 @@ impl Target {
             }
             _ => return Err(UrlError::Port(url.to_owned()).into()),
         };
-        let tls = match is_tls {
-            true => {
-                let name = ServerName::try_from(host.clone()).map_err(|_| not_url())?;
-                Some((TlsConnector::from(trust()?), name))
-            }
-            false => None,
-        };
+        let tls = is_tls.then(|| trust.load()).transpose()?.map(|mut config| {
+            config.alpn_protocols = vec![b"http/1.1".to_vec()];
+            Arc::new(config)
+        });
         Ok(Self {
             region,
             path: format!("{}/chat/completions", uri.path().trim_end_matches('/')),
-            authority: authority.to_string(),
-            host,
-            port,
-            tls,
+            server: Server { authority: authority.to_string(), host, port, tls },
             idle_max: usize::MAX,
             idle: Mutex::default(),
             reasons: Mutex::default(),
@@ -141,7 +94,7 @@ impl Target {
     }
 
     pub fn is_tls(&self) -> bool {
-        self.tls.is_some()
+        self.server.tls.is_some()
     }
 
     /// An idle connection that is still open, or a new one.
@@ -155,35 +108,15 @@ impl Target {
     }
 
     pub async fn connect(&self) -> Result<Connection, ConnectError> {
-        self.dial().await.inspect_err(|error| {
-            let mut reasons = self.reasons.lock();
-            reasons.entry(error.code()).or_insert_with(|| error.reason());
-        })
+        let (sender, _) = self.server.connect().await.inspect_err(|error| {
+            let (code, reason) = code_and_reason(error);
+            self.reasons.lock().entry(code).or_insert_with(|| reason.to_string());
+        })?;
+        Ok(Connection { sender, is_used: false })
     }
 
     pub fn reasons(&self) -> Reasons {
         self.reasons.lock().clone()
-    }
-
-    async fn dial(&self) -> Result<Connection, ConnectError> {
-        let addresses = lookup_host((self.host.as_str(), self.port)).await.map_err(ConnectError::LookUp)?;
-        let addresses: Vec<SocketAddr> = addresses.collect();
-        let stream = TcpStream::connect(addresses.as_slice()).await.map_err(ConnectError::Tcp)?;
-        stream.set_nodelay(true).map_err(ConnectError::Tcp)?;
-        let sender = match &self.tls {
-            None => {
-                let (sender, driver) = handshake(TokioIo::new(stream)).await.map_err(ConnectError::Http)?;
-                tokio::spawn(driver);
-                sender
-            }
-            Some((connector, name)) => {
-                let stream = connector.connect(name.clone(), stream).await.map_err(ConnectError::Tls)?;
-                let (sender, driver) = handshake(TokioIo::new(stream)).await.map_err(ConnectError::Http)?;
-                tokio::spawn(driver);
-                sender
-            }
-        };
-        Ok(Connection { sender, is_used: false })
     }
 
     /// Returns a connection whose answer was read to the end.
@@ -204,54 +137,17 @@ impl Target {
     }
 }
 
-impl ConnectError {
-    /// This client's code for the cause.
-    pub fn code(&self) -> &'static str {
-        match self {
-            Self::LookUp(_) => "unknown_host",
-            Self::Tcp(error) if error.kind() == ErrorKind::ConnectionRefused => "connect_refused",
-            Self::Tcp(_) => "connect_failed",
-            Self::Tls(_) => "tls_failed",
-            Self::Http(_) => "bad_http",
-        }
-    }
-
-    fn reason(&self) -> String {
-        match self {
-            Self::LookUp(error) | Self::Tcp(error) | Self::Tls(error) => error.to_string(),
-            Self::Http(error) => error.to_string(),
-        }
+/// This client's code for a failure, and its cause.
+pub fn code_and_reason(error: &ConnectError) -> (&'static str, &dyn std::error::Error) {
+    match error {
+        ConnectError::LookUp(cause) => ("unknown_host", cause),
+        ConnectError::Tcp(cause) if error.is_refused() => ("connect_refused", cause),
+        ConnectError::Tcp(cause) => ("connect_failed", cause),
+        ConnectError::Tls(cause) => ("tls_failed", cause),
+        ConnectError::Http(cause) => ("bad_http", cause),
     }
 }
 
-/// Trusts the authorities of a file, or those of this host.
-pub fn trust(ca: Option<&Path>) -> Result<Arc<ClientConfig>, TrustError> {
-    let path = match ca {
-        Some(path) => path,
-        None => {
-            SYSTEM_ROOTS.iter().map(Path::new).find(|path| path.exists()).ok_or(TrustError::NoSystemRoots)?
-        }
-    };
-    let failed = |source| TrustError::Read { path: path.to_owned(), source };
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(path).map_err(failed)? {
-        // Some lists contain a certificate that no library accepts; the others still count.
-        let _ = roots.add(certificate.map_err(failed)?);
-    }
-    if roots.is_empty() {
-        return Err(TrustError::Useless(path.to_owned()));
-    }
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(TrustError::Provider)?;
-    let mut config = config.with_root_certificates(roots).with_no_client_auth();
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
-}
-
-/// The paths on Debian, Fedora and Alpine.
-const SYSTEM_ROOTS: &[&str] =
-    &["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 /// Below the 5 s after which common servers (uvicorn) close idle connections: a request that meets that close would be
 /// lost, which is not the server's fault.
 const IDLE_MAX: Duration = Duration::from_secs(4);
@@ -261,13 +157,13 @@ mod tests {
     use super::*;
 
     fn target(url: &str) -> anyhow::Result<Target> {
-        Target::new(url, None, || Err(TrustError::NoSystemRoots))
+        Target::new(url, None, Trust::System)
     }
 
     #[test]
     fn a_base_url_is_taken_apart() {
         let parts = |url: &str| {
-            let Target { path, authority, host, port, .. } = target(url).unwrap();
+            let Target { path, server: Server { authority, host, port, .. }, .. } = target(url).unwrap();
             (path, authority, host, port)
         };
         let expected = |authority: &str, host: &str, port| {
@@ -282,7 +178,7 @@ mod tests {
     async fn an_unknown_host_has_its_own_code() {
         // No label of a host name can be this long, so no DNS server is asked.
         let target = target(&format!("http://{}/v1", "a".repeat(64))).unwrap();
-        assert_eq!(target.connect().await.err().map(|error| error.code()), Some("unknown_host"));
+        assert_eq!(target.connect().await.err().map(|error| code_and_reason(&error).0), Some("unknown_host"));
         assert!(target.reasons().contains_key("unknown_host"));
     }
 
@@ -306,16 +202,5 @@ mod tests {
             let error = target(bad).err().map(|error| error.to_string()).unwrap_or_default();
             assert!(error.contains("port"), "{bad}: {error}");
         }
-        let error = target("https://a/v1").err().unwrap();
-        assert!(error.to_string().contains("--cacert"), "{error}");
-    }
-
-    #[test]
-    fn a_file_without_certificates_is_refused() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("ca.pem");
-        assert!(matches!(trust(Some(&path)), Err(TrustError::Read { .. })));
-        std::fs::write(&path, "nothing").unwrap();
-        assert!(matches!(trust(Some(&path)), Err(TrustError::Useless(_))));
     }
 }

@@ -4,13 +4,13 @@
 use crate::failure;
 use crate::sandbox::layout::{Host, Instance, Layout, Role};
 use crate::sandbox::paths::Paths;
-use crate::sandbox::probe::{self, ProbeError};
 use crate::sandbox::progress::{Step, StepState};
 use crate::sandbox::replicas;
 use crate::sandbox::seed::{Answers, Current, Goal, Seed};
 use anyhow::Context;
 use bytes::Bytes;
 use http::StatusCode;
+use outbound::probe::{self, Probe, ProbeError};
 use serde::Deserialize;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -98,7 +98,7 @@ pub async fn everything(begun: Started, steps: mpsc::Sender<Step>) -> Result<(),
 pub async fn endpoint(layout: &Layout, deadline: Instant) -> Result<(), NotReady> {
     let [address, _] = layout.anycast();
     // Any answer comes from an edge.
-    while let Err(error) = probe::get(address, "/v1/models", None).await {
+    while let Err(error) = probe::get(address, "/v1/models").await {
         if Instant::now() > deadline {
             let instance = Instance { region: first(layout.regions.names()), role: Role::Edge };
             return Err(NotReady {
@@ -172,7 +172,7 @@ pub async fn one(
 
 async fn tried(role: Role, host: &Host, trial: &Trial) -> Result<(), String> {
     if role == Role::ControlPlane && !trial.has_quorum {
-        return expect_ok("/livez", probe::get(host.admin(role), "/livez", None).await);
+        return expect_ok("/livez", probe::get(host.admin(role), "/livez").await);
     }
     now(role, host, &trial.key).await?;
     if role == Role::ControlPlane {
@@ -203,13 +203,13 @@ pub async fn now(role: Role, host: &Host, key: &ApiKey) -> Result<(), String> {
                     return Ok(());
                 }
             }
-            expect_ok("/readyz", probe::get(host.admin(role), "/readyz", None).await)?;
+            expect_ok("/readyz", probe::get(host.admin(role), "/readyz").await)?;
             report.serves(report.wanted)
         }
-        Role::ControlPlane => expect_ok("/readyz", probe::get(host.admin(role), "/readyz", None).await),
+        Role::ControlPlane => expect_ok("/readyz", probe::get(host.admin(role), "/readyz").await),
         Role::Edge => {
-            expect_ok("/readyz", probe::get(host.admin(role), "/readyz", None).await)?;
-            match probe::get(host.edge_plain(), "/v1/models", Some(key)).await {
+            expect_ok("/readyz", probe::get(host.admin(role), "/readyz").await)?;
+            match as_client(host, key, Probe::new("/v1/models")).await {
                 // The sandbox's own key may have been revoked. A 401 shows that the edge knows its keys.
                 Ok((StatusCode::UNAUTHORIZED, _)) => Ok(()),
                 answer => expect_ok("/v1/models", answer),
@@ -228,10 +228,17 @@ async fn answers(host: &Host, trial: &Trial, wanted: Answers) -> Result<(), Stri
     let body =
         format!(r#"{{"model":"{model}","max_tokens":1,"messages":[{{"role":"user","content":"Hello"}}]}}"#);
     let path = "/v1/chat/completions";
-    match probe::post(host.edge_plain(), path, &trial.key, body).await {
+    match as_client(host, &trial.key, Probe { json: Some(&body), timeout: TOKEN_MAX, ..Probe::new(path) })
+        .await
+    {
         Ok((status, _)) if wanted == Answers::Decided && status.is_client_error() => Ok(()),
         answer => expect_ok(path, answer),
     }
+}
+
+async fn as_client(host: &Host, key: &ApiKey, probe: Probe<'_>) -> Result<(StatusCode, Bytes), ProbeError> {
+    let response = Probe { key: Some(&key.reveal()), ..probe }.send(host.edge_plain()).await?;
+    Ok((response.status(), response.into_body()))
 }
 
 fn expect_ok(path: &str, answer: Result<(StatusCode, Bytes), ProbeError>) -> Result<(), String> {
@@ -268,6 +275,8 @@ struct RefusalError {
     message: String,
 }
 
+/// On a busy laptop a real model may take seconds for its first token; a second request would start again.
+const TOKEN_MAX: Duration = Duration::from_secs(30);
 /// A start takes about a second, and much longer with a cold disk or a busy host.
 const START_MAX: Duration = Duration::from_secs(60);
 const ASK_EVERY: Duration = Duration::from_millis(100);

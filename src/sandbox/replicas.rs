@@ -1,8 +1,8 @@
 //! The list of replicas that a region agent reports.
 
 use crate::sandbox::layout::Host;
-use crate::sandbox::probe::{self, ProbeError};
 use http::StatusCode;
+use outbound::probe::{self, ProbeError};
 use serde::Deserialize;
 use std::net::SocketAddr;
 
@@ -67,7 +67,7 @@ pub enum ReplicasError {
 }
 
 pub async fn of(host: &Host) -> Result<Replicas, ReplicasError> {
-    let (status, body) = probe::get(host.agent_admin(), "/replicas", None).await?;
+    let (status, body) = probe::get(host.agent_admin(), "/replicas").await?;
     if status != StatusCode::OK {
         return Err(ReplicasError::Status(status));
     }

@@ -13,6 +13,7 @@ mod intent;
 mod kept_responses;
 mod limits;
 mod load;
+mod node_add;
 mod refusals;
 mod region_loss;
 mod resume;

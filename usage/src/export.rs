@@ -14,13 +14,11 @@ pub mod columns;
 pub mod exporter;
 pub mod file;
 pub mod files;
-mod http;
 #[cfg(feature = "kafka")]
 mod kafka;
 pub mod reader;
 pub mod row;
 pub mod store;
-mod tls;
 
 pub use exporter::{Exported, Exporter, Sink};
 pub use file::FileName;

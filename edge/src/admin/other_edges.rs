@@ -1,15 +1,11 @@
 //! Asks the other edges about a request that this one has no record of.
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use http::header::HOST;
-use http::{Request, StatusCode};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http::StatusCode;
+use outbound::probe::{Probe, ProbeError};
 use std::fmt::{self, Display};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use types::RequestId;
 
@@ -33,12 +29,8 @@ pub(crate) enum NoExplanation {
 pub(crate) enum NoAnswer {
     #[error("no response within {} ms", ANSWER_MAX.as_millis())]
     Late,
-    #[error("cannot connect: {0}")]
-    Connect(std::io::Error),
-    #[error("HTTP failed: {0}")]
-    Broken(hyper::Error),
-    #[error("the response was cut off or too long")]
-    Unreadable,
+    #[error("{}", client::follow::chain(.0))]
+    Probe(ProbeError),
     #[error("status {0}")]
     Refused(StatusCode),
 }
@@ -70,41 +62,21 @@ impl OtherEdges {
         })
     }
 
+    /// Returns `None` if the other edge has no record either.
     async fn ask(&self, address: SocketAddr, id: RequestId) -> Result<Option<Vec<u8>>, NoAnswer> {
+        // `only_here` keeps it from asking others in turn, without end.
+        let path = format!("/requests/{id}?only_here=true");
         let asked = async {
             let _question = self.questions.acquire().await.expect("never closed");
-            ask(address, id).await
+            Probe { bytes_max: PAGE_BYTES_MAX, ..Probe::new(&path) }.send(address).await
         };
-        tokio::time::timeout(ANSWER_MAX, asked).await.unwrap_or(Err(NoAnswer::Late))
-    }
-}
-
-/// Returns `None` if the other edge has no record either. `only_here` keeps it from asking others in turn, without end.
-async fn ask(address: SocketAddr, id: RequestId) -> Result<Option<Vec<u8>>, NoAnswer> {
-    let stream = TcpStream::connect(address).await.map_err(NoAnswer::Connect)?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(NoAnswer::Broken)?;
-    let request = Request::get(format!("/requests/{id}?only_here=true"))
-        .header(HOST, address.to_string())
-        .body(Empty::<&[u8]>::new())
-        .expect("an id and an address are visible ASCII");
-    let answer = async {
-        let (head, body) = sender.send_request(request).await.map_err(NoAnswer::Broken)?.into_parts();
-        let body = Limited::new(body, PAGE_BYTES_MAX).collect().await.map_err(|_| NoAnswer::Unreadable)?;
-        match head.status {
-            StatusCode::OK => Ok(Some(body.to_bytes().into())),
+        let response = tokio::time::timeout(ANSWER_MAX, asked).await.map_err(|_| NoAnswer::Late)?;
+        let response = response.map_err(NoAnswer::Probe)?;
+        match response.status() {
+            StatusCode::OK => Ok(Some(response.into_body().into())),
             StatusCode::NOT_FOUND => Ok(None),
             other => Err(NoAnswer::Refused(other)),
         }
-    };
-    // The connection runs here and not in a task, so that a timeout closes it.
-    tokio::pin!(answer);
-    tokio::select! {
-        biased;
-        answer = &mut answer => answer,
-        ended = connection => match ended {
-            Err(error) => Err(NoAnswer::Broken(error)),
-            Ok(()) => answer.await,
-        },
     }
 }
 

@@ -10,11 +10,10 @@ use super::workers;
 use arc_swap::ArcSwap;
 use flate2::write::MultiGzDecoder;
 use futures_util::FutureExt;
+use outbound::Trust;
 use parking_lot::{Mutex, MutexGuard};
 use routing::RoutingTable;
 use rustls::pki_types::ServerName;
-use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, RootCertStore};
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
@@ -189,25 +188,10 @@ impl Plain {
     }
 }
 
-/// Trusts the certificate authorities of this host, and that of the cluster, which can also sign certificates of
-/// servers.
+/// Trusts the system's CAs, and that of the cluster, which can also sign certificates of servers.
 async fn connector(authority: PathBuf) -> io::Result<TlsConnector> {
-    let read = move || {
-        let mut roots = RootCertStore::empty();
-        // Without any certificate authorities on this host, servers with certificates of the cluster still work.
-        let of_host = rustls_native_certs::load_native_certs().unwrap_or_default();
-        roots.add_parsable_certificates(of_host);
-        let own = rustls::pki_types::CertificateDer::pem_file_iter(authority).map_err(io::Error::other)?;
-        roots.add_parsable_certificates(own.filter_map(Result::ok));
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(io::Error::other)?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        Ok(TlsConnector::from(Arc::new(config)))
-    };
-    tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
+    let config = tokio::task::spawn_blocking(move || Trust::SystemAnd(&authority).load()).await?;
+    Ok(TlsConnector::from(Arc::new(config.map_err(io::Error::other)?)))
 }
 
 pub(super) fn account(url: &BaseUrl, server: &OpenAiServer) -> Account {

@@ -7,9 +7,7 @@ use super::http::{Http, root};
 use crate::Progress;
 use crate::digests::Digests;
 use http::header::CONTENT_RANGE;
-use http::{Response, StatusCode, Uri};
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
+use reqwest::{Response, StatusCode, Url};
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256};
 use std::fs::File;
 use std::io::{Read, Seek, Write};
@@ -20,7 +18,7 @@ use std::path::PathBuf;
 pub struct FileAt {
     pub name: String,
     pub commit: String,
-    pub url: Uri,
+    pub url: Url,
     pub size: u64,
     /// SHA-256 of a large file, Git's object id of a small one.
     pub etag: String,
@@ -148,23 +146,21 @@ impl<'a> Part<'a> {
         on_progress: &mut dyn FnMut(Progress),
     ) -> Result<(), AttemptError> {
         let answer = http.get(&self.of.url, self.done).await;
-        let answer = answer.map_err(|error| match error {
+        let mut answer = answer.map_err(|error| match error {
             HubError::Unreachable { cause, .. } => AttemptError::Cut(cause),
             other => AttemptError::ForGood(other),
         })?;
         self.agree(&answer)?;
         let total = self.of.size;
-        let mut body = answer.into_body();
         on_progress(Progress::Bytes { done: self.done, total });
         loop {
-            let frame = match tokio::time::timeout(http.silence_max, body.frame()).await {
+            let bytes = match tokio::time::timeout(http.silence_max, answer.chunk()).await {
                 Err(_) => {
                     return Err(AttemptError::Cut(format!("no data for {} s", http.silence_max.as_secs())));
                 }
-                Ok(None) => return Ok(()),
-                Ok(Some(frame)) => frame.map_err(|error| AttemptError::Cut(root(&error)))?,
+                Ok(chunk) => chunk.map_err(|error| AttemptError::Cut(root(&error)))?,
             };
-            let Ok(bytes) = frame.into_data() else { continue };
+            let Some(bytes) = bytes else { return Ok(()) };
             if bytes.len() as u64 > total - self.done {
                 return Err(AttemptError::ForGood(self.changed("it is longer than announced".to_owned())));
             }
@@ -177,7 +173,7 @@ impl<'a> Part<'a> {
     }
 
     /// Checks that the answer continues at the right place.
-    fn agree(&mut self, answer: &Response<Incoming>) -> Result<(), AttemptError> {
+    fn agree(&mut self, answer: &Response) -> Result<(), AttemptError> {
         match answer.status() {
             StatusCode::PARTIAL_CONTENT => {
                 let range = answer.headers().get(CONTENT_RANGE).and_then(|range| range.to_str().ok());

@@ -86,8 +86,8 @@ pub enum HubError {
     Full { folder: PathBuf, free: u64 },
     #[error("cannot use {} in the cache; check its owner and permissions, or choose another cache with HF_HOME", path.display())]
     Storage { path: PathBuf, source: io::Error },
-    #[error("cannot set up TLS, which downloads need")]
-    Tls(#[source] rustls::Error),
+    #[error(transparent)]
+    Proxy(#[from] outbound::BadProxy),
 }
 
 /// The request that was refused.

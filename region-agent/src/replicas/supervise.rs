@@ -9,10 +9,10 @@ use crate::replicas::clock::Clock;
 use crate::replicas::launch::Launcher;
 use crate::replicas::life::{Action, Event, Life, Patience, Stage};
 use crate::replicas::placement::ReplicaSpec;
-use crate::replicas::probe;
 use crate::replicas::status::NodeStatus;
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use outbound::probe::Probe;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -233,7 +233,8 @@ async fn is_ready(engine: &Engine) -> bool {
 
 /// `None` unless the status is 200.
 async fn get(engine: &Engine, path: &'static str) -> Option<Response<Bytes>> {
-    probe::get(engine.address, path, PROBE_EVERY)
+    Probe { timeout: PROBE_EVERY, ..Probe::new(path) }
+        .send(engine.address)
         .await
         .ok()
         .filter(|response| response.status() == StatusCode::OK)

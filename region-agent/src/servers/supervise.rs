@@ -6,11 +6,13 @@ use crate::node::Node;
 use crate::processes::{Process, Processes};
 use crate::replicas::clock::Clock;
 use crate::replicas::life::{Action, Event, KillReason, Life, Patience, Stage};
-use crate::replicas::probe;
 use crate::servers::process;
 use crate::servers::server::Server;
 use crate::servers::watchdog::Watchdog;
+use bytes::Bytes;
 use client::follow::chain;
+use http::Response;
+use outbound::probe::{Probe, ProbeError};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -47,11 +49,11 @@ impl Supervisor {
         self.server.state().address = Some(address);
         loop {
             let next = Instant::now() + PROBE_EVERY;
-            let (condition, detail) = match probe::get(address, MODELS, PROBE_EVERY).await {
-                Err(error @ probe::ProbeError::Connect(_)) => (
-                    Condition::Stopped,
-                    format!("nothing listens at {address} on its host: {}", chain(&error)),
-                ),
+            let (condition, detail) = match get(address, MODELS).await {
+                Err(ProbeError::Refused(_)) => {
+                    (Condition::Stopped, format!("nothing listens at {address} on its host"))
+                }
+                Err(error @ ProbeError::Connect(..)) => (Condition::Stopped, chain(&error)),
                 // It may only be busy.
                 Ok(_) | Err(_) => (Condition::Serving, String::new()),
             };
@@ -135,7 +137,7 @@ impl Supervisor {
             let has_requests = !self.server.in_flight.is_empty();
             // Reading its metrics would wake llama.cpp, or keep it awake.
             let rests = launch.engine == Engine::LlamaCpp && watchdog.is_unused() && !has_requests;
-            let page = probe::get(address, if rests { MODELS } else { "/metrics" }, PROBE_EVERY).await.ok();
+            let page = get(address, if rests { MODELS } else { "/metrics" }).await.ok();
             let gauges = page.map(|page| Gauges::parse(launch.engine, page.body()));
             let event = watchdog.judge(gauges, has_requests);
             sleep_until(next).await;
@@ -220,13 +222,14 @@ impl Supervisor {
 
 /// vLLM opens its port last, and llama.cpp answers 503 while it loads. An engine that asks for a key is ready too.
 async fn until_ready(address: SocketAddr) -> Event {
-    while !probe::get(address, MODELS, PROBE_EVERY)
-        .await
-        .is_ok_and(|answer| !answer.status().is_server_error())
-    {
+    while !get(address, MODELS).await.is_ok_and(|answer| !answer.status().is_server_error()) {
         tokio::time::sleep(READY_EVERY).await;
     }
     Event::Ready
+}
+
+async fn get(address: SocketAddr, path: &str) -> Result<Response<Bytes>, ProbeError> {
+    Probe { timeout: PROBE_EVERY, ..Probe::new(path) }.send(address).await
 }
 
 const MODELS: &str = "/v1/models";

@@ -8,7 +8,9 @@ use crate::table::table;
 use crate::{files, sandbox};
 use anyhow::Context;
 use clap::Args;
+use identity::files::Paths;
 use operator::node::add::{NewServer, Offer, Server};
+use outbound::Trust;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use types::intent::Revision;
@@ -37,7 +39,7 @@ pub struct Add {
     /// Concurrent requests from each edge [default: 256]
     #[arg(long)]
     slots: Option<u32>,
-    /// CA by which this command verifies an https:// server [default: those of this host]
+    /// CA by which this command verifies an https:// server [default: this host's and the cluster's, like an edge]
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
     #[command(flatten)]
@@ -57,7 +59,10 @@ impl Add {
     pub async fn run(self) -> anyhow::Result<()> {
         let key = self.key_file.as_deref().map(read_key).transpose()?;
         let (cluster, home) = (self.at.connect().await?, self.home_of_sandbox());
-        let inspector = Inspector { key: key.as_ref(), cacert: self.cacert.as_deref() };
+        let cluster_ca =
+            Paths::in_dir(&operator::context::read(&self.at.context.file()?)?.identity).authority;
+        let trust = self.cacert.as_deref().map_or(Trust::SystemAnd(&cluster_ca), Trust::Only);
+        let inspector = Inspector { key: key.as_ref(), trust };
         let (url, listing) = inspector.inspect(&self.url).await?;
         let Self { region, zone, name, model: models, slots, .. } = self;
         let new = NewServer { url, region, home, zone, name, models, key, slots };

@@ -7,13 +7,13 @@ use crate::commands::context;
 use crate::sandbox::control::{self, Answer, ControlError, Question};
 use crate::sandbox::layout::{Host, Layout, Role};
 use crate::sandbox::paths::Paths;
-use crate::sandbox::probe::{self, ProbeError};
 use crate::sandbox::replicas;
 use crate::sandbox::status::{self, ControlPlane, RegionStatus, Status};
 use crate::sandbox::view::metrics::{samples, total};
 use chaos::network::{LinkReport, Network};
 use client::Operator;
 use http::StatusCode;
+use outbound::probe::{self, ProbeError};
 use proto::v1::StatusReply;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -207,10 +207,10 @@ enum NoPage {
 }
 
 async fn page(address: std::net::SocketAddr, path: &str) -> Result<String, NoPage> {
-    match timeout(ANSWER_MAX, probe::get(address, path, None)).await {
+    match timeout(ANSWER_MAX, probe::get(address, path)).await {
         Ok(Ok((StatusCode::OK, body))) => Ok(String::from_utf8_lossy(&body).into_owned()),
         Ok(Ok((status, _))) => Err(NoPage::Refused(status)),
-        Err(_) | Ok(Err(ProbeError::Slow(..))) => Err(NoPage::Late),
+        Err(_) | Ok(Err(ProbeError::Timeout(..))) => Err(NoPage::Late),
         Ok(Err(_)) => Err(NoPage::Unreachable),
     }
 }

@@ -7,9 +7,9 @@
 use crate::destination::Topic;
 use crate::export::exporter::Sink;
 use crate::export::row::Row;
-use crate::export::tls;
 use crate::log::Item;
 use chrono::DateTime;
+use outbound::{Trust, TrustError};
 use rskafka::BackoffConfig;
 use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandling};
 use rskafka::client::{Client, ClientBuilder, error};
@@ -34,7 +34,7 @@ pub struct Kafka {
 #[derive(Debug, thiserror::Error)]
 enum KafkaError {
     #[error("cannot set up TLS")]
-    Tls(#[from] rustls::Error),
+    Tls(#[from] TrustError),
     #[error("no broker returns the list of topics")]
     Connect(#[source] error::Error),
     #[error("the cluster does not have this topic")]
@@ -56,7 +56,7 @@ impl Kafka {
         let mut builder =
             ClientBuilder::new(self.topic.brokers.clone()).client_id("rhumb").backoff_config(RETRY);
         if self.topic.tls {
-            builder = builder.tls_config(Arc::new(tls::client()?));
+            builder = builder.tls_config(Arc::new(Trust::System.load()?));
         }
         let client: Client = builder.build().await.map_err(KafkaError::Connect)?;
         let topics = client.list_topics().await.map_err(KafkaError::Connect)?;

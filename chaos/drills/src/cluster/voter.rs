@@ -185,12 +185,12 @@ impl Voter {
     }
 
     pub fn is_ready(&self) -> bool {
-        page::get(self.admin, "/readyz").is_ok_and(|page| page.starts_with("HTTP/1.1 200"))
+        page::get(self.admin, "/readyz").is_some_and(|response| response.status() == 200)
     }
 
     /// The difference between this voter's wall clock and that of this process, within a day.
     pub fn clock_error(&self) -> Option<Duration> {
-        let page = page::get(self.admin, "/livez").ok()?;
+        let page = page::get(self.admin, "/livez")?;
         let theirs = page::seconds_of_day(&page)?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
         let ahead = (theirs + DAY - now.as_secs() % DAY) % DAY;
@@ -199,7 +199,7 @@ impl Voter {
 
     /// `None` if the voter does not answer.
     pub fn standing(&self) -> Option<Standing> {
-        let page = page::get(self.admin, "/metrics").ok()?;
+        let page = page::get(self.admin, "/metrics")?.into_body();
         let metric = |name: &str| page::metric(&page, &format!("rhumb_control_plane_{name}"));
         let is_leader = metric("leader")? == 1;
         Some(Standing { is_leader, term: metric("term")?, revision: metric("revision")? })

@@ -2,7 +2,6 @@
 //! another host for large ones.
 
 use crate::settings::Settings;
-use hyper_util::client::proxy::matcher::Matcher;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -58,8 +57,7 @@ impl Server {
 
     pub fn settings(&self, cache: &Path) -> Settings {
         let home = cache.to_owned();
-        let proxies = Arc::new(Matcher::builder().build());
-        let settings = Settings::from(|_| None, Some(&home), proxies);
+        let settings = Settings::from(|_| None, Some(&home));
         let endpoint = format!("http://127.0.0.1:{}", self.port);
         Settings { endpoint, token: Some("hf_secret".to_owned()), pause: Duration::ZERO, ..settings }
     }

@@ -1,0 +1,57 @@
+//! Loads the CAs that verify servers.
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::{ClientConfig, RootCertStore};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+#[derive(Debug, Clone, Copy)]
+pub enum Trust<'a> {
+    /// The CAs in `SSL_CERT_FILE` and `SSL_CERT_DIR` if either is set, otherwise those of the host.
+    System,
+    /// The same, if there are any, and those of a PEM file.
+    SystemAnd(&'a Path),
+    Only(&'a Path),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum TrustError {
+    #[error("cannot read certificates from {}", .0.display())]
+    Read(PathBuf, #[source] pem::Error),
+    #[error("{} contains no valid certificate", .0.display())]
+    Empty(PathBuf),
+    #[error("found no CA certificates; install them on this host, or check SSL_CERT_FILE and SSL_CERT_DIR")]
+    NoSystemCas(#[source] Option<rustls_native_certs::Error>),
+}
+
+impl Trust<'_> {
+    /// Blocks for milliseconds to read the system's CAs, so call it only for a server that speaks TLS.
+    pub fn load(self) -> Result<ClientConfig, TrustError> {
+        let mut roots = RootCertStore::empty();
+        if let Self::SystemAnd(path) | Self::Only(path) = self {
+            let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+            // Some bundles contain a certificate that no library accepts; the others still count.
+            roots.add_parsable_certificates(read.map_err(|error| TrustError::Read(path.into(), error))?);
+            if roots.is_empty() {
+                return Err(TrustError::Empty(path.into()));
+            }
+        }
+        if let Self::System | Self::SystemAnd(_) = self {
+            let found = rustls_native_certs::load_native_certs();
+            roots.add_parsable_certificates(found.certs);
+            if roots.is_empty() {
+                return Err(TrustError::NoSystemCas(found.errors.into_iter().next()));
+            }
+        }
+        Ok(config(roots))
+    }
+}
+
+pub(crate) fn config(roots: RootCertStore) -> ClientConfig {
+    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions")
+        .with_root_certificates(roots)
+        .with_no_client_auth()
+}
