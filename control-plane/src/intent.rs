@@ -2,6 +2,7 @@
 
 use crate::authorise::caller;
 use crate::guard::Guard;
+use crate::jobs::Jobs;
 use crate::members::name;
 use crate::metrics::{Metrics, WriteOutcome};
 use crate::parts::Parts;
@@ -27,6 +28,7 @@ pub(crate) struct IntentService {
     pub(crate) id: u64,
     pub(crate) guard: Guard,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) jobs: Jobs,
 }
 
 impl IntentService {
@@ -145,6 +147,7 @@ impl v1::intent_server::Intent for IntentService {
             metering_term: metering.term,
             version: self.raft.state().version().number(),
             newest_version: ClusterVersion::NEWEST.number(),
+            jobs: self.jobs.statuses(),
         }))
     }
 }

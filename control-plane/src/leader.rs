@@ -1,96 +1,98 @@
-//! Work that only the leader does: each second it removes expired drains, and it raises the version of a new cluster.
+//! The [jobs](crate::jobs) of the leader.
 
-use crate::cluster::{Cluster, Raised};
+use crate::cluster::{Cluster, NotRaised};
+use crate::config::Config;
+use crate::jobs::{Done, Job, JobError, Jobs, Writer};
+use crate::metrics::Metrics;
+use crate::restored::Reminder;
+use futures_util::future::BoxFuture;
 use raft::Raft;
 use state::{State, plan};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
-use tokio::time::MissedTickBehavior;
-use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
+use tracing::info;
 use types::ClusterVersion;
-use types::intent::{ClientId, Kind, Write, is_large_loss};
+use types::intent::{Kind, is_large_loss};
 
-/// Runs the leader's work whenever this voter is the leader, until `stop`.
-pub(crate) async fn lead(cluster: Cluster, stop: CancellationToken) {
-    let raft = cluster.raft.clone();
-    let mut standing = raft.standing();
-    let leading = async {
-        while standing.wait_for(|standing| standing.is_leader).await.is_ok() {
-            let term = standing.borrow().term;
-            info!(term, "became the leader");
-            tokio::select! {
-                ((), ()) = async { tokio::join!(remove_expired_drains(&raft), raise_first_version(&cluster)) } => {}
-                () = leadership_lost(&mut standing) => info!(term, "lost leadership"),
-            }
+/// A task for each job. Add new jobs here.
+#[cfg_attr(not(feature = "backup"), expect(unused_variables))]
+pub(crate) fn tasks(
+    jobs: &Jobs,
+    cluster: &Cluster,
+    config: &Config,
+    metrics: &Arc<Metrics>,
+) -> impl Iterator<Item = BoxFuture<'static, ()>> + use<> {
+    let raft = &cluster.raft;
+    let tasks = [
+        Some(jobs.task(DrainExpiry { raft: raft.clone(), writer: Writer::default() })),
+        Some(jobs.task(FirstVersion { cluster: cluster.clone(), is_settled: false })),
+        Some(jobs.task(Reminder(raft.clone()))),
+        #[cfg(feature = "backup")]
+        config.backup.clone().map(|plan| {
+            jobs.task(crate::backup::schedule::Schedule::new(cluster.backups.clone(), plan, metrics.clone()))
+        }),
+    ];
+    tasks.into_iter().flatten()
+}
+
+#[derive(Clone)]
+struct DrainExpiry {
+    raft: Raft<State>,
+    writer: Writer,
+}
+
+impl Job for DrainExpiry {
+    const NAME: &'static str = "drain-expiry";
+    const PERIOD: Duration = Duration::from_secs(1);
+    const WAKES_ON_CHANGE: bool = true;
+
+    async fn run(&mut self) -> Result<Done, JobError> {
+        let (changes, all) = {
+            let state = self.raft.state();
+            (plan::lift_drains(&state, raft::now()), state.count(Kind::Drain))
+        };
+        let drains = changes.len();
+        if drains == 0 {
+            return Ok(Done::default());
         }
-    };
-    stop.run_until_cancelled(leading).await;
+        // Operators chose when these drains end, so a large removal is expected.
+        let faults = self.writer.write(&self.raft, changes, is_large_loss(drains, all)).await?;
+        // One of them was changed in between; the next run sees that.
+        if let Some(fault) = faults.first() {
+            info!(drains, %fault, "expired drains not removed; retrying");
+            return Ok(Done::new(format!("retrying: {fault}")));
+        }
+        info!(drains, "expired drains removed");
+        Ok(Done::new(format!("expired drains removed: {drains}")))
+    }
 }
 
 /// A new cluster uses the newest version that its voters support. Once it has resources, only an operator raises its
-/// version, because the release before could not read its data any more.
-async fn raise_first_version(cluster: &Cluster) {
-    let mut second = tokio::time::interval(PLAN_EVERY);
-    second.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let is_new = || {
-        let state = cluster.raft.state();
-        state.version() < ClusterVersion::NEWEST && state.resources().next().is_none()
-    };
-    loop {
-        second.tick().await;
-        if !is_new() {
-            return;
-        }
-        match cluster.raise().await {
-            Ok(Raised { now, .. }) => return info!(version = %now, "new cluster uses the newest version"),
-            Err(error) => debug!(%error, "version not raised yet; retrying"),
-        }
-    }
+/// version, because the previous release could no longer read its data.
+#[derive(Clone)]
+struct FirstVersion {
+    cluster: Cluster,
+    is_settled: bool,
 }
 
-async fn leadership_lost(standing: &mut watch::Receiver<raft::Standing>) {
-    // An error means that raft has stopped, which ends leadership too.
-    let _ = standing.wait_for(|standing| !standing.is_leader).await;
-}
+impl Job for FirstVersion {
+    const NAME: &'static str = "first-version";
+    const PERIOD: Duration = Duration::from_secs(1);
 
-async fn remove_expired_drains(raft: &Raft<State>) {
-    // A new client id for each term, because a previous leader may still have a write in progress.
-    let mut client = [0; 16];
-    if let Err(error) = getrandom::fill(&mut client) {
-        warn!(%error, "cannot read random numbers; expired drains are not removed");
-        return std::future::pending().await;
-    }
-    let client = ClientId(client);
-    let mut second = tokio::time::interval(PLAN_EVERY);
-    second.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    for sequence in 1.. {
-        let write = loop {
-            second.tick().await;
-            if let Some(write) = planned(raft, client, sequence) {
-                break write;
-            }
+    async fn run(&mut self) -> Result<Done, JobError> {
+        self.is_settled |= {
+            let state = self.cluster.raft.state();
+            state.version() >= ClusterVersion::NEWEST || state.resources().next().is_some()
         };
-        let drains = write.changes.len();
-        match raft.write(write).await {
-            Ok(written) if written.faults.is_empty() => info!(drains, "expired drains removed"),
-            // One of them was changed in between; the next attempt sees that.
-            Ok(written) => info!(drains, fault = %written.faults[0], "expired drains not removed; retrying"),
-            Err(error) => warn!(
-                drains,
-                error = &error as &dyn std::error::Error,
-                "expired drains not removed; retrying"
-            ),
+        if !self.is_settled {
+            match self.cluster.raise().await {
+                Ok(raised) => info!(version = %raised.now, "new cluster uses the newest version"),
+                // The voters of a new cluster start one after another.
+                Err(waiting @ NotRaised::Silent { .. }) => return Ok(Done::new(waiting.to_string())),
+                Err(error) => return Err(error.into()),
+            }
+            self.is_settled = true;
         }
+        Ok(Done::default())
     }
 }
-
-fn planned(raft: &Raft<State>, client: ClientId, sequence: u64) -> Option<Write> {
-    let state = raft.state();
-    let changes = plan::lift_drains(&state, raft::now());
-    // Operators chose when these drains end, so a large removal is expected.
-    let expects_shrink = is_large_loss(changes.len(), state.count(Kind::Drain));
-    (!changes.is_empty()).then_some(Write { client, sequence, changes, expects_shrink, act: None })
-}
-
-const PLAN_EVERY: Duration = Duration::from_secs(1);

@@ -15,7 +15,7 @@
 //!   of its subscribers
 //! - [`mod@backup`] of the control plane, and what to do when it was [`restored`]
 //!
-//! Beside them: [`config`], [`leader`] for what only the leader does, [`admin`], [`metrics`] and [`missing_voters`] for
+//! Beside them: [`config`], the [`jobs`] of the [`leader`], [`admin`], [`metrics`] and [`missing_voters`] for
 //! operators, and [`parts`], which splits long answers. The replicated logs are in the package `raft`.
 //!
 //! **Invariant:** no user request waits for this process.
@@ -29,6 +29,7 @@ pub mod config;
 mod edges;
 mod guard;
 mod intent;
+mod jobs;
 mod join;
 mod leader;
 mod listener;
@@ -59,10 +60,12 @@ use client::renew::{Signer, keep_renewed};
 use client::{Dialer, VoterList};
 use cluster::Cluster;
 use edges::Edges;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use guard::Guard;
 use identity::{Authority, AuthorityError, Identity, Live, LoadError, Name, Role};
 use intent::IntentService;
+use jobs::Jobs;
 use metering::Ledger;
 use metrics::Metrics;
 use quota::Quota;
@@ -216,13 +219,12 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         renew: renew.clone(),
         guard: guard.clone(),
         edges,
-        backups: backups.clone(),
+        backups,
     };
     let others = config.voters.iter().filter(|voter| voter.id != config.id);
     let others = VoterList::from(others.map(config::address).collect::<Vec<_>>());
     let attended = VoterList::from(config.voters.iter().map(config::address).collect::<Vec<_>>());
-    tasks.spawn(cluster_calls.clone().list_members(others.clone(), attended.clone(), stop.clone()));
-    tasks.spawn(cluster_calls.clone().complete_changes(stop.clone()));
+    let jobs = Jobs::new(&raft, metrics.clone());
     let intent = IntentService {
         raft: raft.clone(),
         metering: metering.clone(),
@@ -230,6 +232,7 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         id: config.id,
         guard: guard.clone(),
         metrics: metrics.clone(),
+        jobs: jobs.clone(),
     };
     let responses = responses::Responses::new(raft.clone(), config.region.clone(), metrics.clone());
     let voters = Service::server([raft.group(), metering.group()]);
@@ -246,41 +249,39 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         .add_service(quota.service())
         .add_service(renew.service())
         .prepare();
-    tasks.spawn(stop.clone().run_until_cancelled_owned(renew::follow_trust(raft.clone(), identity.clone())));
-    tasks.spawn(listener::serve(
-        listener,
-        identity.clone(),
-        cluster_calls.clone(),
-        routes,
-        metrics.clone(),
-        stop.clone(),
-    ));
-    #[cfg(feature = "backup")]
-    if let Some(plan) = config.backup.clone() {
-        tasks.spawn(backup::schedule::run(backups, plan, metrics.clone(), stop.clone()));
-    }
-    let pages_of =
-        Pages { raft: raft.clone(), metering: metering.clone(), identity: identity.clone(), metrics };
-    let process = Process::new(pages_of.clone().router(), config.data.clone());
-    tasks.spawn(process.attend(dialer.clone(), attended.clone(), stop.clone()));
-    tasks.spawn(serve_pages(pages, pages_of, stop.clone()));
-    tasks.spawn(signal::follow_peers(others.clone(), dialer.clone(), signal.clone()));
-    tasks.spawn(signal.publish());
-    tasks.spawn(stop.clone().run_until_cancelled_owned(responses.keep_sweeping()));
-    tasks.spawn(quota.run(dialer.clone()));
-    tasks.spawn(leader::lead(cluster_calls, stop.clone()));
-    tasks.spawn(missing_voters::watch(raft.clone(), stop.clone()));
-    tasks.spawn(restored::remind(raft.clone(), stop.clone()));
     let signer = match authority {
         Some(_) => Signer::Own { authority: renew.authorities(), life: config.certificate_life },
         None => Signer::Voters { dialer: dialer.clone(), voters: others.clone() },
     };
-    tasks.spawn(stop.clone().run_until_cancelled_owned(renew.keep_authority(
-        identity.clone(),
-        dialer,
-        others,
-    )));
-    tasks.spawn(stop.clone().run_until_cancelled_owned(renew::watch_expiry(identity.clone())));
+    let endpoints = Pages {
+        raft: raft.clone(),
+        metering: metering.clone(),
+        identity: identity.clone(),
+        metrics: metrics.clone(),
+    };
+    let process = Process::new(endpoints.clone().router(), config.data.clone());
+
+    // These hold nothing that needs closing, so `stop` drops them.
+    let loops = [
+        cluster_calls.clone().list_members(others.clone(), attended.clone()).boxed(),
+        cluster_calls.clone().complete_changes().boxed(),
+        missing_voters::watch(raft.clone()).boxed(),
+        signal::follow_peers(others.clone(), dialer.clone(), signal.clone()).boxed(),
+        responses.keep_sweeping().boxed(),
+        renew::follow_trust(raft.clone(), identity.clone()).boxed(),
+        renew::watch_expiry(identity.clone()).boxed(),
+        renew.keep_authority(identity.clone(), dialer.clone(), others).boxed(),
+        jobs.clone().log_terms().boxed(),
+    ];
+    for task in loops.into_iter().chain(leader::tasks(&jobs, &cluster_calls, &config, &metrics)) {
+        tasks.spawn(stop.clone().run_until_cancelled_owned(task));
+    }
+    // These watch `stop` themselves.
+    tasks.spawn(listener::serve(listener, identity.clone(), cluster_calls, routes, metrics, stop.clone()));
+    tasks.spawn(serve_pages(pages, endpoints, stop.clone()));
+    tasks.spawn(process.attend(dialer.clone(), attended, stop.clone()));
+    tasks.spawn(signal.publish());
+    tasks.spawn(quota.run(dialer));
     tasks.spawn(keep_renewed(signer, identity, config.identity.clone(), stop.clone()));
     info!(region = %config.region, name = %config.name, id = config.id, listen = %config.listen, "voter started");
     daemon::systemd::ready();

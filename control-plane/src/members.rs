@@ -18,7 +18,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::{debug, warn};
 use types::{ClusterVersion, HostPort};
@@ -238,20 +237,17 @@ impl Cluster {
         Err(last)
     }
 
-    /// Completes changes of members whenever this voter leads one of the groups, until `stop`.
-    pub(crate) async fn complete_changes(self, stop: CancellationToken) {
-        let completing = async {
-            let mut second = interval(STEP_EVERY);
-            second.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            loop {
-                second.tick().await;
-                if self.raft.state().version() >= ClusterVersion::CHANGES_MEMBERS {
-                    self.step_of_intent().await;
-                    self.step_of_metering().await;
-                }
+    /// Completes changes of members whenever this voter leads one of the groups.
+    pub(crate) async fn complete_changes(self) {
+        let mut second = interval(STEP_EVERY);
+        second.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            second.tick().await;
+            if self.raft.state().version() >= ClusterVersion::CHANGES_MEMBERS {
+                self.step_of_intent().await;
+                self.step_of_metering().await;
             }
-        };
-        stop.run_until_cancelled(completing).await;
+        }
     }
 
     async fn step_of_intent(&self) {
@@ -296,22 +292,19 @@ impl Cluster {
         }
     }
 
-    /// Keeps lists of where the other members are, and where all voters are with this one first, until `stop`.
-    pub(crate) async fn list_members(self, others: VoterList, voters: VoterList, stop: CancellationToken) {
-        let listing = async {
-            let mut second = interval(STEP_EVERY);
-            second.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            loop {
-                second.tick().await;
-                others.set(self.others());
-                let mut listed = self.raft.voters();
-                listed.sort_by_key(|voter| voter.id != self.id);
-                if !listed.is_empty() {
-                    voters.set(listed.iter().map(crate::config::address).collect());
-                }
+    /// Keeps lists of where the other members are, and where all voters are with this one first.
+    pub(crate) async fn list_members(self, others: VoterList, voters: VoterList) {
+        let mut second = interval(STEP_EVERY);
+        second.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            second.tick().await;
+            others.set(self.others());
+            let mut listed = self.raft.voters();
+            listed.sort_by_key(|voter| voter.id != self.id);
+            if !listed.is_empty() {
+                voters.set(listed.iter().map(crate::config::address).collect());
             }
-        };
-        stop.run_until_cancelled(listing).await;
+        }
     }
 
     fn others(&self) -> Vec<VoterAddress> {

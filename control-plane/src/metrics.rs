@@ -52,6 +52,7 @@ pub(crate) struct Metrics {
     pub(crate) quota_customers: IntGauge,
     pub(crate) connections: IntGauge,
     connections_refused: IntCounterVec,
+    pub(crate) job_failures: IntCounterVec,
     /// Without a label, but absent while this voter makes no backups.
     backup_age: IntGaugeVec,
     newest_backup: Mutex<Option<UnixMs>>,
@@ -216,6 +217,8 @@ impl Metrics {
                 "Connections closed before their first request.",
                 "reason",
             ),
+            // Prometheus uses the label `job` itself.
+            job_failures: counters("job_failures_total", "Failed runs of the leader's jobs.", "name"),
             backup_age: register_int_gauge_vec_with_registry!(
                 full("backup_age_seconds"),
                 "Age of the newest regular backup. Only from the leader.",

@@ -6,7 +6,6 @@ use state::State;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use types::loss_of_voters;
 
@@ -38,12 +37,13 @@ impl Reminder {
     }
 }
 
-/// Watches the other voters until `stop`.
-pub(crate) async fn watch(raft: Raft<State>, stop: CancellationToken) {
+/// Watches the other voters.
+pub(crate) async fn watch(raft: Raft<State>) {
     let mut reminders: BTreeMap<u64, Reminder> = BTreeMap::new();
     let mut second = tokio::time::interval(CHECK_EVERY);
     second.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while stop.run_until_cancelled(second.tick()).await.is_some() {
+    loop {
+        second.tick().await;
         let (members, mut health) = (raft.members(), raft.health());
         health.retain(|member| members.is_voter(member.id));
         // Nobody misses a voter that was removed.

@@ -1,13 +1,12 @@
 //! A cluster that was restored from a backup: edges and agents follow it once an operator has confirmed the restore.
 
 use crate::intent::unavailable;
+use crate::jobs::{Done, Job, JobError};
 use identity::Name;
 use proto::v1;
 use raft::Raft;
 use state::State;
 use std::time::Duration;
-use tokio::time::MissedTickBehavior;
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::{info, warn};
 use types::ClusterVersion;
@@ -32,27 +31,21 @@ pub(crate) async fn confirm(raft: &Raft<State>, caller: &Name) -> Result<v1::Con
     Ok(v1::ConfirmRestoreReply { restore })
 }
 
-/// Reminds operators of an unconfirmed restore, as long as this voter leads.
-pub(crate) async fn remind(raft: Raft<State>, stop: CancellationToken) {
-    let mut tick = tokio::time::interval(REMIND_EVERY);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut standing = raft.standing();
-    loop {
-        let led = async {
-            // An error means that raft has stopped, and `stop` follows.
-            let _ = standing.wait_for(|standing| standing.is_leader).await;
-            tick.tick().await;
-        };
-        if stop.run_until_cancelled(led).await.is_none() {
-            return;
-        }
-        if raft.state().restored().is_some_and(|restore| !restore.is_confirmed) {
+/// Warns for as long as a restore is not confirmed.
+#[derive(Clone)]
+pub(crate) struct Reminder(pub(crate) Raft<State>);
+
+impl Job for Reminder {
+    const NAME: &'static str = "restore-reminder";
+    const PERIOD: Duration = Duration::from_secs(600);
+
+    async fn run(&mut self) -> Result<Done, JobError> {
+        if self.0.state().restored().is_some_and(|restore| !restore.is_confirmed) {
             warn!(
                 "this cluster was restored from a backup; edges and agents keep their previous state until an operator \
                  runs `rhumb cluster confirm-restore`"
             );
         }
+        Ok(Done::default())
     }
 }
-
-const REMIND_EVERY: Duration = Duration::from_secs(600);

@@ -465,6 +465,24 @@ pub struct MemberStatus {
     #[prost(uint64, optional, tag = "8")]
     pub metering_log_index: ::core::option::Option<u64>,
 }
+/// A job of the leader, since this voter became the leader.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobStatus {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// When its last run ended.
+    #[prost(uint64, optional, tag = "2")]
+    pub finished_unix_ms: ::core::option::Option<u64>,
+    /// What that run did, or why it failed. Empty if there was nothing to do.
+    #[prost(string, tag = "3")]
+    pub result: ::prost::alloc::string::String,
+    /// Failed runs since the last success.
+    #[prost(uint32, tag = "4")]
+    pub failures: u32,
+    /// Present while it runs.
+    #[prost(uint64, optional, tag = "5")]
+    pub running_since_unix_ms: ::core::option::Option<u64>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusReply {
     #[prost(string, tag = "1")]
@@ -494,6 +512,9 @@ pub struct StatusReply {
     pub version: u32,
     #[prost(uint32, tag = "11")]
     pub newest_version: u32,
+    /// Only from the leader. Absent in older releases.
+    #[prost(message, repeated, tag = "12")]
+    pub jobs: ::prost::alloc::vec::Vec<JobStatus>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

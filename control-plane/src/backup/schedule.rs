@@ -6,79 +6,54 @@ use super::Backups;
 use super::seal::Seal;
 use super::store::{Store, StoreError, UNFINISHED};
 use crate::config::BackupPlan;
+use crate::jobs::{Done, Job, JobError};
 use crate::metrics::Metrics;
-use raft::Unavailable;
 use std::sync::Arc;
 use std::time::Duration;
 use time::{Date, Month, OffsetDateTime, Time};
 use tokio::runtime::Handle;
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use types::UnixMs;
 
-#[derive(Debug, thiserror::Error)]
-enum Failed {
-    #[error("this voter cannot reach the others")]
-    Unavailable(#[from] Unavailable),
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    #[error("the task that takes backups ended unexpectedly")]
-    Panicked(#[from] tokio::task::JoinError),
-}
-
-/// Runs until `stop`.
-pub(crate) async fn run(backups: Backups, plan: BackupPlan, metrics: Arc<Metrics>, stop: CancellationToken) {
-    let seal = match Seal::for_keys(&plan.recipients) {
-        Ok(seal) => seal,
-        // The configuration has checked them.
-        Err(error) => return warn!(%error, "no backups are taken"),
-    };
-    let schedule = Arc::new(Schedule { backups, plan, seal });
-    let mut standing = schedule.backups.raft.standing();
-    let leading = async {
-        while standing.wait_for(|standing| standing.is_leader).await.is_ok() {
-            tokio::select! {
-                () = schedule.clone().lead(&metrics) => {}
-                _ = standing.wait_for(|standing| !standing.is_leader) => {}
-            }
-            // The next leader reports it.
-            metrics.set_newest_backup(None);
-        }
-    };
-    stop.run_until_cancelled(leading).await;
-}
-
-struct Schedule {
+#[derive(Clone)]
+pub(crate) struct Schedule {
     backups: Backups,
     plan: BackupPlan,
-    seal: Seal,
+    metrics: Arc<Metrics>,
+    /// When the newest known backup was taken, or else when this term began, so that an alert fires for that too.
+    newest: Option<UnixMs>,
+}
+
+impl Job for Schedule {
+    const NAME: &'static str = "backup";
+    /// A clock that was set must not delay the next backup for long.
+    const PERIOD: Duration = Duration::from_secs(3_600);
+    /// A full disk or an unreachable store lasts for some time.
+    const RETRY: Duration = Duration::from_secs(600);
+
+    async fn run(&mut self) -> Result<Done, JobError> {
+        let began = raft::now();
+        let newest = self.clone().round().await;
+        self.newest = newest.as_ref().ok().copied().or(self.newest).or(Some(began));
+        self.metrics.set_newest_backup(self.newest);
+        let newest = newest?;
+        let due_in = left(Some(newest), raft::now(), self.plan.every);
+        Ok(Done { summary: format!("newest: {}", name(&self.cluster(), newest)), due_in: Some(due_in) })
+    }
+
+    /// The next leader reports the age.
+    fn resign(&self) {
+        self.metrics.set_newest_backup(None);
+    }
 }
 
 impl Schedule {
-    async fn lead(self: Arc<Self>, metrics: &Metrics) {
-        let began = raft::now();
-        let mut newest = None;
-        loop {
-            let wait = match self.clone().round().await {
-                Ok(found) => {
-                    newest = found;
-                    left(newest, raft::now(), self.plan.every)
-                }
-                Err(error) => {
-                    let (to, error) = (&self.plan.to, &error as &dyn std::error::Error);
-                    warn!(%to, error, retry_seconds = RETRY.as_secs(), "backup failed");
-                    RETRY
-                }
-            };
-            // If there is none, its age counts from now, so that an alert comes for that too.
-            metrics.set_newest_backup(Some(newest.unwrap_or(began)));
-            // A clock that was set must not delay the next backup for long.
-            tokio::time::sleep(wait.clamp(PAUSE_MIN, PAUSE_MAX)).await;
-        }
+    pub(crate) fn new(backups: Backups, plan: BackupPlan, metrics: Arc<Metrics>) -> Self {
+        Self { backups, plan, metrics, newest: None }
     }
 
-    /// Makes a backup if one is due, and returns when the newest one was made.
-    async fn round(self: Arc<Self>) -> Result<Option<UnixMs>, Failed> {
+    /// Takes a backup if one is due, and returns when the newest one was taken.
+    async fn round(self) -> Result<UnixMs, JobError> {
         let (schedule, runtime) = (self.clone(), Handle::current());
         let opened = tokio::task::spawn_blocking(move || {
             let store = Store::create(&schedule.plan.to, runtime)?;
@@ -87,23 +62,23 @@ impl Schedule {
         });
         let (store, newest) = opened.await??;
         let now = raft::now();
-        if left(newest, now, self.plan.every) > Duration::ZERO {
-            return Ok(newest);
-        }
-        if let Some(newest) = newest.filter(|newest| left(Some(*newest), now, 2 * self.plan.every).is_zero())
-        {
-            let hours = now.0.saturating_sub(newest.0) / 3_600_000;
-            warn!(to = %self.plan.to, newest_hours = hours, "backups are late; taking one now");
+        match newest {
+            Some(at) if !left(newest, now, self.plan.every).is_zero() => return Ok(at),
+            Some(at) if left(newest, now, 2 * self.plan.every).is_zero() => {
+                let hours = now.0.saturating_sub(at.0) / 3_600_000;
+                warn!(to = %self.plan.to, newest_hours = hours, "backups are late; taking one now");
+            }
+            _ => {}
         }
         self.backups.catch_up().await?;
         tokio::task::spawn_blocking(move || self.make(&store, now)).await??;
-        Ok(Some(now))
+        Ok(now)
     }
 
-    fn make(&self, store: &Store, now: UnixMs) -> Result<(), StoreError> {
+    fn make(&self, store: &Store, now: UnixMs) -> Result<(), JobError> {
         let cluster = self.cluster();
         let name = name(&cluster, now);
-        store.save(&name, &self.seal, |to| self.backups.write(now, to))?;
+        store.save(&name, &Seal::for_keys(&self.plan.recipients)?, |to| self.backups.write(now, to))?;
         info!(to = %self.plan.to, name, "backup taken");
         let made = self.made(store)?;
         let surplus = made.len().saturating_sub(self.plan.keep);
@@ -167,10 +142,6 @@ fn taken(cluster: &str, name: &str) -> Option<UnixMs> {
 }
 
 const EXTENSION: &str = ".age";
-/// A full disk or a store that is away lasts for some time.
-const RETRY: Duration = Duration::from_secs(600);
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 /// No backup takes this long.
 const LEFT_OVER: Duration = Duration::from_secs(24 * 3_600);
 

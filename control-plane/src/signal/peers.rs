@@ -16,26 +16,22 @@ use tonic::transport::Channel;
 use tracing::debug;
 use types::Backoff;
 
-/// Receives reports from all other voters until `stop`.
+/// Receives reports from all other voters.
 pub(crate) async fn follow_peers(others: VoterList, dialer: Dialer, signal: Signal) {
-    let stop = signal.shared.stop.clone();
     let mut changes = others.changes();
-    let following = async {
-        loop {
-            let now = changes.borrow_and_update().clone();
-            // After a change, all streams begin again. The next reports arrive within a second.
-            let each = async {
-                join_all(now.iter().map(|voter| follow_peer(voter, &dialer, &signal))).await;
-                // A single voter has no others.
-                pending::<()>().await;
-            };
-            tokio::select! {
-                () = each => {}
-                _ = changes.changed() => {}
-            }
+    loop {
+        let now = changes.borrow_and_update().clone();
+        // After a change, all streams begin again. The next reports arrive within a second.
+        let each = async {
+            join_all(now.iter().map(|voter| follow_peer(voter, &dialer, &signal))).await;
+            // A single voter has no others.
+            pending::<()>().await;
+        };
+        tokio::select! {
+            () = each => {}
+            _ = changes.changed() => {}
         }
-    };
-    stop.run_until_cancelled(following).await;
+    }
 }
 
 async fn follow_peer(voter: &VoterAddress, dialer: &Dialer, signal: &Signal) -> Infallible {

@@ -531,6 +531,7 @@ mod tests {
             metering_term: 2,
             members: (1..).zip(REGIONS).map(member).collect(),
             newest_version: 2,
+            jobs: Vec::new(),
             version: 2,
         }
     }
