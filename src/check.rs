@@ -7,7 +7,6 @@ mod host;
 use crate::failure;
 use crate::host::layout::Configured;
 use crate::host::units;
-use crate::role::configuration;
 use identity::Role;
 use std::path::Path;
 use time::OffsetDateTime;

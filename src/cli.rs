@@ -3,6 +3,7 @@
 use crate::check::Findings;
 use crate::commands;
 use crate::commands::context::ContextOptions;
+use crate::destination::DestinationOptions;
 use crate::options::{DATA_DEFAULT, Output};
 use crate::sandbox::claim::Subnet;
 use crate::sandbox::layout::{self, Instance, Regions};
@@ -13,7 +14,7 @@ use crate::sandbox::up::{Audience, Options};
 use crate::sandbox::{self, existing, known_region};
 use crate::say::{say, without_long_words, without_secrets};
 use crate::version::VERSION;
-use crate::{check, doctor, duration, explain, generate, host, load, model, role, stdout};
+use crate::{check, config, doctor, duration, explain, host, model, role, stdout};
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 use engine::{PREFILL_CHUNK_MAX, QUEUE_MAX, SLOTS_MAX, THREADS_MAX};
@@ -77,7 +78,13 @@ enum Command {
     /// Inspect the sandbox, restart dead processes, break network links
     #[command(subcommand)]
     Sandbox(Sandbox),
-    Load(Box<load::Load>),
+    Load {
+        #[command(flatten)]
+        destination: Box<DestinationOptions>,
+        // Last, so that its description is that of the command.
+        #[command(flatten)]
+        load: Box<load::Load>,
+    },
     /// Create, change, list and remove tenants and their limits
     #[command(subcommand)]
     Tenant(commands::tenant::Tenant),
@@ -155,7 +162,7 @@ enum Command {
     ///   --member 1:us-east/c1=10.0.0.4:7001 --member 2:eu-west/c1=10.1.0.4:7001 \
     ///   --member 3:ap-south/c1=10.2.0.4:7001 > edge.toml
     #[command(subcommand, verbatim_doc_comment)]
-    Config(generate::command::Config),
+    Config(config::Config),
     /// Check a configuration file and everything it refers to
     Check {
         #[command(flatten)]
@@ -377,7 +384,7 @@ impl Cli {
             Command::Sandbox(Sandbox::Link { link, data, output }) => {
                 link.run(&data.paths()?, output.json)?;
             }
-            Command::Load(load) => return load.run(),
+            Command::Load { destination, load } => return load.run(destination.resolve()?),
             Command::Tenant(tenant) => tenant.run()?,
             Command::Key(key) => key.run()?,
             Command::Model(model) => model.run()?,

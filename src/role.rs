@@ -1,9 +1,5 @@
 //! Runs one process of the system: what all roles do when they start and stop.
-//!
-//! [`logging`] writes logs, [`lifeline`] ends a process with its parent, [`configuration`] reads its file.
 
-pub mod configuration;
-pub mod lifeline;
 pub mod logging;
 
 use crate::check;
@@ -11,7 +7,6 @@ use crate::host::layout::Configured;
 use anyhow::Context;
 use identity::Role;
 use nix::sys::prctl::set_thp_disable;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use outbound::probe;
 use std::path::Path;
 use std::time::Duration;
@@ -56,8 +51,8 @@ pub fn engine(config: engine::Config) -> anyhow::Result<()> {
 
 fn begin() -> anyhow::Result<()> {
     logging::start()?;
-    lifeline::watch().context("cannot watch the parent process")?;
-    raise_open_files();
+    daemon::lifeline::watch().context("cannot watch the parent process")?;
+    daemon::raise_open_files();
     // Many small allocations fill pages of two megabytes badly: without huge pages a voter with ten thousand tenants
     // takes 68 MB instead of 120.
     use_huge_pages(false);
@@ -120,15 +115,6 @@ where
     // Everything is drained by now, and a thread that hangs must not keep the process alive.
     runtime.shutdown_timeout(LINGER_MAX);
     ended
-}
-
-/// Every connection takes a file. The usual soft limit of 1,024 is meant for programs that use `select`.
-pub fn raise_open_files() {
-    let raised = getrlimit(Resource::RLIMIT_NOFILE)
-        .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
-    if let Err(error) = raised {
-        warn!(%error, "cannot raise the limit on open files");
-    }
 }
 
 const LINGER_MAX: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! The sandbox: a whole Rhumb system on one Linux host, with real processes of this binary on loopback addresses.
 //!
 //! In reading order:
-//! - [`layout`], [`paths`] and [`places`]: addresses, files on disk, and regions on the map
+//! - [`layout`] and [`paths`]: addresses, and files on disk
 //! - [`claim`]: locks, so that two sandboxes never share data or addresses
 //! - [`write`], [`seed`]: configurations of the roles, and the resources of the cluster
 //! - [`served_model`], [`built_in_model`]: the model to serve
@@ -19,7 +19,6 @@ pub mod layout;
 pub mod link;
 pub mod logs;
 pub mod paths;
-pub mod places;
 pub mod progress;
 pub mod ps;
 pub mod ready;

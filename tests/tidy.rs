@@ -60,6 +60,16 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("history", "chaos/history", true, &["types"]),
     // It founds clusters and connects to them as operators and edges do.
     ("drills", "chaos/drills", false, &["types", "identity", "client", "control-plane", "chaos", "history"]),
+    ("terminal", "terminal", false, &["types"]),
+    // Each role declares its own file.
+    (
+        "configuration",
+        "configuration",
+        false,
+        &["types", "identity", "client", "control-plane", "edge", "region-agent", "daemon"],
+    ),
+    // It is a client like any other, and knows nothing of clusters.
+    ("load", "load", false, &["types", "openai", "terminal", "daemon"]),
     (
         "rhumb",
         "",
@@ -86,6 +96,9 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             // `rhumb usage reconcile` reads what edges export.
             "usage",
             "chaos",
+            "terminal",
+            "configuration",
+            "load",
         ],
     ),
 ];

@@ -2,12 +2,12 @@
 
 use crate::commands::{ClusterOptions, change};
 use crate::failure::WrongUsage;
-use crate::sandbox::places;
 use crate::say::say;
 use crate::table::table;
 use crate::{duration, moment};
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use configuration::places;
 use identity::Role;
 use operator::Cluster;
 use operator::invitation::{self, Invited, NewInvitation};

@@ -2,7 +2,6 @@
 
 use crate::commands::context;
 use crate::failure::Problems;
-use crate::generate::voter::Voter;
 use crate::host::join::as_name;
 use crate::host::layout::Layout;
 use crate::say::say;
@@ -10,6 +9,7 @@ use crate::token::{self, Certificates, TokenOptions};
 use anyhow::Context;
 use clap::Args;
 use client::VoterAddress;
+use configuration::voter::Voter;
 use identity::{Authority, Identity, Name, OPERATOR_LIFE, Renewal, Role};
 use std::path::{Path, PathBuf};
 use time::OffsetDateTime;
@@ -95,7 +95,7 @@ fn of_root(layout: &Layout) -> anyhow::Result<Credentials> {
     layout.require_rights()?;
     let voter = layout.configured(Role::ControlPlane)?;
     let file: control_plane::File =
-        crate::role::configuration::parse(&layout.config(Role::ControlPlane), "control-plane")?;
+        configuration::parse(&layout.config(Role::ControlPlane), "control-plane")?;
     let authority = Authority::load(
         &file.authority.context("this voter has no certificate authority; use another one")?,
     )?;

@@ -4,8 +4,6 @@ mod here;
 
 use crate::commands::context;
 use crate::failure::WrongUsage;
-use crate::generate::voter::{self, Voter, VoterOption};
-use crate::generate::{Site, annotated, control_plane as generated};
 use crate::host::layout::Layout;
 use crate::moment;
 use crate::options::Output;
@@ -13,6 +11,8 @@ use crate::say::say;
 use crate::table::table;
 use anyhow::{Context, bail};
 use clap::Args;
+use configuration::voter::{self, Voter, VoterOption};
+use configuration::{Site, annotated, control_plane as generated};
 use control_plane::{AuthorityPem, Backup, BackupHead, NewVoter, Survivor, VoterConfig};
 use identity::authority::CERTIFICATE_LIFE;
 use identity::{Authority, Identity, Name, Role};

@@ -6,16 +6,15 @@
 use super::layout::{self, Layout};
 use super::units;
 use crate::files::give_to;
-use crate::generate::control_plane::ControlPlane;
-use crate::generate::edge::{Edge, Https};
-use crate::generate::region_agent::{RegionAgent, usual_commands};
-use crate::generate::voter::{Voter, nearest_first};
-use crate::generate::{self, Site, annotated};
 use crate::moment;
-use crate::role::configuration;
 use crate::sandbox::built_in_model;
 use crate::say::say;
 use anyhow::Context;
+use configuration::control_plane::ControlPlane;
+use configuration::edge::{Edge, Https};
+use configuration::region_agent::{RegionAgent, usual_commands};
+use configuration::voter::{Voter, nearest_first};
+use configuration::{Site, annotated};
 use disk::{Readers, write_atomically};
 use identity::{Authority, CERTIFICATE_LIFE, Identity, Role};
 use nix::unistd::User;
@@ -193,7 +192,7 @@ impl Setup {
                     },
                     false => new,
                 };
-                annotated::toml(&header, &file, &generate::control_plane::settings())?
+                annotated::toml(&header, &file, &configuration::control_plane::settings())?
             }
             Role::Edge => {
                 let new = Edge {
@@ -219,7 +218,7 @@ impl Setup {
                     },
                     false => new,
                 };
-                annotated::toml(&header, &file, &generate::edge::settings())?
+                annotated::toml(&header, &file, &configuration::edge::settings())?
             }
             Role::RegionAgent | Role::Operator => {
                 let new = RegionAgent {
@@ -246,7 +245,7 @@ impl Setup {
                     },
                     false => new,
                 };
-                annotated::toml(&header, &file, &generate::region_agent::settings())?
+                annotated::toml(&header, &file, &configuration::region_agent::settings())?
             }
         })
     }

@@ -1,7 +1,6 @@
 //! Where the files of a host are, and where its roles listen. The units in `packaging/` agree with this.
 
 use crate::failure::Problems;
-use crate::role::configuration;
 use clap::Args;
 use client::VoterAddress;
 use identity::Role;

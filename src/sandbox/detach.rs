@@ -1,12 +1,12 @@
 //! `rhumb up --detach`: starts `up` in the background and waits until it is ready.
 
-use crate::role::lifeline;
 use crate::sandbox::logs;
 use crate::sandbox::progress::{Message, Progress};
 use crate::sandbox::report::{Invocation, Report};
 use crate::sandbox::up::make_data;
 use crate::stdout;
 use anyhow::Context;
+use daemon::lifeline;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::OpenOptions;

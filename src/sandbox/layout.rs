@@ -3,8 +3,8 @@
 //! Region *i* is `127.N.i.1` with the ports of production, where N is the subnet. So two sandboxes differ in one number
 //! only. In region *i*, `127.N.i.(10 + j)` is the address of the emulated link to region *j*.
 
-use crate::sandbox::places;
 use chaos::network::{self, Anycast, AnycastEdge, Forward, distance};
+use configuration::places;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -4,8 +4,8 @@
 mod model;
 
 use crate::sandbox::layout::{Host, Layout, Role};
-use crate::sandbox::places;
 use crate::sandbox::served_model::ServedModel;
+use configuration::places;
 use std::collections::BTreeMap;
 use types::intent::{
     Agent, Change, DrainScope, Expect, Key, Kind, Model, Node, NodeKey, NodeKind, Operation, Rare, Region,

@@ -3,9 +3,9 @@
 //! The standard input of each child is a pipe to which nothing is ever written. When `up` ends, for whatever reason,
 //! the kernel closes the pipe and the child stops.
 
-use crate::role::lifeline;
 use crate::sandbox::layout::{Instance, Layout, Role};
 use crate::sandbox::paths::Paths;
+use daemon::lifeline;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,6 @@
 //! `rhumb up`: starts a sandbox, keeps it running, and stops it.
 
 use crate::failure::WrongUsage;
-use crate::role::{self, lifeline};
 use crate::sandbox::claim::{self, Claim, Subnet};
 use crate::sandbox::control::{self, Answer, Question, Request};
 use crate::sandbox::layout::{Instance, Layout, Regions};
@@ -13,11 +12,13 @@ use crate::sandbox::seed::Seed;
 use crate::sandbox::supervise::{Exit, Supervisor};
 use crate::sandbox::view::View;
 use crate::sandbox::write::{self, Written};
-use crate::sandbox::{kept_layout_if_any, link, logs, places, served_model};
+use crate::sandbox::{kept_layout_if_any, link, logs, served_model};
 use crate::say::say;
 use crate::{failure, stdout};
 use anyhow::{Context, bail};
 use chaos::network::{Faults, Network};
+use configuration::places;
+use daemon::lifeline;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -64,7 +65,7 @@ pub fn run(options: &Options, audience: Audience) -> anyhow::Result<ExitCode> {
         }
     }
     // The emulated network uses two files for each connection between regions.
-    role::raise_open_files();
+    daemon::raise_open_files();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(up(options, audience));
     match (audience, done) {

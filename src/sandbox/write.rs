@@ -3,15 +3,15 @@
 //! Everything is written again at each start, because certificates expire and the binary may have changed. Only the
 //! cluster's name, its certificate authority, the API key and the roles' own data are kept.
 
-use crate::generate::control_plane::ControlPlane;
-use crate::generate::edge::{Edge, Https};
-use crate::generate::region_agent::RegionAgent;
-use crate::generate::settings::Setting;
-use crate::generate::voter::Voter;
-use crate::generate::{self, Site, annotated};
 use crate::sandbox::layout::{Host, Instance, Layout, Role};
 use crate::sandbox::paths::{self, Paths};
 use anyhow::Context;
+use configuration::control_plane::ControlPlane;
+use configuration::edge::{Edge, Https};
+use configuration::region_agent::RegionAgent;
+use configuration::settings::Setting;
+use configuration::voter::Voter;
+use configuration::{Site, annotated};
 use disk::{Readers, write_atomically};
 use identity::Authority;
 use identity::authority::CERTIFICATE_LIFE;
@@ -54,7 +54,7 @@ pub fn everything(
         match instance.role {
             Role::ControlPlane => {
                 let file = control_plane_file(&instance, &host, layout, paths, life);
-                write_config(&config, &file, &generate::control_plane::settings())?;
+                write_config(&config, &file, &configuration::control_plane::settings())?;
                 if is_new {
                     create_voter(&file.data, &cluster, file.id)?;
                 }
@@ -64,11 +64,11 @@ pub fn everything(
                 let dir = paths.public_certificate(&instance);
                 authority.issue_public(&PUBLIC_NAMES, &addresses, &dir, CERTIFICATE_LIFE, now)?;
                 let file = edge_file(&instance, &host, layout, paths);
-                write_config(&config, &file, &generate::edge::settings())?;
+                write_config(&config, &file, &configuration::edge::settings())?;
             }
             Role::RegionAgent => {
                 let file = agent_file(&instance, &host, layout, paths, program);
-                write_config(&config, &file, &generate::region_agent::settings())?;
+                write_config(&config, &file, &configuration::region_agent::settings())?;
             }
         }
     }
@@ -244,7 +244,7 @@ fn agent_file(
         drain_seconds: DRAIN_SECONDS,
         handover: None,
         program: Some(program.to_owned()),
-        commands: crate::generate::region_agent::usual_commands(),
+        commands: configuration::region_agent::usual_commands(),
     }
     .file()
 }

@@ -1,12 +1,12 @@
 //! Writes the folder from which a new member of the control plane starts: configuration, identity, and an empty data
 //! directory with its id.
 
-use crate::generate::Site;
-use crate::generate::annotated;
-use crate::generate::control_plane::{ControlPlane, settings};
-use crate::generate::voter::Voter;
 use anyhow::{Context, bail};
 use client::operator::members::Issued;
+use configuration::Site;
+use configuration::annotated;
+use configuration::control_plane::{ControlPlane, settings};
+use configuration::voter::Voter;
 use disk::{Readers, write_atomically};
 use identity::authority::CERTIFICATE_LIFE;
 use std::ffi::OsString;

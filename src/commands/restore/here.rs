@@ -3,12 +3,11 @@
 
 use super::Restore;
 use crate::failure::WrongUsage;
-use crate::generate::voter::Voter;
 use crate::host::install::{self, OwnVoter, Setup};
 use crate::host::units;
-use crate::role::configuration;
 use crate::say::say;
 use anyhow::Context;
+use configuration::voter::Voter;
 use control_plane::{NewVoter, VoterConfig};
 use identity::{Authority, CERTIFICATE_LIFE, Identity, Name, Role};
 use operator::invitation::ZONE;

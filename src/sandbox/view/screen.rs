@@ -8,7 +8,6 @@
 use nix::libc::TIOCGWINSZ;
 use nix::pty::Winsize;
 use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
-use nix::unistd::{getpgrp, tcgetpgrp};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::{Color, Modifier};
@@ -93,7 +92,7 @@ impl<W: Write + AsFd> Screen<W> {
     }
 
     fn is_ours(&self) -> bool {
-        is_ours(&self.terminal)
+        terminal::is_ours(&self.terminal)
     }
 
     fn silence_keys(&mut self) {
@@ -130,12 +129,6 @@ impl<W: Write + AsFd> Drop for Screen<W> {
             let _ = tcsetattr(&self.terminal, SetArg::TCSAFLUSH, &before);
         }
     }
-}
-
-/// A background process may neither change the terminal nor write over the output of others.
-pub fn is_ours(terminal: &impl AsFd) -> bool {
-    // An error means that this is not the terminal of our session, so nobody shares it.
-    tcgetpgrp(terminal).map_or(true, |group| group == getpgrp())
 }
 
 /// The current size of a terminal.

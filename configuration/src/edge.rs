@@ -1,8 +1,8 @@
 //! The configuration of an edge.
 
-use crate::generate::settings::{Setting, Source};
-use crate::generate::voter::Voter;
-use crate::generate::{DIAL_MAP, Site, VOTER_ADDRESS};
+use crate::settings::{Setting, Source};
+use crate::voter::Voter;
+use crate::{DIAL_MAP, Site, VOTER_ADDRESS};
 use ::edge::config::{
     BadConfig, Config, ExportFile, File, KEEP_ALIVE_SECONDS, QuotaFile, TlsFile, UsageFile,
 };

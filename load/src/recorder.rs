@@ -1,6 +1,6 @@
 //! Writes `--record`: one line per request, in the order in which they end.
 
-use crate::load::record::Line;
+use crate::record::Line;
 use anyhow::Context;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};

@@ -1,6 +1,6 @@
 //! The voters of the control plane: how they are given on the command line and listed in configurations.
 
-use crate::sandbox::places;
+use crate::places;
 use client::VoterAddress;
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;

@@ -1,8 +1,8 @@
 //! The configuration of a region agent.
 
-use crate::generate::settings::{Setting, Source};
-use crate::generate::voter::Voter;
-use crate::generate::{DIAL_MAP, Site, VOTER_ADDRESS};
+use crate::settings::{Setting, Source};
+use crate::voter::Voter;
+use crate::{DIAL_MAP, Site, VOTER_ADDRESS};
 use ::region_agent::{Config, File};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

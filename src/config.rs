@@ -2,18 +2,18 @@
 //!
 //! Options cover what differs between hosts. Everything else gets its default, to be changed in the file.
 
-use super::settings::Setting;
-use super::voter::{self, Voter, VoterOption};
-use super::{Site, annotated, control_plane, edge, region_agent};
-use crate::failure::WrongUsage;
-use crate::stdout;
 use clap::{Args, Subcommand};
+use configuration::settings::Setting;
+use configuration::voter::{self, Voter, VoterOption};
+use configuration::{Site, annotated, control_plane, edge, region_agent};
 use identity::authority::CERTIFICATE_LIFE;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
+use terminal::failure::WrongUsage;
+use terminal::stdout;
 use types::{DialMap, NodeName, RegionName, ZoneName};
 
 /// The role to configure.

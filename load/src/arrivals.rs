@@ -1,7 +1,7 @@
 //! Plans when requests arrive and what each asks for. Answers have no influence. Pure.
 
-use crate::load::prompt::Prompt;
-use crate::load::trace::{BLOCK_TOKENS, Form, Trace};
+use crate::prompt::Prompt;
+use crate::trace::{BLOCK_TOKENS, Form, Trace};
 use fastrand::Rng;
 use std::fmt;
 use std::str::FromStr;
@@ -221,7 +221,7 @@ pub const SPAN_MAX: u64 = 1_000_000;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::trace;
+    use crate::trace;
 
     const POISSON: Poisson = Poisson {
         rate: 50.0,

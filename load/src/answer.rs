@@ -1,6 +1,6 @@
 //! Reads answers of servers, event by event, and decides their result. Pure.
 
-use crate::load::record::{Outcome, Received};
+use crate::record::{Outcome, Received};
 use openai::sse::{DONE, Framer};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -207,7 +207,7 @@ const WORD_CHARS_MAX: usize = 64;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::record::Kind;
+    use crate::record::Kind;
 
     const ROLE: &str = r#"{"choices":[{"delta":{"role":"assistant","content":""}}],"usage":null}"#;
     const TEXT: &str = r#"{"choices":[{"delta":{"content":"a\n"}}],"usage":null}"#;

@@ -7,11 +7,12 @@ use types::KeyId;
 use types::access::Token;
 
 /// Like `eprintln!`, which panics if standard error is closed: a sandbox must outlive `2>&1 | head`.
+#[macro_export]
 macro_rules! say {
     ($($words:tt)*) => { $crate::say::line(format_args!($($words)*)) };
 }
 
-pub(crate) use say;
+pub use say;
 
 pub fn line(words: Arguments<'_>) {
     let words = words.to_string();

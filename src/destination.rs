@@ -1,17 +1,20 @@
-//! Where requests go, and with which key: a sandbox, a cluster, or any server by its URL.
+//! Where `rhumb load` sends requests, and with which key: a sandbox, a cluster, or any server by its URL.
 
 use crate::commands::context::{self, ContextOptions};
 use crate::commands::hosts::Hosts;
-use crate::failure::WrongUsage;
-use crate::load::target::{self, Target};
 use crate::sandbox::control::{self, Question};
 use crate::sandbox::report::Report as Sandbox;
 use crate::sandbox::{self, kept_layout};
+use crate::version::IS_FOR_MEASURING;
 use anyhow::Context;
 use clap::Args;
 use http::HeaderValue;
+use load::Destination;
+use load::target::{self, Target};
 use outbound::Trust;
 use std::path::{Path, PathBuf};
+use terminal::failure::WrongUsage;
+use terminal::say;
 use types::{HostPort, RegionName};
 
 /// Options for the target.
@@ -25,7 +28,7 @@ pub struct DestinationOptions {
     /// Send to any OpenAI-compatible server, by its base URL
     #[arg(long, value_name = "URL", conflicts_with_all = ["regions", "data", "context"], requires = "model")]
     #[arg(help_heading = TARGET)]
-    pub url: Option<String>,
+    url: Option<String>,
     /// API key [default: the sandbox's, or else the environment variable RHUMB_KEY, which process lists do not
     /// show]
     #[arg(long, value_name = "KEY", help_heading = TARGET)]
@@ -38,18 +41,13 @@ pub struct DestinationOptions {
     cacert: Option<PathBuf>,
 }
 
-/// Where requests go, and with which key.
-pub struct Destination {
-    pub targets: Vec<Target>,
-    /// `Bearer …`; none for a server without keys.
-    pub authorization: Option<HeaderValue>,
-    pub model: String,
-    /// The target, for people.
-    pub place: String,
-}
-
 impl DestinationOptions {
     pub fn resolve(&self) -> anyhow::Result<Destination> {
+        if !IS_FOR_MEASURING {
+            say!(
+                "note: this is a development build of rhumb; measure with a release build, which is several times as fast"
+            );
+        }
         match (&self.url, self.context.named()) {
             (Some(url), _) => self.at_url(url),
             (None, Some(file)) => self.at_cluster(&file),
@@ -91,7 +89,7 @@ impl DestinationOptions {
         }
         anyhow::ensure!(!targets.is_empty(), "no such edge reaches a voter; `rhumb host list` shows all");
         let place = format!("{} edges", targets.len());
-        Ok(Destination { targets, authorization: Some(authorization(&key)?), model, place })
+        Ok(Destination { targets, authorization: Some(authorization(&key)?), model, place, is_url: false })
     }
 
     fn at_url(&self, url: &str) -> anyhow::Result<Destination> {
@@ -107,7 +105,7 @@ impl DestinationOptions {
         let key = self.key();
         let model = self.model.clone().context("`--url` needs a model; choose one with `--model`")?;
         let authorization = key.as_deref().map(authorization).transpose()?;
-        Ok(Destination { targets: vec![target], authorization, model, place: url.to_owned() })
+        Ok(Destination { targets: vec![target], authorization, model, place: url.to_owned(), is_url: true })
     }
 
     fn at_sandbox(&self) -> anyhow::Result<Destination> {
@@ -143,6 +141,7 @@ impl DestinationOptions {
             authorization: Some(authorization(self.key.as_ref().unwrap_or(&sandbox.api_key))?),
             model: self.model.clone().unwrap_or(sandbox.model),
             place,
+            is_url: false,
         })
     }
 }

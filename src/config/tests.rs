@@ -32,9 +32,9 @@ fn refused(line: &str) -> String {
 /// To accept intended changes, print the files again with the commands below.
 #[test]
 fn generated_files_match_the_golden_files() {
-    assert_eq!(text(&format!("{EDGE} {VOTERS}")), include_str!("../golden/edge.toml"));
-    assert_eq!(text(&format!("{AGENT} {VOTERS}")), include_str!("../golden/region-agent.toml"));
-    assert_eq!(text(&format!("{VOTER} {VOTERS}")), include_str!("../golden/control-plane.toml"));
+    assert_eq!(text(&format!("{EDGE} {VOTERS}")), include_str!("golden/edge.toml"));
+    assert_eq!(text(&format!("{AGENT} {VOTERS}")), include_str!("golden/region-agent.toml"));
+    assert_eq!(text(&format!("{VOTER} {VOTERS}")), include_str!("golden/control-plane.toml"));
 }
 
 #[test]

@@ -2,14 +2,13 @@
 //!
 //! In reading order:
 //! - [`trace`], [`arrivals`] and [`prompt`]: what to send, and when
-//! - [`destination`] and [`target`]: where to send it
+//! - [`Destination`] and [`target`]: where to send it
 //! - [`run`], [`send`] and [`answer`]: sending the requests and reading the answers
 //! - [`record`] and [`recorder`]: the result of each request
 //! - [`summary`], [`report`] and [`progress`]: the numbers, and how they are shown
 
 pub mod answer;
 pub mod arrivals;
-pub mod destination;
 pub mod progress;
 pub mod prompt;
 pub mod record;
@@ -21,17 +20,12 @@ pub mod summary;
 pub mod target;
 pub mod trace;
 
-use crate::duration;
-use crate::failure::WrongUsage;
-use crate::files;
-use crate::options::Output;
-use crate::say::say;
-use crate::version::IS_FOR_MEASURING;
 use anyhow::Context;
 use arrivals::{Clipped, LENGTH_MAX, Playback, Poisson, SPAN_MAX, Schedule, Span};
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
-use destination::{Destination, DestinationOptions};
+use daemon::files;
+use http::HeaderValue;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{SigHandler, Signal, signal as set_signal};
 use progress::Shown;
@@ -45,6 +39,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 use target::Target;
+use terminal::duration;
+use terminal::failure::WrongUsage;
+use terminal::options::Output;
+use terminal::say;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use trace::Form;
@@ -66,6 +64,7 @@ use trace::Form;
 /// Ctrl-C ends a run early and prints the report; requests still running count as abandoned. The
 /// exit status is 0 whatever the results, unless --fail-on-error is given.
 #[derive(Debug, Args)]
+#[group(skip)]
 #[command(verbatim_doc_comment, after_long_help = EXAMPLES)]
 pub struct Load {
     /// Average arrivals per second, over all regions together; the gaps are exponential (Poisson)
@@ -122,8 +121,6 @@ pub struct Load {
     in_flight_max: usize,
 
     #[command(flatten)]
-    destination: DestinationOptions,
-    #[command(flatten)]
     output: Output,
     /// Write one line of JSON per request to this file
     #[arg(long, value_name = "FILE")]
@@ -133,17 +130,23 @@ pub struct Load {
     fail_on_error: bool,
 }
 
+/// Where requests go, and with which key.
+pub struct Destination {
+    pub targets: Vec<Target>,
+    /// `Bearer …`; none for a server without keys.
+    pub authorization: Option<HeaderValue>,
+    pub model: String,
+    /// The target, for people.
+    pub place: String,
+    /// Given with `--url`, so the server may not be Rhumb.
+    pub is_url: bool,
+}
+
 impl Load {
-    pub fn run(self) -> anyhow::Result<ExitCode> {
-        if !IS_FOR_MEASURING {
-            say!(
-                "note: this is a development build of rhumb; measure with a release build, which is several times as fast"
-            );
-        }
+    pub fn run(self, mut destination: Destination) -> anyhow::Result<ExitCode> {
         let seed = self.seed.unwrap_or_else(|| u64::from(fastrand::u32(..)));
-        let mut destination = self.destination.resolve()?;
         let count = destination.targets.len();
-        let (schedule, clipped) = self.schedule(count, seed)?;
+        let (schedule, clipped) = self.schedule(&destination, seed)?;
         self.have_enough_files(count)?;
         for target in &mut destination.targets {
             target.idle_max = idle_max(self.in_flight_max, count);
@@ -186,7 +189,7 @@ impl Load {
         let report = Report::new(&finished.summary, facts, &names);
         self.output.print(&report, || report.shown())?;
         let reasons = client.targets.iter().flat_map(Target::reasons).collect();
-        for hint in report.hints(self.destination.url.is_none(), &reasons) {
+        for hint in report.hints(!destination.is_url, &reasons) {
             say!("  next: {hint}");
         }
         recorder.map_or(Ok(()), Recorder::end)?;
@@ -194,7 +197,8 @@ impl Load {
         Ok(if is_bad { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     }
 
-    fn schedule(&self, targets: usize, seed: u64) -> anyhow::Result<(Schedule, Clipped)> {
+    fn schedule(&self, destination: &Destination, seed: u64) -> anyhow::Result<(Schedule, Clipped)> {
+        let targets = destination.targets.len();
         let Some(path) = &self.trace else {
             let wish = Poisson {
                 rate: self.rate,
@@ -214,7 +218,7 @@ impl Load {
             _ => anyhow::Error::new(error).context(format!("{} is not a trace", path.display())),
         })?;
         let max = |asked: Option<u64>, small: u64| {
-            asked.unwrap_or(if self.destination.url.is_some() { SPAN_MAX } else { small })
+            asked.unwrap_or(if destination.is_url { SPAN_MAX } else { small })
         };
         let playback = Playback {
             speed: self.speed,

@@ -1,6 +1,6 @@
 //! Writes a configuration as TOML with a comment above each setting, in the order of [`Setting`]s.
 
-use crate::generate::settings::Setting;
+use crate::settings::Setting;
 use serde::Serialize;
 use std::fmt::Write;
 use toml::{Table, Value};
@@ -81,7 +81,7 @@ fn quoted(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::generate::settings::Source;
+    use crate::settings::Source;
 
     const SOURCE: &str = "
 pub struct File {

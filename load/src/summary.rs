@@ -1,6 +1,6 @@
 //! Adds up the results of requests: counts, latencies and causes. Its size does not grow with the run. Pure.
 
-use crate::load::record::{Cause, Kind, Record};
+use crate::record::{Cause, Kind, Record};
 use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -188,7 +188,7 @@ const WORDS_MAX: usize = 1 << 22;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::record::{Outcome, Received};
+    use crate::record::{Outcome, Received};
 
     fn record(scheduled_ms: u64, first_token_ms: Option<u64>, outcome: Outcome) -> Record {
         Record {

@@ -1,9 +1,9 @@
 //! Sends one request and watches its answer.
 
-use crate::load::answer::{self, Step, Stream};
-use crate::load::arrivals::Arrival;
-use crate::load::record::{Outcome, Received, Record};
-use crate::load::target::{Connection, Target, code_and_reason};
+use crate::answer::{self, Step, Stream};
+use crate::arrivals::Arrival;
+use crate::record::{Outcome, Received, Record};
+use crate::target::{Connection, Target, code_and_reason};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
@@ -202,8 +202,8 @@ const REST_MAX: Duration = Duration::from_millis(100);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::prompt::Prompt;
-    use crate::load::record::Kind;
+    use crate::prompt::Prompt;
+    use crate::record::Kind;
     use hyper_util::rt::TokioIo;
     use outbound::Trust;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -1,9 +1,9 @@
 //! Runs the schedule: requests are sent at their planned times, whatever happened to earlier ones.
 
-use crate::load::arrivals::{Arrival, Schedule};
-use crate::load::record::{Outcome, Received, Record};
-use crate::load::send::Client;
-use crate::load::summary::Summary;
+use crate::arrivals::{Arrival, Schedule};
+use crate::record::{Outcome, Received, Record};
+use crate::send::Client;
+use crate::summary::Summary;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -122,8 +122,8 @@ const TICK: Duration = Duration::from_millis(100);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::arrivals::{Poisson, Span};
-    use crate::load::target::Target;
+    use crate::arrivals::{Poisson, Span};
+    use crate::target::Target;
     use outbound::Trust;
     use tokio::net::TcpListener;
 

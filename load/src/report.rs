@@ -1,14 +1,14 @@
 //! The report of a run: JSON with stable names, a table for people, and hints about failures. Pure.
 
-use crate::load::arrivals::Clipped;
-use crate::load::record::{Kind, millis};
-use crate::load::summary::{Counts, Group, Summary};
-use crate::load::target::Reasons;
-use crate::table::table;
+use crate::arrivals::Clipped;
+use crate::record::{Kind, millis};
+use crate::summary::{Counts, Group, Summary};
+use crate::target::Reasons;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::fmt::Write;
 use std::time::Duration;
+use terminal::table::table;
 
 /// What `rhumb load --json` prints. Times count from when a request was planned; null if nothing was measured.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -337,7 +337,7 @@ const LAG_MILLIS_MAX: f64 = 20.0;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::record::{Cause, Outcome, Received, Record};
+    use crate::record::{Cause, Outcome, Received, Record};
 
     fn report() -> Report {
         let mut summary = Summary::new(2);

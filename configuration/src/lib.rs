@@ -1,17 +1,20 @@
-//! Generates the configurations of all roles, for the sandbox and for production hosts. They differ only in
-//! addresses and paths.
+//! The configuration files of all roles, for the sandbox and for production hosts. They differ only in addresses
+//! and paths.
 //!
 //! In reading order: [`Site`] holds what all roles share; [`voter`] the voters of the control plane; [`edge`],
 //! [`region_agent`] and [`control_plane`] the file of each role; [`settings`] the comment for each setting;
-//! [`annotated`] writes a file as commented TOML; [`command`] is `rhumb config`.
+//! [`annotated`] writes a file as commented TOML; [`read()`] reads one; [`places`] puts regions on the map.
 
 pub mod annotated;
-pub mod command;
 pub mod control_plane;
 pub mod edge;
+pub mod places;
+mod read;
 pub mod region_agent;
 pub mod settings;
 pub mod voter;
+
+pub use read::{parse, read};
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -28,7 +31,7 @@ pub struct Site {
 }
 
 /// The source of [`client::VoterAddress`].
-const VOTER_ADDRESS: &str = include_str!("../control-plane/client/src/addresses.rs");
+const VOTER_ADDRESS: &str = include_str!("../../control-plane/client/src/addresses.rs");
 const DIAL_MAP: (&str, &str) = ("dial_map", "{ \"10.0.0.4\" = \"192.168.0.4\" }");
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Reads a role's configuration file. Start-up and `rhumb check` share this code.
 
-use crate::files;
 use anyhow::Context;
+use daemon::files;
 use serde::de::DeserializeOwned;
 use std::path::Path;
 
@@ -30,7 +30,6 @@ const BYTES_MAX: u64 = 16 << 20;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failure;
 
     #[derive(Debug, serde::Deserialize)]
     struct File {
@@ -56,7 +55,7 @@ mod tests {
     fn each_step_names_what_failed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x.toml");
-        let words = |path: &Path| failure::chain(&read::<File, Config>(path, "x").unwrap_err()).join(": ");
+        let words = |path: &Path| format!("{:#}", read::<File, Config>(path, "x").unwrap_err());
         assert!(words(&path).starts_with("cannot read the configuration"));
         std::fs::write(&path, "slot = 1").unwrap();
         assert!(words(&path).contains("missing field `slots`"), "{}", words(&path));

@@ -1,6 +1,6 @@
 //! How a command fails: the error and its causes on standard error, and an exit status.
 
-use crate::say::say;
+use crate::say;
 use std::process::ExitCode;
 
 /// Wrong usage that clap cannot detect. Exits with 2, as clap does.

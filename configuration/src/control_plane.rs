@@ -1,8 +1,8 @@
 //! The configuration of a voter of the control plane.
 
-use crate::generate::settings::{Setting, Source};
-use crate::generate::voter::Voter;
-use crate::generate::{DIAL_MAP, Site};
+use crate::settings::{Setting, Source};
+use crate::voter::Voter;
+use crate::{DIAL_MAP, Site};
 use ::control_plane::{BadConfig, Config, File, VoterEntry};
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,11 +1,10 @@
 //! Shows how a run goes: a bar on a terminal, a line every few seconds elsewhere.
 
-use crate::load::run::Progress;
-use crate::sandbox::view::screen;
-use crate::say::say;
+use crate::run::Progress;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 use std::time::Duration;
+use terminal::say;
 
 pub enum Shown {
     /// Only drawn while this process has the terminal; `rhumb load … &` leaves it to the shell.
@@ -30,7 +29,7 @@ impl Shown {
 
     pub fn update(&mut self, progress: &Progress<'_>) {
         match self {
-            Self::Bar(_) if !screen::is_ours(&std::io::stderr()) => {}
+            Self::Bar(_) if !terminal::is_ours(&std::io::stderr()) => {}
             Self::Bar(bar) => {
                 bar.set_position(millis(progress.elapsed));
                 bar.set_message(words(progress));
@@ -46,7 +45,7 @@ impl Shown {
     /// Leaves the terminal to the next output.
     pub fn end(&self) {
         let Self::Bar(bar) = self else { return };
-        if !screen::is_ours(&std::io::stderr()) {
+        if !terminal::is_ours(&std::io::stderr()) {
             bar.set_draw_target(ProgressDrawTarget::hidden());
         }
         bar.finish_and_clear();
@@ -81,8 +80,8 @@ const BETWEEN_LINES: Duration = Duration::from_secs(5);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::record::{Outcome, Received, Record};
-    use crate::load::summary::Summary;
+    use crate::record::{Outcome, Received, Record};
+    use crate::summary::Summary;
 
     #[test]
     fn only_failures_that_happened_are_shown() {
