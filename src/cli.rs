@@ -1,5 +1,7 @@
 //! The command line: all commands, with their options and help.
 
+mod help;
+
 use crate::check::Findings;
 use crate::commands;
 use crate::commands::context::ContextOptions;
@@ -30,9 +32,9 @@ use types::{ModelName, ModelVersion, NodeName, RegionName, ReplicaId};
 /// One OpenAI-compatible endpoint in front of LLM engines in many regions.
 ///
 /// Start with `rhumb up`: it runs a whole system on this machine and prints a request to try. On servers, start with
-/// `rhumb init`.
+/// `rhumb init`. Every command has its own `--help`.
 #[derive(Debug, Parser)]
-#[command(version = VERSION, max_term_width = 100)]
+#[command(version = VERSION, max_term_width = 100, help_template = help::template())]
 pub struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -40,27 +42,37 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Start a sandbox: a whole multi-region system on this machine
+    /// Start a whole multi-region system on this machine
     Up(Up),
     /// Stop the sandbox
     Down(Data),
-    /// Show the health of the sandbox or of a cluster; exits with 1 unless all is healthy
+    /// Show the health of the sandbox or of a cluster
+    ///
+    /// Exits with 1 unless everything is healthy.
     Status(commands::status::Status),
-    /// Make a new cluster, with this host as its first, and print the commands for the next ones
+    /// Create a cluster, with this host as its first
+    ///
+    /// Prints the commands for the next hosts.
     Init(Box<host::init::Init>),
-    /// Print the command with which a host joins the cluster
+    /// Print the command that joins another host to the cluster
     Invite(commands::invite::Invite),
-    /// Make this host a part of a cluster, and start its roles
+    /// Join this host to a cluster, and start its roles
     Join(host::join::Join),
-    /// Take this host out of its cluster, and delete its files
+    /// Remove this host from its cluster, and delete its files
     Leave(host::leave::Leave),
     /// Get an operator's credentials for a cluster
     Login(commands::login::Login),
-    /// Look at this host and the cluster, and say what is wrong and what to do; exits with 1 if there is a fault
+    /// Find problems on this host and in the cluster, with their fixes
+    ///
+    /// Exits with 1 if there is a fault.
     Doctor(doctor::Doctor),
-    /// Install another version on one host after another; a host goes back if its roles do not become ready
+    /// Install another version, one host at a time
+    ///
+    /// A host rolls back if its roles do not become ready.
     Upgrade(commands::upgrade::Upgrade),
-    /// Print the log of a role: of the sandbox, or the last lines in a cluster
+    /// Print the log of a role
+    ///
+    /// The whole log in the sandbox; the last lines in a cluster.
     Logs {
         /// `engine` prints the logs of all engines in the region
         role: RoleName,
@@ -75,7 +87,7 @@ enum Command {
         #[command(flatten)]
         at: ContextOptions,
     },
-    /// Inspect the sandbox, restart dead processes, break network links
+    /// Watch the sandbox, restart processes, break network links
     #[command(subcommand)]
     Sandbox(Sandbox),
     Load {
@@ -100,10 +112,10 @@ enum Command {
     /// List regions, drain and undrain them
     #[command(subcommand)]
     Region(commands::region::Region),
-    /// List hosts, take them out, let them come back
+    /// List, remove and readmit hosts
     #[command(subcommand)]
     Host(commands::hosts::Host),
-    /// List and withdraw the tokens of hosts and operators
+    /// List and withdraw the invitations of hosts and operators
     #[command(subcommand)]
     Token(commands::invite::Tokens),
     /// Invite, list and remove operators, and set their levels
@@ -115,20 +127,21 @@ enum Command {
     /// Show, export and verify who changed what
     #[command(subcommand)]
     Audit(commands::audit::Audit),
-    /// Revoke certificates, replace their authority
+    /// Revoke certificates, replace the CA
     #[command(subcommand)]
     Certificate(commands::certificate::Certificate),
-    /// Change the control plane itself
+    /// Raise the cluster version, confirm a restore
     #[command(subcommand)]
     Cluster(commands::cluster_version::Cluster),
-    /// Add, replace, list and remove the voters of the control plane
+    /// Add, replace, list and remove voters
     #[command(subcommand)]
     Member(commands::member::Member),
-    /// Back up the control plane: all resources, usage, and the certificate authority, encrypted
+    /// Take an encrypted backup of all resources, usage and the CA
     Backup(commands::backup::Backup),
-    /// Make the files of a new control plane from a backup, or from the data of its last voter
+    /// Rebuild the control plane from a backup, or from its last voter
     ///
-    /// The cluster keeps its name and certificates. Edges and agents follow it after `rhumb cluster confirm-restore`.
+    /// Writes the files of the new voters. The cluster keeps its name and certificates. Edges and agents follow it
+    /// after `rhumb cluster confirm-restore`.
     Restore(Box<commands::restore::Restore>),
     /// Add a server such as vLLM; remove, drain and undrain nodes
     #[command(subcommand)]
@@ -138,7 +151,7 @@ enum Command {
     /// Shows the current month (UTC) by model unless options say otherwise. The latest seconds are missing, or more if
     /// edges cannot reach the control plane.
     Usage(Box<commands::usage::Usage>),
-    /// Apply a file of resources: show the changes, ask, then make them
+    /// Apply a file of resources: show the changes, then ask
     Apply(commands::apply::Apply),
     /// Print resources as a file, to edit and apply
     Get(commands::get::Get),
