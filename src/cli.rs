@@ -207,7 +207,7 @@ struct Up {
     /// of the last start, or us-east,eu-west,ap-south]
     #[arg(long, value_name = "NAMES|N")]
     regions: Option<Regions>,
-    /// The model to serve: a folder, or a name on Hugging Face such as HuggingFaceTB/SmolLM2-135M-Instruct;
+    /// The model to serve: a directory, or a name on Hugging Face such as HuggingFaceTB/SmolLM2-135M-Instruct;
     /// rhumb-house is built in [default: the model of the last start, or rhumb-house]
     #[arg(long, value_name = "MODEL")]
     model: Option<PathBuf>,
@@ -223,7 +223,7 @@ struct Up {
     /// Round-trip time between any two regions; 0 for none [default: by distance on the map]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     rtt: Option<Duration>,
-    /// Use the addresses 127.N.*.*; `auto` picks a free N, to run several sandboxes at once
+    /// Use the addresses 127.N.*.*; `auto` picks a free N, to run several sandboxes concurrently
     #[arg(long, value_name = "N|auto", default_value = "0")]
     subnet: Subnet,
     /// Set by `--detach` for the process that it starts
@@ -252,7 +252,7 @@ enum Sandbox {
     /// Show the live state of the sandbox, until Ctrl-C
     ///
     /// A terminal shows a table that updates in place; a pipe gets lines of text. FAILED counts requests that were
-    /// refused or cut off since the command started.
+    /// rejected or cut off since the command started.
     Watch {
         /// Time between updates
         #[arg(long, value_name = "TIME", default_value = "1s", value_parser = sandbox::view::watch::interval)]
@@ -292,7 +292,7 @@ struct Config {
 
 #[derive(Debug, Args)]
 struct Engine {
-    /// A folder with the model's files, or OWNER/NAME[@REVISION] on Hugging Face
+    /// A directory with the model's files, or OWNER/NAME[@REVISION] on Hugging Face
     #[arg(long, value_name = "MODEL")]
     model: PathBuf,
     /// Address to listen on
@@ -304,13 +304,13 @@ struct Engine {
     /// Replica ID, set by the region agent
     #[arg(long, value_name = "ID")]
     replica: Option<ReplicaId>,
-    /// Model name in the API [default: from Hugging Face, the manifest, or the folder]
+    /// Model name in the API [default: from Hugging Face, the manifest, or the directory]
     #[arg(long, value_name = "NAME")]
     served_name: Option<ModelName>,
     /// CPU threads [default: all cores]
     #[arg(long, value_name = "N", value_parser = number(1, THREADS_MAX))]
     threads: Option<usize>,
-    /// Sequences to run at once
+    /// Sequences to run concurrently
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = number(1, SLOTS_MAX))]
     slots: usize,
     /// Requests to queue while all slots are busy
@@ -343,7 +343,7 @@ enum ConfiguredRole {
 }
 
 impl Cli {
-    /// Reads the command line, or ends the process with the reason.
+    /// Reads the command line, or exits with the reason.
     pub fn read() -> Self {
         Self::try_parse().unwrap_or_else(|error| {
             let text = error.render().to_string();
@@ -598,11 +598,11 @@ mod tests {
 
     #[test]
     fn bad_regions_are_wrong_usage() {
-        let refused = |line: &str| Cli::try_parse_from(line.split(' ')).unwrap_err();
-        let error = refused("rhumb up --regions us-east,US");
+        let rejected = |line: &str| Cli::try_parse_from(line.split(' ')).unwrap_err();
+        let error = rejected("rhumb up --regions us-east,US");
         assert_eq!(error.exit_code(), 2);
         assert!(error.to_string().contains("must match"), "{error}");
-        assert_eq!(refused("rhumb logs edge us_east").exit_code(), 2);
-        assert_eq!(refused("rhumb up --subnet 256").exit_code(), 2);
+        assert_eq!(rejected("rhumb logs edge us_east").exit_code(), 2);
+        assert_eq!(rejected("rhumb up --subnet 256").exit_code(), 2);
     }
 }

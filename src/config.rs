@@ -133,7 +133,7 @@ pub struct ControlPlane {
     /// Directory for the voter's log and state
     #[arg(long, value_name = "DIR", default_value = "/var/lib/rhumb/control-plane")]
     data: PathBuf,
-    /// Directory of the certificate authority, to renew certificates with
+    /// Directory of the CA, to renew certificates with
     #[arg(long, value_name = "DIR", default_value = "/etc/rhumb/control-plane/authority")]
     authority: PathBuf,
     /// Let other voters renew certificates

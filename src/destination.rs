@@ -36,7 +36,7 @@ pub struct DestinationOptions {
     /// Model to request [default: the sandbox's]
     #[arg(long, value_name = "NAME", help_heading = TARGET)]
     model: Option<String>,
-    /// PEM file of certificate authorities to trust instead of this host's, or of the cluster's own
+    /// PEM file of CAs to trust instead of this host's, or of the cluster's own
     #[arg(long, value_name = "FILE", help_heading = TARGET)]
     cacert: Option<PathBuf>,
 }
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_with_a_line_break_is_refused() {
+    fn a_key_with_a_line_break_is_rejected() {
         assert!(authorization("rk_a\r\nx: y").is_err());
         assert!(authorization("rk_a").is_ok());
     }

@@ -1,6 +1,6 @@
 //! Commands that set up the host they run on.
 //!
-//! [`init`] makes a new cluster, [`join`] adds the host to one, and [`leave`] takes it out. [`layout`] says where files
+//! [`init`] creates a cluster, [`join`] adds the host to one, and [`leave`] removes it. [`layout`] says where files
 //! are, [`install`] writes them, and [`units`] runs the roles.
 
 pub mod init;

@@ -1,4 +1,4 @@
-//! Finds the model that a command names, a folder or a name on Hugging Face, and shows the download.
+//! Finds the model that a command names, a directory or a name on Hugging Face, and shows the download.
 
 use crate::say::say;
 use anyhow::Context;

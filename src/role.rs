@@ -59,7 +59,7 @@ fn begin() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Tells systemd that the role is alive whenever its admin port answers, which a process that hangs does not.
+/// Tells systemd that the role is alive whenever its admin port responds, which a process that hangs does not.
 fn keep_watchdog(config: &Path, role: Role) -> anyhow::Result<()> {
     if !daemon::systemd::is_listening() {
         return Ok(());
@@ -85,7 +85,7 @@ fn use_huge_pages(wanted: bool) {
     }
 }
 
-/// Runs a role until it ends by itself, or until SIGTERM or Ctrl-C, after which it shuts down gracefully.
+/// Runs a role until it exits on its own, or until SIGTERM or Ctrl-C, after which it shuts down gracefully.
 fn serve<F>(run: impl FnOnce(CancellationToken) -> F) -> anyhow::Result<()>
 where
     F: Future<Output = anyhow::Result<()>>,

@@ -13,7 +13,7 @@ pub fn toml(header: &str, file: &impl Serialize, settings: &[Setting]) -> Result
         match (table.get(name), setting.example) {
             (None, None) => {}
             (None, Some(example)) => values += &format!("\n{about}#{name} = {example}\n"),
-            // In TOML everything after a section's head belongs to the section, so sections come last.
+            // In TOML everything after a section's header belongs to the section, so sections come last.
             (Some(Value::Table(section)), _) => {
                 sections += &format!("\n{about}[{name}]\n{}", lines(section, &setting.inside));
             }

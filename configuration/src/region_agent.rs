@@ -23,7 +23,7 @@ pub struct RegionAgent {
     pub voters: Vec<Voter>,
     pub drain_seconds: u64,
     pub handover: Option<PathBuf>,
-    /// The program to run engines with, if not the agent's own.
+    /// The binary to run engines with, if not the agent's own.
     pub program: Option<PathBuf>,
     /// The stock engines that it may start.
     pub commands: BTreeMap<Engine, Vec<String>>,

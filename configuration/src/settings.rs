@@ -1,6 +1,6 @@
 //! What the comments of a configuration say: the doc comments of the structs that the file is read into.
 //!
-//! They are taken from the source, which is part of this program, so each setting is described in one place. A derive
+//! They are taken from the source, which is part of this binary, so each setting is described in one place. A derive
 //! macro for doc comments would need seven more packages.
 
 /// A setting of a role.

@@ -17,7 +17,7 @@ pub struct Voter {
 }
 
 /// `[ID:]REGION/NAME=HOST:PORT`. The id is explicit: if it followed from the order of the list, a change of the list
-/// could give it to another voter, which would break the votes of its former owner. Edges and agents need no ids and
+/// could give it to another voter, which would break the votes of its previous owner. Edges and agents need no ids and
 /// ignore them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VoterOption {
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_voters_are_refused_with_a_reason() {
+    fn bad_voters_are_rejected_with_a_reason() {
         let error = |text: &str| text.parse::<VoterOption>().unwrap_err().to_string();
         for text in ["", "us-east", "us-east/c1", "us-east/c1:7001", "c1=10.0.0.4:7001", "=10.0.0.4:7001"] {
             assert!(error(text).contains("[ID:]REGION/NAME=HOST:PORT"), "{text}: {}", error(text));

@@ -1,4 +1,4 @@
-//! Ends this process when the process that started it is gone.
+//! Exits when the process that started it is gone.
 
 use std::io::Read;
 use tracing::info;

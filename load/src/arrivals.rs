@@ -1,4 +1,4 @@
-//! Plans when requests arrive and what each asks for. Answers have no influence. Pure.
+//! Plans when requests arrive and what each asks for. Responses have no influence. Pure.
 
 use crate::prompt::Prompt;
 use crate::trace::{BLOCK_TOKENS, Form, Trace};

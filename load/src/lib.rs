@@ -3,17 +3,17 @@
 //! In reading order:
 //! - [`trace`], [`arrivals`] and [`prompt`]: what to send, and when
 //! - [`Destination`] and [`target`]: where to send it
-//! - [`run`], [`send`] and [`answer`]: sending the requests and reading the answers
+//! - [`run`], [`send`] and [`response`]: sending the requests and reading the responses
 //! - [`record`] and [`recorder`]: the result of each request
 //! - [`summary`], [`report`] and [`progress`]: the numbers, and how they are shown
 
-pub mod answer;
 pub mod arrivals;
 pub mod progress;
 pub mod prompt;
 pub mod record;
 pub mod recorder;
 pub mod report;
+pub mod response;
 pub mod run;
 pub mod send;
 pub mod summary;
@@ -28,7 +28,7 @@ use daemon::files;
 use http::HeaderValue;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{SigHandler, Signal, signal as set_signal};
-use progress::Shown;
+use progress::Indicator;
 use recorder::Recorder;
 use report::{Facts, Report};
 use run::{Run, Update};
@@ -49,13 +49,13 @@ use trace::Form;
 
 /// Send load to an endpoint and measure what its clients get
 ///
-/// Arrivals are planned in advance and never wait for answers, so a slow server gets the same load
+/// Arrivals are planned in advance and never wait for responses, so a slow server gets the same load
 /// as a fast one. All times count from when a request was scheduled, not from when it was sent:
 /// delays of this client are included (no coordinated omission), and "sent late by" shows them.
 ///
 /// Results of a request:
-///   served     the stream ended with [DONE], or the whole answer arrived
-///   refused    the server answered with status 4xx or 503
+///   served     the stream ended with [DONE], or the whole response arrived
+///   refused    the server rejected it with status 4xx or 503
 ///   failed     it ended before any text arrived, or with another 5xx
 ///   broken     some text arrived, then an error or an end without [DONE]
 ///   not sent   --in-flight-max requests were running already
@@ -71,7 +71,7 @@ pub struct Load {
     #[arg(long, value_name = "R", default_value = "10", value_parser = rate, allow_negative_numbers = true)]
     #[arg(conflicts_with = "trace", help_heading = ARRIVALS)]
     rate: f64,
-    /// How long to send requests; the run ends when all are answered [default: 30s, or the whole trace]
+    /// How long to send requests; the run ends when all have finished [default: 30s, or the whole trace]
     #[arg(long, value_name = "TIME", value_parser = duration_of_run, help_heading = ARRIVALS)]
     duration: Option<Duration>,
     /// Seed for arrivals, lengths and words, to repeat a run [default: random, printed at the start]
@@ -91,7 +91,7 @@ pub struct Load {
     /// Shorten prompts of the trace to this [default: 512 for the sandbox's built-in model, else no limit]
     #[arg(long, value_name = "N", value_parser = tokens(), requires = "trace", help_heading = ARRIVALS)]
     prompt_tokens_max: Option<u64>,
-    /// Shorten answers of the trace to this [default: 256 for the sandbox's built-in model, else no limit]
+    /// Shorten outputs of the trace to this [default: 256 for the sandbox's built-in model, else no limit]
     #[arg(long, value_name = "N", value_parser = tokens(), requires = "trace", help_heading = ARRIVALS)]
     output_tokens_max: Option<u64>,
     /// Prompt tokens per hash ID; fewer shrink all prompts and keep their shared prefixes [default: 512, for Qwen-Bailian 16]
@@ -102,13 +102,13 @@ pub struct Load {
     /// Length of prompts in tokens of the built-in model: one number, or a range such as 16..64
     #[arg(long, value_name = "N|A..B", default_value = "16..64", conflicts_with = "trace", help_heading = REQUESTS)]
     prompt_tokens: Span,
-    /// Length of answers in tokens
+    /// Output tokens per request: one number, or a range
     #[arg(long, value_name = "N|A..B", default_value = "32", conflicts_with = "trace", help_heading = REQUESTS)]
     output_tokens: Span,
-    /// Let the model end its answers; otherwise vLLM's field ignore_eos asks for the full length
+    /// Let the model end its responses; otherwise vLLM's field ignore_eos asks for the full length
     #[arg(long, help_heading = REQUESTS)]
     let_end: bool,
-    /// Request whole answers instead of streams; there are no first-token times then
+    /// Request whole responses instead of streams; there are no first-token times then
     #[arg(long, help_heading = REQUESTS)]
     no_stream: bool,
     /// Time limit for a request
@@ -155,7 +155,7 @@ impl Load {
         self.announce(&destination, &schedule, clipped, seed);
         let names: Vec<Option<String>> =
             destination.targets.iter().map(|target| target.region.clone()).collect();
-        let mut shown = Shown::on_stderr(schedule.length());
+        let mut indicator = Indicator::on_stderr(schedule.length());
         let client = Client {
             targets: destination.targets,
             authorization: destination.authorization,
@@ -177,17 +177,17 @@ impl Load {
                     recorder.write(&record.line(names[record.target].as_deref()));
                 }
             }
-            Update::Progress(progress) => shown.update(&progress),
+            Update::Progress(progress) => indicator.update(&progress),
         };
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let finished = runtime.block_on(async {
             stop_on_signal(run.stop.clone())?;
             anyhow::Ok(run.finish(report_update).await)
         })?;
-        shown.end();
+        indicator.end();
         let facts = Facts { seed, clipped, duration: finished.duration, interrupted: finished.interrupted };
         let report = Report::new(&finished.summary, facts, &names);
-        self.output.print(&report, || report.shown())?;
+        self.output.print(&report, || report.render())?;
         let reasons = client.targets.iter().flat_map(Target::reasons).collect();
         for hint in report.hints(!destination.is_url, &reasons) {
             say!("  next: {hint}");
@@ -256,14 +256,14 @@ impl Load {
         if clipped != Clipped::default() {
             let Clipped { prompts, outputs } = clipped;
             say!(
-                "{prompts} prompts and {outputs} answers of the trace were shortened to the maximum; --block-tokens \
+                "{prompts} prompts and {outputs} outputs of the trace were shortened to the maximum; --block-tokens \
                  shrinks all prompts in proportion"
             );
         }
     }
 }
 
-/// How many files a run may need to have open at once.
+/// How many files a run may need to have open concurrently.
 fn files(in_flight_max: usize, targets: usize) -> u64 {
     let idle = match targets {
         // A request takes an idle connection before it opens one.

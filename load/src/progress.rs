@@ -6,7 +6,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 use terminal::say;
 
-pub enum Shown {
+pub enum Indicator {
     /// Only drawn while this process has the terminal; `rhumb load … &` leaves it to the shell.
     Bar(ProgressBar),
     Lines {
@@ -14,7 +14,7 @@ pub enum Shown {
     },
 }
 
-impl Shown {
+impl Indicator {
     /// For people, on standard error.
     pub fn on_stderr(length: Duration) -> Self {
         if !std::io::stderr().is_terminal() {

@@ -83,7 +83,7 @@ mod tests {
             assert_eq!(words(&text).len() as u64, tokens - TEMPLATE_TOKENS);
             assert!(text.starts_with(' '), "the first word, too, needs its space to be one token");
         }
-        assert_eq!(words(&prompt(1, &[], 1).text()).len(), 1, "an empty message is refused by many servers");
+        assert_eq!(words(&prompt(1, &[], 1).text()).len(), 1, "an empty message is rejected by many servers");
         assert_eq!(words(&prompt(24, &[1, 2, 3, 4], 1).text()).len(), 20, "more blocks than tokens");
         assert_eq!(WORDS.iter().collect::<BTreeSet<_>>().len(), WORDS.len());
     }

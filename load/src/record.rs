@@ -17,7 +17,7 @@ pub struct Record {
     pub outcome: Outcome,
 }
 
-/// What was received of an answer.
+/// What was received of a response.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Received {
     /// The first event with text.
@@ -33,7 +33,7 @@ pub struct Received {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// A stream up to `[DONE]`, or a whole answer.
+    /// A stream up to `[DONE]`, or a whole response.
     Served,
     /// Status 4xx or 503.
     Refused(Cause),
@@ -61,7 +61,7 @@ pub enum Kind {
 /// Why a request was not served.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cause {
-    /// None if there was no answer.
+    /// None if there was no response.
     pub status: Option<u16>,
     /// The error's `code` from the server, or one of this client's own codes.
     pub code: String,
@@ -110,7 +110,7 @@ impl Record {
 }
 
 impl Outcome {
-    /// The result of an answer with an error status.
+    /// The result of a response with an error status.
     pub fn of_status(status: u16, code: String) -> Self {
         let cause = Cause { status: Some(status), code };
         match status {
@@ -119,7 +119,7 @@ impl Outcome {
         }
     }
 
-    /// The result of an answer that ended early.
+    /// The result of a response that ended early.
     pub fn of_end(seen: &Received, status: Option<u16>, code: &str) -> Self {
         let cause = Cause { status, code: code.to_owned() };
         match seen.first_token {

@@ -14,7 +14,7 @@ use terminal::table::table;
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Report {
     pub seed: u64,
-    /// From the start to the last answer.
+    /// From the start to the last response.
     pub duration_ms: f64,
     /// Ended early by a signal.
     pub interrupted: bool,
@@ -105,10 +105,10 @@ impl Report {
     }
 
     /// For people.
-    pub fn shown(&self) -> String {
-        let mut text = self.shown_counts();
+    pub fn render(&self) -> String {
+        let mut text = self.render_counts();
         text.push('\n');
-        text.push_str(&self.measured.shown());
+        text.push_str(&self.measured.render());
         let Measured { output_tokens, output_tokens_per_second, served_per_second, .. } = self.measured;
         let seconds = self.duration_ms / 1000.0;
         write!(
@@ -123,16 +123,16 @@ impl Report {
         }
         if !self.causes.is_empty() {
             text.push('\n');
-            text.push_str(&self.shown_causes());
+            text.push_str(&self.render_causes());
         }
         if self.regions.len() > 1 {
             text.push('\n');
-            text.push_str(&self.shown_regions());
+            text.push_str(&self.render_regions());
         }
         text
     }
 
-    fn shown_counts(&self) -> String {
+    fn render_counts(&self) -> String {
         let counts = self.requests;
         let rows = [
             ("served", counts.served),
@@ -156,7 +156,7 @@ impl Report {
         )
     }
 
-    fn shown_causes(&self) -> String {
+    fn render_causes(&self) -> String {
         let cells = |cause: &CauseCount| {
             [
                 cause.outcome.to_string(),
@@ -169,13 +169,13 @@ impl Report {
         table(head, self.causes.iter().map(cells))
     }
 
-    fn shown_regions(&self) -> String {
+    fn render_regions(&self) -> String {
         let cells = |region: &RegionReport| {
             let Counts { scheduled, served, refused, failed, broken, not_sent, .. } = region.requests;
             let latency = &region.measured.ttft_ms;
             let counts = [scheduled, served, refused, failed, broken, not_sent].map(right);
             let [scheduled, served, refused, failed, broken, not_sent] = counts;
-            let (p50, p99) = (shown_millis(latency.p50), shown_millis(latency.p99));
+            let (p50, p99) = (render_millis(latency.p50), render_millis(latency.p99));
             [region.name.clone(), scheduled, served, refused, failed, broken, not_sent, p50, p99]
         };
         let head = ["SCHEDULED", "SERVED", "REFUSED", "FAILED", "BROKEN", "NOT SENT", "TTFT P50", "TTFT P99"]
@@ -239,14 +239,14 @@ impl Report {
         hint(
             code("tls_failed") > 0,
             &format!(
-                "TLS failed{}; if this host does not know the server's certificate authority, use \
+                "TLS failed{}; if this host does not know the server's CA, use \
                  `--cacert`",
                 because("tls_failed")
             ),
         );
         hint(
             code("timeout") > 0,
-            "some answers took longer than `--timeout`; use fewer tokens, a lower `--rate` or a longer timeout",
+            "some responses took longer than `--timeout`; use fewer tokens, a lower `--rate` or a longer timeout",
         );
         hint(
             code("no_done") > 0,
@@ -259,7 +259,7 @@ impl Report {
         );
         hint(
             self.requests.not_sent > 0,
-            "too many requests were running at once; the server is slower than the arrivals, or `--in-flight-max` is \
+            "too many requests were running concurrently; the server is slower than the arrivals, or `--in-flight-max` is \
              too low",
         );
         let lag = self.measured.send_lag_ms.p99.unwrap_or(0.0);
@@ -289,7 +289,7 @@ impl Measured {
         }
     }
 
-    fn shown(&self) -> String {
+    fn render(&self) -> String {
         let rows = [
             ("first token", &self.ttft_ms),
             ("inter-token", &self.inter_token_ms),
@@ -298,7 +298,7 @@ impl Measured {
         ];
         let cells = |(name, latency): (&str, &Latency)| {
             let Latency { p50, p90, p99, max, .. } = latency;
-            let [p50, p90, p99, max] = [p50, p90, p99, max].map(|value| shown_millis(*value));
+            let [p50, p90, p99, max] = [p50, p90, p99, max].map(|value| render_millis(*value));
             [name.to_owned(), p50, p90, p99, max]
         };
         let [p50, p90, p99, max] = ["P50", "P90", "P99", "MAX"].map(right);
@@ -327,7 +327,7 @@ fn right(value: impl std::fmt::Display) -> String {
     format!("{value:>9}")
 }
 
-fn shown_millis(value: Option<f64>) -> String {
+fn render_millis(value: Option<f64>) -> String {
     value.map_or_else(|| right("-"), |value| format!("{value:9.1}"))
 }
 
@@ -428,7 +428,7 @@ mod tests {
         let json = serde_json::to_value(&empty).unwrap();
         assert!(json["ttft_ms"]["p99"].is_null() && json["longest_unserved_ms"].is_null(), "{json}");
         assert_eq!(json["regions"], serde_json::json!([]), "an address without a region is none");
-        assert!(empty.shown().contains("first token"), "{}", empty.shown());
+        assert!(empty.render().contains("first token"), "{}", empty.render());
     }
 
     #[test]
@@ -459,7 +459,7 @@ REGION   SCHEDULED     SERVED    REFUSED     FAILED     BROKEN   NOT SENT   TTFT
 us-east          2          1          1          0          0          0       40.0       40.0
 eu-west          2          1          0          1          0          0       40.0       40.0
 ";
-        assert_eq!(report().shown(), expected, "{}", report().shown());
+        assert_eq!(report().render(), expected, "{}", report().render());
     }
 
     #[test]

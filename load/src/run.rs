@@ -127,7 +127,7 @@ mod tests {
     use outbound::Trust;
     use tokio::net::TcpListener;
 
-    /// Half a second of arrivals to a server that never answers; stopped when `stops_at` requests run.
+    /// Half a second of arrivals to a server that never responds; stopped when `stops_at` requests run.
     async fn run(in_flight_max: usize, stops_at: usize) -> (Finished, Vec<Record>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/v1", listener.local_addr().unwrap());
@@ -168,7 +168,7 @@ mod tests {
         let counts = finished.summary.all.counts;
         assert!((60..150).contains(&counts.scheduled), "{counts:?}");
         assert_eq!((counts.failed, counts.not_sent), (counts.scheduled, 0), "all by time-out");
-        // The first answer, a timeout, came 2 s after the first arrival.
+        // The first response, a timeout, came 2 s after the first arrival.
         assert!(records.iter().all(|record| record.sent.is_some_and(|at| at < Duration::from_secs(2))));
         assert_eq!(records.len() as u64, counts.scheduled);
     }

@@ -1,8 +1,8 @@
-//! Sends one request and watches its answer.
+//! Sends one request and watches its response.
 
-use crate::answer::{self, Step, Stream};
 use crate::arrivals::Arrival;
 use crate::record::{Outcome, Received, Record};
+use crate::response::{self, Step, Stream};
 use crate::target::{Connection, Target, code_and_reason};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use http::{Request, Response};
@@ -20,9 +20,9 @@ pub struct Client {
     pub authorization: Option<HeaderValue>,
     pub model: String,
     pub streams: bool,
-    /// Ask for answers of exactly the planned length.
+    /// Ask for outputs of exactly the planned length.
     pub ignore_eos: bool,
-    /// From sending the request to the end of the answer.
+    /// From sending the request to the end of the response.
     pub timeout: Duration,
 }
 
@@ -49,7 +49,7 @@ struct StreamOptions {
     include_usage: bool,
 }
 
-/// What is known of an answer so far; kept when the request is cancelled.
+/// What is known of a response so far; kept when the request is cancelled.
 struct Watched {
     began: Instant,
     seen: Received,
@@ -85,15 +85,15 @@ impl Client {
         let status = response.status().as_u16();
         watched.status = Some(status);
         let id = response.headers().get("x-request-id").and_then(|id| id.to_str().ok());
-        watched.seen.request_id = id.map(answer::word);
+        watched.seen.request_id = id.map(response::word);
         let outcome = match (status, self.streams) {
             (200, true) => return watched.stream(response.into_body(), connection, target).await,
             (200, false) => match whole(response.into_body(), WHOLE_BYTES_MAX).await {
-                Ok(body) => answer::whole(&body, &mut watched.seen),
+                Ok(body) => response::whole(&body, &mut watched.seen),
                 Err(code) => return Outcome::of_end(&watched.seen, Some(status), code),
             },
             _ => match whole(response.into_body(), REFUSAL_BYTES_MAX).await {
-                Ok(body) => answer::refused(status, &body),
+                Ok(body) => response::refused(status, &body),
                 // The status is enough.
                 Err(code) => return Outcome::of_status(status, code.to_owned()),
             },
@@ -124,7 +124,7 @@ impl Client {
     }
 }
 
-/// The head of the answer, and its connection.
+/// The headers of the response, and its connection.
 async fn answered(
     target: &Target,
     request: Request<Full<Bytes>>,
@@ -223,10 +223,10 @@ mod tests {
     }
 
     /// Results of requests to a server that always sends the same bytes, and the number of connections.
-    async fn outcomes(answer: String, is_kept: bool, count: usize) -> (Vec<Outcome>, usize) {
+    async fn outcomes(response: String, is_kept: bool, count: usize) -> (Vec<Outcome>, usize) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/v1", listener.local_addr().unwrap());
-        let streams = !answer.contains("content-length");
+        let streams = !response.contains("content-length");
         let server = tokio::spawn(async move {
             let mut connections = 0;
             let mut left = count;
@@ -239,7 +239,7 @@ mod tests {
                         break;
                     }
                     left -= 1;
-                    socket.write_all(answer.as_bytes()).await.unwrap();
+                    socket.write_all(response.as_bytes()).await.unwrap();
                     if !is_kept || left == 0 {
                         break;
                     }
@@ -265,8 +265,8 @@ mod tests {
         (outcomes, server.await.unwrap())
     }
 
-    async fn outcome(answer: String) -> (Kind, String) {
-        let (outcomes, _) = outcomes(answer, false, 1).await;
+    async fn outcome(response: String) -> (Kind, String) {
+        let (outcomes, _) = outcomes(response, false, 1).await;
         let code = outcomes[0].cause().map(|cause| cause.code.clone());
         (outcomes[0].kind(), code.unwrap_or_default())
     }
@@ -293,15 +293,15 @@ mod tests {
         assert_eq!(outcome(with_length("429 No", error)).await, is(Kind::Refused, "c"));
         assert_eq!(outcome(with_length("503 No", error)).await, is(Kind::Refused, "c"));
         assert_eq!(outcome(with_length("500 No", "oh")).await, is(Kind::Failed, "none"));
-        let answer = r#"{"choices":[{"message":{"content":"a"}}]}"#;
-        assert_eq!(outcome(with_length("200 OK", answer)).await, is(Kind::Served, ""));
+        let response = r#"{"choices":[{"message":{"content":"a"}}]}"#;
+        assert_eq!(outcome(with_length("200 OK", response)).await, is(Kind::Served, ""));
         assert_eq!(outcome(with_length("200 OK", "{}")).await, is(Kind::Failed, "bad_answer"));
     }
 
     #[tokio::test]
     async fn connections_are_kept_and_a_closed_one_is_replaced() {
-        for answer in [stream(&[TEXT, DONE]), with_length("429 No", "{}")] {
-            let (outcomes, connections) = outcomes(answer, true, 3).await;
+        for response in [stream(&[TEXT, DONE]), with_length("429 No", "{}")] {
+            let (outcomes, connections) = outcomes(response, true, 3).await;
             assert_eq!((outcomes.len(), connections), (3, 1), "{outcomes:?}");
         }
         let (outcomes, connections) = outcomes(stream(&[TEXT, DONE]), false, 3).await;
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_that_came_to_its_done_is_served_even_if_the_run_ends_right_then() {
+    async fn a_response_that_came_to_its_done_is_served_even_if_the_run_ends_right_then() {
         let target = Target::new("http://127.0.0.1:1/v1", None, Trust::System).unwrap();
         // Without a network in between it is certain when everything that was sent was also read.
         let (near, mut far) = tokio::io::duplex(1 << 16);
@@ -320,8 +320,8 @@ mod tests {
         let stopped = stop.clone();
         tokio::spawn(async move {
             assert!(far.read(&mut vec![0; 1 << 16]).await.unwrap() > 0);
-            let answer = stream(&[TEXT, DONE]);
-            far.write_all(answer.strip_suffix("0\r\n\r\n").unwrap().as_bytes()).await.unwrap();
+            let response = stream(&[TEXT, DONE]);
+            far.write_all(response.strip_suffix("0\r\n\r\n").unwrap().as_bytes()).await.unwrap();
             for _ in 0..100 {
                 tokio::task::yield_now().await;
             }

@@ -65,7 +65,7 @@ impl Summary {
         let Some(cause) = record.outcome.cause() else { return };
         let kind = record.outcome.kind();
         let known = (kind, cause.clone());
-        // The codes are the server's, so their number needs a bound.
+        // The codes are the server's, so their number needs a limit.
         let key = match self.causes.len() < CAUSES_MAX || self.causes.contains_key(&known) {
             true => known,
             false => (kind, Cause { status: None, code: OTHERS.to_owned() }),
@@ -111,7 +111,7 @@ impl Group {
     }
 
     /// The longest time without the first token of a served request, from the first arrival to the last: what clients
-    /// saw of an outage. Whole answers count at their end.
+    /// saw of an outage. Whole responses count at their end.
     pub fn longest_unserved(&self) -> Option<Duration> {
         self.service.longest_gap()
     }

@@ -98,17 +98,17 @@ pub fn read(text: &str) -> Result<Trace, TraceError> {
 fn json_lines(text: &str, ids: &mut Vec<u64>) -> Result<(Form, Vec<Timed>), TraceError> {
     let (mut form, mut timed) = (None, Vec::new());
     for (line, text) in (1..).zip(text.lines()).filter(|(_, text)| !text.trim().is_empty()) {
-        let refused = |reason| TraceError::Line { line, reason };
-        let parsed: JsonLine = serde_json::from_str(text).map_err(|error| refused(plain(&error)))?;
+        let rejected = |reason| TraceError::Line { line, reason };
+        let parsed: JsonLine = serde_json::from_str(text).map_err(|error| rejected(plain(&error)))?;
         let times = form.get_or_insert(if parsed.chat_id.is_some() { QWEN_BAILIAN } else { MOONCAKE }).times;
         let micros = micros(parsed.timestamp, times);
         let micros = micros
-            .ok_or_else(|| refused(format!("timestamp: {} is not a time in {times}", parsed.timestamp)))?;
+            .ok_or_else(|| rejected(format!("timestamp: {} is not a time in {times}", parsed.timestamp)))?;
         let begin = ids.len();
         ids.extend(parsed.hash_ids);
         timed.push((
             micros,
-            row(parsed.input_length, parsed.output_length, begin..ids.len()).map_err(refused)?,
+            row(parsed.input_length, parsed.output_length, begin..ids.len()).map_err(rejected)?,
         ));
     }
     Ok((form.ok_or(TraceError::Empty)?, timed))
@@ -184,20 +184,20 @@ impl Header {
         let [time, prompt, output] = self.columns.map(|(at, name)| {
             record.get(at).map(|text| (name, text)).ok_or_else(|| format!("{name}: missing in this line"))
         });
-        let refused = |(name, text): (&str, &str), why: &str| {
+        let rejected = |(name, text): (&str, &str), why: &str| {
             format!("{name}: {:?} {why}", text.chars().take(40).collect::<String>())
         };
         let time = time?;
         let micros = match self.form.times {
             Times::Dates => cells::moment(time.1)
-                .ok_or_else(|| refused(time, "is not a time such as 2023-11-16 18:15:46.6805900"))?,
+                .ok_or_else(|| rejected(time, "is not a time such as 2023-11-16 18:15:46.6805900"))?,
             times => {
-                let number = decimals.read(time.1).map_err(|bad| refused(time, &bad.to_string()))?;
-                micros(number, times).ok_or_else(|| refused(time, "is not a number of seconds"))?
+                let number = decimals.read(time.1).map_err(|bad| rejected(time, &bad.to_string()))?;
+                micros(number, times).ok_or_else(|| rejected(time, "is not a number of seconds"))?
             }
         };
         let tokens = |cell: (&str, &str)| {
-            cells::count(cell.1).ok_or_else(|| refused(cell, "is not a number of tokens"))
+            cells::count(cell.1).ok_or_else(|| rejected(cell, "is not a number of tokens"))
         };
         Ok((micros, row(tokens(prompt?)?, tokens(output?)?, 0..0)?))
     }
@@ -248,7 +248,7 @@ mod tests {
 
     const AZURE: &str = "TIMESTAMP,ContextTokens,GeneratedTokens";
 
-    fn refused(text: &str) -> String {
+    fn rejected(text: &str) -> String {
         read(text).unwrap_err().to_string()
     }
 
@@ -278,8 +278,8 @@ mod tests {
     }
 
     #[test]
-    fn bad_lines_are_refused_by_their_number() {
-        let azure = |line: &str| refused(&format!("{AZURE}\n2024-01-01 00:00:00,1,1\n{line}\n"));
+    fn bad_lines_are_rejected_by_their_number() {
+        let azure = |line: &str| rejected(&format!("{AZURE}\n2024-01-01 00:00:00,1,1\n{line}\n"));
         assert_eq!(
             azure("2024-01-01 00:00:00,-1,1"),
             "line 3: ContextTokens: \"-1\" is not a number of tokens"
@@ -298,7 +298,7 @@ mod tests {
             assert!(line.starts_with("line 3: TIMESTAMP: "), "{bad}: {line}");
         }
         let mooncake = |line: &str| {
-            refused(&format!("{{\"timestamp\":0,\"input_length\":1,\"output_length\":1}}\n\n{line}"))
+            rejected(&format!("{{\"timestamp\":0,\"input_length\":1,\"output_length\":1}}\n\n{line}"))
         };
         assert_eq!(mooncake("{\"timestamp\":0,\"input_length\":1}"), "line 3: missing field `output_length`");
         assert!(
@@ -310,12 +310,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_trace_is_refused() {
-        assert_eq!(refused(""), "the trace has no arrivals");
-        assert_eq!(refused("\n\n"), "the trace has no arrivals");
-        assert_eq!(refused(AZURE), "the trace has no arrivals");
+    fn what_is_no_trace_is_rejected() {
+        assert_eq!(rejected(""), "the trace has no arrivals");
+        assert_eq!(rejected("\n\n"), "the trace has no arrivals");
+        assert_eq!(rejected(AZURE), "the trace has no arrivals");
         for garbage in ["hello", "TIMESTAMP,ContextTokens\n1,2", "[1,2]", "\u{1}\u{2}"] {
-            assert!(refused(garbage).starts_with("it must begin with"), "{garbage:?}");
+            assert!(rejected(garbage).starts_with("it must begin with"), "{garbage:?}");
         }
     }
 
@@ -349,7 +349,7 @@ mod tests {
             assert_eq!(shapes(&read(text).unwrap()), [(0, 1234, 2), (1_000_500_000, 1000, 2)], "{text}");
         }
         let table = |row: &str| {
-            refused(&format!("Title\r\narrived_at;num_prefill_tokens;num_decode_tokens\r\n\r\n{row}"))
+            rejected(&format!("Title\r\narrived_at;num_prefill_tokens;num_decode_tokens\r\n\r\n{row}"))
         };
         assert!(
             table("1.234;1;1").starts_with("line 4: arrived_at: \"1.234\" may have decimals or thousands")

@@ -1,5 +1,5 @@
 //! Checks certificates as peers and clients will. A role does not do this when it starts: with a certificate that peers
-//! refuse, an edge still serves from its disk.
+//! reject, an edge still serves from its disk.
 
 use super::{Findings, sentence};
 use identity::files::dates;
@@ -15,7 +15,7 @@ impl Findings {
         let Ok(identity) = Identity::load(dir) else { return };
         let (begin, end) = (identity.not_before(), identity.not_after());
         if let Err(fault) = identity.check(now) {
-            let text = format!("identity: the certificate in {} {fault}; all peers refuse it", dir.display());
+            let text = format!("identity: the certificate in {} {fault}; all peers reject it", dir.display());
             self.problems.push(text);
         } else if end - now < (end - begin) * 3 / 7 {
             // A role that runs renews its certificate after two sevenths of its life.
@@ -44,10 +44,10 @@ impl Findings {
         let Some((begin, end)) = dates(path) else { return };
         let (path, until) = (path.display(), utc(end));
         if end <= now {
-            self.problems.push(format!("tls.certificate: {path} expired on {until}; clients refuse it"));
+            self.problems.push(format!("tls.certificate: {path} expired on {until}; clients reject it"));
         } else if now < begin {
             let text =
-                format!("tls.certificate: {path} is not valid before {}; clients refuse it", utc(begin));
+                format!("tls.certificate: {path} is not valid before {}; clients reject it", utc(begin));
             self.problems.push(text);
         } else if identity::ends_soon(begin, end, now) {
             self.warnings.push(format!("tls.certificate: {path} expires on {until}; replace it in time"));
@@ -56,7 +56,7 @@ impl Findings {
 
     /// Whether other processes would accept what this voter signs.
     pub(super) fn check_authority(&mut self, dir: &Path, identity: &Path, now: OffsetDateTime) {
-        // The voter copies the authority to an empty directory. To open it would create another one there.
+        // The voter copies the CA to an empty directory. To open it would create another one there.
         if !Authority::is_in(dir) {
             return;
         }
@@ -71,7 +71,7 @@ impl Findings {
         if let Err(error) = signed() {
             let (dir, why) = (dir.display(), sentence(error));
             self.problems.push(format!(
-                "authority: {dir} is not the authority that `identity` trusts, so nobody would accept what this voter \
+                "authority: {dir} is not the CA that `identity` trusts, so nobody would accept what this voter \
                  signs: {why}"
             ));
         }
@@ -110,10 +110,10 @@ mod tests {
 
         let signs = |dir: &Path| found(&|findings| findings.check_authority(dir, &identity, now));
         assert_eq!(signs(&ours), none);
-        assert!(signs(&theirs).0.contains("is not the authority"), "{:?}", signs(&theirs));
+        assert!(signs(&theirs).0.contains("is not the CA"), "{:?}", signs(&theirs));
         let empty = dir.path().join("empty");
         assert_eq!(signs(&empty), none);
-        assert!(!empty.exists(), "a check creates no authority");
+        assert!(!empty.exists(), "a check creates no CA");
 
         let public = dir.path().join("public");
         authority.issue_public(&["api.example"], &[], &public, Duration::days(70), now).unwrap();

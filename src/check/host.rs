@@ -34,7 +34,7 @@ impl Findings {
     }
 
     /// Directories that do not exist are created, so their parent counts. The role may run as another user than this
-    /// command, so missing rights are only a warning.
+    /// command, so missing permissions are only a warning.
     pub(super) fn check_writable<'a>(&mut self, dirs: impl IntoIterator<Item = (&'static str, &'a PathBuf)>) {
         for (field, dir) in dirs {
             let Some(existing) = dir.ancestors().find(|dir| dir.exists()) else { continue };

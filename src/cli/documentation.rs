@@ -36,9 +36,9 @@ fn commands_in_the_source_are_valid() {
     assert!(found > 50, "only {found} commands found");
 }
 
-/// All Rust files below a folder, except build output.
-fn sources(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+/// All Rust files below a directory, except build output.
+fn sources(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let is_hidden = |path: &Path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         name == "target" || name.starts_with('.')

@@ -23,9 +23,9 @@ fn text(line: &str) -> String {
 }
 
 /// The error for a command line that clap accepts.
-fn refused(line: &str) -> String {
+fn rejected(line: &str) -> String {
     let error = typed(line).unwrap_or_else(|error| panic!("{line}: {error}")).text().unwrap_err();
-    let WrongUsage(words) = error.downcast_ref().expect("wrong usage, which ends with 2");
+    let WrongUsage(words) = error.downcast_ref().expect("wrong usage, which exits with 2");
     words.clone()
 }
 
@@ -107,7 +107,7 @@ fn only_the_control_plane_needs_voter_ids() {
     let voters = VOTERS.replace("1:us", "us").replace("2:eu", "eu").replace("3:ap", "ap");
     assert_eq!(text(&format!("{EDGE} {voters}")), text(&format!("{EDGE} {VOTERS}")));
     assert_eq!(text(&format!("{AGENT} {voters}")), text(&format!("{AGENT} {VOTERS}")));
-    let error = refused(&format!("{VOTER} {voters}"));
+    let error = rejected(&format!("{VOTER} {voters}"));
     assert!(
         error.contains("us-east/c1 needs an id") && error.contains("1:us-east/c1=10.0.0.4:7001"),
         "{error}"
@@ -116,43 +116,43 @@ fn only_the_control_plane_needs_voter_ids() {
 
 #[test]
 fn unusable_options_are_wrong_usage() {
-    let clap_refuses = |line: &str| {
+    let clap_rejects = |line: &str| {
         let error = typed(line).unwrap_err();
         assert_eq!(error.exit_code(), 2, "{line}");
         error.to_string()
     };
-    assert!(clap_refuses(EDGE).contains("--member"));
-    assert!(clap_refuses(&format!("edge --region EU --name e1 {VOTERS}")).contains("must match"));
-    assert!(clap_refuses(&format!("{EDGE} --member us-east")).contains("[ID:]REGION/NAME=HOST:PORT"));
-    assert!(clap_refuses(&format!("{EDGE} {VOTERS} --without-tls")).contains("--listen"));
-    assert!(clap_refuses(&format!("{EDGE} {VOTERS} --dial 10.0.0.4")).contains("two IP addresses"));
+    assert!(clap_rejects(EDGE).contains("--member"));
+    assert!(clap_rejects(&format!("edge --region EU --name e1 {VOTERS}")).contains("must match"));
+    assert!(clap_rejects(&format!("{EDGE} --member us-east")).contains("[ID:]REGION/NAME=HOST:PORT"));
+    assert!(clap_rejects(&format!("{EDGE} {VOTERS} --without-tls")).contains("--listen"));
+    assert!(clap_rejects(&format!("{EDGE} {VOTERS} --dial 10.0.0.4")).contains("two IP addresses"));
 
-    let assert_refused = |line: &str, words: &str| {
-        let error = refused(line);
+    let assert_rejected = |line: &str, words: &str| {
+        let error = rejected(line);
         assert!(error.contains(words), "{line}: {error}");
     };
     for role in [EDGE, AGENT, VOTER] {
         let two = "--member 1:us-east/c1=10.0.0.4:7001 --member 2:eu-west/c1=10.1.0.4:7001";
-        assert_refused(&format!("{role} {two}"), "1, 3 or 5 voters, not 2");
-        assert_refused(
+        assert_rejected(&format!("{role} {two}"), "1, 3 or 5 voters, not 2");
+        assert_rejected(
             &format!("{role} {two} --member 3:eu-west/c1=10.2.0.4:7001"),
             "eu-west/c1 is given twice",
         );
-        assert_refused(
+        assert_rejected(
             &format!("{role} {VOTERS} --dial ::1=::2 --dial ::1=::3"),
             "--dial: ::1 is given twice",
         );
     }
-    assert_refused(
+    assert_rejected(
         &format!("control-plane --region us-east --name c2 {VOTERS}"),
         "us-east/c2 is not one of the voters",
     );
-    assert_refused(
+    assert_rejected(
         &format!("{VOTER} {VOTERS} --listen [::]:7002"),
         "listen: is [::]:7002, but 10.0.0.4:7001 in `members`",
     );
-    assert_refused(&format!("{VOTER} {VOTERS} --listen [::]:7001 --admin [::]:7001"), "listen and admin");
-    assert_refused(&format!("{EDGE} {VOTERS} --listen [::]:8443"), "listen and tls.listen");
-    assert_refused(&format!("{AGENT} {VOTERS} --engines-listen 10.0.0.5:7500"), "engines_listen");
-    assert_refused(&format!("{AGENT} {VOTERS} --ingress 127.0.0.1:9102"), "admin: must differ from ingress");
+    assert_rejected(&format!("{VOTER} {VOTERS} --listen [::]:7001 --admin [::]:7001"), "listen and admin");
+    assert_rejected(&format!("{EDGE} {VOTERS} --listen [::]:8443"), "listen and tls.listen");
+    assert_rejected(&format!("{AGENT} {VOTERS} --engines-listen 10.0.0.5:7500"), "engines_listen");
+    assert_rejected(&format!("{AGENT} {VOTERS} --ingress 127.0.0.1:9102"), "admin: must differ from ingress");
 }

@@ -1,4 +1,4 @@
-//! `rhumb init`: makes a new cluster, with this host as its first.
+//! `rhumb init`: creates a cluster, with this host as its first.
 //!
 //! The first voter runs inside this command, on a staging directory, until the cluster is complete. This host and its
 //! operator join it with tokens, like all later ones. So a failure leaves nothing behind.
@@ -58,7 +58,7 @@ pub struct Init {
     /// Your name as its first admin [default: your user name]
     #[arg(long, value_name = "NAME")]
     operator: Option<NodeName>,
-    /// Directory with ca.pem and ca-key.pem of your own certificate authority [default: a new one]
+    /// Directory with ca.pem and ca-key.pem of your own CA [default: a new one]
     #[arg(long, value_name = "DIR")]
     authority: Option<PathBuf>,
     /// Leave out the tenant `demo`, its key and the built-in model
@@ -304,7 +304,7 @@ impl Init {
         }
         let _ = writeln!(
             text,
-            "Each works once, until {}. `rhumb invite` makes more.",
+            "Each works once, until {}. `rhumb invite` issues more.",
             moment::shown(moment::from_now(TOKENS_LAST))
         );
         if let Some((key, edge)) = key.zip(HostPort::of(address, port(Role::Edge))) {
@@ -323,11 +323,11 @@ impl Init {
     }
 }
 
-/// An authority of the operator's own, such as an intermediate one of a company.
+/// The operator's own CA, such as a company's intermediate CA.
 pub fn external(dir: &Path) -> anyhow::Result<Authority> {
     let loaded = Authority::load(dir)
         .and_then(|it| Authority::from_pem(it.certificate(), &it.key(), OffsetDateTime::now_utc()));
-    loaded.with_context(|| format!("cannot use the certificate authority in {}", dir.display()))
+    loaded.with_context(|| format!("cannot use the CA in {}", dir.display()))
 }
 
 /// The address of the default route. To connect a UDP socket only looks the route up, and sends nothing.

@@ -1,6 +1,6 @@
 //! Writes the files of a host's roles.
 //!
-//! Each directory is made in a place that only root can reach, and then renamed. So nothing is half-written, and root
+//! Each directory is created in a place that only root can reach, and then renamed. So nothing is half-written, and root
 //! follows no link that a role has left. Configurations come last, because a role is set up once it has one.
 
 use super::layout::{self, Layout};
@@ -33,7 +33,7 @@ pub struct Setup {
     /// An IP address or a host name.
     pub address: String,
     pub identities: Vec<Identity>,
-    /// The certificate of the authority, in PEM.
+    /// The certificate of the CA, in PEM.
     pub authority: String,
     /// Certificate and key for clients, in PEM.
     pub public: Option<(String, String)>,
@@ -44,11 +44,11 @@ pub struct Setup {
 
 pub struct OwnVoter {
     pub id: u64,
-    /// The data directory and the authority of a voter that founds a cluster, in the staging directory.
+    /// The data directory and the CA of a voter that founds a cluster, in the staging directory.
     pub founded: Option<(PathBuf, Authority)>,
 }
 
-/// Makes the staging directory, and keeps what an interrupted join has left there.
+/// Creates the staging directory, and keeps what an interrupted join has left there.
 pub fn stage(layout: &Layout) -> anyhow::Result<PathBuf> {
     let staging = layout.staging();
     let made = open_to_all(&layout.state())
@@ -113,7 +113,7 @@ impl Setup {
                 }
                 match founded {
                     Some((_, authority)) => place(&layout.authority(), &|dir| Ok(authority.store(dir)?))?,
-                    // The voter copies the authority from the others.
+                    // The voter copies the CA from the others.
                     None => ensure(&layout.authority())?,
                 }
             }
@@ -259,13 +259,13 @@ fn usable(mut members: Vec<(u64, Voter)>, layout: &Layout) -> Vec<(u64, Voter)> 
     members
 }
 
-/// Keeps the data of a former voter, which may be the last copy of something.
+/// Keeps the data of a previous voter, which may be the last copy of something.
 fn set_aside(data: &Path) -> anyhow::Result<()> {
     if data.read_dir().is_ok_and(|mut files| files.next().is_some()) {
         let aside = data.with_extension(format!("before-{}", moment::now().0));
         fs::rename(data, &aside).with_context(|| format!("cannot move {} away", data.display()))?;
         say!(
-            "note: the data of the former voter is now in {}; delete it when the cluster is well",
+            "note: the data of the previous voter is now in {}; delete it when the cluster is healthy",
             aside.display()
         );
     }
@@ -293,7 +293,7 @@ fn write_public(path: &Path, text: &str) -> std::io::Result<()> {
 }
 
 /// An operator's own certificate for clients stays. So does ours while it fits and is young, because a new one may come
-/// from another authority than the one that clients trust. Without the file of its `authority`, it is of no use.
+/// from another CA than the one that clients trust. Without the file of its `authority`, it is of no use.
 fn is_worth_keeping(certificate: &Path, note: &str, authority: &Path) -> bool {
     let Ok(kept) = fs::read_to_string(certificate) else { return false };
     let age = certificate.metadata().and_then(|file| file.modified()).ok().and_then(|at| at.elapsed().ok());
@@ -302,9 +302,9 @@ fn is_worth_keeping(certificate: &Path, note: &str, authority: &Path) -> bool {
 }
 
 const PUBLIC_KEPT: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Tells this certificate from one that an operator has put there.
+/// Tells this certificate from one that an operator has put there. Hosts have it on disk, so it must not change.
 const PUBLIC_NOTE: &str =
     "From the cluster's own authority. Replace this file and key.pem, and the edge uses the new ones.\n";
 const ENGINES_PORT: u16 = 7500;
-/// Long answers take minutes. An upgrade waits for none of this, since the new process serves meanwhile.
+/// Long responses take minutes. An upgrade waits for none of this, since the new process serves meanwhile.
 const DRAIN_SECONDS: u64 = 300;

@@ -1,4 +1,4 @@
-//! `rhumb join`: makes this host a part of a cluster.
+//! `rhumb join`: joins this host to a cluster.
 
 use super::install::{self, OwnVoter, Setup};
 use super::layout::{self, Layout};
@@ -80,7 +80,7 @@ impl Join {
             // The token was not used with this claim.
             let _ = (!is_resumed).then(|| std::fs::remove_dir_all(layout.staging()));
         })?;
-        step("cluster", format!("{}: {} has the authority that the token names", offer.cluster, self.voter));
+        step("cluster", format!("{}: {} has the CA that the token names", offer.cluster, self.voter));
         let setup = joiner.apply(offer).await?;
         let (roles, ports) = (setup.roles(), setup.roles().into_iter().filter(|role| DIALLED.contains(role)));
         let ports: Vec<String> = ports.map(|role| port(role).to_string()).collect();
@@ -186,7 +186,7 @@ impl Joiner<'_> {
         })
     }
 
-    /// Checks that all ports are free, and answers on those that the voter dials, as long as the tasks are kept.
+    /// Checks that all ports are free, and responds on those that the voter dials, as long as the tasks are kept.
     async fn open_ports(
         &self,
         roles: &BTreeSet<Role>,
@@ -268,8 +268,9 @@ async fn votes(setup: &Setup) -> String {
 /// The first label of the host name, made to fit.
 pub fn own_name(suffix: Option<&str>) -> anyhow::Result<NodeName> {
     let host_name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    as_name(host_name.trim(), suffix)
-        .with_context(|| format!("the host name {:?} makes no name; give one with --name", host_name.trim()))
+    as_name(host_name.trim(), suffix).with_context(|| {
+        format!("the host name {:?} is not usable as a name; give one with --name", host_name.trim())
+    })
 }
 
 pub fn as_name(text: &str, suffix: Option<&str>) -> Option<NodeName> {

@@ -44,11 +44,8 @@ impl Leave {
             .as_ref()
             .map(|member| format!("Take {} out of its cluster? ", member.host))
             .unwrap_or_default();
-        let keys = if layout.authority().exists() {
-            ", with the data of its voter and the authority's key"
-        } else {
-            ""
-        };
+        let keys =
+            if layout.authority().exists() { ", with the data of its voter and the CA's key" } else { "" };
         if !confirm(&format!("{removes}Stop all roles and delete their files{keys}?"), self.yes)? {
             return Ok(());
         }

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 #[error("{0}")]
 pub struct WrongUsage(pub String);
 
-/// Several problems at once, and what to do about them.
+/// Several problems, and what to do about them.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", problems.join("; "))]
 pub struct Problems {

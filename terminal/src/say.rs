@@ -1,4 +1,4 @@
-//! Messages for people, on standard error. They end in logs, so they never contain the secret of an API key.
+//! Messages for people, on standard error. They end up in logs, so they never contain the secret of an API key.
 
 use std::borrow::Cow;
 use std::fmt::Arguments;

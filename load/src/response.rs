@@ -1,4 +1,4 @@
-//! Reads answers of servers, event by event, and decides their result. Pure.
+//! Reads responses of servers, event by event, and decides their result. Pure.
 
 use crate::record::{Outcome, Received};
 use openai::sse::{DONE, Framer};
@@ -32,7 +32,7 @@ struct Event {
     choices: Option<Vec<Choice>>,
     usage: Option<Usage>,
     error: Option<ServerError>,
-    /// Old versions of vLLM send `error` here and the details beside it.
+    /// Old versions of vLLM send `error` here and the details alongside it.
     object: Option<String>,
 }
 
@@ -131,10 +131,10 @@ impl Stream {
     }
 }
 
-/// The body of a whole answer with status 200.
+/// The body of a whole response with status 200.
 pub fn whole(body: &[u8], seen: &mut Received) -> Outcome {
-    let answer = serde_json::from_slice::<Whole>(body).ok().filter(|answer| !answer.choices.is_empty());
-    let Some(Whole { choices, usage }) = answer else {
+    let response = serde_json::from_slice::<Whole>(body).ok().filter(|response| !response.choices.is_empty());
+    let Some(Whole { choices, usage }) = response else {
         return Outcome::of_end(seen, Some(200), "bad_answer");
     };
     if let Some(usage) = usage {
@@ -149,7 +149,7 @@ pub fn whole(body: &[u8], seen: &mut Received) -> Outcome {
     }
 }
 
-/// The body of an answer with another status.
+/// The body of a response with another status.
 pub fn refused(status: u16, body: &[u8]) -> Outcome {
     let code = serde_json::from_slice::<Refused>(body).map(|refused| refused.error.code());
     Outcome::of_status(status, code.unwrap_or_else(|_| "none".to_owned()))
@@ -175,7 +175,7 @@ impl Choice {
         is_text(&self.text) || [&self.delta, &self.message].into_iter().flatten().any(has_text)
     }
 
-    /// Some servers end a failed answer normally and only report the failure here.
+    /// Some servers end a failed response normally and only report the failure here.
     fn failure(&self) -> Option<String> {
         let reason = self.finish_reason.as_deref()?;
         matches!(reason, "error" | "abort").then(|| format!("finish_{reason}"))
@@ -251,11 +251,11 @@ mod tests {
         assert_eq!(read(&[TEXT, r#"{"error":{"message":"m","code":500}}"#, "[DONE]"]).0, ended("500"));
         assert_eq!(read(&[TEXT, r#"{"object":"error","message":"m"}"#, "[DONE]"]).0, ended("error"));
         assert_eq!(read(&[TEXT, "{", "[DONE]"]).0, ended("bad_event"));
-        assert_eq!(read(&["[DONE]"]).0, ended("empty"), "nothing is not an answer");
+        assert_eq!(read(&["[DONE]"]).0, ended("empty"), "nothing is not a response");
     }
 
     #[test]
-    fn an_answer_without_text_is_empty() {
+    fn a_response_without_text_is_empty() {
         assert_eq!(read(&[ROLE, "[DONE]"]).0, ended("empty"));
         assert_eq!(read(&[ROLE, USAGE, "[DONE]"]).0, ended("empty"));
         let mut seen = Received::default();
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_its_server_gave_up_is_never_served() {
+    fn a_response_that_its_server_gave_up_is_never_served() {
         for reason in ["error", "abort"] {
             let event = format!(r#"{{"choices":[{{"delta":{{}},"finish_reason":"{reason}"}}]}}"#);
             let code = format!("finish_{reason}");
@@ -315,11 +315,11 @@ mod tests {
     }
 
     #[test]
-    fn whole_answers_and_refusals_are_read() {
+    fn whole_responses_and_refusals_are_read() {
         let mut seen = Received::default();
-        let answer =
+        let response =
             br#"{"choices":[{"message":{"content":"a"}}],"usage":{"prompt_tokens":9,"completion_tokens":4}}"#;
-        assert_eq!((whole(answer, &mut seen), seen.output_tokens), (Outcome::Served, 4));
+        assert_eq!((whole(response, &mut seen), seen.output_tokens), (Outcome::Served, 4));
         for bad in [&b"{}"[..], b"", b"<html>", br#"{"choices":[]}"#] {
             assert_eq!(whole(bad, &mut seen).kind(), Kind::Failed);
         }
