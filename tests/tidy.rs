@@ -58,6 +58,8 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     // Its simulator tries the routing that edges run, not a copy.
     ("chaos", "chaos", false, &["types", "routing"]),
     ("history", "chaos/history", true, &["types"]),
+    // Only a dev-dependency. Tests of the packages that it uses do without it.
+    ("kit", "tests/kit", false, &["types", "identity", "proto"]),
     // It founds clusters and connects to them as operators and edges do.
     ("drills", "chaos/drills", false, &["types", "identity", "client", "control-plane", "chaos", "history"]),
     ("terminal", "terminal", false, &["types"]),
@@ -215,7 +217,8 @@ fn packages_use_only_what_the_table_allows() {
         let text = fs::read_to_string(root().join(folder).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = toml::from_str(&text).unwrap();
         for used in ours_in(&manifest, "dependencies") {
-            if !allowed.contains(&used.as_str()) && (*pure || !FOR_ALL.contains(&used.as_str())) {
+            let is_allowed = allowed.contains(&used.as_str()) || !pure && FOR_ALL.contains(&used.as_str());
+            if !is_allowed || used == "kit" {
                 wrong.push(format!("{name} uses {used}"));
             }
         }

@@ -11,6 +11,8 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
+pub use kit::blocking::eventually_within as eventually;
+
 pub struct World {
     data: TempDir,
     /// What `rhumb up --json` printed.
@@ -220,10 +222,7 @@ impl World {
     fn metric(&self, admin: &Value, name: &str, part: &str) -> f64 {
         let admin = admin.as_str().unwrap().replace("http://", "");
         let text = send(admin.parse().unwrap(), "GET /metrics HTTP/1.1\r\nhost: a\r\n", "").body;
-        text.lines()
-            .filter(|line| line.starts_with(name) && line.contains(part))
-            .map(|line| line.rsplit_once(' ').unwrap().1.parse::<f64>().unwrap())
-            .sum()
+        kit::metric(&text, &format!("{name}{{{part}}}")).unwrap_or(0.0)
     }
 
     /// The head of a request with this sandbox's key.
@@ -401,15 +400,6 @@ pub fn terminate(pid: i32) {
 
 pub fn is_alive(pid: i32) -> bool {
     signal::kill(Pid::from_raw(pid), None).is_ok()
-}
-
-/// Tries until it succeeds, or fails the test after the deadline.
-pub fn eventually(what: &str, deadline: Duration, mut is_so: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !is_so() {
-        assert!(began.elapsed() < deadline, "not within {deadline:?}: {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }
 
 /// Sends one request on its own connection. Adds the length of the body and the end of the head.

@@ -1,8 +1,9 @@
 //! The audit log and the level of operators, with three voters.
 
-use crate::world::{World, eventually, name, operator, tenant};
+use crate::world::{World, name, operator, tenant};
 use client::Operator;
 use identity::Role;
+use kit::eventually;
 use proto::v1;
 use proto::v1::intent_client::IntentClient;
 use proto::v1::signal_client::SignalClient;
@@ -44,7 +45,7 @@ async fn refusals_and_writes_are_recorded_under_the_name_in_the_certificate() {
     );
 
     // As after a restore from a backup that is older than the invitation.
-    let unknown = identity::Name::invited(crate::world::CLUSTER, "eve".parse().unwrap());
+    let unknown = identity::Name::invited(kit::ca::CLUSTER, "eve".parse().unwrap());
     let status = IntentClient::new(world.channel(0, &unknown)).status(v1::StatusRequest {}).await;
     assert_eq!(status.unwrap_err().code(), Code::PermissionDenied);
 

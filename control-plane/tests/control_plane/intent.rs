@@ -1,9 +1,9 @@
 //! Reads and writes of the intent by operators.
 
 use crate::subscriber::{Got, Options, Subscriber};
-use crate::world::{
-    World, delete, deployment, digest, edge, eventually, model, operator, put, region, tenant, version,
-};
+use crate::world::{World, delete, edge, operator, put, region, tenant};
+use kit::eventually;
+use kit::intent::{deployment, digest, model, version};
 use proto::v1;
 use proto::v1::change::{Expect, What};
 use proto::v1::cluster_client::ClusterClient;

@@ -1,11 +1,13 @@
 //! Operators change who belongs to the control plane.
 
-use crate::world::{CLUSTER, World, edge, eventually, free_ports, name, operator, put, tenant};
+use crate::world::{World, edge, name, operator, put, tenant};
 use client::Operator;
 use client::operator::OperatorError;
 use client::operator::members::{AddMember, Change, ClusterMember};
 use control_plane::{File, VoterEntry};
 use identity::{Authority, Role};
+use kit::ca::CLUSTER;
+use kit::{eventually, free_addresses};
 use proto::v1;
 use proto::v1::cluster_client::ClusterClient;
 use tokio::net::{TcpSocket, TcpStream};
@@ -43,7 +45,7 @@ async fn lost_voter_is_replaced_by_a_new_host() {
     assert!(remove.contains("no majority") && remove.contains("ap-south/cp3"), "{remove}");
 
     let name = name(Role::ControlPlane, "ap-south", NEW);
-    let [listen, admin] = free_ports(2)[..] else { panic!("two ports") };
+    let [listen, admin] = free_addresses();
     let members = operator.members().await.unwrap();
     let add = AddMember {
         id: members.next_id,

@@ -1,8 +1,9 @@
 //! Which edges get credit from a voter.
 
-use crate::world::{World, edge, eventually, name, tenant};
+use crate::world::{World, edge, name, tenant};
 use client::quota::{AllocatorClient, exchange, keep_asking};
 use identity::Role;
+use kit::eventually;
 use quota::{Ask, Grant, LimitId, Share, Subject, units};
 use std::net::TcpListener;
 use std::sync::Arc;

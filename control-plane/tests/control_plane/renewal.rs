@@ -1,8 +1,9 @@
 //! Certificate renewal: of other roles, and of the voter itself.
 
 use crate::subscriber::{Got, Options, Subscriber};
-use crate::world::{World, edge, eventually, operator, tenant};
+use crate::world::{World, edge, operator, tenant};
 use identity::{Identity, Renewal};
+use kit::eventually;
 use proto::v1;
 use proto::v1::identity_client::IdentityClient;
 use std::time::Duration;
@@ -12,8 +13,7 @@ use tonic::Code;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_signs_a_new_certificate_for_the_same_name() {
     let world = World::of(3, |_| {}).await;
-    let dir = world.identity(&edge(1), Duration::from_secs(60));
-    let current = Identity::load(&dir).unwrap();
+    let current = world.ca.issue_for(&edge(1), time::Duration::MINUTE);
     let renewal = Renewal::begin().unwrap();
     let request = v1::RenewRequest { request: renewal.request().to_owned() };
 
@@ -35,7 +35,7 @@ async fn a_voter_renews_its_own_certificate_and_keeps_connections() {
     let options = Options { kinds: vec!["tenant"], ..Options::default() };
     let mut before = Subscriber::new(&world, 0, &edge(1), options).await.unwrap();
     assert_eq!(before.next().await.unwrap(), Got::Snapshot);
-    let dir = world.dir().join("cp1.control-plane.us-east.rhumb.internal");
+    let dir = world.file(0).identity.clone();
     let first = Identity::load(&dir).unwrap().not_after();
     eventually("the certificate was renewed twice", async || {
         Identity::load(&dir).unwrap().not_after() > first + Duration::from_secs(5)

@@ -2,9 +2,10 @@
 
 use crate::subscriber::{Options, Subscriber};
 use crate::usage::{self, Edge};
-use crate::world::{CLUSTER, World, delete, edge, operator, tenant};
+use crate::world::{World, delete, edge, operator, tenant};
 use client::{Follower, Interest};
 use control_plane::{Backup, NewVoter, restore};
+use kit::ca::CLUSTER;
 use proto::v1;
 use proto::v1::cluster_client::ClusterClient;
 use std::collections::BTreeSet;
@@ -130,10 +131,10 @@ const KEYS: [&str; 2] = [
 #[cfg(feature = "backup")]
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_makes_regular_backups() {
-    use crate::world::eventually;
     use control_plane::BackupFile;
     use control_plane::backup::seal::Key;
     use control_plane::backup::store::Store;
+    use kit::eventually;
     let dir = tempfile::tempdir().unwrap();
     let to = format!("file://{}", dir.path().join("backups").display());
     let world = World::of(1, |file| {

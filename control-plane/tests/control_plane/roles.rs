@@ -1,8 +1,9 @@
 //! Which roles may make which calls, and who may not connect at all.
 
 use crate::subscriber::{Options, Subscriber};
-use crate::world::{CLUSTER, World, edge, name, operator};
+use crate::world::{World, edge, name, operator};
 use identity::{Name, Role};
+use kit::ca::CLUSTER;
 use proto::v1;
 use proto::v1::identity_client::IdentityClient;
 use proto::v1::intent_client::IntentClient;

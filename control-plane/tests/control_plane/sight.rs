@@ -1,8 +1,9 @@
 //! What operators see of the voters themselves, and of certificates that keep them away.
 
-use crate::world::{World, eventually, operator, tenant};
+use crate::world::{World, operator, tenant};
 use client::{Dialer, Operator, OperatorError};
-use identity::{Identity, Live};
+use identity::Live;
+use kit::{eventually, metric};
 use proto::v1;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -12,14 +13,10 @@ async fn only_the_leader_reports_on_voters() {
     world.kill(2).await;
     eventually("the leader exports the silence of the dead voter", async || {
         let pages = [world.page(0, "/metrics").await, world.page(1, "/metrics").await];
-        let value = |page: &str, name: &str| -> Option<u64> {
-            page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
-        };
         let silent = r#"rhumb_control_plane_voter_last_heard_seconds{voter="ap-south/cp3"}"#;
         let of_leaders: Vec<bool> =
-            pages.iter().map(|page| value(page, "rhumb_control_plane_leader") == Some(1)).collect();
-        let of_silence: Vec<bool> =
-            pages.iter().map(|page| value(page, silent).is_some_and(|seconds| seconds >= 2)).collect();
+            pages.iter().map(|page| metric(page, "rhumb_control_plane_leader") == Some(1.0)).collect();
+        let of_silence: Vec<bool> = pages.iter().map(|page| metric(page, silent) >= Some(2.0)).collect();
         let are_quiet =
             pages.iter().zip(&of_leaders).all(|(page, leads)| *leads || !page.contains("plane_voter_"));
         of_leaders.contains(&true) && of_leaders == of_silence && are_quiet
@@ -36,7 +33,7 @@ async fn only_the_leader_reports_on_voters() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_certificate_is_not_mistaken_for_silence() {
     let world = World::start().await;
-    let identity = Identity::load(&world.expired_identity(&operator())).unwrap();
+    let identity = world.ca.issue_for(&operator(), -time::Duration::HOUR);
     let operator = Operator::new(Dialer::new(Live::new(identity)), vec![world.address(0)]);
     let refused = operator.status().await.remove(0).unwrap_err();
     let text = "rejects the certificate of spiffe://c1/us-east/operator/ops, valid until";

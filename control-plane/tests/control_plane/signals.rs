@@ -1,7 +1,8 @@
 //! Load reports on their way from agents to edges.
 
-use crate::world::{World, edge, eventually, name};
+use crate::world::{World, edge, name};
 use identity::Role;
+use kit::eventually;
 use proto::v1;
 use proto::v1::signal_client::SignalClient;
 use tokio::sync::mpsc;

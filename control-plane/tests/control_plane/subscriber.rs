@@ -1,7 +1,8 @@
 //! A subscriber that checks every update against the protocol before it applies it.
 
-use crate::world::{CLUSTER, World};
+use crate::world::World;
 use identity::Name;
+use kit::ca::CLUSTER;
 use proto::v1;
 use proto::v1::event::Event;
 use proto::v1::subscriber_message::Message;

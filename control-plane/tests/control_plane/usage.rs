@@ -1,7 +1,8 @@
 //! Usage on its way from edges, through any voter, into the ledger.
 
-use crate::world::{World, edge, eventually, name, operator, tenant};
+use crate::world::{World, edge, name, operator, tenant};
 use identity::{Name, Role};
+use kit::eventually;
 use proto::v1;
 use proto::v1::metering_client::MeteringClient;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

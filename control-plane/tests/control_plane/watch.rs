@@ -1,10 +1,10 @@
 //! Subscriptions to the intent.
 
 use crate::subscriber::{Got, Options, Subscriber, message, subscribe};
-use crate::world::{
-    World, delete, deployment, edge, eventually, model, name, operator, put, region, tenant, version,
-};
+use crate::world::{World, delete, edge, name, operator, put, region, tenant};
 use identity::Role;
+use kit::eventually;
+use kit::intent::{deployment, model, version};
 use proto::v1;
 use proto::v1::subscriber_message::Message;
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,32 +2,25 @@
 
 use client::{Dialer, VoterAddress};
 use control_plane::{Config, File, RunError, VoterConfig, VoterEntry};
-use identity::{Authority, Identity, Live, Name, Role};
+use identity::{Live, Name, Role};
+use kit::ca::{CLUSTER, Ca};
+use kit::{eventually, free_addresses};
 use proto::v1;
 use proto::v1::intent_client::IntentClient;
-use std::hash::{BuildHasher, Hasher, RandomState};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
-use time::OffsetDateTime;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
-use types::ModelVersion;
 use types::intent::{
-    Change, ClientId, Deployment, EngineSettings, Expect, Fault, Limits, Model, Operation, Placement, Region,
-    Resource, Revision, Stored, Tenant, Version, Write,
+    Change, ClientId, Expect, Fault, Limits, Operation, Region, Resource, Revision, Stored, Tenant, Write,
 };
-
-pub const CLUSTER: &str = "c1";
 
 pub struct World {
     dir: tempfile::TempDir,
-    authority: Authority,
+    pub ca: Ca,
     pub voters: Vec<Voter>,
     sequence: AtomicU64,
 }
@@ -60,9 +53,10 @@ impl World {
 
     pub async fn of(count: u64, change: impl Fn(&mut File)) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let authority = Authority::open(&dir.path().join("authority"), CLUSTER, now()).unwrap();
+        let ca = Ca::default();
+        ca.authority.store(&dir.path().join("authority")).unwrap();
         let regions = ["us-east", "eu-west", "ap-south", "eu-north", "us-west"];
-        let ports = free_ports(2 * count as usize);
+        let ports = free_addresses::<10>();
         let name = |id: u64| name(Role::ControlPlane, regions[id as usize - 1], &format!("cp{id}"));
         let entries: Vec<VoterEntry> = (1..=count)
             .map(|id| VoterEntry {
@@ -72,7 +66,7 @@ impl World {
                 server_name: name(id).host_name(),
             })
             .collect();
-        let mut world = Self { dir, authority, voters: Vec::new(), sequence: AtomicU64::new(1) };
+        let mut world = Self { dir, ca, voters: Vec::new(), sequence: AtomicU64::new(1) };
         for entry in &entries {
             let name = name(entry.id);
             let data = world.dir.path().join(format!("data{}", entry.id));
@@ -83,20 +77,18 @@ impl World {
                 id: entry.id,
                 listen: ports[entry.id as usize - 1],
                 admin: ports[(count + entry.id) as usize - 1],
-                identity: world.identity(&name, CERTIFICATE_LIFE),
+                identity: world.ca.dir(&name),
                 data,
                 // Only the first voter has it.
                 authority: (entry.id == 1).then(|| world.dir.path().join("authority")),
-                certificate_life_seconds: CERTIFICATE_LIFE.as_secs(),
+                certificate_life_seconds: 3600,
                 snapshot_every: 10_000,
                 voters: entries.clone(),
                 dial_map: types::DialMap::default(),
                 backup: None,
             };
             change(&mut file);
-            if file.certificate_life_seconds != CERTIFICATE_LIFE.as_secs() {
-                world.identity(&name, Duration::from_secs(file.certificate_life_seconds));
-            }
+            world.ca.issue_for(&name, time::Duration::seconds(file.certificate_life_seconds as i64));
             world.voters.push(Voter { file, running: None });
         }
         for at in 0..world.voters.len() {
@@ -142,7 +134,7 @@ impl World {
         let mut running = self.voters[at].running.take().unwrap();
         let runtime = running.runtime.take().unwrap();
         // This closes its files and sockets.
-        tokio::task::spawn_blocking(move || runtime.shutdown_timeout(EVENTUALLY_MAX)).await.unwrap();
+        tokio::task::spawn_blocking(move || runtime.shutdown_timeout(KILL_TIMEOUT)).await.unwrap();
     }
 
     /// Replaces a stopped voter by one with another id and data directory, but the same name and address.
@@ -173,42 +165,17 @@ impl World {
 
     /// A page of a voter's admin listener, including the head; empty if the voter does not run.
     pub async fn page(&self, at: usize, path: &str) -> String {
-        let ask = async {
-            let mut stream = TcpStream::connect(self.voters[at].file.admin).await?;
-            stream
-                .write_all(format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").as_bytes())
-                .await?;
-            let mut page = String::new();
-            stream.read_to_string(&mut page).await?;
-            std::io::Result::Ok(page)
-        };
-        ask.await.unwrap_or_default()
+        kit::get(self.voters[at].file.admin, path).await.unwrap_or_default()
     }
 
     /// The value of one metric of a voter.
     pub async fn metric(&self, at: usize, line: &str) -> f64 {
         let page = self.page(at, "/metrics").await;
-        let value = page.lines().find_map(|found| found.strip_prefix(line)?.strip_prefix(' '));
-        value.unwrap_or_else(|| panic!("no {line} in {page}")).parse().unwrap()
+        kit::metric(&page, line).unwrap_or_else(|| panic!("no {line} in {page}"))
     }
 
     pub fn dir(&self) -> &Path {
         self.dir.path()
-    }
-
-    /// The directory of a new identity.
-    pub fn identity(&self, name: &Name, life: Duration) -> PathBuf {
-        let dir = self.dir.path().join(name.host_name());
-        self.authority.issue(name, &dir, life.try_into().unwrap(), now()).unwrap();
-        dir
-    }
-
-    /// The directory of an identity that has expired.
-    pub fn expired_identity(&self, name: &Name) -> PathBuf {
-        let dir = self.dir.path().join(format!("expired-{}", name.host_name()));
-        let life = CERTIFICATE_LIFE.try_into().unwrap();
-        self.authority.issue(name, &dir, life, now() - 2 * CERTIFICATE_LIFE).unwrap();
-        dir
     }
 
     pub fn address(&self, at: usize) -> VoterAddress {
@@ -218,7 +185,7 @@ impl World {
     }
 
     pub fn dialer(&self, name: &Name) -> Dialer {
-        Dialer::new(Live::new(Identity::load(&self.identity(name, CERTIFICATE_LIFE)).unwrap()))
+        Dialer::new(Live::new(self.ca.issue(name)))
     }
 
     /// A connection to a voter with the certificate of `name`.
@@ -285,54 +252,4 @@ pub fn tenant(name: &str, limit: u64) -> Resource {
     Resource::Tenant(Tenant { limits: limits.into(), ..Tenant::named(name.parse().unwrap()) })
 }
 
-pub fn model(name: &str) -> Resource {
-    Resource::Model(Model::named(name.parse().unwrap()))
-}
-
-pub fn digest(number: u32) -> ModelVersion {
-    format!("sha256:{number:064x}").parse().unwrap()
-}
-
-pub fn version(model: &str, number: u32, source: &str) -> Resource {
-    let source = source.to_owned();
-    Resource::Version(Box::new(Version {
-        version: digest(number),
-        model: model.parse().unwrap(),
-        source,
-        price: None,
-    }))
-}
-
-pub fn deployment(model: &str, number: u32, regions: &[&str]) -> Resource {
-    let place = |region: &&str| Placement { region: region.parse().unwrap(), replicas_per_node: 1 };
-    Resource::Deployment(Box::new(Deployment {
-        model: model.parse().unwrap(),
-        version: digest(number),
-        placements: regions.iter().map(place).collect(),
-        engine: EngineSettings::default(),
-    }))
-}
-
-pub async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    let began = Instant::now();
-    while !is_so().await {
-        assert!(began.elapsed() < EVENTUALLY_MAX, "not within {} s: {what}", EVENTUALLY_MAX.as_secs());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
-fn now() -> OffsetDateTime {
-    OffsetDateTime::now_utc()
-}
-
-/// All ports are bound before any is released, so that they differ. The host address is random, so that tests do not
-/// share ports.
-pub fn free_ports(count: usize) -> Vec<SocketAddr> {
-    let [a, b, c, ..] = RandomState::new().build_hasher().finish().to_le_bytes();
-    let host = Ipv4Addr::new(127, 128 + a % 64, b, 1 + c % 254);
-    let bound: Vec<TcpListener> = (0..count).map(|_| TcpListener::bind((host, 0)).unwrap()).collect();
-    bound.iter().map(|listener| listener.local_addr().unwrap()).collect()
-}
-
-const CERTIFICATE_LIFE: Duration = Duration::from_secs(3600);
-const EVENTUALLY_MAX: Duration = Duration::from_secs(45);
+const KILL_TIMEOUT: Duration = Duration::from_secs(45);

@@ -1,6 +1,7 @@
 //! Captures the access log, so that tests can read its line for a request.
 
 use crate::world::SOON;
+use kit::eventually_within;
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::sync::{Mutex, OnceLock};
@@ -30,15 +31,8 @@ pub async fn client_of(request_id: &str) -> String {
 
 /// Waits for the line of a request, which may be written a little after the answer.
 pub async fn line_of(request_id: &str) -> Fields {
-    let written = async {
-        loop {
-            if let Some(line) = LINES.get().unwrap().lock().unwrap().get(request_id) {
-                return line.clone();
-            }
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(SOON, written).await.expect("no line in the access log")
+    let line = async || LINES.get().unwrap().lock().unwrap().get(request_id).cloned();
+    eventually_within("the access log has the line", SOON, line).await
 }
 
 struct Kept;

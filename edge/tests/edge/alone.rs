@@ -1,8 +1,9 @@
 //! An edge without a control plane: it serves from the snapshots on its disk, or says what it lacks.
 
-use crate::intent::{MODEL_CREATED, ROUTING, TENANTS, key_of};
-use crate::voter::Change;
+use crate::intent::{ROUTING, TENANTS, key_of};
 use crate::world::{Scene, World};
+use kit::intent::CREATED;
+use kit::voter::Change;
 use tokio_util::sync::CancellationToken;
 use types::UnixMs;
 use types::intent::{Key, Resource};
@@ -114,7 +115,7 @@ async fn keys_expire_and_keep_their_scope_without_a_control_plane() {
     let names = |body: &str| {
         let list: serde_json::Value = serde_json::from_str(body).unwrap();
         let models = list["data"].as_array().unwrap().clone();
-        assert!(models.iter().all(|model| model["created"] == MODEL_CREATED), "{body}");
+        assert!(models.iter().all(|model| model["created"] == CREATED.0 / 1000), "{body}");
         models.iter().map(|model| model["id"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
     assert_eq!(names(&world.get("scoped-key", "/v1/models").await.body), ["another"]);

@@ -1,8 +1,9 @@
 //! Attempts: what reaches a node, and how the edge retries when nodes fail.
 
-use crate::intent::node_at;
 use crate::node::{Act, TEXTS};
-use crate::world::{Got, SOON, Scene, World, body, free_addresses};
+use crate::world::{Got, SOON, Scene, World, body};
+use kit::free_addresses;
+use kit::intent;
 use std::time::Duration;
 use types::intent::Kind;
 use types::{Failure, header};
@@ -213,8 +214,7 @@ async fn retries_after_computed_prompts_have_a_budget() {
         world.ask(STREAM).await
     };
     let retried = until_no_retry_is_left(&world, failing).await;
-    let metrics = world.admin("/metrics").await.body;
-    assert!(metrics.contains("rhumb_edge_budget_refused_total{budget=\"retry\"} 1\n"), "{metrics}");
+    assert_eq!(world.metric(r#"rhumb_edge_budget_refused_total{budget="retry"}"#).await, Some(1.0));
     assert!(retried >= 64, "{retried}");
 }
 
@@ -237,7 +237,7 @@ async fn dead_nodes_get_six_attempts_at_most() {
     let mut resources = scene.resources();
     let [near, far] = free_addresses();
     resources.retain(|resource| resource.kind() != Kind::Node);
-    resources.extend([node_at("us-east", "n1", near), node_at("eu-west", "n1", far)]);
+    resources.extend([intent::node("us-east", "n1", near), intent::node("eu-west", "n1", far)]);
     scene.store(&resources);
     let world = scene.start(None).await;
     let got = tokio::time::timeout(SOON, world.ask("")).await.expect("refused soon");

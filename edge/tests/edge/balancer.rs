@@ -48,7 +48,7 @@ impl Behind {
     async fn client_on(&self, connection: DuplexStream, tls: bool, h2: bool) -> String {
         let mut connection: Box<dyn Connection> = Box::new(connection);
         if tls {
-            let identity = Identity::load(&self.world.dir.path().join("edge")).unwrap();
+            let identity = Identity::load(&self.world.file().identity).unwrap();
             let mut config = (*identity.client_config()).clone();
             config.alpn_protocols = if h2 { vec![b"h2".to_vec()] } else { Vec::new() };
             let name = "edge.test".try_into().unwrap();
@@ -178,12 +178,8 @@ async fn a_balancer_without_a_valid_header_is_disconnected_and_counted() {
     let mut silent = connect(BALANCER, behind.secure).await;
     let ended = tokio::time::timeout(SOON, silent.read(&mut [0; 1])).await.expect("closed soon");
     assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
-    let metrics = loop {
-        let metrics = behind.world.admin("/metrics").await.body;
-        if metrics.contains("\nrhumb_edge_connections 0\n") {
-            break metrics;
-        }
-    };
+    behind.world.until_metric("rhumb_edge_connections", |open| open == 0.0).await;
+    let metrics = behind.world.admin("/metrics").await.body;
     let counted: Vec<&str> = metrics
         .lines()
         .filter_map(|line| line.strip_prefix("rhumb_edge_proxy_headers_refused_total"))

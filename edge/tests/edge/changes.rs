@@ -1,9 +1,10 @@
 //! Changes of intent while requests are running.
 
-use crate::intent::{VERSION, drain, key_of, node};
+use crate::intent::{VERSION, drain, key_of};
 use crate::node::Act;
-use crate::voter::{Change, Voter};
 use crate::world::{Got, Scene, World, got};
+use kit::intent::node;
+use kit::voter::{Change, Voter};
 use proto::signal::NodeReport;
 use std::time::Duration;
 use types::intent::{Policy, Resource, ResourceId};
@@ -73,7 +74,8 @@ async fn a_node_that_moves_is_used_at_its_new_address() {
     let (world, voter) = World::live().await;
     world.near.until_probed().await;
     let moved = world.replacement().await;
-    let running = during_a_stream(&world, &voter, vec![Change::Put(node("us-east", &moved))]).await;
+    let running =
+        during_a_stream(&world, &voter, vec![Change::Put(node("us-east", "n1", moved.address))]).await;
     assert_complete(&running);
     assert_eq!((world.near.seen().len(), moved.seen().len()), (0, 3));
     moved.until_probed().await;
@@ -88,7 +90,7 @@ async fn reports_count_for_nodes_that_answer_no_probes() {
     let frame = LoadFrame { state: LoadState::Serving, replicas: 0, ..LoadFrame::default() };
     let loads = vec![(VERSION.parse().unwrap(), frame)];
     let node = "eu-west/n1".parse().unwrap();
-    voter.heard([NodeReport { node, loads, age: Duration::from_millis(500) }]);
+    voter.relay(vec![(&NodeReport { node, loads, age: Duration::from_millis(500) }).into()]);
     let world = scene.start(Some(&voter)).await;
     world.until_ready().await;
     let refused = loop {

@@ -3,37 +3,36 @@
 
 #![allow(clippy::print_stdout, reason = "figures for those who ask with --no-capture")]
 
-use crate::intent::{key_of, stored, tenant};
-use crate::voter::Change;
-use crate::world::Scene;
-use proto::v1;
+use crate::intent::{key_of, tenant};
+use crate::world::World;
+use kit::eventually;
+use kit::voter::Change;
 use std::time::{Duration, Instant};
 use types::ApiKey;
-use types::intent::{Key, Limits, Resource, Tenant};
+use types::intent::{Key, Kind, Limits, Resource, Tenant};
 
-/// `crowd` tenants or keys, in batches as large as those of a voter.
-pub fn parts(crowd: u64, one: fn(u64) -> Resource) -> impl Iterator<Item = Vec<v1::Stored>> {
-    let part = move |from: u64| {
-        let part = from..crowd.min(from + PART);
-        part.map(|number| (&stored(one(number), 1)).into()).collect()
-    };
-    (0..crowd).step_by(PART as usize).map(part)
+fn crowd(kind: Kind) -> Box<dyn Iterator<Item = Resource> + Send> {
+    match kind {
+        Kind::Tenant => Box::new((0..CROWD).map(some_tenant)),
+        Kind::Key => Box::new((0..CROWD).map(some_key)),
+        _ => Box::new(std::iter::empty()),
+    }
 }
 
 /// A name of typical length.
-pub fn name(number: u64) -> String {
+fn name(number: u64) -> String {
     format!("customer-{number:07}")
 }
 
 /// A tenant with the limits of one of a few plans.
-pub fn some_tenant(number: u64) -> Resource {
+fn some_tenant(number: u64) -> Resource {
     let Resource::Tenant(some) = tenant(&name(number), "anywhere") else { unreachable!() };
     let requests_per_minute = Some(60 * (number % PLANS + 1));
     let limits = Limits { requests_per_minute, tokens_per_day: Some(1_000_000), ..Limits::NONE };
     Resource::Tenant(Tenant { limits: limits.into(), ..some })
 }
 
-pub fn some_key(number: u64) -> Resource {
+fn some_key(number: u64) -> Resource {
     let key = api_key(number);
     Resource::Key(Key { id: key.id(), hash: key.hash(), ..key_of(&name(number)) })
 }
@@ -48,19 +47,20 @@ fn api_key(number: u64) -> ApiKey {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes a minute and a gigabyte"]
 async fn a_crowd_of_tenants_fits_into_memory() {
-    let scene = Scene::set().await;
-    let voter = scene.voter(scene.resources()).await;
-    let world = scene.start(Some(&voter)).await;
-    world.until_ready().await;
+    let (world, voter) = World::live().await;
+    let send_snapshot = async || {
+        voter.compact(crowd);
+        voter.change(vec![Change::Put(tenant("anyone", "anywhere"))]).await.unwrap();
+    };
     let empty = resident().await;
     let tell = |when: &str, [most, rest]: [u64; 2]| {
         let of_one = |bytes: u64| bytes.saturating_sub(empty[1]) / CROWD;
         println!("{when}: {} bytes a tenant, {} at most", of_one(rest), of_one(most));
         of_one(rest)
     };
-    voter.send_snapshot(CROWD).await.unwrap();
+    send_snapshot().await;
     let first = tell("from a voter", resident().await);
-    voter.send_snapshot(CROWD).await.unwrap();
+    send_snapshot().await;
     let second = tell("and once more", resident().await);
     voter.change(vec![Change::Put(tenant("anyone", "lenient"))]).await.unwrap();
     let third = tell("one changed", resident().await);
@@ -70,9 +70,7 @@ async fn a_crowd_of_tenants_fits_into_memory() {
     tell("nothing", resident().await);
     let start = Instant::now();
     let world = scene.start(None).await;
-    while world.admin("/readyz").await.status != 200 {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    eventually("it is ready", async || world.admin("/readyz").await.status == 200).await;
     println!("ready after {} ms", start.elapsed().as_millis());
     tell("from disk", resident().await);
 }
@@ -95,7 +93,5 @@ fn of_status(field: &str) -> u64 {
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
 }
 
-/// The size of a voter's batches.
-const PART: u64 = 500;
 const CROWD: u64 = 1_000_000;
 const PLANS: u64 = 20;

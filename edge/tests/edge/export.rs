@@ -1,10 +1,10 @@
 //! The export of usage records: each must be in the store exactly once.
 
 use crate::usage::{copy, now_ms};
-use crate::voter::Voter;
 use crate::world::{Scene, World};
 use edge::File;
 use edge::config::{ExportFile, UsageFile};
+use kit::voter::Voter;
 use std::path::Path;
 use usage::Item;
 use usage::export::{RawRecords, Row, Store};

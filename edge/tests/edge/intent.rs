@@ -2,17 +2,11 @@
 
 use crate::node::Node;
 use client::Snapshot;
-use std::net::SocketAddr;
-use types::intent::{
-    self, Agent, Deployment, Drain, EngineSettings, Incarnation, Kind, NodeKind, Placement, Policy, Position,
-    Rare, Region, Resource, Resume, Revision, Stored, Tenant, Version, Zone,
-};
-use types::{ApiKey, ModelName, Place, Priority, UnixMs};
+use kit::intent::{deployment, model, node, position, stored, version};
+use types::intent::{self, Drain, Kind, Policy, Rare, Region, Resource, Resume, Revision, Tenant, Zone};
+use types::{ApiKey, Place, Priority};
 
 pub const VERSION: &str = "sha256:0000000000000000000000000000000000000000000000000000000000000001";
-pub const INCARNATION: u64 = 7;
-/// In seconds since 1970, as `/v1/models` must show it.
-pub const MODEL_CREATED: u64 = 1_700_000_000;
 
 /// The API key of this tenant.
 pub fn key(tenant: &str) -> ApiKey {
@@ -39,22 +33,6 @@ pub fn drain(scope: &str) -> Resource {
     Resource::Drain(Drain { scope: scope.parse().unwrap(), reason: "a test".to_owned(), until_unix_ms: None })
 }
 
-pub fn node(region: &str, node: &Node) -> Resource {
-    node_at(region, "n1", node.address)
-}
-
-/// A node at this address.
-pub fn node_at(region: &str, name: &str, ingress: SocketAddr) -> Resource {
-    Resource::Node(Box::new(intent::Node {
-        key: format!("{region}/{name}").parse().unwrap(),
-        zone: "a".parse().unwrap(),
-        kind: NodeKind::Agent(Agent {
-            ingress,
-            server_name: format!("n1.region-agent.{region}.rhumb.internal"),
-        }),
-    }))
-}
-
 /// The tenant `anyone` may use all regions and `european` only eu-west; `approximate` and `off` are named after how their
 /// streams are resumed.
 pub fn world(near: &Node, far: &Node) -> Vec<Resource> {
@@ -78,8 +56,8 @@ pub fn world(near: &Node, far: &Node) -> Vec<Resource> {
         region("eu-west", -39.0, 102.5),
         zone("us-east"),
         zone("eu-west"),
-        node("us-east", near),
-        node("eu-west", far),
+        node("us-east", "n1", near.address),
+        node("eu-west", "n1", far.address),
         policy("anywhere", None, Resume::Exact),
         policy("europe", Some("eu-west"), Resume::Exact),
         policy("lenient", None, Resume::Approximate),
@@ -93,44 +71,21 @@ pub fn world(near: &Node, far: &Node) -> Vec<Resource> {
         Resource::Key(key_of("approximate")),
         Resource::Key(key_of("off")),
     ];
-    for name in ["m", "another"] {
-        resources.extend(model(name));
+    for (number, name) in (1..).zip(["m", "another"]) {
+        let regions = ["us-east", "eu-west"];
+        resources.extend([
+            model(name),
+            version(name, number, "file:///models"),
+            deployment(name, number, &regions),
+        ]);
     }
     resources
 }
 
-fn model(name: &str) -> [Resource; 3] {
-    let model: ModelName = name.parse().unwrap();
-    let digit = if name == "m" { "1" } else { "2" };
-    let version = format!("{}{digit}", &VERSION[..VERSION.len() - 1]).parse().unwrap();
-    let place = |region: &str| Placement { region: region.parse().unwrap(), replicas_per_node: 1 };
-    [
-        Resource::Model(intent::Model::named(model.clone())),
-        Resource::Version(Box::new(Version {
-            version,
-            model: model.clone(),
-            source: "file:///models".to_owned(),
-            price: None,
-        })),
-        Resource::Deployment(Box::new(Deployment {
-            model,
-            version,
-            placements: vec![place("us-east"), place("eu-west")],
-            engine: EngineSettings::default(),
-        })),
-    ]
-}
-
-pub fn stored(resource: Resource, revision: u64) -> Stored {
-    let created_unix_ms = UnixMs(MODEL_CREATED * 1000 + 999);
-    Stored { resource, revision: Revision(revision), created_unix_ms }
-}
-
 /// A snapshot of some kinds of resources, as an edge keeps it on disk.
 pub fn snapshot(resources: &[Resource], kinds: &[Kind]) -> Snapshot {
-    let position = Position { incarnation: Incarnation(INCARNATION), revision: Revision(1) };
     let of_kinds = resources.iter().filter(|resource| kinds.contains(&resource.kind()));
-    Snapshot::new(position, Revision(0), of_kinds.map(|resource| stored(resource.clone(), 1)))
+    Snapshot::new(position(1), Revision(0), of_kinds.map(|resource| stored(resource.clone(), 1)))
 }
 
 pub const ROUTING: [Kind; 7] =

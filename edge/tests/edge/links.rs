@@ -1,10 +1,11 @@
 //! Nodes that are far away, silent or dead: the edge must soon find a healthy one.
 
-use crate::intent::node_at;
 use crate::link::Link;
 use crate::node::Act;
-use crate::world::{Got, SOON, Scene, World, free_addresses, got};
+use crate::world::{Got, SOON, Scene, World, got};
 use edge::File;
+use kit::free_addresses;
+use kit::{eventually_within, intent};
 use std::time::{Duration, Instant};
 use types::DialMap;
 use types::intent::Resource;
@@ -17,7 +18,7 @@ async fn behind_a_link(region: &str, latency: Duration) -> (World, Link) {
     let node = if region == "us-east" { &scene.near } else { &scene.far };
     let link = Link::to(node.address, latency).await;
     let mut resources = scene.resources();
-    place(&mut resources, node_at(region, "n1", link.address));
+    place(&mut resources, intent::node(region, "n1", link.address));
     scene.store(&resources);
     let world = scene.start(None).await;
     (world, link)
@@ -58,16 +59,12 @@ async fn a_silent_node_is_soon_avoided_and_used_again_once_it_answers() {
     world.near.go_on();
     let running: Got = got(running, || {}).await;
     assert!(running.body.ends_with("data: [DONE]\n\n"), "what had begun goes on: {}", running.body);
-    let back = async {
-        loop {
-            world.near.will([]);
-            time_of(&world, STREAM).await;
-            if !world.near.seen().is_empty() {
-                return;
-            }
-        }
-    };
-    tokio::time::timeout(2 * SOON, back).await.expect("used again soon");
+    eventually_within("the node is used again", 2 * SOON, async || {
+        world.near.will([]);
+        time_of(&world, STREAM).await;
+        !world.near.seen().is_empty()
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -131,11 +128,11 @@ async fn dead_and_silent_nodes_only_delay_a_request() {
     let dead = ["us-east/n1", "us-east/n2", "us-east/n3", "eu-west/a1"];
     for (node, address) in dead.into_iter().zip(free_addresses::<4>()) {
         let (region, name) = node.split_once('/').unwrap();
-        place(&mut resources, node_at(region, name, address));
+        place(&mut resources, intent::node(region, name, address));
     }
     let link = Link::to(scene.far.address, Duration::ZERO).await;
     link.hold();
-    place(&mut resources, node_at("eu-west", "a2", link.address));
+    place(&mut resources, intent::node("eu-west", "a2", link.address));
     scene.store(&resources);
     let world = scene.start(None).await;
     // Before any probe has noticed.
@@ -149,7 +146,7 @@ async fn connections_to_nodes_follow_the_dial_map() {
     let scene = Scene::set().await;
     let known = "127.99.99.99".parse().unwrap();
     let mut resources = scene.resources();
-    place(&mut resources, node_at("eu-west", "n1", (known, scene.far.address.port()).into()));
+    place(&mut resources, intent::node("eu-west", "n1", (known, scene.far.address.port()).into()));
     scene.store(&resources);
     let file = File { dial_map: DialMap::new([(known, scene.far.address.ip())]), ..scene.file(None) };
     let world = scene.start_as(file).await;

@@ -31,7 +31,6 @@ mod server;
 mod servers;
 mod takeover;
 mod usage;
-mod voter;
 mod waits;
 mod world;
 

@@ -10,6 +10,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use identity::Identity;
+use kit::eventually_within;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
@@ -149,12 +150,8 @@ impl Node {
 
     /// Waits for a request.
     pub async fn until_asked(&self) {
-        let asked = async {
-            while self.stage.seen.lock().unwrap().is_empty() {
-                tokio::task::yield_now().await;
-            }
-        };
-        tokio::time::timeout(SOON, asked).await.expect("no request");
+        eventually_within("a request arrives", SOON, async || !self.stage.seen.lock().unwrap().is_empty())
+            .await;
     }
 
     pub fn seen(&self) -> Vec<Seen> {

@@ -1,7 +1,8 @@
 //! Any edge can explain a request that another edge has served.
 
-use crate::world::{Running, SOON, Scene, World, free_addresses, page, run};
+use crate::world::{Got, Running, SOON, Scene, World, page, run};
 use edge::File;
+use kit::{eventually_within, free_addresses};
 use serde_json::Value;
 use std::net::SocketAddr;
 use tokio::net::TcpListener;
@@ -39,16 +40,12 @@ async fn any_edge_explains_a_request_of_another() {
     let (world, _second, second) = two_edges(Vec::new()).await;
     let got = world.ask(r#", "stream":true"#).await;
     let path = format!("/requests/{}", got.headers["x-request-id"].to_str().unwrap());
-    let ended = async {
-        loop {
-            let told = page(second, &path).await;
-            // The client may have its answer a moment before the edge has recorded the end.
-            if told.status != 200 || !json(&told.body)["ended"].is_null() {
-                return told;
-            }
-        }
-    };
-    let told = tokio::time::timeout(SOON, ended).await.expect("the end was not recorded");
+    // The client may have its answer a moment before the edge has recorded the end.
+    let has_ended = |told: &Got| told.status != 200 || !json(&told.body)["ended"].is_null();
+    let told = eventually_within("the end is recorded", SOON, async || {
+        Some(page(second, &path).await).filter(has_ended)
+    })
+    .await;
     assert_eq!((told.status, &json(&told.body)["edge"]), (200, &"us-east/e1".into()), "{}", told.body);
     assert_eq!(json(&told.body)["ended"]["ended"], "complete");
     assert_eq!(told.headers["content-type"], "application/json");

@@ -3,8 +3,8 @@
 use crate::access;
 use crate::intent::drain;
 use crate::node::{Act, TEXTS};
-use crate::voter::Change;
 use crate::world::{Got, SOON, World, body, got};
+use kit::voter::Change;
 use std::time::{Duration, Instant};
 use types::{Failure, ResumeLine, header};
 
@@ -31,10 +31,7 @@ async fn undisturbed(world: &World, options: &str) -> String {
 }
 
 async fn resumes(world: &World, outcome: &str) -> u64 {
-    let metrics = world.admin("/metrics").await.body;
-    let name = format!("rhumb_edge_resumes_total{{outcome=\"{outcome}\"}} ");
-    let line = metrics.lines().find_map(|line| line.strip_prefix(&name));
-    line.map_or(0, |count| count.parse().unwrap())
+    world.metric(&format!("rhumb_edge_resumes_total{{outcome=\"{outcome}\"}}")).await.unwrap_or(0.0) as u64
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -103,10 +100,10 @@ async fn a_resume_begins_at_the_position_of_the_client() {
     assert_eq!((record["ended"].as_str(), record["resumes"].as_str()), ("complete", "1"));
     assert_eq!((record["resume"].as_str(), record["completion_tokens"].as_str()), ("exact", "3"));
 
-    let metrics = world.admin("/metrics").await.body;
-    assert!(
-        metrics.contains("rhumb_edge_resume_expected_seconds_count 1\n"),
-        "a resume waits in the queue: {metrics}"
+    assert_eq!(
+        world.metric("rhumb_edge_resume_expected_seconds_count").await,
+        Some(1.0),
+        "a resume waits in the queue"
     );
 
     let page = world.admin(&format!("/requests/{request}")).await;
@@ -156,11 +153,11 @@ async fn a_preempted_stream_is_resumed_without_opening_a_breaker() {
     assert_eq!(got.body.replace(EXACT, ""), wanted);
     let yields: Vec<_> = world.near.seen().iter().map(|seen| seen.headers[header::YIELDS].clone()).collect();
     assert_eq!(yields, ["3", "2", "1"]);
-    let metrics = world.admin("/metrics").await.body;
-    assert!(metrics.contains("rhumb_edge_preempted_total 9\n"), "{metrics}");
-    assert!(
-        metrics.contains("rhumb_edge_resume_expected_seconds_count 0\n"),
-        "a preempted stream does not wait in the queue: {metrics}"
+    assert_eq!(world.metric("rhumb_edge_preempted_total").await, Some(9.0));
+    assert_eq!(
+        world.metric("rhumb_edge_resume_expected_seconds_count").await,
+        Some(0.0),
+        "a preempted stream does not wait in the queue"
     );
 }
 
@@ -276,8 +273,7 @@ async fn a_stream_continues_after_a_false_alarm() {
     let got: Got = got(answer, || {}).await;
     assert_eq!(got.body, wanted, "the stream must not be resumed");
     tokio::time::timeout(SOON, left).await.expect("the other node was left").unwrap();
-    let metrics = world.admin("/metrics").await.body;
-    assert!(metrics.contains("rhumb_edge_silent_streams_total{outcome=\"false-alarm\"} 1\n"), "{metrics}");
+    assert_eq!(world.metric(r#"rhumb_edge_silent_streams_total{outcome="false-alarm"}"#).await, Some(1.0));
 }
 
 /// The other node has different tokens for the same text.
@@ -332,8 +328,7 @@ async fn without_resume_a_client_gets_an_error_or_a_new_answer() {
     assert!(got.status == 200 && got.body.contains(&TEXTS.concat()), "{got:?}");
     let seen = [world.near.seen(), world.far.seen()].concat();
     assert!(seen.iter().all(|seen| seen.path != header::RESUME_PATH) && seen.len() == 2);
-    let metrics = world.admin("/metrics").await.body;
-    assert!(metrics.contains("rhumb_edge_streams_not_resumable_total{reason=\"policy\"} 3\n"), "{metrics}");
+    assert_eq!(world.metric(r#"rhumb_edge_streams_not_resumable_total{reason="policy"}"#).await, Some(3.0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

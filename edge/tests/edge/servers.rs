@@ -1,14 +1,15 @@
 //! Servers without an agent: what the edge sends to them, and how it handles their failures.
 
-use crate::intent::{drain, node};
+use crate::intent::drain;
 use crate::node::Act;
 use crate::raw::{Connection, request};
 use crate::server::{DONE, ONE, OPENING, Reply, Server, TWO, USAGE, WHOLE};
-use crate::voter::Change;
 use crate::world::{SOON, Scene, World, body};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http_body_util::BodyExt;
+use kit::intent::node;
+use kit::voter::Change;
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
@@ -26,7 +27,7 @@ async fn world_where(change: impl Fn(&mut Model)) -> (World, Server) {
     let server = Server::start().await;
     let scene = Scene::set().await;
     let mut resources = scene.resources();
-    let near = node("us-east", &scene.near);
+    let near = node("us-east", "n1", scene.near.address);
     resources.retain(|resource| *resource != near);
     resources.push(server.resource("us-east/vllm", 8));
     for resource in &mut resources {
@@ -39,21 +40,9 @@ async fn world_where(change: impl Fn(&mut Model)) -> (World, Server) {
 }
 
 async fn tokens(world: &World) -> (String, String) {
-    // A client may have its answer a moment before it is counted.
-    let counted = async {
-        loop {
-            let metrics = world.admin("/metrics").await.body;
-            if metrics.contains("\nrhumb_edge_requests_in_flight 0\n") {
-                return metrics;
-            }
-        }
-    };
-    let metrics = tokio::time::timeout(SOON, counted).await.expect("a request is not counted");
-    let value = |name: &str| {
-        let line = metrics.lines().find_map(|line| line.strip_prefix(&format!("rhumb_edge_{name} ")));
-        line.unwrap_or_default().to_owned()
-    };
-    (value("prompt_tokens_total"), value("completion_tokens_total"))
+    world.until_metric("rhumb_edge_requests_in_flight", |requests| requests == 0.0).await;
+    let value = async |name| world.metric(name).await.map(|count| count.to_string()).unwrap_or_default();
+    (value("rhumb_edge_prompt_tokens_total").await, value("rhumb_edge_completion_tokens_total").await)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -377,7 +366,7 @@ async fn a_client_can_cancel_a_stream_that_no_server_can_resume() {
     let server = Server::start().await;
     let scene = Scene::set().await;
     let mut resources = scene.resources();
-    let far = node("eu-west", &scene.far);
+    let far = node("eu-west", "n1", scene.far.address);
     resources.retain(|resource| *resource != far);
     resources.push(server.resource("eu-west/vllm", 8));
     let voter = scene.voter(resources).await;

@@ -1,12 +1,13 @@
 //! Replacing and stopping edges under load, without errors for clients.
 
-#[cfg(feature = "export")]
 use crate::export::{exported, exporting};
 use crate::node::Act;
 use crate::raw::{Connection, request};
 use crate::world::{Running, SOON, Scene, World, got, run};
 use bytes::Bytes;
 use edge::{File, StartError};
+#[cfg(feature = "export")]
+use kit::{eventually, eventually_within};
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
@@ -74,9 +75,7 @@ impl Load {
 
     async fn served(&self, more: usize) {
         let enough = self.seen.served.load(Relaxed) + more;
-        while self.seen.served.load(Relaxed) < enough {
-            tokio::task::yield_now().await;
-        }
+        eventually("more is served", async || self.seen.served.load(Relaxed) >= enough).await;
     }
 }
 
@@ -173,9 +172,7 @@ async fn edges_replace_each_other_under_load_and_no_client_notices() {
         load.served(500).await;
         let name = offered(&world);
         before.push(world.replace());
-        while offered(&world) == name {
-            tokio::task::yield_now().await;
-        }
+        eventually("the new edge offers its sockets", async || offered(&world) != name).await;
         let last = before.len() - 1;
         if last > 0 {
             ends(before.remove(last)).await;
@@ -212,9 +209,7 @@ async fn each_request_is_counted_once_whichever_edge_answered() {
         voter.accept_usage(round != 1);
         let name = offered(&world);
         before.push(world.replace());
-        while offered(&world) == name {
-            tokio::task::yield_now().await;
-        }
+        eventually("the new edge offers its sockets", async || offered(&world) != name).await;
     }
     load.served(200).await;
     let seen = load.end().await;
@@ -227,14 +222,8 @@ async fn each_request_is_counted_once_whichever_edge_answered() {
     let logs = counted.logs.len();
     // A log is removed once the store has its records too.
     let spool = world.dir.path().join("data/usage");
-    let adopted = async {
-        while std::fs::read_dir(&spool).unwrap().count() > 2 {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(6 * SOON, adopted)
-        .await
-        .expect("more is left than the last edge's log and the lock");
+    let is_adopted = async || std::fs::read_dir(&spool).unwrap().count() <= 2;
+    eventually_within("only the last edge's log and the lock are left", 6 * SOON, is_adopted).await;
     let scene = world.stop().await;
     assert_eq!(exported(scene.dir.path()).await.len() as u64, served);
     let totals = voter.counted().totals();
@@ -270,19 +259,13 @@ async fn a_stopping_edge_is_unready_before_it_refuses_connections() {
     assert!(!idle.ask(&request("")).await.unwrap().closes());
     let began = Instant::now();
     let stopping = world.tell_to_stop();
-    let unready = async {
-        while world.admin("/readyz").await.status != 503 {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_millis(500), unready).await.expect("at once");
+    let is_unready = async || world.admin("/readyz").await.status == 503;
+    eventually_within("it is not ready", Duration::from_millis(500), is_unready).await;
     // Balancers continue to send requests until their next check.
     let mut connection = Connection::open(world.edge).await.unwrap();
     let answer = connection.ask(&request("")).await.unwrap();
     assert!(answer.status == 200 && !answer.closes(), "{answer:?}");
-    while TcpStream::connect(world.edge).await.is_ok() {
-        tokio::task::yield_now().await;
-    }
+    eventually("its port closes", async || TcpStream::connect(world.edge).await.is_err()).await;
     let noticed = began.elapsed();
     assert!(noticed >= Duration::from_secs(2), "{noticed:?}");
     // Open connections still get an answer to their next request.

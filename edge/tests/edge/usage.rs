@@ -2,11 +2,12 @@
 
 use crate::node::Act;
 use crate::raw::{Connection, request};
-use crate::voter::{Change, Voter};
 use crate::world::{SOON, Scene, World};
 use edge::File;
 use edge::config::{UsageFile, WhenFull};
 use http_body_util::BodyExt;
+use kit::eventually_within;
+use kit::voter::{Change, Voter};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 use types::intent::{Resource, Version};
@@ -14,21 +15,6 @@ use types::{KeyId, PerMillion, Price, Priority, RequestId, UnixMs};
 use usage::{EdgeId, Item, Opened, Options, Record, UsageLog};
 
 const STREAM: &str = r#", "stream":true"#;
-
-async fn metric(world: &World, name: &str) -> u64 {
-    let metrics = world.admin("/metrics").await.body;
-    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.map_or(0, |value| value.parse().unwrap())
-}
-
-async fn until(world: &World, name: &str, least: u64) {
-    let reached = async {
-        while metric(world, name).await < least {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(SOON, reached).await.unwrap_or_else(|_| panic!("{name} stays below {least}"));
-}
 
 fn ended(outcome: &str) -> String {
     format!("rhumb_edge_usage_records_total{{outcome=\"{outcome}\"}}")
@@ -74,14 +60,14 @@ async fn every_outcome_is_counted_once_with_the_tokens_of_the_client() {
     assert!(broken.body.contains("stream_interrupted"), "{}", broken.body);
     // The client of this one leaves.
     drop(begun(&world).await);
-    until(&world, &ended("client-gone"), 1).await;
+    world.until_metric(&ended("client-gone"), |count| count >= 1.0).await;
     // The engine refuses this one.
     assert_eq!(ask(vec![Act::Refuse(400, "{}")], "anyone", "").await.status, 400);
     // These were never admitted.
     assert_eq!(ask(vec![], "no-such-tenant", "").await.status, 401);
     assert!(world.post("/v1/chat/completions", "application/json", r#"{"model":"x"}"#).await.status >= 400);
     for (outcome, count) in [("complete", 3), ("cut-off", 1), ("refused-by-engine", 1)] {
-        assert_eq!(metric(&world, &ended(outcome)).await, count, "{outcome}");
+        assert_eq!(world.metric(&ended(outcome)).await, Some(f64::from(count)), "{outcome}");
     }
     voter.until_counted(6).await;
     world.stop().await;
@@ -106,8 +92,10 @@ async fn usage_waits_on_disk_until_a_voter_accepts_it() {
     assert!(world.ask(STREAM).await.whole);
     world.near.will([Act::DieAfter(1)]);
     assert!(world.ask(STREAM).await.whole);
-    until(&world, r#"rhumb_edge_usage_unshipped{to="ledger"}"#, 3).await;
-    until(&world, r#"rhumb_edge_usage_roll_ups_total{outcome="unanswered"}"#, 1).await;
+    world.until_metric(r#"rhumb_edge_usage_unshipped{to="ledger"}"#, |count| count >= 3.0).await;
+    world
+        .until_metric(r#"rhumb_edge_usage_roll_ups_total{outcome="unanswered"}"#, |count| count >= 1.0)
+        .await;
     // Another edge process sends it.
     let scene = world.stop().await;
     let witnesses = records(&scene).into_iter().map(|record| (record.resumed, record.witness));
@@ -116,9 +104,8 @@ async fn usage_waits_on_disk_until_a_voter_accepts_it() {
     voter.accept_usage(true);
     let world = scene.start(Some(&voter)).await;
     assert_eq!(voter.until_counted(3).await.totals().requests, 3);
-    until(&world, r#"rhumb_edge_usage_roll_ups_total{outcome="applied"}"#, 1).await;
-    let shipped = async { while metric(&world, r#"rhumb_edge_usage_unshipped{to="ledger"}"#).await > 0 {} };
-    tokio::time::timeout(SOON, shipped).await.expect("records are still waiting");
+    world.until_metric(r#"rhumb_edge_usage_roll_ups_total{outcome="applied"}"#, |count| count >= 1.0).await;
+    world.until_metric(r#"rhumb_edge_usage_unshipped{to="ledger"}"#, |records| records == 0.0).await;
 }
 
 pub fn now_ms() -> u64 {
@@ -195,7 +182,7 @@ async fn a_rejected_log_does_not_block_others() {
     let voter = scene.voter(scene.resources()).await;
     voter.reject_usage(leave_log(&scene, 0));
     let world = scene.start(Some(&voter)).await;
-    until(&world, r#"rhumb_edge_usage_roll_ups_total{outcome="refused"}"#, 1).await;
+    world.until_metric(r#"rhumb_edge_usage_roll_ups_total{outcome="refused"}"#, |count| count >= 1.0).await;
     let scene = world.stop().await;
     // The next process reuses the first of these. It adopts the other after the rejected one.
     for number in 1..3 {
@@ -249,11 +236,10 @@ async fn a_full_log_refuses_requests_until_it_has_room() {
     let refused = world.ask("").await;
     assert!(refused.status == 503 && refused.body.contains("usage_log_full"), "{refused:?}");
     assert!(refused.headers.contains_key("retry-after"));
-    assert_eq!(metric(&world, "rhumb_edge_usage_full").await, 1);
+    assert_eq!(world.metric("rhumb_edge_usage_full").await, Some(1.0));
     voter.accept_usage(true);
     voter.until_counted(served).await;
-    let again = async { while world.ask("").await.status != 200 {} };
-    tokio::time::timeout(SOON, again).await.expect("the log still has no room");
+    eventually_within("the log has room", SOON, async || world.ask("").await.status == 200).await;
     voter.until_counted(served + 1).await;
     world.stop().await;
     assert_eq!(voter.counted().totals().requests, served + 1);
@@ -268,7 +254,8 @@ async fn a_full_log_can_count_without_detail() {
         assert_eq!(connection.ask(&request("")).await.unwrap().status, 200);
         served += 1;
         more += u64::from(
-            more > 0 || (served % 50 == 0 && metric(&world, "rhumb_edge_usage_tallied_total").await > 0),
+            more > 0
+                || (served % 50 == 0 && world.metric("rhumb_edge_usage_tallied_total").await > Some(0.0)),
         );
     }
     voter.accept_usage(true);

@@ -2,7 +2,6 @@
 
 use crate::intent::{ROUTING, TENANTS, VERSION, key, snapshot};
 use crate::node::Node;
-use crate::voter::Voter;
 use bytes::Bytes;
 use client::{Interest, VoterAddress};
 use edge::config::{TlsFile, UsageFile};
@@ -10,10 +9,10 @@ use edge::{Config, File, StartError};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use identity::{Authority, Identity, Name};
-use std::hash::{BuildHasher, Hasher, RandomState};
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
+use kit::ca::{CLUSTER, Ca, name};
+use kit::voter::Voter;
+use kit::{eventually_within, free_addresses};
+use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
@@ -27,7 +26,7 @@ pub struct World {
     pub far: Node,
     pub edge: SocketAddr,
     admin: SocketAddr,
-    authority: Authority,
+    ca: Ca,
     pub dir: TempDir,
     file: File,
     run: JoinHandle<Result<(), StartError>>,
@@ -54,18 +53,16 @@ pub struct Got {
 pub struct Scene {
     pub near: Node,
     pub far: Node,
-    pub authority: Authority,
+    pub ca: Ca,
     pub dir: TempDir,
 }
 
 impl Scene {
     pub async fn set() -> Self {
-        let dir = TempDir::new().unwrap();
-        let authority = Authority::open(&dir.path().join("ca"), "test", now()).unwrap();
-        let near = node(&authority, dir.path(), "us-east").await;
-        let far = node(&authority, dir.path(), "eu-west").await;
-        issue(&authority, EDGE, &dir.path().join("edge"), WEEK);
-        Self { near, far, authority, dir }
+        let ca = Ca::default();
+        ca.issue(&name(EDGE));
+        let (near, far) = (node(&ca, "us-east", 0).await, node(&ca, "eu-west", 0).await);
+        Self { near, far, ca, dir: TempDir::new().unwrap() }
     }
 
     pub fn resources(&self) -> Vec<Resource> {
@@ -81,26 +78,25 @@ impl Scene {
 
     pub fn store_interest(&self, name: &'static str, kinds: &[Kind], resources: &[Resource]) {
         let keep = self.dir.path().join("data").join(name);
-        let (cluster, kinds) = ("test".to_owned(), kinds.to_vec());
+        let (cluster, kinds) = (CLUSTER.to_owned(), kinds.to_vec());
         let snapshot = snapshot(resources, &kinds);
         let interest = Interest { name, cluster, kinds, region: None, keep: keep.clone() };
         client::last_good::store(&keep, &interest, &snapshot).unwrap();
     }
 
-    /// Starts a voter with these resources and the same certificate authority.
+    /// Starts a voter with these resources.
     pub async fn voter(&self, resources: Vec<Resource>) -> Voter {
-        let uri = "spiffe://test/us-east/control-plane/cp1";
-        let identity = issue(&self.authority, uri, &self.dir.path().join("cp1"), WEEK);
-        let authority = Authority::open(&self.dir.path().join("ca"), "test", now()).unwrap();
-        Voter::start(&identity, authority, EDGE.parse().unwrap(), resources).await
+        let voter = Voter::start(&self.ca, 1).await;
+        voter.serve(resources);
+        voter
     }
 
     /// The edge's configuration. Without a voter, its control plane cannot be reached.
     pub fn file(&self, voter: Option<&Voter>) -> File {
         let [nobody] = free_addresses();
         let voter = VoterAddress {
-            address: voter.map_or(nobody, |voter| voter.address).into(),
-            server_name: "cp1.control-plane.us-east.rhumb.internal".to_owned(),
+            address: voter.map_or(nobody, |voter| voter.server.address).into(),
+            server_name: "m1.control-plane.us-east.rhumb.internal".to_owned(),
         };
         let [listen, admin] = free_addresses();
         File {
@@ -109,7 +105,7 @@ impl Scene {
             listen: Some(listen),
             tls: None,
             admin,
-            identity: self.dir.path().join("edge"),
+            identity: self.ca.dir(&name(EDGE)),
             control_plane: vec![voter],
             data: self.dir.path().join("data"),
             notice_seconds: 0,
@@ -131,7 +127,8 @@ impl Scene {
     pub fn tls(&self) -> TlsFile {
         let [listen] = free_addresses();
         let dir = self.dir.path().join("tls");
-        self.authority.issue_public(&["edge.test"], &[], &dir, WEEK, now()).unwrap();
+        let (life, now) = (time::Duration::WEEK, SystemTime::now().into());
+        self.ca.authority.issue_public(&["edge.test"], &[], &dir, life, now).unwrap();
         TlsFile { listen, certificate: dir.join("cert.pem"), key: dir.join("key.pem") }
     }
 
@@ -148,8 +145,8 @@ impl Scene {
             assert!(!run.is_finished(), "{:?}", run.await);
             tokio::task::yield_now().await;
         }
-        let Self { near, far, authority, dir } = self;
-        World { near, far, edge: listen, admin, authority, dir, file, run, shutdown }
+        let Self { near, far, ca, dir } = self;
+        World { near, far, edge: listen, admin, ca, dir, file, run, shutdown }
     }
 }
 
@@ -185,14 +182,10 @@ impl World {
         let logs = std::fs::read_dir(self.dir.path().join("data/usage")).unwrap();
         let locks = logs.filter_map(|log| std::fs::File::open(log.unwrap().path().join("lock")).ok());
         for lock in locks {
-            let free = async {
-                while lock.try_lock().is_err() {
-                    tokio::task::yield_now().await;
-                }
-            };
-            tokio::time::timeout(SOON, free).await.expect("a stopped edge must release its usage log");
+            eventually_within("the stopped edge releases its usage log", SOON, async || lock.try_lock())
+                .await;
         }
-        Scene { near: self.near, far: self.far, authority: self.authority, dir: self.dir }
+        Scene { near: self.near, far: self.far, ca: self.ca, dir: self.dir }
     }
 
     /// Starts an edge that takes over from this one. Returns the old one, which is draining.
@@ -215,21 +208,25 @@ impl World {
 
     /// Starts another node with the name of the near one.
     pub async fn replacement(&self) -> Node {
-        let identity = Identity::load(&self.dir.path().join("us-east")).unwrap();
-        Node::start(&identity, "us-east/n1/0-1", VERSION).await
+        node(&self.ca, "us-east", 1).await
     }
 
     pub async fn until_ready(&self) {
-        let ready = async {
-            while self.admin("/readyz").await.status != 200 {
-                tokio::task::yield_now().await;
-            }
-        };
-        tokio::time::timeout(SOON, ready).await.expect("ready soon");
+        eventually_within("it is ready", SOON, async || self.admin("/readyz").await.status == 200).await;
     }
 
     pub async fn admin(&self, path: &str) -> Got {
         page(self.admin, path).await
+    }
+
+    pub async fn metric(&self, selector: &str) -> Option<f64> {
+        kit::metric(&self.admin("/metrics").await.body, selector)
+    }
+
+    /// For a metric that changes a moment after the client has its response.
+    pub async fn until_metric(&self, selector: &str, is_reached: impl Fn(f64) -> bool) {
+        eventually_within(selector, SOON, async || self.metric(selector).await.is_some_and(&is_reached))
+            .await;
     }
 
     /// Sends a `GET` with a tenant's key.
@@ -315,32 +312,11 @@ pub fn body(options: &str) -> String {
     format!(r#"{{ "model" : "m",  "messages":[{{"role":"user","content":"hi"}}], "mystery":[1] {options}}}"#)
 }
 
-async fn node(authority: &Authority, dir: &Path, region: &str) -> Node {
-    let uri = format!("spiffe://test/{region}/region-agent/n1");
-    let identity = issue(authority, &uri, &dir.join(region), WEEK);
-    Node::start(&identity, &format!("{region}/n1/0-0"), VERSION).await
-}
-
-pub fn issue(authority: &Authority, uri: &str, dir: &Path, life: time::Duration) -> Identity {
-    let name: Name = uri.parse().unwrap();
-    authority.issue(&name, dir, life, now()).unwrap();
-    Identity::load(dir).unwrap()
-}
-
-fn now() -> time::OffsetDateTime {
-    SystemTime::now().into()
-}
-
-/// Finds free ports for an edge's configuration. Each world has its own loopback address, so that no other test takes
-/// them.
-pub fn free_addresses<const N: usize>() -> [SocketAddr; N] {
-    let [a, b, c, ..] = RandomState::new().build_hasher().finish().to_le_bytes();
-    let host = Ipv4Addr::new(127, 128 + a % 64, b, 1 + c % 254);
-    let sockets = [(); N].map(|()| std::net::TcpListener::bind((host, 0)).unwrap());
-    sockets.map(|socket| socket.local_addr().unwrap())
+async fn node(ca: &Ca, region: &str, restarts: u32) -> Node {
+    let identity = ca.issue(&name(&format!("{region}/region-agent/n1")));
+    Node::start(&identity, &format!("{region}/n1/0-{restarts}"), VERSION).await
 }
 
 /// The time limit for events that should happen without further action.
 pub const SOON: Duration = Duration::from_secs(5);
-pub const EDGE: &str = "spiffe://test/us-east/edge/e1";
-const WEEK: time::Duration = time::Duration::weeks(1);
+pub const EDGE: &str = "us-east/edge/e1";

@@ -74,9 +74,7 @@ impl Engine {
 
     pub async fn metric(&self, name: &str) -> f64 {
         let page = self.get("/metrics").await.text().await;
-        let line =
-            page.lines().find(|line| line.starts_with(name)).unwrap_or_else(|| panic!("{name} in {page}"));
-        line.rsplit(' ').next().unwrap().parse().unwrap()
+        kit::metric(&page, name).unwrap_or_else(|| panic!("{name} in {page}"))
     }
 }
 

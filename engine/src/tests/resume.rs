@@ -11,7 +11,6 @@ use crate::tokenizer::Tokenizer;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use std::num::NonZeroUsize;
-use std::time::Duration;
 use types::{EventId, PrefixHash, ResumeLine, StreamPosition, header};
 
 fn id(event: &Event) -> EventId {
@@ -189,9 +188,8 @@ async fn a_resume_counts_as_prefill_and_not_as_generation() {
     let released = id(&events[49]).position as f64;
     assert_eq!(engine.metric("rhumb_engine_prompt_tokens_total").await, 2.0 * prompt_tokens + released);
     // The last token is out before its step is counted.
-    let counted =
-        async { while engine.metric("rhumb_engine_completion_tokens_total").await != 120.0 - released {} };
-    tokio::time::timeout(Duration::from_secs(20), counted).await.expect("other tokens were generated");
+    let counted = async || engine.metric("rhumb_engine_completion_tokens_total").await == 120.0 - released;
+    kit::eventually("no other tokens were generated", counted).await;
     engine.stop().await;
 }
 

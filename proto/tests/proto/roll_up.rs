@@ -1,14 +1,11 @@
 //! Roll-ups and their answers survive conversion, and errors name the malformed field.
 
+use crate::wire::name;
 use proptest::prelude::*;
 use prost::Message;
 use proto::v1;
 use types::roll_up::{Dimension, EdgeId, LogId, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
 use types::{KeyId, ModelVersion};
-
-fn name<T: std::str::FromStr<Err: std::fmt::Debug> + std::fmt::Debug>() -> impl Strategy<Value = T> {
-    "[a-z][a-z0-9-]{0,31}".prop_map(|text| text.parse().unwrap())
-}
 
 fn sums() -> impl Strategy<Value = Sums> {
     any::<[u64; 6]>().prop_map(|[requests, prompt, cached, completion, cost_nanos, unpriced_requests]| Sums {

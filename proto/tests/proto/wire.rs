@@ -9,7 +9,7 @@ use types::intent::{
 };
 use types::{KeyHash, KeyId, ModelVersion, Money, PerMillion, Price, Priority, UnixMs};
 
-fn name<T: std::str::FromStr<Err: std::fmt::Debug> + std::fmt::Debug>() -> impl Strategy<Value = T> {
+pub fn name<T: std::str::FromStr<Err: std::fmt::Debug> + std::fmt::Debug>() -> impl Strategy<Value = T> {
     "[a-z][a-z0-9-]{0,31}".prop_map(|text| text.parse().unwrap())
 }
 

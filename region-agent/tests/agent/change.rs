@@ -1,13 +1,28 @@
 //! Changes of the intent, and what they do to replicas and running requests.
 
 use crate::node::{Gate, TestNode, chunk, failure, open_gate, replica, rest, set};
-use crate::world::{version, within};
+use http::Response;
+use hyper::body::Incoming;
+use kit::intent::digest;
+use kit::{eventually, soon};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use region_agent::replicas::placement::ReplicaSet;
 use std::time::{Duration, Instant};
 use types::LoadState;
 
 const LONG: Duration = Duration::from_secs(60);
+
+/// A node with one replica, whose response waits at the gate.
+async fn streaming(ports: u16, drain_max: Duration, set: ReplicaSet) -> (TestNode, Gate, Response<Incoming>) {
+    let mut node = TestNode::new(ports, drain_max).await;
+    node.want(&[set]);
+    node.until_replicas(&[(0, "serving")]).await;
+    let gate = Gate::new().await;
+    let mut running = node.edge.ask(7, &gate.address).await;
+    chunk(&mut running).await;
+    (node, gate, running)
+}
 
 #[tokio::test]
 async fn changed_settings_fail_no_request() {
@@ -34,9 +49,9 @@ async fn changed_settings_fail_no_request() {
     }
     let status = node.until_replicas(&[(0, "draining"), (1, "serving")]).await;
     assert_eq!(status.by_number[&1].spec.slots, 4);
-    assert_eq!(node.agent.load(version(7)).unwrap().state, LoadState::Serving);
+    assert_eq!(node.agent.load(digest(7)).unwrap().state, LoadState::Serving);
 
-    within(gate.open()).await;
+    soon(gate.open()).await;
     assert_eq!(&rest(running).await.unwrap()[..], b"data: [DONE]\n\n");
     node.until_replicas(&[(1, "serving")]).await;
 }
@@ -55,29 +70,22 @@ async fn replicas_that_are_still_wanted_keep_running() {
 
 #[tokio::test]
 async fn a_removed_version_finishes_and_comes_back_as_another_replica() {
-    let mut node = TestNode::new(4, LONG).await;
-    node.want(&[set(7, 1, 1)]);
-    node.until_replicas(&[(0, "serving")]).await;
-    let gate = Gate::new().await;
-    let mut running = node.edge.ask(7, &gate.address).await;
-    chunk(&mut running).await;
+    let (mut node, gate, running) = streaming(4, LONG, set(7, 1, 1)).await;
     let waits = async {
         let waiting = node.edge.ask(7, &gate.address).await;
         (waiting.status().as_u16(), failure(&waiting).to_owned())
     };
     let goes = async {
-        while node.agent.load(version(7)).unwrap().queued == 0 {
-            tokio::task::yield_now().await;
-        }
+        eventually("it waits", async || node.agent.load(digest(7)).unwrap().queued > 0).await;
         node.want(&[]);
     };
     let (waited, ()) = tokio::join!(waits, goes);
     assert_eq!(waited, (503, "no-replica".to_owned()));
     node.until_replicas(&[(0, "draining")]).await;
-    assert_eq!(node.agent.load(version(7)).unwrap().state, LoadState::Draining);
+    assert_eq!(node.agent.load(digest(7)).unwrap().state, LoadState::Draining);
     assert_eq!(failure(&node.edge.ask(7, &gate.address).await), "no-replica");
 
-    within(gate.open()).await;
+    soon(gate.open()).await;
     assert_eq!(&rest(running).await.unwrap()[..], b"data: [DONE]\n\n");
     node.until_replicas(&[]).await;
     assert_eq!(node.agent.loads(), []);
@@ -89,16 +97,11 @@ async fn a_removed_version_finishes_and_comes_back_as_another_replica() {
 
 #[tokio::test]
 async fn without_a_free_port_a_new_replica_waits_until_the_old_one_has_ended() {
-    let mut node = TestNode::new(1, LONG).await;
-    node.want(&[set(7, 8, 1)]);
-    node.until_replicas(&[(0, "serving")]).await;
-    let gate = Gate::new().await;
-    let mut running = node.edge.ask(7, &gate.address).await;
-    chunk(&mut running).await;
+    let (mut node, gate, running) = streaming(1, LONG, set(7, 8, 1)).await;
     node.want(&[set(8, 8, 1)]);
     node.until(|status| status.waiting == [set(8, 8, 1)]).await;
     node.until_replicas(&[(0, "draining")]).await;
-    within(gate.open()).await;
+    soon(gate.open()).await;
     rest(running).await.unwrap();
     let status = node.until_replicas(&[(0, "serving")]).await;
     assert_eq!((status.waiting_count(), status.wanted), (0, 1));
@@ -107,12 +110,7 @@ async fn without_a_free_port_a_new_replica_waits_until_the_old_one_has_ended() {
 
 #[tokio::test]
 async fn a_drain_ends_after_its_time_limit() {
-    let mut node = TestNode::new(4, Duration::from_millis(100)).await;
-    node.want(&[set(7, 8, 1)]);
-    node.until_replicas(&[(0, "serving")]).await;
-    let gate = Gate::new().await;
-    let mut running = node.edge.ask(7, &gate.address).await;
-    chunk(&mut running).await;
+    let (mut node, _gate, running) = streaming(4, Duration::from_millis(100), set(7, 8, 1)).await;
     node.want(&[]);
     rest(running).await.unwrap_err();
     node.until_replicas(&[]).await;
@@ -146,7 +144,7 @@ async fn an_agent_that_drains_lets_its_engines_finish() {
     chunk(&mut running).await;
     node.drain.cancel();
     node.until_replicas(&[(0, "draining")]).await;
-    within(gate.open()).await;
+    soon(gate.open()).await;
     assert_eq!(&rest(running).await.unwrap()[..], b"data: [DONE]\n\n");
-    within(node.replicas).await.unwrap();
+    soon(node.replicas).await.unwrap();
 }

@@ -1,45 +1,42 @@
 //! An agent that follows a control plane.
 
-use crate::voter::Voter;
-use crate::world::{
-    World, free_addresses, issue_in, one_replica, run, stop, this_node, tiny, version, within,
-};
-use proto::v1::subscriber_message::Message;
+use crate::world::{World, one_replica, run, stop, this_node, tiny};
+use client::VoterAddress;
+use kit::intent::digest;
+use kit::voter::{Voter, snapshot};
+use kit::{eventually, free_addresses};
 use types::LoadState;
 
 #[tokio::test]
 async fn an_agent_follows_the_intent_and_reports_its_load() {
     let mut world = World::without_intent();
-    let authority = issue_in(&world.file.identity, "n1");
-    let all = [this_node(), tiny(), one_replica()];
-    let mut voter = Voter::new(&authority, world.dir.path(), &all).await;
-    world.file.control_plane = vec![voter.address.clone()];
+    let mut voter = Voter::start(&world.ca, 1).await;
+    let (address, server_name) = (voter.server.address.into(), voter.server_name.clone());
+    world.file.control_plane = vec![VoterAddress { address, server_name }];
     let agent = run(&world);
 
-    let subscribe = within(voter.subscriptions.recv()).await.unwrap();
+    let mut subscription = voter.subscription().await;
+    let subscribe = &subscription.subscribe;
     assert_eq!((&*subscribe.cluster, subscribe.region.as_deref()), ("c1", Some("us-east")));
     assert_eq!(subscribe.kinds, ["node", "model", "version", "deployment"]);
+    subscription.send(snapshot(1, &[this_node(), tiny(), one_replica()])).await;
     let page = world.until("us-east/n1/0-0", "serving").await;
     assert_eq!((&page["revision"], &page["live"]), (&1.into(), &true.into()));
-    within(async {
-        loop {
-            let report = voter.reports.recv().await.unwrap();
-            assert_eq!(report.node.to_string(), "us-east/n1");
-            if report.loads.iter().any(|(of, load)| *of == version(7) && load.state == LoadState::Serving) {
-                break;
-            }
-        }
+    eventually("it reports the replica", async || {
+        let mut loads = voter.reports().into_iter().flat_map(|report| report.loads);
+        loads.any(|(of, load)| of == digest(7) && load.state == LoadState::Serving)
     })
     .await;
+    assert!(voter.reports().iter().all(|report| report.node.to_string() == "us-east/n1"));
 
-    assert_eq!(voter.said().await, Message::Ack(1));
-    voter.send(2, &[this_node(), tiny()]);
-    assert_eq!(voter.said().await, Message::Ack(2));
+    subscription.acked(1).await;
+    subscription.send(snapshot(2, &[this_node(), tiny()])).await;
+    subscription.acked(2).await;
     world.until_page(|page| page["replicas"].as_array().is_some_and(Vec::is_empty)).await;
     // An intent that cannot run is refused and changes nothing.
-    voter.send(3, &[this_node(), one_replica()]);
-    let Message::Nack(nack) = voter.said().await else { panic!("a bad intent was accepted") };
-    assert!(nack.error.contains("does not exist"), "{}", nack.error);
+    subscription.send(snapshot(3, &[this_node(), one_replica()])).await;
+    let error = subscription.nacked(3).await;
+    assert!(error.contains("does not exist"), "{error}");
     assert_eq!(world.replicas().await.unwrap()["revision"], 2);
     stop(agent).await;
 

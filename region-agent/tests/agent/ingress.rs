@@ -3,6 +3,7 @@
 //! A stand-in passes each request to the test, which answers it. So the test decides the order of events, and does not
 //! depend on time.
 
+use crate::world::{AGENT, EDGE};
 use axum::body::Body;
 use axum::response::IntoResponse;
 use bytes::Bytes;
@@ -13,7 +14,9 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use identity::{Authority, Identity, Live, Role};
+use identity::{Identity, Live};
+use kit::ca::{Ca, name};
+use kit::{eventually, soon};
 use region_agent::engine::Engine;
 use region_agent::ingress::Ingress;
 use region_agent::node::Node;
@@ -22,7 +25,6 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use stand_in::StandIn;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -42,8 +44,7 @@ mod stand_in;
 const WAITING_MAX: usize = 2;
 
 struct World {
-    dir: tempfile::TempDir,
-    authority: Authority,
+    ca: Ca,
     identity: Arc<Live>,
     node: Arc<Node>,
     address: SocketAddr,
@@ -63,17 +64,15 @@ impl World {
     }
 
     async fn with_queue(waiting_max: usize) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let authority = Authority::create("c1", time::OffsetDateTime::now_utc()).unwrap();
-        let agent = issue(&authority, &dir, Role::RegionAgent, "n1");
+        let ca = Ca::default();
         let node = Node::new("us-east".parse().unwrap(), "n1".parse().unwrap(), waiting_max);
         node.slots.set_versions(&BTreeSet::from([version()]));
-        let identity = Live::new(agent);
+        let identity = Live::new(ca.issue(&name(AGENT)));
         let ingress = Ingress::bind("127.0.0.1:0".parse().unwrap(), &identity, node.clone()).await.unwrap();
         let address = ingress.local_addr().unwrap();
         let stop = CancellationToken::new();
         tokio::spawn(ingress.serve(stop.clone()));
-        Self { dir, authority, identity, node, address, _stop: stop.drop_guard() }
+        Self { ca, identity, node, address, _stop: stop.drop_guard() }
     }
 
     /// An engine at an address, as if its supervisor had found it ready.
@@ -90,7 +89,7 @@ impl World {
     }
 
     async fn edge(&self) -> Edge {
-        self.dial(&issue(&self.authority, &self.dir, Role::Edge, "e1")).await.unwrap()
+        self.dial(&self.ca.issue(&name(EDGE))).await.unwrap()
     }
 
     async fn dial(&self, identity: &Identity) -> Result<Edge, BoxError> {
@@ -99,25 +98,8 @@ impl World {
 
     /// Waits until the node reports such a load.
     async fn until(&self, what: impl Fn(LoadFrame) -> bool) {
-        within(async {
-            while !what(self.node.load(version()).unwrap()) {
-                tokio::task::yield_now().await;
-            }
-        })
-        .await;
+        eventually("the load is as expected", async || what(self.node.load(version()).unwrap())).await;
     }
-}
-
-fn issue(authority: &Authority, dir: &tempfile::TempDir, role: Role, name: &str) -> Identity {
-    let dir = dir.path().join(format!("{role}-{name}"));
-    let name = identity::Name {
-        cluster: "c1".to_owned(),
-        region: "us-east".parse().unwrap(),
-        role,
-        name: name.parse().unwrap(),
-    };
-    authority.issue(&name, &dir, identity::CERTIFICATE_LIFE, time::OffsetDateTime::now_utc()).unwrap();
-    Identity::load(&dir).unwrap()
 }
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -156,7 +138,7 @@ impl Edge {
         &self,
         request: Request<BoxBody<Bytes, io::Error>>,
     ) -> Result<Response<Incoming>, hyper::Error> {
-        within(self.sender.clone().send_request(request)).await
+        soon(self.sender.clone().send_request(request)).await
     }
 
     async fn ask(&self, request: Request<BoxBody<Bytes, io::Error>>) -> Response<Incoming> {
@@ -198,12 +180,8 @@ fn replica(number: u16) -> ReplicaId {
     format!("us-east/n1/{number}-0").parse().unwrap()
 }
 
-async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(20), future).await.expect("it takes too long")
-}
-
 async fn text(answer: Response<Incoming>) -> String {
-    String::from_utf8(within(answer.into_body().collect()).await.unwrap().to_bytes().to_vec()).unwrap()
+    String::from_utf8(soon(answer.into_body().collect()).await.unwrap().to_bytes().to_vec()).unwrap()
 }
 
 #[track_caller]
@@ -223,16 +201,16 @@ async fn silent_strangers_do_not_shut_an_edge_out() {
         silent.push(socket.connect(world.address).await.unwrap());
     }
     let begun = Instant::now();
-    within(world.edge()).await;
+    soon(world.edge()).await;
     assert!(begun.elapsed() < Duration::from_secs(4), "the edge waited for strangers");
 }
 
 #[tokio::test]
 async fn a_burst_of_edges_comes_in() {
     let world = World::new().await;
-    let identity = issue(&world.authority, &world.dir, Role::Edge, "e1");
+    let identity = world.ca.issue(&name(EDGE));
     let dials = futures_util::future::join_all((0..200).map(|_| world.dial(&identity)));
-    let come_in = within(dials).await.into_iter().filter(Result::is_ok).count();
+    let come_in = soon(dials).await.into_iter().filter(Result::is_ok).count();
     assert_eq!(come_in, 200);
 }
 
@@ -251,20 +229,17 @@ async fn only_edges_of_this_cluster_come_in() {
         Err(_) => true,
         Ok(stranger) => stranger.send(load()).await.is_err(),
     };
-    let agent = issue(&world.authority, &world.dir, Role::RegionAgent, "n2");
+    let agent = world.ca.issue(&name("us-east/region-agent/n2"));
     assert!(is_refused(world.dial(&agent).await).await, "an agent is no edge");
 
-    let strange_authority = Authority::create("c1", time::OffsetDateTime::now_utc()).unwrap();
-    let strange_dir = tempfile::tempdir().unwrap();
-    let stranger = issue(&strange_authority, &strange_dir, Role::Edge, "e1");
+    let (other_ca, our_certificate) = (Ca::default(), world.ca.dir(&name(EDGE)).join("ca.pem"));
+    let dir = other_ca.dir(other_ca.issue(&name(EDGE)).name());
     // It trusts us, so that the refusal is ours.
-    std::fs::copy(world.dir.path().join("edge-e1/ca.pem"), strange_dir.path().join("edge-e1/ca.pem"))
-        .unwrap();
-    drop(stranger);
-    let stranger = Identity::load(&strange_dir.path().join("edge-e1")).unwrap();
+    std::fs::copy(&our_certificate, dir.join("ca.pem")).unwrap();
+    let stranger = Identity::load(&dir).unwrap();
     assert!(is_refused(world.dial(&stranger).await).await, "another authority signed it");
 
-    let nobody = nobody(&world.dir.path().join("edge-e1/ca.pem"));
+    let nobody = nobody(&our_certificate);
     assert!(is_refused(dial(world.address, nobody).await).await, "no certificate at all");
     assert_eq!(edge.ask(load()).await.status(), 200, "the edge is still welcome");
 }
@@ -276,22 +251,22 @@ async fn a_renewed_identity_is_shown_to_newcomers_and_drops_nobody() {
     let stream = engine.next().await.answer_stream();
     let before = shown(&world).await;
 
-    world.identity.replace(issue(&world.authority, &world.dir, Role::RegionAgent, "n1"));
+    world.identity.replace(world.ca.issue(&name(AGENT)));
     assert_ne!(shown(&world).await, before);
     stream.send(Ok("data: 1\n\n")).await.unwrap();
     drop(stream);
-    assert_eq!(text(within(running).await.unwrap()).await, "data: 1\n\n");
+    assert_eq!(text(soon(running).await.unwrap()).await, "data: 1\n\n");
     let next = edge.begin("{}");
     engine.next().await.answer("served".into_response());
-    assert_eq!(text(within(next).await.unwrap()).await, "served", "on the connection from before");
+    assert_eq!(text(soon(next).await.unwrap()).await, "served", "on the connection from before");
 }
 
 /// The certificate that a newcomer sees.
 async fn shown(world: &World) -> Vec<u8> {
-    let edge = issue(&world.authority, &world.dir, Role::Edge, "e2");
+    let edge = world.ca.issue(&name("us-east/edge/e2"));
     let host = ServerName::try_from("n1.region-agent.us-east.rhumb.internal").unwrap();
     let stream = TcpStream::connect(world.address).await.unwrap();
-    let stream = within(TlsConnector::from(edge.client_config()).connect(host, stream)).await.unwrap();
+    let stream = soon(TlsConnector::from(edge.client_config()).connect(host, stream)).await.unwrap();
     stream.get_ref().1.peer_certificates().unwrap()[0].to_vec()
 }
 
@@ -311,7 +286,7 @@ async fn a_request_and_its_stream_pass_through() {
     assert!((1..=60_000).contains(&remains), "{remains}");
 
     let stream = arrival.answer_stream();
-    let answer = within(answer).await.unwrap();
+    let answer = soon(answer).await.unwrap();
     assert_eq!(answer.status(), 200);
     assert_eq!(answer.headers()[header::REPLICA], replica(0).to_string());
     let load: LoadFrame = answer.headers()[header::LOAD].to_str().unwrap().parse().unwrap();
@@ -320,13 +295,13 @@ async fn a_request_and_its_stream_pass_through() {
     // The first event arrives while the stream is still open.
     stream.send(Ok("id: 1:5:x\ndata: {}\n\n")).await.unwrap();
     let mut body = answer.into_body();
-    let first = within(body.frame()).await.unwrap().unwrap().into_data().unwrap();
+    let first = soon(body.frame()).await.unwrap().unwrap().into_data().unwrap();
     assert_eq!(first, "id: 1:5:x\ndata: {}\n\n");
 
     stream.send(Ok(": rhumb-load boot=1 seq=1 state=serving kv_free=77\n\n")).await.unwrap();
     stream.send(Ok("data: [DONE]\n\n")).await.unwrap();
     drop(stream);
-    let rest = within(body.collect()).await.unwrap().to_bytes();
+    let rest = soon(body.collect()).await.unwrap().to_bytes();
     let rest = std::str::from_utf8(&rest).unwrap();
     let [witness, comment, done, ""] = rest.split("\n\n").collect::<Vec<_>>()[..] else { panic!("{rest}") };
     assert_eq!((witness, done), (": rhumb-witness 1", "data: [DONE]"));
@@ -349,7 +324,7 @@ async fn binary_bodies_pass_through_unchanged() {
     assert_eq!(arrival.path, "/v1/audio/translations");
     assert_eq!(arrival.headers["content-type"], "multipart/form-data; boundary=b");
     arrival.answer(([("content-type", "audio/mpeg")], &b"\xff\xfb\0"[..]).into_response());
-    let answer = within(answer).await.unwrap();
+    let answer = soon(answer).await.unwrap();
     assert_eq!(
         (answer.status().as_u16(), &answer.headers()["content-type"]),
         (200, &"audio/mpeg".parse().unwrap())
@@ -367,7 +342,7 @@ async fn the_next_request_uses_the_same_connection() {
         arrival.text().await;
         assert_eq!(*from.get_or_insert(arrival.from), arrival.from);
         arrival.answer("served".into_response());
-        assert_eq!(text(within(answer).await.unwrap()).await, "served");
+        assert_eq!(text(soon(answer).await.unwrap()).await, "served");
     }
 }
 
@@ -430,14 +405,14 @@ async fn a_dead_engine_does_not_fail_the_waiting_requests() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     world.attach(0, listener.local_addr().unwrap(), 1);
     let first = edge.begin("{}");
-    let (mut connection, _) = within(listener.accept()).await.unwrap();
+    let (mut connection, _) = soon(listener.accept()).await.unwrap();
     connection.read_u8().await.unwrap();
     let waiting = edge.begin("{}");
     world.until(|load| load.queued == 1).await;
     drop((connection, listener));
-    assert_failure(&within(first).await.unwrap(), 502, "replica-lost", Some(0));
+    assert_failure(&soon(first).await.unwrap(), 502, "replica-lost", Some(0));
     // It was not sent to the dead engine, which would have counted as an attempt.
-    assert_failure(&within(waiting).await.unwrap(), 503, "no-replica", None);
+    assert_failure(&soon(waiting).await.unwrap(), 503, "no-replica", None);
 }
 
 #[tokio::test]
@@ -447,11 +422,10 @@ async fn a_broken_stream_is_reset() {
     let answer = world.edge().await.begin("{}");
     let stream = engine.next().await.answer_stream();
     stream.send(Ok("data: 1\n\n")).await.unwrap();
-    let mut body = within(answer).await.unwrap().into_body();
-    assert_eq!(within(body.frame()).await.unwrap().unwrap().into_data().unwrap(), "data: 1\n\n");
+    let mut body = soon(answer).await.unwrap().into_body();
+    assert_eq!(soon(body.frame()).await.unwrap().unwrap().into_data().unwrap(), "data: 1\n\n");
     stream.send(Err(io::ErrorKind::BrokenPipe.into())).await.unwrap();
-    let error =
-        within(body.frame()).await.expect("a clean end would look like a complete answer").unwrap_err();
+    let error = soon(body.frame()).await.expect("a clean end would look like a complete answer").unwrap_err();
     let reset = std::error::Error::source(&error).unwrap().to_string();
     assert!(reset.contains("stream error received"), "{reset}");
     world.until(|load| load.running == 0 && load.replicas == 0).await;
@@ -463,7 +437,7 @@ async fn errors_of_clients_and_engines_are_distinguished() {
     let mut exchange = async |answer: Response<Body>| {
         let asked = edge.begin("{}");
         engine.next().await.answer(answer);
-        within(asked).await.unwrap()
+        soon(asked).await.unwrap()
     };
     let clients_mistake = (StatusCode::BAD_REQUEST, [("set-cookie", "a=b")], "{\"error\":1}").into_response();
     let answer = exchange(clients_mistake).await;
@@ -505,8 +479,8 @@ async fn a_body_beyond_the_bound_is_refused() {
     });
     let mut arrival = engine.next().await;
     let cut_off = std::mem::take(&mut arrival.body).collect();
-    assert!(within(cut_off).await.is_err());
-    assert_eq!(within(asked).await.unwrap().status(), 413);
+    assert!(soon(cut_off).await.is_err());
+    assert_eq!(soon(asked).await.unwrap().status(), 413);
     world.until(|load| load.running == 0 && load.replicas == 1).await;
 
     // The longest body that fits arrives whole.
@@ -516,7 +490,7 @@ async fn a_body_beyond_the_bound_is_refused() {
     });
     let mut arrival = engine.next().await;
     let whole = std::mem::take(&mut arrival.body).collect();
-    assert_eq!(within(whole).await.unwrap().to_bytes().len(), 33 << 20);
+    assert_eq!(soon(whole).await.unwrap().to_bytes().len(), 33 << 20);
 }
 
 #[tokio::test]
@@ -527,11 +501,11 @@ async fn a_draining_node_finishes_running_requests_and_refuses_others() {
     let waiting = edge.begin("waiting");
     world.until(|load| load.queued == 1).await;
     world.node.slots.drain();
-    assert_failure(&within(waiting).await.unwrap(), 503, "draining", None);
+    assert_failure(&soon(waiting).await.unwrap(), 503, "draining", None);
     assert_failure(&edge.ask(request("{}")).await, 503, "draining", None);
     assert_eq!(world.node.load(version()).unwrap().state, LoadState::Draining);
     arrival.answer("served".into_response());
-    assert_eq!(text(within(running).await.unwrap()).await, "served");
+    assert_eq!(text(soon(running).await.unwrap()).await, "served");
     world.node.in_flight.close();
-    within(world.node.in_flight.wait()).await;
+    soon(world.node.in_flight.wait()).await;
 }

@@ -1,7 +1,7 @@
 //! Agents with real child processes, which start, crash, hang and end.
 //!
 //! [`stand_in`] is the engine. [`replicas`] and [`restart`] test a whole agent without a control plane, and [`follow`]
-//! one with a [`voter`]; [`world`] sets them up. [`change`] tests a [`node`] whose intent changes.
+//! one with a mock voter; [`world`] sets them up. [`change`] tests a [`node`] whose intent changes.
 //! [`ingress`] needs no processes.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -13,5 +13,4 @@ mod node;
 mod replicas;
 mod restart;
 mod stand_in;
-mod voter;
 mod world;

@@ -1,14 +1,17 @@
 //! The replicas and the listener of a node, with an intent that the test changes.
 
 use crate::stand_in;
-use crate::world::{free_engines, issue, version, within};
+use crate::world::{AGENT, EDGE};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use identity::{Authority, Identity, Live, Role};
+use identity::{Identity, Live};
+use kit::ca::{Ca, name};
+use kit::intent::digest;
+use kit::{free_addresses, soon};
 use region_agent::ingress::Ingress;
 use region_agent::node::Node;
 use region_agent::replicas::launch::Launcher;
@@ -37,9 +40,9 @@ pub struct TestNode {
     _stop: DropGuard,
 }
 
-pub fn set(version_number: u8, slots: u32, count: u16) -> ReplicaSet {
+pub fn set(version_number: u32, slots: u32, count: u16) -> ReplicaSet {
     let spec = ReplicaSpec {
-        version: version(version_number),
+        version: digest(version_number),
         model_dir: "/models/tiny".into(),
         served_name: "tiny".parse().unwrap(),
         slots,
@@ -53,9 +56,8 @@ pub fn set(version_number: u8, slots: u32, count: u16) -> ReplicaSet {
 impl TestNode {
     pub async fn new(ports: u16, drain_max: Duration) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let authority = Authority::create("c1", time::OffsetDateTime::now_utc()).unwrap();
-        let agent = issue(&authority, &dir.path().join("agent"), Role::RegionAgent, "n1");
-        let edge = issue(&authority, &dir.path().join("edge"), Role::Edge, "e1");
+        let ca = Ca::default();
+        let (agent, edge) = (ca.issue(&name(AGENT)), ca.issue(&name(EDGE)));
         let node = Node::new("us-east".parse().unwrap(), "n1".parse().unwrap(), 4);
         let ingress =
             Ingress::bind("127.0.0.1:0".parse().unwrap(), &Live::new(agent), node.clone()).await.unwrap();
@@ -68,7 +70,7 @@ impl TestNode {
             logs: dir.path().to_owned(),
             processes: Arc::default(),
         };
-        let first = free_engines();
+        let [first] = free_addresses();
         let options = Options { node: node.clone(), launcher, first, ports, drain: drain_max };
         let (replicas, (intent, desired)) = (Replicas::new(options), watch::channel(None));
         let status = replicas.status();
@@ -85,7 +87,7 @@ impl TestNode {
 
     /// Waits for a status, which operators see too.
     pub async fn until(&mut self, what: impl FnMut(&NodeStatus) -> bool) -> NodeStatus {
-        within(self.status.wait_for(what)).await.unwrap().clone()
+        soon(self.status.wait_for(what)).await.unwrap().clone()
     }
 
     /// Waits until exactly these replicas are there, by number.
@@ -118,15 +120,15 @@ impl Edge {
     }
 
     /// Sends a request whose answer ends when the gate opens.
-    pub async fn ask(&self, version_number: u8, gate: &str) -> Response<Incoming> {
+    pub async fn ask(&self, version_number: u32, gate: &str) -> Response<Incoming> {
         let request = Request::post("http://n1/v1/chat/completions")
             .header(header::PROTOCOL, "1")
             .header(header::REQUEST_ID, "0f".repeat(16))
-            .header(header::MODEL_VERSION, version(version_number).to_string())
+            .header(header::MODEL_VERSION, digest(version_number).to_string())
             .header(header::DEADLINE_MS, "60000")
             .body(Full::from(gate.to_owned()))
             .unwrap();
-        within(self.sender.clone().send_request(request)).await.unwrap()
+        soon(self.sender.clone().send_request(request)).await.unwrap()
     }
 }
 
@@ -168,9 +170,9 @@ pub fn failure(answer: &Response<Incoming>) -> &str {
 }
 
 pub async fn chunk(answer: &mut Response<Incoming>) -> Bytes {
-    within(answer.frame()).await.unwrap().unwrap().into_data().unwrap()
+    soon(answer.frame()).await.unwrap().unwrap().into_data().unwrap()
 }
 
 pub async fn rest(answer: Response<Incoming>) -> Result<Bytes, hyper::Error> {
-    within(answer.into_body().collect()).await.map(http_body_util::Collected::to_bytes)
+    soon(answer.into_body().collect()).await.map(http_body_util::Collected::to_bytes)
 }

@@ -1,15 +1,16 @@
 //! Replicas of a whole agent that has its intent on disk.
 
 use crate::stand_in::script;
-use crate::world::{World, is_alive, issue_in, pid, run, stop};
+use crate::world::{World, is_alive, pid, run, stop};
 use axum::Router;
 use axum::routing::get;
+use kit::ca::name;
+use kit::eventually;
 use nix::sys::signal::{Signal, kill};
 use region_agent::StartError;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 #[tokio::test]
@@ -67,15 +68,8 @@ async fn another_process_on_the_port_is_not_taken_for_the_engine() {
 
         let agent = run(&world);
         world.until("us-east/n1/0-0", "starting").await;
-        let begun = Instant::now();
         // The third probe comes after the response to the second was checked.
-        while probes.load(Ordering::Relaxed) < 3 {
-            assert!(
-                begun.elapsed() < Duration::from_secs(30),
-                "the other process was taken for the engine, or never probed"
-            );
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        eventually("the agent continues to probe", async || probes.load(Ordering::Relaxed) >= 3).await;
         assert_eq!(world.replicas().await.unwrap()["replicas"][0]["state"], "starting");
         stop(agent).await;
     }
@@ -86,15 +80,7 @@ async fn a_program_that_cannot_start_is_retried() {
     let mut world = World::new();
     world.file.program = Some(world.dir.path().join("missing"));
     let agent = run(&world);
-    let begun = Instant::now();
-    loop {
-        let starts = world.replicas().await.map(|page| page["replicas"][0]["starts"].clone());
-        if starts.is_some_and(|starts| starts.as_u64() >= Some(3)) {
-            break;
-        }
-        assert!(begun.elapsed() < Duration::from_secs(30));
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    world.until_page(|page| page["replicas"][0]["starts"].as_u64() >= Some(3)).await;
     assert!(world.page("/readyz").await.unwrap().starts_with("HTTP/1.1 503"));
     stop(agent).await;
 }
@@ -109,7 +95,7 @@ async fn errors_at_start_say_what_to_do() {
     assert!(busy.to_string().contains("change `ingress`"), "{busy}");
     drop(taken);
 
-    issue_in(&world.file.identity, "n2");
+    world.file.identity = world.ca.dir(world.ca.issue(&name("us-east/region-agent/n2")).name());
     let other = region_agent::run(world.config(), never()).await.unwrap_err();
     assert!(other.to_string().contains("region-agent/n2, but this is node n1"), "{other}");
 

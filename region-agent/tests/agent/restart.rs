@@ -1,19 +1,16 @@
 //! An agent without a control plane: it runs the latest intent, or says what it waits for.
 
 use crate::node::{Edge, failure};
-use crate::world::{World, issue_edge, issue_in, one_replica, run, stop, this_node, tiny};
-use std::time::{Duration, Instant};
+use crate::world::{EDGE, World, one_replica, run, stop, this_node, tiny};
+use kit::ca::name;
+use kit::eventually;
 
 async fn until_ready_says(world: &World, what: &str) {
-    let begun = Instant::now();
-    loop {
+    eventually(what, async || {
         let page = world.page("/readyz").await.unwrap_or_default();
-        if page.contains(what) {
-            return;
-        }
-        assert!(begun.elapsed() < Duration::from_secs(30), "{page}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+        page.contains(what).then_some(()).ok_or(page)
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -41,13 +38,12 @@ async fn an_agent_starts_its_engines_from_the_intent_on_disk() {
 #[tokio::test]
 async fn an_agent_without_an_intent_waits_for_the_control_plane() {
     let world = World::without_intent();
-    let authority = issue_in(&world.file.identity, "n1");
     let agent = run(&world);
     let voter = world.file.control_plane[0].address.clone();
     until_ready_says(&world, &format!("waits for an intent from the control plane: {voter}")).await;
     assert!(world.page("/readyz").await.unwrap().starts_with("HTTP/1.1 503"));
     assert_eq!(world.replicas().await.unwrap()["revision"], serde_json::Value::Null);
-    let edge = Edge::dial(world.file.ingress, &issue_edge(&authority, &world)).await;
+    let edge = Edge::dial(world.file.ingress, &world.ca.issue(&name(EDGE))).await;
     assert_eq!(failure(&edge.ask(7, "nowhere").await), "no-replica");
     stop(agent).await;
 }

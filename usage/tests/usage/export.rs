@@ -4,15 +4,17 @@
 #[cfg(feature = "kafka")]
 mod kafka;
 
+use crate::records::{self, opened, tally_of};
+use kit::blocking::eventually;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use types::{KeyId, ModelVersion, PerMillion, Price, Priority, RequestId, UnixMs};
+use std::time::Duration;
+use types::{PerMillion, Price, UnixMs};
 use usage::export::{Exported, Exporter, Files, RawRecords, Row, Store};
-use usage::{Closed, Destination, LogId, Opened, Options, Outcome, Served, Sums, TallyOf, UsageLog};
+use usage::{Closed, Destination, LogId, Opened, Options, Outcome, Served, Sums, UsageLog};
 
 const PLACE: &str = "RHUMB_TEST_S3_PLACE";
 const BASE_HOUR: u64 = 470_000;
@@ -24,28 +26,21 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 fn open(directory: &Path) -> Arc<UsageLog> {
     let options =
         Options { bytes_max: 64 << 20, segment_bytes: 64 << 10, sync_interval: Duration::from_millis(20) };
-    Arc::new(UsageLog::open(directory, "us-east/e1".parse().unwrap(), options).unwrap().0)
+    Arc::new(records::open(directory, options).0)
 }
 
 /// Closes records of several past hours, and returns the sequence of the last one.
 async fn keep(log: &UsageLog, records: u64) -> u64 {
     let before = log.status().last_sequence;
     for number in 0..records {
-        let mut id = [7; 16];
-        id[..8].copy_from_slice(&number.to_be_bytes());
         let ticket = log.begin(Opened {
-            id: RequestId::from_random(id),
-            tenant: "acme".parse().unwrap(),
-            key: KeyId::from_random([1; 10]),
-            model: "house/small".parse().unwrap(),
-            version: ModelVersion::from_digest([9; 32]),
-            class: Priority::Standard,
             started_unix_ms: UnixMs((BASE_HOUR + number % HOURS) * HOUR_MS + number),
             price: (number % 2 == 0).then_some(Price {
                 input: PerMillion(3),
                 cached_input: PerMillion(1),
                 output: PerMillion(number),
             }),
+            ..opened(number.into())
         });
         let served = Served { prompt_tokens: number, cached_tokens: number / 2, ..Served::default() };
         let served = Served { region: (number % 5 > 0).then(|| "eu-west".parse().unwrap()), ..served };
@@ -57,12 +52,7 @@ async fn keep(log: &UsageLog, records: u64) -> u64 {
             served,
         });
     }
-    let of = TallyOf {
-        tenant: "acme".parse().unwrap(),
-        key: KeyId::from_random([1; 10]),
-        model: "llama".parse().unwrap(),
-        version: ModelVersion::from_digest([9; 32]),
-    };
+    let of = tally_of("llama");
     log.count_without_detail(of, UnixMs(BASE_HOUR * HOUR_MS), Sums { requests: 5, ..Sums::default() });
     log.wait_closed(before + records).await;
     log.status().last_sequence
@@ -232,14 +222,7 @@ impl Moto {
 
     /// Waits until the server is ready.
     fn make_bucket(&self, bucket: &str) {
-        let deadline = Instant::now() + WAIT_MAX;
-        let mut stream = loop {
-            match TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)) {
-                Ok(stream) => break stream,
-                Err(error) => assert!(Instant::now() < deadline, "{error}"),
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        };
+        let mut stream = eventually("moto listens", || TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)));
         let request = format!(
             "PUT /{bucket} HTTP/1.1\r\nhost: 127.0.0.1\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
         );

@@ -1,10 +1,11 @@
 //! The usage log on a file system that is really full.
 
+use crate::records::{self, completed, opened, tally_of};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::path::Path;
 use std::time::Duration;
-use types::{KeyId, ModelVersion, Priority, RequestId, UnixMs};
-use usage::{Closed, Full, Item, Opened, Options, Outcome, Served, Sums, TallyOf, Ticket, UsageLog};
+use types::UnixMs;
+use usage::{Full, Item, Options, Outcome, Served, Sums, Ticket, UsageLog};
 
 /// A small file system that is unmounted when the test ends.
 struct SmallDisk(tempfile::TempDir);
@@ -32,33 +33,16 @@ impl Drop for SmallDisk {
 fn open(directory: &Path) -> (UsageLog, u64) {
     let options =
         Options { bytes_max: 16 << 20, segment_bytes: 64 << 10, sync_interval: Duration::from_millis(5) };
-    let (log, recovered) = UsageLog::open(directory, "us-east/edge-1".parse().unwrap(), options).unwrap();
+    let (log, recovered) = records::open(directory, options);
     (log, recovered.edge_lost)
 }
 
 fn begin(log: &UsageLog, id: u64) -> Result<Ticket, Full> {
-    let mut bytes = [0; 16];
-    bytes[8..].copy_from_slice(&id.to_be_bytes());
-    log.begin(Opened {
-        id: RequestId::from_random(bytes),
-        tenant: "acme".parse().unwrap(),
-        key: KeyId::from_random([1; 10]),
-        model: "house/small".parse().unwrap(),
-        version: ModelVersion::from_digest([9; 32]),
-        class: Priority::Batch,
-        started_unix_ms: UnixMs(0),
-        price: None,
-    })
+    log.begin(opened(id.into()))
 }
 
 fn close(ticket: Ticket) {
-    ticket.close(Closed {
-        outcome: Outcome::Complete,
-        ended_ms: 1,
-        completion_tokens: 1,
-        witness: None,
-        served: Served::default(),
-    });
+    ticket.close(completed(1, Served::default()));
 }
 
 /// Reads all entries after a sequence.
@@ -99,13 +83,7 @@ async fn a_full_disk_refuses_new_records_and_loses_none() {
     let (log, _) = open(disk.0.path());
     let (begun, last) = fill(&log).await;
     assert!(begun > 100, "{begun}");
-    let of = TallyOf {
-        tenant: "acme".parse().unwrap(),
-        key: KeyId::from_random([1; 10]),
-        model: "m".parse().unwrap(),
-        version: ModelVersion::from_digest([9; 32]),
-    };
-    log.count_without_detail(of, UnixMs(0), Sums { requests: 3, ..Sums::default() });
+    log.count_without_detail(tally_of("m"), UnixMs(0), Sums { requests: 3, ..Sums::default() });
     close(last);
 
     // Shipping the records makes room.

@@ -1,14 +1,14 @@
 //! Kills a process that writes records again and again. Each record that it reported must have been shipped, or still
 //! be in the log, exactly once.
 
+use crate::records::{completed, open, opened};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
-use types::{KeyId, ModelVersion, Priority, RequestId, UnixMs};
-use usage::{Closed, Entry, Item, Opened, Options, Outcome, Record, Served, UsageLog};
+use usage::{Entry, Item, Options, Record, Served};
 
 const KILLS: u64 = 30;
 const DIRECTORY: &str = "RHUMB_TEST_USAGE_DIRECTORY";
@@ -16,19 +16,6 @@ const LIFE: &str = "RHUMB_TEST_USAGE_LIFE";
 
 fn options() -> Options {
     Options { bytes_max: 64 << 20, segment_bytes: 64 << 10, sync_interval: Duration::from_millis(20) }
-}
-
-fn opened(id: RequestId) -> Opened {
-    Opened {
-        id,
-        tenant: "acme".parse().unwrap(),
-        key: KeyId::from_random([1; 10]),
-        model: "house/small".parse().unwrap(),
-        version: ModelVersion::from_digest([9; 32]),
-        class: Priority::Standard,
-        started_unix_ms: UnixMs(1_795_000_000_000),
-        price: None,
-    }
 }
 
 /// A single write, so that the parent never reads half a line.
@@ -45,8 +32,7 @@ fn taken(sequence: u64, record: &Record) -> String {
 fn child() {
     let Ok(directory) = std::env::var(DIRECTORY) else { return };
     let life: u64 = std::env::var(LIFE).unwrap().parse().unwrap();
-    let edge = "us-east/edge-1".parse().unwrap();
-    let (log, recovered) = UsageLog::open(Path::new(&directory), edge, options()).unwrap();
+    let (log, recovered) = open(Path::new(&directory), options());
     assert_eq!((recovered.damaged_frames, recovered.unknown_files), (0, 0), "{recovered:?}");
     let log = Arc::new(log);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
@@ -55,11 +41,8 @@ fn child() {
         runtime.spawn(async move {
             let rng = &mut fastrand::Rng::with_seed(life << 8 | task);
             for number in 0u64.. {
-                let mut bytes = [0; 16];
-                bytes[..8].copy_from_slice(&(life << 8 | task).to_be_bytes());
-                bytes[8..].copy_from_slice(&number.to_be_bytes());
-                let id = RequestId::from_random(bytes);
-                let ticket = log.begin(opened(id)).unwrap();
+                let opened = opened(u128::from(life << 8 | task) << 64 | u128::from(number));
+                let (id, ticket) = (opened.id, log.begin(opened).unwrap());
                 ticket.served(Served { prompt_tokens: number, ..Served::default() });
                 say(&format!("begun {id}"));
                 let mut tokens = 0;
@@ -70,14 +53,7 @@ fn child() {
                     tokio::task::yield_now().await;
                 }
                 let served = Served { prompt_tokens: number, ..Served::default() };
-                let outcome = Outcome::Complete;
-                ticket.close(Closed {
-                    outcome,
-                    ended_ms: 1,
-                    completion_tokens: tokens,
-                    witness: None,
-                    served,
-                });
+                ticket.close(completed(tokens, served));
                 say(&format!("ended {id}"));
             }
         });
@@ -161,8 +137,7 @@ fn thirty_kills_neither_lose_nor_duplicate_records() {
         let status = child.wait().unwrap();
         assert_eq!(status.code(), None, "the child ended by itself");
     }
-    let edge = "us-east/edge-1".parse().unwrap();
-    let (log, recovered) = UsageLog::open(directory.path(), edge, options()).unwrap();
+    let (log, recovered) = open(directory.path(), options());
     let mut after = recovered.shipped;
     while after < log.status().last_sequence {
         let batch = log.closed_after(after, 1_000, 1 << 20).unwrap();

@@ -10,3 +10,4 @@
 mod export;
 mod full_disk;
 mod killed;
+mod records;

@@ -3,9 +3,10 @@
 //! The program is always the same. What breaks the promise stands around it: a disk that lies, or a proxy.
 
 use crate::liar::{Lie, Proxies};
-use crate::{eventually, rhumb};
+use crate::rhumb;
 use drills::{Cluster, DiskFaults, Equipment, Fault, Kind, Load, finish};
 use history::{Broken, Contradiction, History, Part, Verdict, check};
+use kit::blocking::eventually;
 use std::time::Duration;
 
 /// Enough for a few hundred operations.
@@ -19,7 +20,7 @@ fn first(history: &History, verdict: &Verdict) -> Contradiction {
 
 fn until_written(load: &Load, writes: u64) {
     let before = load.record().acknowledged();
-    eventually("writes are accepted", || (load.record().acknowledged() >= before + writes).then_some(()));
+    eventually("writes are accepted", || load.record().acknowledged() >= before + writes);
 }
 
 /// Runs clients that reach every voter through a proxy, until it has lied and they have gone on for a while.
@@ -27,7 +28,7 @@ fn with_proxies(lie: Lie) -> (History, Verdict) {
     let cluster = Cluster::start(&rhumb(), 3, Equipment::default()).unwrap();
     let proxies = Proxies::start(&cluster, lie);
     let load = Load::start(&cluster, proxies.addresses(), 1, LASTS).unwrap();
-    eventually("the proxy has lied", || proxies.has_lied().then_some(()));
+    eventually("the proxy has lied", || proxies.has_lied());
     until_written(&load, 20);
     let history = finish(&cluster, &load).unwrap();
     let verdict = check(&history);

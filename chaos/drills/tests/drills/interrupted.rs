@@ -1,8 +1,10 @@
 //! A drill that is killed leaves nothing behind.
 
-use crate::{eventually, rhumb};
+use crate::rhumb;
+use kit::blocking::{eventually, eventually_within};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 /// The processes whose command line contains this folder, with their states.
 fn processes(folder: &Path) -> Vec<(u32, char)> {
@@ -27,11 +29,11 @@ fn killed_drill_ends_its_voters_even_if_they_are_paused() {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    eventually("a voter is paused", || {
+    eventually_within("a voter is paused", Duration::from_secs(60), || {
         assert!(drill.try_wait().unwrap().is_none(), "the drill has ended");
-        processes(folder.path()).iter().any(|(_, state)| *state == 'T').then_some(())
+        processes(folder.path()).iter().any(|(_, state)| *state == 'T')
     });
     drill.kill().unwrap();
     drill.wait().unwrap();
-    eventually("all voters are gone", || processes(folder.path()).is_empty().then_some(()));
+    eventually("all voters are gone", || processes(folder.path()).is_empty());
 }

@@ -4,10 +4,8 @@ use client::{Dialer, VoterAddress};
 use drills::Cluster;
 use drills::cluster::name;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use http::{Request as HttpRequest, Response as HttpResponse};
-use hyper::body::Incoming;
 use identity::Role;
-use identity::server::{Bounds, Event, Peer, Server, Service};
+use kit::grpc::Server;
 use proto::v1;
 use proto::v1::intent_client::IntentClient;
 use proto::v1::intent_server::{Intent, IntentServer};
@@ -19,11 +17,8 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::runtime::Runtime;
-use tokio_util::sync::CancellationToken;
-use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
-use tower::Service as _;
 use types::HostPort;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +31,7 @@ pub enum Lie {
 
 /// One proxy for each voter. They end when this is dropped.
 pub struct Proxies {
+    _servers: Vec<Server>,
     _runtime: Runtime,
     addresses: Vec<VoterAddress>,
     has_lied: Arc<AtomicBool>,
@@ -46,7 +42,7 @@ impl Proxies {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let has_lied = Arc::new(AtomicBool::new(false));
-        let mut addresses = Vec::new();
+        let (mut addresses, mut servers) = (Vec::new(), Vec::new());
         for voter in cluster.voters() {
             let between = Arc::new(Between {
                 dialer: cluster.dialer(Role::Operator).unwrap(),
@@ -58,7 +54,7 @@ impl Proxies {
             let routes = Routes::new(IntentServer::from_arc(between.clone()))
                 .add_service(WatchServer::from_arc(between))
                 .prepare();
-            let server = Server::new(&cluster.identity(&name(voter.id())).unwrap(), &Role::ALL, BOUNDS);
+            let tls = cluster.identity(&name(voter.id())).unwrap().server_config();
             let HostPort::Address(of_voter) = &voter.address().address else {
                 panic!("drills use addresses")
             };
@@ -66,9 +62,9 @@ impl Proxies {
             let listener = runtime.block_on(tokio::net::TcpListener::bind(address)).unwrap();
             let address = listener.local_addr().unwrap().into();
             addresses.push(VoterAddress { address, server_name: voter.address().server_name.clone() });
-            runtime.spawn(server.serve(listener, Arc::new(Calls(routes)), CancellationToken::new()));
+            servers.push(runtime.block_on(async { Server::start(listener, tls, routes) }));
         }
-        Self { _runtime: runtime, addresses, has_lied }
+        Self { _servers: servers, _runtime: runtime, addresses, has_lied }
     }
 
     pub fn addresses(&self) -> &[VoterAddress] {
@@ -78,18 +74,6 @@ impl Proxies {
     pub fn has_lied(&self) -> bool {
         self.has_lied.load(Ordering::SeqCst)
     }
-}
-
-struct Calls(Routes);
-
-impl Service for Calls {
-    type Body = Body;
-
-    async fn answer(self: Arc<Self>, _: Arc<Peer>, request: HttpRequest<Incoming>) -> HttpResponse<Body> {
-        self.0.clone().call(request).await.unwrap()
-    }
-
-    fn count(&self, _: Event) {}
 }
 
 /// Passes calls on to one voter.
@@ -165,12 +149,3 @@ impl Watch for Between {
         Ok(Response::new(updates.boxed()))
     }
 }
-
-const BOUNDS: Bounds = Bounds {
-    connections: 1_000,
-    handshakes: 100,
-    handshakes_per_host: 100,
-    header_list_bytes: 16 * 1024,
-    stream_window: 1024 * 1024,
-    connection_window: 4 * 1024 * 1024,
-};

@@ -8,20 +8,8 @@ mod interrupted;
 mod liar;
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 fn rhumb() -> PathBuf {
     let built = || PathBuf::from(env!("CARGO_BIN_EXE_rhumb-drill")).with_file_name("rhumb");
     std::env::var_os("RHUMB").map_or_else(built, PathBuf::from).canonicalize().unwrap()
-}
-
-fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(answer) = ask() {
-            return answer;
-        }
-        assert!(began.elapsed() < Duration::from_secs(60), "not within a minute: {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }

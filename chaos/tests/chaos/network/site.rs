@@ -6,7 +6,7 @@ use socket2::SockRef;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use types::RegionName;
 
 pub const CUT: Faults = Faults { is_cut: true, delay_ms: 0, loss_per_million: 0, bytes_per_second: None };
@@ -119,12 +119,10 @@ pub fn reset(stream: TcpStream) {
     SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();
 }
 
-pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !is_so() {
-        assert!(began.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
-        std::thread::sleep(Duration::from_millis(1));
-    }
+/// Not for longer, because the network's own timeouts would end some of these waits.
+#[track_caller]
+pub fn eventually(what: &str, probe: impl FnMut() -> bool) {
+    kit::blocking::eventually_within(what, PATIENCE, probe);
 }
 
 pub const PATIENCE: Duration = Duration::from_secs(10);

@@ -1,8 +1,9 @@
 //! A process starts from saved snapshots while no voter answers.
 
-use crate::voter::{Watched, World, model, position, put, whole};
+use crate::world::{Watched, World, put, whole};
 use client::{Follower, Snapshot, Timeouts, last_good};
-use identity::CERTIFICATE_LIFE;
+use kit::intent::{model, position, stored};
+use kit::{eventually, eventually_within};
 use std::path::PathBuf;
 use std::time::Duration;
 use types::intent::Revision;
@@ -16,13 +17,13 @@ fn files(world: &World, start: &str) -> Vec<PathBuf> {
 }
 
 fn keep(world: &World, revision: u64, name: &str) {
-    let snapshot = Snapshot::new(position(revision), Revision(0), [model(name)]);
+    let snapshot = Snapshot::new(position(revision), Revision(0), [stored(model(name), 1)]);
     last_good::store(&world.interest().keep, &world.interest(), &snapshot).unwrap();
 }
 
 #[tokio::test]
 async fn the_last_snapshot_is_loaded_at_start() {
-    let world = World::new(CERTIFICATE_LIFE);
+    let world = World::new();
     let mut voter = world.voter(1).await;
     let watched = Watched::start(&world, &[&voter]);
     let mut subscription = voter.subscription().await;
@@ -47,7 +48,7 @@ async fn the_last_snapshot_is_loaded_at_start() {
 
 #[tokio::test]
 async fn truncated_rejected_and_crashing_snapshots_are_skipped() {
-    let world = World::new(CERTIFICATE_LIFE);
+    let world = World::new();
     for (revision, name) in [(1, "a"), (2, "b"), (3, "poison"), (4, "d")] {
         keep(&world, revision, name);
     }
@@ -80,21 +81,17 @@ async fn truncated_rejected_and_crashing_snapshots_are_skipped() {
     let timeouts = Timeouts { trial: Duration::from_millis(1), ..Timeouts::default() };
     let mut watched = Watched::start_with(&world, &[], timeouts);
     watched.sees(4, &["d"]).await;
-    while !files(&world, "good-00000000000000000004.trials").is_empty() {
-        tokio::task::yield_now().await;
-    }
+    eventually("the trial ends", async || files(&world, "good-00000000000000000004.trials").is_empty()).await;
     watched.stop().await;
 }
 
 #[tokio::test]
 async fn the_golden_snapshot_is_the_last_resort() {
-    let world = World::new(CERTIFICATE_LIFE);
+    let world = World::new();
     keep(&world, 1, "a");
     let timeouts = Timeouts { golden: Duration::from_millis(1), ..Timeouts::default() };
     let watched = Watched::start_with(&world, &[], timeouts);
-    while files(&world, "golden.picture").is_empty() {
-        tokio::task::yield_now().await;
-    }
+    eventually("it becomes golden", async || !files(&world, "golden.picture").is_empty()).await;
     watched.stop().await;
     // The newer snapshots were not in use long enough, and are then lost.
     let mut voter = world.voter(1).await;
@@ -113,7 +110,7 @@ async fn the_golden_snapshot_is_the_last_resort() {
 
 #[tokio::test]
 async fn a_failed_write_is_retried() {
-    let world = World::new(CERTIFICATE_LIFE);
+    let world = World::new();
     let mut voter = world.voter(1).await;
     let timeouts = Timeouts { write: Duration::from_millis(1), ..Timeouts::default() };
     let watched = Watched::start_with(&world, &[&voter], timeouts);
@@ -127,20 +124,15 @@ async fn a_failed_write_is_retried() {
     tokio::time::sleep(Duration::from_millis(100)).await;
     std::fs::remove_file(&kept).unwrap();
     std::fs::rename(&away, &kept).unwrap();
-    let written = async {
-        while files(&world, "good-").is_empty() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), written)
-        .await
-        .expect("the write is retried without further changes");
+    let is_written = async || !files(&world, "good-").is_empty();
+    eventually_within("the write is retried without further changes", Duration::from_secs(10), is_written)
+        .await;
     watched.stop().await;
 }
 
 #[tokio::test]
 async fn a_snapshot_that_makes_the_consumer_panic_is_skipped() {
-    let world = World::new(CERTIFICATE_LIFE);
+    let world = World::new();
     keep(&world, 1, "a");
     keep(&world, 2, "panic");
     let mut watched = Watched::start(&world, &[]);

@@ -1,27 +1,35 @@
 //! A consumer sees only newer snapshots without gaps, whatever voters send.
 
-use crate::voter::{Watched, World, bookmark, delta, part, put, whole};
+use crate::world::{Watched, World, put, whole};
 use client::{FollowerState, Timeouts};
-use identity::CERTIFICATE_LIFE;
+use kit::intent::{model, position, stored};
+use kit::voter::{Change, Subscription, Voter, bookmark, delta, snapshot_part};
 use proto::v1;
 use std::time::Duration;
 
+async fn at_revision_10(world: &World, names: &[&str]) -> (Voter, Watched, Subscription) {
+    let mut voter = world.voter(1).await;
+    let watched = Watched::start(world, &[&voter]);
+    let mut subscription = voter.subscription().await;
+    subscription.send(whole(10, names)).await;
+    subscription.acked(10).await;
+    (voter, watched, subscription)
+}
+
 #[tokio::test]
 async fn updates_with_gaps_or_old_revisions_are_rejected() {
-    let world = World::new(CERTIFICATE_LIFE);
+    let world = World::new();
     let mut voter = world.voter(1).await;
     let mut watched = Watched::start(&world, &[&voter]);
     let mut subscription = voter.subscription().await;
     assert_eq!(subscription.subscribe.kinds, ["model"]);
     assert_eq!(subscription.resumes_at(), None);
-    subscription.send(part(10, &["a"], None)).await;
-    subscription.send(part(10, &["b"], Some(2))).await;
+    let part = |name, total| snapshot_part(10, vec![(&stored(model(name), 1)).into()], total);
+    subscription.send(part("a", None)).await;
+    subscription.send(part("b", Some(2))).await;
     watched.sees(10, &["a", "b"]).await;
     subscription.acked(10).await;
-    assert_eq!(
-        *watched.state.borrow(),
-        FollowerState { position: Some(crate::voter::position(10)), is_live: true }
-    );
+    assert_eq!(*watched.state.borrow(), FollowerState { position: Some(position(10)), is_live: true });
     subscription.send(put(10, 12, "c")).await;
     watched.sees(12, &["a", "b", "c"]).await;
     subscription.acked(12).await;
@@ -50,15 +58,11 @@ async fn updates_with_gaps_or_old_revisions_are_rejected() {
 
 #[tokio::test]
 async fn a_rejected_update_is_undone_and_a_newer_snapshot_requested() {
-    let world = World::new(CERTIFICATE_LIFE);
-    let mut voter = world.voter(1).await;
-    let mut watched = Watched::start(&world, &[&voter]);
-    let mut subscription = voter.subscription().await;
-    subscription.send(whole(10, &["a"])).await;
-    subscription.acked(10).await;
+    let world = World::new();
+    let (mut voter, mut watched, mut subscription) = at_revision_10(&world, &["a"]).await;
     subscription.send(put(10, 11, "poison")).await;
     assert_eq!(subscription.nacked(11).await, "poison");
-    assert_eq!(watched.state.borrow().position, Some(crate::voter::position(10)));
+    assert_eq!(watched.state.borrow().position, Some(position(10)));
     drop(subscription);
     let mut subscription = voter.subscription().await;
     assert_eq!(subscription.resumes_at(), Some(10));
@@ -80,15 +84,11 @@ async fn a_rejected_update_is_undone_and_a_newer_snapshot_requested() {
 
 #[tokio::test]
 async fn a_panic_of_the_consumer_counts_as_a_rejection() {
-    let world = World::new(CERTIFICATE_LIFE);
-    let mut voter = world.voter(1).await;
-    let mut watched = Watched::start(&world, &[&voter]);
-    let mut subscription = voter.subscription().await;
-    subscription.send(whole(10, &["a"])).await;
-    subscription.acked(10).await;
+    let world = World::new();
+    let (mut voter, mut watched, mut subscription) = at_revision_10(&world, &["a"]).await;
     subscription.send(put(10, 11, "panic")).await;
     assert!(subscription.nacked(11).await.contains("panicked"));
-    assert_eq!(watched.state.borrow().position, Some(crate::voter::position(10)));
+    assert_eq!(watched.state.borrow().position, Some(position(10)));
     drop(subscription);
     let mut subscription = voter.subscription().await;
     assert_eq!(subscription.resumes_at(), Some(10));
@@ -102,7 +102,7 @@ async fn a_panic_of_the_consumer_counts_as_a_rejection() {
 /// The voter serves long enough to count as good, and then falls silent without closing the connection.
 #[tokio::test]
 async fn a_silent_voter_is_not_tried_again_at_once() {
-    let world = World::new(CERTIFICATE_LIFE);
+    let world = World::new();
     let (mut near, mut far) = (world.voter(1).await, world.voter(2).await);
     let timeouts = Timeouts { silence: Duration::from_millis(5_100), ..Timeouts::default() };
     let watched = Watched::start_with(&world, &[&near, &far], timeouts);
@@ -119,15 +119,11 @@ async fn a_silent_voter_is_not_tried_again_at_once() {
 
 #[tokio::test]
 async fn large_losses_and_other_incarnations_are_rejected() {
-    let world = World::new(CERTIFICATE_LIFE);
-    let mut voter = world.voter(1).await;
-    let watched = Watched::start(&world, &[&voter]);
+    let world = World::new();
     let names = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"];
-    let mut subscription = voter.subscription().await;
-    subscription.send(whole(10, &names)).await;
-    subscription.acked(10).await;
-    let loss = names[..4].iter().map(|name| v1::event::Event::Delete(format!("model/{name}"))).collect();
-    subscription.send(delta(10, 11, loss)).await;
+    let (mut voter, watched, mut subscription) = at_revision_10(&world, &names).await;
+    let loss: Vec<_> = names[..4].iter().map(|name| Change::Delete(model(name).id())).collect();
+    subscription.send(delta(10, 11, &loss)).await;
     assert!(subscription.nacked(11).await.contains("4 of 10 model"));
     while !subscription.updates.is_closed() {
         let _ = subscription.updates.send(Ok(bookmark(11, 12))).await;
@@ -152,9 +148,9 @@ async fn large_losses_and_other_incarnations_are_rejected() {
 
 #[tokio::test]
 async fn silent_and_dead_voters_are_skipped() {
-    let world = World::new(CERTIFICATE_LIFE);
+    let world = World::new();
     let dead = world.voter(1).await;
-    stop(&dead).await;
+    dead.server.kill().await;
     let (mut silent, mut good) = (world.voter(2).await, world.voter(3).await);
     let timeouts = Timeouts { silence: Duration::from_millis(500), ..Timeouts::default() };
     let mut watched = Watched::start_with(&world, &[&dead, &silent, &good], timeouts);
@@ -171,12 +167,4 @@ async fn silent_and_dead_voters_are_skipped() {
         watched.sees(revision, &["a"]).await;
     }
     watched.stop().await;
-}
-
-/// Waits until the voter's address refuses connections.
-async fn stop(voter: &crate::voter::Voter) {
-    voter.kill();
-    while tokio::net::TcpStream::connect(voter.address.address.to_string()).await.is_ok() {
-        tokio::task::yield_now().await;
-    }
 }

@@ -1,4 +1,4 @@
-//! The client against simulated voters, some of which misbehave.
+//! The client against mock voters, some of which misbehave.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -6,6 +6,6 @@ mod ask;
 mod disk;
 mod follow;
 mod renew;
-mod voter;
 mod voters;
 mod warm;
+mod world;

@@ -1,22 +1,20 @@
 //! Which responses count as a missing voter.
 
-use crate::voter::World;
+use crate::world::World;
 use client::VoterAddress;
 use client::quota::AllocatorClient;
 use client::voters::watch_voters;
-use identity::CERTIFICATE_LIFE;
+use kit::eventually;
 use quota::{Ask, Grant, Share};
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::Notify;
 
 /// A client without credit, in a cluster of three voters.
 #[derive(Default)]
 struct Unled {
     told: Mutex<Vec<(Instant, Instant)>>,
-    is_told: Notify,
 }
 
 impl AllocatorClient for Unled {
@@ -38,7 +36,6 @@ impl AllocatorClient for Unled {
 
     fn no_leader_until(&self, until: Instant) {
         self.told.lock().unwrap().push((Instant::now(), until));
-        self.is_told.notify_one();
     }
 }
 
@@ -56,7 +53,7 @@ async fn taken(name: &str, treat: fn(TcpStream)) -> VoterAddress {
 
 #[tokio::test]
 async fn no_leader_is_possible_only_if_most_voters_refuse_connections() {
-    let world = World::new(CERTIFICATE_LIFE);
+    let world = World::new();
     let dialer = world.dialer();
     // Bound but not listening, so that the system refuses connections.
     let closed = TcpSocket::new_v4().unwrap();
@@ -70,15 +67,10 @@ async fn no_leader_is_possible_only_if_most_voters_refuse_connections() {
 
     let (gone, there) = (Unled::default(), Unled::default());
     let (most_gone, most_there) = ([refused.clone(), reset, silent.clone()], [refused, sent_away, silent]);
-    let told_often = async {
-        while gone.told.lock().unwrap().len() < 5 {
-            gone.is_told.notified().await;
-        }
-    };
     tokio::select! {
         () = watch_voters(&dialer, &most_gone, &gone) => {}
         () = watch_voters(&dialer, &most_there, &there) => {}
-        told = tokio::time::timeout(Duration::from_secs(30), told_often) => told.unwrap(),
+        () = eventually("it is told often", async || gone.told.lock().unwrap().len() >= 5) => {}
     }
     assert!(there.told.lock().unwrap().is_empty(), "only one voter of three is missing");
     let lasts = gone.told.lock().unwrap().iter().map(|(at, until)| *until - *at).max().unwrap();

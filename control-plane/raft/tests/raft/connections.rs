@@ -1,6 +1,7 @@
 //! Voters keep connections to each other open, because an election across regions cannot wait for handshakes.
 
-use crate::group::{Group, eventually, has_tenant, tenant};
+use crate::group::{Group, has_tenant, tenant};
+use kit::blocking::eventually;
 use std::time::{Duration, Instant};
 
 #[test]
@@ -54,7 +55,7 @@ fn leader_that_receives_no_answers_is_replaced() {
 fn until_connected(group: &Group) {
     eventually("all connections", || {
         let made = connections(group, &[1, 2, 3]);
-        made.iter().all(|(_, _, count)| *count >= CONNECTIONS).then_some(())
+        made.iter().all(|(_, _, count)| *count >= CONNECTIONS)
     });
 }
 

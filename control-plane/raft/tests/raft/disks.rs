@@ -1,6 +1,8 @@
 //! Voters that come back with another disk than the one that they last ran with.
 
-use crate::group::{CLUSTER, Group, Raft, Voter, copy_dir, eventually, has_tenant, tenant, within};
+use crate::group::{Group, Raft, Voter, copy_dir, has_tenant, tenant, within};
+use kit::blocking::eventually;
+use kit::ca::CLUSTER;
 use prost::Message;
 use proto::v1;
 use raft::StartError;
@@ -138,6 +140,6 @@ fn voter_whose_state_differs_stops() {
     assert!(why.contains("differs"), "{why}");
     eventually("the others go on", || {
         let others = group.running();
-        others.iter().all(|id| *group.voter(*id).raft.state() == before).then_some(())
+        others.iter().all(|id| *group.voter(*id).raft.state() == before)
     });
 }

@@ -1,34 +1,30 @@
 //! A group of three voters in one process, to which others can be added.
 
 use crate::links::Links;
-use identity::{Authority, Identity, Live, Name, Role};
+use identity::{Live, Name};
+use kit::blocking::eventually;
+use kit::ca::{CLUSTER, Ca};
+use kit::grpc::Server;
 use metering::Ledger;
 use raft::{Channels, Options, Service, StartError, Unavailable, VoterConfig};
 use state::{State, WriteReply};
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
-use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 use tempfile::TempDir;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::server::Connected;
+use tonic::service::Routes;
 use types::intent::{Change, ClientId, Expect, Operation, Resource, Tenant, Write};
 
 pub type Raft = raft::Raft<State>;
 
 pub struct Group {
     dir: TempDir,
-    authority: Authority,
+    ca: Ca,
     pub voters: Vec<VoterConfig>,
     /// Where each voter listens.
     listen: BTreeMap<u64, SocketAddr>,
@@ -41,8 +37,7 @@ pub struct Group {
 pub struct Voter {
     pub raft: Raft,
     pub metering: raft::Raft<Ledger>,
-    /// The voters that have connected to this one, once for each connection.
-    callers: Arc<Mutex<Vec<Name>>>,
+    server: Server,
     runtime: Option<Runtime>,
 }
 
@@ -67,7 +62,6 @@ impl Group {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         let dir = tempfile::tempdir().unwrap();
-        let authority = Authority::create(CLUSTER, time::OffsetDateTime::now_utc()).unwrap();
         // The ports are freed again, and each voter binds its own.
         let held: Vec<_> = (1..=3).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let config = |(id, listener): (u64, &std::net::TcpListener)| VoterConfig {
@@ -79,7 +73,7 @@ impl Group {
         let voters = (1..=3).zip(&held).map(config).collect();
         let listen = (1..=3).zip(held.iter().map(|listener| listener.local_addr().unwrap())).collect();
         let started = BTreeMap::new();
-        let group = Self { dir, authority, voters, listen, snapshot_every, started, links: None };
+        let group = Self { dir, ca: Ca::default(), voters, listen, snapshot_every, started, links: None };
         for id in 1..=3 {
             raft::create(&group.data(id), CLUSTER, id).unwrap();
         }
@@ -91,10 +85,7 @@ impl Group {
     }
 
     pub fn identity(&self, name: &Name) -> Arc<Live> {
-        let dir = self.dir.path().join(name.host_name());
-        std::fs::create_dir_all(&dir).unwrap();
-        self.authority.issue(name, &dir, time::Duration::days(1), time::OffsetDateTime::now_utc()).unwrap();
-        Live::new(Identity::load(&dir).unwrap())
+        Live::new(self.ca.issue(name))
     }
 
     pub fn options(&self, id: u64) -> Options {
@@ -195,7 +186,6 @@ impl Voter {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let listener = runtime.block_on(TcpListener::bind(address)).unwrap();
-        let acceptor = TlsAcceptor::from(identity.server_config());
         let start = async move {
             let channels = Channels::open(&options);
             Ok((
@@ -205,15 +195,14 @@ impl Voter {
         };
         let started = runtime.block_on(runtime.spawn(start)).unwrap();
         let (raft, metering) = started.inspect_err(|error| eprintln!("not started: {error}"))?;
-        let callers = Arc::default();
-        let groups = [raft.group(), metering.group()];
-        runtime.spawn(serve(listener, acceptor, groups, Arc::clone(&callers)));
-        Ok(Self { raft, metering, callers, runtime: Some(runtime) })
+        let routes = Routes::new(Service::server([raft.group(), metering.group()]));
+        let server = runtime.block_on(async { Server::start(listener, identity.server_config(), routes) });
+        Ok(Self { raft, metering, server, runtime: Some(runtime) })
     }
 
     /// How often another voter has connected to this one.
     pub fn connections_of(&self, id: u64) -> usize {
-        self.callers.lock().unwrap().iter().filter(|caller| **caller == name(id)).count()
+        self.server.clients().iter().filter(|(caller, _)| *caller == name(id)).count()
     }
 
     pub fn run<T>(&self, ask: impl AsyncFnOnce(Raft) -> T) -> T {
@@ -235,17 +224,11 @@ impl Voter {
 
     /// Repeats the write with the same sequence number until there is a reply.
     pub fn write_surely(&self, write: Write) -> WriteReply {
-        eventually("a reply", || match self.write(write.clone()) {
-            Ok(decided) => Some(decided),
-            Err(error) => {
-                eprintln!("no reply yet: {error}");
-                None
-            }
-        })
+        eventually("a reply", || self.write(write.clone()))
     }
 
     pub fn catch_up(&self) {
-        eventually("a read", || self.run(async |raft: Raft| raft.catch_up().await).ok());
+        eventually("a read", || self.run(async |raft: Raft| raft.catch_up().await));
     }
 
     pub fn kill(mut self) {
@@ -263,76 +246,8 @@ impl Drop for Voter {
     }
 }
 
-async fn serve(
-    listener: TcpListener,
-    acceptor: TlsAcceptor,
-    groups: [raft::Group; 2],
-    callers: Arc<Mutex<Vec<Name>>>,
-) {
-    let (connections, accepted) = tokio::sync::mpsc::channel::<io::Result<Connection>>(16);
-    let accept = async {
-        while let Ok((tcp, _)) = listener.accept().await {
-            let (acceptor, connections, callers) = (acceptor.clone(), connections.clone(), callers.clone());
-            tokio::spawn(async move {
-                let Ok(tls) = acceptor.accept(tcp).await else { return };
-                let peer = identity::peer_name(tls.get_ref().1.peer_certificates().unwrap()).unwrap();
-                callers.lock().unwrap().push(peer.clone());
-                let _ = connections.send(Ok(Connection { tls, peer })).await;
-            });
-        }
-    };
-    let server = tonic::transport::Server::builder()
-        .add_service(Service::server(groups))
-        .serve_with_incoming(ReceiverStream::new(accepted));
-    let (served, ()) = tokio::join!(server, accept);
-    served.unwrap();
-}
-
-/// A connection whose requests carry the name in the peer's certificate.
-struct Connection {
-    tls: TlsStream<TcpStream>,
-    peer: Name,
-}
-
-impl Connected for Connection {
-    type ConnectInfo = Name;
-
-    fn connect_info(&self) -> Name {
-        self.peer.clone()
-    }
-}
-
-impl AsyncRead for Connection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tls).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for Connection {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.tls).poll_write(cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tls).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.tls).poll_shutdown(cx)
-    }
-}
-
 pub fn name(id: u64) -> Name {
-    Name {
-        cluster: CLUSTER.to_owned(),
-        region: "us-east".parse().unwrap(),
-        role: Role::ControlPlane,
-        name: format!("m{id}").parse().unwrap(),
-    }
+    kit::ca::name(&format!("us-east/control-plane/m{id}"))
 }
 
 /// A write that creates one tenant.
@@ -365,19 +280,6 @@ pub fn has_tenant(state: &State, name: &str) -> bool {
     state.get(&format!("tenant/{name}").parse().unwrap()).is_some()
 }
 
-/// Repeats `ask` until it returns something.
-#[track_caller]
-pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(answer) = ask() {
-            return answer;
-        }
-        assert!(Instant::now() < until, "{what} did not happen in time");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
 #[track_caller]
 pub fn within<T>(voter: &Voter, what: &str, ask: impl Future<Output = T>) -> T {
     let runtime = voter.runtime.as_ref().unwrap();
@@ -385,6 +287,5 @@ pub fn within<T>(voter: &Voter, what: &str, ask: impl Future<Output = T>) -> T {
     answer.unwrap_or_else(|_| panic!("{what} did not happen in time"))
 }
 
-pub const CLUSTER: &str = "c1";
 /// Enough for several elections on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,6 +1,7 @@
 //! The groups of intent and usage run in the same voters without affecting each other.
 
-use crate::group::{Group, eventually, has_tenant, tenant};
+use crate::group::{Group, has_tenant, tenant};
+use kit::blocking::eventually;
 use metering::{Command, Question, Reply};
 use types::roll_up::{LogId, RollUp, RolledUp, Sums, UsageLine};
 use types::{KeyId, ModelVersion};

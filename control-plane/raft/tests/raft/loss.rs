@@ -1,6 +1,7 @@
 //! Voters that fail and return.
 
-use crate::group::{Group, Raft, eventually, has_tenant, tenant, within};
+use crate::group::{Group, Raft, has_tenant, tenant, within};
+use kit::blocking::eventually;
 use raft::{Channels, StartError};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -62,13 +63,13 @@ fn leader_knows_which_voter_is_silent_and_behind() {
         let is_missed = dead.silent > Duration::from_secs(3) && dead.logged < others[0].logged;
         let are_well = others.iter().all(|voter| voter.silent < Duration::from_secs(2))
             && others[0].logged == others[1].logged;
-        (is_missed && are_well).then_some(())
+        is_missed && are_well
     });
     group.restart(victim);
     eventually("it is back", || {
         let leader = group.leader();
         let [returned, own] = [victim, leader].map(|id| of(&group, leader, id));
-        (returned.silent < Duration::from_secs(2) && returned.logged == own.logged).then_some(())
+        returned.silent < Duration::from_secs(2) && returned.logged == own.logged
     });
     let leader = group.leader();
     assert_eq!(of(&group, group.follower(), leader).logged, None, "only the leader knows the logs of others");

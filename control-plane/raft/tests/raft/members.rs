@@ -1,6 +1,7 @@
 //! Members of a group change and move while it works.
 
-use crate::group::{Group, Raft, eventually, has_tenant, name, tenant};
+use crate::group::{Group, Raft, has_tenant, name, tenant};
+use kit::blocking::eventually;
 use raft::{Joins, Member, MemberChange, Members, NotChanged};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ fn complete(group: &Group, voters: &[u64]) {
                 are_done[1] = next.is_none() && is_settled(&metering, &wanted);
             }
         }
-        (are_done == [true; 2]).then_some(())
+        are_done == [true; 2]
     });
 }
 
@@ -100,7 +101,7 @@ fn lost_voter_is_replaced_while_writes_go_on() {
     group.voter(new).write_surely(tenant(1, 2, "second"));
     group.restart(lost);
     let returned = group.take(lost);
-    eventually("the lost voter learns that it has left", || returned.raft.has_left().borrow().then_some(()));
+    eventually("the lost voter learns that it has left", || *returned.raft.has_left().borrow());
     returned.kill();
 }
 
@@ -109,9 +110,7 @@ fn leader_leaves_and_learners_stay_learners() {
     let mut group = Group::start(10_000);
     group.voter(1).write_surely(tenant(1, 1, "first"));
     let learner = add(&mut group, Joins::AsLearner);
-    eventually("the learner has the data", || {
-        has_tenant(&group.voter(learner).raft.state(), "first").then_some(())
-    });
+    eventually("the learner has the data", || has_tenant(&group.voter(learner).raft.state(), "first"));
     let leader = group.leader();
     let members = group.voter(leader).raft.members();
     assert_eq!(members.next_step(|_| true), None, "it waits for an operator");
@@ -145,9 +144,7 @@ fn moved_voter_is_found_without_changed_configurations() {
     group.voter(moved).catch_up();
     assert!(has_tenant(&group.voter(moved).raft.state(), "second"));
     for id in others {
-        eventually("all know its address", || {
-            (group.voter(id).raft.address(moved) == Some(address.into())).then_some(())
-        });
+        eventually("all know its address", || group.voter(id).raft.address(moved) == Some(address.into()));
     }
     assert!(group.voter(moved).connections_of(group.leader()) > 0, "{}", name(moved));
 }

@@ -1,6 +1,7 @@
 //! Snapshots, and the logs that are purged after them.
 
-use crate::group::{Group, eventually, has_tenant, tenant};
+use crate::group::{Group, has_tenant, tenant};
+use kit::blocking::eventually;
 use types::intent::Revision;
 
 #[test]
@@ -31,7 +32,7 @@ fn voter_that_was_away_for_long_gets_a_snapshot() {
     // The voter never saw the changes that led to the snapshot.
     assert_eq!(group.voter(away).raft.recent().after(Revision(5)), None);
     let snapshots = || std::fs::read_dir(group.data(away).join("snapshots")).unwrap().count();
-    eventually("a snapshot on disk", || (snapshots() > 0).then_some(()));
+    eventually("a snapshot on disk", || snapshots() > 0);
     // It can take part again, also after a restart.
     group.kill(away);
     group.restart(away);
@@ -60,7 +61,7 @@ fn at_most_two_snapshots_are_kept_on_disk() {
             let mut finished = names();
             finished.retain(|name| name.ends_with(".snapshot"));
             assert!(finished.len() <= 3, "at most two, and one that is being deleted: {finished:?}");
-            finished.iter().any(|name| name.as_str() >= "00000000000000000100").then_some(())
+            finished.iter().any(|name| name.as_str() >= "00000000000000000100")
         });
     }
 }

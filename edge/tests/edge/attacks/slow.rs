@@ -53,7 +53,7 @@ async fn slow_uploads_are_cut_off_after_ten_seconds() {
     let secure = tls.listen;
     let file = File { tls: Some(tls), ..scene.file(None) };
     let world = scene.start_as(file).await;
-    let identity = Identity::load(&world.dir.path().join("edge")).unwrap();
+    let identity = Identity::load(&world.file().identity).unwrap();
     let over_tls = async || {
         let mut config = (*identity.client_config()).clone();
         config.alpn_protocols = Vec::new();

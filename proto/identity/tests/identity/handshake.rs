@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 use tempfile::TempDir;
 
-fn issue(authority: &Authority, uri: &str, dir: &Path) -> Identity {
+pub fn issue(authority: &Authority, uri: &str, dir: &Path) -> Identity {
     let name: Name = uri.parse().unwrap();
     authority.issue(&name, dir, CERTIFICATE_LIFE, SystemTime::now().into()).unwrap();
     Identity::load(dir).unwrap()

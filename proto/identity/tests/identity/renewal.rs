@@ -1,5 +1,6 @@
 //! Certificates are replaced while they are in use, and only by valid ones.
 
+use crate::handshake::issue;
 use identity::files::Paths;
 use identity::{
     Authority, CERTIFICATE_LIFE, Identity, Live, Name, Renewal, RenewalError, SignError, peer_name,
@@ -11,12 +12,6 @@ use std::path::Path;
 use std::sync::Arc;
 use tempfile::TempDir;
 use time::{Duration, OffsetDateTime};
-
-fn issue(authority: &Authority, uri: &str, dir: &Path) -> Identity {
-    let name: Name = uri.parse().unwrap();
-    authority.issue(&name, dir, CERTIFICATE_LIFE, OffsetDateTime::now_utc()).unwrap();
-    Identity::load(dir).unwrap()
-}
 
 /// The certificates that the two sides presented: first the client's, then the server's.
 fn shown(

@@ -1,7 +1,8 @@
 //! A batch stream is preempted, and its edge learns why.
 
-use super::{World, text, with, within};
+use super::{World, text, with};
 use http_body_util::BodyExt;
+use kit::soon;
 use types::header;
 
 #[tokio::test]
@@ -17,7 +18,7 @@ async fn a_batch_stream_is_preempted_between_two_events_with_a_comment() {
     assert!(!arrival.headers.contains_key(header::YIELDS), "engines do not get this header");
     let stream = arrival.answer_stream();
     stream.send(Ok("id: 1:5:x\ndata: 1\n\n")).await.unwrap();
-    let body = within(batch).await.unwrap().into_body();
+    let body = soon(batch).await.unwrap().into_body();
     let interactive = tokio::spawn({
         let edge = edge.clone();
         async move { edge.ask(with(header::PRIORITY, "interactive")).await }
@@ -35,13 +36,13 @@ async fn a_batch_stream_is_preempted_between_two_events_with_a_comment() {
             }
         }
     };
-    let (got, ()) = within(async { tokio::join!(body.collect(), writes) }).await;
+    let (got, ()) = soon(async { tokio::join!(body.collect(), writes) }).await;
     let got = got.expect("a reset could overtake the comment").to_bytes();
     let got = String::from_utf8(got.to_vec()).unwrap();
     let (events, failure) = got.split_once(": rhumb-failure ").expect("it ends with the comment");
     assert_eq!(failure, "preempted\n\n");
     assert!(events.ends_with("data: more\n\n"), "{events}");
     engine.next().await.answer(axum::response::IntoResponse::into_response("served"));
-    assert_eq!(text(within(interactive).await.unwrap()).await, "served");
+    assert_eq!(text(soon(interactive).await.unwrap()).await, "served");
     world.until(|load| load.running == 0 && load.replicas == 1).await;
 }

@@ -49,7 +49,7 @@ async fn resumed_streams_start_before_new_requests() {
         next.answer("served".into_response());
     }
     for answer in waiting {
-        text(within(answer).await.unwrap()).await;
+        text(soon(answer).await.unwrap()).await;
     }
     world.until(|load| load.running == 0).await;
     let mut other = request("{}");
@@ -68,7 +68,7 @@ async fn deadlines_apply_in_the_queue_and_at_the_engine() {
     });
     let _never_answered = engine.next().await;
     assert_failure(&edge.ask(with(header::DEADLINE_MS, "30")).await, 504, "deadline-passed", None);
-    assert_failure(&within(first).await.unwrap(), 504, "deadline-passed", Some(0));
+    assert_failure(&soon(first).await.unwrap(), 504, "deadline-passed", Some(0));
     world.until(|load| load.running == 0 && load.queued == 0).await;
 }
 
@@ -78,8 +78,8 @@ async fn a_cancelled_request_frees_its_slot_and_stops_the_engine() {
     let first = edge.begin("first");
     let stream = engine.next().await.answer_stream();
     stream.send(Ok("data: 1\n\n")).await.unwrap();
-    let mut body = within(first).await.unwrap().into_body();
-    within(body.frame()).await.unwrap().unwrap();
+    let mut body = soon(first).await.unwrap().into_body();
+    soon(body.frame()).await.unwrap().unwrap();
 
     let gives_up = edge.begin("gives up in the queue");
     world.until(|load| load.queued == 1).await;
@@ -89,11 +89,11 @@ async fn a_cancelled_request_frees_its_slot_and_stops_the_engine() {
     world.until(|load| load.queued == 1).await;
 
     drop(body);
-    within(stream.closed()).await;
+    soon(stream.closed()).await;
     let mut arrival = engine.next().await;
     assert_eq!(arrival.text().await, "last");
     arrival.answer("served".into_response());
-    assert_eq!(text(within(last).await.unwrap()).await, "served");
+    assert_eq!(text(soon(last).await.unwrap()).await, "served");
     world.until(|load| load.running == 0).await;
 }
 
@@ -103,7 +103,7 @@ async fn a_request_cancelled_before_the_response_frees_its_slot() {
     let leaves = edge.begin("leaves");
     let mut arrival = engine.next().await;
     leaves.abort();
-    within(arrival.answer.closed()).await;
+    soon(arrival.answer.closed()).await;
     world.until(|load| load.running == 0 && load.replicas == 1).await;
 }
 
@@ -145,15 +145,15 @@ async fn a_prompt_that_no_engine_computed_costs_its_tenant_nothing() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     world.attach(0, listener.local_addr().unwrap(), 1);
     let lost = ask("unlucky", &long);
-    within(listener.accept()).await.unwrap().0.read_u8().await.unwrap();
-    assert_failure(&within(lost).await.unwrap(), 502, "replica-lost", Some(0));
+    soon(listener.accept()).await.unwrap().0.read_u8().await.unwrap();
+    assert_failure(&soon(lost).await.unwrap(), 502, "replica-lost", Some(0));
 
     let mut engine = world.attach_stand_in(1, 1).await;
     let refused = ask("unlucky", &long);
     let mut arrival = engine.next().await;
     arrival.text().await;
     arrival.answer(StatusCode::BAD_REQUEST.into_response());
-    assert_eq!(within(refused).await.unwrap().status(), 400);
+    assert_eq!(soon(refused).await.unwrap().status(), 400);
 
     let _running = ask("other", "");
     let running = engine.next().await;

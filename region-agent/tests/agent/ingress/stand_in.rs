@@ -1,12 +1,12 @@
 //! A stand-in for an engine.
 
-use super::within;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::response::IntoResponse;
 use futures_util::stream;
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::BodyExt;
+use kit::soon;
 use std::io;
 use std::net::SocketAddr;
 use tokio::net::TcpListener;
@@ -46,14 +46,14 @@ impl StandIn {
     }
 
     pub async fn next(&mut self) -> Arrival {
-        within(self.arrivals.recv()).await.unwrap()
+        soon(self.arrivals.recv()).await.unwrap()
     }
 }
 
 impl Arrival {
     pub async fn text(&mut self) -> String {
         let body = std::mem::take(&mut self.body);
-        String::from_utf8(within(body.collect()).await.unwrap().to_bytes().to_vec()).unwrap()
+        String::from_utf8(soon(body.collect()).await.unwrap().to_bytes().to_vec()).unwrap()
     }
 
     pub fn answer(self, answer: Response<Body>) {

@@ -1,0 +1,18 @@
+//! What the tests of several packages share. Each package sets up its own `World` from these parts.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod admin;
+#[cfg(feature = "mtls")]
+pub mod ca;
+#[cfg(feature = "mtls")]
+pub mod grpc;
+pub mod intent;
+mod ports;
+#[cfg(feature = "mtls")]
+pub mod voter;
+mod wait;
+
+pub use admin::{get, metric};
+pub use ports::free_addresses;
+pub use wait::{blocking, eventually, eventually_within, soon};
