@@ -6,7 +6,6 @@ pub(crate) mod server_tests;
 
 use crate::Edge;
 use crate::admin::other_edges::{NoExplanation, OtherEdges};
-use crate::admin::route_page::RouteQuery;
 use crate::intent::{self, FollowerStates};
 use crate::network::tls::PublicCertificate;
 use axum::Router;
@@ -20,6 +19,7 @@ use openai::ErrorObject;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use types::admin::route::RouteQuery;
 
 /// What the pages show.
 pub(crate) struct Pages {

@@ -21,7 +21,7 @@ use crate::Edge;
 use crate::attempts::attempt::{Answering, Attempt, Failed, NodeFailed, Rejection, purpose_as_str};
 use crate::attempts::blame::{Suspect, Suspects};
 use crate::attempts::lease::Lease;
-use crate::decision_log::{Decision, Event};
+use crate::decision_log::{Decision, Event, predicted};
 use crate::request::admit::Admitted;
 use crate::request::refusal::{self, Refusal};
 use crate::request::stop::Stop;
@@ -301,9 +301,9 @@ impl<'a> Attempts<'a> {
         self.decision.add(Event::Sent {
             attempt: self.count,
             node: choice.node,
-            purpose: purpose_as_str(purpose),
-            reason: choice.reason.as_str(),
-            predicted: choice.predicted.into(),
+            purpose: purpose_as_str(purpose).into(),
+            reason: choice.reason.as_str().into(),
+            predicted: predicted(choice.predicted),
         });
         let replicas = self.round.failed_replicas().iter();
         let (path, body, from, interrupted) = match resumed {

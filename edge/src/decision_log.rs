@@ -4,13 +4,15 @@
 
 use parking_lot::Mutex;
 use routing::Prediction;
-use serde::Serialize;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
-use types::{ModelVersion, NodeKey, RequestId, TenantName, UnixMs};
+pub(crate) use types::admin::request::{Ending, Event};
+use types::admin::request::{RequestTrace, Step};
+use types::admin::route::Predicted;
+use types::{ModelVersion, RequestId, TenantName, UnixMs};
 
 /// The latest requests of one edge. Requests without a valid key are left out: strangers must not push others out.
 #[derive(Debug, Default)]
@@ -37,99 +39,6 @@ struct Progress {
     steps: Vec<Step>,
     steps_left_out: u32,
     ended: Option<Ending>,
-}
-
-#[derive(Debug, Clone, Serialize)]
-struct Step {
-    /// Microseconds since the request's head was read.
-    at_us: u64,
-    #[serde(flatten)]
-    event: Event,
-}
-
-#[derive(Debug, Clone, Serialize)]
-#[serde(tag = "what", rename_all = "kebab-case")]
-pub(crate) enum Event {
-    /// The request waits for a free slot at a server.
-    Held,
-    /// An attempt was sent.
-    Sent {
-        attempt: u32,
-        node: NodeKey,
-        purpose: &'static str,
-        reason: &'static str,
-        predicted: Predicted,
-    },
-    /// The first event of the attempt arrived.
-    Began {
-        attempt: u32,
-    },
-    Failed {
-        attempt: u32,
-        why: String,
-    },
-    /// A server rejected something that the edge had chosen, and was asked again with this change to its dialect.
-    AskedAgain {
-        status: u16,
-        change: String,
-    },
-    /// Hints or limits of the client were lowered or left out.
-    Adjusted {
-        fields: String,
-    },
-    /// No node was found, or no more attempts were allowed.
-    Refused {
-        why: String,
-    },
-    /// A stream was silent for too long.
-    Suspected {
-        position: u64,
-        why: &'static str,
-    },
-    /// The silent stream went on before another node took over.
-    FalseAlarm,
-    /// A stream broke after it had begun.
-    Broke {
-        position: u64,
-        why: String,
-    },
-    /// The answer waits in the queue of those to be resumed.
-    Paced {
-        wait_ms: u64,
-    },
-    /// The answer was resumed on another node.
-    Resumed {
-        position: u64,
-        exactness: &'static str,
-        gap_ms: u64,
-    },
-    /// The answer could not be resumed.
-    Lost {
-        why: String,
-    },
-}
-
-/// A predicted time to the first token, in its parts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub(crate) struct Predicted {
-    rtt_us: u64,
-    queue_us: u64,
-    slot_us: u64,
-    prefill_us: u64,
-    memory_us: u64,
-    total_us: u64,
-}
-
-/// How a request ended.
-#[derive(Debug, Clone, Serialize)]
-pub(crate) struct Ending {
-    pub(crate) ended: &'static str,
-    pub(crate) status: Option<u16>,
-    pub(crate) attempts: u32,
-    pub(crate) prompt_tokens: u64,
-    pub(crate) completion_tokens: u64,
-    pub(crate) first_token_ms: Option<u64>,
-    pub(crate) duration_ms: u64,
 }
 
 impl DecisionLog {
@@ -181,39 +90,24 @@ impl Decision {
     }
 
     fn to_json(&self, edge: &str) -> String {
-        #[derive(Serialize)]
-        struct Page<'a> {
-            id: String,
-            edge: &'a str,
-            tenant: &'a str,
-            version: Option<String>,
-            began_unix_ms: u64,
-            steps: &'a [Step],
-            steps_left_out: u32,
-            /// Null while the request is running.
-            ended: Option<&'a Ending>,
-        }
         let progress = self.progress.lock();
-        let page = Page {
+        proto::json::text(&RequestTrace {
             id: self.id.to_string(),
-            edge,
-            tenant: self.tenant.as_str(),
+            edge: edge.to_owned(),
+            tenant: self.tenant.clone(),
             version: progress.version.map(|version| version.to_string()),
-            began_unix_ms: self.began_unix_ms.0,
-            steps: &progress.steps,
+            began_unix_ms: self.began_unix_ms,
+            steps: progress.steps.clone(),
             steps_left_out: progress.steps_left_out,
-            ended: progress.ended.as_ref(),
-        };
-        serde_json::to_string(&page).expect("strings and numbers always serialise")
+            ended: progress.ended.clone(),
+        })
     }
 }
 
-impl From<Prediction> for Predicted {
-    fn from(predicted: Prediction) -> Self {
-        let total_us = predicted.total_us();
-        let Prediction { rtt_us, queue_us, slot_us, prefill_us, memory_us } = predicted;
-        Self { rtt_us, queue_us, slot_us, prefill_us, memory_us, total_us }
-    }
+pub(crate) fn predicted(prediction: Prediction) -> Predicted {
+    let total_us = prediction.total_us();
+    let Prediction { rtt_us, queue_us, slot_us, prefill_us, memory_us } = prediction;
+    Predicted { rtt_us, queue_us, slot_us, prefill_us, memory_us, total_us }
 }
 
 impl Drop for Decision {
@@ -263,7 +157,7 @@ mod tests {
             (&"failed".into(), &"dead".into())
         );
         decision.ended(Ending {
-            ended: "complete",
+            ended: "complete".into(),
             status: Some(200),
             attempts: 2,
             prompt_tokens: 3,

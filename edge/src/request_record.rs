@@ -289,7 +289,7 @@ impl Drop for Record<'_> {
         let duration = self.edge.clock.now().since(self.began);
         if let Some(decision) = &self.decision {
             decision.ended(Ending {
-                ended: self.ended.as_str(),
+                ended: self.ended.as_str().into(),
                 status: self.status,
                 attempts: self.attempts,
                 prompt_tokens: self.prompt_tokens,

@@ -17,6 +17,8 @@ use identity::Live;
 use serde::Serialize;
 use std::sync::Arc;
 use tokio::sync::watch;
+use types::admin::NO_REPLICAS;
+use types::admin::replicas::{Replica, Replicas};
 
 #[derive(Clone)]
 pub struct Pages {
@@ -43,9 +45,6 @@ impl Pages {
         health(self.node.slots.is_draining(), is_serving, self.intent.desired.borrow().as_deref())
     }
 }
-
-/// What `/readyz` says while a node has nothing to run.
-pub const NO_REPLICAS: &str = "waits for a deployment with replicas on this node";
 
 /// Whether this node serves requests, and what it waits for if not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,26 +111,27 @@ async fn replicas(State(pages): State<Pages>) -> impl IntoResponse {
     let replicas: Vec<_> = status
         .by_number
         .values()
-        .map(|replica| ReplicaPage {
+        .map(|replica| Replica {
             replica: replica.id.as_ref().map(ToString::to_string),
             pid: replica.pid,
-            addr: replica.address.to_string(),
-            state: replica.stage.as_str(),
+            addr: replica.address,
+            state: replica.stage.as_str().into(),
             model: replica.spec.served_name.to_string(),
-            version: replica.spec.version.to_string(),
+            version: replica.spec.version,
             starts: replica.starts,
             running: running(replica).unwrap_or(0),
             slots: replica.spec.slots,
         })
         .collect();
-    let page = NodePage {
-        region: pages.node.region.as_str(),
-        node: pages.node.name.as_str(),
+    let node = Replicas {
+        region: pages.node.region.clone(),
+        node: pages.node.name.clone(),
         state: match pages.health(&status) {
             Health::NoIntent | Health::Unknown | Health::NoReplicas | Health::Starting => "starting",
             Health::Serving => "serving",
             Health::Draining => "draining",
-        },
+        }
+        .into(),
         queued: queues.values().map(|queue| queue.waiting).sum(),
         running: replicas.iter().map(|replica| replica.running).sum(),
         revision: state.position.map(|position| position.revision.0),
@@ -139,42 +139,15 @@ async fn replicas(State(pages): State<Pages>) -> impl IntoResponse {
         wanted: status.wanted,
         waiting: status.waiting_count(),
         replicas,
-        servers: pages.node.servers.pages(),
     };
-    let json = serde_json::to_string(&page).expect("strings and numbers always serialise");
-    ([(CONTENT_TYPE, "application/json")], json)
+    let page = NodePage { node, servers: pages.node.servers.pages() };
+    ([(CONTENT_TYPE, "application/json")], proto::json::text(&page))
 }
 
 #[derive(Serialize)]
-struct NodePage<'a> {
-    region: &'a str,
-    node: &'a str,
-    state: &'static str,
-    queued: u32,
-    running: u32,
-    /// The revision of the intent in use; null before the first.
-    revision: Option<u64>,
-    /// Whether the agent is connected to the control plane.
-    live: bool,
-    /// Replicas that the intent wants on this node.
-    wanted: u32,
-    /// Those of them for which no engine port is free.
-    waiting: u32,
-    /// Includes draining ones.
-    replicas: Vec<ReplicaPage>,
+struct NodePage {
+    #[serde(flatten)]
+    node: Replicas,
     /// Stock engines.
     servers: Vec<ServerPage>,
-}
-
-#[derive(Serialize)]
-struct ReplicaPage {
-    replica: Option<String>,
-    pid: Option<u32>,
-    addr: String,
-    state: &'static str,
-    model: String,
-    version: String,
-    starts: u32,
-    running: u32,
-    slots: u32,
 }

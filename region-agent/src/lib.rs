@@ -33,6 +33,5 @@ pub mod replicas;
 mod servers;
 mod slots;
 
-pub use admin::NO_REPLICAS;
 pub use agent::{StartError, load_identity, run};
 pub use config::{Config, ConfigError, File, Problem};

@@ -71,7 +71,7 @@ pub async fn waits_for(admin: SocketAddr) -> Option<String> {
 
 /// Whether an agent is not ready only because it has nothing to run.
 pub fn is_idle(waits_for: &str) -> bool {
-    waits_for == region_agent::NO_REPLICAS
+    waits_for == types::admin::NO_REPLICAS
 }
 
 fn systemctl(words: &[&str], roles: &[Role]) -> anyhow::Result<()> {

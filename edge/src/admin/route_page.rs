@@ -1,23 +1,13 @@
-//! The page `/route`: where this edge would send a request with given properties now, and why.
+//! The endpoint `/route`: where this edge would send a request with given properties now, and why.
 
 use crate::Edge;
-use crate::decision_log::Predicted;
+use crate::decision_log::predicted;
 use crate::servers::Server;
 use openai::ErrorObject;
-use routing::{Candidate, Choice, Explanation, Purpose, RegionSeen, RouteRequest, explain};
-use serde::{Deserialize, Serialize};
+use routing::{Explanation, Purpose, RegionSeen, RouteRequest, explain};
 use stock::dialect::Lesson;
-use types::{ModelName, NodeKey, Priority, RegionName, TenantName};
-
-/// The properties of the request. The defaults are those of a tenant without a policy.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct RouteQuery {
-    model: ModelName,
-    tenant: Option<TenantName>,
-    priority: Option<Priority>,
-    prompt_tokens: Option<u64>,
-}
+use types::admin::route::{Candidate, Choice, Learned, Route, RouteQuery, RouteRegion, Veto};
+use types::{ModelName, NodeKey, Priority, TenantName};
 
 /// Why the query has no answer.
 #[derive(Debug, thiserror::Error)]
@@ -28,72 +18,6 @@ pub(crate) enum CannotExplain {
     UnknownModel(ModelName),
     #[error("tenant {0} does not exist")]
     UnknownTenant(TenantName),
-}
-
-#[derive(Serialize)]
-struct Page<'a> {
-    from: &'a RegionName,
-    model: &'a ModelName,
-    version: String,
-    tenant: Option<&'a TenantName>,
-    priority: Priority,
-    prompt_tokens: u64,
-    /// Null if the request would be refused.
-    choice: Option<Chosen>,
-    /// Null if a node would be chosen.
-    refusal: Option<String>,
-    panic: bool,
-    regions: Vec<Seen>,
-    candidates: Vec<Candidacy>,
-    vetoes: Vec<Vetoed>,
-    learned: Vec<Learned>,
-}
-
-/// Something that this edge writes differently for a server, because the server has rejected it.
-#[derive(Serialize)]
-pub(super) struct Learned {
-    node: NodeKey,
-    name: String,
-    effect: String,
-    /// For how many tenants; null for all.
-    tenants: Option<u32>,
-    expires_in_seconds: u64,
-}
-
-#[derive(Serialize)]
-struct Chosen {
-    node: String,
-    reason: &'static str,
-    spilled: bool,
-    predicted: Predicted,
-}
-
-#[derive(Serialize)]
-struct Seen {
-    region: String,
-    state: &'static str,
-    near_us: u64,
-    wait_us: u64,
-    load_percent: u64,
-    weight_percent: u64,
-    nodes_good: u64,
-    nodes: u64,
-}
-
-#[derive(Serialize)]
-struct Candidacy {
-    node: String,
-    state: &'static str,
-    in_flight: u32,
-    predicted: Predicted,
-}
-
-#[derive(Serialize)]
-struct Vetoed {
-    node: String,
-    why: &'static str,
-    /// What is wrong with a server without an agent, and what to do about it.
-    problem: Option<String>,
 }
 
 /// The decision, and everything that it is based on, as JSON.
@@ -127,12 +51,12 @@ pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, Canno
         (version, explain(&table, &mut health, &edge.region, request, now, fastrand::u64(..)))
     };
     let Explanation { outcome, is_panic, regions, candidates, vetoes } = explanation;
-    let page = Page {
-        from: &edge.region,
-        model: &query.model,
+    let page = Route {
+        from: edge.region.clone(),
+        model: query.model.clone(),
         version: version.to_string(),
-        tenant: query.tenant.as_ref(),
-        priority,
+        tenant: query.tenant.clone(),
+        priority: priority.as_str().into(),
         prompt_tokens,
         refusal: outcome.as_ref().err().map(ToString::to_string),
         choice: outcome.ok().map(chosen),
@@ -144,54 +68,50 @@ pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, Canno
             .take(CANDIDATES_SHOWN_MAX)
             .map(|(node, veto)| {
                 let problem = edge.server_status(&node).and_then(|status| status.problem());
-                Vetoed { node: node.to_string(), why: veto.as_str(), problem }
+                Veto { node, why: veto.as_str().into(), problem }
             })
             .collect(),
         learned: edge
             .servers
             .all()
             .iter()
-            .flat_map(|(key, server)| Learned::of(edge, key, server, &query.model))
+            .flat_map(|(key, server)| learned(edge, key, server, &query.model))
             .take(CANDIDATES_SHOWN_MAX)
             .collect(),
     };
-    Ok(serde_json::to_string(&page).expect("strings and numbers always serialise"))
+    Ok(proto::json::text(&page))
 }
 
-fn chosen(choice: Choice) -> Chosen {
-    let (node, reason) = (choice.node.to_string(), choice.reason.as_str());
-    Chosen { node, reason, spilled: choice.spilled, predicted: choice.predicted.into() }
+fn chosen(routing::Choice { node, reason, spilled, predicted: prediction, .. }: routing::Choice) -> Choice {
+    Choice { node, reason: reason.as_str().into(), spilled, predicted: predicted(prediction) }
 }
 
-fn seen(seen: RegionSeen) -> Seen {
+fn seen(seen: RegionSeen) -> RouteRegion {
     let RegionSeen { region, near_us, wait_us, load_percent, weight_percent, nodes_good, nodes, state } =
         seen;
-    let region = region.to_string();
-    Seen { region, state, near_us, wait_us, load_percent, weight_percent, nodes_good, nodes }
+    let state = state.into();
+    RouteRegion { region, state, near_us, wait_us, load_percent, weight_percent, nodes_good, nodes }
 }
 
-fn candidacy(candidate: Candidate) -> Candidacy {
-    let Candidate { node, predicted, in_flight, state, .. } = candidate;
-    Candidacy { node: node.to_string(), state, in_flight, predicted: predicted.into() }
+fn candidacy(candidate: routing::Candidate) -> Candidate {
+    let routing::Candidate { node, in_flight, state, .. } = candidate;
+    Candidate { node, state: state.into(), in_flight, predicted: predicted(candidate.predicted) }
 }
 
-impl Learned {
-    pub(super) fn of(
-        edge: &Edge,
-        node: &NodeKey,
-        server: &Server,
-        model: &ModelName,
-    ) -> impl Iterator<Item = Self> {
-        let lessons =
-            server.dialects(edge.clock.now()).into_iter().filter(move |lesson| lesson.model == *model);
-        lessons.map(|Lesson { name, effect, tenants, expires_in, .. }| Self {
-            node: node.clone(),
-            name,
-            effect,
-            tenants,
-            expires_in_seconds: expires_in.as_secs(),
-        })
-    }
+pub(super) fn learned(
+    edge: &Edge,
+    node: &NodeKey,
+    server: &Server,
+    model: &ModelName,
+) -> impl Iterator<Item = Learned> {
+    let lessons = server.dialects(edge.clock.now()).into_iter().filter(move |lesson| lesson.model == *model);
+    lessons.map(|Lesson { name, effect, tenants, expires_in, .. }| Learned {
+        node: node.clone(),
+        name,
+        effect,
+        tenants,
+        expires_in_seconds: expires_in.as_secs(),
+    })
 }
 
 impl CannotExplain {

@@ -4,7 +4,7 @@
 //! A test takes longer than a voter waits, so it runs by itself, and the operator asks for its result by its id.
 
 use crate::Edge;
-use crate::admin::route_page::Learned;
+use crate::admin::route_page::learned;
 use crate::probe::server::ServerProbe;
 use crate::servers::Server;
 use crate::servers::checkup::Examiner;
@@ -18,6 +18,7 @@ use std::time::Duration;
 use stock::checkup::{Finding, Software};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
+use types::admin::route::Learned;
 use types::{ModelName, NodeKey};
 
 pub(crate) struct ServerTests {
@@ -137,7 +138,7 @@ async fn report(to: ServerProbe<'_>, model: &ModelName) -> Result<String, Untest
         engine: Software::of(&run.listing).name(),
         duration_ms: began.elapsed().as_millis(),
         checks,
-        learned: Learned::of(to.edge, to.key, to.server, model).collect(),
+        learned: learned(to.edge, to.key, to.server, model).collect(),
     }))
 }
 

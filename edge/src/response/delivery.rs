@@ -211,7 +211,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
                 waited = silence_max.saturating_sub(RESUME_AGAIN_AFTER);
                 continue;
             }
-            decision.add(Event::Suspected { position, why: suspected });
+            decision.add(Event::Suspected { position, why: suspected.into() });
             let mut resumed = Box::pin(attempts.resume(round, progress));
             let (resumed, broke) = tokio::select! {
                 biased;
@@ -283,7 +283,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
         edge.metrics.resume_gap_seconds.observe(gap.as_secs_f64());
         self.attempts.decision.add(Event::Resumed {
             position: start.position(),
-            exactness: exactness.as_str(),
+            exactness: exactness.as_str().into(),
             gap_ms: u64::try_from(gap.as_millis()).unwrap_or(u64::MAX),
         });
         self.attempts.answered();

@@ -7,6 +7,7 @@
 //! | [`intent`] | the resources that operators configure |
 //! | [`access`] | who belongs to a cluster, and who may do what |
 //! | [`engine`], [`server_key`], [`server_status`] | servers of other makers |
+//! | [`admin`] | what the admin endpoints of edges and region agents return |
 //! | [`limit_id`] | how a limit is named outside of its resource |
 //! | [`header`], [`event`], [`resume`], [`load`], [`failure`] | the protocol between edges and region agents |
 //! | [`base_url`], [`host_port`], [`dial_map`] | where to connect to |
@@ -15,6 +16,7 @@
 //! | [`roll_up`], [`usage`] | usage in sums: as edges report it, and as operators query it |
 
 pub mod access;
+pub mod admin;
 pub mod api_key;
 pub mod backoff;
 pub mod base_url;

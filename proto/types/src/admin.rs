@@ -1,0 +1,14 @@
+//! What the admin endpoints of edges and region agents return.
+//!
+//! The reader may be older or newer than the writer. So unknown fields are skipped, a field that is added later needs a
+//! default, and words such as states and reasons are text instead of enums.
+
+pub mod replicas;
+pub mod request;
+pub mod route;
+
+/// A word from a set that may grow. The writer's constants are not copied, since edges record some for each request.
+pub type Word = std::borrow::Cow<'static, str>;
+
+/// What `/readyz` of an agent says while its node has nothing to run.
+pub const NO_REPLICAS: &str = "waits for a deployment with replicas on this node";

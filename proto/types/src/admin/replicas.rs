@@ -1,0 +1,59 @@
+//! `GET /replicas` of a region agent.
+
+use super::Word;
+use crate::{ModelVersion, NodeName, RegionName};
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Replicas {
+    pub region: RegionName,
+    pub node: NodeName,
+    /// Of the whole node: `starting`, `serving` or `draining`.
+    pub state: Word,
+    pub queued: u32,
+    pub running: u32,
+    /// The revision of the intent in use; null before the first.
+    pub revision: Option<u64>,
+    /// Whether the agent is connected to the control plane.
+    pub live: bool,
+    /// Replicas that the intent wants on this node.
+    pub wanted: u32,
+    /// Those of them for which no engine port is free.
+    pub waiting: u32,
+    /// Includes draining ones.
+    pub replicas: Vec<Replica>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Replica {
+    /// Null before the first start.
+    pub replica: Option<String>,
+    /// Null while no process runs.
+    pub pid: Option<u32>,
+    pub addr: SocketAddr,
+    pub state: Word,
+    pub model: String,
+    pub version: ModelVersion,
+    pub starts: u32,
+    pub running: u32,
+    pub slots: u32,
+}
+
+impl Replicas {
+    pub fn is_serving(&self) -> bool {
+        self.state == SERVING
+    }
+
+    /// The number of replicas that are ready.
+    pub fn serving(&self) -> usize {
+        self.replicas.iter().filter(|replica| replica.state == SERVING).count()
+    }
+
+    /// No replicas should run here, and the agent knows it.
+    pub fn is_idle(&self) -> bool {
+        self.wanted == 0 && self.revision.is_some()
+    }
+}
+
+const SERVING: &str = "serving";

@@ -1,0 +1,81 @@
+//! `GET /requests/{id}` of an edge.
+
+use super::Word;
+use super::route::Predicted;
+use crate::{NodeKey, TenantName, UnixMs};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// How a request was routed, and how it ended.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct RequestTrace {
+    pub id: String,
+    /// The edge that served it, as `region/name`.
+    pub edge: String,
+    pub tenant: TenantName,
+    /// The model version; null if none was chosen.
+    pub version: Option<String>,
+    pub began_unix_ms: UnixMs,
+    /// The first 64 steps.
+    pub steps: Vec<Step>,
+    pub steps_left_out: u32,
+    /// Null while the request is running.
+    pub ended: Option<Ending>,
+}
+
+/// Something that happened to a request. `what` names it.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct Step {
+    /// Microseconds since the request's headers were read.
+    pub at_us: u64,
+    #[serde(flatten)]
+    pub event: Event,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "what", rename_all = "kebab-case")]
+pub enum Event {
+    /// The request waits for a free slot at a server.
+    Held,
+    /// An attempt was sent.
+    Sent { attempt: u32, node: NodeKey, purpose: Word, reason: Word, predicted: Predicted },
+    /// The first event of the attempt arrived.
+    Began { attempt: u32 },
+    /// The attempt failed before its first event.
+    Failed { attempt: u32, why: String },
+    /// A server rejected something that the edge had chosen, and was asked again with this change to its dialect.
+    AskedAgain { status: u16, change: String },
+    /// Hints or limits of the client were lowered or left out.
+    Adjusted { fields: String },
+    /// No node was found, or no more attempts were allowed.
+    Refused { why: String },
+    /// A stream was silent for too long.
+    Suspected { position: u64, why: Word },
+    /// The silent stream continued before another node took over.
+    FalseAlarm,
+    /// A stream broke after it had begun.
+    Broke { position: u64, why: String },
+    /// The response waits in the queue of those to be resumed.
+    Paced { wait_ms: u64 },
+    /// The response was resumed on another node.
+    Resumed { position: u64, exactness: Word, gap_ms: u64 },
+    /// The response could not be resumed.
+    Lost { why: String },
+    /// An event of a newer edge, with all its fields.
+    #[serde(untagged)]
+    Other(serde_json::Map<String, serde_json::Value>),
+}
+
+/// How a request ended.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct Ending {
+    /// The outcome, such as `complete`.
+    pub ended: Word,
+    /// The HTTP status; null if none was sent.
+    pub status: Option<u16>,
+    pub attempts: u32,
+    pub prompt_tokens: u64,
+    pub completion_tokens: u64,
+    pub first_token_ms: Option<u64>,
+    pub duration_ms: u64,
+}
