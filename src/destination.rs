@@ -1,7 +1,6 @@
 //! Where `rhumb load` sends requests, and with which key: a sandbox, a cluster, or any server by its URL.
 
 use crate::commands::context::{self, ContextOptions};
-use crate::commands::hosts::Hosts;
 use crate::sandbox::control::{self, Question};
 use crate::sandbox::report::Report as Sandbox;
 use crate::sandbox::{self, kept_layout};
@@ -11,6 +10,7 @@ use clap::Args;
 use http::HeaderValue;
 use load::Destination;
 use load::target::{self, Target};
+use operator::hosts::Hosts;
 use outbound::Trust;
 use std::path::{Path, PathBuf};
 use terminal::failure::WrongUsage;

@@ -1,16 +1,16 @@
-//! `rhumb doctor`: looks at this [`host`] and at the [`cluster`], and names each fault with what to do about it.
+//! `rhumb doctor`: looks at this [`host`] and at the cluster, and names each fault with what to do about it.
 
-mod cluster;
 mod host;
 
-use crate::commands::ClusterOptions;
-use crate::commands::hosts::Hosts;
-use crate::commands::status;
+use crate::commands::{ClusterOptions, context};
 use crate::host::layout::Layout;
-use crate::{failure, moment};
 use clap::Args;
+use operator::status::Finding;
 use serde::Serialize;
+use std::path::Path;
 use std::process::ExitCode;
+use terminal::failure;
+use terminal::say;
 
 #[derive(Debug, Args)]
 pub struct Doctor {
@@ -18,14 +18,6 @@ pub struct Doctor {
     at: ClusterOptions,
     #[command(flatten)]
     layout: Layout,
-}
-
-#[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct Finding {
-    /// False for what will be a fault later.
-    is_fault: bool,
-    problem: String,
-    next: String,
 }
 
 /// What `--json` prints.
@@ -47,16 +39,10 @@ impl Doctor {
         let context = self.at.context.file()?;
         if !is_host || context.exists() {
             found.looked_at.push("the cluster");
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            match runtime.block_on(crate::commands::context::connect(&context)) {
-                Ok(cluster) => {
-                    found
-                        .findings
-                        .extend(cluster::findings(&runtime.block_on(Hosts::ask(&cluster)), moment::now()));
-                    found.findings.extend(runtime.block_on(status::ask(cluster.operator())).findings());
-                }
+            match cluster_findings(&context) {
+                Ok(findings) => found.findings.extend(findings),
                 Err(error) if is_host => {
-                    found.findings.push(Finding::of(&error, "`rhumb login` gets new credentials"));
+                    found.findings.push(fault(&error, "`rhumb login` gets new credentials"));
                 }
                 Err(error) => return Err(error),
             }
@@ -88,39 +74,15 @@ impl Diagnosis {
     }
 }
 
-impl Finding {
-    pub fn fault(problem: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { is_fault: true, problem: problem.into(), next: next.into() }
+#[tokio::main(flavor = "current_thread")]
+async fn cluster_findings(context: &Path) -> anyhow::Result<Vec<Finding>> {
+    let status = operator::status::read(&context::connect(context).await?).await;
+    for error in &status.errors {
+        say!("{error}");
     }
-
-    pub fn warning(problem: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { is_fault: false, ..Self::fault(problem, next) }
-    }
-
-    fn of(error: &anyhow::Error, next: &str) -> Self {
-        Self::fault(failure::chain(error).join(": "), next)
-    }
-
-    /// `whose` names a role and its host.
-    fn of_disk(whose: &str, free_bytes: u64) -> Option<Self> {
-        let problem = format!("the disk of {whose} has {} MB left", free_bytes / 1_000_000);
-        let finding = Self::warning(
-            problem,
-            "free some space there; a voter ends when its disk is full, and systemd starts it again",
-        );
-        (free_bytes < FREE_BYTES_LOW).then_some(Self { is_fault: free_bytes < FREE_BYTES_MIN, ..finding })
-    }
-
-    fn of_clock(host: &str, ahead_ms: i64) -> Option<Self> {
-        let problem =
-            format!("the clock of {host} is {} that of a voter", crate::token::clock_offset(ahead_ms)?);
-        Some(Self::fault(
-            problem,
-            "correct the one that is wrong, for example with `timedatectl set-ntp true`",
-        ))
-    }
+    Ok(status.findings)
 }
 
-/// An edge may keep this much usage on its disk.
-const FREE_BYTES_LOW: u64 = 1 << 30;
-const FREE_BYTES_MIN: u64 = 16 << 20;
+fn fault(error: &anyhow::Error, next: &str) -> Finding {
+    Finding::fault(failure::chain(error).join(": "), next)
+}

@@ -61,7 +61,7 @@ pub async fn look(voter: &HostPort, token: &Token, claim: Secret) -> anyhow::Res
     let answered =
         join::ask(voter, token.pin, &Question::Look(Credentials { token: token.secret, claim })).await?;
     let Answer::Offer { cluster, grant, is_for_group } = answered.answer else { bail!(UNEXPECTED) };
-    if let Some(offset) = clock_offset(answered.clock_ahead_ms) {
+    if let Some(offset) = operator::status::clock_offset(answered.clock_ahead_ms) {
         return Err(Problems::one(
             format!("the clock of this host is {offset} that of {voter}, so certificates would be refused"),
             "correct the clock that is wrong, for example with `timedatectl set-ntp true`, and run this command again",
@@ -92,17 +92,6 @@ pub async fn redeem(
     Ok(Certificates { identities: names.iter().zip(&keys).map(identity).collect::<Result<_, _>>()?, welcome })
 }
 
-/// `60 minutes behind`, if a clock is too far from that of a voter.
-pub fn clock_offset(ahead_ms: i64) -> Option<String> {
-    let (seconds, way) = (
-        ahead_ms.unsigned_abs().saturating_add(500) / 1_000,
-        if ahead_ms > 0 { "ahead of" } else { "behind" },
-    );
-    let offset =
-        if seconds < 120 { format!("{seconds} s") } else { format!("{} minutes", (seconds + 30) / 60) };
-    (seconds > CLOCK_SECONDS_MAX).then(|| format!("{offset} {way}"))
-}
-
 pub fn voter_address(text: &str) -> Result<HostPort, BadHostPort> {
     text.parse()
         .or_else(|bad| HostPort::of(text.trim_matches(['[', ']']), port(Role::ControlPlane)).ok_or(bad))
@@ -116,5 +105,3 @@ pub fn random_secret() -> anyhow::Result<Secret> {
 
 const UNEXPECTED: &str = "the voter sent an unexpected answer; it may run another release";
 const FILE_BYTES_MAX: u64 = 4 << 10;
-/// Far more than a round trip, and far less than the 5 minutes by which certificates begin early.
-const CLOCK_SECONDS_MAX: u64 = 60;

@@ -2,7 +2,6 @@
 
 use crate::commands::change::approved;
 use crate::commands::confirm::confirm;
-use crate::commands::hosts::Hosts;
 use crate::commands::{ClusterOptions, context};
 use crate::failure::Problems;
 use crate::host::init::external;
@@ -14,6 +13,7 @@ use client::operator::processes::ProcessStatus;
 use identity::trusted::pin_of;
 use identity::{Authority, Role};
 use operator::cluster::call;
+use operator::hosts::Hosts;
 use operator::{Cluster, access, member};
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -72,7 +72,7 @@ fn next_steps(error: &Error) -> Vec<String> {
         Error::Failed(Failure::Upgrade { .. }) => {
             "later hosts were not touched; `journalctl -u 'rhumb-*'` on that host says more"
         }
-        Error::Unknown(unknown) => &for_unknown(unknown),
+        Error::Unknown(unknown) => return Vec::from_iter(for_unknown(unknown)),
         Error::Invalid(invalid) => return Vec::from_iter(for_invalid(invalid)),
         Error::NeedsUpgrade(problem) if !problem.contains("raise-version") => {
             "update them with `rhumb upgrade`; `rhumb host list` shows their releases"
@@ -82,18 +82,21 @@ fn next_steps(error: &Error) -> Vec<String> {
     vec![step.to_owned()]
 }
 
-fn for_unknown(unknown: &Unknown) -> String {
-    String::from(match unknown {
+fn for_unknown(unknown: &Unknown) -> Option<String> {
+    Some(String::from(match unknown {
         Unknown::Resources(_) => "`rhumb get` lists everything that exists",
         Unknown::Usage { .. } => {
             "`rhumb tenant list` lists tenants; `rhumb usage --by tenant --from DAY` lists those with usage"
         }
-        Unknown::Version { model, .. } => return format!("`rhumb model show {model}` shows its versions"),
+        Unknown::Version { model, .. } => {
+            return Some(format!("`rhumb model show {model}` shows its versions"));
+        }
         Unknown::Member(_) => "`rhumb member list` shows all members",
         Unknown::Host(_) | Unknown::Edge => "`rhumb host list` shows all hosts",
         Unknown::Joined(_) => "`rhumb host list` shows all hosts, and --roles sets the roles of a new one",
         Unknown::Request(_) => "`rhumb approval list` shows all requests",
-    })
+        Unknown::AtEdges(_) => return None,
+    }))
 }
 
 fn for_invalid(invalid: &Invalid) -> Option<String> {

@@ -1,6 +1,6 @@
 //! What can be found out on a host itself, also while its roles reach no voter.
 
-use super::Finding;
+use super::fault;
 use crate::check;
 use crate::host::layout::{Configured, Layout};
 use crate::host::units;
@@ -8,6 +8,7 @@ use client::join::{JoinError, ask_as};
 use client::{Dialer, VoterList};
 use identity::refusal::Fault;
 use identity::{Identity, Live, Role};
+use operator::status::Finding;
 use time::OffsetDateTime;
 use types::access::join::Question;
 
@@ -30,10 +31,10 @@ fn of_role(layout: &Layout, role: Role) -> Vec<Finding> {
     let repair = format!("correct that, then `systemctl restart {unit}`");
     let configured = match layout.configured(role) {
         Ok(configured) => configured,
-        Err(error) => return vec![Finding::of(&error, &repair)],
+        Err(error) => return vec![fault(&error, &repair)],
     };
     let mut found: Vec<Finding> = daemon::free_bytes(&configured.data)
-        .and_then(|free| Finding::of_disk("this host", free))
+        .and_then(|free| Finding::from_disk("this host", free))
         .into_iter()
         .collect();
     let (outside, waits_for) = look(&configured);
@@ -89,7 +90,7 @@ async fn reach_voters(
     if let Some(wrong) = others
         .map(|it| it.clock_ahead_ms)
         .min_by_key(|ahead| ahead.unsigned_abs())
-        .and_then(|it| Finding::of_clock("this host", it))
+        .and_then(|it| Finding::from_clock("this host", it))
     {
         return Some(wrong);
     }
@@ -101,10 +102,7 @@ async fn reach_voters(
     }
     let is_foreign = |asked: &Result<_, JoinError>| matches!(asked, Err(JoinError::OtherCluster(_)));
     if asked.iter().any(is_foreign) {
-        return Some(Finding::fault(
-            "voters have another certificate authority than this host trusts",
-            join_again,
-        ));
+        return Some(Finding::fault("voters have another CA than this host trusts", join_again));
     }
     if asked.iter().all(|asked| matches!(asked, Err(JoinError::Unreachable(..)))) {
         let addresses: Vec<String> = listed.iter().map(|voter| voter.address.to_string()).collect();

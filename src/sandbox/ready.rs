@@ -183,7 +183,7 @@ async fn tried(role: Role, host: &Host, trial: &Trial) -> Result<(), String> {
         Role::ControlPlane => Ok(()),
         Role::RegionAgent => {
             let report = replicas::of(host).await.map_err(|error| error.to_string())?;
-            report.serves(goal.replicas.get(&host.region).copied().unwrap_or(0))
+            replicas::serves(&report, goal.replicas.get(&host.region).copied().unwrap_or(0))
         }
         Role::Edge if !trial.engines.is_cancelled() => Err("waiting for the engines".to_owned()),
         Role::Edge => answers(host, trial, goal.answers).await,
@@ -204,7 +204,7 @@ pub async fn now(role: Role, host: &Host, key: &ApiKey) -> Result<(), String> {
                 }
             }
             expect_ok("/readyz", probe::get(host.admin(role), "/readyz").await)?;
-            report.serves(report.wanted)
+            replicas::serves(&report, report.wanted as usize)
         }
         Role::ControlPlane => expect_ok("/readyz", probe::get(host.admin(role), "/readyz").await),
         Role::Edge => {

@@ -116,7 +116,7 @@ fn a_revoked_edge_is_shut_out_while_it_runs(hosts: &mut Hosts) {
     assert_eq!(edge()["public_certificate_end_unix_ms"], end);
     std::fs::copy(hosts.root(7).join("key.pem"), public.join("key.pem")).unwrap();
     eventually("the new certificate is in use", WITHIN, || edge()["public_certificate_end_unix_ms"] != end);
-    assert_fails(hosts.command("ada", "doctor"), "the certificate that clients see at eu-west/h2 ends on");
+    assert_fails(hosts.command("ada", "doctor"), "the certificate that clients see at eu-west/h2 expires on");
 
     hosts.json("ada", "certificate revoke edge/eu-west/h2");
     eventually("its open connections have ended", WITHIN, || edge().is_null());

@@ -64,6 +64,9 @@ pub enum Unknown {
     Joined(NodeKey),
     #[error("no such edge reaches a voter")]
     Edge,
+    /// A model, tenant or request, in the words of the edges.
+    #[error("{0}")]
+    AtEdges(String),
     #[error("no request {0} waits for approval")]
     Request(String),
 }
@@ -76,6 +79,8 @@ pub enum Invalid {
     Request(String),
     #[error("{:?} must be a kind or KIND/NAME; the kinds are {}", .0, Kind::ALL.map(Kind::as_str).join(", "))]
     Selection(String),
+    #[error("{0:?} is not a request ID; a request ID looks like chatcmpl-0123456789abcdef0123456789abcdef")]
+    RequestId(String),
     #[error("the start {from} must be before the end {to}")]
     EmptyPeriod { from: String, to: String },
     /// No version is named, and the model has none or several.

@@ -10,6 +10,7 @@
 //! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`usage`]
 //! - [`model`], [`price`], [`deployment`]; [`region`], [`node`], [`drain`]
 //! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`audit`]
+//! - [`status`], with [`hosts`]; [`explain`]
 //! - [`moment`]: the clock, and times as text
 
 pub mod access;
@@ -23,6 +24,8 @@ pub mod difference;
 pub mod document;
 pub mod drain;
 pub mod error;
+pub mod explain;
+pub mod hosts;
 pub mod invitation;
 pub mod key;
 pub mod limits;
@@ -35,6 +38,7 @@ pub mod plan;
 pub mod price;
 pub mod region;
 pub mod resources;
+pub mod status;
 pub mod tenant;
 pub mod upgrade;
 pub mod usage;
@@ -55,6 +59,8 @@ fn futures_are_send(cluster: &Cluster, host: &types::NodeKey, document: &documen
         drain::wait(cluster, &scope, |_| ()).await?;
         usage::report(cluster, &usage::Query::default()).await?;
         node::test::Test::start(cluster, host, None, None).await?.finish().await?;
+        status::read(cluster).await;
+        explain::request("")?.ask(cluster, None).await?;
         access::has_member(cluster, host).await?;
         upgrade::plan(cluster, "", &[]).await?;
         upgrade::install(cluster, host, "").await

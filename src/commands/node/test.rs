@@ -1,12 +1,13 @@
 //! `rhumb node test`: lets an edge try what works through a server.
 
 use crate::commands::ClusterOptions;
-use crate::explain::learned_shown;
+use crate::explain::render_learned;
 use crate::say::say;
 use crate::table::{printable, table};
 use anyhow::bail;
 use clap::Args;
 use operator::node::test;
+use serde::Deserialize;
 use serde_json::Value;
 use stock::checkup::Check;
 use types::{ModelName, NodeKey, RegionName};
@@ -67,7 +68,7 @@ fn render(report: &Value) -> String {
     format!(
         "{title}\n{}{}",
         table(["CHECK", "RESULT", "DETAIL"].map(str::to_owned), rows),
-        learned_shown(report)
+        render_learned(&Vec::deserialize(&report["learned"]).unwrap_or_default())
     )
 }
 

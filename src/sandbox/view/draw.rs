@@ -1,10 +1,10 @@
 //! Lays out a frame as lines for a terminal. Pure.
 
-use crate::sandbox::status::State;
 use crate::sandbox::view::columns::{self, Column, bad, faint, plain, well, worse};
 use crate::sandbox::view::frame::{Frame, Region, Voter, time_of_day};
 use crate::sandbox::view::links;
 use crate::sandbox::view::measure::EdgeState;
+use operator::status::State;
 use ratatui::text::{Line, Span};
 use std::collections::VecDeque;
 use types::UnixMs;
@@ -87,7 +87,7 @@ fn state(region: &Region) -> Span<'static> {
     let word = region.state.as_str();
     match region.state {
         State::Serving => well(word),
-        State::Drained | State::Idle => plain(word),
+        State::Drained | State::Idle | State::Unknown => plain(word),
         State::Degraded => worse(word),
         State::Down => bad(word),
     }

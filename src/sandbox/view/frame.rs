@@ -1,9 +1,10 @@
 //! What the view shows: a measurement, and the changes since the last one. Pure.
 
 use crate::sandbox::link;
-use crate::sandbox::status::{RegionStatus, State};
+use crate::sandbox::status::RegionStatus;
 use crate::sandbox::view::measure::{EdgeCounts, EdgeMeasurement, EdgeState, Measurement};
 use chaos::network::LinkReport;
+use operator::status::State;
 use serde::Serialize;
 use types::{Monotonic, RegionName, UnixMs};
 
@@ -37,8 +38,8 @@ pub struct Region {
     /// Requests that were refused or cut off since the first frame.
     pub failed: u64,
     /// Replicas that are ready, and how many there should be. Null, like their load, if the agent does not answer.
-    pub replicas: Option<usize>,
-    pub replicas_wanted: Option<usize>,
+    pub replicas: Option<u64>,
+    pub replicas_wanted: Option<u64>,
     pub queued: Option<u64>,
     pub running: Option<u64>,
     /// Null if the region has no voter.
@@ -69,11 +70,11 @@ pub struct Link {
 impl Frame {
     pub fn of(measurement: Measurement, before: Option<&Self>) -> Self {
         let seconds = before.map(|before| measurement.at.since(before.taken).as_secs_f64());
-        let leader = measurement.status.leader;
+        let leader = measurement.status.cluster.leader;
         let regions = measurement.status.regions.into_iter().zip(measurement.edges);
         let regions = regions.map(|(status, edge)| {
-            let known =
-                before.and_then(|before| before.regions.iter().find(|known| known.name == status.name));
+            let known = before
+                .and_then(|before| before.regions.iter().find(|known| known.name == status.region.name));
             Region::of(status, edge, measurement.at, leader.as_ref(), known)
         });
         let links = measurement.links.map(|links| {
@@ -89,10 +90,10 @@ impl Frame {
         });
         let mut frame = Self {
             at_ms: measurement.clock,
-            healthy: measurement.status.healthy,
+            healthy: measurement.status.cluster.healthy,
             regions: regions.collect(),
             leader,
-            revision: measurement.status.revision,
+            revision: measurement.status.cluster.revision,
             links,
             events: Vec::new(),
             taken: measurement.at,
@@ -167,25 +168,26 @@ impl Region {
         let failed = since.map_or(0, |(then, now, _)| risen(then.failed, now.failed));
         // Without this, the agent has not answered.
         let has_answered = status.wanted.replicas > 0 || status.wanted.is_idle;
-        let voter = (status.wanted.voters > 0).then(|| match (status.voters, leader == Some(&status.name)) {
-            (0, _) => Voter::Down,
-            (_, true) => Voter::Leads,
-            (_, false) => Voter::Votes,
-        });
+        let voter =
+            (status.wanted.voters > 0).then(|| match (status.voters, leader == Some(&status.region.name)) {
+                (0, _) => Voter::Down,
+                (_, true) => Voter::Leads,
+                (_, false) => Voter::Votes,
+            });
         Self {
-            state: status.state,
+            state: status.region.state,
             edge: edge.state,
             streams: counts.map(|counts| counts.in_flight),
             requests_per_second: per_second(|counts| counts.requests),
             tokens_per_second: per_second(|counts| counts.tokens),
             failed: before.map_or(0, |before| before.failed) + failed,
-            replicas: has_answered.then_some(status.replicas),
+            replicas: has_answered.then_some(status.region.replicas),
             replicas_wanted: has_answered.then_some(status.wanted.replicas),
-            queued: has_answered.then_some(status.queued),
-            running: has_answered.then_some(status.running),
+            queued: has_answered.then_some(status.region.queued),
+            running: has_answered.then_some(status.region.running),
             voter,
             counts: counts.map(|counts| (at, counts)).or(last),
-            name: status.name,
+            name: status.region.name,
         }
     }
 

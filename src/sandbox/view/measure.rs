@@ -3,23 +3,21 @@
 //! This must cost a laptop almost nothing, so it only reads plain pages of the admin ports. It sends no requests to
 //! models, because they would be counted as requests of clients.
 
-use crate::commands::context;
 use crate::sandbox::control::{self, Answer, ControlError, Question};
 use crate::sandbox::layout::{Host, Layout, Role};
 use crate::sandbox::paths::Paths;
 use crate::sandbox::replicas;
-use crate::sandbox::status::{self, ControlPlane, RegionStatus, Status};
+use crate::sandbox::status::{Probed, Status};
 use crate::sandbox::view::metrics::{samples, total};
 use chaos::network::{LinkReport, Network};
-use client::Operator;
+use futures_util::future::join_all;
 use http::StatusCode;
+use operator::status::Status as ClusterStatus;
 use outbound::probe::{self, ProbeError};
-use proto::v1::StatusReply;
 use serde::Serialize;
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
-use tokio::task::JoinSet;
 use tokio::time::timeout;
+use types::intent::Drain;
 use types::{Monotonic, RegionName, UnixMs};
 
 /// What is needed to measure a sandbox.
@@ -28,9 +26,9 @@ pub struct Instruments {
     paths: Paths,
     links: Links,
     began: Instant,
-    drained: BTreeSet<RegionName>,
-    /// The revision at which `drained` was read.
-    drained_at: Option<u64>,
+    drains: Option<Vec<Drain>>,
+    /// The revision at which `drains` were read.
+    drains_at: Option<u64>,
 }
 
 /// Where to get the state of links.
@@ -83,43 +81,40 @@ pub struct EdgeCounts {
 impl Instruments {
     pub fn new(layout: Layout, paths: Paths, links: Links) -> Self {
         let began = Instant::now();
-        Self { layout, paths, links, began, drained: BTreeSet::new(), drained_at: None }
+        Self { layout, paths, links, began, drains: None, drains_at: None }
     }
 
     /// Fails if the sandbox has stopped.
     pub async fn measure(&mut self) -> Result<Measurement, ControlError> {
-        let mut regions = JoinSet::new();
-        for (at, host) in self.layout.hosts().enumerate() {
-            regions.spawn(async move { (at, region(&host).await) });
-        }
-        let (mut regions, links) = tokio::join!(regions.join_all(), self.links());
+        let (regions, links) = tokio::join!(join_all(self.layout.hosts().map(region)), self.links());
         let links = links?;
-        regions.sort_by_key(|(at, _)| *at);
-        let replies: Vec<StatusReply> =
-            regions.iter().filter_map(|(_, region)| region.voter.clone()).collect();
-        let mut control_plane = ControlPlane::of(&replies, self.layout.voters.len());
-        self.read_drained(&control_plane).await;
-        control_plane.drained.clone_from(&self.drained);
-        let edges = regions.iter().map(|(_, region)| region.edge).collect();
-        let statuses = regions.into_iter().map(|(_, region)| region.status).collect();
+        let voters = || regions.iter().filter_map(|region| region.voter.as_ref());
+        // A previous leader that was cut off still names itself, in an older term.
+        let leader = voters().max_by_key(|it| (it.term, it.leads.is_some())).and_then(|it| it.leads.clone());
+        let revision = voters().map(|voter| voter.revision).max();
+        if leader.is_some() {
+            self.read_drains(revision).await;
+        }
+        let cluster = ClusterStatus { leader, revision, drains: self.drains.clone(), ..Default::default() };
+        let edges = regions.iter().map(|region| region.edge).collect();
         Ok(Measurement {
             at: Monotonic::from_micros(u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)),
             clock: crate::moment::now(),
-            status: Status::of(statuses, control_plane, &self.layout),
+            status: Status::new(cluster, regions.into_iter().map(|region| region.probed)),
             edges,
             links,
         })
     }
 
     /// Only asks again after a new revision, because this needs a TLS handshake.
-    async fn read_drained(&mut self, control_plane: &ControlPlane) {
-        if control_plane.leader.is_none() || control_plane.revision == self.drained_at {
-            return;
-        }
-        let Ok((dialer, voters)) = context::dial(&self.paths.context()) else { return };
-        let operator = Operator::new(dialer, voters);
-        if let Ok(Some(drained)) = timeout(ANSWER_MAX, status::drained(&operator)).await {
-            (self.drained, self.drained_at) = (drained, control_plane.revision);
+    async fn read_drains(&mut self, revision: Option<u64>) {
+        if revision != self.drains_at
+            && let Ok(cluster) = operator::context::open(&self.paths.context())
+            && let Ok(Ok(known)) = timeout(ANSWER_MAX, cluster.read(&["drain"])).await
+        {
+            self.drains =
+                Some(operator::resources::all::<Drain>(&known).map(|(drain, _)| drain.clone()).collect());
+            self.drains_at = revision;
         }
     }
 
@@ -140,15 +135,21 @@ impl Instruments {
 }
 
 struct RegionMeasurement {
-    status: RegionStatus,
+    probed: Probed,
     edge: EdgeMeasurement,
-    /// What the region's voter reports about the control plane.
-    voter: Option<StatusReply>,
+    voter: Option<VoterMeasurement>,
 }
 
-async fn region(host: &Host) -> RegionMeasurement {
+struct VoterMeasurement {
+    term: u64,
+    revision: u64,
+    /// Its region, if it leads.
+    leads: Option<RegionName>,
+}
+
+async fn region(host: Host) -> RegionMeasurement {
     let admin = |role| host.admin(role);
-    let agent = async { timeout(ANSWER_MAX, replicas::of(host)).await.ok()?.ok() };
+    let agent = async { timeout(ANSWER_MAX, replicas::of(&host)).await.ok()?.ok() };
     let voter = async {
         let admin = host.voter.map(|_| admin(Role::ControlPlane))?;
         let (ready, page) = tokio::join!(page(admin, "/readyz"), page(admin, "/metrics"));
@@ -163,11 +164,19 @@ async fn region(host: &Host) -> RegionMeasurement {
         Err(NoPage::Late) => EdgeState::Hangs,
         Err(NoPage::Unreachable) => EdgeState::Down,
     };
-    let voter_is_ready = voter.as_ref().is_some_and(|(ready, _)| *ready);
+    let is_voter_ready = voter.as_ref().is_some_and(|(ready, _)| *ready);
+    let voter = voter.map(|(_, page)| {
+        let number = |name| total(&page, name).unwrap_or(0);
+        VoterMeasurement {
+            term: number("rhumb_control_plane_term"),
+            revision: number("rhumb_control_plane_revision"),
+            leads: (number("rhumb_control_plane_leader") == 1).then(|| host.region.clone()),
+        }
+    });
     RegionMeasurement {
-        status: RegionStatus::of(host, edge_state == EdgeState::Ready, voter_is_ready, agent.as_ref()),
+        probed: Probed { host, is_edge_ready: edge_state == EdgeState::Ready, is_voter_ready, agent },
         edge: EdgeMeasurement { state: edge_state, counts: edge_page.ok().map(|page| EdgeCounts::of(&page)) },
-        voter: voter.zip(host.voter).map(|((_, page), id)| status_reply(id, &page)),
+        voter,
     }
 }
 
@@ -183,19 +192,6 @@ impl EdgeCounts {
             failed: failed.sum(),
             tokens: count("rhumb_edge_completion_tokens_total"),
         }
-    }
-}
-
-/// The status of a voter, as `rhumb status` would get it.
-fn status_reply(id: u64, page: &str) -> StatusReply {
-    let number = |name| total(page, name).unwrap_or(0);
-    let leads = number("rhumb_control_plane_leader") == 1;
-    StatusReply {
-        id,
-        term: number("rhumb_control_plane_term"),
-        leader: if leads { id } else { 0 },
-        revision: number("rhumb_control_plane_revision"),
-        ..StatusReply::default()
     }
 }
 

@@ -1,12 +1,11 @@
 //! Sample data for the tests of this module.
 
 use crate::sandbox::layout::{Host, Layout};
-use crate::sandbox::replicas::{Replica, ReplicaState, Replicas};
-use crate::sandbox::status::{ControlPlane, RegionStatus, Status};
+use crate::sandbox::status::tests::{drains, probed};
+use crate::sandbox::status::{Probed, Status};
 use crate::sandbox::view::measure::{EdgeCounts, EdgeMeasurement, EdgeState, Measurement};
 use chaos::network::{Faults, LinkReport};
-use proto::v1::StatusReply;
-use std::collections::BTreeSet;
+use operator::status::Status as ClusterStatus;
 use types::{Monotonic, RegionName, UnixMs};
 
 /// What is wrong in a sandbox.
@@ -29,9 +28,10 @@ pub fn layout(count: usize) -> Layout {
 pub fn measurement(layout: &Layout, seconds: u64, faults: &Trouble) -> Measurement {
     let is = |list: &[&str], region: &RegionName| list.contains(&region.as_str());
     let hosts: Vec<Host> = layout.hosts().collect();
-    let regions = hosts
-        .iter()
-        .map(|host| region(host, is(&faults.down, &host.region), is(&faults.hanging, &host.region)));
+    let regions = layout.hosts().map(|host| match is(&faults.down, &host.region) {
+        true => Probed::down(host),
+        false => Probed { is_edge_ready: !is(&faults.hanging, &host.region), ..probed(host, 2, 2) },
+    });
     let edges = (1..).zip(&hosts).map(|(at, host)| {
         if is(&faults.down, &host.region) {
             return EdgeMeasurement { state: EdgeState::Down, counts: None };
@@ -47,14 +47,11 @@ pub fn measurement(layout: &Layout, seconds: u64, faults: &Trouble) -> Measureme
         };
         EdgeMeasurement { state: EdgeState::Ready, counts: Some(counts) }
     });
-    let leader = if faults.has_no_leader { 0 } else { 1 };
-    let voters = hosts.iter().filter(|host| !is(&faults.down, &host.region)).filter_map(|host| host.voter);
-    let replies: Vec<StatusReply> = voters
-        .map(|id| StatusReply { id, leader, term: 3, revision: 42, ..StatusReply::default() })
-        .collect();
-    let mut control_plane = ControlPlane::of(&replies, layout.voters.len());
-    control_plane.drained = faults.drained.iter().map(|name| name.parse().unwrap()).collect::<BTreeSet<_>>();
-    let status = Status::of(regions.collect(), control_plane, layout);
+    let leads = |region: &RegionName| !faults.has_no_leader && !is(&faults.down, region);
+    let leader = Some(hosts[0].region.clone()).filter(leads);
+    let has_voter = hosts.iter().any(|host| host.voter.is_some() && !is(&faults.down, &host.region));
+    let (revision, drains) = (has_voter.then_some(42), drains(&faults.drained));
+    let status = Status::new(ClusterStatus { leader, revision, drains, ..Default::default() }, regions);
     let network = layout.network(None);
     let links = network.round_trips.iter().flat_map(|(a, b, time)| [(a, b, time), (b, a, time)]);
     let links = links.map(|(from, to, time)| LinkReport {
@@ -80,22 +77,6 @@ pub fn measurement(layout: &Layout, seconds: u64, faults: &Trouble) -> Measureme
         edges: edges.collect(),
         links: Some(links.collect()),
     }
-}
-
-fn region(host: &Host, is_down: bool, is_hanging: bool) -> RegionStatus {
-    if is_down {
-        return RegionStatus::of(host, false, false, None);
-    }
-    let replica = || Replica { pid: Some(1), addr: host.engines(), state: ReplicaState::Serving };
-    let agent = Replicas {
-        state: ReplicaState::Serving,
-        queued: 0,
-        running: 5,
-        revision: Some(42),
-        wanted: 2,
-        replicas: vec![replica(), replica()],
-    };
-    RegionStatus::of(host, !is_hanging, host.voter.is_some(), Some(&agent))
 }
 
 const NAMES: [&str; 16] = [

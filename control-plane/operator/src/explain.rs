@@ -1,0 +1,113 @@
+//! Asks edges why they choose a node, and what happened to a request.
+
+use crate::error::{Invalid, Unknown};
+use crate::{Cluster, Error, Result, member};
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
+use std::marker::PhantomData;
+use types::RegionName;
+use types::access::Role;
+use types::admin::request::RequestTrace;
+use types::admin::route::{Route, RouteQuery};
+
+/// A question for an admin endpoint of edges, whose response is a `T`.
+pub struct Question<T> {
+    path: String,
+    response: PhantomData<fn() -> T>,
+}
+
+/// The HTTP status and body of an edge's response, or why there is none.
+pub type Response = Result<(u32, Vec<u8>), String>;
+
+/// Where an edge would send such a request now, and why.
+pub fn route(query: &RouteQuery) -> Question<Route> {
+    let query = serde_urlencoded::to_string(query).expect("names and numbers always serialise");
+    Question { path: format!("/route?{query}"), response: PhantomData }
+}
+
+/// How a request was routed, and how it ended. `id` is that of its response, or its `x-request-id` header.
+pub fn request(id: &str) -> Result<Question<RequestTrace>> {
+    // None of these needs encoding in a path.
+    let is_plain = id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    if !is_plain || !(1..=ID_BYTES_MAX).contains(&id.len()) {
+        return Err(Invalid::RequestId(id.chars().take(ID_BYTES_MAX).collect()).into());
+    }
+    Ok(Question { path: format!("/requests/{id}"), response: PhantomData })
+}
+
+impl<T: DeserializeOwned> Question<T> {
+    /// Asks the edges of one region, or all edges, through the voters.
+    pub async fn ask(&self, cluster: &Cluster, from: Option<&RegionName>) -> Result<T> {
+        let mut edges = cluster.operator().processes().await;
+        edges.retain(|it| it.role == Role::Edge && from.is_none_or(|from| it.host.region == *from));
+        if edges.is_empty() {
+            // If no voter responds, this says why.
+            member::list(cluster).await?;
+            return Err(Unknown::Edge.into());
+        }
+        let responses = join_all(edges.iter().map(|edge| edge.page(&self.path))).await;
+        self.first(responses.into_iter().map(|response| match response {
+            Ok(response) => Ok((response.status, response.body.into())),
+            Err(error) => Err(Error::from(error).to_string()),
+        }))
+    }
+
+    /// With the query, for callers that reach admin ports themselves.
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// The first response that answers the question. If none does, the error lists what the edges said.
+    pub fn first(&self, responses: impl IntoIterator<Item = Response>) -> Result<T> {
+        let (mut messages, mut is_unknown) = (BTreeSet::new(), true);
+        for response in responses {
+            is_unknown &= matches!(response, Ok((404, _)));
+            messages.insert(match response {
+                Ok((200, body)) => match serde_json::from_slice(&body) {
+                    Ok(answer) => return Ok(answer),
+                    Err(error) => format!("invalid response ({error}); {OTHER_RELEASE}"),
+                },
+                Ok((status, body)) => {
+                    let body: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+                    let message = body["error"]["message"].as_str();
+                    message.map_or_else(|| format!("status {status}; {OTHER_RELEASE}"), str::to_owned)
+                }
+                Err(why) => why,
+            });
+        }
+        let messages = format!("no edge could answer: {}", Vec::from_iter(messages).join("; "));
+        Err(if is_unknown { Unknown::AtEdges(messages).into() } else { Error::unavailable(messages) })
+    }
+}
+
+const OTHER_RELEASE: &str = "the edge may run another release of Rhumb";
+/// Rhumb's own have 32 digits and a short prefix.
+const ID_BYTES_MAX: usize = 128;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_that_a_user_types_changes_the_path() {
+        let model = "org/llama:8b".parse().unwrap();
+        let query = RouteQuery { model, tenant: None, priority: None, prompt_tokens: Some(9) };
+        assert_eq!(route(&query).path(), "/route?model=org%2Fllama%3A8b&prompt_tokens=9");
+        for id in ["", "../metrics", "0f?only_here=true", &"0".repeat(ID_BYTES_MAX + 1)] {
+            assert!(matches!(request(id), Err(Error::Invalid(_))), "{id}");
+        }
+    }
+
+    #[test]
+    fn a_request_is_only_not_found_if_all_edges_say_so() {
+        let unknown = || Ok((404, br#"{"error":{"message":"no record"}}"#.to_vec()));
+        let first = |other| request("0f").unwrap().first([unknown(), other]).unwrap_err();
+        assert!(
+            matches!(first(unknown()), Error::Unknown(why) if why.to_string() == "no edge could answer: no record")
+        );
+        for other in [Err("timeout".to_owned()), Ok((200, b"<html>".to_vec())), Ok((502, Vec::new()))] {
+            assert!(matches!(first(other), Error::Unavailable { .. }));
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! The status of a cluster. [`read`] gathers facts from the voters, `verdict` derives health from them, and `findings`
+//! says what to do.
+
+mod findings;
+mod verdict;
+
+pub use findings::{Finding, clock_offset};
+
+use crate::hosts::Hosts;
+use crate::{Cluster, moment};
+use schemars::JsonSchema;
+use serde::Serialize;
+use types::intent::{Drain, Kind};
+use types::{NodeKey, RegionName, ServerStatus};
+use verdict::Facts;
+
+/// The state of a cluster, as its voters know it.
+#[derive(Debug, Clone, Default, Serialize, JsonSchema)]
+pub struct Status {
+    /// All voters respond, the intent and the usage ledger have a leader, and no region is `degraded` or `down`.
+    pub healthy: bool,
+    /// What the loss of voters means; null if none is lost.
+    pub consequence: Option<&'static str>,
+    /// The name of the cluster; null if no voter responds.
+    pub cluster: Option<String>,
+    /// The region of the control plane's leader; null without a leader.
+    pub leader: Option<RegionName>,
+    /// Changes when the cluster is restored; null if no voter responds.
+    pub incarnation: Option<u64>,
+    /// The newest revision of any voter; null if none responds.
+    pub revision: Option<u64>,
+    /// The cluster version; null if no voter responds.
+    pub version: Option<u32>,
+    pub voters: Vec<Voter>,
+    /// Null if no voter responds.
+    pub regions: Option<Vec<Region>>,
+    /// Null if no voter responds.
+    pub nodes: Option<Vec<Node>>,
+    /// More about the nodes without an agent, ordered by name.
+    pub servers: Vec<Server>,
+    /// Null if no voter responds.
+    pub drains: Option<Vec<Drain>>,
+    pub hosts: Hosts,
+    /// What is wrong or soon will be. It covers more than `healthy` does, such as edges, certificates and disks.
+    pub findings: Vec<Finding>,
+    /// What could not be read, although a voter responded.
+    pub errors: Vec<String>,
+}
+
+/// A voting member of the control plane.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+pub struct Voter {
+    /// `region/name`.
+    pub name: String,
+    pub address: String,
+    /// Whether it responded to this status request.
+    pub answers: bool,
+    /// Why it did not respond.
+    pub problem: Option<String>,
+    /// Whether the control plane must do without it. False if the other voters still hear it.
+    pub lost: bool,
+    pub leads_intent: bool,
+    pub leads_usage: bool,
+    /// Entries of the intent's log that it lacks; null if the leader does not know.
+    pub intent_lag: Option<u64>,
+    /// The same for the usage ledger.
+    pub usage_lag: Option<u64>,
+    /// Since it last responded to the leader, or to any other voter if there is no leader.
+    pub silent_seconds: Option<u64>,
+    /// The newest cluster version that it supports.
+    pub newest_version: Option<u32>,
+}
+
+/// The nodes of a region, taken together.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+#[schemars(rename = "RegionStatus")]
+pub struct Region {
+    pub name: RegionName,
+    pub state: State,
+    /// Nodes that are neither `degraded` nor `down`.
+    pub nodes: usize,
+    pub nodes_total: usize,
+    /// Replicas that are ready.
+    pub replicas: u64,
+    /// Requests that wait for a slot.
+    pub queued: u64,
+    /// Requests that are being served.
+    pub running: u64,
+}
+
+/// The state and load of a node.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+#[schemars(rename = "NodeStatus")]
+pub struct Node {
+    pub name: NodeKey,
+    pub state: State,
+    /// Replicas that are ready.
+    pub replicas: u64,
+    /// Requests that wait for a slot.
+    pub queued: u64,
+    /// Requests that are being served.
+    pub running: u64,
+}
+
+/// A node without an agent, as edges see it.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+#[schemars(rename = "ServerReport")]
+pub struct Server {
+    #[serde(flatten)]
+    pub status: ServerStatus,
+    pub drained: bool,
+    /// What an operator can do; null if nothing is wrong.
+    pub advice: Option<&'static str>,
+}
+
+/// The state of a node or a region.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum State {
+    /// It accepts requests.
+    Serving,
+    /// An operator has drained it.
+    Drained,
+    /// No replicas should run there.
+    Idle,
+    /// Some replicas are not ready, or some nodes are down.
+    Degraded,
+    /// The agent has not reported for 5 s, or the server is unreachable.
+    Down,
+    /// No voter has a report about it.
+    Unknown,
+}
+
+types::text_enum! { State {
+    Serving: "serving",
+    Drained: "drained",
+    Idle: "idle",
+    Degraded: "degraded",
+    Down: "down",
+    Unknown: "unknown",
+} }
+
+/// Asks all voters about themselves, and the most recent one about regions and nodes. It needs no leader and cannot
+/// fail: voters that do not respond are part of the result.
+pub async fn read(cluster: &Cluster) -> Status {
+    let (facts, hosts) = tokio::join!(gather(cluster.operator()), Hosts::ask(cluster));
+    Status::new(Facts { hosts, ..facts }, moment::now())
+}
+
+async fn gather(operator: &client::Operator) -> Facts {
+    let asked = operator.ask_voters().await;
+    let mut facts = Facts::default();
+    let responding = asked.iter().filter_map(|voter| Some((voter.reply.as_ref().ok()?, voter)));
+    if let Some((_, voter)) = responding.max_by_key(|(reply, _)| verdict::recency(reply)) {
+        let (resources, reports, servers) = tokio::join!(
+            voter.resources(&[Kind::Region, Kind::Node, Kind::Drain]),
+            voter.reports(),
+            client::operator::status::servers(&asked)
+        );
+        let mut failed = |what, why: &str| facts.errors.push(format!("cannot read {what}: {why}"));
+        facts.resources = resources.inspect_err(|status| failed("regions and nodes", status.message())).ok();
+        facts.reports = reports.inspect_err(|status| failed("the load of nodes", status.message())).ok();
+        facts.servers = servers;
+    }
+    for asked in asked {
+        facts.voters.push((asked.voter, asked.reply.map_err(|status| status.message().to_owned())));
+    }
+    facts
+}
+
+impl Status {
+    pub fn server(&self, node: &NodeKey) -> Option<&Server> {
+        let at = self.servers.binary_search_by(|server| server.status.node.cmp(node)).ok()?;
+        self.servers.get(at)
+    }
+}
+
+impl State {
+    pub fn is_fault(self) -> bool {
+        matches!(self, Self::Degraded | Self::Down)
+    }
+}

@@ -1,0 +1,241 @@
+//! What is wrong with a cluster, and what to do about it. Pure.
+
+use super::{Node, State, Status, Voter};
+use crate::hosts::{Hosts, Row};
+use crate::moment::shown;
+use schemars::JsonSchema;
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use types::UnixMs;
+use types::access::Role;
+
+/// Something that needs an operator's attention.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct Finding {
+    /// False for a warning: something that will be a fault later.
+    pub is_fault: bool,
+    /// What is wrong, for people to read.
+    pub problem: String,
+    /// What to do about it.
+    pub next: String,
+}
+
+impl Finding {
+    pub fn fault(problem: impl Into<String>, next: impl Into<String>) -> Self {
+        Self { is_fault: true, problem: problem.into(), next: next.into() }
+    }
+
+    pub fn warning(problem: impl Into<String>, next: impl Into<String>) -> Self {
+        Self { is_fault: false, ..Self::fault(problem, next) }
+    }
+
+    /// `None` if the disk has enough space.
+    pub fn from_disk(host: &str, free_bytes: u64) -> Option<Self> {
+        let problem = format!("the disk of {host} has {} MB left", free_bytes / 1_000_000);
+        let next = "free some space there; a voter exits when its disk is full, and systemd starts it again";
+        let finding = Self { is_fault: free_bytes < FREE_BYTES_MIN, ..Self::warning(problem, next) };
+        (free_bytes < FREE_BYTES_LOW).then_some(finding)
+    }
+
+    /// `None` if the clock is close enough to that of a voter.
+    pub fn from_clock(host: &str, ahead_ms: i64) -> Option<Self> {
+        let problem = format!("the clock of {host} is {} that of a voter", clock_offset(ahead_ms)?);
+        Some(Self::fault(
+            problem,
+            "correct the one that is wrong, for example with `timedatectl set-ntp true`",
+        ))
+    }
+}
+
+/// `60 minutes behind`, if a clock is too far from that of a voter.
+pub fn clock_offset(ahead_ms: i64) -> Option<String> {
+    let seconds = ahead_ms.unsigned_abs().saturating_add(500) / 1_000;
+    let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
+    let offset =
+        if seconds < 120 { format!("{seconds} s") } else { format!("{} minutes", (seconds + 30) / 60) };
+    (seconds > CLOCK_SECONDS_MAX).then(|| format!("{offset} {direction}"))
+}
+
+pub(super) fn all(status: &Status, now: UnixMs) -> Vec<Finding> {
+    let mut found = of_hosts(&status.hosts, now);
+    found.extend(of_voters(status));
+    let faulty = status.nodes.iter().flatten().filter(|node| node.state.is_fault());
+    found.extend(faulty.map(|node| of_node(status, node)));
+    found
+}
+
+fn of_voters(Status { voters, cluster, version, .. }: &Status) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for Voter { name, problem, .. } in voters.iter().filter(|voter| voter.lost || !voter.answers) {
+        let why = problem.as_deref().unwrap_or("it does not respond to the leader");
+        let next = format!(
+            "run `rhumb doctor` on that host; if the host or its disk is lost, `rhumb invite --host {name}`"
+        );
+        found.push(Finding::fault(format!("voter {name} is missing: {why}"), next));
+    }
+    if cluster.is_some() && !voters.iter().any(|voter| voter.leads_intent) {
+        let next = "start the missing voters; if they are permanently lost, run `rhumb restore --here` with --from-data on the last one";
+        found.push(Finding::fault("the control plane has no leader, so nothing can be changed", next));
+    }
+    if cluster.is_some() && voters.len() < 3 {
+        let next = "add hosts with `rhumb invite` until there are three voters";
+        found.push(Finding::warning("the control plane survives the loss of no voter", next));
+    }
+    let supported = voters.iter().map(|voter| voter.newest_version).min().flatten();
+    if let Some((version, newer)) = version.zip(supported).filter(|(version, newer)| newer > version) {
+        let problem = format!("the cluster uses version {version}, and its voters support {newer}");
+        let next = "when all hosts run the new release and will keep it, run `rhumb cluster raise-version`";
+        found.push(Finding::warning(problem, next));
+    }
+    found
+}
+
+fn of_node(status: &Status, Node { name, state, .. }: &Node) -> Finding {
+    match status.server(name) {
+        Some(server) => Finding::fault(
+            format!("server {name} is {}: {}", server.status.state, server.status.detail),
+            server.advice.unwrap_or_default(),
+        ),
+        None if *state == State::Down => Finding::fault(
+            format!("the agent of node {name} does not report"),
+            "run `rhumb doctor` on that host",
+        ),
+        None => Finding::fault(
+            format!("some replicas on node {name} are not ready"),
+            format!("`rhumb logs engine {} --host {}` shows why", name.region, name.node),
+        ),
+    }
+}
+
+fn of_hosts(hosts: &Hosts, now: UnixMs) -> Vec<Finding> {
+    let mut found: Vec<Finding> = hosts.0.iter().flat_map(|host| of_host(host, now)).collect();
+    if let Some(end) = hosts.authority_ends().filter(|end| *end < now + AUTHORITY_AHEAD) {
+        found.push(Finding::warning(
+            format!("the CA expires on {}", shown(end)),
+            "run `rhumb certificate rotate-authority`",
+        ));
+    }
+    let releases: BTreeSet<&str> = hosts.processes().map(|(_, process)| process.release.as_str()).collect();
+    if releases.len() > 1 {
+        let problem = format!("hosts run different releases: {}", Vec::from_iter(releases).join(", "));
+        found.push(Finding::warning(problem, "finish the upgrade with `rhumb upgrade`"));
+    }
+    found
+}
+
+fn of_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Finding> {
+    let mut found = Vec::new();
+    if !missing.is_empty() {
+        let next = format!(
+            "run `rhumb doctor` on that host; if it was off for days, `rhumb host readmit {name}`; if it is gone, `rhumb host remove {name}`"
+        );
+        found.push(Finding::fault(
+            format!("on {name}, these do not run or reach no voter: {}", Role::list(missing)),
+            next,
+        ));
+    }
+    let addresses = |role| -> BTreeSet<&str> {
+        processes.iter().filter(|it| it.role == role).map(|it| it.address.as_str()).collect()
+    };
+    if let Some(copies) = Role::OF_HOSTS.into_iter().map(addresses).find(|addresses| addresses.len() > 1) {
+        let problem = format!(
+            "{name} runs more than once, so a host was copied: at {}",
+            Vec::from_iter(copies).join(" and ")
+        );
+        found.push(Finding::fault(
+            problem,
+            "run `rhumb leave --local` on the copy, and let it join with a token of its own",
+        ));
+    }
+    let worst_clock =
+        processes.iter().map(|process| process.clock_ahead_ms).max_by_key(|ahead| ahead.unsigned_abs());
+    found.extend(worst_clock.and_then(|ahead| Finding::from_clock(&name.to_string(), ahead)));
+    found.extend(
+        processes
+            .iter()
+            .filter_map(|it| it.free_bytes)
+            .min()
+            .and_then(|free| Finding::from_disk(&name.to_string(), free)),
+    );
+    for process in processes {
+        let (role, logs) = (
+            process.role,
+            format!("`rhumb logs {} {} --host {}` says more", process.role, name.region, name.node),
+        );
+        found.extend(
+            process
+                .waits_for
+                .as_ref()
+                .map(|why| Finding::fault(format!("the {role} on {name} is not ready: {why}"), &logs)),
+        );
+        if process.certificate_end_unix_ms < now + RENEWAL_AHEAD {
+            let end = shown(process.certificate_end_unix_ms);
+            found.push(Finding::warning(
+                format!("the certificate of the {role} on {name} expires on {end}, and is not renewed"),
+                &logs,
+            ));
+        }
+        if let Some(end) = process.public_certificate_end_unix_ms.filter(|end| *end < now + PUBLIC_AHEAD) {
+            let problem = format!("the certificate that clients see at {name} expires on {}", shown(end));
+            let next = "replace the files that `[tls]` in its edge.toml names; the edge needs no restart";
+            found.push(Finding { is_fault: end <= now, ..Finding::warning(problem, next) });
+        }
+    }
+    found
+}
+
+/// An edge may keep this much usage on its disk.
+const FREE_BYTES_LOW: u64 = 1 << 30;
+const FREE_BYTES_MIN: u64 = 16 << 20;
+/// Far more than a round trip, and far less than the 5 minutes by which certificates begin early.
+const CLOCK_SECONDS_MAX: u64 = 60;
+const DAY: u64 = 86_400;
+/// With the usual life, a certificate has five days left when it is renewed.
+const RENEWAL_AHEAD: Duration = Duration::from_secs(3 * DAY);
+const PUBLIC_AHEAD: Duration = Duration::from_secs(21 * DAY);
+const AUTHORITY_AHEAD: Duration = Duration::from_secs(90 * DAY);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hosts::Running;
+    use client::operator::processes::ProcessStatus;
+
+    #[test]
+    fn each_fault_of_a_host_is_named_once() {
+        let days = |days: u64| days * DAY * 1_000;
+        let well = || ProcessStatus {
+            address: "10.0.0.4".to_owned(),
+            certificate_end_unix_ms: days(6),
+            authority_end_unix_ms: days(999),
+            ..ProcessStatus::default()
+        };
+        let problems = |other: ProcessStatus| {
+            let processes = [well(), other].iter().map(|status| Running::of(Role::Edge, status)).collect();
+            let host = Row {
+                name: "us-east/h1".parse().unwrap(),
+                address: String::new(),
+                missing: [].into(),
+                processes,
+            };
+            of_hosts(&Hosts(vec![host]), UnixMs(0)).into_iter().map(|it| it.problem).collect::<Vec<_>>()
+        };
+        assert!(problems(well()).is_empty(), "one edge takes over from another");
+        for (status, words) in [
+            (
+                ProcessStatus { address: "10.0.0.5".to_owned(), ..well() },
+                "a host was copied: at 10.0.0.4 and 10.0.0.5",
+            ),
+            (ProcessStatus { clock_ahead_ms: -3_600_000, ..well() }, "60 minutes behind"),
+            (ProcessStatus { free_bytes: Some(5_000_000), ..well() }, "has 5 MB left"),
+            (ProcessStatus { certificate_end_unix_ms: days(2), ..well() }, "is not renewed"),
+            (ProcessStatus { public_certificate_end_unix_ms: Some(days(20)), ..well() }, "that clients see"),
+            (ProcessStatus { authority_end_unix_ms: days(80), ..well() }, "CA expires on"),
+            (ProcessStatus { release: "0.2.0".to_owned(), ..well() }, "different releases"),
+        ] {
+            let found = problems(status);
+            assert!(found.len() == 1 && found[0].contains(words), "{words}: {found:?}");
+        }
+    }
+}

@@ -1,0 +1,394 @@
+//! Derives the status of a cluster from what its voters said. Pure.
+
+use super::{Node, Region, Server, State, Status, Voter, findings};
+use crate::hosts::Hosts;
+use client::VoterAddress;
+use proto::signal::NodeReport;
+use proto::v1::{MemberStatus, StatusReply};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use types::intent::{self, Drain, DrainScope, Resource, Stored};
+use types::{
+    ClusterVersion, Condition, LoadState, NodeKey, RegionName, ServerStatus, UnixMs, loss_of_voters,
+};
+
+#[derive(Default)]
+pub(super) struct Facts {
+    pub voters: Vec<Answer>,
+    /// Regions, nodes and drains; `None` if no voter could tell.
+    pub resources: Option<Vec<Stored>>,
+    /// `None` if no voter could tell.
+    pub reports: Option<Vec<NodeReport>>,
+    pub servers: Vec<ServerStatus>,
+    pub hosts: Hosts,
+    pub errors: Vec<String>,
+}
+
+/// A voter with its reply, or why there is none.
+type Answer = (VoterAddress, Result<StatusReply, String>);
+
+/// The voters' replies, taken together.
+struct Voters<'a> {
+    answers: &'a [Answer],
+    intent_leader: Option<&'a StatusReply>,
+    usage_leader: Option<&'a StatusReply>,
+    newest: Option<&'a StatusReply>,
+}
+
+impl Status {
+    pub(super) fn new(facts: Facts, now: UnixMs) -> Self {
+        let voters = Voters::new(&facts.voters);
+        let listed: Vec<Voter> = facts.voters.iter().filter_map(|answer| voters.voter(answer)).collect();
+        let newest = voters.newest;
+        let mut status = Self {
+            consequence: loss_of_voters(listed.len(), listed.iter().filter(|voter| voter.lost).count()),
+            cluster: newest.map(|reply| reply.cluster.clone()),
+            leader: voters.intent_leader.and_then(|leader| own(leader)?.region.parse().ok()),
+            incarnation: newest.map(|reply| reply.incarnation),
+            revision: newest.map(|reply| reply.revision),
+            version: newest.map(|reply| reply.version.max(ClusterVersion::FIRST.number())),
+            voters: listed,
+            hosts: facts.hosts,
+            errors: facts.errors,
+            ..Self::default()
+        };
+        if let Some(resources) = facts.resources {
+            status.add_resources(resources, facts.reports.as_deref(), &facts.servers);
+        }
+        status.healthy = status.voters.iter().all(|voter| voter.answers && !voter.lost)
+            && voters.intent_leader.is_some()
+            && voters.usage_leader.is_some()
+            && status.regions.as_ref().is_some_and(|all| !all.iter().any(|region| region.state.is_fault()));
+        status.findings = findings::all(&status, now);
+        status
+    }
+
+    fn add_resources(&mut self, stored: Vec<Stored>, reports: Option<&[NodeReport]>, seen: &[ServerStatus]) {
+        let (mut regions, mut intended, mut drains) = (Vec::new(), Vec::new(), Vec::<Drain>::new());
+        for stored in stored {
+            match stored.resource {
+                Resource::Region(region) => regions.push(region.name),
+                Resource::Node(node) => intended.push(node),
+                Resource::Drain(drain) => drains.push(drain),
+                _ => {}
+            }
+        }
+        intended.sort_by(|one, other| one.key.cmp(&other.key));
+        let scopes: BTreeSet<&DrainScope> = drains.iter().map(|drain| &drain.scope).collect();
+        let seen: BTreeMap<_, _> = seen.iter().map(|server| (&server.node, server)).collect();
+        let heard: Option<BTreeMap<_, _>> = reports.map(|all| all.iter().map(|it| (&it.node, it)).collect());
+        let mut nodes = Vec::new();
+        for node in intended {
+            let drained = node.drain_scopes().any(|scope| scopes.contains(&scope));
+            let found = match node.kind {
+                intent::NodeKind::Agent(_) => agent_node(node.key, heard.as_ref()),
+                intent::NodeKind::OpenAi(_) => {
+                    let status = seen.get(&node.key).copied().cloned();
+                    let status = status.unwrap_or_else(|| ServerStatus::unknown(node.key));
+                    let found = server_node(&status);
+                    self.servers.push(Server { advice: status.state.advice(), status, drained });
+                    found
+                }
+            };
+            nodes.push(if drained { Node { state: State::Drained, ..found } } else { found });
+        }
+        self.regions = Some(regions.into_iter().map(|name| Region::new(name, &nodes)).collect());
+        (self.nodes, self.drains) = (Some(nodes), Some(drains));
+    }
+}
+
+impl Region {
+    /// Sums up those of the nodes that are in this region.
+    pub fn new(name: RegionName, nodes: &[Node]) -> Self {
+        let nodes: Vec<&Node> = nodes.iter().filter(|node| node.name.region == name).collect();
+        let sum = |of: fn(&Node) -> u64| nodes.iter().map(|node| of(node)).sum::<u64>();
+        Self {
+            name,
+            state: together(&nodes.iter().map(|node| node.state).collect::<Vec<_>>()),
+            nodes: nodes.iter().filter(|node| !node.state.is_fault()).count(),
+            nodes_total: nodes.len(),
+            replicas: sum(|node| node.replicas),
+            queued: sum(|node| node.queued),
+            running: sum(|node| node.running),
+        }
+    }
+}
+
+impl<'a> Voters<'a> {
+    fn new(answers: &'a [Answer]) -> Self {
+        let replies = || answers.iter().filter_map(|(_, reply)| reply.as_ref().ok());
+        // A previous leader that was cut off still names itself, in an older term.
+        let leader = |standing: fn(&StatusReply) -> (u64, u64)| {
+            let newest = replies().map(|reply| standing(reply).0).max();
+            replies().find(|reply| standing(reply) == (newest.unwrap_or_default(), reply.id))
+        };
+        Self {
+            answers,
+            intent_leader: leader(|reply| (reply.term, reply.leader)),
+            usage_leader: leader(|reply| (reply.metering_term, reply.metering_leader)),
+            newest: replies().max_by_key(|reply| recency(reply)),
+        }
+    }
+
+    /// `None` if it has left the control plane. If no voter responds, all that were asked count.
+    fn voter(&self, (voter, answer): &Answer) -> Option<Voter> {
+        let name = identity::region_and_name(&voter.server_name);
+        if let Some(reply) = self.intent_leader.or(self.newest) {
+            member(reply, &name)?;
+        }
+        let reply = answer.as_ref().ok();
+        let silent = self.silent_ms(&name).map(Duration::from_millis);
+        let leads =
+            |leader: Option<&StatusReply>| reply.zip(leader).is_some_and(|(own, leader)| own.id == leader.id);
+        let lag = |leader: Option<&StatusReply>, index: fn(&MemberStatus) -> Option<u64>| {
+            let leader = leader?;
+            Some(index(own(leader)?)?.saturating_sub(index(member(leader, &name)?)?))
+        };
+        Some(Voter {
+            address: voter.address.to_string(),
+            answers: reply.is_some(),
+            problem: answer.as_ref().err().cloned(),
+            lost: match reply {
+                Some(_) => silent.is_some_and(|silent| silent >= SILENT_MAX),
+                None => silent.is_none_or(|silent| silent >= HEARD_WITHIN),
+            },
+            leads_intent: leads(self.intent_leader),
+            leads_usage: leads(self.usage_leader),
+            intent_lag: lag(self.intent_leader, |member| member.log_index),
+            usage_lag: lag(self.usage_leader, |member| member.metering_log_index),
+            silent_seconds: silent.map(|silent| silent.as_secs()),
+            newest_version: reply.map(|reply| reply.newest_version.max(ClusterVersion::FIRST.number())),
+            name,
+        })
+    }
+
+    /// Time since the leader last heard a voter. Without a leader, the other voter that heard it last counts.
+    fn silent_ms(&self, name: &str) -> Option<u64> {
+        if let Some(leader) = self.intent_leader {
+            return member(leader, name)?.silent_ms;
+        }
+        let others = self.answers.iter().filter_map(|(_, reply)| reply.as_ref().ok());
+        let others = others.filter(|reply| own(reply).is_none_or(|own| full_name(own) != name));
+        others.filter_map(|reply| member(reply, name)?.silent_ms).min()
+    }
+}
+
+/// Orders replies by how current they are. A voter that has no state yet comes first.
+pub(super) fn recency(reply: &StatusReply) -> (bool, u64) {
+    (reply.incarnation != 0, reply.revision)
+}
+
+/// What a voter says about itself.
+fn own(reply: &StatusReply) -> Option<&MemberStatus> {
+    reply.members.iter().find(|member| member.id == reply.id)
+}
+
+/// What a voter says about a voter. A learner that takes its place can have the same name.
+fn member<'a>(reply: &'a StatusReply, name: &str) -> Option<&'a MemberStatus> {
+    reply.members.iter().find(|member| member.voter && full_name(member) == name)
+}
+
+fn full_name(member: &MemberStatus) -> String {
+    format!("{}/{}", member.region, member.name)
+}
+
+fn agent_node(name: NodeKey, heard: Option<&BTreeMap<&NodeKey, &NodeReport>>) -> Node {
+    let loads = heard.and_then(|heard| heard.get(&name)).map(|report| report.loads.as_slice());
+    let state = match loads {
+        None if heard.is_none() => State::Unknown,
+        None => State::Down,
+        Some([]) => State::Idle,
+        Some(loads) if loads.iter().all(|(_, load)| load.state == LoadState::Serving) => State::Serving,
+        Some(_) => State::Degraded,
+    };
+    let sum = |of: fn(&types::LoadFrame) -> u32| {
+        loads.unwrap_or_default().iter().map(|(_, load)| u64::from(of(load))).sum::<u64>()
+    };
+    let (replicas, queued, running) = (sum(|it| it.replicas), sum(|it| it.queued), sum(|it| it.running));
+    Node { name, state, replicas, queued, running }
+}
+
+fn server_node(server: &ServerStatus) -> Node {
+    let state = match server.state {
+        Condition::Unknown => State::Unknown,
+        Condition::Serving => State::Serving,
+        Condition::Down => State::Down,
+        _ => State::Degraded,
+    };
+    let [queued, running] = [server.queued, server.running].map(|count| count.unwrap_or(0).into());
+    Node { name: server.node.clone(), state, replicas: 0, queued, running }
+}
+
+/// The state of a region from those of its nodes. Drained nodes do not count, unless all are.
+fn together(nodes: &[State]) -> State {
+    let counted: Vec<State> = nodes.iter().copied().filter(|state| *state != State::Drained).collect();
+    let has = |state| counted.contains(&state);
+    match counted.first() {
+        None if nodes.is_empty() => State::Idle,
+        None => State::Drained,
+        Some(first) if counted.iter().all(|state| state == first) => *first,
+        Some(_) if has(State::Down) || has(State::Degraded) => State::Degraded,
+        Some(_) if has(State::Serving) => State::Serving,
+        Some(_) => State::Unknown,
+    }
+}
+
+/// Voters ask each other every second, or every three if one of them hangs.
+const HEARD_WITHIN: Duration = Duration::from_secs(3);
+/// After this, the other voters log a warning too.
+const SILENT_MAX: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::LoadFrame;
+    use types::intent::{Agent, NodeKind, Revision};
+
+    const REGIONS: [&str; 3] = ["us-east", "eu-west", "ap-south"];
+
+    fn answer(id: u64, reply: Result<StatusReply, &str>) -> Answer {
+        let server_name = format!("c1.control-plane.{}.rhumb.internal", REGIONS[id as usize - 1]);
+        let address = format!("127.0.0.{id}:7001").parse().unwrap();
+        (VoterAddress { address, server_name }, reply.map_err(str::to_owned))
+    }
+
+    /// Voter `id` follows `leader`, has not heard the third voter for `silent` seconds, and has 12 log entries.
+    fn reply(id: u64, leader: u64, silent: u64) -> StatusReply {
+        let member = |(at, region): (u64, &str)| MemberStatus {
+            id: at,
+            region: region.to_owned(),
+            name: "c1".to_owned(),
+            silent_ms: Some(if at == 3 && id != 3 { silent * 1_000 } else { 0 }),
+            log_index: (id == leader || id == at).then_some(if at == 3 { 5 } else { 12 }),
+            voter: true,
+            ..MemberStatus::default()
+        };
+        StatusReply {
+            cluster: "planet".to_owned(),
+            incarnation: 5,
+            revision: 7,
+            id,
+            leader,
+            term: 4,
+            metering_leader: leader,
+            metering_term: 2,
+            members: (1..).zip(REGIONS).map(member).collect(),
+            newest_version: 2,
+            version: 2,
+            ..StatusReply::default()
+        }
+    }
+
+    fn stored(resource: Resource) -> Stored {
+        Stored { resource, revision: Revision(1), created_unix_ms: UnixMs(1) }
+    }
+
+    fn region(name: &str) -> Stored {
+        let region = types::intent::Region { name: name.parse().unwrap(), latitude_e6: 0, longitude_e6: 0 };
+        stored(Resource::Region(region))
+    }
+
+    fn node(key: &str) -> Stored {
+        let agent = Agent { ingress: "127.0.0.9:7443".parse().unwrap(), server_name: "n1".to_owned() };
+        let (key, zone) = (key.parse().unwrap(), "a".parse().unwrap());
+        stored(Resource::Node(Box::new(types::intent::Node { key, zone, kind: NodeKind::Agent(agent) })))
+    }
+
+    fn report(node: &str, state: LoadState) -> NodeReport {
+        let version = format!("sha256:{}", "01".repeat(32)).parse().unwrap();
+        let load = LoadFrame { state, replicas: 2, running: 3, ..LoadFrame::default() };
+        NodeReport { node: node.parse().unwrap(), loads: vec![(version, load)], age: Duration::ZERO }
+    }
+
+    /// The third voter refuses connections.
+    fn without_third(replies: [StatusReply; 2]) -> Status {
+        let others = replies.map(|reply| answer(reply.id, Ok(reply)));
+        let voters = others.into_iter().chain([answer(3, Err("connection refused"))]).collect();
+        Status::new(Facts { voters, resources: Some(Vec::new()), ..Facts::default() }, UnixMs(0))
+    }
+
+    #[test]
+    fn a_whole_cluster_is_healthy() {
+        let facts = Facts {
+            voters: [1, 2, 3].map(|id| answer(id, Ok(reply(id, 1, 0)))).into(),
+            resources: Some(vec![region("us-east"), node("us-east/n1")]),
+            reports: Some(vec![report("us-east/n1", LoadState::Serving)]),
+            ..Facts::default()
+        };
+        let status = Status::new(facts, UnixMs(0));
+        assert!(status.healthy && status.consequence.is_none() && status.findings.is_empty());
+        let lags: Vec<_> = status.voters.iter().map(|voter| voter.intent_lag).collect();
+        assert_eq!(lags, [Some(0), Some(0), Some(7)]);
+        let region = &status.regions.unwrap()[0];
+        assert_eq!((region.state, region.nodes, region.replicas, region.running), (State::Serving, 1, 2, 3));
+    }
+
+    #[test]
+    fn a_lost_voter_is_explained() {
+        let lost = without_third([1, 2].map(|id| reply(id, 2, 340)));
+        assert!(!lost.healthy && lost.leader.is_some_and(|region| region.as_str() == "eu-west"));
+        assert_eq!(lost.consequence, Some("one more loss stops all changes; requests continue"));
+        assert_eq!(lost.findings[0].problem, "voter ap-south/c1 is missing: connection refused");
+        // The other voters still hear it, so perhaps only this caller cannot reach it.
+        let unreachable = without_third([1, 2].map(|id| reply(id, 2, 1)));
+        assert!(!unreachable.healthy && unreachable.consequence.is_none());
+    }
+
+    #[test]
+    fn a_removed_voter_is_not_missed() {
+        let mut replies = [1, 2].map(|id| reply(id, 1, 340));
+        // A learner takes its place. It is no voter yet.
+        replies.iter_mut().for_each(|reply| reply.members[2].voter = false);
+        let status = without_third(replies);
+        assert!(status.healthy && status.voters.len() == 2, "{status:?}");
+    }
+
+    #[test]
+    fn a_leader_must_say_so_itself_in_the_newest_term() {
+        let killed = without_third([1, 2].map(|id| reply(id, 3, 0)));
+        assert!(killed.leader.is_none() && killed.regions.is_some());
+        assert!(killed.findings.iter().any(|finding| finding.problem.contains("has no leader")));
+        let replaced = without_third([reply(1, 1, 0), StatusReply { term: 5, ..reply(2, 2, 0) }]);
+        assert_eq!(replaced.leader.unwrap().as_str(), "eu-west");
+    }
+
+    #[test]
+    fn a_stopped_control_plane_still_has_a_status() {
+        let voters = [1, 2, 3].map(|id| answer(id, Err("connection refused"))).into();
+        let status = Status::new(Facts { voters, ..Facts::default() }, UnixMs(0));
+        assert!(!status.healthy && status.regions.is_none() && status.voters[2].name == "ap-south/c1");
+        assert!(status.consequence.unwrap().starts_with("changes fail until"));
+    }
+
+    #[test]
+    fn regions_follow_from_their_nodes() {
+        use State::{Degraded, Down, Drained, Idle, Serving, Unknown};
+        for (nodes, expected) in [
+            (&[][..], Idle),
+            (&[Serving, Idle, Drained], Serving),
+            (&[Serving, Down], Degraded),
+            (&[Down, Drained], Down),
+            (&[Drained, Drained], Drained),
+            (&[Unknown, Serving], Serving),
+            (&[Unknown, Idle], Unknown),
+        ] {
+            assert_eq!(together(nodes), expected, "{nodes:?}");
+        }
+    }
+
+    #[test]
+    fn a_silent_agent_is_down_unless_it_is_drained() {
+        let drain =
+            Drain { scope: "us-east/n2".parse().unwrap(), reason: String::new(), until_unix_ms: None };
+        let resources = ["us-east/n1", "us-east/n2", "us-east/n3"].map(node);
+        let resources = [&resources[..], &[stored(Resource::Drain(drain))]].concat();
+        let reports = [report("us-east/n3", LoadState::Starting)];
+        let states = |reports| {
+            let mut status = Status::default();
+            status.add_resources(resources.clone(), reports, &[]);
+            status.nodes.unwrap().iter().map(|node| node.state).collect::<Vec<_>>()
+        };
+        assert_eq!(states(Some(&reports[..])), [State::Down, State::Drained, State::Degraded]);
+        assert_eq!(states(None), [State::Unknown, State::Drained, State::Unknown]);
+    }
+}
