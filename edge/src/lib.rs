@@ -75,7 +75,7 @@ pub enum StartError {
     #[error("cannot export usage records; check `usage.export.url`")]
     Export(#[from] usage::export::StoreError),
     #[error("cannot serve HTTPS; check `tls.certificate` and `tls.key`")]
-    Tls(#[from] network::tls::TlsError),
+    Tls(#[from] identity::public::TlsError),
     #[error("cannot hand listening sockets over at {}", path.display())]
     Handover { path: PathBuf, source: HandoverError },
     #[cfg(feature = "redis")]

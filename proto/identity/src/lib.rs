@@ -11,12 +11,14 @@
 //! - [`live`]: configurations that follow each renewal
 //! - [`refusal`]: why a certificate was refused
 //! - [`server`]: the HTTP/2 server that voters and region agents run
+//! - [`public`]: the certificate that HTTPS clients see
 //! - [`stranger`]: connections of those who have no valid certificate yet
 
 pub mod authority;
 pub mod files;
 pub mod live;
 pub mod name;
+pub mod public;
 pub mod refusal;
 pub mod renewal;
 pub mod server;
