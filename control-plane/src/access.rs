@@ -82,6 +82,7 @@ impl v1::access_server::Access for AccessService {
         let order: Order = json::parse("order", order.as_bytes())
             .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
         self.0.guard.catch_up().await?;
+        self.0.guard.require(order.since())?;
         if !order.is_urgent() {
             self.0.guard.approve_admin(&caller, &order.to_string()).await?;
         }

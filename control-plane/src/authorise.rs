@@ -35,9 +35,9 @@ pub(crate) fn authorise(role: Role, level: Option<Level>, path: &str) -> Result<
     }
 }
 
-/// The name in the caller's certificate; the listener has added it to the request.
+/// The name in the caller's certificate, or that of its API token; the listener has added it to the request.
 pub(crate) fn caller<T>(request: &Request<T>) -> Result<Name, Status> {
-    Ok(peer(request)?.subject.name.clone())
+    request.extensions().get().cloned().ok_or_else(|| Status::unauthenticated("the caller has no name"))
 }
 
 pub(crate) fn peer<T>(request: &Request<T>) -> Result<&Arc<Peer>, Status> {
@@ -94,7 +94,8 @@ const TABLE: &[Rule] = &[
     rule("Watch/Subscribe", SUBSCRIBERS, Some(Viewer)),
     // Only for the node in the certificate.
     rule("Signal/Report", &[Role::RegionAgent], None),
-    rule("Signal/Pictures", EDGES, Some(Viewer)),
+    // Voters ask for the admin API, to see whether a drain has finished.
+    rule("Signal/Pictures", &[Role::Edge, Role::ControlPlane], Some(Viewer)),
     rule("Signal/Heard", VOTERS, None),
     rule("Servers/Report", EDGES, None),
     rule("Servers/List", NONE, Some(Viewer)),

@@ -3,6 +3,7 @@
 
 use crate::authorise::authorise;
 use crate::intent::unavailable;
+use http::HeaderValue;
 use identity::refusal::Warnings;
 use identity::{Name, Role};
 use raft::Raft;
@@ -12,7 +13,8 @@ use std::time::Instant;
 use tonic::{Code, Status};
 use tracing::warn;
 use types::ClusterVersion;
-use types::access::{Act, Action, Digest, Holder, Level};
+use types::access::api_token::BadBearer;
+use types::access::{Act, Action, Bearer, Digest, Holder, Level};
 use types::intent::{Change, ClientId, Operation, Reason, Resource, Write};
 
 /// Cheap to clone.
@@ -40,6 +42,25 @@ impl Guard {
                 self.refused(caller, status.message());
             }
         })
+    }
+
+    /// The same for a call that another voter makes for an API token. Returns the name under which it acts.
+    pub(crate) async fn admit_token(
+        &self,
+        cluster: &str,
+        header: &HeaderValue,
+        path: &str,
+    ) -> Result<Name, Status> {
+        let bearer = bearer(header).map_err(|bad| Status::unauthenticated(bad.to_string()))?;
+        let level =
+            || self.raft.state().access().authenticate(&bearer, raft::now()).map(|it| it.permissions.level);
+        // The other voter may be ahead of this one.
+        if level().is_err() {
+            self.catch_up().await?;
+        }
+        let level = level().map_err(|error| Status::unauthenticated(error.to_string()))?;
+        authorise(Role::Operator, Some(level), path)?;
+        Ok(Name::invited(cluster, bearer.name.operator().clone()))
     }
 
     /// `None` for a process.
@@ -80,7 +101,7 @@ impl Guard {
         self.require(ClusterVersion::CONTROLS_ACCESS)
     }
 
-    fn require(&self, version: ClusterVersion) -> Result<(), Status> {
+    pub(crate) fn require(&self, version: ClusterVersion) -> Result<(), Status> {
         let required = self.raft.state().version().require(version);
         required.map_err(|needs| Status::failed_precondition(format!("this {needs}")))
     }
@@ -138,10 +159,9 @@ impl Guard {
 
     /// The same for changes of resources.
     pub(crate) async fn approve_write(&self, caller: &Name, changes: &[Change]) -> Result<(), Status> {
-        let is_guarded =
-            self.raft.state().access().approval_policy().is_some_and(|kinds| {
-                changes.iter().any(|change| kinds.contains(&change.operation.id().kind()))
-            });
+        let is_guarded = changes
+            .iter()
+            .any(|change| self.raft.state().access().needs_approval(change.operation.id().kind()));
         if !is_guarded {
             return Ok(());
         }
@@ -192,6 +212,12 @@ impl Guard {
         status.metadata_mut().insert(proto::APPROVAL, id.parse().expect("digits are valid metadata"));
         Err(status)
     }
+}
+
+/// The token in a header `authorization`.
+pub(crate) fn bearer(header: &HeaderValue) -> Result<Bearer, BadBearer> {
+    let (scheme, token) = header.to_str().ok().and_then(|text| text.split_once(' ')).ok_or(BadBearer)?;
+    if scheme.eq_ignore_ascii_case("bearer") { token.trim().parse() } else { Err(BadBearer) }
 }
 
 fn new_session() -> Result<(ClientId, u64), Status> {

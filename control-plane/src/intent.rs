@@ -1,6 +1,6 @@
 //! Reads and writes the intent for operators. Any voter answers.
 
-use crate::authorise::caller;
+use crate::authorise::{caller, peer};
 use crate::guard::Guard;
 use crate::jobs::Jobs;
 use crate::members::name;
@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use tonic::{Request, Response, Status};
 use types::ClusterVersion;
+use types::access::Action;
 use types::intent::{Fault, Kind, Position, ResourceId, Stored, Write};
 
 pub(crate) struct IntentService {
@@ -39,13 +40,16 @@ impl IntentService {
     async fn write_checked(
         &self,
         caller: &Name,
+        is_passed_on: bool,
         request: v1::WriteRequest,
     ) -> Result<(WriteOutcome, v1::WriteReply), Status> {
         let client = ClusterVersion::from_client(request.newest_version);
         match Write::try_from(request) {
             Ok(write) => {
-                // Whatever the client has put there.
-                let write = Write { act: self.guard.act(caller.holder(), None), ..write };
+                // Of what the client has put there, only the idempotency key of an API token counts.
+                let once = write.act.and_then(|act| act.action);
+                let once = once.filter(|action| is_passed_on && matches!(action, Action::Once(_)));
+                let write = Write { act: self.guard.act(caller.holder(), once), ..write };
                 let refused = {
                     let state = self.raft.state();
                     let faults = admission::check(&state, &write, client);
@@ -72,7 +76,9 @@ impl v1::intent_server::Intent for IntentService {
 
     async fn write(&self, request: Request<v1::WriteRequest>) -> Result<Response<v1::WriteReply>, Status> {
         let began = Instant::now();
-        match self.write_checked(&caller(&request)?, request.into_inner()).await {
+        let caller = caller(&request)?;
+        let is_passed_on = caller != peer(&request)?.subject.name;
+        match self.write_checked(&caller, is_passed_on, request.into_inner()).await {
             Ok((outcome, reply)) => {
                 self.metrics.count_write(outcome, began.elapsed());
                 Ok(Response::new(reply))

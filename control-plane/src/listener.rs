@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::metrics::Metrics;
+use http::header::AUTHORIZATION;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use identity::server::{
@@ -46,10 +47,16 @@ impl Service for Calls {
     type Body = Body;
 
     async fn answer(self: Arc<Self>, peer: Arc<Peer>, mut request: Request<Incoming>) -> Response<Body> {
-        if let Err(status) = self.cluster.guard.admit(&peer.subject.name, request.uri().path()).await {
-            return status.into_http();
-        }
-        request.extensions_mut().insert(peer.subject.name.clone());
+        let (guard, name, path) = (&self.cluster.guard, &peer.subject.name, request.uri().path());
+        // Only voters pass tokens on, after their admin API has checked the token's scope.
+        let caller = match request.headers().get(AUTHORIZATION).filter(|_| name.role == Role::ControlPlane) {
+            Some(header) => guard.admit_token(&name.cluster, header, path).await,
+            None => guard.admit(name, path).await.map(|()| name.clone()),
+        };
+        match caller {
+            Ok(caller) => request.extensions_mut().insert(caller),
+            Err(status) => return status.into_http(),
+        };
         request.extensions_mut().insert(peer);
         match self.routes.clone().call(request).await {
             Ok(response) => response,

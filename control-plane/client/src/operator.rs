@@ -3,6 +3,7 @@
 //! operators and certificates, and [`processes`] reaches what runs on hosts.
 
 pub mod access;
+mod delegate;
 pub mod edges;
 pub mod members;
 pub mod metering;
@@ -14,6 +15,8 @@ use crate::addresses::VoterAddress;
 use crate::dial::Dialer;
 use crate::versions;
 use crate::voter_list::VoterList;
+pub(crate) use delegate::Channel;
+pub use delegate::{Connections, Delegation};
 use futures_util::future::join_all;
 use prost::Message;
 pub use proto::edges::EdgeStatus;
@@ -26,7 +29,6 @@ use std::future::Future;
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use types::ClusterVersion;
 use types::intent::{
@@ -41,6 +43,7 @@ pub struct Operator {
     /// The sequence number of the last write. Locked during a write, because the control plane refuses a number below
     /// the last one it saw.
     sequence: Mutex<u64>,
+    delegation: Option<Delegation>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +64,13 @@ impl Operator {
     pub fn new(dialer: Dialer, voters: impl Into<VoterList>) -> Self {
         let mut client = [0; 16];
         getrandom::fill(&mut client).expect("the operating system provides random numbers");
-        Self { dialer, voters: voters.into(), client: ClientId(client), sequence: Mutex::new(0) }
+        Self {
+            dialer,
+            voters: voters.into(),
+            client: ClientId(client),
+            sequence: Mutex::new(0),
+            delegation: None,
+        }
     }
 
     pub fn dialer(&self) -> &Dialer {
@@ -78,7 +87,8 @@ impl Operator {
     pub async fn write(&self, changes: Vec<Change>, expects_shrink: bool) -> Result<Position, OperatorError> {
         let mut last = self.sequence.lock().await;
         *last += 1;
-        let write = Write { client: self.client, sequence: *last, changes, expects_shrink, act: None };
+        let act = self.delegation.as_ref().and_then(Delegation::act);
+        let write = Write { client: self.client, sequence: *last, changes, expects_shrink, act };
         self.submit(&write, false).await
     }
 
@@ -144,7 +154,7 @@ impl Operator {
     /// The status of each voter, in the configured order.
     pub async fn status(&self) -> Vec<Result<v1::StatusReply, tonic::Status>> {
         let voters = self.voters.now();
-        join_all(voters.iter().map(|voter| self.status_of(voter, self.dialer.channel(voter)))).await
+        join_all(voters.iter().map(|voter| self.status_of(voter, self.channel(voter)))).await
     }
 
     async fn status_of(&self, voter: &VoterAddress, channel: Channel) -> Result<v1::StatusReply, Status> {
@@ -168,7 +178,7 @@ impl Operator {
         let mut last = None;
         // Connections are kept for the next round.
         let voters = self.voters.now();
-        let channels: Vec<_> = voters.iter().map(|voter| (voter, self.dialer.channel(voter))).collect();
+        let channels: Vec<_> = voters.iter().map(|voter| (voter, self.channel(voter))).collect();
         while !channels.is_empty() {
             let (mut refused, mut older) = (0, 0);
             for (voter, channel) in &channels {

@@ -5,9 +5,9 @@
 //! nothing: no resource of a kind exists before all voters know it. A subscriber gets the first one as an ordinary
 //! update, without having to notice that the version was raised.
 
+use crate::operator::Channel;
 use proto::v1;
 use proto::v1::intent_client::IntentClient;
-use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use types::ClusterVersion;
 use types::intent::{Change, Kind};

@@ -157,7 +157,8 @@ impl Tables for State {
         let resources = resources.into_iter().map(Record::Resource);
         let sessions = sessions.into_iter().map(Record::Session);
         let audit = self.access().audit_after(0).cloned().map(access::Record::Audit);
-        let access: Vec<access::Record> = self.access().records().cloned().chain(audit).collect();
+        let receipts = self.access().receipts().copied().map(access::Record::Receipt);
+        let access: Vec<_> = self.access().records().cloned().chain(audit).chain(receipts).collect();
         let removals = removals.into_iter().map(Record::Removal);
         Box::new(resources.chain(sessions).chain(removals).chain(access.into_iter().map(Record::Access)))
     }

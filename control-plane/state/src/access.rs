@@ -1,8 +1,10 @@
 //! The table of access: invitations, hosts, operators, approvals and trust, with the audit log. [`decide`] has the rules
 //! by which it changes.
 
+mod api_tokens;
 pub mod decide;
 
+pub use api_tokens::NotAuthenticated;
 pub use decide::Denied;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,9 +15,10 @@ use types::{NodeKey, NodeName, UnixMs};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Access {
-    /// By [`Record::key`], without the audit log.
+    /// By [`Record::key`], without the audit log and the receipts.
     records: BTreeMap<String, Record>,
     audit: BTreeMap<u64, Arc<AuditEntry>>,
+    receipts: api_tokens::Receipts,
 }
 
 /// A change of one row.
@@ -44,6 +47,7 @@ impl Access {
             match edit {
                 Edit::Put(record) => self.insert(record.clone()),
                 Edit::Delete(Record::Audit(entry)) => drop(self.audit.remove(&entry.number)),
+                Edit::Delete(Record::Receipt(receipt)) => self.receipts.remove(receipt),
                 Edit::Delete(record) => drop(self.records.remove(&record.key())),
             }
         }
@@ -53,11 +57,12 @@ impl Access {
     pub(crate) fn insert(&mut self, record: Record) {
         match record {
             Record::Audit(entry) => drop(self.audit.insert(entry.number, entry)),
+            Record::Receipt(receipt) => self.receipts.insert(receipt),
             record => drop(self.records.insert(record.key(), record)),
         }
     }
 
-    /// All but the audit log.
+    /// All but the audit log and the receipts.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
         self.records.values()
     }
@@ -93,6 +98,10 @@ impl Access {
     pub fn approval_policy(&self) -> Option<&BTreeSet<Kind>> {
         let Record::ApprovalPolicy(kinds) = self.records.get("approval-policy")? else { return None };
         Some(kinds)
+    }
+
+    pub fn needs_approval(&self, kind: Kind) -> bool {
+        self.approval_policy().is_some_and(|kinds| kinds.contains(&kind))
     }
 
     pub fn approval_request(&self, digest: &Digest, now: UnixMs) -> Option<&ApprovalRequest> {

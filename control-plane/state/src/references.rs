@@ -1,6 +1,7 @@
 //! References between resources. What a resource refers to must exist, and cannot be deleted before it.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 use types::intent::{DrainScope, NodeKind, Resource, ResourceId};
 
 /// A reference to another resource, and the field that holds it.
@@ -87,9 +88,21 @@ impl Referrers {
 
     /// All resources that refer to `id`.
     pub fn of(&self, id: &ResourceId) -> impl Iterator<Item = &ResourceId> {
-        // The smallest id there is: regions sort first, and no name is shorter.
-        let first = ResourceId::Region("a".parse().expect("a is a name"));
+        self.after(id, None)
+    }
+
+    /// Those of them whose ids sort after `after`.
+    pub fn after(
+        &self,
+        id: &ResourceId,
+        after: Option<ResourceId>,
+    ) -> impl Iterator<Item = &ResourceId> + use<'_> {
+        // The smallest id there is: regions sort first, and no name is shorter. A region refers to nothing.
+        let after = after.unwrap_or_else(|| ResourceId::Region("a".parse().expect("a is a name")));
         let id = id.clone();
-        self.0.range((id.clone(), first)..).take_while(move |(named, _)| *named == id).map(|(_, by)| by)
+        self.0
+            .range((Bound::Excluded((id.clone(), after)), Bound::Unbounded))
+            .take_while(move |(named, _)| *named == id)
+            .map(|(_, by)| by)
     }
 }

@@ -9,6 +9,7 @@ use crate::removals::Removals;
 use crate::session::{Known, Session, Sessions};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 use types::intent::{
     ClientId, Event, Fault, Incarnation, Kind, Operation, Position, Reason, Removal, Resource, ResourceId,
@@ -122,7 +123,7 @@ impl State {
             Known::Old { last } => return (self.reply(Faults::old_sequence(last)), None),
             Known::New => {}
         }
-        let decided = match write.act.as_ref().map(|act| self.access.decide(act, at)).transpose() {
+        let decided = match write.act.as_ref().map(|act| self.access.decide(act, revision, at)).transpose() {
             Ok(decided) => decided,
             Err(denied) => {
                 let reason = Reason::Denied { text: denied.to_string() };
@@ -304,6 +305,25 @@ impl State {
 
     pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Arc<Stored>> {
         self.resources.get(&kind).into_iter().flat_map(BTreeMap::values)
+    }
+
+    /// The resources of a kind whose ids sort after this one.
+    pub fn of_kind_after(
+        &self,
+        kind: Kind,
+        after: Option<&ResourceId>,
+    ) -> impl Iterator<Item = &Arc<Stored>> {
+        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        self.resources.get(&kind).into_iter().flat_map(move |all| all.range(range).map(|(_, stored)| stored))
+    }
+
+    /// The resources that refer to this one, ordered by id, from after an id on.
+    pub fn referring_to(
+        &self,
+        id: &ResourceId,
+        after: Option<ResourceId>,
+    ) -> impl Iterator<Item = &Arc<Stored>> + use<'_> {
+        self.referrers.after(id, after).filter_map(|by| self.get(by))
     }
 
     pub fn count(&self, kind: Kind) -> usize {

@@ -9,12 +9,14 @@
 //! | [`audit`] | the log of all changes |
 //! | [`token`], [`join`] | how a host or an operator gets a first certificate |
 //! | `since` | the cluster version that each change and record needs |
+//! | [`api_token`] | how programs call the admin API |
 //! | [`digest`] | hashes |
 //!
 //! Logs, snapshots and calls hold these types as JSON. So names of fields and variants never change, and a new field
 //! must be left out while it has its default.
 
 pub mod action;
+pub mod api_token;
 pub mod audit;
 pub mod digest;
 pub mod holder;
@@ -25,6 +27,7 @@ pub mod token;
 pub mod trust;
 
 pub use action::{Act, Action, Enrolment, Order};
+pub use api_token::{ApiToken, Bearer, Idempotency, Permissions, Receipt, Scope, TokenName};
 pub use audit::{AuditEntry, BrokenChain};
 pub use digest::Digest;
 pub use holder::{BadHolder, Holder, Level, Role};

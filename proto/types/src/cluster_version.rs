@@ -13,7 +13,7 @@ use std::fmt;
 /// | 3 | 699b696 | `served_as` and `key` of nodes; `aliases`, `engine_priority` and `prompt_cache` of policies |
 /// | 4 | ee5804a | servers under an agent; `keep_responses_seconds` of policies; more names for tenants and policies; prices with six decimal places |
 /// | 5 | 6778a75 | invitations, levels of operators, approvals, revoked certificates, changes of the authority, the audit log |
-/// | 6 | TBD | `dialect` and `quirks` of servers |
+/// | 6 | TBD | `dialect` and `quirks` of servers; API tokens, and receipts of their creates |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -39,6 +39,8 @@ impl ClusterVersion {
     pub const CONTROLS_ACCESS: Self = Self(5);
     /// From this version on, operators can pin the dialect of a server.
     pub const PINS_DIALECTS: Self = Self(6);
+    /// Programs can use the admin API.
+    pub const ISSUES_API_TOKENS: Self = Self(6);
     /// The newest version that this release supports.
     pub const NEWEST: Self = Self(6);
     /// The first version in which members can be added and removed.

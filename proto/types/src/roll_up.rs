@@ -117,7 +117,11 @@ crate::text_enum! { Dimension {
     Region: "region",
     Day: "day",
     Hour: "hour",
-} }
+} or BadDimension }
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("must be tenant, key, model, version, region, day or hour")]
+pub struct BadDimension;
 
 /// In place of the tenant, model and other names, for usage that was counted without details because the log was full.
 pub const UNKNOWN: &str = "unknown";

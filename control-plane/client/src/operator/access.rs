@@ -78,7 +78,7 @@ impl Operator {
     ) -> Result<(), OperatorError> {
         let (certificate, key) = (certificate.to_owned(), key.to_owned());
         let request = v1::RotateRequest { step: RotationStep::Keep.into(), certificate, key };
-        let mut client = AccessClient::new(self.dialer.channel(voter));
+        let mut client = AccessClient::new(self.channel(voter));
         let asked = timeout(CHANGED_WITHIN, client.rotate(request)).await;
         asked.map_err(|_| OperatorError::NoVoter(super::too_late()))?.map(drop).map_err(OperatorError::Denied)
     }

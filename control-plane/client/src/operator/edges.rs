@@ -1,6 +1,6 @@
 //! Finds out which edges do not use a change yet.
 
-use super::{Operator, too_late};
+use super::{Channel, Operator, too_late};
 use futures_util::future::join_all;
 use proto::edges::EdgeStatus;
 use proto::v1;
@@ -8,7 +8,6 @@ use proto::v1::cluster_client::ClusterClient;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 use types::intent::{Kind, Revision};
 use types::roll_up::EdgeId;
@@ -29,7 +28,7 @@ impl Operator {
         let _ = timeout_at(deadline, self.learn_voters()).await;
         let voters = self.voters.now();
         let asked = voters.iter().map(|voter| {
-            let channel = self.dialer.channel(voter);
+            let channel = self.channel(voter);
             async move { once_confirmed(channel, revision, kinds, deadline).await }
         });
         let mut known = Vec::new();

@@ -45,7 +45,7 @@ impl Operator {
         self.voters.learn(&voters_of(&reply));
         let leader = reply.members.iter().find(|member| member.id == reply.leader && member.id != reply.id);
         let Some(leader) = leader.and_then(address) else { return Ok(reply) };
-        let mut client = ClusterClient::new(self.dialer.channel(&leader));
+        let mut client = ClusterClient::new(self.channel(&leader));
         let asked = timeout(ANSWERED_WITHIN, client.voters(v1::VotersRequest {})).await;
         // The leader knows best who answers and how much the others lack.
         Ok(asked.unwrap_or_else(|_| Err(too_late())).map_or(reply, Response::into_inner))

@@ -1,13 +1,12 @@
 //! The running processes of a cluster, for operators. Each is reached through the voter that it attends.
 
-use super::{MESSAGE_BYTES_MAX, Operator, OperatorError, too_late};
+use super::{Channel, MESSAGE_BYTES_MAX, Operator, OperatorError, too_late};
 use futures_util::future::join_all;
 use proto::v1;
 use proto::v1::processes_client::ProcessesClient;
 pub use proto::v1::{ProcessAnswer, ProcessStatus};
 use std::time::Duration;
 use tokio::time::timeout;
-use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 use types::access::{Holder, Role};
 use types::{ModelName, NodeKey};
@@ -27,7 +26,7 @@ impl Operator {
         let voters = self.voters.now();
         let list = async |voter| {
             let mut client =
-                ProcessesClient::new(self.dialer.channel(voter)).max_decoding_message_size(MESSAGE_BYTES_MAX);
+                ProcessesClient::new(self.channel(voter)).max_decoding_message_size(MESSAGE_BYTES_MAX);
             let listed = timeout(LISTED_WITHIN, client.list(v1::ListProcessesRequest {})).await.ok()?.ok()?;
             let process = move |status: ProcessStatus| match status.name.parse() {
                 Ok(Holder::Process(role, host)) => {

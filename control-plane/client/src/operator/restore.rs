@@ -14,7 +14,7 @@ impl Operator {
         // The authority may be at a voter that the context file does not list.
         self.learn_voters().await;
         for voter in self.voters.now().iter() {
-            let mut client = ClusterClient::new(self.dialer.channel(voter));
+            let mut client = ClusterClient::new(self.channel(voter));
             let begun = timeout(BEGIN_MAX, client.backup(v1::BackupRequest {})).await;
             match begun.unwrap_or_else(|_| Err(too_late())) {
                 Ok(parts) => return Ok(parts.into_inner()),

@@ -1,7 +1,7 @@
 //! What a control plane knows about itself and about its nodes. Each voter answers from what it has, so this works
 //! without a leader too.
 
-use super::{MESSAGE_BYTES_MAX, Operator, too_late};
+use super::{Channel, MESSAGE_BYTES_MAX, Operator, too_late};
 use crate::addresses::VoterAddress;
 use futures_util::future::join_all;
 use identity::{Name, Role};
@@ -15,7 +15,6 @@ use proto::v1::watch_client::WatchClient;
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Status;
-use tonic::transport::Channel;
 use types::ServerStatus;
 use types::intent::{Kind, Stored};
 
@@ -37,7 +36,7 @@ impl Operator {
     }
 
     async fn ask_voter(&self, voter: VoterAddress) -> AskedVoter {
-        let channel = self.dialer.channel(&voter);
+        let channel = self.channel(&voter);
         let reply = self.status_of(&voter, channel.clone()).await;
         AskedVoter { voter, reply, channel }
     }

@@ -7,9 +7,10 @@ use super::{Access, Edit};
 use std::sync::Arc;
 use std::time::Duration;
 use types::access::{
-    Act, Action, ApprovalRequest, Digest, Enrolment, Grant, Holder, Host, Invitation, Level, Operator, Order,
-    Record, Role, Trust, Use,
+    Act, Action, ApiToken, ApprovalRequest, Digest, Enrolment, Grant, Holder, Host, Invitation, Level,
+    Operator, Order, Record, Role, TokenName, Trust, Use,
 };
+use types::intent::Revision;
 use types::{NodeKey, NodeName, UnixMs};
 
 #[derive(Debug, Default)]
@@ -61,10 +62,29 @@ pub enum Denied {
     LevelTooLow(Level),
     #[error("the cluster has too many {0}; remove some, or wait until they expire")]
     TooMany(&'static str),
+    #[error("an API token must be valid for 1 s to five years")]
+    ApiTokenLife,
+    #[error("an API token can be limited to 1 to 100 tenants, and then needs the scope keys or tenants")]
+    ApiTokenTenants,
+    #[error("API token {0} already exists; choose another name, or revoke it first")]
+    ApiTokenExists(TokenName),
+    #[error("API token {0} does not exist; `rhumb api-token list` shows all")]
+    UnknownApiToken(TokenName),
+    #[error("an operator and an API token would both act as operator/{0}; choose another name")]
+    SharedName(NodeName),
+    #[error("you cannot approve the request of an API token that you created")]
+    OwnApiToken,
+    #[error("a write with this idempotency key was already made")]
+    Repeated,
 }
 
 impl Access {
-    pub(crate) fn decide(&self, Act { by, action }: &Act, at: UnixMs) -> Result<Decided, Denied> {
+    pub(crate) fn decide(
+        &self,
+        Act { by, action }: &Act,
+        revision: Revision,
+        at: UnixMs,
+    ) -> Result<Decided, Denied> {
         let Some(action) = action else { return Ok(Decided::default()) };
         let (edits, what) = match action {
             Action::Order(order) => (self.obey(by, order, at)?, order.to_string()),
@@ -94,6 +114,9 @@ impl Access {
                 (vec![Edit::Put(Record::Trust(Arc::new(trust)))], what)
             }
             Action::Note(text) => (Vec::new(), text.clone()),
+            Action::Once(of) => {
+                return Ok(Decided { edits: self.issue_receipt(*of, revision, at)?, what: None });
+            }
         };
         // Ended records go with the next action, so that no timer is needed.
         let ended = self.records().filter(|record| is_over(record, at)).cloned().map(Edit::Delete);
@@ -177,6 +200,22 @@ impl Access {
                 }
                 vec![Edit::Put(Record::ApprovalPolicy(kinds.clone()))]
             }
+            Order::CreateApiToken { name, digest, salt, permissions, seconds } => {
+                let token = ApiToken {
+                    name: name.clone(),
+                    digest: *digest,
+                    salt: *salt,
+                    permissions: permissions.clone(),
+                    expires_unix_ms: at + Duration::from_secs(*seconds),
+                    created_by: by.clone(),
+                };
+                self.create_api_token(token, at)?
+            }
+            Order::RevokeApiToken(name) => {
+                let known =
+                    self.api_token(name.operator()).ok_or_else(|| Denied::UnknownApiToken(name.clone()))?;
+                vec![Edit::Delete(Record::ApiToken(known.clone()))]
+            }
         })
     }
 
@@ -194,6 +233,9 @@ impl Access {
         self.has_room("tokens", INVITATIONS_MAX, at, |record| matches!(record, Record::Invitation(_)))?;
         match grant {
             Grant::Operator { .. } if uses > 1 => Err(Denied::BadInvitation),
+            Grant::Operator { name, .. } if self.api_token(name).is_some() => {
+                Err(Denied::SharedName(name.clone()))
+            }
             Grant::Operator { name, level, until_unix_ms } => {
                 let is_less = *level < Level::Admin || until_unix_ms.is_some();
                 if is_less && *by == Holder::Operator(name.clone()) { Err(Denied::Yourself) } else { Ok(()) }
@@ -282,6 +324,9 @@ impl Access {
         if request.by == *by {
             return Err(Denied::OwnRequest);
         }
+        if self.acts_for(&request.by, by) {
+            return Err(Denied::OwnApiToken);
+        }
         if level < request.level {
             return Err(Denied::LevelTooLow(request.level));
         }
@@ -334,7 +379,7 @@ impl Access {
         times.map(|time| time + Duration::from_millis(1)).fold(at, UnixMs::max)
     }
 
-    fn has_room(
+    pub(super) fn has_room(
         &self,
         what: &'static str,
         max: usize,
@@ -353,7 +398,8 @@ fn bound(token: &Digest, claim: &Digest) -> Digest {
 
 fn is_over(record: &Record, now: UnixMs) -> bool {
     match record {
-        Record::Invitation(invitation) => invitation.expires_unix_ms + INVITATION_KEPT <= now,
+        Record::Invitation(invitation) => invitation.expires_unix_ms + EXPIRED_KEPT <= now,
+        Record::ApiToken(token) => token.expires_unix_ms + EXPIRED_KEPT <= now,
         Record::Readmission { until_unix_ms, .. } => *until_unix_ms <= now,
         Record::ApprovalRequest(request) => request.expires_unix_ms <= now,
         _ => false,
@@ -369,8 +415,8 @@ fn ago(time: Duration) -> String {
 }
 
 const INVITATION_SECONDS_MAX: u64 = 366 * 86_400;
-/// After it has expired, so that its holder learns why it does not work.
-const INVITATION_KEPT: Duration = Duration::from_secs(7 * 86_400);
+/// A token stays this long after it has expired, so that its holder learns why it does not work.
+const EXPIRED_KEPT: Duration = Duration::from_secs(7 * 86_400);
 const INVITATIONS_MAX: usize = 10_000;
 /// As many as nodes.
 const HOSTS_MAX: usize = 50_000;

@@ -1,6 +1,6 @@
 //! Changes of access. They travel with a write, so that a host and its node come and go together.
 
-use super::{Digest, Grant, Holder, Level};
+use super::{Digest, Grant, Holder, Idempotency, Level, Permissions, TokenName};
 use crate::intent::{Kind, NodeKey};
 use crate::name::NodeName;
 use serde::{Deserialize, Serialize};
@@ -34,6 +34,8 @@ pub enum Action {
     Trust(Vec<String>),
     /// Only an entry in the audit log.
     Note(String),
+    /// Keeps a receipt of the write, and denies it if there is one.
+    Once(Idempotency),
 }
 
 /// What an admin asks for.
@@ -55,6 +57,14 @@ pub enum Order {
     SetLevel(NodeName, Level),
     /// `None`: nothing needs approval.
     RequireApproval(Option<BTreeSet<Kind>>),
+    CreateApiToken {
+        name: TokenName,
+        digest: Digest,
+        salt: Digest,
+        permissions: Permissions,
+        seconds: u64,
+    },
+    RevokeApiToken(TokenName),
 }
 
 /// A token is used.
@@ -71,7 +81,7 @@ pub struct Enrolment {
 impl Order {
     /// Whether it only takes away what may be in the wrong hands. That must not wait for a second operator.
     pub fn is_urgent(&self) -> bool {
-        matches!(self, Self::Revoke(_) | Self::Withdraw(_))
+        matches!(self, Self::Revoke(_) | Self::Withdraw(_) | Self::RevokeApiToken(_))
     }
 }
 
@@ -92,6 +102,10 @@ impl fmt::Display for Order {
                 write!(f, "require approval for what admins do")?;
                 kinds.iter().try_for_each(|kind| write!(f, ", {kind}"))
             }
+            Self::CreateApiToken { name, digest, salt: _, permissions, seconds } => {
+                write!(f, "create API token {name} ({}): {permissions}, valid {seconds} s", digest.short())
+            }
+            Self::RevokeApiToken(name) => write!(f, "revoke API token {name}"),
         }
     }
 }

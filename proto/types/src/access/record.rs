@@ -1,6 +1,6 @@
 //! What voters store about access.
 
-use super::{AuditEntry, Digest, Holder, Level, Role, Trust};
+use super::{ApiToken, AuditEntry, Digest, Holder, Level, Receipt, Role, Trust};
 use crate::intent::{Kind, NodeKey};
 use crate::name::{NodeName, RegionName, ZoneName};
 use crate::time::UnixMs;
@@ -26,6 +26,8 @@ pub enum Record {
     ApprovalRequest(ApprovalRequest),
     Trust(Arc<Trust>),
     Audit(Arc<AuditEntry>),
+    ApiToken(ApiToken),
+    Receipt(Receipt),
 }
 
 /// What the holder of a token may become.
@@ -105,6 +107,8 @@ impl Record {
             Self::ApprovalRequest(request) => format!("approval-request/{}", request.digest),
             Self::Trust(_) => "trust".to_owned(),
             Self::Audit(entry) => format!("audit/{:020}", entry.number),
+            Self::ApiToken(token) => format!("api-token/{}", token.name.operator()),
+            Self::Receipt(receipt) => format!("receipt/{}", receipt.of.id),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use super::{Action, Order, Record};
+use super::{Action, ApiToken, Digest, Idempotency, Order, Permissions, Record, Scope};
 use crate::ClusterVersion;
 
 impl Action {
@@ -14,6 +14,7 @@ impl Action {
             | Self::Approve { id: _, level: _ }
             | Self::Trust(_)
             | Self::Note(_) => ClusterVersion::CONTROLS_ACCESS,
+            Self::Once(Idempotency { id: _, request: _ }) => ClusterVersion::ISSUES_API_TOKENS,
         }
     }
 }
@@ -32,6 +33,15 @@ impl Order {
             | Self::Readmit(_)
             | Self::Revoke(_)
             | Self::SetLevel(_, _) => ClusterVersion::CONTROLS_ACCESS,
+            Self::CreateApiToken {
+                name: _,
+                digest: _,
+                salt: _,
+                permissions:
+                    Permissions { level: _, scope: Scope::Keys | Scope::Tenants | Scope::Cluster, tenants: _ },
+                seconds: _,
+            }
+            | Self::RevokeApiToken(_) => ClusterVersion::ISSUES_API_TOKENS,
         }
     }
 }
@@ -51,6 +61,12 @@ impl Record {
             | Self::ApprovalRequest(_)
             | Self::Trust(_)
             | Self::Audit(_) => (ClusterVersion::CONTROLS_ACCESS, self),
+            // Only voters may know the salt.
+            Self::ApiToken(token) => (
+                ClusterVersion::ISSUES_API_TOKENS,
+                Self::ApiToken(ApiToken { salt: Digest::default(), ..token }),
+            ),
+            Self::Receipt(_) => return None,
         };
         (since <= client).then_some(record)
     }
