@@ -9,5 +9,5 @@ RUN useradd --uid 10001 --create-home --home-dir /data rhumb
 USER 10001
 WORKDIR /data
 VOLUME /data
-EXPOSE 7001 7443 8443
+EXPOSE 7000 7001 7443 8443
 ENTRYPOINT ["rhumb"]

@@ -118,6 +118,9 @@ enum Command {
     /// List and withdraw the invitations of hosts and operators
     #[command(subcommand)]
     Token(commands::invite::Tokens),
+    /// Create, list and revoke tokens for the admin API
+    #[command(subcommand)]
+    ApiToken(commands::api_token::ApiToken),
     /// Invite, list and remove operators, and set their levels
     #[command(subcommand)]
     Operator(commands::operators::Operators),
@@ -371,6 +374,7 @@ impl Cli {
             Command::Upgrade(upgrade) => upgrade.run()?,
             Command::Host(host) => host.run()?,
             Command::Token(token) => token.run()?,
+            Command::ApiToken(token) => token.run()?,
             Command::Operator(operator) => operator.run()?,
             Command::Approval(approval) => approval.run()?,
             Command::Audit(audit) => audit.run()?,

@@ -3,6 +3,7 @@
 //! What they share: [`context`] says which cluster, [`confirm`] asks before a change, [`change`] writes it, and
 //! [`hints`] adds to an error what to do next.
 
+pub mod api_token;
 pub mod apply;
 pub mod approval;
 pub mod audit;

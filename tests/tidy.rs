@@ -36,8 +36,11 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "control-plane",
         "control-plane",
         false,
-        // Backups go to the same object stores as usage records.
-        &["types", "proto", "identity", "client", "quota", "state", "metering", "raft", "usage", "daemon"],
+        // Backups go to the same object stores as usage records. The admin API calls what the command line calls.
+        &[
+            "types", "proto", "identity", "client", "operator", "quota", "state", "metering", "raft",
+            "usage", "daemon",
+        ],
     ),
     (
         "edge",

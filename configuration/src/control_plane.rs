@@ -3,10 +3,12 @@
 use crate::settings::{Setting, Source};
 use crate::voter::Voter;
 use crate::{DIAL_MAP, Site};
-use ::control_plane::{BadConfig, Config, File, VoterEntry};
+use ::control_plane::{ApiFile, BadConfig, Config, File, VoterEntry};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use types::NodeName;
+use types::access::Role;
+use types::access::join::port;
 
 /// One voter.
 #[derive(Debug, Clone)]
@@ -45,6 +47,8 @@ impl ControlPlane {
             voters: self.voters.into_iter().map(entry).collect(),
             dial_map,
             backup: None,
+            // With another port, several voters may share an address.
+            api: (self.listen.port() == port(Role::ControlPlane)).then(|| ApiFile::next_to(self.listen)),
         }
     }
 }
@@ -59,7 +63,15 @@ pub fn refused(file: File) -> Vec<String> {
 pub fn settings() -> Vec<Setting> {
     const BACKUP: &str = r#"{ to = "s3://backups/rhumb", every = "6h", keep = 30, recipients = ["age1…"] }"#;
     let files = &[include_str!("../../control-plane/src/config.rs")];
-    let examples = &[("authority", "\"/etc/rhumb/control-plane/authority\""), DIAL_MAP, ("backup", BACKUP)];
+    let examples = &[
+        ("authority", "\"/etc/rhumb/control-plane/authority\""),
+        DIAL_MAP,
+        ("backup", BACKUP),
+        ("api", r#"{ listen = "[::]:7000" }"#),
+        ("api.names", r#"["rhumb.example.net"]"#),
+        ("api.certificate", r#""/etc/ssl/rhumb/fullchain.pem""#),
+        ("api.key", r#""/etc/ssl/rhumb/privkey.pem""#),
+    ];
     Source { files, examples }.settings()
 }
 

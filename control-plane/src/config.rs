@@ -54,6 +54,28 @@ pub struct File {
     /// need this. Alert on the metric `rhumb_control_plane_backup_age_seconds`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupFile>,
+    /// Serve the admin API, with which programs manage tenants, keys and other resources: JSON over HTTPS, with tokens
+    /// from `rhumb api-token create`. Releases before cluster version 6 reject this setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api: Option<ApiFile>,
+}
+
+/// `[api]`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ApiFile {
+    /// Address for HTTPS. Open it only to your own programs.
+    pub listen: SocketAddr,
+    /// The cluster's CA issues the certificate, for this voter's address in `members`. List other host names and IP
+    /// addresses that clients use, such as that of a load balancer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<String>,
+    /// PEM file with a certificate chain of your own, in place of that one. It is reloaded when it changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<PathBuf>,
+    /// PEM file with the private key of `certificate`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<PathBuf>,
 }
 
 /// `[backup]`.
@@ -102,6 +124,7 @@ pub struct Config {
     pub voters: Vec<VoterConfig>,
     pub dial_map: DialMap,
     pub backup: Option<BackupPlan>,
+    pub api: Option<ApiFile>,
 }
 
 /// When and where to make backups.
@@ -118,6 +141,15 @@ pub struct BackupPlan {
 #[error("{}", .0.join("\n"))]
 pub struct BadConfig(pub Vec<String>);
 
+impl ApiFile {
+    pub const PORT: u16 = 7000;
+
+    /// On the same interfaces as the voter's own port.
+    pub fn next_to(listen: SocketAddr) -> Self {
+        Self { listen: (listen.ip(), Self::PORT).into(), names: Vec::new(), certificate: None, key: None }
+    }
+}
+
 impl TryFrom<File> for Config {
     type Error = BadConfig;
 
@@ -129,6 +161,7 @@ impl TryFrom<File> for Config {
         range(&mut problems, "certificate_life_seconds", file.certificate_life_seconds, LIFE_SECONDS);
         range(&mut problems, "snapshot_every", file.snapshot_every, SNAPSHOT_EVERY);
         voters(&mut problems, &file);
+        api(&mut problems, &file);
         let mut paths = vec![("identity", file.identity.clone()), ("data", file.data.clone())];
         if let Some(dir) = &file.authority {
             let files = [("authority", dir.join("ca.pem")), ("authority", dir.join("ca-key.pem"))];
@@ -166,6 +199,7 @@ impl TryFrom<File> for Config {
             voters: voters.collect(),
             dial_map: file.dial_map,
             backup,
+            api: file.api,
         })
     }
 }
@@ -217,6 +251,22 @@ fn voters(problems: &mut Vec<String>, file: &File) {
     };
     if !is_same_host || file.listen.port() != own.address.port() {
         problems.push(format!("listen: is {}, but {} in `members`", file.listen, own.address));
+    }
+}
+
+fn api(problems: &mut Vec<String>, file: &File) {
+    let Some(api) = &file.api else { return };
+    if api.listen.port() == 0 || [file.listen, file.admin].contains(&api.listen) {
+        problems.push("api.listen: needs a port of its own, such as 7000".to_owned());
+    }
+    if api.certificate.is_some() != api.key.is_some() {
+        problems.push("api.certificate and api.key: must be set together".to_owned());
+    }
+    if !api.names.is_empty() && (api.certificate.is_some() || file.authority.is_none()) {
+        problems.push("api.names: only applies with `authority`, and without `api.certificate`".to_owned());
+    }
+    for name in api.names.iter().filter(|name| HostPort::of(name, ApiFile::PORT).is_none()) {
+        problems.push(format!("api.names: {name:?} is neither a host name nor an IP address"));
     }
 }
 

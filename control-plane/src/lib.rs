@@ -15,6 +15,8 @@
 //!   of its subscribers
 //! - [`mod@backup`] of the control plane, and what to do when it was [`restored`]
 //!
+//! [`api`] serves the admin API over HTTPS, and passes its changes to these services.
+//!
 //! Beside them: [`config`], the [`jobs`] of the [`leader`], [`admin`], [`metrics`] and [`missing_voters`] for
 //! operators, and [`parts`], which splits long answers. The replicated logs are in the package `raft`.
 //!
@@ -22,6 +24,7 @@
 
 mod access;
 mod admin;
+mod api;
 mod authorise;
 pub mod backup;
 mod cluster;
@@ -47,7 +50,7 @@ mod signal;
 mod usage;
 mod watch;
 
-pub use config::{BackupFile, BadConfig, Config, File, VoterEntry};
+pub use config::{ApiFile, BackupFile, BadConfig, Config, File, VoterEntry};
 pub use raft::{
     AuthorityPem, Backup, BackupHead, BadBackup, NewVoter, RestoreError, Survivor, SurvivorError,
     VoterConfig, create, create_joining, is_joining, owner, restore,
@@ -63,6 +66,7 @@ use edges::Edges;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use guard::Guard;
+use identity::public::{PublicCertificate, TlsError};
 use identity::{Authority, AuthorityError, Identity, Live, LoadError, Name, Role};
 use intent::IntentService;
 use jobs::Jobs;
@@ -102,6 +106,8 @@ pub enum StartError {
     Authority { dir: PathBuf, source: AuthorityError },
     #[error("this build cannot take backups; build it with the feature `backup`, or remove `[backup]`")]
     NotBuilt,
+    #[error("cannot load the certificate of the admin API; fix `api.certificate` or `api.key`")]
+    ApiCertificate(#[source] TlsError),
 }
 
 /// Why a voter stopped running.
@@ -125,6 +131,7 @@ pub struct Prepared {
     config: Config,
     identity: Identity,
     authority: Option<Arc<Authority>>,
+    api_certificate: Option<Arc<PublicCertificate>>,
 }
 
 /// Loads and checks the files that the configuration refers to, and returns every problem.
@@ -136,10 +143,18 @@ pub fn prepare(config: Config) -> Result<Prepared, Vec<StartError>> {
         authority.map(Arc::new).map_err(|source| StartError::Authority { dir, source })
     });
     let not_built = (config.backup.is_some() && !cfg!(feature = "backup")).then_some(StartError::NotBuilt);
-    match (identity, authority.transpose(), not_built) {
-        (Ok(identity), Ok(authority), None) => Ok(Prepared { config, identity, authority }),
-        (identity, authority, not_built) => {
-            Err([identity.err(), authority.err(), not_built].into_iter().flatten().collect())
+    let files = config.api.as_ref().and_then(|api| api.certificate.as_ref().zip(api.key.as_ref()));
+    let api_certificate =
+        files.map(|(chain, key)| PublicCertificate::load(chain, key).map_err(StartError::ApiCertificate));
+    match (identity, authority.transpose(), api_certificate.transpose(), not_built) {
+        (Ok(identity), Ok(authority), Ok(api_certificate), None) => {
+            Ok(Prepared { config, identity, authority, api_certificate })
+        }
+        (identity, authority, api_certificate, not_built) => {
+            Err([identity.err(), authority.err(), api_certificate.err(), not_built]
+                .into_iter()
+                .flatten()
+                .collect())
         }
     }
 }
@@ -173,7 +188,7 @@ pub fn run(prepared: Prepared, shutdown: CancellationToken) -> BoxFuture<'static
 }
 
 async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), RunError> {
-    let Prepared { config, identity, authority } = prepared;
+    let Prepared { config, identity, authority, api_certificate } = prepared;
     let listen = |field, address| move |source| RunError::Listen { field, address, source };
     let listener = TcpListener::bind(config.listen).await.map_err(listen("listen", config.listen))?;
     let pages = TcpListener::bind(config.admin).await.map_err(listen("admin", config.admin))?;
@@ -224,6 +239,15 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
     let others = config.voters.iter().filter(|voter| voter.id != config.id);
     let others = VoterList::from(others.map(config::address).collect::<Vec<_>>());
     let attended = VoterList::from(config.voters.iter().map(config::address).collect::<Vec<_>>());
+    if let Some(settings) = config.api.clone() {
+        let setup = api::Setup {
+            settings,
+            certificate: api_certificate,
+            others: others.clone(),
+            metrics: metrics.clone(),
+        };
+        tasks.spawn(api::serve(setup, config.clone(), cluster_calls.clone(), stop.clone()));
+    }
     let jobs = Jobs::new(&raft, metrics.clone());
     let intent = IntentService {
         raft: raft.clone(),

@@ -53,6 +53,7 @@ pub(crate) struct Metrics {
     pub(crate) connections: IntGauge,
     connections_refused: IntCounterVec,
     pub(crate) job_failures: IntCounterVec,
+    api_responses: IntCounterVec,
     /// Without a label, but absent while this voter makes no backups.
     backup_age: IntGaugeVec,
     newest_backup: Mutex<Option<UnixMs>>,
@@ -212,6 +213,11 @@ impl Metrics {
             quota_limits: gauge("quota_limits", "Limits for which this voter tracks credit."),
             quota_customers: gauge("quota_customers", "Edges that get quota credit from this voter."),
             connections: gauge("connections", "Open connections."),
+            api_responses: counters(
+                "api_responses_total",
+                "Responses of the admin API, by HTTP status.",
+                "status",
+            ),
             connections_refused: counters(
                 "connections_refused_total",
                 "Connections closed before their first request.",
@@ -250,6 +256,10 @@ impl Metrics {
 
     pub(crate) fn count_sent(&self, sent: Sent) {
         self.sent.with_label_values(&[sent.as_str()]).inc();
+    }
+
+    pub(crate) fn count_api_response(&self, status: http::StatusCode) {
+        self.api_responses.with_label_values(&[status.as_str()]).inc();
     }
 
     pub(crate) fn count_refused(&self, reason: Refused) {

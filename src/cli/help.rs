@@ -29,7 +29,7 @@ const HEADINGS: &[(&str, &[&str])] = &[
     ("Diagnostics", &["status", "doctor", "logs", "route", "request", "load"]),
     ("Hosts", &["init", "invite", "join", "leave", "host", "upgrade"]),
     ("Control plane", &["member", "cluster", "backup", "restore"]),
-    ("Access", &["login", "operator", "token", "approval", "audit", "certificate"]),
+    ("Access", &["login", "operator", "token", "api-token", "approval", "audit", "certificate"]),
     ("Roles", &["edge", "control-plane", "region-agent", "engine", "config", "check"]),
     ("Shell", &["completion"]),
 ];

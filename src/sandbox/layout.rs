@@ -277,6 +277,10 @@ impl Host {
         self.at(7001)
     }
 
+    pub fn admin_api(&self) -> SocketAddr {
+        self.at(control_plane::ApiFile::PORT)
+    }
+
     pub fn control_plane_admin(&self) -> SocketAddr {
         self.at(9103)
     }
@@ -339,7 +343,7 @@ impl Host {
     fn listeners(&self) -> Vec<SocketAddr> {
         let roles =
             [self.edge_plain(), self.edge_tls(), self.edge_admin(), self.agent_ingress(), self.agent_admin()];
-        let voter = [self.control_plane(), self.control_plane_admin()].into_iter();
+        let voter = [self.control_plane(), self.control_plane_admin(), self.admin_api()].into_iter();
         let voter = voter.filter(|_| self.has(Role::ControlPlane));
         roles
             .into_iter()

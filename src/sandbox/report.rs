@@ -33,6 +33,8 @@ pub struct RegionReport {
     pub agent: String,
     /// Null if the region has no voter.
     pub control_plane: Option<String>,
+    /// Base URL of that voter's admin API.
+    pub admin_api: Option<String>,
 }
 
 impl Report {
@@ -118,6 +120,7 @@ impl RegionReport {
             admin: url(host.edge_admin()),
             agent: url(host.agent_admin()),
             control_plane: host.voter.map(|_| format!("https://{}", host.control_plane())),
+            admin_api: host.voter.map(|_| format!("https://{}/v1", host.admin_api())),
         }
     }
 }
@@ -197,6 +200,7 @@ mod tests {
                     "admin": "http://127.0.1.1:9101",
                     "agent": "http://127.0.1.1:9102",
                     "control_plane": "https://127.0.1.1:7001",
+                    "admin_api": "https://127.0.1.1:7000/v1",
                 },
                 {
                     "name": "eu-west",

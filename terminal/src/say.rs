@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt::Arguments;
 use std::io::Write;
 use types::KeyId;
-use types::access::Token;
+use types::access::{Bearer, Token};
 
 /// Like `eprintln!`, which panics if standard error is closed: a sandbox must outlive `2>&1 | head`.
 #[macro_export]
@@ -32,10 +32,12 @@ pub fn without_long_words(text: &str) -> String {
 /// Cuts the secrets off API keys and tokens. Errors repeat what was typed, which may be a whole key in the wrong place, or most of
 /// one.
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
-    if let Some((before, token)) = text.split_once(Token::PREFIX) {
-        let after = token.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric());
+    for prefix in [Token::PREFIX, Bearer::PREFIX] {
+        let Some((before, token)) = text.split_once(prefix) else { continue };
+        let after =
+            token.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric() || "-_".contains(letter));
         let cut = if after.len() < token.len() { "\u{2026}" } else { "" };
-        return format!("{}{}{cut}{}", without_secrets(before), Token::PREFIX, without_secrets(after)).into();
+        return format!("{}{prefix}{cut}{}", without_secrets(before), without_secrets(after)).into();
     }
     let mut kept = String::new();
     let mut rest = text;
@@ -86,6 +88,7 @@ mod tests {
             assert_eq!(message, format!("invalid value '{shown}' for '{shown}'"));
         }
         assert_eq!(without_secrets("value 'rhj1_abc2' for VOTER"), "value 'rhj1_…' for VOTER");
+        assert_eq!(without_secrets("'rha1_my-shop_abc2'"), "'rha1_…'");
         assert!(matches!(without_secrets("no key"), Cow::Borrowed("no key")));
     }
 }

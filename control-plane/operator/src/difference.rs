@@ -4,6 +4,7 @@
 use crate::document::Document;
 use crate::moment;
 use crate::resources::Resources;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use types::UnixMs;
 use types::intent::{Change, Expect, Kind, Operation, Removal, Resource, ResourceId, Revision, Stored};
 
 /// One resource that differs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Difference {
     pub id: ResourceId,
     pub action: Action,
@@ -24,13 +25,13 @@ pub struct Difference {
     pub(crate) change: Change,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct RemovedBefore {
     pub revision: Revision,
     pub unix_ms: UnixMs,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
     Add,
@@ -39,7 +40,7 @@ pub enum Action {
 }
 
 /// Null = absent.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Field {
     pub field: String,
     pub before: Value,

@@ -6,6 +6,7 @@ use crate::{Cluster, Plan};
 use futures_util::future::join_all;
 use identity::Role;
 use proto::signal::NodeReport;
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use types::intent::{Drain, DrainScope, Expect, Node, NodeKey, Operation, Resourc
 use types::{RegionName, UnixMs};
 
 /// A drain.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "DrainSummary")]
 pub struct Row {
     /// `REGION` or `REGION/NODE`.
     pub scope: DrainScope,
@@ -28,7 +30,7 @@ pub struct Row {
 }
 
 /// The requests that are left, as far as known.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Load {
     pub running: u64,
     pub queued: u64,

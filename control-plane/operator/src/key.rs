@@ -5,11 +5,12 @@ use crate::limits::LimitsChange;
 use crate::patch::{Patch, given};
 use crate::resources::{Resources, all, check_revision, require};
 use crate::{Cluster, Plan};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use types::intent::{Expect, Key, Limits, Operation, Resource, ResourceId, Revision, Stored, Tenant};
 use types::{ApiKey, KeyId, ModelName, TenantName, UnixMs};
 
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewKey {
     /// The tenant that is billed for the key's requests.
@@ -24,7 +25,7 @@ pub struct NewKey {
 }
 
 /// An absent field keeps its value.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct KeyChange {
     /// When the key stops working; null for never.
@@ -37,7 +38,8 @@ pub struct KeyChange {
 }
 
 /// A key, without its secret.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "KeySummary")]
 pub struct Row {
     /// The 16 characters after `rk_`.
     pub id: KeyId,

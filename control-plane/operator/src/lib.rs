@@ -9,11 +9,12 @@
 //! - [`apply`]: gets and applies resources of any kind
 //! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`usage`]
 //! - [`model`], [`price`], [`deployment`]; [`region`], [`node`], [`drain`]
-//! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`audit`]
+//! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`api_token`], [`audit`]
 //! - [`status`], with [`hosts`]; [`explain`]
 //! - [`moment`]: the clock, and times as text
 
 pub mod access;
+pub mod api_token;
 pub mod apply;
 pub mod audit;
 pub mod cluster;

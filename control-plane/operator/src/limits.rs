@@ -1,12 +1,13 @@
 //! Changes of limits, the same for tenants and keys. Pure.
 
 use crate::patch::{Patch, given};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use types::Money;
 use types::intent::Limits;
 
 /// An absent limit keeps its value, and null removes it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsChange {
     /// Requests per minute, over all regions together.

@@ -1,12 +1,14 @@
 //! Points in time: the clock, and how they are typed and printed.
 
+use schemars::JsonSchema;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use time::OffsetDateTime;
 use types::UnixMs;
 
 /// Hours since 1970, written as a day or an hour in UTC: `2026-11-20` or `2026-11-20T15`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
+#[schemars(extend("pattern" = "^[0-9]{4}-[0-9]{2}-[0-9]{2}(T[0-9]{2})?$"))]
 pub struct Hour(pub u32);
 
 impl Hour {

@@ -6,6 +6,6 @@ use serde::{Deserialize, Deserializer};
 pub type Patch<T> = Option<Option<T>>;
 
 /// Without this, serde reads null as absent.
-pub(crate) fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(field: D) -> Result<Patch<T>, D::Error> {
+pub fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(field: D) -> Result<Patch<T>, D::Error> {
     Option::deserialize(field).map(Some)
 }

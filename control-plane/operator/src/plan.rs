@@ -3,8 +3,10 @@
 use crate::difference::Difference;
 use crate::resources::Resources;
 use client::operator::EdgeStatus;
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::fmt;
+use types::UnixMs;
 use types::intent::{CHANGES_MAX, Change, Expect, Kind, Operation, Resource, Revision, Stored};
 use types::roll_up::EdgeId;
 
@@ -17,7 +19,7 @@ pub struct Plan {
 }
 
 /// The result of a change.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Applied {
     /// The resources that were added, changed or removed.
     pub changes: Vec<Difference>,
@@ -28,7 +30,7 @@ pub struct Applied {
 }
 
 /// An edge that does not use a change yet.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Unconfirmed {
     /// Region and name of the edge.
     pub edge: EdgeId,
@@ -77,6 +79,17 @@ impl Plan {
         let part =
             |part: &[Difference]| Self { differences: part.to_vec(), expects_shrink: self.expects_shrink };
         differences.chunks(CHANGES_MAX).map(part).collect()
+    }
+
+    /// The resources after the plan was written at this revision and time.
+    pub fn applied_to(&self, mut known: Resources, revision: Revision, at: UnixMs) -> Resources {
+        for Difference { id, change, .. } in &self.differences {
+            let created_unix_ms = known.remove(id).map_or(at, |before| before.created_unix_ms);
+            if let Operation::Put(resource) = change.operation.clone() {
+                known.insert(id.clone(), Stored { resource, revision, created_unix_ms });
+            }
+        }
+        known
     }
 
     pub fn changes(&self) -> Vec<Change> {

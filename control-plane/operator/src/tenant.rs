@@ -7,6 +7,7 @@ use crate::limits::LimitsChange;
 use crate::patch::{Patch, given};
 use crate::resources::{Resources, all, check_revision, find, require};
 use crate::{Cluster, Plan};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::intent::{
@@ -15,7 +16,7 @@ use types::intent::{
 };
 use types::{ModelName, PolicyName, Priority, RegionName, TenantName, UnixMs};
 
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewTenant {
     pub name: TenantName,
@@ -24,7 +25,7 @@ pub struct NewTenant {
 }
 
 /// An absent field keeps its value. All fields but the limits go into a policy that only this tenant may have.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TenantChange {
     /// For all regions, models and keys together.
@@ -55,7 +56,8 @@ pub struct TenantChange {
 }
 
 /// A tenant, with its policy and the defaults filled in.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "TenantWithPolicy")]
 pub struct Row {
     pub name: TenantName,
     /// Null if the tenant has the defaults.

@@ -3,6 +3,7 @@
 use crate::cluster::{Cluster, call};
 use crate::error::{Invalid, Result, Unknown};
 use crate::moment::{self, HOURS_A_DAY, Hour};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,7 +12,7 @@ use types::roll_up::{Dimension, Sums};
 use types::usage::{Group, Question, Usage};
 use types::{KeyId, ModelName, Money, RegionName, TenantName};
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Query {
     /// Only this tenant, which may be removed already.
@@ -26,11 +27,13 @@ pub struct Query {
     pub from: Option<Hour>,
     /// The day or hour (UTC) that is no longer included; the end of the month by default.
     pub to: Option<Hour>,
-    /// What to group and sort the rows by.
+    /// What to group and sort the rows by, separated by commas: tenant, key, model, version, region, day, hour.
+    #[serde(deserialize_with = "from_list")]
+    #[schemars(with = "Option<String>")]
     pub by: Vec<Dimension>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Report {
     #[serde(flatten)]
     pub totals: Amounts,
@@ -47,16 +50,18 @@ pub struct Report {
     pub notes: Vec<String>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "UsageRow")]
 pub struct Row {
     /// One field for each dimension of the query.
     #[serde(flatten, serialize_with = "as_fields")]
+    #[schemars(with = "BTreeMap<String, String>")]
     pub group: Vec<(Dimension, String)>,
     #[serde(flatten)]
     pub amounts: Amounts,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Amounts {
     pub requests: u64,
     /// Includes the cached tokens.
@@ -180,6 +185,13 @@ fn value(by: Dimension, group: &Group) -> String {
         Dimension::Hour => group.hour.map(moment::hour),
     };
     value.unwrap_or_default()
+}
+
+fn from_list<'de, D: serde::Deserializer<'de>>(list: D) -> Result<Vec<Dimension>, D::Error> {
+    String::deserialize(list)?
+        .split_terminator(',')
+        .map(|word| word.parse().map_err(serde::de::Error::custom))
+        .collect()
 }
 
 fn as_fields<S: serde::Serializer>(group: &[(Dimension, String)], serializer: S) -> Result<S::Ok, S::Error> {

@@ -2,13 +2,14 @@
 
 use crate::files::{CA, Identity, write_pair, write_private, write_public};
 use crate::name::{DOMAIN, Name, Subject};
-use crate::tls::{ENROLLED, has_key, unix_ms, validity};
+use crate::tls::{ENROLLED, has_key, provider, unix_ms, validity};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::sign::CertifiedKey;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -176,6 +177,25 @@ impl Authority {
         now: OffsetDateTime,
     ) -> Result<(), AuthorityError> {
         self.write(&public_params(host_names, addresses, life, now)?, dir)
+    }
+
+    /// The same without files. Each name is a host name or an IP address.
+    pub fn issue_in_memory(
+        &self,
+        names: &[String],
+        life: Duration,
+        now: OffsetDateTime,
+    ) -> Result<CertifiedKey, AuthorityError> {
+        let addresses: Vec<IpAddr> = names.iter().filter_map(|name| name.parse().ok()).collect();
+        let hosts: Vec<&str> =
+            names.iter().map(String::as_str).filter(|name| name.parse::<IpAddr>().is_err()).collect();
+        let key = KeyPair::generate()?;
+        let certificate = public_params(&hosts, &addresses, life, now)?.signed_by(&key, &self.issuer)?;
+        // With the CA's own certificate, for clients that trust only the root above it.
+        let chain = [certificate.into()]
+            .into_iter()
+            .chain(CertificateDer::pem_slice_iter(self.certificate.as_bytes()).flatten());
+        CertifiedKey::from_der(chain.collect(), key.into(), &provider()).map_err(|_| AuthorityError::Unusable)
     }
 
     /// The same for the key in a certificate request, and for one IP address or host name.

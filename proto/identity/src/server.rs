@@ -5,7 +5,7 @@
 
 mod unauthenticated;
 
-pub use unauthenticated::{UNAUTHENTICATED_MAX, UNAUTHENTICATED_PER_HOST_MAX};
+pub use unauthenticated::{UNAUTHENTICATED_MAX, UNAUTHENTICATED_PER_HOST_MAX, Unauthenticated};
 
 use crate::live::Live;
 use crate::name::{Name, Subject};
@@ -37,7 +37,6 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 use types::access::Role;
 use types::access::join::{Question, Reply};
-use unauthenticated::Unauthenticated;
 
 pub struct Server {
     config: Arc<ServerConfig>,

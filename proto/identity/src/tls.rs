@@ -67,6 +67,10 @@ pub(crate) fn has_key(certificate: &CertificateDer<'_>, key: &[u8]) -> bool {
 }
 
 impl Identity {
+    pub fn certified_key(&self) -> Arc<rustls::sign::CertifiedKey> {
+        self.shown.clone()
+    }
+
     /// For servers: accepts HTTP/2 connections from processes of this cluster only.
     pub fn server_config(&self) -> Arc<ServerConfig> {
         Live::new(self.clone()).server_config()

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
-pub(super) struct Unauthenticated {
+pub struct Unauthenticated {
     hosts: Mutex<HashMap<IpAddr, Host>>,
     handshakes: Semaphore,
     handshakes_per_host: usize,
@@ -23,7 +23,7 @@ struct Host {
 
 /// One connection that has not authenticated yet. It counts until this is dropped.
 #[must_use = "a connection without it is not counted"]
-pub(super) struct Slot<'a> {
+pub struct Slot<'a> {
     all: &'a Unauthenticated,
     host: IpAddr,
     handshakes: Arc<Semaphore>,
@@ -31,18 +31,18 @@ pub(super) struct Slot<'a> {
 
 /// Permission to do a TLS handshake, until it is dropped.
 #[must_use]
-pub(super) struct Handshake<'a> {
+pub struct Handshake<'a> {
     _of_host: OwnedSemaphorePermit,
     _of_all: SemaphorePermit<'a>,
 }
 
 impl Unauthenticated {
-    pub(super) fn new(handshakes: usize, handshakes_per_host: usize) -> Self {
+    pub fn new(handshakes: usize, handshakes_per_host: usize) -> Self {
         Self { hosts: Mutex::default(), handshakes: Semaphore::new(handshakes), handshakes_per_host }
     }
 
     /// None if there are too many connections, in total or from this host.
-    pub(super) fn enter(&self, from: IpAddr) -> Option<Slot<'_>> {
+    pub fn enter(&self, from: IpAddr) -> Option<Slot<'_>> {
         let address = host(from);
         let mut hosts = self.hosts.lock();
         if hosts.values().map(|host| host.connections).sum::<usize>() >= UNAUTHENTICATED_MAX {
@@ -62,7 +62,7 @@ impl Unauthenticated {
 
 impl<'a> Slot<'a> {
     /// Waits for permission to do the handshake; None if that takes too long.
-    pub(super) async fn handshake(&self) -> Option<Handshake<'a>> {
+    pub async fn handshake(&self) -> Option<Handshake<'a>> {
         let both = async {
             // The host's own permit first, so that waiting for it does not hold up other hosts.
             let of_host = self.handshakes.clone().acquire_owned().await.ok()?;

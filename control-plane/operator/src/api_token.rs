@@ -1,0 +1,57 @@
+//! Tokens for the admin API. The secret is generated here; the control plane only gets its hash.
+
+use crate::key::random;
+use crate::{Cluster, Result};
+use schemars::JsonSchema;
+use serde::Serialize;
+use std::time::Duration;
+use types::UnixMs;
+use types::access::{ApiToken, Bearer, Digest, Holder, Order, Permissions, Record, Secret, TokenName};
+
+/// A token that is not stored yet. An approval is for exactly this one, so repeat [`Self::create`], not [`Self::new`].
+pub struct NewToken {
+    pub bearer: Bearer,
+    order: Order,
+}
+
+/// An API token, without its secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "Token")]
+pub struct Row {
+    /// The audit log calls it `operator/api-NAME`.
+    #[schemars(with = "String")]
+    pub name: TokenName,
+    #[serde(flatten)]
+    pub permissions: Permissions,
+    pub expires_unix_ms: UnixMs,
+    pub created_by: Holder,
+}
+
+impl NewToken {
+    pub fn new(name: TokenName, permissions: Permissions, lifetime: Duration) -> Result<Self> {
+        let bearer = Bearer { name: name.clone(), secret: Secret(random()?) };
+        let (digest, salt, seconds) = (bearer.secret.digest(), Digest(random()?), lifetime.as_secs());
+        Ok(Self { bearer, order: Order::CreateApiToken { name, digest, salt, permissions, seconds } })
+    }
+
+    pub async fn create(&self, cluster: &Cluster) -> Result<()> {
+        cluster.order(&self.order).await
+    }
+}
+
+impl From<ApiToken> for Row {
+    fn from(
+        ApiToken { name, permissions, expires_unix_ms, created_by, digest: _, salt: _ }: ApiToken,
+    ) -> Self {
+        Self { name, permissions, expires_unix_ms, created_by }
+    }
+}
+
+/// Includes those that have expired in the last week.
+pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
+    let row = |record| match record {
+        Record::ApiToken(token) => Some(token.into()),
+        _ => None,
+    };
+    Ok(cluster.access().await?.into_iter().filter_map(row).collect())
+}

@@ -1,0 +1,200 @@
+//! The admin API: JSON over HTTPS, for programs with an API token.
+//!
+//! A request passes [`server`], then [`caller`] checks its token and [`input`] reads it. Handlers have one file per noun:
+//! [`tenants`], [`keys`], [`usage`], [`resources`], [`drains`], [`diagnosis`]. They page through this voter's state, and
+//! make changes with the package `operator`, as the command line does. [`once`] makes creates safe to repeat.
+//!
+//! The OpenAPI description is generated from [`routes`] and the signatures of the handlers.
+
+mod caller;
+mod certificate;
+mod diagnosis;
+mod drains;
+mod error;
+mod input;
+mod keys;
+mod once;
+mod output;
+mod resources;
+mod server;
+mod tenants;
+mod usage;
+
+use crate::cluster::Cluster;
+use crate::config::{self, ApiFile, Config};
+use crate::guard::Guard;
+use crate::metrics::Metrics;
+use aide::axum::ApiRouter;
+use aide::axum::routing::{delete_with, get_with, patch_with, post_with, put_with};
+use aide::openapi::{OpenApi, SecurityScheme};
+use axum::Router;
+use axum::middleware::map_response;
+use axum::response::Response;
+use axum::routing::get;
+use certificate::ClusterCertificate;
+use client::operator::Connections;
+use client::{Dialer, VoterAddress, VoterList};
+use error::Code;
+use http::HeaderValue;
+use http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use identity::public::PublicCertificate;
+use raft::Raft;
+use rustls::ServerConfig;
+use rustls::server::ResolvesServerCert;
+use state::State;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+use types::HostPort;
+
+struct Api {
+    raft: Raft<State>,
+    guard: Guard,
+    /// The name of the cluster.
+    cluster: String,
+    dialer: Dialer,
+    /// This voter, which is asked first.
+    own: VoterAddress,
+    others: VoterList,
+    connections: Connections,
+}
+
+/// What the API needs besides the voter's services.
+pub(crate) struct Setup {
+    pub(crate) settings: ApiFile,
+    /// `None` for one from the cluster's CA.
+    pub(crate) certificate: Option<Arc<PublicCertificate>>,
+    pub(crate) others: VoterList,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+/// Serves until `stop`.
+pub(crate) async fn serve(setup: Setup, config: Config, cluster: Cluster, stop: CancellationToken) {
+    let Setup { settings, certificate, others, metrics } = setup;
+    let Cluster { raft, guard, cluster, dialer, renew, .. } = cluster;
+    let identity = dialer.identity().clone();
+    let own = VoterAddress {
+        address: local(config.listen).into(),
+        server_name: identity.current().name().host_name(),
+    };
+    let certificate: Arc<dyn ResolvesServerCert> = match certificate {
+        Some(files) => {
+            tokio::spawn(stop.clone().run_until_cancelled_owned(files.clone().follow_files()));
+            files
+        }
+        None => {
+            let names = names(&settings, &config, &own);
+            Arc::new(ClusterCertificate { names, renew, identity, issued: Default::default() })
+        }
+    };
+    let mut tls = ServerConfig::builder().with_no_client_auth().with_cert_resolver(certificate);
+    tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+    let api = Api { raft, guard, cluster, dialer, own, others, connections: Connections::default() };
+    let finish = move |mut response: Response| {
+        metrics.count_api_response(response.status());
+        // Some responses contain a key.
+        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        std::future::ready(response)
+    };
+    let router = described(routes()).layer(map_response(finish)).with_state(Arc::new(api));
+    server::serve(settings.listen, tls, router, stop).await;
+}
+
+/// Each line is one operation: method, path, handler, the id for generated clients, and a summary.
+macro_rules! operations {
+    ($($tag:literal { $($method:ident $path:literal $handler:path, $id:literal, $summary:literal;)* })*) => {
+        ApiRouter::new()$($(.api_route($path, $method($handler, |it| it.tag($tag).id($id).summary($summary))))*)*
+    };
+}
+
+fn routes() -> ApiRouter<Arc<Api>> {
+    operations! {
+        "tenants" {
+            get_with "/v1/tenants" tenants::list, "listTenants", "List tenants";
+            post_with "/v1/tenants" tenants::create, "createTenant", "Create a tenant";
+            get_with "/v1/tenants/{name}" tenants::get, "getTenant", "Get a tenant";
+            patch_with "/v1/tenants/{name}" tenants::change, "changeTenant", "Change a tenant's limits and policy";
+            delete_with "/v1/tenants/{name}" tenants::delete, "deleteTenant", "Delete a tenant that has no keys";
+        }
+        "keys" {
+            get_with "/v1/keys" keys::list, "listKeys", "List keys, without their secrets";
+            post_with "/v1/keys" keys::create, "createKey", "Create a key";
+            get_with "/v1/keys/{id}" keys::get, "getKey", "Get a key, without its secret";
+            patch_with "/v1/keys/{id}" keys::change, "changeKey", "Change a key's limits";
+            delete_with "/v1/keys/{id}" keys::revoke, "revokeKey", "Revoke a key";
+        }
+        "usage" {
+            get_with "/v1/usage" usage::get, "getUsage", "Get requests, tokens and cost";
+            delete_with "/v1/tenants/{name}/usage" usage::erase, "eraseUsage", "Erase a tenant's usage permanently";
+        }
+        "resources" {
+            get_with "/v1/resources" resources::list, "listResources", "List resources";
+            post_with "/v1/resources" resources::create, "createResource", "Create a resource of any kind";
+            get_with "/v1/resources/{*id}" resources::get, "getResource", "Get a resource";
+            put_with "/v1/resources/{*id}" resources::replace, "replaceResource", "Replace a resource; needs If-Match";
+            delete_with "/v1/resources/{*id}" resources::delete, "deleteResource", "Delete a resource";
+            post_with "/v1/writes" resources::write, "write", "Change several resources atomically";
+            post_with "/v1/writes/check" resources::check, "checkWrite", "Fail as a write would, and change nothing";
+        }
+        "drains" {
+            get_with "/v1/drains" drains::list, "listDrains", "List drains";
+            get_with "/v1/drains/{*scope}" drains::get, "getDrain", "Get a drain, and the requests that still run";
+            put_with "/v1/drains/{*scope}" drains::begin, "drain", "Stop new requests to a region or node";
+            delete_with "/v1/drains/{*scope}" drains::end, "undrain", "End a drain";
+        }
+        "diagnosis" {
+            get_with "/v1/status" diagnosis::status, "getStatus", "Get the health of the cluster";
+            get_with "/v1/explain/routes/{region}" diagnosis::route, "explainRoute", "Explain where a request would go now";
+            get_with "/v1/explain/requests/{id}" diagnosis::request, "explainRequest", "Explain where a request went";
+            get_with "/v1/token" diagnosis::token, "getToken", "Get the permissions and expiry of the token in use";
+        }
+    }
+}
+
+/// Adds the OpenAPI description of the routes, which needs no token.
+fn described(routes: ApiRouter<Arc<Api>>) -> Router<Arc<Api>> {
+    let mut description = OpenApi::default();
+    let router = routes.finish_api_with(&mut description, |it| {
+        let scheme = SecurityScheme::Http {
+            scheme: "bearer".to_owned(),
+            bearer_format: None,
+            description: Some("An API token from `rhumb api-token create`.".to_owned()),
+            extensions: Default::default(),
+        };
+        it.title("Rhumb admin API")
+            .version(env!("CARGO_PKG_VERSION"))
+            .security_scheme(SECURITY_SCHEME, scheme)
+    });
+    // OpenAPI has no wildcards. Generated clients escape the slashes in an id, which is accepted too.
+    let text =
+        serde_json::to_string_pretty(&description).expect("plain data serialises").replace("/{*", "/{");
+    let text = bytes::Bytes::from(text);
+    router
+        .route(
+            "/v1/openapi.json",
+            get(move || std::future::ready(([(CONTENT_TYPE, "application/json")], text.clone()))),
+        )
+        .fallback(async || Code::NotFound.because("no such path; /v1/openapi.json lists all"))
+        .method_not_allowed_fallback(async || {
+            Code::MethodNotAllowed.because("the header `Allow` lists this path's methods")
+        })
+}
+
+/// Where a process reaches its own listener. One on all IPv6 addresses takes IPv4 too, and containers often lack `::1`.
+fn local(listen: SocketAddr) -> SocketAddr {
+    if listen.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, listen.port()).into() } else { listen }
+}
+
+/// The names by which clients may know this voter.
+fn names(settings: &ApiFile, config: &Config, own: &VoterAddress) -> Vec<String> {
+    let listed = config.voters.iter().find(|voter| voter.id == config.id).map(config::address);
+    let listed = listed.map(|voter| match voter.address {
+        HostPort::Address(address) => address.ip().to_string(),
+        HostPort::Name { host, .. } => host.to_string(),
+    });
+    let local =
+        [local(settings.listen).ip().to_string(), Ipv6Addr::LOCALHOST.to_string(), "localhost".to_owned()];
+    [own.server_name.clone()].into_iter().chain(listed).chain(settings.names.clone()).chain(local).collect()
+}
+
+const SECURITY_SCHEME: &str = "token";

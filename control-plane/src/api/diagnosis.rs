@@ -1,0 +1,49 @@
+//! The health of the cluster, and why edges route as they do. These also work without a majority.
+
+use super::caller::{Caller, Diagnose, ReadTenants};
+use super::error::Result;
+use super::input::{Path, Query};
+use axum::Json;
+use operator::status::Status;
+use operator::{api_token, explain};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use types::RegionName;
+use types::admin::request::RequestTrace;
+use types::admin::route::{Route, RouteQuery};
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct Edge {
+    /// The region of the edge that is asked.
+    region: RegionName,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct Request {
+    /// The `id` of a response, or its header `x-request-id`.
+    #[schemars(pattern("^[A-Za-z0-9_-]+$"))]
+    id: String,
+}
+
+pub(super) async fn status(caller: Caller<Diagnose>) -> Result<Json<Status>> {
+    Ok(Json(operator::status::read(&caller.cluster()).await))
+}
+
+pub(super) async fn route(
+    caller: Caller<Diagnose>,
+    Path(Edge { region }): Path<Edge>,
+    Query(query): Query<RouteQuery>,
+) -> Result<Json<Route>> {
+    Ok(Json(explain::route(&query).ask(&caller.cluster(), Some(&region)).await?))
+}
+
+pub(super) async fn request(
+    caller: Caller<Diagnose>,
+    Path(Request { id }): Path<Request>,
+) -> Result<Json<RequestTrace>> {
+    Ok(Json(explain::request(&id)?.ask(&caller.cluster(), None).await?))
+}
+
+pub(super) async fn token(caller: Caller<ReadTenants>) -> Result<Json<api_token::Row>> {
+    Ok(Json(caller.token.into()))
+}

@@ -1,0 +1,130 @@
+//! API keys of tenants.
+
+use super::caller::{Caller, ChangeKeys, ReadTenants};
+use super::error::{Code, Result, not_found};
+use super::input::{Body, IfMatch, Path, Query};
+use super::once::Create;
+use super::output::{Changed, Created, Page, PageSize, Versioned};
+use axum::Json;
+use operator::key::{self, KeyChange, NewKey, Row};
+use operator::resources::{Fields, require};
+use operator::{Applied, Resources};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use state::State;
+use std::sync::Arc;
+use types::intent::{Key, Kind, ResourceId, Stored};
+use types::{KeyId, TenantName};
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct Id {
+    id: KeyId,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Selection {
+    /// Only the keys of this tenant.
+    tenant: Option<TenantName>,
+    /// `next` of the previous page.
+    after: Option<KeyId>,
+    #[serde(default)]
+    limit: PageSize,
+}
+
+/// A new key.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct KeyWithSecret {
+    /// The whole key, for the tenant. Only a repetition of this request returns it again.
+    key: String,
+    #[serde(flatten)]
+    row: Row,
+}
+
+pub(super) async fn list(
+    caller: Caller<ReadTenants>,
+    Query(selection): Query<Selection>,
+) -> Result<Json<Page<Row>>> {
+    let Selection { tenant, after, limit } = selection;
+    if let Some(tenant) = &tenant {
+        caller.check_tenant(tenant)?;
+        let id = ResourceId::Tenant(tenant.clone());
+        caller.read(|state| state.get(&id).map(drop)).ok_or_else(|| not_found(id))?;
+    }
+    let tenants = tenant.map(|tenant| [tenant].into()).or_else(|| caller.token.permissions.tenants.clone());
+    let row = |stored: &Arc<Stored>| {
+        Key::from_resource(&stored.resource).map(|key| (key.id, Row::new((key, stored))))
+    };
+    Ok(Json(caller.read(|state| match tenants {
+        None => Page::new(
+            state.of_kind_after(Kind::Key, after.map(ResourceId::Key).as_ref()).filter_map(row),
+            limit,
+        ),
+        Some(tenants) => {
+            let of_tenant = |tenant| {
+                let keys = state.referring_to(&ResourceId::Tenant(tenant), after.map(ResourceId::Key));
+                keys.filter_map(row).take(limit.get() + 1)
+            };
+            let mut rows: Vec<_> = tenants.into_iter().flat_map(of_tenant).collect();
+            rows.sort_by_key(|(id, _)| *id);
+            Page::new(rows.into_iter(), limit)
+        }
+    })))
+}
+
+pub(super) async fn get(caller: Caller<ReadTenants>, Path(Id { id }): Path<Id>) -> Result<Versioned<Row>> {
+    let row = row(&caller.read(|state| known(&caller, state, id)), id)?;
+    Ok(Versioned(row.revision, row))
+}
+
+pub(super) async fn create(
+    caller: Caller<ChangeKeys>,
+    Create(new, once): Create<NewKey>,
+) -> Result<Created<KeyWithSecret>> {
+    caller.check_tenant(&new.tenant)?;
+    if !once.is_repeatable && caller.read(|state| state.access().needs_approval(Kind::Key)) {
+        let why = "keys need approval, which is for one exact key; send an Idempotency-Key, and repeat it afterwards";
+        return Err(Code::InvalidRequest.because(why));
+    }
+    let key = once.api_key(&caller);
+    let plan = new.plan(&key);
+    let written = once.write(&caller, &plan).await?;
+    // The tenant may use the key as soon as it has it.
+    caller.cluster().confirmed(&plan, Some(written.receipt.revision)).await;
+    let row = row(&written.resources(&plan), key.id())?;
+    Ok(written.created(KeyWithSecret { key: key.reveal(), row }))
+}
+
+pub(super) async fn change(
+    caller: Caller<ChangeKeys>,
+    Path(Id { id }): Path<Id>,
+    IfMatch(expected): IfMatch,
+    Body(change): Body<KeyChange>,
+) -> Result<Versioned<Changed<Row>>> {
+    let plan = |known: &Resources| change.plan(known, id, expected);
+    let (after, applied) = caller.change(|state| known(&caller, state, id), plan).await?;
+    let result = row(&after, id)?;
+    Ok(Versioned(result.revision, Changed { result, unconfirmed_edges: applied.unconfirmed_edges }))
+}
+
+pub(super) async fn revoke(
+    caller: Caller<ChangeKeys>,
+    Path(Id { id }): Path<Id>,
+    IfMatch(expected): IfMatch,
+) -> Result<Json<Applied>> {
+    row(&caller.read(|state| known(&caller, state, id)), id)?;
+    Ok(Json(caller.cluster().apply(&key::plan_revoke(id, expected)).await?))
+}
+
+/// Keys of other tenants than the token's do not exist for it.
+fn known<P>(caller: &Caller<P>, state: &State, id: KeyId) -> Resources {
+    let is_visible = |stored: &&Arc<Stored>| {
+        Key::from_resource(&stored.resource).is_some_and(|key| caller.may_see(&key.tenant))
+    };
+    let id = ResourceId::Key(id);
+    state.get(&id).filter(is_visible).map(|stored| (id, Stored::clone(stored))).into_iter().collect()
+}
+
+fn row(known: &Resources, id: KeyId) -> Result<Row> {
+    Ok(Row::new(require(known, &ResourceId::Key(id))?))
+}

@@ -1,0 +1,130 @@
+//! Tenants, each with the settings of its policy.
+
+use super::caller::{Caller, ChangeTenants, ReadTenants};
+use super::error::Result;
+use super::input::{Body, IfMatch, Path, Query};
+use super::once::Create;
+use super::output::{Changed, Created, Page, PageSize, Versioned};
+use axum::Json;
+use operator::resources::require;
+use operator::tenant::{self, NewTenant, Row, TenantChange};
+use operator::{Applied, Resources};
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, de};
+use serde_json::{Map, Value};
+use state::State;
+use types::TenantName;
+use types::intent::{Kind, Resource, ResourceId, Stored};
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct Name {
+    pub(super) name: TenantName,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Selection {
+    /// `next` of the previous page.
+    after: Option<TenantName>,
+    #[serde(default)]
+    limit: PageSize,
+}
+
+#[derive(JsonSchema)]
+#[schemars(transparent)]
+pub(super) struct New(NewTenant);
+
+pub(super) async fn list(
+    caller: Caller<ReadTenants>,
+    Query(selection): Query<Selection>,
+) -> Result<Json<Page<Row>>> {
+    let after = selection.after.map(ResourceId::Tenant);
+    Ok(Json(caller.read(|state| {
+        let rows =
+            state.of_kind_after(Kind::Tenant, after.as_ref()).filter_map(|stored| match &stored.resource {
+                Resource::Tenant(tenant) if caller.may_see(&tenant.name) => {
+                    row(&known(state, &tenant.name), &tenant.name).ok()
+                }
+                _ => None,
+            });
+        Page::new(rows.map(|row| (row.name.clone(), row)), selection.limit)
+    })))
+}
+
+pub(super) async fn get(
+    caller: Caller<ReadTenants>,
+    Path(Name { name }): Path<Name>,
+) -> Result<Versioned<Row>> {
+    caller.check_tenant(&name)?;
+    let row = row(&caller.read(|state| known(state, &name)), &name)?;
+    Ok(Versioned(row.revision, row))
+}
+
+pub(super) async fn create(
+    caller: Caller<ChangeTenants>,
+    Create(New(new), once): Create<New>,
+) -> Result<Created<Row>> {
+    caller.check_tenant(&new.name)?;
+    let plan = new.plan();
+    let written = once.write(&caller, &plan).await?;
+    Ok(written.created(row(&written.resources(&plan), &new.name)?))
+}
+
+pub(super) async fn change(
+    caller: Caller<ChangeTenants>,
+    Path(Name { name }): Path<Name>,
+    IfMatch(expected): IfMatch,
+    Body(change): Body<TenantChange>,
+) -> Result<Versioned<Changed<Row>>> {
+    caller.check_tenant(&name)?;
+    let plan = |known: &Resources| change.plan(known, &name, expected);
+    let (after, applied) = caller.change(|state| known(state, &name), plan).await?;
+    let result = row(&after, &name)?;
+    Ok(Versioned(result.revision, Changed { result, unconfirmed_edges: applied.unconfirmed_edges }))
+}
+
+pub(super) async fn delete(
+    caller: Caller<ChangeTenants>,
+    Path(Name { name }): Path<Name>,
+    IfMatch(expected): IfMatch,
+) -> Result<Json<Applied>> {
+    caller.check_tenant(&name)?;
+    let plan = |known: &Resources| tenant::removal(known, &name, expected);
+    Ok(Json(caller.change(|state| known(state, &name), plan).await?.1))
+}
+
+/// A tenant, its policy or that of its name, and enough users of that to tell whether it is shared.
+fn known(state: &State, name: &TenantName) -> Resources {
+    let tenant = state.get(&ResourceId::Tenant(name.clone()));
+    let used = tenant.and_then(|stored| match &stored.resource {
+        Resource::Tenant(tenant) => tenant.policy.clone(),
+        _ => None,
+    });
+    let policy =
+        used.or_else(|| name.as_str().parse().ok()).and_then(|name| state.get(&ResourceId::Policy(name)));
+    let users = policy.into_iter().flat_map(|policy| state.referring_to(&policy.resource.id(), None).take(2));
+    tenant
+        .into_iter()
+        .chain(policy)
+        .chain(users)
+        .map(|stored| (stored.resource.id(), Stored::clone(stored)))
+        .collect()
+}
+
+/// Tenant and policy are one object here, so they have one revision.
+fn row(known: &Resources, name: &TenantName) -> Result<Row> {
+    let row = Row::new(known, require(known, &ResourceId::Tenant(name.clone()))?);
+    Ok(Row { revision: row.last_revision, ..row })
+}
+
+// Not derived, because errors in a flattened struct do not name their field.
+impl<'de> Deserialize<'de> for New {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
+        let mut fields = Map::deserialize(deserializer)?;
+        let name = fields.remove("name").ok_or_else(|| de::Error::missing_field("name"))?;
+        let name =
+            TenantName::deserialize(name).map_err(|bad| de::Error::custom(format_args!("name: {bad}")))?;
+        let settings = serde_path_to_error::deserialize(Value::Object(fields)).map_err(de::Error::custom)?;
+        Ok(Self(NewTenant { name, settings }))
+    }
+}

@@ -1,0 +1,111 @@
+//! `rhumb api-token`: tokens with which programs call the admin API.
+
+use crate::commands::{ClusterOptions, change, context};
+use crate::say::say;
+use crate::table::table;
+use crate::{duration, stdout};
+use clap::Subcommand;
+use control_plane::ApiFile;
+use operator::api_token::{self, NewToken, Row};
+use operator::moment;
+use serde::Serialize;
+use std::path::PathBuf;
+use std::time::Duration;
+use types::TenantName;
+use types::access::api_token::BadTokenName;
+use types::access::{Bearer, Level, Order, Permissions, Scope, TokenName};
+
+#[derive(Debug, Subcommand)]
+pub enum ApiToken {
+    /// Create a token and print it; it cannot be shown again
+    Create {
+        /// Name of the program that will use it
+        name: TokenName,
+        /// viewer reads, operator also changes, admin also erases usage
+        #[arg(long, default_value = "viewer")]
+        level: Level,
+        /// What it may change: keys, tenants (with their keys) or cluster (everything). With each, it reads tenants, keys
+        /// and usage
+        #[arg(long, default_value = "tenants")]
+        scope: Scope,
+        /// Only these tenants, separated by commas [default: all]
+        #[arg(long = "tenant", value_name = "NAMES", value_delimiter = ',')]
+        tenants: Option<Vec<TenantName>>,
+        /// Lifetime, up to five years
+        #[arg(long, value_name = "TIME", default_value = "90d", value_parser = duration::parse_some)]
+        expires_in: Duration,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// List tokens, without their secrets
+    List {
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Revoke a token immediately; the keys that it has created stay
+    Revoke {
+        /// Name of the token, or the token itself
+        #[arg(value_parser = parse_name)]
+        name: TokenName,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+}
+
+/// What `create --json` prints.
+#[derive(Serialize)]
+struct Created {
+    name: TokenName,
+    token: String,
+    /// The CA that clients must trust.
+    ca_file: PathBuf,
+}
+
+impl ApiToken {
+    #[tokio::main(flavor = "current_thread")]
+    pub async fn run(self) -> anyhow::Result<()> {
+        match self {
+            Self::Create { name, level, scope, tenants, expires_in, at } => {
+                let permissions = Permissions { level, scope, tenants: tenants.map(FromIterator::from_iter) };
+                let (cluster, ca_file) =
+                    (at.connect().await?, context::clients_authority(&at.context.file()?)?);
+                let new = NewToken::new(name.clone(), permissions.clone(), expires_in)?;
+                change::approved(|| new.create(&cluster)).await?;
+                if at.output.json {
+                    stdout::print_json(&Created { name, token: new.bearer.reveal(), ca_file })?;
+                    return Ok(());
+                }
+                say!("voters serve the admin API on port {}; trust {}", ApiFile::PORT, ca_file.display());
+                say!("created API token {name} ({permissions}); save it, it cannot be shown again:");
+                stdout::print(&format!("{}\n", new.bearer.reveal()))?;
+                Ok(())
+            }
+            Self::List { at } => {
+                let rows = api_token::list(&at.connect().await?).await?;
+                let head = ["TOKEN", "LEVEL", "SCOPE", "TENANTS", "EXPIRES", "CREATED BY"];
+                at.output.print(&rows, || table(head.map(str::to_owned), rows.iter().map(cells)))
+            }
+            Self::Revoke { name, at } => {
+                let done = format!("revoked API token {name}");
+                change::order(&at, &Order::RevokeApiToken(name), &done).await
+            }
+        }
+    }
+}
+
+/// People copy what they have, above all when a token has leaked.
+fn parse_name(text: &str) -> Result<TokenName, BadTokenName> {
+    text.parse().map(|whole: Bearer| whole.name).or_else(|_| text.parse())
+}
+
+fn cells(Row { name, permissions, expires_unix_ms, created_by }: &Row) -> [String; 6] {
+    let tenants =
+        permissions.tenants.as_ref().map(|all| Vec::from_iter(all.iter().map(TenantName::as_str)).join(","));
+    let expires = if *expires_unix_ms <= moment::now() {
+        "expired".to_owned()
+    } else {
+        moment::shown(*expires_unix_ms)
+    };
+    let (level, scope) = (permissions.level.to_string(), permissions.scope.to_string());
+    [name.to_string(), level, scope, tenants.unwrap_or("all".to_owned()), expires, created_by.to_string()]
+}

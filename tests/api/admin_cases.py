@@ -1,0 +1,225 @@
+"""What the admin API promises, tried as a program would."""
+
+import http.client
+import json
+import os
+import signal
+import socket
+import ssl
+import subprocess
+import urllib.parse
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from world import RHUMB, eventually
+
+
+class Api:
+    """A client with a new token."""
+
+    def __init__(self, sandbox, name, *options):
+        self.token = sandbox.rhumb("api-token", "create", name, *options).strip()
+        self.urls = [region["admin_api"] for region in sandbox.facts["regions"]]
+        self.url, self.tls = self.urls[0], ssl.create_default_context(cafile=sandbox.authority)
+        self.tls.verify_flags |= ssl.VERIFY_X509_STRICT
+
+    def send(self, method, path, body=None, voter=0, **headers):
+        """Returns the connection, without waiting for the response."""
+        url = urllib.parse.urlparse(self.urls[voter])
+        connection = http.client.HTTPSConnection(url.hostname, url.port, context=self.tls, timeout=40)
+        headers = {"authorization": f"Bearer {self.token}", **headers}
+        headers = {name.replace("_", "-"): value for name, value in headers.items() if value is not None}
+        connection.request(method, url.path + path, json.dumps(body) if isinstance(body, dict) else body, headers)
+        return connection
+
+    def call(self, *request, **options):
+        response = self.send(*request, **options).getresponse()
+        return response.status, json.loads(response.read() or "null"), response.headers
+
+    def ok(self, *request, **options):
+        status, body, _ = self.call(*request, **options)
+        assert status < 300, (request, status, body)
+        return body
+
+    def fails(self, status, code, *request, **options):
+        found, body, _ = self.call(*request, **options)
+        assert (found, body.get("error", {}).get("code")) == (status, code), (request[:2], found, body)
+        return body["error"]
+
+    def all(self, path):
+        items, after = [], ""
+        while True:
+            page = self.ok("GET", path + after)
+            items += page["items"]
+            if page["next"] is None:
+                return items
+            after = f"&after={page['next']}"
+
+
+def chat_status(edge, key):
+    request = urllib.request.Request(f"{edge}/models", headers={"authorization": f"Bearer {key}"})
+    try:
+        return urllib.request.urlopen(request, timeout=10).status
+    except urllib.error.HTTPError as error:
+        return error.code
+
+
+def tokens_are_checked(sandbox):
+    brief, viewer = Api(sandbox, "brief", "--expires-in", "1s"), Api(sandbox, "viewer")
+    viewer.fails(401, "missing_token", "GET", "/tenants", authorization=None)
+    other_secret = viewer.token.rsplit("_", 1)[0] + "_" + brief.token.rsplit("_", 1)[1]
+    for wrong in ["", f"Basic {viewer.token}", f"Bearer {sandbox.key}", f"Bearer {other_secret}"]:
+        viewer.fails(401, "invalid_token", "GET", "/tenants", authorization=wrong)
+    viewer.fails(403, "permission_denied", "POST", "/tenants", {"name": "never"})
+    viewer.fails(403, "permission_denied", "GET", "/resources")
+    eventually("the token expires", 10, lambda: brief.call("GET", "/token")[0] != 200)
+    brief.fails(401, "expired_token", "GET", "/token")
+    viewer.ok("GET", "/tenants", voter=2)
+    sandbox.rhumb("api-token", "revoke", "viewer")
+    viewer.fails(401, "invalid_token", "GET", "/tenants", voter=2)
+    assert "operator/api-viewer  refused: this needs a token of level operator" in " ".join(
+        "  ".join([entry["by"], entry["what"]]) for entry in json.loads(sandbox.rhumb("audit", "list", "--json")))
+
+
+def a_token_sees_only_its_tenants(sandbox):
+    shop = Api(sandbox, "all-tenants", "--level", "operator")
+    portal = Api(sandbox, "portal", "--level", "operator", "--scope", "keys", "--tenant", "mine,mine-too")
+    keys = {}
+    for tenant in ["mine", "mine-too", "theirs"]:
+        shop.ok("POST", "/tenants", {"name": tenant})
+        keys[tenant] = [shop.ok("POST", "/keys", {"tenant": tenant})["id"] for _ in range(2)]
+    assert [tenant["name"] for tenant in portal.all("/tenants?limit=1")] == ["mine", "mine-too"]
+    assert [key["id"] for key in portal.all("/keys?limit=1")] == sorted(keys["mine"] + keys["mine-too"])
+    assert [key["id"] for key in shop.all("/keys?tenant=theirs&limit=1")] == sorted(keys["theirs"])
+    for method, body in [("GET", None), ("PATCH", {"models": []}), ("DELETE", None)]:
+        portal.fails(404, "not_found", method, f"/keys/{keys['theirs'][0]}", body)
+    for request in [("GET", "/tenants/theirs"), ("GET", "/keys?tenant=theirs"), ("POST", "/keys", {"tenant": "theirs"}),
+                    ("GET", "/usage"), ("GET", "/usage?tenant=theirs"), ("PATCH", "/tenants/mine", {}),
+                    ("DELETE", "/tenants/mine/usage"), ("GET", "/status"), ("PUT", "/drains/us-east", {})]:
+        portal.fails(403, "permission_denied", *request)
+    portal.ok("DELETE", f"/keys/{keys['mine'][0]}")
+
+
+def a_repeated_create_gets_the_first_result(sandbox):
+    api = Api(sandbox, "repeats", "--level", "operator")
+    tenant = {"name": "repeated", "priority": "batch"}
+    first = api.ok("POST", "/tenants", tenant, idempotency_key="t")
+    api.ok("PATCH", "/tenants/repeated", {"priority": "standard"})
+    respelled = b'\xef\xbb\xbf{ "priority": "batch",\r\n "name": "repeated" }'
+    status, again, headers = api.call("POST", "/tenants", respelled, voter=1, idempotency_key="t")
+    assert (status, again, headers["idempotent-replayed"]) == (201, first, "true")
+    api.fails(422, "idempotency_key_reused", "POST", "/tenants", {"name": "other"}, idempotency_key="t")
+    api.fails(409, "already_exists", "POST", "/tenants", tenant, idempotency_key="another")
+
+    # The response is lost, and then all voters get the request concurrently.
+    create = "POST", "/keys", {"tenant": "repeated"}
+    lost = api.send(*create, idempotency_key="lost")
+    eventually("the key exists", 10, lambda: api.all("/keys?tenant=repeated"))
+    lost.close()
+    for name in ["lost", "raced"]:
+        with ThreadPoolExecutor(6) as pool:
+            key, *others = pool.map(lambda at: api.ok(*create, voter=at % 3, idempotency_key=name), range(6))
+        assert all(other == key for other in others), (key, others)
+        assert [chat_status(region["edge"], key["key"]) for region in sandbox.facts["regions"]] == [200] * 3
+    assert len(api.all("/keys?tenant=repeated")) == 2
+
+    assert api.ok("DELETE", f"/keys/{key['id']}")["unconfirmed_edges"] == []
+    assert api.ok(*create, idempotency_key="raced") == key and chat_status(sandbox.edge, key["key"]) == 401
+    assert Api(sandbox, "stranger", "--level", "operator").ok(*create, idempotency_key="raced")["id"] != key["id"]
+    secrets = [key["key"].rsplit("_", 1)[1].encode(), api.token.rsplit("_", 1)[1].encode()]
+    for file in filter(Path.is_file, Path(sandbox.data).rglob("*")):
+        assert not any(secret in file.read_bytes() for secret in secrets), file
+
+
+def revisions_guard_changes(sandbox):
+    api = Api(sandbox, "revisions", "--level", "operator", "--scope", "cluster")
+    etag = api.call("POST", "/tenants", {"name": "guarded", "priority": "batch"})[2]["etag"]
+    # Only its policy changes.
+    _, changed, headers = api.call("PATCH", "/tenants/guarded", {"priority": "standard"}, if_match=etag)
+    assert headers["etag"] == f'"{changed["revision"]}"' == api.call("GET", "/tenants/guarded")[2]["etag"] != etag
+    api.fails(412, "stale_revision", "PATCH", "/tenants/guarded", {"limits": {"tokens_per_day": 1}}, if_match=etag)
+    api.fails(412, "stale_revision", "DELETE", "/tenants/guarded", if_match=etag)
+    limits = {"requests_per_minute": 1, "tokens_per_minute": 2, "tokens_per_day": 3, "concurrent_requests": 4}
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(lambda name: api.ok("PATCH", "/tenants/guarded", {"limits": {name: limits[name]}}), limits))
+    assert api.ok("GET", "/tenants/guarded")["limits"] == limits
+
+    path, tenant = "/resources/tenant/guarded", {"tenant": {"name": "guarded"}}
+    api.fails(428, "revision_required", "PUT", path, tenant)
+    api.fails(412, "stale_revision", "PUT", path, tenant, if_match=etag)
+    half = [{"create": {"model": {"name": "half"}}}, {"replace": {"resource": tenant, "revision": 1}}]
+    api.fails(412, "stale_revision", "POST", "/writes", {"changes": half})
+    api.fails(404, "not_found", "GET", "/resources/model/half")
+    replaced = api.ok("PUT", path, tenant, if_match=api.call("GET", path)[2]["etag"])
+    assert replaced == {**api.ok("GET", "/resources/tenant%2Fguarded"), "unconfirmed_edges": []}
+    api.ok("DELETE", path)
+    api.fails(409, "conflict", "POST", "/resources", tenant)
+    assert api.all("/resources?limit=7") == api.all("/resources?limit=1000")
+
+
+def bad_bodies_get_typed_errors(sandbox):
+    api = Api(sandbox, "bodies", "--level", "operator", "--scope", "cluster")
+    for body in [b" " * (2 << 20), b" " * (40 << 20), iter([b" " * (1 << 16)] * 40)]:
+        api.fails(413, "body_too_large", "POST", "/tenants", body)
+    for body in [b"", b"{", b"[]", b"\xff", b'{"name": "a"} 1', b'{"name":' * 100_000, b'{"name":' + b"[" * 500_000]:
+        api.fails(400, "invalid_json", "POST", "/tenants", body)
+    for body, cause in [({}, "`name`"), ({"name": "a b"}, "must match"), ({"name": "a", "limit": 1}, "`limit`"),
+                        ({"name": "a", "limits": {"tokens_per_day": "1"}}, "limits.tokens_per_day"),
+                        ({"name": "a", "regions": ["mars"]}, "region/mars")]:
+        assert cause in api.fails(422, "invalid_value", "POST", "/tenants", body)["message"], body
+    api.fails(404, "not_found", "GET", "/resources/policy/a")
+    for path in ["/tenants?limit=0", "/keys?tennant=a", "/usage?by=colour", "/keys/rk_"]:
+        api.fails(400, "invalid_request", "GET", path)
+    api.fails(405, "method_not_allowed", "PUT", "/tenants")
+    api.fails(404, "not_found", "GET", "/nothing")
+    url = urllib.parse.urlparse(api.url)
+    with socket.create_connection((url.hostname, url.port), timeout=10) as plain:
+        plain.sendall(b"GET / HTTP/1.1\r\n\r\n")
+        assert b"use https://" in plain.makefile("rb").read()
+
+
+def approvals_apply_to_tokens(sandbox):
+    api, context = Api(sandbox, "approved", "--level", "operator"), f"{sandbox.data}/grace.toml"
+    invitation = json.loads(sandbox.rhumb("operator", "invite", "grace", "--level", "admin", "--json"))
+    grace = lambda *words: subprocess.run([RHUMB, *words, "--context", context], check=True, capture_output=True)
+    grace("login", invitation["voter"], invitation["token"])
+    sandbox.rhumb("approval", "require", "key")
+    create = "POST", "/keys", {"tenant": sandbox.facts["tenant"]}
+    try:
+        api.fails(400, "invalid_request", *create)
+        request = api.fails(409, "approval_required", *create, idempotency_key="a")["approval"]
+        own = subprocess.run([RHUMB, "approval", "give", request, "--yes", "--data", sandbox.data], capture_output=True)
+        assert b"API token that you created" in own.stderr, own
+        grace("approval", "give", request, "--yes")
+        api.fails(409, "approval_required", *create, idempotency_key="b")
+        key = api.ok(*create, voter=1, idempotency_key="a")
+        last = json.loads(sandbox.rhumb("audit", "list", "--json"))[-1]
+        assert (last["by"], last["what"]) == ("operator/api-approved", f"put key/{key['id']}"), last
+    finally:
+        with subprocess.Popen([RHUMB, "approval", "off", "--data", sandbox.data], stderr=subprocess.PIPE) as off:
+            grace("approval", "give", off.stderr.readline().decode().split("give ")[1][:12], "--yes")
+
+
+def a_voter_without_a_majority_changes_nothing(sandbox):
+    api = Api(sandbox, "minority", "--level", "operator", "--scope", "cluster")
+    create = "POST", "/keys", {"tenant": sandbox.facts["tenant"]}
+    key, processes = api.ok(*create, idempotency_key="before"), json.loads(sandbox.rhumb("sandbox", "ps", "--json"))
+    others = [it for it in processes if it["role"] == "control-plane" and it["region"] != sandbox.name]
+    for voter in others:
+        os.kill(voter["pid"], signal.SIGKILL)
+    try:
+        with ThreadPoolExecutor(2) as pool:
+            status = pool.submit(api.ok, "GET", "/status")
+            assert "outcome_unknown" not in api.fails(503, "unavailable", "POST", "/tenants", {"name": "minority"})
+            assert status.result()["healthy"] is False
+    finally:
+        for voter in others:
+            sandbox.rhumb("sandbox", "start", "control-plane", voter["region"])
+    eventually("a restarted voter has a majority", 30, lambda: api.call("GET", "/token", voter=2)[0] == 200)
+    api.fails(404, "not_found", "GET", "/tenants/minority", voter=2)
+    assert api.ok(*create, voter=2, idempotency_key="before") == key
+
+
+ALL = [tokens_are_checked, a_token_sees_only_its_tenants, a_repeated_create_gets_the_first_result, revisions_guard_changes,
+       bad_bodies_get_typed_errors, approvals_apply_to_tokens, a_voter_without_a_majority_changes_nothing]
