@@ -190,12 +190,9 @@ impl Allocator {
         state.adopt_slots(issuer);
         state.take_back(issuer, ask, now);
         state.refill(issuer, issue_time, now);
-        state.waiting.retain(|waiting| waiting.client != client);
-        if ask.need > 0 {
-            state.waiting.push_back(Waiting { client, need: ask.need, want: ask.want });
-            if issuer == Issuer::Central && state.bucket.level < ask.need {
-                self.recalled.insert(limit.clone());
-            }
+        state.queue(client, ask);
+        if ask.need > 0 && issuer == Issuer::Central && state.bucket.level < ask.need {
+            self.recalled.insert(limit.clone());
         }
         let mut replies = self.serve(limit, now);
         if ask.want > 0 && ask.need <= 0 {
@@ -231,9 +228,9 @@ impl Allocator {
                 continue;
             };
             state.refill(issuer, issue_time, now);
-            let first = state.waiting.front();
+            let first = state.first_need();
             let is_only_source = self.is_orphan && issuer.is_only_source(&state.spec);
-            if first.is_some_and(|first| is_only_source || first.need <= state.bucket.level) {
+            if first.is_some_and(|need| is_only_source || need <= state.bucket.level) {
                 waited.push(limit.clone());
                 continue;
             }
@@ -397,14 +394,21 @@ impl Allocator {
     }
 
     /// Grants credit to waiting clients in their order, or tells them that there is none.
+    ///
+    /// A client that was told so keeps its place for a while, and credit is set aside for it. Otherwise the nearest one
+    /// would be back first each time, and under a flood the distant ones would get nothing.
     fn serve(&mut self, limit: &LimitId, now: Duration) -> Vec<(ClientId, Grant)> {
         let (issuer, lends_until) = (self.issuer, self.lends_until);
         let mut replies = Vec::new();
         let Some(state) = self.limits.get_mut(limit) else { return Vec::new() };
         let is_only_source = self.is_orphan && issuer.is_only_source(&state.spec);
-        while let Some(Waiting { client, need, want }) = state.waiting.front() {
-            let (client, need, want) = (*client, *need, *want);
-            let (credit, retry_after) = match state.grant(client, need, want, lends_until, now) {
+        let (mut at, mut set_aside) = (0, 0);
+        while let Some(&Waiting { client, need, want, rejected_until }) = state.waiting.get(at) {
+            if rejected_until.is_some() {
+                (at, set_aside) = (at + 1, need.saturating_add(set_aside));
+                continue;
+            }
+            let (credit, retry_after) = match state.grant(client, need, want, set_aside, lends_until, now) {
                 Some(credit) => (credit, None),
                 None if issuer == Issuer::Central
                     && !state.spec.is_period()
@@ -414,11 +418,14 @@ impl Allocator {
                     break;
                 }
                 None if is_only_source || state.exhausted_until > now => {
-                    (0, Some(state.retry_after(need, issuer, now)))
+                    (0, Some(state.retry_after(need.saturating_add(set_aside), issuer, now)))
                 }
                 None => break,
             };
-            state.waiting.pop_front();
+            match retry_after.filter(|_| state.keeps_place(need)) {
+                Some(wait) => state.waiting[at].rejected_until = Some(now + wait + PLACE_KEPT_FOR),
+                None => _ = state.waiting.remove(at),
+            }
             if issuer == Issuer::Central && state.is_low() {
                 self.recalled.insert(limit.clone());
             }
@@ -436,7 +443,7 @@ impl Allocator {
         }
         // The last credit of a day or month stays here, where all clients can ask for it.
         let most = if state.spec.is_period() { state.bucket.level / 8 } else { want };
-        let credit = state.grant(client, 0, want.min(most), self.lends_until, now).unwrap_or(0);
+        let credit = state.grant(client, 0, want.min(most), 0, self.lends_until, now).unwrap_or(0);
         if self.issuer == Issuer::Central && state.is_low() {
             self.recalled.insert(limit.clone());
         }
@@ -494,6 +501,8 @@ pub const GIVEN_FOR: Duration = Duration::from_millis(500);
 pub const RECALL: Duration = Duration::from_secs(5);
 /// Limits are raised and credit is returned meanwhile.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(1);
+/// After the time to retry: a round trip around the world, and the wait for the next request.
+const PLACE_KEPT_FOR: Duration = Duration::from_millis(600);
 /// All voters know a new limit by then.
 const UNKNOWN_AGAIN: Duration = Duration::from_millis(500);
 pub(crate) const FILL_AGAIN: Duration = Duration::from_millis(200);

@@ -53,6 +53,9 @@
 //!   have seen. No clock is compared with another. A share grows only after others are known to have shrunk, and is
 //!   kept on disk. Only a voter of the edge's own region assigns one, so an edge of a region without a voter has none.
 //!
+//! Under a flood, an allocator serves its clients in turn, however far away they are: one that was told to retry keeps
+//! its place, unless it needs more than an eighth of the bucket.
+//!
 //! Each allocator begins empty, except for tenants and keys that were created after it opened. Nobody else has issued
 //! their credit, so they have their whole burst at once.
 //!

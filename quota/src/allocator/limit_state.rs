@@ -54,6 +54,8 @@ pub(super) struct Waiting {
     pub(super) client: ClientId,
     pub(super) need: Credit,
     pub(super) want: Credit,
+    /// The client was told to retry, and loses its place unless it has by then.
+    pub(super) rejected_until: Option<Duration>,
 }
 
 impl LimitState {
@@ -82,6 +84,29 @@ impl LimitState {
             given_until: Duration::ZERO,
             used_at: now,
         }
+    }
+
+    /// Queues a client that needs credit. One that still wants some keeps its place.
+    pub(super) fn queue(&mut self, client: ClientId, ask: &Ask) {
+        let asking = Waiting { client, need: ask.need, want: ask.want, rejected_until: None };
+        match self.waiting.iter().position(|waiting| waiting.client == client) {
+            Some(at) if ask.need > 0 => self.waiting[at] = asking,
+            Some(at) if ask.want > 0 && self.waiting[at].rejected_until.is_some() => {}
+            Some(at) => _ = self.waiting.remove(at),
+            None if ask.need > 0 => self.waiting.push_back(asking),
+            None => {}
+        }
+    }
+
+    /// Whether a rejected client stays in the queue. A large need would hold up the others for too long.
+    pub(super) fn keeps_place(&self, need: Credit) -> bool {
+        self.spec.is_rate() && need <= self.spec.capacity / 8
+    }
+
+    /// The level at which the first client that waits for a grant gets it.
+    pub(super) fn first_need(&self) -> Option<Credit> {
+        let first = self.waiting.iter().position(|waiting| waiting.rejected_until.is_none())?;
+        Some(self.waiting.range(..=first).fold(0, |sum: Credit, waiting| sum.saturating_add(waiting.need)))
     }
 
     /// A client connects that already has `slots`. They are probably those of a client that was lost.
@@ -151,6 +176,7 @@ impl LimitState {
             Kind::Period { .. } => return,
             Kind::Rate => {}
         }
+        self.waiting.retain(|waiting| waiting.rejected_until.is_none_or(|until| until > now));
         let (fraction, capacity) = (issuer.fraction(&self.spec), self.capacity(issuer, now));
         let ceiling = capacity - self.held_by_clients();
         self.bucket.refill(self.spec.per_minute, fraction, ceiling, issue_time);
@@ -208,18 +234,20 @@ impl LimitState {
         self.clients.values().filter(fresh).fold(0, |sum: Credit, held| sum.saturating_add(held.demand))
     }
 
-    /// Grants at least `need`, or `None` if there is less.
+    /// Grants at least `need`, or `None` if there is less beyond what is `set_aside` for others.
     pub(super) fn grant(
         &mut self,
         client: ClientId,
         need: Credit,
         want: Credit,
+        set_aside: Credit,
         lends_until: Duration,
         now: Duration,
     ) -> Option<Credit> {
+        let level = self.bucket.level.saturating_sub(set_aside);
         // Shares are rounded down, so their sum may be a little less than the limit.
-        let is_rounded_off = self.given > 0 && need - self.bucket.level <= ROUNDED_OFF_MAX;
-        let level = if is_rounded_off { self.bucket.level.max(need) } else { self.bucket.level };
+        let is_rounded_off = self.given > 0 && need - level <= ROUNDED_OFF_MAX;
+        let level = if is_rounded_off { level.max(need) } else { level };
         if level < need.max(1) || (self.spec.is_concurrency() && now >= lends_until) {
             return None;
         }

@@ -1,5 +1,6 @@
 //! Nothing beyond a limit is admitted, whatever fails.
 
+use crate::is_long;
 use crate::world::{Process, SECOND, World};
 use quota::{Credit, LimitSpec, UNIT};
 use std::time::Duration;
@@ -57,10 +58,6 @@ fn run(seed: u64) -> (World, Credit) {
         world.run(now + Duration::from_millis(rng.u64(100..6_000)));
     }
     (world, need)
-}
-
-fn is_long() -> bool {
-    std::env::var_os("RHUMB_LONG").is_some()
 }
 
 #[test]

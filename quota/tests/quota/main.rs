@@ -7,3 +7,12 @@ mod allocator;
 mod faults;
 mod usable;
 mod world;
+
+/// One in five of `count` seeds, or all with `RHUMB_LONG`.
+fn seeds(count: u64) -> std::ops::Range<u64> {
+    0..if is_long() { count } else { count / 5 }
+}
+
+fn is_long() -> bool {
+    std::env::var_os("RHUMB_LONG").is_some()
+}

@@ -1,5 +1,6 @@
 //! All that a limit allows can be used, wherever the requests come from.
 
+use crate::seeds;
 use crate::world::{MS, Process, SECOND, World};
 use quota::{LimitSpec, UNIT};
 use std::time::Duration;
@@ -59,7 +60,7 @@ fn the_admitted_rate_is_the_limit_whatever_the_skew() {
 
 #[test]
 fn one_request_a_minute_over_twelve_edges_is_one_in_each_minute() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = World::new(seed, 3, 4, requests(1, 60));
         load(&mut world, 4, SECOND, SECOND * 1_200, |_, number| number as usize % 12);
         world.run(SECOND * 1_200);
@@ -76,7 +77,7 @@ fn one_request_a_minute_over_twelve_edges_is_one_in_each_minute() {
 #[test]
 fn credit_follows_the_requests_within_three_seconds() {
     let mut worst = Duration::ZERO;
-    for seed in 0..50 {
+    for seed in seeds(50) {
         let mut world = World::new(seed, 3, 3, requests(6_000, 10));
         let edge_at =
             |at: Duration, number: u64| (number % 3) as usize + if at < SECOND * 60 { 0 } else { 6 };
@@ -98,7 +99,7 @@ fn credit_follows_the_requests_within_three_seconds() {
 #[test]
 fn the_loss_of_a_region_refuses_nothing_below_seven_tenths_of_the_limit() {
     for lost in 0..3 {
-        for seed in 0..30 {
+        for seed in seeds(30) {
             let mut world = World::new(seed, 3, 3, requests(6_000, 60));
             // All requests come to the region that is lost, or they are even.
             let is_even = seed % 2 == 0;
@@ -116,6 +117,27 @@ fn the_loss_of_a_region_refuses_nothing_below_seven_tenths_of_the_limit() {
             let refused = world.refused.iter().filter(|(at, _)| *at > SECOND * 60).collect::<Vec<_>>();
             assert!(refused.is_empty(), "region {lost}, seed {seed}: {} {:?}", refused.len(), refused[0]);
         }
+    }
+}
+
+/// The edge of the dead voter asks a distant one, whose own edge is back for more a millisecond after each rejection.
+#[test]
+fn under_a_flood_distant_edges_get_credit_too() {
+    // A limit that is split, of which five sixths are left, and a small one.
+    for (seed, (burst_seconds, left)) in seeds(30).zip([(6, 250), (1, 300)].into_iter().cycle()) {
+        let spec = requests(600, burst_seconds);
+        let mut world = World::new(seed, 3, 1, spec);
+        load(&mut world, 1_500, SECOND, SECOND * 60, |_, number| number as usize % 3);
+        world.run(SECOND * 10);
+        world.kill(Process::Voter(world.leader.unwrap()));
+        world.run(SECOND * 60);
+        let admitted = [0, 1, 2].map(|edge| {
+            world.admitted.iter().filter(|(at, by, _)| *by == edge && *at >= SECOND * 30).count()
+        });
+        assert!(admitted.iter().all(|count| *count >= 45), "seed {seed}: {admitted:?}");
+        assert!(admitted.iter().sum::<usize>() >= left - 5, "seed {seed}: {admitted:?}");
+        let (bucket, per_minute) = world.allowance(UNIT);
+        assert!(world.excess_over(bucket, per_minute) <= 0, "seed {seed}");
     }
 }
 
@@ -230,7 +252,7 @@ fn slots_stay_taken_while_leaders_change() {
 
 #[test]
 fn requests_are_admitted_one_after_the_other_while_the_bucket_lasts() {
-    for seed in 0..200 {
+    for seed in seeds(200) {
         let mut world = World::new(seed, 3, 1, requests(60, 10));
         for number in 0..9_u32 {
             world.request(SECOND * 30 + MS * (25 * number), 0, UNIT);
@@ -268,7 +290,7 @@ fn a_daily_limit_is_used_up_and_not_exceeded_wherever_requests_come() {
 fn a_day_that_begins_at_different_times_on_different_clocks_adds_no_credit() {
     let limits = Limits { tokens_per_day: Some(200_000), ..Limits::default() };
     let spec = LimitSpec::of(&limits, Limit::TokensPerDay, UnixMs(1_795_237_200_000)).unwrap();
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let mut world = World::new(seed, 3, 3, spec);
         world.midnight = Some(SECOND * 60);
         // More than twice each day's amount, in the minute before midnight and in the minute after it.
