@@ -22,6 +22,8 @@ pub(crate) struct AddressBook {
     /// Those of the configuration. Behind NAT, one of these may be the only one that works.
     configured: BTreeMap<u64, HostPort>,
     known: Mutex<Known>,
+    /// Locked while the file is written, which each group does on its own thread.
+    writing: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -58,7 +60,7 @@ impl AddressBook {
             );
         }
         let known = Mutex::new(Known { announced, is_unsaved: true });
-        Self { path, own, configured, known }
+        Self { path, own, configured, known, writing: Mutex::new(()) }
     }
 
     /// All places where a member may be, the most likely one first.
@@ -115,6 +117,7 @@ impl AddressBook {
 
     /// Writes the file if anything changed. Blocks until it is on disk.
     pub(crate) fn save(&self) -> io::Result<()> {
+        let _writing = self.writing.lock();
         let announced = {
             let mut known = self.known.lock();
             if !std::mem::take(&mut known.is_unsaved) {
@@ -193,6 +196,23 @@ mod tests {
         four.keep(&BTreeSet::from([2, 3]));
         assert_eq!(four.places(1), []);
         assert_eq!(four.all().len(), 2, "itself and voter 3");
+    }
+
+    #[test]
+    fn both_groups_can_save_concurrently() {
+        let dir = tempfile::tempdir().unwrap();
+        let one = book(dir.path(), 1, "c1:1", 10);
+        let group = |member| {
+            for since_unix_ms in 0..20 {
+                one.learn([(member, Announced { since_unix_ms, address: at("moved:1") })]);
+                one.save().unwrap();
+            }
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| group(2));
+            group(3);
+        });
+        assert_eq!(read(&one.path), one.known.lock().announced);
     }
 
     #[test]
