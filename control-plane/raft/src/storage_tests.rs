@@ -48,6 +48,11 @@ async fn openraft_storage_suite_passes() {
 /// Small files, so that a few entries fill several.
 const SMALL: usize = 700;
 
+/// For tests that sync hundreds of times, which takes minutes on a busy disk.
+fn in_memory() -> TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
+}
+
 fn open(dir: &Path) -> Log {
     Log::open(dir, SMALL).unwrap()
 }
@@ -143,7 +148,7 @@ fn boundaries(bytes: &[u8]) -> Vec<usize> {
 
 #[tokio::test]
 async fn every_damaged_byte_is_found_with_file_and_record() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = in_memory();
     long_log(dir.path()).await;
     let chunks = chunks(dir.path());
     assert!(chunks.len() > 2, "{}", chunks.len());
@@ -200,7 +205,7 @@ async fn damaged_log_is_not_opened() {
 
 #[tokio::test]
 async fn incomplete_last_record_is_cut_off() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = in_memory();
     long_log(dir.path()).await;
     let before = open(dir.path()).get_log_state().await.unwrap().last_log_id.unwrap();
     let next = || normal(5, before.index + 1, vec![0xab; 120].into());
@@ -234,7 +239,7 @@ async fn incomplete_last_record_is_cut_off() {
 
 #[tokio::test]
 async fn crash_between_two_files_is_not_damage() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = in_memory();
     long_log(dir.path()).await;
     let path = chunks(dir.path()).pop().unwrap();
     let whole = std::fs::read(&path).unwrap();
@@ -312,7 +317,7 @@ async fn crash_while_creating_the_image_is_not_damage() {
 
 #[tokio::test]
 async fn damaged_image_is_never_used() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = in_memory();
     let path = dir.path().join("image.redb");
     let before = applied(dir.path()).await;
     let good = std::fs::read(&path).unwrap();

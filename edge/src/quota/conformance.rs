@@ -1,6 +1,6 @@
 //! What every store must do, tested the same way for each, and how edges cope with a faulty Redis server.
 //!
-//! `RHUMB_LONG=1 cargo nextest run -p rhumb-edge conformance --no-capture` prints how much is admitted when three times
+//! `RHUMB_LONG=1 cargo nextest run -P long -p rhumb-edge conformance --no-capture` prints how much is admitted when three times
 //! the limit is asked for: with either store, up to 3 regions and 12 edges, 99.97 to 100.03 % of the limit.
 
 #![allow(clippy::print_stdout, reason = "figures for those who ask with --no-capture")]
@@ -117,17 +117,21 @@ async fn admitted(
     Some((world.ratio(0, SECOND * 20, until), world.beyond(0, limit.1.capacity).max(0.0)))
 }
 
+fn is_long() -> bool {
+    std::env::var_os("RHUMB_LONG").is_some()
+}
+
 #[tokio::test]
 async fn the_admitted_rate_is_the_limit_whatever_the_skew() {
-    let long = std::env::var_os("RHUMB_LONG").is_some();
-    let (seconds, rates): (u32, &[u64]) = if long { (320, &[600, 6_000]) } else { (50, &[1_800]) };
+    let (seconds, rates): (u32, &[u64]) = if is_long() { (320, &[600, 6_000]) } else { (50, &[1_800]) };
+    let shapes: &[_] = if is_long() { &[(1, 1), (1, 3), (3, 1), (3, 4), (1, 12)] } else { &[(1, 3), (3, 4)] };
     println!(
         "| store | regions × edges | requests fall | limit per minute | admitted / limit | beyond the bucket |"
     );
     println!("|---|---|---|---|---|---|");
     let mut wrong = Vec::new();
     for kind in KINDS.iter().copied() {
-        for (voters, edges) in [(1, 1), (1, 3), (3, 1), (3, 4), (1, 12)] {
+        for &(voters, edges) in shapes {
             for skew in [Skew::Even, Skew::One, Skew::Moving] {
                 for per_minute in rates {
                     let Some((ratio, beyond)) =
@@ -154,7 +158,7 @@ async fn the_admitted_rate_is_the_limit_whatever_the_skew() {
 async fn after_a_pause_one_bucket_is_admitted_and_no_more() {
     for kind in KINDS.iter().copied() {
         for (voters, edges) in [(1, 12), (3, 4)] {
-            for pause in [1, 3, 20] {
+            for pause in [3, 1, 20].into_iter().take(if is_long() { 3 } else { 1 }) {
                 let limit = requests(6_000, 10);
                 let Some((mut world, _servers)) = world(kind, 2, voters, edges, &[limit]).await else {
                     return;

@@ -27,6 +27,7 @@ struct Node {
     now_us: u64,
     loads: Vec<Load>,
     requests: BTreeMap<Ticket, Simulated>,
+    running: u64,
     busy_us: u64,
     records: Vec<Record>,
     refused_too_late: Vec<Duration>,
@@ -88,6 +89,7 @@ impl Node {
             now_us: 0,
             loads,
             requests: BTreeMap::new(),
+            running: 0,
             busy_us: 0,
             records: Vec::new(),
             refused_too_late: Vec::new(),
@@ -101,9 +103,7 @@ impl Node {
             if at > end_us {
                 break;
             }
-            let running: u32 =
-                node.dispatch.status()[&version()].replicas.values().map(|replica| replica.running).sum();
-            node.busy_us += (at - node.now_us) * u64::from(running);
+            node.busy_us += (at - node.now_us) * node.running;
             node.now_us = at;
             node.handle(event);
         }
@@ -180,7 +180,10 @@ impl Node {
                 None => Vec::new(),
             },
             Event::End { ticket } => match self.requests.remove(&ticket) {
-                Some(_) => self.dispatch.release(version(), ticket, now),
+                Some(_) => {
+                    self.running -= 1;
+                    self.dispatch.release(version(), ticket, now)
+                }
                 None => Vec::new(),
             },
         };
@@ -200,6 +203,7 @@ impl Node {
     fn starts(&mut self, ticket: Ticket, has_waited: bool) {
         let simulated = self.requests.get_mut(&ticket).unwrap();
         simulated.started_us = self.now_us;
+        self.running += 1;
         let waited = has_waited.then(|| Duration::from_micros(self.now_us - simulated.arrived_us));
         let record = Record {
             load: simulated.load,
@@ -223,6 +227,11 @@ fn first_token_ms_p99(nodes: &[Node], tenant: &str) -> f64 {
     let mut waits: Vec<_> = waits.map(|wait| wait.as_secs_f64() * 1e3 + PREFILL_US as f64 / 1e3).collect();
     waits.sort_by(f64::total_cmp);
     waits[waits.len() * 99 / 100]
+}
+
+/// The first one, or all with `RHUMB_LONG`.
+fn cases<T, const N: usize>(all: [T; N]) -> impl Iterator<Item = T> {
+    all.into_iter().take(if std::env::var_os("RHUMB_LONG").is_some() { N } else { 1 })
 }
 
 fn standard(tenant: &'static str, share: f64) -> Load {
@@ -251,7 +260,7 @@ fn estimated_waits_are_close_to_real_ones() {
         ("one sends most", vec![standard("a", 0.2), standard("b", 10.0)]),
         ("two classes", vec![interactive(standard("a", 0.4)), standard("b", 0.5), standard("c", 0.5)]),
     ] {
-        for seed in 0..4 {
+        for seed in cases([0, 1, 2, 3]) {
             let errors = errors(&Node::run(seed, loads.clone(), 300));
             let median = errors[errors.len() / 2];
             let mut sizes: Vec<_> = errors.iter().map(|error| error.abs()).collect();
@@ -266,7 +275,7 @@ fn estimated_waits_are_close_to_real_ones() {
 #[test]
 fn requests_are_refused_at_once_if_they_cannot_start_in_time() {
     let time_left = Duration::from_secs(5);
-    for seed in 0..4 {
+    for seed in cases([0, 1, 2, 3]) {
         let node = Node::run(seed, vec![Load { time_left, ..standard("a", 1.5) }], 300);
         let started = node.records.iter().filter(|record| record.arrived_us > WARM_UP_US);
         let waits: Vec<_> = started.map(|record| record.waited.unwrap_or_default()).collect();
@@ -290,7 +299,7 @@ fn requests_are_refused_at_once_if_they_cannot_start_in_time() {
 /// Beside a neighbour that sends as much as the tenant itself, and one that sends fifty times as much.
 #[test]
 fn a_greedy_neighbour_delays_the_slowest_first_tokens_by_a_fifth_at_most() {
-    for share in [0.05, 0.2, 0.3] {
+    for share in cases([0.2, 0.05, 0.3]) {
         let beside = |times: f64| -> Vec<Node> {
             let loads = || vec![standard("modest", share), standard("greedy", times * share)];
             (0..3).map(|seed| Node::run(seed, loads(), 300)).collect()
@@ -305,7 +314,7 @@ fn a_greedy_neighbour_delays_the_slowest_first_tokens_by_a_fifth_at_most() {
 
 #[test]
 fn endless_batch_requests_delay_no_others() {
-    for share in [0.05, 0.2] {
+    for share in cases([0.2, 0.05]) {
         let batch = Load { class: Priority::Batch, ..standard("nightly", 2.0) };
         let run = |seed| Node::run(seed, vec![standard("modest", share), batch.clone()], 300);
         let nodes: Vec<Node> = (0..3).map(run).collect();

@@ -302,6 +302,11 @@ impl Life<'_> {
     }
 }
 
+/// For tests that sync thousands of times, which takes minutes on a busy disk.
+pub(super) fn in_memory() -> tempfile::TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
+}
+
 fn options(rng: &mut fastrand::Rng) -> Options {
     let segment_bytes = [4 << 10, 8 << 10, 64 << 10][rng.usize(..3)];
     Options { bytes_max: 2 << 20, segment_bytes, sync_interval: Duration::from_secs(1) }
@@ -310,7 +315,7 @@ fn options(rng: &mut fastrand::Rng) -> Options {
 fn run(seed: u64) -> [u64; 3] {
     let rng = &mut fastrand::Rng::with_seed(seed);
     let mut outside = Outside::default();
-    let mut directory = tempfile::tempdir().unwrap();
+    let mut directory = in_memory();
     let (mut next_id, mut id_of_log, mut lost) = (1, None, 0);
     for _ in 0..3 {
         let mut disk = CrashedDisk::of(directory.path());
@@ -357,7 +362,7 @@ fn run(seed: u64) -> [u64; 3] {
                 outside.note(&events[*note]);
             }
         }
-        let image = tempfile::tempdir().unwrap();
+        let image = in_memory();
         let is_killed = rng.bool();
         outside.dies(is_killed);
         if is_killed {
@@ -393,7 +398,7 @@ fn records_count_once_whatever_crashes() {
 
 #[test]
 fn a_segment_that_could_not_be_created_costs_nothing() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = in_memory();
     let mut disk = CrashedDisk::of(directory.path());
     let (mut log, _) = Log::open(directory.path(), small());
     let mut tickets: Vec<_> = (0..12).map(|id| log.begin(id)).collect();
@@ -420,7 +425,7 @@ fn a_segment_that_could_not_be_created_costs_nothing() {
         disk.apply(operation);
         outside.watch(operation);
         for seed in 0..8 {
-            let image = tempfile::tempdir().unwrap();
+            let image = in_memory();
             disk.write_to(image.path(), &mut fastrand::Rng::with_seed(seed));
             let (log, _) = Log::open(image.path(), small());
             let mut after = outside.clone();
@@ -439,7 +444,7 @@ fn records_not_written_at_the_end_count_once() {
         .into_iter()
         .flat_map(|late| (0..10).flat_map(move |fail| [(late, false, fail), (late, true, fail)]))
     {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = in_memory();
         let mut disk = CrashedDisk::of(directory.path());
         let (mut log, _) = Log::open(directory.path(), small());
         (0..4).for_each(|id| log.begin(id).close(closed(1)));
@@ -451,7 +456,7 @@ fn records_not_written_at_the_end_count_once() {
         log.writer.stop();
         log.writer.disk.tape.operations().iter().for_each(|operation| disk.apply(operation));
         for seed in 0..16 {
-            let image = tempfile::tempdir().unwrap();
+            let image = in_memory();
             disk.write_to(image.path(), &mut fastrand::Rng::with_seed(seed));
             let (log, _) = Log::open(image.path(), small());
             let mut after = Outside::default();
@@ -477,7 +482,7 @@ fn tallies_survive_power_failures() {
 }
 
 fn tallies_outlive(rows: u64, syncs_that_fail: u32) {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = in_memory();
     let mut disk = CrashedDisk::of(directory.path());
     let (mut log, _) = Log::open(directory.path(), small());
     let ticket = log.begin(1);
@@ -517,7 +522,7 @@ fn tallies_outlive(rows: u64, syncs_that_fail: u32) {
             kept = *sum as u64;
         }
         for seed in seeds.by_ref().take(8) {
-            let image = tempfile::tempdir().unwrap();
+            let image = in_memory();
             disk.write_to(image.path(), &mut fastrand::Rng::with_seed(seed));
             let (log, _) = Log::open(image.path(), small());
             let mut after = Outside::default();

@@ -1,5 +1,6 @@
 //! Opens logs whose segments are cut or changed at every byte.
 
+use super::crash_tests::in_memory;
 use super::disk::tape::UNREADABLE;
 use super::harness::{Log, closed, opened, served, small};
 use super::*;
@@ -34,7 +35,7 @@ fn segment_in(directory: &Path) -> PathBuf {
 
 /// Opens a log with this segment, and returns its records by id. Each must be there once.
 fn open_bytes(name: &Path, bytes: &[u8]) -> (BTreeMap<RequestId, Record>, Recovered) {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = in_memory();
     fs::write(directory.path().join(name.file_name().unwrap()), bytes).unwrap();
     let (mut log, recovered) = Log::open(directory.path(), small());
     let entries = log.all_after(0);
@@ -105,7 +106,7 @@ fn a_truncated_log_keeps_all_complete_frames() {
     let bytes = fs::read(&name).unwrap();
     let ends = ends(&bytes);
     for length in 0..=bytes.len() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = in_memory();
         fs::write(directory.path().join(name.file_name().unwrap()), &bytes[..length]).unwrap();
         let (log, recovered) = Log::open(directory.path(), small());
         let records = log.records_after(0);

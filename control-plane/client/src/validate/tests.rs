@@ -108,7 +108,8 @@ fn a_snapshot_with_missing_parts_is_rejected() {
     assert_eq!(send(Content::Bookmark(true), 10), Err(Refusal::Torn));
     assert_eq!(send(part(&half(0), None), 10), Ok(Accepted::Part));
     assert!(matches!(send(part(&half(0), Some(4)), 10), Err(Refusal::Twice { .. })));
-    let endless = (0..).find_map(|_| send(part(&snapshot(10, 0), None), 10).err());
+    let empty = part(&snapshot(10, 0), None);
+    let endless = (0..).find_map(|_| send(empty.clone(), 10).err());
     assert_eq!(endless, Some(Refusal::TooLarge));
     assert_eq!(send(part(&snapshot(10, 0), Some(0)), 10), Ok(Accepted::Snapshot(snapshot(10, 0))));
 }

@@ -59,7 +59,7 @@ async fn median_ns(quotas: &Quotas, limits: &[(Limit, LimitSpec)], rounds: usize
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cost_of_taking_credit() {
-    let rounds = if std::env::var_os("RHUMB_LONG").is_some() { 100_000 } else { 100 };
+    let rounds = if super::is_long() { 100_000 } else { 100 };
     let both = [requests(600_000, 60), tokens(60_000_000, 60)];
     let directory = tempfile::tempdir().unwrap();
     let open = |store| Quotas::open(directory.path().join("share"), store);
