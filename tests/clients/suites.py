@@ -174,7 +174,7 @@ def main() -> int:
         with contextlib.suppress(Exception):
             install.node("newest")
         return 0
-    wanted = [word for word in sys.argv[1:] if word != "--oldest"]
+    wanted = [word for word in sys.argv[1:] if word not in ("--oldest", "--short")]
     sdks = [Suite("python", python("sdk.py")), Suite("node", node("sdk.mjs"))]
     others = [
         Suite("python", python("frameworks.py"), has_puppet=True),
@@ -188,13 +188,18 @@ def main() -> int:
         others.append(Suite("old node", node("frameworks.mjs", "oldest"), has_puppet=True))
     tools = [Suite("curl", tool("curl", "curl.py")), Suite("h2load", tool("h2load", "h2load.py"))]
     tools.append(Suite("chat model", chat_model, ["--regions", "2", "--model", CHAT_MODEL]))
+    # The tools make load, so each runs alone.
+    groups = [sdks, others, *([suite] for suite in tools)]
+    if "--short" in sys.argv:
+        # Both languages, all three APIs, the schemas, and the commands of the README.
+        sdks, others, tools = sdks[:1], [others[1], others[2], others[4]], tools[:1]
+        groups = [sdks + others + tools]
     with ThreadPoolExecutor(2) as together:
         try:
             # Before the first suite, so that it does not disturb their timing. Each suite reports its own result.
             with contextlib.suppress(Exception):
                 install.node("newest")
-            # The tools make load, so each runs alone.
-            for group in [sdks, others, *([suite] for suite in tools)]:
+            for group in groups:
                 list(together.map(lambda suite: suite.run(wanted), group))
         finally:
             # Each suite stops its sandbox when its process has ended, so a second signal must wait.

@@ -24,7 +24,12 @@ class Year:
         self.manual = Manual(self.hosts)
         self.us1, self.eu1, self.ap1, self.ap2, self.laptop = self.hosts.values()
 
-    def run(self) -> None:
+    def run(self, is_short: bool) -> None:
+        steps = [self.set_up, self.every_day, self.upgrade]
+        if not is_short:
+            steps += [self.change_authority, self.hang, self.disk_full, self.clock_wrong, self.certificate_expired,
+                      self.disk_lost, self.host_moved, self.host_lost, self.two_voters_lost, self.lost_certificate,
+                      self.take_out, self.copied_host]
         try:
             for name, host in self.hosts.items():
                 self.network.plug(name, ADDRESSES[name])
@@ -32,14 +37,12 @@ class Year:
                 shutil.copy(next(self.packages.glob("*.deb")), host.disk / f"home/{USER}")
             for host in self.hosts.values():
                 host.until_booted()
-            for step in (self.set_up, self.every_day, self.upgrade, self.change_authority, self.hang, self.disk_full,
-                         self.clock_wrong, self.certificate_expired, self.disk_lost, self.host_moved, self.host_lost,
-                         self.two_voters_lost, self.lost_certificate, self.take_out, self.copied_host):
+            for step in steps:
                 began = time.monotonic()
                 print(f"\n--- {step.__name__.replace('_', ' ')}", flush=True)
                 step()
                 print(f"--- {time.monotonic() - began:.0f} s", flush=True)
-            assert not self.manual.sections, f"no test follows these sections: {list(self.manual.sections)}"
+            assert is_short or not self.manual.sections, f"no test follows these sections: {list(self.manual.sections)}"
         except BaseException:
             for host in self.hosts.values():
                 print(f"\n--- log of {host.name}\n{host.log()}")
