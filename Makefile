@@ -9,14 +9,19 @@ BUILD := --no-default-features
 LEFT_OUT := limits in Redis, the export of usage records, and backups
 # The first build takes 15 minutes of CPU time on a fast machine, and up to three times that on a slow one.
 BUILD_MINUTES = $$(( 15 / $$(nproc) + 1 )) to $$(( 45 / $$(nproc) + 3 ))
+# The default features, and the test that the generated gRPC code is up to date.
+ALL := --features=rhumb-proto/generate
+DENY := 0.19.0
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RHUMB := $(TARGET)/debug/rhumb
 
 .DEFAULT_GOAL := help
-.PHONY: help up test clients packages prepare
+.PHONY: help up test check-all lint ruff deny test-long clients engines drills hosts edge-speed api upgrade packages program prepare
+# The suites measure time, so they do not run concurrently.
+.NOTPARALLEL:
 
 help: ## List the targets
-	@sed -n 's/^\([a-z]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 up: prepare ## Build Rhumb and start a sandbox with three regions (MODEL=… for another model, Ctrl-C to stop)
 	@[ -x $(RHUMB) ] || echo "The first build takes about $(BUILD_MINUTES) minutes on $$(nproc) cores. Later ones take seconds."
@@ -25,14 +30,53 @@ up: prepare ## Build Rhumb and start a sandbox with three regions (MODEL=… for
 
 test: prepare ## Run the tests, except those for Redis, the export of usage records, and backups
 	@if command -v cargo-nextest >/dev/null; then \
-		echo cargo nextest run --workspace $(BUILD); cargo nextest run --workspace $(BUILD); \
+		echo cargo nextest run --workspace --tests $(BUILD); cargo nextest run --workspace --tests $(BUILD); \
 	else \
 		echo cargo test --workspace $(BUILD); cargo test --workspace $(BUILD); \
 	fi
 	@$(if $(findstring no-default,$(BUILD)),echo "Not tested: $(LEFT_OUT). To test them too: make test BUILD=")
 
-clients: prepare ## Run SDKs, frameworks and coding agents against sandboxes, in their newest and oldest versions
-	tests/clients/run --oldest
+check-all: lint deny test-long clients engines drills edge-speed api upgrade hosts ## Run the following ten, which takes about an hour
+
+lint: prepare ruff ## Run rustfmt, clippy and ruff
+	cargo fmt --all --check
+	cargo clippy --workspace --all-targets $(ALL) -- -D warnings
+	cargo clippy --package rhumb --no-default-features -- -D warnings
+
+ruff:
+	ruff=$$(scripts/cache.py --pip ruff ruff==0.17.8)/bin/ruff && \
+	{ git ls-files '*.py'; git grep --files-with-matches '^#!/usr/bin/env python3'; } | xargs "$$ruff" check --no-cache --select E9,F
+
+deny: prepare ## Check the licences, bans and sources of dependencies
+	tool=$$(scripts/cache.py --conda cargo-deny cargo-deny=$(DENY) || \
+		scripts/cache.py cargo-deny $(DENY) cargo install --locked cargo-deny@$(DENY) --root) && \
+	"$$tool/bin/cargo-deny" --all-features check licenses bans sources
+
+test-long: ## Run the tests of all default features, with the long form of each simulation
+	@scripts/prepare redis-server faketime
+	RHUMB_LONG=1 NEXTEST_PROFILE=long $(MAKE) --no-print-directory test BUILD=$(ALL)
+
+clients: program ## Run SDKs, frameworks and coding agents against sandboxes, in their newest and oldest versions
+	RHUMB=$(RHUMB) tests/clients/run --oldest
+
+engines: program ## Kill and stop llama.cpp, Ollama and an imitation of vLLM under load, and test each dialect
+	tests/engines/run --binary $(RHUMB)
+
+drills: program ## Run three and five voters under random faults, and check that they forget nothing
+	printf '%s\n' 3 5 | xargs --max-args 1 --max-procs 2 $(RHUMB)-drill --seconds 150 --voters
+
+edge-speed: program ## Compare what a request costs an edge with the recorded figures
+	@scripts/prepare valgrind
+	tests/bench/edge-speed --binary $(RHUMB) --instructions
+
+api: program ## Test the HTTP API with schemathesis and curl
+	RHUMB=$(RHUMB) tests/api/run --long
+
+upgrade: program ## Run earlier releases alongside this one, upgrade, and roll back
+	tests/upgrade --binary $(RHUMB)
+
+hosts: program ## Install each package format, and follow docs/operations.md on hosts with systemd (needs root)
+	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/run --binary $(RHUMB)
 
 packages: ## Build a Debian package, a tarball, a wheel and a Dockerfile, in target/packages
 	@scripts/prepare python3
@@ -40,6 +84,9 @@ packages: ## Build a Debian package, a tarball, a wheel and a Dockerfile, in tar
 	rm -rf $(TARGET)/packages
 	strip -o $(TARGET)/dist/rhumb-stripped $(TARGET)/dist/rhumb
 	packaging/build $(TARGET)/dist/rhumb-stripped $(TARGET)/packages
+
+program: prepare
+	cargo build --workspace --bins $(ALL)
 
 prepare: ## Install what the build needs (Debian, Ubuntu)
 	@scripts/prepare
