@@ -3,6 +3,7 @@
 use crate::failure::{Problems, WrongUsage};
 use identity::refusal;
 use operator::error::{Changed, Conflict, Failure, Invalid, Unknown};
+use operator::node::inspect;
 use operator::{Error, context};
 use std::collections::BTreeSet;
 use types::ModelName;
@@ -10,10 +11,12 @@ use types::intent::{Fault, Reason};
 
 /// Other errors stay as they are.
 pub fn explain(error: anyhow::Error) -> anyhow::Error {
-    let next = match (error.downcast_ref(), error.downcast_ref()) {
-        (Some(error), _) => next_steps(error),
-        (_, Some(error)) => Vec::from_iter(for_context(error)),
-        (None, None) => Vec::new(),
+    let next = match error.downcast_ref() {
+        Some(error) => next_steps(error),
+        None => {
+            let for_server = error.downcast_ref().and_then(for_server).map(str::to_owned);
+            Vec::from_iter(error.downcast_ref().and_then(for_context).or(for_server))
+        }
     };
     let problems = match error.downcast_ref() {
         Some(Error::Rejected(faults)) => faults.iter().map(ToString::to_string).collect(),
@@ -124,6 +127,23 @@ fn for_invalid(invalid: &Invalid) -> Option<String> {
         }
         _ => return None,
     }))
+}
+
+fn for_server(error: &inspect::Error) -> Option<&'static str> {
+    Some(match error {
+        inspect::Error::Unencrypted(_) => "use https://, or a private IP address",
+        inspect::Error::Trust(_) => return None,
+        inspect::Error::Unreachable(..) => {
+            "check the URL, and that the server is up; vLLM refuses connections until it has loaded its model"
+        }
+        inspect::Error::NoModels(_) => {
+            "check the URL; a server without such a list can be added with `rhumb apply`"
+        }
+        inspect::Error::NoKey(..) => "add `--key-file FILE`",
+        inspect::Error::WrongKey(..) => "check the file in `--key-file`",
+        inspect::Error::Busy(..) => "try again later",
+        inspect::Error::NotServing(.., condition) => condition.advice()?,
+    })
 }
 
 fn for_context(error: &context::Error) -> Option<String> {

@@ -1,7 +1,6 @@
 //! `rhumb node`: adds and tests servers, and removes and drains nodes.
 
 mod add;
-mod inspect;
 mod test;
 
 use crate::commands::ClusterOptions;

@@ -206,6 +206,7 @@ const PROGRESS_FROM: u64 = 100_000;
 mod tests {
     use super::*;
     use clap::Parser;
+    use types::roll_up::Sums;
 
     #[derive(Debug, Parser)]
     struct Line {
@@ -215,6 +216,28 @@ mod tests {
 
     fn line(words: &str) -> Result<Usage, clap::Error> {
         Line::try_parse_from(format!("x {words}").split_whitespace()).map(|line| line.usage)
+    }
+
+    #[test]
+    fn the_table_has_the_columns_of_by_and_a_total() {
+        let sums = Sums {
+            requests: 10,
+            prompt_tokens: 1000,
+            cached_tokens: 9,
+            completion_tokens: 7,
+            ..Sums::default()
+        };
+        let by = line("--by region,model").unwrap().show.by;
+        let group = by.iter().copied().zip(["eu-west", "large"].map(str::to_owned)).collect();
+        let (totals, rows) = (sums.into(), vec![operator::usage::Row { group, amounts: sums.into() }]);
+        let report =
+            Report { totals, by: rows, from: String::new(), to: String::new(), revision: 1, notes: vec![] };
+        assert_eq!(
+            render(&report, &by),
+            "REGION   MODEL  REQUESTS  PROMPT  CACHED  COMPLETION  COST\n\
+             eu-west  large        10    1000       9           7     0\n\
+             total                 10    1000       9           7     0\n"
+        );
     }
 
     #[test]

@@ -187,3 +187,21 @@ impl Error {
         Self::Unavailable { cause: cause.into(), uncertain: None }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tonic::Status;
+    use types::ClusterVersion;
+
+    #[test]
+    fn failed_preconditions_are_told_apart() {
+        let error = |status| Error::from(OperatorError::Denied(status));
+        let too_old = ClusterVersion::FIRST.require(ClusterVersion::NEWEST).unwrap_err().to_string();
+        assert!(matches!(error(Status::failed_precondition(too_old)), Error::NeedsUpgrade(_)));
+        let mut status = Status::failed_precondition("no");
+        assert!(matches!(error(status.clone()), Error::Conflict(_)));
+        status.metadata_mut().insert(proto::APPROVAL, "1f".parse().unwrap());
+        assert!(matches!(error(status), Error::AwaitsApproval { id } if id == "1f"));
+    }
+}

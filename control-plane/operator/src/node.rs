@@ -1,6 +1,7 @@
-//! Nodes. [`add`] makes a running server one, and [`test`] tries what works through it.
+//! Nodes. [`inspect`] asks a running server what it serves, [`add`] makes it a node, and [`test`] tries what works through it.
 
 pub mod add;
+pub mod inspect;
 pub mod test;
 
 use crate::{Cluster, Error, Plan, Result};

@@ -1,6 +1,5 @@
 //! `rhumb node add`: makes a running server a node, with the models that it lists.
 
-use super::inspect::Inspector;
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Confirmed};
 use crate::say::say;
@@ -10,6 +9,7 @@ use anyhow::Context;
 use clap::Args;
 use identity::files::Paths;
 use operator::node::add::{NewServer, Offer, Server};
+use operator::node::inspect::Inspector;
 use outbound::Trust;
 use serde::Serialize;
 use std::path::{Path, PathBuf};

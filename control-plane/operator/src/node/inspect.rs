@@ -2,10 +2,9 @@
 //!
 //! It connects like an edge: with HTTP/1.1, without a proxy, and without following redirects.
 
-use crate::failure::Problems;
 use bytes::Bytes;
-use outbound::probe::Probe;
-use outbound::{Server, Trust};
+use outbound::probe::{Probe, ProbeError};
+use outbound::{Server, Trust, TrustError};
 use std::sync::Arc;
 use std::time::Duration;
 use stock::Listing;
@@ -17,14 +16,31 @@ pub struct Inspector<'a> {
     pub trust: Trust<'a>,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("the key would be sent to {0} unencrypted")]
+    Unencrypted(BaseUrl),
+    #[error(transparent)]
+    Trust(#[from] TrustError),
+    #[error("{0}")]
+    Unreachable(BaseUrl, #[source] ProbeError),
+    #[error("{0} has no list of models")]
+    NoModels(BaseUrl),
+    #[error("{0} needs an API key (status {1})")]
+    NoKey(BaseUrl, u16),
+    #[error("{0} does not accept this key (status {1})")]
+    WrongKey(BaseUrl, u16),
+    #[error("{0} is busy (status {1})")]
+    Busy(BaseUrl, u16),
+    #[error("{0} is {2} (status {1})")]
+    NotServing(BaseUrl, u16, Condition),
+}
+
 impl Inspector<'_> {
     /// Returns the base URL at which the server has its API, and its models.
-    pub async fn inspect(&self, url: &BaseUrl) -> anyhow::Result<(BaseUrl, Listing)> {
+    pub async fn inspect(&self, url: &BaseUrl) -> Result<(BaseUrl, Listing), Error> {
         if self.key.is_some() && !url.is_confidential() {
-            return Err(problem(
-                format!("the key would be sent to {url} unencrypted"),
-                "use https://, or a private IP address",
-            ));
+            return Err(Error::Unencrypted(url.clone()));
         }
         let tls = url.is_tls().then(|| self.trust.load()).transpose()?.map(Arc::new);
         let server =
@@ -43,38 +59,30 @@ impl Inspector<'_> {
             }
             return Ok((url, listing));
         }
-        let next = "check the URL; a server without such a list can be added with `rhumb apply`";
-        Err(problem(format!("{url} has no list of models"), next))
+        Err(Error::NoModels(url.clone()))
     }
 
-    /// Returns the body of the answer, unless that shows a fault of the server or the key.
+    /// Returns the body of the response, unless that shows a fault of the server or the key.
     async fn ask(
         &self,
         server: &Server,
         url: &BaseUrl,
         path: &str,
         json: Option<&str>,
-    ) -> anyhow::Result<Bytes> {
+    ) -> Result<Bytes, Error> {
         let key = self.key.and_then(ServerKey::reveal);
         let probe = Probe { key, json, timeout: TIMEOUT, ..Probe::new(path) };
-        let response = probe.send(server.clone()).await.map_err(|error| {
-            let next = "check the URL, and that the server is up; vLLM refuses connections until it has loaded its model";
-            problem(format!("{url}: {}", client::follow::chain(&error)), next)
-        })?;
+        let response =
+            probe.send(server.clone()).await.map_err(|error| Error::Unreachable(url.clone(), error))?;
         let (status, body) = (response.status().as_u16(), response.into_body());
-        let (what, next) = match stock::condition::of_error(status, &body) {
-            Some(Condition::WrongKey) if self.key.is_none() => {
-                ("needs an API key".to_owned(), "add `--key-file FILE`")
-            }
-            Some(Condition::WrongKey) => {
-                ("does not accept this key".to_owned(), "check the file in `--key-file`")
-            }
-            None if matches!(status, 429 | 503) => ("is busy".to_owned(), "try again later"),
-            None | Some(Condition::WrongUrl | Condition::WrongModel) => return Ok(body),
-            Some(Condition::Failing) if json.is_some() => return Ok(body),
-            Some(other) => (format!("is {other}"), other.advice().unwrap_or_default()),
-        };
-        Err(problem(format!("{url} {what} (status {status})"), next))
+        match stock::condition::of_error(status, &body) {
+            Some(Condition::WrongKey) if self.key.is_none() => Err(Error::NoKey(url.clone(), status)),
+            Some(Condition::WrongKey) => Err(Error::WrongKey(url.clone(), status)),
+            None if matches!(status, 429 | 503) => Err(Error::Busy(url.clone(), status)),
+            None | Some(Condition::WrongUrl | Condition::WrongModel) => Ok(body),
+            Some(Condition::Failing) if json.is_some() => Ok(body),
+            Some(other) => Err(Error::NotServing(url.clone(), status, other)),
+        }
     }
 }
 
@@ -85,10 +93,6 @@ fn candidates(url: &BaseUrl) -> Vec<BaseUrl> {
     let base = &url.as_str()[..url.as_str().len() - endpoint.map_or(0, str::len)];
     let with_v1 = (!base.ends_with("/v1")).then(|| format!("{base}/v1"));
     with_v1.as_deref().into_iter().chain([base]).filter_map(|url| url.parse().ok()).collect()
-}
-
-pub fn problem(problem: String, next: &str) -> anyhow::Error {
-    Problems { problems: vec![problem], next: vec![next.to_owned()] }.into()
 }
 
 const TIMEOUT: Duration = Duration::from_secs(10);
