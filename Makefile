@@ -59,7 +59,7 @@ test-long: ## Run the tests of all default features, with the long form of each 
 clients: program ## Run SDKs, frameworks and coding agents against sandboxes, in their newest and oldest versions
 	RHUMB=$(RHUMB) tests/clients/run --oldest
 
-engines: program ## Kill and stop llama.cpp, Ollama and an imitation of vLLM under load, and test each dialect
+engines: program ## Kill and stop llama.cpp, Ollama and a mock of vLLM under load, and test each dialect
 	tests/engines/run --binary $(RHUMB)
 
 drills: program ## Run three and five voters under random faults, and check that they forget nothing

@@ -63,7 +63,7 @@ pub async fn look(voter: &HostPort, token: &Token, claim: Secret) -> anyhow::Res
     let Answer::Offer { cluster, grant, is_for_group } = answered.answer else { bail!(UNEXPECTED) };
     if let Some(offset) = operator::status::clock_offset(answered.clock_ahead_ms) {
         return Err(Problems::one(
-            format!("the clock of this host is {offset} that of {voter}, so certificates would be refused"),
+            format!("the clock of this host is {offset} that of {voter}, so certificates would be rejected"),
             "correct the clock that is wrong, for example with `timedatectl set-ntp true`, and run this command again",
         ));
     }
@@ -103,5 +103,5 @@ pub fn random_secret() -> anyhow::Result<Secret> {
     Ok(secret)
 }
 
-const UNEXPECTED: &str = "the voter sent an unexpected answer; it may run another release";
+const UNEXPECTED: &str = "the voter sent an unexpected response; it may run another release";
 const FILE_BYTES_MAX: u64 = 4 << 10;

@@ -84,7 +84,7 @@ impl Guard {
     /// Logs a refusal and records it, once a minute for each caller, so that none can flush the audit log.
     pub(crate) fn refused(&self, caller: &Name, why: &str) {
         if self.refusals.is_due(&caller.uri(), Instant::now()) {
-            warn!(%caller, why, "call refused");
+            warn!(%caller, why, "call rejected");
             let (guard, caller, what) = (self.clone(), caller.clone(), format!("refused: {why}"));
             tokio::spawn(async move { guard.record_done(&caller, what).await });
         }

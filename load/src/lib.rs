@@ -108,7 +108,7 @@ pub struct Load {
     /// Let the model end its responses; otherwise vLLM's field ignore_eos asks for the full length
     #[arg(long, help_heading = REQUESTS)]
     let_end: bool,
-    /// Request whole responses instead of streams; there are no first-token times then
+    /// Request non-streaming responses instead of streams; there are no first-token times then
     #[arg(long, help_heading = REQUESTS)]
     no_stream: bool,
     /// Time limit for a request

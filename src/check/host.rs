@@ -22,7 +22,7 @@ impl Findings {
             match error.kind() {
                 ErrorKind::AddrInUse if is_running => {}
                 ErrorKind::AddrInUse => self.problems.push(format!(
-                    "{field}: another program listens on {address}; `ss -ltnp sport = :{}` shows which",
+                    "{field}: another process listens on {address}; `ss -ltnp sport = :{}` shows which",
                     address.port()
                 )),
                 ErrorKind::PermissionDenied => {

@@ -22,7 +22,7 @@ pub struct Backup {
 #[cfg(not(feature = "backup"))]
 impl Backup {
     pub fn run(self) -> anyhow::Result<()> {
-        anyhow::bail!("this build makes no backups; build rhumb with `--features backup`")
+        anyhow::bail!("this build cannot take backups; build rhumb with `--features backup`")
     }
 }
 

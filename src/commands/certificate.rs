@@ -87,7 +87,7 @@ async fn rotate(external_dir: Option<PathBuf>, yes: bool, at: &ClusterOptions) -
         Some(dir) => external(&dir)?,
         None => Authority::create(&format!("{} {}", name.cluster, now.unix_timestamp()), now)?,
     };
-    let pin = pin_of(new.certificate()).context("the certificate authority is malformed")?.to_string();
+    let pin = pin_of(new.certificate()).context("the CA is malformed")?.to_string();
     let members = member::list(&cluster).await?.all;
     let hosts = Hosts::of(&cluster.access().await?, &operator.processes().await);
     let awaited: BTreeSet<Holder> =
@@ -113,7 +113,7 @@ async fn rotate(external_dir: Option<PathBuf>, yes: bool, at: &ClusterOptions) -
     }
     if !confirm(
         &format!(
-            "Replace the certificate authority for {} processes? Those that `rhumb host list` does not show are shut out.",
+            "Replace the CA for {} processes? Those that `rhumb host list` does not show lose access.",
             awaited.len()
         ),
         yes,
@@ -152,9 +152,7 @@ async fn rotate(external_dir: Option<PathBuf>, yes: bool, at: &ClusterOptions) -
     until_all(&cluster, &awaited, "refuse the former authority", |status| status.trusted == [pin.as_str()])
         .await?;
     say!("next: take a backup, because earlier ones have the previous CA");
-    at.output.print(&serde_json::json!({ "pin": pin }), || {
-        format!("the certificate authority is replaced; its pin is {pin}\n")
-    })
+    at.output.print(&serde_json::json!({ "pin": pin }), || format!("the CA is replaced; its pin is {pin}\n"))
 }
 
 async fn until_all(

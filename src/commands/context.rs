@@ -148,7 +148,7 @@ pub async fn connect(path: &Path) -> anyhow::Result<Cluster> {
     let (begin, end) = (identity.not_before(), identity.not_after());
     if identity::ends_soon(begin, end, OffsetDateTime::now_utc()) {
         say!(
-            "note: your certificate expires on {}, and cannot be renewed; a voter must answer, and its directory be writable",
+            "note: your certificate expires on {}, and cannot be renewed; a voter must respond, and its directory be writable",
             utc(end)
         );
     }

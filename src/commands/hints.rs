@@ -67,7 +67,7 @@ fn next_steps(error: &Error) -> Vec<String> {
         }
         Error::Conflict(Conflict::NodeName(_)) => "choose another `--name`",
         Error::Conflict(Conflict::NotPackaged(_)) => {
-            "upgrade it by hand, or name the other hosts with --host"
+            "upgrade it manually, or name the other hosts with --host"
         }
         Error::Conflict(Conflict::VoterBehind(_)) => {
             "`rhumb status` shows which; when all are well, run this again"

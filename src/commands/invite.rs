@@ -50,7 +50,7 @@ pub enum Tokens {
         #[command(flatten)]
         at: ClusterOptions,
     },
-    /// Make a token useless; hosts that have used it stay
+    /// Invalidate a token; hosts that have used it stay
     Withdraw {
         /// From `rhumb token list`
         id: String,

@@ -87,7 +87,7 @@ pub fn render(limits: &Limits) -> String {
             Limit::RequestsPerMinute => format!("{amount} requests/min"),
             Limit::TokensPerMinute => format!("{amount} tokens/min"),
             Limit::TokensPerDay => format!("{amount} tokens/day"),
-            Limit::ConcurrentRequests => format!("{amount} at once"),
+            Limit::ConcurrentRequests => format!("{amount} concurrent"),
             Limit::BudgetPerMonth => format!("budget {amount}/month"),
         })
     });

@@ -96,9 +96,7 @@ fn of_root(layout: &Layout) -> anyhow::Result<Credentials> {
     let voter = layout.configured(Role::ControlPlane)?;
     let file: control_plane::File =
         configuration::parse(&layout.config(Role::ControlPlane), "control-plane")?;
-    let authority = Authority::load(
-        &file.authority.context("this voter has no certificate authority; use another one")?,
-    )?;
+    let authority = Authority::load(&file.authority.context("this voter has no CA; use another one")?)?;
     let (own, key, now) = (Identity::load(&voter.identity)?, Renewal::begin()?, OffsetDateTime::now_utc());
     let name =
         as_name(&format!("root-{}", voter.host.node), None).context("the name of this host is too odd")?;

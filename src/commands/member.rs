@@ -275,7 +275,7 @@ fn render(rows: &[Row]) -> String {
             row.address.clone().unwrap_or_else(|| "unknown".to_owned()),
             role,
             leads.to_owned(),
-            row.lag.map_or_else(|| "no answer".to_owned(), |lag| lag.to_string()),
+            row.lag.map_or_else(|| "no response".to_owned(), |lag| lag.to_string()),
         ]
     };
     table(head.map(str::to_owned), rows.iter().map(cells))

@@ -30,7 +30,7 @@ pub struct Restore {
     /// The backup: a file, or s3://BUCKET/PREFIX/NAME
     #[arg(value_name = "FILE|URL", required_unless_present = "from_data", conflicts_with = "from_data")]
     backup: Option<String>,
-    /// Restore from the data directory of a stopped voter instead, if the others are lost for good
+    /// Restore from the data directory of a stopped voter instead, if the others are lost permanently
     #[arg(long, value_name = "DIR")]
     from_data: Option<PathBuf>,
     /// Directory for the files of the new voters; must be empty or not exist
@@ -49,10 +49,10 @@ pub struct Restore {
     /// File with the passphrase of the backup
     #[arg(long, value_name = "FILE", conflicts_with_all = ["key", "from_data"])]
     passphrase_file: Option<PathBuf>,
-    /// With --from-data: directory of the certificate authority, to make identities for the new voters
+    /// With --from-data: directory of the CA, to issue identities for the new voters
     #[arg(long, value_name = "DIR", requires = "from_data")]
     authority: Option<PathBuf>,
-    /// Refuse a backup of another cluster than the one of this context file
+    /// Reject a backup of another cluster than the one of this context file
     #[arg(long, value_name = "FILE")]
     context: Option<PathBuf>,
     #[command(flatten)]
@@ -214,7 +214,7 @@ impl Restore {
         }
         if !has_identities {
             say!(
-                "no identities were made: put one into `identity` of each voter, or run this again with --authority"
+                "no identities were issued: put one into `identity` of each voter, or run this again with --authority"
             );
         }
         say!(
@@ -223,7 +223,7 @@ impl Restore {
              DIRECTORY/control-plane.toml"
         );
         say!(
-            "then look at what was restored: rhumb get --context {0}. Edges and agents keep their former state until \
+            "then look at what was restored: rhumb get --context {0}. Edges and agents keep their previous state until \
              you run: rhumb cluster confirm-restore --context {0}",
             dir.join(CONTEXT).display()
         );
@@ -282,7 +282,7 @@ fn same_cluster(head: &BackupHead, operator: &Identity) -> anyhow::Result<()> {
     }
     if head.authority.as_ref().is_some_and(|authority| !operator.trusts(&authority.certificate)) {
         bail!(
-            "the backup is of another cluster with the name {expected}: it has another certificate authority than the \
+            "the backup is of another cluster with the name {expected}: it has a different CA than the \
              context file"
         );
     }

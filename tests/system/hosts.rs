@@ -92,7 +92,7 @@ fn a_configuration_is_read_as_editors_save_it_and_checked_against_its_host(hosts
     std::fs::write(&path, format!("\u{feff}{}", good.replace('\n', "\r\n"))).unwrap();
     assert_succeeds(check());
     let _taken = TcpListener::bind((hosts.address(2), 8443)).unwrap();
-    assert_fails(check(), "tls.listen: another program listens on");
+    assert_fails(check(), "tls.listen: another process listens on");
 }
 
 fn a_revoked_edge_is_shut_out_while_it_runs(hosts: &mut Hosts) {

@@ -36,7 +36,7 @@ impl Folder {
     /// Fails before anything is written if `path` exists.
     pub fn check(path: &Path) -> anyhow::Result<()> {
         if path.exists() {
-            bail!("{} exists already; name another folder with --out", path.display());
+            bail!("{} exists already; name another directory with --out", path.display());
         }
         Ok(())
     }
@@ -73,7 +73,7 @@ impl Drop for Folder {
 
 fn configuration(id: u64, voter: Voter, others: Vec<(u64, Voter)>) -> anyhow::Result<String> {
     let header = format!(
-        "Written by `rhumb member` for control-plane {}/{}. Paths are relative to the folder in which `rhumb` is started.",
+        "Written by `rhumb member` for control-plane {}/{}. Paths are relative to the directory in which `rhumb` is started.",
         voter.region, voter.name
     );
     let file = ControlPlane {

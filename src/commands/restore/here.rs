@@ -29,7 +29,7 @@ impl Restore {
         let _ = std::fs::remove_dir_all(layout.staging());
         let (staging, now) = (install::stage(&layout)?, OffsetDateTime::now_utc());
         let backup = self.open(&staging)?;
-        let pem = self.authority(&backup.head)?.context("the backup has no certificate authority")?;
+        let pem = self.authority(&backup.head)?.context("the backup has no CA")?;
         let authority = Authority::from_pem(&pem.certificate, &pem.key, now)?;
         let (cluster, id, data) =
             (backup.head.cluster.clone(), backup.head.last_voter + 1, staging.join("data"));
@@ -67,7 +67,7 @@ impl Restore {
             .build()?
             .block_on(units::start(&layout, &setup.roles()))?;
         say!(
-            "cluster {cluster} is restored, with {} as its only voter\nnext: make sure that no former voter comes back, look at \
+            "cluster {cluster} is restored, with {} as its only voter\nnext: make sure that no old voter comes back, look at \
              `rhumb get`, and let edges and agents follow with `rhumb cluster confirm-restore`; without credentials, run `rhumb \
              login` with sudo first",
             setup.host

@@ -300,7 +300,7 @@ impl Report {
         let contradictions = self.witness.contradictions;
         if contradictions > 0 {
             problems.push(format!(
-                "{contradictions} complete answers differ from their region agent's token count"
+                "{contradictions} complete responses differ from their region agent's token count"
             ));
             next.push(
                 "`rhumb request explain ID` shows what happened to a request, if it was recent".to_owned(),
