@@ -1,9 +1,6 @@
 //! Where `rhumb load` sends requests, and with which key: a sandbox, a cluster, or any server by its URL.
 
 use crate::commands::context::{self, ContextOptions};
-use crate::sandbox::control::{self, Question};
-use crate::sandbox::report::Report as Sandbox;
-use crate::sandbox::{self, kept_layout};
 use crate::version::IS_FOR_MEASURING;
 use anyhow::Context;
 use clap::Args;
@@ -12,6 +9,9 @@ use load::Destination;
 use load::target::{self, Target};
 use operator::hosts::Hosts;
 use outbound::Trust;
+use sandbox::control::{self, Question};
+use sandbox::kept_layout;
+use sandbox::report::Report as Sandbox;
 use std::path::{Path, PathBuf};
 use terminal::failure::WrongUsage;
 use terminal::say;

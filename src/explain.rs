@@ -4,11 +4,11 @@
 
 use crate::commands::context::{self, ContextOptions};
 use crate::commands::status::render::{cell, section};
-use crate::sandbox::{kept_layout, known_region};
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use operator::explain::{self, Question};
 use outbound::probe;
+use sandbox::{kept_layout, known_region};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::net::SocketAddr;

@@ -5,7 +5,6 @@
 //! - [`role`]: runs one process of the system; [`check`]: checks its configuration without running it
 //! - [`config`]: prints a configuration
 //! - [`host`]: sets up a real host, with a [`token`]; [`doctor`]: finds what is wrong with it
-//! - [`sandbox`]: a whole system on one host
 //! - [`commands`]: commands that read and change a cluster; [`explain`]: why requests go where they go
 //! - [`destination`]: where `rhumb load` sends requests
 //! - [`model`]: finds and downloads models
@@ -20,7 +19,6 @@ mod explain;
 mod host;
 mod model;
 mod role;
-mod sandbox;
 mod token;
 mod version;
 

@@ -1,10 +1,8 @@
 //! Finds the model that a command names, a directory or a name on Hugging Face, and shows the download.
 
-use crate::say::say;
 use anyhow::Context;
-use indicatif::{ProgressBar, ProgressStyle};
-use models::{Found, Progress, Settings, Source};
-use std::io::IsTerminal;
+use models::download::Download;
+use models::{Found, Settings, Source};
 use std::path::Path;
 
 /// Shows the progress of a download.
@@ -18,47 +16,3 @@ pub async fn find(text: &Path) -> anyhow::Result<Found> {
     shown.end();
     found.with_context(|| format!("cannot use the model {source}"))
 }
-
-/// Shows a download on standard error: a bar on a terminal, a line now and then elsewhere.
-pub struct Download {
-    bar: Option<ProgressBar>,
-    is_terminal: bool,
-    /// The last progress that was printed, in tenths.
-    tenths: Option<u64>,
-}
-
-impl Download {
-    pub fn on_stderr() -> Self {
-        Self { bar: None, is_terminal: std::io::stderr().is_terminal(), tenths: None }
-    }
-
-    pub fn show(&mut self, progress: Progress) {
-        match progress {
-            Progress::Elsewhere => say!("another process is downloading this model; waiting for it"),
-            Progress::Bytes { done, total } if self.is_terminal => {
-                let bar = self.bar.get_or_insert_with(|| ProgressBar::new(total).with_style(style()));
-                bar.set_position(done);
-            }
-            Progress::Bytes { done, total } => {
-                let tenths = done.saturating_mul(10) / total.max(1);
-                if self.tenths.replace(tenths) != Some(tenths) {
-                    say!("downloading the model: {} of {} MB", done / MEGABYTE, total / MEGABYTE);
-                }
-            }
-        }
-    }
-
-    /// Leaves the terminal to the next output.
-    pub fn end(&mut self) {
-        if let Some(bar) = self.bar.take() {
-            bar.abandon();
-        }
-    }
-}
-
-fn style() -> ProgressStyle {
-    let template = "downloading the model  {wide_bar}  {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left";
-    ProgressStyle::with_template(template).expect("the template is well formed")
-}
-
-const MEGABYTE: u64 = 1_000_000;

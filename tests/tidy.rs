@@ -56,7 +56,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         &["types", "openai", "proto", "identity", "client", "stock", "daemon"],
     ),
     ("engine", "engine", false, &["types", "openai"]),
-    ("models", "models", false, &["types", "engine"]),
+    ("models", "models", false, &["types", "engine", "terminal"]),
     ("usage", "usage", false, &["types"]),
     // Its simulator tries the routing that edges run, not a copy.
     ("chaos", "chaos", false, &["types", "routing"]),
@@ -75,6 +75,28 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ),
     // It is a client like any other, and knows nothing of clusters.
     ("load", "load", false, &["types", "openai", "terminal", "daemon"]),
+    // It configures all roles, and connects regions through the emulated network.
+    (
+        "sandbox",
+        "sandbox",
+        false,
+        &[
+            "chaos",
+            "configuration",
+            "control-plane",
+            "daemon",
+            "disk",
+            "edge",
+            "engine",
+            "identity",
+            "models",
+            "operator",
+            "outbound",
+            "region-agent",
+            "terminal",
+            "types",
+        ],
+    ),
     (
         "rhumb",
         "",
@@ -104,6 +126,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "terminal",
             "configuration",
             "load",
+            "sandbox",
         ],
     ),
 ];

@@ -2,8 +2,11 @@
 //!
 //! In reading order: [`source`] parses a folder or a name on Hugging Face; [`hub`] downloads a name into the cache;
 //! [`folder`] makes the manifest of a folder, with [`digests`] that are saved; [`settings`] come from the environment.
+//! [`download`] shows the progress. One small model is [`built_in`].
 
+pub mod built_in;
 pub mod digests;
+pub mod download;
 pub mod folder;
 pub mod hub;
 pub mod settings;

@@ -3,7 +3,6 @@
 pub mod render;
 
 use crate::commands::{ClusterOptions, context};
-use crate::sandbox;
 use clap::Args;
 use serde::Serialize;
 use std::process::ExitCode;

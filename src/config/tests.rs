@@ -1,6 +1,6 @@
 use super::*;
-use crate::sandbox::layout::{Layout, Role};
 use clap::Parser;
+use sandbox::layout::{Layout, Role};
 
 #[derive(Debug, Parser)]
 struct Line {

@@ -9,7 +9,6 @@ use super::layout::{self, Layout};
 use super::{step, units};
 use crate::commands::{context, invite, login};
 use crate::failure::{Problems, WrongUsage};
-use crate::sandbox::built_in_model;
 use crate::{moment, stdout, token};
 use anyhow::Context;
 use clap::Args;
@@ -18,6 +17,7 @@ use configuration::Site;
 use configuration::control_plane::ControlPlane;
 use configuration::voter::Voter;
 use identity::{Authority, CERTIFICATE_LIFE, Identity, Live, Name, Role};
+use models::built_in;
 use operator::invitation::{self, NewInvitation};
 use operator::{Cluster, Plan, Resources, key};
 use std::collections::BTreeSet;
@@ -254,11 +254,9 @@ impl Init {
 
     /// What a first request needs. Every host with an agent has the model's files.
     fn demo(&self, key: &ApiKey) -> anyhow::Result<[Resource; 5]> {
-        let (tenant, model): (TenantName, ModelName) = (DEMO.parse()?, built_in_model::NAME.parse()?);
-        let (version, dir) = (
-            built_in_model::version(),
-            built_in_model::dir(&self.layout.state().join(built_in_model::MODELS)),
-        );
+        let (tenant, model): (TenantName, ModelName) = (DEMO.parse()?, built_in::NAME.parse()?);
+        let (version, dir) =
+            (built_in::version(), built_in::dir(&self.layout.state().join(built_in::MODELS)));
         let placements = self
             .regions
             .iter()
@@ -316,7 +314,7 @@ impl Init {
                  -d '{{\"model\": \"{}\", \"messages\": [{{\"role\": \"user\", \"content\": \"What is Rhumb?\"}}]}}'",
                 self.layout.clients_authority().display(),
                 key.reveal(),
-                built_in_model::NAME,
+                built_in::NAME,
             );
         }
         text

@@ -7,7 +7,6 @@ use super::layout::{self, Layout};
 use super::units;
 use crate::files::give_to;
 use crate::moment;
-use crate::sandbox::built_in_model;
 use crate::say::say;
 use anyhow::Context;
 use configuration::control_plane::ControlPlane;
@@ -17,6 +16,7 @@ use configuration::voter::{Voter, nearest_first};
 use configuration::{Site, annotated};
 use disk::{Readers, write_atomically};
 use identity::{Authority, CERTIFICATE_LIFE, Identity, Role};
+use models::built_in;
 use nix::unistd::User;
 use std::fs::{self, DirBuilder, Permissions};
 use std::net::SocketAddr;
@@ -131,7 +131,7 @@ impl Setup {
                 }
             }
             (Role::RegionAgent, ..) => {
-                let model = built_in_model::keep(&layout.state().join(built_in_model::MODELS))?.dir;
+                let model = built_in::keep(&layout.state().join(built_in::MODELS))?.dir;
                 open_to_all(&model)?;
                 model
                     .read_dir()?

@@ -2,9 +2,9 @@
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Confirmed};
+use crate::files;
 use crate::say::say;
 use crate::table::table;
-use crate::{files, sandbox};
 use anyhow::Context;
 use clap::Args;
 use identity::files::Paths;

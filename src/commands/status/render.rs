@@ -1,9 +1,9 @@
 //! The text of `rhumb status`.
 
 use crate::commands::hosts;
-use crate::sandbox::status::Status as SandboxStatus;
 use operator::moment;
 use operator::status::{Server, State, Status, Voter};
+use sandbox::status::Status as SandboxStatus;
 use terminal::table::table;
 use types::{Condition, ServerStatus, UnixMs};
 

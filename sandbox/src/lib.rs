@@ -1,0 +1,79 @@
+//! The sandbox: a whole Rhumb system on one Linux host, with real processes of this binary on loopback addresses.
+//!
+//! In reading order:
+//! - [`layout`] and [`paths`]: addresses, and files on disk
+//! - [`claim`]: locks, so that two sandboxes never share data or addresses
+//! - [`write`], [`seed`]: configurations of the roles, and the resources of the cluster
+//! - [`served_model`]: the model to serve
+//! - [`supervise`], [`ready`], [`replicas`]: the processes, and whether they are ready
+//! - [`progress`], [`report`]: what `up` prints
+//! - [`up`], [`detach`]: `rhumb up`; [`control`]: how the other commands talk to it
+//! - [`down`], [`status`], [`ps`], [`start`], [`link`], [`logs`], [`view`]: the other commands
+
+pub mod claim;
+pub mod control;
+pub mod detach;
+pub mod down;
+pub mod layout;
+pub mod link;
+pub mod logs;
+pub mod paths;
+pub mod progress;
+pub mod ps;
+pub mod ready;
+pub mod replicas;
+pub mod report;
+pub mod seed;
+pub mod served_model;
+pub mod start;
+pub mod status;
+pub mod supervise;
+pub mod up;
+pub mod view;
+pub mod write;
+
+use anyhow::Context;
+use layout::Layout;
+use paths::Paths;
+use std::io::ErrorKind;
+use std::path::Path;
+use terminal::failure::WrongUsage;
+use types::RegionName;
+
+/// The paths below a data directory that should exist.
+pub fn existing(data: &Path) -> anyhow::Result<Paths> {
+    match data.canonicalize() {
+        // Without the directory, commands report that no sandbox runs there.
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            Ok(Paths::below(std::path::absolute(data).context("cannot find the current directory")?))
+        }
+        found => Ok(Paths::below(found.with_context(|| format!("cannot use {}", data.display()))?)),
+    }
+}
+
+/// The layout of the last sandbox in this directory.
+pub fn kept_layout(paths: &Paths) -> anyhow::Result<Layout> {
+    kept_layout_if_any(paths)?
+        .with_context(|| format!("no sandbox in {}; start one with `rhumb up`", paths.data().display()))
+}
+
+pub fn kept_layout_if_any(paths: &Paths) -> anyhow::Result<Option<Layout>> {
+    let path = paths.layout();
+    match std::fs::read(&path) {
+        // With a guessed layout, voters that have voted before could start with empty logs.
+        Ok(text) => serde_json::from_slice(&text).map(Some).with_context(|| {
+            format!("{} is damaged; restore it, or choose another directory with `--data`", path.display())
+        }),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+    }
+}
+
+/// Checks that the sandbox has a region.
+pub fn known_region(paths: &Paths, region: RegionName) -> anyhow::Result<RegionName> {
+    let known = kept_layout(paths)?.regions;
+    if known.names().contains(&region) {
+        return Ok(region);
+    }
+    Err(WrongUsage(format!("no region {region}; the sandbox has {known}")).into())
+}

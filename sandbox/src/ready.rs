@@ -1,0 +1,300 @@
+//! Waits until a sandbox works: first the voters, which then get the resources of the cluster; then the agents, which
+//! start engines for them; then the edges, which must answer a request.
+
+use crate::layout::{Host, Instance, Layout, Role};
+use crate::paths::Paths;
+use crate::progress::{Step, StepState};
+use crate::replicas;
+use crate::seed::{Answers, Current, Goal, Seed};
+use anyhow::Context;
+use bytes::Bytes;
+use http::StatusCode;
+use outbound::probe::{self, Probe, ProbeError};
+use serde::Deserialize;
+use std::time::Duration;
+use terminal::failure;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use types::intent::Kind;
+use types::{ApiKey, ModelName, RegionName};
+
+/// The process that did not become ready, and why.
+#[derive(Debug, thiserror::Error)]
+#[error("{problem}")]
+pub struct NotReady {
+    pub instance: Instance,
+    pub problem: String,
+}
+
+/// A sandbox whose processes have been started.
+pub struct Started {
+    pub layout: Layout,
+    pub paths: Paths,
+    pub key: ApiKey,
+    pub seed: Seed,
+}
+
+/// What a process must do to count as ready.
+#[derive(Clone)]
+pub struct Trial {
+    pub key: ApiKey,
+    /// The model for a test request to edges.
+    pub model: ModelName,
+    /// None until the resources are written.
+    pub goal: watch::Receiver<Option<Goal>>,
+    /// Cancelled when the engines are ready, so that edges can answer.
+    pub engines: CancellationToken,
+    /// A majority of voters runs and can elect a leader. Otherwise a voter only has to be alive.
+    pub has_quorum: bool,
+}
+
+impl Trial {
+    /// For one process of a sandbox that was ready before.
+    pub fn of_one(key: ApiKey, model: ModelName, goal: Goal, has_quorum: bool) -> Self {
+        let engines = CancellationToken::new();
+        // Engines of any region can answer, and they are running already.
+        engines.cancel();
+        Self { key, model, goal: watch::channel(Some(goal)).1, engines, has_quorum }
+    }
+}
+
+/// When to give up on a start that begins now.
+pub fn deadline() -> Instant {
+    Instant::now() + START_MAX
+}
+
+/// Waits for all processes at once and reports each change.
+pub async fn everything(begun: Started, steps: mpsc::Sender<Step>) -> Result<(), NotReady> {
+    let Started { layout, paths, key, seed } = begun;
+    let deadline = deadline();
+    let (goal, goals) = watch::channel(None);
+    let engines = CancellationToken::new();
+    let trial =
+        Trial { key: key.clone(), model: seed.model().clone(), goal: goals, engines, has_quorum: true };
+    let wait = |role| {
+        let mut waits = JoinSet::new();
+        for instance in layout.instances().filter(|instance| instance.role == role) {
+            let host = layout.host(&instance.region).expect("instances come from the layout");
+            waits.spawn(one(instance, host, trial.clone(), steps.clone(), deadline));
+        }
+        waits
+    };
+    let (voters, agents, edges) = (wait(Role::ControlPlane), wait(Role::RegionAgent), wait(Role::Edge));
+    joined(voters).await?;
+    let known = write_intent(&paths, &seed).await.map_err(|error| NotReady {
+        instance: Instance { region: first(&layout.voters), role: Role::ControlPlane },
+        problem: format!("cannot write the cluster's resources: {}", failure::chain(&error).join(": ")),
+    })?;
+    goal.send_replace(Some(Goal::of(&known, &layout, &key, seed.model())));
+    joined(agents).await?;
+    trial.engines.cancel();
+    joined(edges).await?;
+    endpoint(&layout, deadline).await
+}
+
+/// The address for clients leads to an edge only after the emulated network has found one that is ready.
+pub async fn endpoint(layout: &Layout, deadline: Instant) -> Result<(), NotReady> {
+    let [address, _] = layout.anycast();
+    // Any answer comes from an edge.
+    while let Err(error) = probe::get(address, "/v1/models").await {
+        if Instant::now() > deadline {
+            let instance = Instance { region: first(layout.regions.names()), role: Role::Edge };
+            return Err(NotReady {
+                instance,
+                problem: format!("no edge answers at the address for clients: {error}"),
+            });
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+    Ok(())
+}
+
+/// Changes the cluster's resources as this start needs them, and returns all of them.
+async fn write_intent(paths: &Paths, seed: &Seed) -> anyhow::Result<Current> {
+    let cluster = operator::context::open(&paths.context())?;
+    let kinds = Kind::ALL.map(Kind::as_str);
+    let known = cluster.read(&kinds).await?;
+    if known.is_empty() {
+        // The voters do this themselves while a cluster is empty, which it is not for long here.
+        cluster.operator().raise_version().await.context("cannot raise the version of the new cluster")?;
+    }
+    let batches = seed.plan(&known);
+    if batches.is_empty() {
+        return Ok(known);
+    }
+    for batch in batches {
+        // Leaving out most regions is allowed.
+        cluster.write(batch, true).await?;
+    }
+    Ok(cluster.read(&kinds).await?)
+}
+
+fn first(regions: &[RegionName]) -> RegionName {
+    regions.first().expect("a sandbox has a region, and a voter in it").clone()
+}
+
+async fn joined(mut waits: JoinSet<Result<(), NotReady>>) -> Result<(), NotReady> {
+    while let Some(waited) = waits.join_next().await {
+        waited.expect("waiting neither panics nor is cancelled")?;
+    }
+    Ok(())
+}
+
+/// Waits for one process. Edges must answer a request, after the engines are ready.
+pub async fn one(
+    instance: Instance,
+    host: Host,
+    trial: Trial,
+    steps: mpsc::Sender<Step>,
+    deadline: Instant,
+) -> Result<(), NotReady> {
+    let mut last = None;
+    loop {
+        let state =
+            tried(instance.role, &host, &trial).await.map_or_else(StepState::Waits, |()| StepState::Ready);
+        if last.as_ref() != Some(&state) {
+            // If nobody receives the steps, nobody waits for them.
+            let _ = steps.send(Step { instance: instance.clone(), state: state.clone() }).await;
+            last = Some(state.clone());
+        }
+        match state {
+            StepState::Ready => return Ok(()),
+            StepState::Waits(waits_for) if Instant::now() > deadline => {
+                let problem = format!("{instance} is not ready after {} s: {waits_for}", START_MAX.as_secs());
+                return Err(NotReady { instance, problem });
+            }
+            StepState::Waits(_) => tokio::time::sleep(ASK_EVERY).await,
+        }
+    }
+}
+
+async fn tried(role: Role, host: &Host, trial: &Trial) -> Result<(), String> {
+    if role == Role::ControlPlane && !trial.has_quorum {
+        return expect_ok("/livez", probe::get(host.admin(role), "/livez").await);
+    }
+    now(role, host, &trial.key).await?;
+    if role == Role::ControlPlane {
+        return Ok(());
+    }
+    let goal = trial.goal.borrow().clone().ok_or("waiting for the cluster's resources")?;
+    match role {
+        Role::ControlPlane => Ok(()),
+        Role::RegionAgent => {
+            let report = replicas::of(host).await.map_err(|error| error.to_string())?;
+            replicas::serves(&report, goal.replicas.get(&host.region).copied().unwrap_or(0))
+        }
+        Role::Edge if !trial.engines.is_cancelled() => Err("waiting for the engines".to_owned()),
+        Role::Edge => answers(host, trial, goal.answers).await,
+    }
+}
+
+/// Whether a process is ready, without sending a request to a model. The error says what it waits for.
+pub async fn now(role: Role, host: &Host, key: &ApiKey) -> Result<(), String> {
+    match role {
+        Role::RegionAgent => {
+            let mut report = replicas::of(host).await.map_err(|error| error.to_string())?;
+            if report.is_idle() {
+                // An agent that has just read its intent may not have counted its replicas yet.
+                tokio::time::sleep(ASK_EVERY).await;
+                report = replicas::of(host).await.map_err(|error| error.to_string())?;
+                if report.is_idle() {
+                    return Ok(());
+                }
+            }
+            expect_ok("/readyz", probe::get(host.admin(role), "/readyz").await)?;
+            replicas::serves(&report, report.wanted as usize)
+        }
+        Role::ControlPlane => expect_ok("/readyz", probe::get(host.admin(role), "/readyz").await),
+        Role::Edge => {
+            expect_ok("/readyz", probe::get(host.admin(role), "/readyz").await)?;
+            match as_client(host, key, Probe::new("/v1/models")).await {
+                // The sandbox's own key may have been revoked. A 401 shows that the edge knows its keys.
+                Ok((StatusCode::UNAUTHORIZED, _)) => Ok(()),
+                answer => expect_ok("/v1/models", answer),
+            }
+        }
+    }
+}
+
+/// Requests one token like a client. An edge can be ready before it knows of any engine, and the first client must not
+/// find that out.
+async fn answers(host: &Host, trial: &Trial, wanted: Answers) -> Result<(), String> {
+    if wanted == Answers::Unasked {
+        return Ok(());
+    }
+    let model = &trial.model;
+    let body =
+        format!(r#"{{"model":"{model}","max_tokens":1,"messages":[{{"role":"user","content":"Hello"}}]}}"#);
+    let path = "/v1/chat/completions";
+    match as_client(host, &trial.key, Probe { json: Some(&body), timeout: TOKEN_MAX, ..Probe::new(path) })
+        .await
+    {
+        Ok((status, _)) if wanted == Answers::Decided && status.is_client_error() => Ok(()),
+        answer => expect_ok(path, answer),
+    }
+}
+
+async fn as_client(host: &Host, key: &ApiKey, probe: Probe<'_>) -> Result<(StatusCode, Bytes), ProbeError> {
+    let response = Probe { key: Some(&key.reveal()), ..probe }.send(host.edge_plain()).await?;
+    Ok((response.status(), response.into_body()))
+}
+
+fn expect_ok(path: &str, answer: Result<(StatusCode, Bytes), ProbeError>) -> Result<(), String> {
+    match answer {
+        Ok((StatusCode::OK, _)) => Ok(()),
+        // The body says what the role waits for.
+        Ok((StatusCode::SERVICE_UNAVAILABLE, body)) if path == "/readyz" && !body.is_empty() => {
+            Err(first_line(&body))
+        }
+        Ok((status, body)) => Err(format!("{path} returned {}", status_and_message(status, &body))),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// The status and the message in the body, in one line.
+fn status_and_message(status: StatusCode, body: &[u8]) -> String {
+    let refusal: Option<Refusal> = serde_json::from_slice(body).ok();
+    let text = refusal.map_or_else(|| String::from_utf8_lossy(body).into_owned(), |body| body.error.message);
+    format!("{} {}", status.as_u16(), first_line(text.as_bytes())).trim_end().to_owned()
+}
+
+fn first_line(body: &[u8]) -> String {
+    String::from_utf8_lossy(body).lines().next().unwrap_or_default().chars().take(LINE_SHOWN_MAX).collect()
+}
+
+/// An error in the format of OpenAI.
+#[derive(Deserialize)]
+struct Refusal {
+    error: RefusalError,
+}
+
+#[derive(Deserialize)]
+struct RefusalError {
+    message: String,
+}
+
+/// On a busy laptop a real model may take seconds for its first token; a second request would start again.
+const TOKEN_MAX: Duration = Duration::from_secs(30);
+/// A start takes about a second, and much longer with a cold disk or a busy host.
+const START_MAX: Duration = Duration::from_secs(60);
+const ASK_EVERY: Duration = Duration::from_millis(100);
+const LINE_SHOWN_MAX: usize = 120;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_is_shown_with_its_message() {
+        let status = StatusCode::SERVICE_UNAVAILABLE;
+        assert_eq!(status_and_message(status, b"draining\n"), "503 draining");
+        assert_eq!(
+            status_and_message(status, br#"{"error":{"message":"no region","code":"x"}}"#),
+            "503 no region"
+        );
+        assert_eq!(status_and_message(status, b""), "503");
+        assert_eq!(status_and_message(status, &[b'x'; 999]).len(), 4 + LINE_SHOWN_MAX);
+    }
+}

@@ -1,0 +1,457 @@
+//! `rhumb up`: starts a sandbox, keeps it running, and stops it.
+
+use crate::claim::{self, Claim, Subnet};
+use crate::control::{self, Answer, Question, Request};
+use crate::layout::{Instance, Layout, Regions};
+use crate::paths::Paths;
+use crate::progress::{Message, Progress, Step, send};
+use crate::ready::{self, NotReady, Started};
+use crate::report::{Invocation, Report};
+use crate::seed::Seed;
+use crate::supervise::{Exit, Supervisor};
+use crate::view::View;
+use crate::write::{self, Written};
+use crate::{kept_layout_if_any, link, logs, served_model};
+use anyhow::{Context, bail};
+use chaos::network::{Faults, Network};
+use configuration::places;
+use daemon::lifeline;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+use terminal::failure::WrongUsage;
+use terminal::say;
+use terminal::{failure, stdout};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::Interval;
+use types::{Place, RegionName};
+
+/// The options of the command.
+#[derive(Debug)]
+pub struct Options {
+    pub data: PathBuf,
+    /// None = the regions of the last start, or the default.
+    pub regions: Option<Regions>,
+    /// A folder or a name on Hugging Face. None = the model of the last start, or the built-in one.
+    pub model: Option<PathBuf>,
+    pub subnet: Subnet,
+    /// None = the value of the last start, or the default.
+    pub step_time: Option<Duration>,
+    /// None = as in production.
+    pub certificate_life: Option<Duration>,
+    /// Between any two regions. None = by distance.
+    pub round_trip: Option<Duration>,
+}
+
+/// Who gets the output.
+#[derive(Debug, Clone, Copy)]
+pub enum Audience {
+    /// A person at a terminal, or a script that reads `--json`.
+    Caller { json: bool },
+    /// The `rhumb up --detach` that started this process and waits for it.
+    Detacher,
+}
+
+pub fn run(options: &Options, audience: Audience) -> anyhow::Result<ExitCode> {
+    match audience {
+        // Tests hold their sandboxes by this, so that these end with the test.
+        Audience::Caller { .. } => lifeline::watch().context("cannot watch the parent process")?,
+        // A new session, so that neither Ctrl-C nor closing the terminal ends the sandbox.
+        Audience::Detacher => {
+            nix::unistd::setsid().context("cannot start a new session")?;
+        }
+    }
+    // The emulated network uses two files for each connection between regions.
+    daemon::raise_open_files();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let done = runtime.block_on(up(options, audience));
+    match (audience, done) {
+        (_, Ok(())) => Ok(ExitCode::SUCCESS),
+        (Audience::Caller { .. }, Err(error)) => Err(error),
+        (Audience::Detacher, Err(error)) => {
+            send(&Message::Failed(failure::chain(&error)));
+            // The caller may be gone, but the log is not.
+            Err(error)
+        }
+    }
+}
+
+async fn up(options: &Options, audience: Audience) -> anyhow::Result<()> {
+    let rhumb = Invocation::of_this_process(&options.data);
+    let mut progress = match audience {
+        Audience::Caller { .. } => Progress::on_stderr(),
+        Audience::Detacher => Progress::Pipe(None),
+    };
+    let prepared = Sandbox::prepare(options, &mut progress).await;
+    if prepared.is_err() {
+        progress.end();
+    }
+    let mut sandbox = prepared?;
+    progress.begin(&sandbox.layout);
+    let lived = sandbox.live(&mut progress, audience, &rhumb).await;
+    progress.end();
+    sandbox.view.end();
+    print_in_background(format!("stopping {}", sandbox.layout.regions));
+    sandbox.stop().await;
+    lived
+}
+
+fn present(report: &Report, audience: Audience, rhumb: &Invocation) -> anyhow::Result<()> {
+    match audience {
+        Audience::Detacher => send(&Message::Ready(Box::new(report.clone()))),
+        Audience::Caller { json: true } => {
+            stdout::print_json(report)?;
+        }
+        Audience::Caller { json: false } => {
+            stdout::print(&report.summary(rhumb))?;
+            say!("\nCtrl-C stops everything.");
+        }
+    }
+    Ok(())
+}
+
+/// A running sandbox, and the sources of everything that can happen to it.
+struct Sandbox {
+    layout: Layout,
+    paths: Paths,
+    certificate_life: Option<Duration>,
+    report: Report,
+    network: Network,
+    /// Hidden until everything is ready.
+    view: View,
+    supervisor: Supervisor,
+    exited: mpsc::Receiver<Exit>,
+    requests: mpsc::Receiver<Request>,
+    steps: mpsc::Receiver<Step>,
+    /// None after everything is ready.
+    waiting: Option<JoinHandle<Result<(), NotReady>>>,
+    signals: Signals,
+    data: Claim,
+    _subnet: Claim,
+    looks: Interval,
+}
+
+enum Event {
+    Step(Step),
+    Ready(Result<(), NotReady>),
+    Exited(Exit),
+    Request(Request),
+    Signal,
+    DataRemoved,
+}
+
+impl Sandbox {
+    /// Locks the data directory, writes all files, listens for other commands, and starts the processes.
+    async fn prepare(options: &Options, progress: &mut Progress) -> anyhow::Result<Self> {
+        let program = std::env::current_exe().context("cannot find the path of this program")?;
+        let paths = make_data(&options.data)?;
+        let data = claim::data(&paths)?;
+        let kept = kept_layout_if_any(&paths)?;
+        let wanted = wanted_layout(kept.as_ref(), options.regions.as_ref(), &paths)?;
+        let at = |subnet| Layout { subnet, ..wanted.clone() };
+        let (subnet, _subnet) = claim::subnet(options.subnet, kept.as_ref().map(|kept| kept.subnet), at)?;
+        let layout = at(subnet);
+        for region in layout.regions.names().iter().filter(|region| places::known(region).is_none()) {
+            let Place { latitude, longitude } = places::of(region);
+            say!("note: {region} is not a known place; using latitude {latitude}, longitude {longitude}");
+        }
+        let model =
+            served_model::find(&paths, options.model.as_deref(), &mut |now| progress.download(now)).await?;
+        let written = write::everything(&layout, &paths, &program, options.certificate_life, kept.is_none())?;
+        let step_time_ms = options.step_time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        let Written { cluster, key, key_is_new } = written;
+        let intent = Seed::new(&layout, &cluster, (&key, key_is_new), &model, step_time_ms);
+        logs::put_aside(&paths, &layout).context("cannot move the logs of the last start")?;
+
+        let signals = Signals::new().context("cannot listen for signals")?;
+        let (questions, requests) = mpsc::channel(QUESTIONS_MAX);
+        let listener = control::listen(&paths)
+            .with_context(|| format!("cannot listen for other commands in {}", paths.data().display()))?;
+        tokio::spawn(control::serve(listener, questions));
+        let seed = getrandom::u64().context("cannot get random bytes from the operating system")?;
+        let network = Network::start(layout.network(options.round_trip), seed)?;
+        let (mut supervisor, exited) = Supervisor::new(program, layout.clone(), paths.clone());
+        for instance in layout.instances() {
+            supervisor.start(&instance)?;
+        }
+        let report = Report::new(&layout, &paths, &key, &model.name);
+        let (step, steps) = mpsc::channel(STEPS_MAX);
+        let waiting = {
+            let begun = Started { layout: layout.clone(), paths: paths.clone(), key, seed: intent };
+            tokio::spawn(ready::everything(begun, step))
+        };
+        let waiting = Some(waiting);
+        let looks = tokio::time::interval(LOOK_EVERY);
+        Ok(Self {
+            layout,
+            paths,
+            certificate_life: options.certificate_life,
+            report,
+            network,
+            view: View::Hidden,
+            supervisor,
+            exited,
+            requests,
+            steps,
+            waiting,
+            signals,
+            data,
+            _subnet,
+            looks,
+        })
+    }
+
+    /// Keeps the sandbox running until it is stopped, or until a process fails before all are ready.
+    async fn live(
+        &mut self,
+        progress: &mut Progress,
+        audience: Audience,
+        rhumb: &Invocation,
+    ) -> anyhow::Result<()> {
+        loop {
+            match self.next().await {
+                Event::Step(step) => progress.step(&step),
+                Event::Ready(Ok(())) => {
+                    served_model::settle(&self.paths)?;
+                    progress.end();
+                    present(&self.report, audience, rhumb)?;
+                    if matches!(audience, Audience::Caller { json: false }) {
+                        self.view = View::of_this_process(&self.layout, &self.paths, &self.network)
+                            .context("cannot show the live state")?;
+                    }
+                }
+                Event::Ready(Err(not_ready)) => {
+                    progress.end();
+                    return Err(self.blame(&not_ready.instance, &not_ready.to_string(), rhumb));
+                }
+                Event::Exited(exit) => {
+                    self.supervisor.remove(&exit);
+                    let Exit { instance, pid, status } = exit;
+                    if self.waiting.is_some() {
+                        progress.end();
+                        let problem = format!("{instance} (process {pid}) exited during its start: {status}");
+                        return Err(self.blame(&instance, &problem, rhumb));
+                    }
+                    let again = rhumb.command(&format!("sandbox start {instance}"));
+                    let ended =
+                        format!("{instance} (process {pid}) exited: {status}; restart it with `{again}`");
+                    self.view.print(ended);
+                }
+                Event::Request(Request { question, answer }) => {
+                    let is_last = question == Question::Stop;
+                    // The caller may be gone.
+                    let _ = answer.send(self.answer(question));
+                    if is_last {
+                        return Ok(());
+                    }
+                }
+                Event::Signal if self.waiting.is_some() => {
+                    progress.end();
+                    anyhow::bail!("interrupted before everything was ready");
+                }
+                Event::Signal => return Ok(()),
+                // Without the directory no command could find this process, not even `rhumb down`.
+                Event::DataRemoved => bail!("the data directory {} was removed", self.paths.data().display()),
+            }
+        }
+    }
+
+    async fn next(&mut self) -> Event {
+        let ready = async {
+            match &mut self.waiting {
+                Some(waiting) => waiting.await.expect("waiting neither panics nor is cancelled"),
+                None => std::future::pending().await,
+            }
+        };
+        let removed = async {
+            while self.data.is_visible() {
+                self.looks.tick().await;
+            }
+        };
+        let event = tokio::select! {
+            // In this order, so that the last steps are shown before the end of waiting.
+            biased;
+            () = self.signals.next() => Event::Signal,
+            Some(step) = self.steps.recv() => Event::Step(step),
+            Some(exit) = self.exited.recv() => Event::Exited(exit),
+            Some(request) = self.requests.recv() => Event::Request(request),
+            result = ready => Event::Ready(result),
+            () = removed => Event::DataRemoved,
+        };
+        if matches!(event, Event::Ready(_)) {
+            self.waiting = None;
+        }
+        event
+    }
+
+    fn answer(&mut self, question: Question) -> Answer {
+        match question {
+            Question::Processes => Answer::Processes { processes: self.supervisor.processes() },
+            Question::Stop => Answer::Stopping,
+            Question::Links => Answer::Links { links: self.network.report() },
+            Question::Fault { links, faults } => self.fault(&links, faults),
+            Question::Start(instance) => {
+                if !self.layout.has(&instance) {
+                    let instances = self.layout.instances().filter(|known| known.role == instance.role);
+                    let regions: Vec<String> = instances.map(|known| known.region.to_string()).collect();
+                    let (role, regions) = (instance.role, regions.join(", "));
+                    return Answer::Refused {
+                        problem: format!("no {instance} in this sandbox; regions with a {role}: {regions}"),
+                    };
+                }
+                if let Some(pid) = self.supervisor.pid(&instance) {
+                    return Answer::AlreadyRuns { pid };
+                }
+                match self.start(&instance) {
+                    Ok(pid) => {
+                        self.view.print(format!("started {instance} (process {pid})"));
+                        Answer::Started { pid }
+                    }
+                    Err(error) => Answer::Refused { problem: failure::chain(&error).join(": ") },
+                }
+            }
+        }
+    }
+
+    fn fault(&self, links: &[(RegionName, RegionName)], faults: Faults) -> Answer {
+        if let Err(error) = self.network.set(links, faults) {
+            return Answer::Refused { problem: error.to_string() };
+        }
+        let named: Vec<String> = links.iter().map(|(from, to)| format!("{from} -> {to}")).collect();
+        let which =
+            if named.len() > NAMED_MAX { format!("{} directions", named.len()) } else { named.join(", ") };
+        self.view.print(format!("link {which}: {}", link::state(&faults)));
+        Answer::Links { links: self.network.report() }
+    }
+
+    fn start(&mut self, instance: &Instance) -> anyhow::Result<u32> {
+        write::identity(&self.layout, &self.paths, instance, self.certificate_life)?;
+        Ok(self.supervisor.start(instance)?)
+    }
+
+    /// An error with the log of the process that is not ready.
+    fn blame(&self, instance: &Instance, problem: &str, rhumb: &Invocation) -> anyhow::Error {
+        let text = logs::explain(&self.paths, instance, problem);
+        let (role, region) = (instance.role, &instance.region);
+        let next = rhumb.command(&format!("logs {role} {region}"));
+        anyhow::anyhow!("{text}\n  next: read the whole log with `{next}`")
+    }
+
+    /// Stops everything in order. After a second signal, all processes end at once, because this one does.
+    async fn stop(&mut self) {
+        tokio::select! {
+            () = self.supervisor.stop(&mut self.exited) => {}
+            () = self.signals.next() => print_in_background("second signal; stopping immediately".to_owned()),
+        }
+    }
+}
+
+/// The layout to run: the saved one with the regions that were asked for. Voters cannot move.
+fn wanted_layout(kept: Option<&Layout>, wished: Option<&Regions>, paths: &Paths) -> anyhow::Result<Layout> {
+    let regions =
+        || wished.cloned().unwrap_or_else(|| REGIONS_DEFAULT.parse().expect("the default is well formed"));
+    let Some(kept) = kept else { return Ok(Layout::new(0, regions())) };
+    let data = paths.data().display();
+    if kept.voters.is_empty() {
+        bail!(
+            "{data} belongs to an older version of Rhumb without a control plane; remove it (with its API key), or choose \
+             another directory with `--data`"
+        );
+    }
+    let layout = Layout { regions: wished.unwrap_or(&kept.regions).clone(), ..kept.clone() };
+    let missing: Vec<&str> =
+        kept.voters.iter().filter(|voter| layout.host(voter).is_none()).map(RegionName::as_str).collect();
+    if missing.is_empty() {
+        return Ok(layout);
+    }
+    Err(WrongUsage(format!(
+        "the control plane in {data} has voters in {}, which cannot be left out; add {} to --regions, or choose \
+         another directory with `--data`",
+        kept.voters.iter().map(RegionName::as_str).collect::<Vec<_>>().join(", "),
+        missing.join(", ")
+    ))
+    .into())
+}
+
+/// Prints without blocking, because a terminal that was paused with Ctrl-S must not delay the stop.
+fn print_in_background(words: String) {
+    std::thread::spawn(move || say!("{words}"));
+}
+
+/// Creates the data directory. Only its owner can read it, since it contains keys.
+pub fn make_data(data: &Path) -> anyhow::Result<Paths> {
+    let cannot = || format!("cannot use {} as a data directory", data.display());
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(data).with_context(cannot)?;
+    let paths = Paths::below(data.canonicalize().with_context(cannot)?);
+    // Keys must not get into a repository.
+    std::fs::write(paths.data().join(".gitignore"), "*\n").with_context(cannot)?;
+    Ok(paths)
+}
+
+struct Signals {
+    interrupt: Signal,
+    terminate: Signal,
+    hang_up: Signal,
+    /// Handled, because its default would leave the terminal without echo.
+    quit: Signal,
+}
+
+impl Signals {
+    fn new() -> std::io::Result<Self> {
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+            hang_up: signal(SignalKind::hangup())?,
+            quit: signal(SignalKind::quit())?,
+        })
+    }
+
+    async fn next(&mut self) {
+        tokio::select! {
+            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => {}
+            _ = self.hang_up.recv() => {}
+            _ = self.quit.recv() => {}
+        }
+    }
+}
+
+/// The regions of a new sandbox.
+pub const REGIONS_DEFAULT: &str = "us-east,eu-west,ap-south";
+/// How long a sandbox keeps running after `rm -r .rhumb`.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+const QUESTIONS_MAX: usize = 32;
+/// Two links, in both directions.
+const NAMED_MAX: usize = 4;
+const STEPS_MAX: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn wanted(kept: Option<&str>, wished: Option<&str>) -> anyhow::Result<Layout> {
+        let kept = kept.map(|regions| Layout::new(3, regions.parse().unwrap()));
+        let wished = wished.map(|regions| regions.parse().unwrap());
+        wanted_layout(kept.as_ref(), wished.as_ref(), &Paths::below("/tmp/x".into()))
+    }
+
+    #[test]
+    fn a_sandbox_keeps_its_regions_and_its_voters() {
+        assert_eq!(wanted(None, None).unwrap().voters.len(), 3);
+        assert_eq!(wanted(Some("a"), None).unwrap().regions.names().len(), 1);
+        let grown = wanted(Some("a"), Some("a,b,c")).unwrap();
+        assert_eq!((grown.voters.len(), grown.regions.names().len()), (1, 3));
+        let refused = wanted(Some("a,b,c"), Some("a,b")).unwrap_err().to_string();
+        assert!(refused.contains("add c to --regions"), "{refused}");
+    }
+
+    #[test]
+    fn an_older_sandbox_is_refused() {
+        let older: Layout = serde_json::from_str(r#"{"subnet":0,"regions":["a"]}"#).unwrap();
+        let refused = wanted_layout(Some(&older), None, &Paths::below("/tmp/x".into())).unwrap_err();
+        assert!(refused.to_string().contains("`--data`"), "{refused}");
+    }
+}

@@ -1,0 +1,350 @@
+//! What the view shows: a measurement, and the changes since the last one. Pure.
+
+use crate::link;
+use crate::status::RegionStatus;
+use crate::view::measure::{EdgeCounts, EdgeMeasurement, EdgeState, Measurement};
+use chaos::network::LinkReport;
+use operator::status::State;
+use serde::Serialize;
+use types::{Monotonic, RegionName, UnixMs};
+
+/// What `rhumb sandbox watch --json` prints, one line per measurement.
+#[derive(Debug, Clone, Serialize)]
+pub struct Frame {
+    pub at_ms: UnixMs,
+    pub healthy: bool,
+    /// Region of the control plane's leader; null without a leader.
+    pub leader: Option<RegionName>,
+    /// Null if no voter answers.
+    pub revision: Option<u64>,
+    pub regions: Vec<Region>,
+    /// Null if `up` does not answer.
+    pub links: Option<Vec<Link>>,
+    /// Changes since the last frame, as sentences.
+    pub events: Vec<String>,
+    #[serde(skip)]
+    taken: Monotonic,
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub struct Region {
+    pub name: RegionName,
+    pub state: State,
+    pub edge: EdgeState,
+    /// Running requests at the edge. Null, like the rates, if the edge does not answer.
+    pub streams: Option<u64>,
+    pub requests_per_second: Option<f64>,
+    pub tokens_per_second: Option<f64>,
+    /// Requests that were refused or cut off since the first frame.
+    pub failed: u64,
+    /// Replicas that are ready, and how many there should be. Null, like their load, if the agent does not answer.
+    pub replicas: Option<u64>,
+    pub replicas_wanted: Option<u64>,
+    pub queued: Option<u64>,
+    pub running: Option<u64>,
+    /// Null if the region has no voter.
+    pub voter: Option<Voter>,
+    /// The last counters of its edge, and their time.
+    #[serde(skip)]
+    counts: Option<(Monotonic, EdgeCounts)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Voter {
+    Leads,
+    Votes,
+    /// It does not answer, or follows no leader.
+    Down,
+}
+
+/// One direction of a link.
+#[derive(Debug, Clone, Serialize)]
+pub struct Link {
+    #[serde(flatten)]
+    pub report: LinkReport,
+    /// Bytes per second.
+    pub carried_per_second: Option<f64>,
+}
+
+impl Frame {
+    pub fn of(measurement: Measurement, before: Option<&Self>) -> Self {
+        let seconds = before.map(|before| measurement.at.since(before.taken).as_secs_f64());
+        let leader = measurement.status.cluster.leader;
+        let regions = measurement.status.regions.into_iter().zip(measurement.edges);
+        let regions = regions.map(|(status, edge)| {
+            let known = before
+                .and_then(|before| before.regions.iter().find(|known| known.name == status.region.name));
+            Region::of(status, edge, measurement.at, leader.as_ref(), known)
+        });
+        let links = measurement.links.map(|links| {
+            let known = before.and_then(|before| before.links.as_deref()).unwrap_or_default();
+            let link = |report: LinkReport| {
+                let known = known.iter().find(|known| known.joins(&report.from, &report.to)).zip(seconds);
+                let carried_per_second = known.map(|(known, seconds)| {
+                    rate(risen(known.report.bytes_total, report.bytes_total), seconds)
+                });
+                Link { report, carried_per_second }
+            };
+            links.into_iter().map(link).collect()
+        });
+        let mut frame = Self {
+            at_ms: measurement.clock,
+            healthy: measurement.status.cluster.healthy,
+            regions: regions.collect(),
+            leader,
+            revision: measurement.status.cluster.revision,
+            links,
+            events: Vec::new(),
+            taken: measurement.at,
+        };
+        if let Some(before) = before {
+            frame.events = frame.since(before);
+        }
+        frame
+    }
+
+    fn since(&self, before: &Self) -> Vec<String> {
+        let mut events = Vec::new();
+        if self.leader != before.leader {
+            events.push(match (&self.leader, &before.leader) {
+                (Some(leader), Some(last)) => {
+                    format!("{leader} leads the control plane now, instead of {last}")
+                }
+                (Some(leader), None) => format!("{leader} leads the control plane now"),
+                (None, _) => "the control plane has no leader".to_owned(),
+            });
+        }
+        for (region, was) in self.regions.iter().zip(&before.regions) {
+            if region.summary() != was.summary() {
+                events.push(region.summary());
+            }
+        }
+        events.extend(self.link_events(before));
+        events
+    }
+
+    /// The same change in both directions is one event.
+    fn link_events(&self, before: &Self) -> Vec<String> {
+        let (now, then) =
+            (self.links.as_deref().unwrap_or_default(), before.links.as_deref().unwrap_or_default());
+        let changed = now.iter().map(|link| &link.report).filter(|report| {
+            let was = then.iter().find(|was| was.joins(&report.from, &report.to));
+            was.is_some_and(|was| was.report.faults != report.faults)
+        });
+        let changed: Vec<&LinkReport> = changed.collect();
+        let mut events = Vec::new();
+        for (at, one) in changed.iter().enumerate() {
+            let is_back = |other: &&LinkReport| {
+                (&other.to, &other.from, other.faults) == (&one.from, &one.to, one.faults)
+            };
+            let arrow = match changed.iter().position(is_back) {
+                Some(back) if back < at => continue,
+                Some(_) => '↔',
+                None => '→',
+            };
+            events.push(format!("{} {arrow} {} is {}", one.from, one.to, link::state(&one.faults)));
+        }
+        events
+    }
+}
+
+impl Region {
+    fn of(
+        status: RegionStatus,
+        edge: EdgeMeasurement,
+        at: Monotonic,
+        leader: Option<&RegionName>,
+        before: Option<&Self>,
+    ) -> Self {
+        let counts = edge.counts;
+        let last = before.and_then(|before| before.counts);
+        // After a gap, the rates cover the whole gap.
+        let since =
+            last.zip(counts).map(|((then_at, then), now)| (then, now, at.since(then_at).as_secs_f64()));
+        let per_second = |count: fn(&EdgeCounts) -> u64| {
+            since.map(|(then, now, seconds)| rate(risen(count(&then), count(&now)), seconds))
+        };
+        let failed = since.map_or(0, |(then, now, _)| risen(then.failed, now.failed));
+        // Without this, the agent has not answered.
+        let has_answered = status.wanted.replicas > 0 || status.wanted.is_idle;
+        let voter =
+            (status.wanted.voters > 0).then(|| match (status.voters, leader == Some(&status.region.name)) {
+                (0, _) => Voter::Down,
+                (_, true) => Voter::Leads,
+                (_, false) => Voter::Votes,
+            });
+        Self {
+            state: status.region.state,
+            edge: edge.state,
+            streams: counts.map(|counts| counts.in_flight),
+            requests_per_second: per_second(|counts| counts.requests),
+            tokens_per_second: per_second(|counts| counts.tokens),
+            failed: before.map_or(0, |before| before.failed) + failed,
+            replicas: has_answered.then_some(status.region.replicas),
+            replicas_wanted: has_answered.then_some(status.wanted.replicas),
+            queued: has_answered.then_some(status.region.queued),
+            running: has_answered.then_some(status.region.running),
+            voter,
+            counts: counts.map(|counts| (at, counts)).or(last),
+            name: status.region.name,
+        }
+    }
+
+    /// The state of the region, and what is missing.
+    pub fn summary(&self) -> String {
+        let mut missing = Vec::new();
+        match self.edge {
+            EdgeState::Ready => {}
+            state => missing.push(format!("its edge {}", state.description())),
+        }
+        match self.replicas.zip(self.replicas_wanted) {
+            None => missing.push("its agent does not answer".to_owned()),
+            Some((serving, wanted)) if serving < wanted => {
+                missing.push(format!("{serving} of {wanted} replicas are ready"));
+            }
+            Some(_) => {}
+        }
+        if self.voter == Some(Voter::Down) {
+            missing.push("its voter is down".to_owned());
+        }
+        let is = format!("{} is {}", self.name, self.state.as_str());
+        if missing.is_empty() { is } else { format!("{is}: {}", missing.join(", ")) }
+    }
+}
+
+impl Link {
+    pub fn joins(&self, from: &RegionName, to: &RegionName) -> bool {
+        (&self.report.from, &self.report.to) == (from, to)
+    }
+}
+
+impl EdgeState {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Waits => "waits",
+            Self::Hangs => "hangs",
+            Self::Down => "down",
+        }
+    }
+
+    fn description(self) -> &'static str {
+        match self {
+            Self::Ready => "is ready",
+            Self::Waits => "accepts no requests",
+            Self::Hangs => "does not answer",
+            Self::Down => "is down",
+        }
+    }
+}
+
+types::text_enum! { Voter {
+    Leads: "leads",
+    Votes: "votes",
+    Down: "down",
+} }
+
+/// `18:02:11`, in UTC.
+pub fn time_of_day(at: UnixMs) -> String {
+    let seconds = at.0 / 1000;
+    format!("{:02}:{:02}:{:02}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
+}
+
+/// A lower value means that the process was restarted and counts from 0.
+fn risen(then: u64, now: u64) -> u64 {
+    now.checked_sub(then).unwrap_or(now)
+}
+
+/// Rounded to a tenth.
+fn rate(count: u64, seconds: f64) -> f64 {
+    if seconds <= 0.0 { 0.0 } else { (count as f64 / seconds * 10.0).round() / 10.0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::view::samples::{self, Trouble};
+    use chaos::network::Faults;
+
+    fn after(before: &Frame, seconds: u64, faults: &Trouble) -> Frame {
+        Frame::of(samples::measurement(&samples::layout(3), seconds, faults), Some(before))
+    }
+
+    fn first() -> Frame {
+        Frame::of(samples::measurement(&samples::layout(3), 10, &Trouble::default()), None)
+    }
+
+    #[test]
+    fn rates_are_differences_and_unknown_at_first() {
+        let first = first();
+        assert_eq!((first.regions[0].requests_per_second, first.regions[0].failed), (None, 0));
+        let second = after(&first, 20, &Trouble::default());
+        let region = &second.regions[1];
+        assert_eq!((region.requests_per_second, region.tokens_per_second), (Some(14.0), Some(300.0)));
+        assert_eq!(region.failed, 2, "since the first measurement");
+        assert_eq!(second.links.as_ref().unwrap()[0].carried_per_second, Some(1590.0));
+        let third = after(&second, 40, &Trouble::default());
+        assert_eq!(third.regions[1].failed, 6);
+    }
+
+    #[test]
+    fn gaps_and_restarts_do_not_distort_rates() {
+        let hangs = Trouble { hanging: vec!["eu-west"], ..Trouble::default() };
+        let silent = after(&first(), 20, &hangs);
+        assert_eq!((silent.regions[1].requests_per_second, silent.regions[1].streams), (None, None));
+        let again = after(&silent, 30, &Trouble::default());
+        assert_eq!(again.regions[1].requests_per_second, Some(14.0), "over the twenty seconds");
+        assert_eq!((risen(100, 7), rate(7, 0.5)), (7, 14.0), "a new process counts from 0");
+    }
+
+    #[test]
+    fn changes_are_reported_once() {
+        let cut = Faults { is_cut: true, ..Faults::default() };
+        let lossy = Faults { loss_per_million: 20_000, ..Faults::default() };
+        let faults = Trouble {
+            down: vec!["ap-south"],
+            has_no_leader: true,
+            faults: vec![
+                ("us-east", "eu-west", cut),
+                ("us-east", "ap-south", lossy),
+                ("ap-south", "us-east", lossy),
+            ],
+            ..Trouble::default()
+        };
+        let broken = after(&first(), 20, &faults);
+        let expected = [
+            "the control plane has no leader",
+            "ap-south is down: its edge is down, its agent does not answer, its voter is down",
+            "us-east → eu-west is cut",
+            "us-east ↔ ap-south is 2 % lost",
+        ];
+        assert_eq!(broken.events, expected);
+        assert_eq!(after(&broken, 30, &faults).events, [""; 0]);
+        let healed = [
+            "us-east leads the control plane now",
+            "ap-south is serving",
+            "us-east → eu-west is ok",
+            "us-east ↔ ap-south is ok",
+        ];
+        assert_eq!(after(&broken, 30, &Trouble::default()).events, healed);
+    }
+
+    #[test]
+    fn json_is_the_contract() {
+        let frame = after(&first(), 20, &Trouble::default());
+        let json = serde_json::to_value(&frame).unwrap();
+        let region = serde_json::json!({
+            "name": "us-east", "state": "serving", "edge": "ready", "streams": 3, "requests_per_second": 7.0,
+            "tokens_per_second": 150.0, "failed": 2, "replicas": 2, "replicas_wanted": 2, "queued": 0, "running": 5,
+            "voter": "leads",
+        });
+        assert_eq!(json["regions"][0], region);
+        let link = serde_json::json!({
+            "from": "us-east", "to": "eu-west", "round_trip_us": 80_000, "is_cut": false, "delay_ms": 0,
+            "loss_per_million": 0, "bytes_per_second": null, "carried_per_second": 1590.0, "connections": 2, "connections_total": 9,
+            "bytes_total": 31_800, "segments_total": 0, "lost_total": 0, "bytes_in_flight": 0,
+        });
+        assert_eq!(json["links"][0], link);
+    }
+}

@@ -1,0 +1,234 @@
+//! Measures the state of a running sandbox. All roles are asked at once, and slow ones are marked.
+//!
+//! This must cost a laptop almost nothing, so it only reads plain pages of the admin ports. It sends no requests to
+//! models, because they would be counted as requests of clients.
+
+use crate::control::{self, Answer, ControlError, Question};
+use crate::layout::{Host, Layout, Role};
+use crate::paths::Paths;
+use crate::replicas;
+use crate::status::{Probed, Status};
+use crate::view::metrics::{samples, total};
+use chaos::network::{LinkReport, Network};
+use futures_util::future::join_all;
+use http::StatusCode;
+use operator::status::Status as ClusterStatus;
+use outbound::probe::{self, ProbeError};
+use serde::Serialize;
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
+use types::intent::Drain;
+use types::{Monotonic, RegionName, UnixMs};
+
+/// What is needed to measure a sandbox.
+pub struct Instruments {
+    layout: Layout,
+    paths: Paths,
+    links: Links,
+    began: Instant,
+    drains: Option<Vec<Drain>>,
+    /// The revision at which `drains` were read.
+    drains_at: Option<u64>,
+}
+
+/// Where to get the state of links.
+pub enum Links {
+    /// From the emulated network in this process.
+    Here(Network),
+    /// From the `rhumb up` that runs in this data directory.
+    AtUp,
+}
+
+/// One measurement of everything.
+#[derive(Debug, Clone)]
+pub struct Measurement {
+    pub at: Monotonic,
+    pub clock: UnixMs,
+    pub status: Status,
+    /// In the order of regions.
+    pub edges: Vec<EdgeMeasurement>,
+    /// None if `up` does not answer.
+    pub links: Option<Vec<LinkReport>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EdgeMeasurement {
+    pub state: EdgeState,
+    pub counts: Option<EdgeCounts>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum EdgeState {
+    Ready,
+    /// It runs, but is not ready yet or is stopping.
+    Waits,
+    /// It accepts connections and does not answer: paused or overloaded.
+    Hangs,
+    Down,
+}
+
+/// Counters of an edge since its start, and its running requests.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct EdgeCounts {
+    pub in_flight: u64,
+    pub requests: u64,
+    /// Refused or cut off.
+    pub failed: u64,
+    pub tokens: u64,
+}
+
+impl Instruments {
+    pub fn new(layout: Layout, paths: Paths, links: Links) -> Self {
+        let began = Instant::now();
+        Self { layout, paths, links, began, drains: None, drains_at: None }
+    }
+
+    /// Fails if the sandbox has stopped.
+    pub async fn measure(&mut self) -> Result<Measurement, ControlError> {
+        let (regions, links) = tokio::join!(join_all(self.layout.hosts().map(region)), self.links());
+        let links = links?;
+        let voters = || regions.iter().filter_map(|region| region.voter.as_ref());
+        // A previous leader that was cut off still names itself, in an older term.
+        let leader = voters().max_by_key(|it| (it.term, it.leads.is_some())).and_then(|it| it.leads.clone());
+        let revision = voters().map(|voter| voter.revision).max();
+        if leader.is_some() {
+            self.read_drains(revision).await;
+        }
+        let cluster = ClusterStatus { leader, revision, drains: self.drains.clone(), ..Default::default() };
+        let edges = regions.iter().map(|region| region.edge).collect();
+        Ok(Measurement {
+            at: Monotonic::from_micros(u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)),
+            clock: operator::moment::now(),
+            status: Status::new(cluster, regions.into_iter().map(|region| region.probed)),
+            edges,
+            links,
+        })
+    }
+
+    /// Only asks again after a new revision, because this needs a TLS handshake.
+    async fn read_drains(&mut self, revision: Option<u64>) {
+        if revision != self.drains_at
+            && let Ok(cluster) = operator::context::open(&self.paths.context())
+            && let Ok(Ok(known)) = timeout(ANSWER_MAX, cluster.read(&["drain"])).await
+        {
+            self.drains =
+                Some(operator::resources::all::<Drain>(&known).map(|(drain, _)| drain.clone()).collect());
+            self.drains_at = revision;
+        }
+    }
+
+    async fn links(&self) -> Result<Option<Vec<LinkReport>>, ControlError> {
+        match &self.links {
+            Links::Here(network) => Ok(Some(network.report())),
+            Links::AtUp => {
+                let paths = self.paths.clone();
+                let asked = tokio::task::spawn_blocking(move || control::ask(&paths, &Question::Links));
+                match timeout(ANSWER_MAX, asked).await {
+                    Ok(Ok(Ok(Answer::Links { links }))) => Ok(Some(links)),
+                    Ok(Ok(Err(error @ ControlError::NothingRuns { .. }))) => Err(error),
+                    _ => Ok(None),
+                }
+            }
+        }
+    }
+}
+
+struct RegionMeasurement {
+    probed: Probed,
+    edge: EdgeMeasurement,
+    voter: Option<VoterMeasurement>,
+}
+
+struct VoterMeasurement {
+    term: u64,
+    revision: u64,
+    /// Its region, if it leads.
+    leads: Option<RegionName>,
+}
+
+async fn region(host: Host) -> RegionMeasurement {
+    let admin = |role| host.admin(role);
+    let agent = async { timeout(ANSWER_MAX, replicas::of(&host)).await.ok()?.ok() };
+    let voter = async {
+        let admin = host.voter.map(|_| admin(Role::ControlPlane))?;
+        let (ready, page) = tokio::join!(page(admin, "/readyz"), page(admin, "/metrics"));
+        Some((ready.is_ok(), page.ok()?))
+    };
+    let edge =
+        async { tokio::join!(page(admin(Role::Edge), "/readyz"), page(admin(Role::Edge), "/metrics")) };
+    let (agent, voter, (edge_ready, edge_page)) = tokio::join!(agent, voter, edge);
+    let edge_state = match edge_ready {
+        Ok(_) => EdgeState::Ready,
+        Err(NoPage::Refused(_)) => EdgeState::Waits,
+        Err(NoPage::Late) => EdgeState::Hangs,
+        Err(NoPage::Unreachable) => EdgeState::Down,
+    };
+    let is_voter_ready = voter.as_ref().is_some_and(|(ready, _)| *ready);
+    let voter = voter.map(|(_, page)| {
+        let number = |name| total(&page, name).unwrap_or(0);
+        VoterMeasurement {
+            term: number("rhumb_control_plane_term"),
+            revision: number("rhumb_control_plane_revision"),
+            leads: (number("rhumb_control_plane_leader") == 1).then(|| host.region.clone()),
+        }
+    });
+    RegionMeasurement {
+        probed: Probed { host, is_edge_ready: edge_state == EdgeState::Ready, is_voter_ready, agent },
+        edge: EdgeMeasurement { state: edge_state, counts: edge_page.ok().map(|page| EdgeCounts::of(&page)) },
+        voter,
+    }
+}
+
+impl EdgeCounts {
+    fn of(page: &str) -> Self {
+        let count = |name| total(page, name).unwrap_or(0);
+        let failed = samples(page, "rhumb_edge_requests_total")
+            .filter(|(labels, _)| FAILED.iter().any(|outcome| labels.contains(outcome)))
+            .map(|(_, value)| value as u64);
+        Self {
+            in_flight: count("rhumb_edge_requests_in_flight"),
+            requests: count("rhumb_edge_requests_total"),
+            failed: failed.sum(),
+            tokens: count("rhumb_edge_completion_tokens_total"),
+        }
+    }
+}
+
+/// Why a page could not be read.
+enum NoPage {
+    Refused(#[expect(dead_code, reason = "for debugging")] StatusCode),
+    Late,
+    Unreachable,
+}
+
+async fn page(address: std::net::SocketAddr, path: &str) -> Result<String, NoPage> {
+    match timeout(ANSWER_MAX, probe::get(address, path)).await {
+        Ok(Ok((StatusCode::OK, body))) => Ok(String::from_utf8_lossy(&body).into_owned()),
+        Ok(Ok((status, _))) => Err(NoPage::Refused(status)),
+        Err(_) | Ok(Err(ProbeError::Timeout(..))) => Err(NoPage::Late),
+        Ok(Err(_)) => Err(NoPage::Unreachable),
+    }
+}
+
+/// Results of requests that count as failures for clients.
+const FAILED: [&str; 2] = ["\"refused\"", "\"broken\""];
+/// Shorter than the interval, so that one role that hangs does not stop the view.
+const ANSWER_MAX: Duration = Duration::from_millis(800);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counters_of_an_edge_are_read() {
+        let page = "rhumb_edge_requests_in_flight 4\n\
+                    rhumb_edge_requests_total{outcome=\"complete\"} 90\n\
+                    rhumb_edge_requests_total{outcome=\"client-gone\"} 5\n\
+                    rhumb_edge_requests_total{outcome=\"refused\"} 3\n\
+                    rhumb_edge_requests_total{outcome=\"broken\"} 2\n\
+                    rhumb_edge_completion_tokens_total 1234\n";
+        let expected = EdgeCounts { in_flight: 4, requests: 100, failed: 5, tokens: 1234 };
+        assert_eq!(EdgeCounts::of(page), expected);
+    }
+}

@@ -1,0 +1,273 @@
+//! Writes the files that roles read: configurations, certificates, and the first data of voters.
+//!
+//! Everything is written again at each start, because certificates expire and the binary may have changed. Only the
+//! cluster's name, its certificate authority, the API key and the roles' own data are kept.
+
+use crate::layout::{Host, Instance, Layout, Role};
+use crate::paths::{self, Paths};
+use anyhow::Context;
+use configuration::control_plane::ControlPlane;
+use configuration::edge::{Edge, Https};
+use configuration::region_agent::RegionAgent;
+use configuration::settings::Setting;
+use configuration::voter::Voter;
+use configuration::{Site, annotated};
+use disk::{Readers, write_atomically};
+use identity::Authority;
+use identity::authority::CERTIFICATE_LIFE;
+use operator::{context, key};
+use serde::Serialize;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::Duration;
+use time::OffsetDateTime;
+use types::ApiKey;
+
+/// What all roles of a sandbox share.
+pub struct Written {
+    pub cluster: String,
+    /// The API key.
+    pub key: ApiKey,
+    /// The key was created just now.
+    pub key_is_new: bool,
+}
+
+/// Writes everything. `is_new`: this is the first start here, so the voters' data must be created.
+pub fn everything(
+    layout: &Layout,
+    paths: &Paths,
+    program: &Path,
+    certificate_life: Option<Duration>,
+    is_new: bool,
+) -> anyhow::Result<Written> {
+    let now = OffsetDateTime::now_utc();
+    let cluster = cluster_name(paths)?;
+    let authority = Authority::open(&paths.authority(), &cluster, now)?;
+    let key_is_new = !paths.api_key().exists();
+    let key = api_key(paths)?;
+    let life = life(certificate_life)?;
+
+    for instance in layout.instances() {
+        let host = layout.host(&instance.region).expect("instances come from the layout");
+        authority.issue(&host.name(instance.role, &cluster), &paths.identity(&instance), life, now)?;
+        let config = paths.config(&instance);
+        match instance.role {
+            Role::ControlPlane => {
+                let file = control_plane_file(&instance, &host, layout, paths, life);
+                write_config(&config, &file, &configuration::control_plane::settings())?;
+                if is_new {
+                    create_voter(&file.data, &cluster, file.id)?;
+                }
+            }
+            Role::Edge => {
+                let addresses = [host.edge_tls(), layout.anycast()[1]].map(|address| address.ip());
+                let dir = paths.public_certificate(&instance);
+                authority.issue_public(&PUBLIC_NAMES, &addresses, &dir, CERTIFICATE_LIFE, now)?;
+                let file = edge_file(&instance, &host, layout, paths);
+                write_config(&config, &file, &configuration::edge::settings())?;
+            }
+            Role::RegionAgent => {
+                let file = agent_file(&instance, &host, layout, paths, program);
+                write_config(&config, &file, &configuration::region_agent::settings())?;
+            }
+        }
+    }
+    write_operator(layout, paths, &cluster, &authority, now)?;
+    // Last: after this, other commands find the sandbox, and the next start knows that the voters have data.
+    let kept = serde_json::to_vec(layout).context("plain data serialises")?;
+    write_atomically(&paths.layout(), &kept, Readers::Everybody)
+        .with_context(|| format!("cannot write {}", paths.layout().display()))?;
+    Ok(Written { cluster, key, key_is_new })
+}
+
+/// A new certificate for a role that is restarted. If the old one expired in the meantime, the role could not renew it
+/// itself.
+pub fn identity(
+    layout: &Layout,
+    paths: &Paths,
+    instance: &Instance,
+    certificate_life: Option<Duration>,
+) -> anyhow::Result<()> {
+    let now = OffsetDateTime::now_utc();
+    let cluster = cluster_name(paths)?;
+    let authority = Authority::open(&paths.authority(), &cluster, now)?;
+    let host = layout.host(&instance.region).context("the sandbox does not have this region")?;
+    let name = host.name(instance.role, &cluster);
+    Ok(authority.issue(&name, &paths.identity(instance), life(certificate_life)?, now)?)
+}
+
+fn life(wished: Option<Duration>) -> anyhow::Result<time::Duration> {
+    match wished {
+        Some(life) => time::Duration::try_from(life).context("--certificate-life is too long"),
+        None => Ok(CERTIFICATE_LIFE),
+    }
+}
+
+/// The sandbox's API key; created if it does not exist.
+pub fn api_key(paths: &Paths) -> anyhow::Result<ApiKey> {
+    let path = paths.api_key();
+    let text = kept(&path, || Ok(key::generate()?.reveal()))?;
+    ApiKey::parse(&text).with_context(|| format!("{} is damaged; remove it to get a new key", path.display()))
+}
+
+fn cluster_name(paths: &Paths) -> anyhow::Result<String> {
+    kept(&paths.cluster(), || {
+        let random = getrandom::u32().context("cannot get random bytes from the operating system")?;
+        Ok(format!("sandbox-{random:08x}"))
+    })
+}
+
+/// The content of a file, which is created if it does not exist.
+fn kept(path: &Path, make: impl FnOnce() -> anyhow::Result<String>) -> anyhow::Result<String> {
+    match std::fs::read_to_string(path) {
+        Ok(text) => return Ok(text.trim_end().to_owned()),
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
+    }
+    let text = make()?;
+    write_atomically(path, format!("{text}\n"), Readers::Owner)
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    Ok(text)
+}
+
+/// Data of a first start that was interrupted can be removed, since that voter has never voted.
+fn create_voter(data: &Path, cluster: &str, id: u64) -> anyhow::Result<()> {
+    match std::fs::remove_dir_all(data) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            return Err(error).with_context(|| format!("cannot clear {}", data.display()));
+        }
+        _ => {}
+    }
+    control_plane::create(data, cluster, id)
+        .with_context(|| format!("cannot create the data directory of voter {id}, {}", data.display()))
+}
+
+/// The identity and the context file for commands.
+fn write_operator(
+    layout: &Layout,
+    paths: &Paths,
+    cluster: &str,
+    authority: &Authority,
+    now: OffsetDateTime,
+) -> anyhow::Result<()> {
+    let first = layout.regions.names().first().expect("a sandbox has a region");
+    let name = identity::Name {
+        cluster: cluster.to_owned(),
+        region: first.clone(),
+        role: identity::Role::Operator,
+        name: "sandbox".parse().expect("the name fits its pattern"),
+    };
+    authority.issue(&name, &paths.operator(), OPERATOR_LIFE, now)?;
+    let control_plane = voters_from(layout, first).iter().map(Voter::listed).collect();
+    let file = context::File { identity: paths::OPERATOR.into(), control_plane };
+    let text = toml::to_string(&file).context("a context file is plain data")?;
+    write_text(&paths.context(), &format!("# {HEADER}\n\n{text}"))
+}
+
+/// All voters, nearest first.
+fn voters_from(layout: &Layout, region: &types::RegionName) -> Vec<Voter> {
+    layout.voters_from(region).into_iter().map(voter).collect()
+}
+
+fn voter(host: Host) -> Voter {
+    Voter {
+        name: host.process(Role::ControlPlane),
+        address: host.control_plane().into(),
+        region: host.region,
+    }
+}
+
+fn site(instance: &Instance, host: &Host, layout: &Layout, paths: &Paths) -> Site {
+    Site {
+        region: instance.region.clone(),
+        admin: host.admin(instance.role),
+        identity: paths.identity(instance),
+        data: paths.role_data(instance),
+        dial_map: layout.dial_map(&instance.region),
+    }
+}
+
+fn control_plane_file(
+    instance: &Instance,
+    host: &Host,
+    layout: &Layout,
+    paths: &Paths,
+    life: time::Duration,
+) -> control_plane::File {
+    ControlPlane {
+        site: site(instance, host, layout, paths),
+        name: host.process(instance.role),
+        id: host.voter.expect("only voters have a control plane here"),
+        listen: host.control_plane(),
+        authority: Some(paths.authority()),
+        certificate_life_seconds: life.whole_seconds().unsigned_abs(),
+        voters: layout.hosts().filter_map(|host| Some((host.voter?, voter(host)))).collect(),
+    }
+    .file()
+}
+
+fn edge_file(instance: &Instance, host: &Host, layout: &Layout, paths: &Paths) -> edge::File {
+    Edge {
+        site: site(instance, host, layout, paths),
+        name: host.process(instance.role),
+        plain: Some(host.edge_plain()),
+        https: Some(Https { listen: host.edge_tls(), certificate: paths.public_certificate(instance) }),
+        voters: voters_from(layout, &instance.region),
+        // Only the emulated load balancer watches this edge, and it notices at once.
+        notice_seconds: 0,
+        drain_seconds: DRAIN_SECONDS,
+        proxy_v2_from: vec![layout.balancer().into()],
+        handover: None,
+        other_edges: layout.hosts().filter(|other| other != host).map(|other| other.edge_admin()).collect(),
+        redis: None,
+        // An edge refuses settings that it was built without.
+        usage_export: cfg!(feature = "export").then(|| format!("file://{}", paths.raw_usage().display())),
+    }
+    .file()
+}
+
+fn agent_file(
+    instance: &Instance,
+    host: &Host,
+    layout: &Layout,
+    paths: &Paths,
+    program: &Path,
+) -> region_agent::File {
+    RegionAgent {
+        site: site(instance, host, layout, paths),
+        zone: host.zone(),
+        node: host.node(),
+        ingress: host.agent_ingress(),
+        engines: host.engines(),
+        logs: paths.region_logs(&instance.region),
+        voters: voters_from(layout, &instance.region),
+        drain_seconds: DRAIN_SECONDS,
+        handover: None,
+        program: Some(program.to_owned()),
+        commands: configuration::region_agent::usual_commands(),
+    }
+    .file()
+}
+
+fn write_config(path: &Path, file: &impl Serialize, settings: &[Setting]) -> anyhow::Result<()> {
+    let text = annotated::toml(HEADER, file, settings)
+        .with_context(|| format!("cannot write {} as TOML", path.display()))?;
+    write_text(path, &text)
+}
+
+fn write_text(path: &Path, text: &str) -> anyhow::Result<()> {
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    }
+    write_atomically(path, text, Readers::Everybody)
+        .with_context(|| format!("cannot write {}", path.display()))
+}
+
+const HEADER: &str = "Written by `rhumb up` at each start; changes will be lost.";
+/// The name in the sandbox's own zone, and the usual name of this host.
+const PUBLIC_NAMES: [&str; 2] = ["api.rhumb.test", "localhost"];
+/// Commands are too short-lived to renew a certificate, and each `up` makes a new one. The option for certificate
+/// lifetime only affects roles.
+const OPERATOR_LIFE: time::Duration = time::Duration::days(30);
+/// Short, since a person waits for the stop; five seconds are enough for almost all answers of a small model.
+const DRAIN_SECONDS: u64 = 5;
