@@ -22,7 +22,7 @@ mod role;
 mod token;
 mod version;
 
-use daemon::files;
+use disk::files;
 use operator::moment;
 use std::process::ExitCode;
 use terminal::{duration, failure, options, say, stdout, table};

@@ -22,12 +22,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     // It answers what operators ask a process about itself.
     ("client", "control-plane/client", false, &["types", "proto", "identity", "quota", "daemon"]),
     // It reads files as roles do, and a new server as edges do.
-    (
-        "operator",
-        "control-plane/operator",
-        false,
-        &["types", "proto", "identity", "client", "stock", "daemon"],
-    ),
+    ("operator", "control-plane/operator", false, &["types", "proto", "identity", "client", "stock"]),
     ("state", "control-plane/state", true, &["types"]),
     ("metering", "control-plane/metering", true, &["types"]),
     // Voters connect to each other and renew their certificates with the client, like edges and agents.
@@ -71,10 +66,10 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "configuration",
         "configuration",
         false,
-        &["types", "identity", "client", "control-plane", "edge", "region-agent", "daemon"],
+        &["types", "identity", "client", "control-plane", "edge", "region-agent"],
     ),
     // It is a client like any other, and knows nothing of clusters.
-    ("load", "load", false, &["types", "openai", "terminal", "daemon"]),
+    ("load", "load", false, &["types", "openai", "terminal"]),
     // It configures all roles, and connects regions through the emulated network.
     (
         "sandbox",

@@ -1,7 +1,7 @@
 //! Reads a role's configuration file. Start-up and `rhumb check` share this code.
 
 use anyhow::Context;
-use daemon::files;
+use disk::files;
 use serde::de::DeserializeOwned;
 use std::path::Path;
 

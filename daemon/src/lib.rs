@@ -4,10 +4,8 @@
 //! - [`handover`]: passes listening sockets to the process that replaces this one
 //! - [`lifeline`]: exits when the parent process is gone
 //! - [`package`]: the installed package, and how to ask for another version
-//! - [`files`]: reads the files of operators
 //! - [`recent_log`]: the last lines of the log, for `rhumb logs`
 
-pub mod files;
 pub mod handover;
 pub mod lifeline;
 pub mod package;

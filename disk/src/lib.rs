@@ -1,4 +1,7 @@
 //! Replaces files atomically: writes `NAME.unfinished` and renames it, so that no reader sees half a file.
+//! [`files`] reads those that operators bring.
+
+pub mod files;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};

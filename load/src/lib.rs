@@ -24,7 +24,7 @@ use anyhow::Context;
 use arrivals::{Clipped, LENGTH_MAX, Playback, Poisson, SPAN_MAX, Schedule, Span};
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
-use daemon::files;
+use disk::files;
 use http::HeaderValue;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{SigHandler, Signal, signal as set_signal};

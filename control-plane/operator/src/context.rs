@@ -2,7 +2,7 @@
 
 use crate::Cluster;
 use client::{Dialer, Operator, VoterAddress};
-use daemon::files::{self, give_to};
+use disk::files::{self, give_to};
 use disk::{Readers, write_atomically};
 use identity::refusal::Fault;
 use identity::{Identity, Live, LoadError};
