@@ -6,7 +6,7 @@ use crate::check::Findings;
 use crate::commands;
 use crate::commands::context::ContextOptions;
 use crate::destination::DestinationOptions;
-use crate::options::{DATA_DEFAULT, Output};
+use crate::options::Output;
 use crate::say::{say, without_long_words, without_secrets};
 use crate::version::VERSION;
 use crate::{check, config, doctor, duration, explain, host, model, role, stdout};
@@ -15,13 +15,10 @@ use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 use engine::{PREFILL_CHUNK_MAX, QUEUE_MAX, SLOTS_MAX, THREADS_MAX};
 use identity::Role;
 use models::Found;
-use sandbox::claim::Subnet;
-use sandbox::layout::{self, Instance, Regions};
+use sandbox::layout::{self, Instance};
 use sandbox::link::Links;
 use sandbox::logs::Writer;
-use sandbox::paths::Paths;
-use sandbox::up::{Audience, Options};
-use sandbox::{existing, known_region};
+use sandbox::{Data, known_region};
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -43,7 +40,7 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Start a whole multi-region system on this machine
-    Up(Up),
+    Up(sandbox::up::Options),
     /// Stop the sandbox
     Down(Data),
     /// Show the health of the sandbox or of a cluster
@@ -199,41 +196,6 @@ enum Command {
     },
 }
 
-#[derive(Debug, Args)]
-struct Up {
-    /// Return when everything is ready, and keep running until `rhumb down`
-    #[arg(long)]
-    detach: bool,
-    #[command(flatten)]
-    output: Output,
-    /// Region names, separated by commas, or a number of regions; clients are in the first one [default: the regions
-    /// of the last start, or us-east,eu-west,ap-south]
-    #[arg(long, value_name = "NAMES|N")]
-    regions: Option<Regions>,
-    /// The model to serve: a directory, or a name on Hugging Face such as HuggingFaceTB/SmolLM2-135M-Instruct;
-    /// rhumb-house is built in [default: the model of the last start, or rhumb-house]
-    #[arg(long, value_name = "MODEL")]
-    model: Option<PathBuf>,
-    #[command(flatten)]
-    data: Data,
-    /// Minimum time of one decode step, to stream like a large model; 0 for full speed [default: the value of the
-    /// last start, or 20ms]
-    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
-    step_time: Option<Duration>,
-    /// Lifetime of certificates; set it low to test renewal [default: 7d]
-    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
-    certificate_life: Option<Duration>,
-    /// Round-trip time between any two regions; 0 for none [default: by distance on the map]
-    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
-    rtt: Option<Duration>,
-    /// Use the addresses 127.N.*.*; `auto` picks a free N, to run several sandboxes concurrently
-    #[arg(long, value_name = "N|auto", default_value = "0")]
-    subnet: Subnet,
-    /// Set by `--detach` for the process that it starts
-    #[arg(long, hide = true)]
-    detached: bool,
-}
-
 #[derive(Debug, Subcommand)]
 enum Sandbox {
     /// List all processes: voters, edges, region agents and engines
@@ -277,13 +239,6 @@ enum Sandbox {
         #[command(flatten)]
         output: Output,
     },
-}
-
-#[derive(Debug, Args)]
-struct Data {
-    /// Data directory of the sandbox
-    #[arg(long = "data", value_name = "DIR", default_value = DATA_DEFAULT)]
-    dir: PathBuf,
 }
 
 #[derive(Debug, Args)]
@@ -362,7 +317,7 @@ impl Cli {
 
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self.command {
-            Command::Up(up) => return up.run(),
+            Command::Up(options) => sandbox::up::run(&options)?,
             Command::Down(data) => sandbox::down::run(&data.paths()?)?,
             Command::Status(status) => return status.run(),
             Command::Init(init) => init.run()?,
@@ -393,13 +348,13 @@ impl Cli {
                     sandbox::logs::show(&paths, role.writer(), &known_region(&paths, region)?, follow)?;
                 }
             },
-            Command::Sandbox(Sandbox::Ps { data, output }) => sandbox::ps::run(&data.paths()?, output.json)?,
+            Command::Sandbox(Sandbox::Ps { data, output }) => sandbox::ps::run(&data.paths()?, &output)?,
             Command::Sandbox(Sandbox::Start { role, region, data }) => start(role, region, &data)?,
             Command::Sandbox(Sandbox::Watch { interval, data, output }) => {
                 sandbox::view::watch::run(&data.paths()?, interval, output.json)?;
             }
             Command::Sandbox(Sandbox::Link { link, data, output }) => {
-                link.run(&data.paths()?, output.json)?;
+                link.run(&data.paths()?, &output)?;
             }
             Command::Load { destination, load } => return load.run(destination.resolve()?),
             Command::Tenant(tenant) => tenant.run()?,
@@ -434,31 +389,6 @@ impl Cli {
     }
 }
 
-impl Up {
-    fn run(self) -> anyhow::Result<ExitCode> {
-        if self.detach && !self.detached {
-            return sandbox::detach::run(&self.data.dir, self.output.json);
-        }
-        let audience = match self.detached {
-            true => Audience::Detacher,
-            false => Audience::Caller { json: self.output.json },
-        };
-        let Self { regions, model, subnet, step_time, certificate_life, rtt, .. } = self;
-        sandbox::up::run(
-            &Options {
-                data: self.data.dir,
-                regions,
-                model,
-                subnet,
-                step_time,
-                certificate_life,
-                round_trip: rtt,
-            },
-            audience,
-        )
-    }
-}
-
 fn start(role: RoleName, region: RegionName, data: &Data) -> anyhow::Result<()> {
     let paths = data.paths()?;
     let region = known_region(&paths, region)?;
@@ -485,12 +415,6 @@ fn check(config: &Config, role: ConfiguredRole) -> anyhow::Result<ExitCode> {
         say!("error: {problem}");
     }
     Ok(ExitCode::FAILURE)
-}
-
-impl Data {
-    fn paths(&self) -> anyhow::Result<Paths> {
-        existing(&self.dir)
-    }
 }
 
 impl Engine {

@@ -2,7 +2,7 @@
 
 use crate::logs;
 use crate::progress::{Message, Progress};
-use crate::report::{Invocation, Report};
+use crate::report::Report;
 use crate::up::make_data;
 use anyhow::Context;
 use daemon::lifeline;
@@ -11,26 +11,14 @@ use nix::unistd::Pid;
 use std::fs::OpenOptions;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{ExitCode, Stdio};
-use terminal::stdout;
+use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
 /// Marks the background process.
 pub const DETACHED_FLAG: &str = "--detached";
 
-pub fn run(data: &Path, json: bool) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let report = runtime.block_on(start(data))?;
-    if json {
-        stdout::print_json(&report)?;
-    } else {
-        stdout::print(&report.summary(&Invocation::of_this_process(data)))?;
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-async fn start(data: &Path) -> anyhow::Result<Report> {
+pub async fn start(data: &Path) -> anyhow::Result<Report> {
     let paths = make_data(data)?;
     let log_path = paths.up_log();
     if let Some(dir) = log_path.parent() {

@@ -36,9 +36,25 @@ use anyhow::Context;
 use layout::Layout;
 use paths::Paths;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use terminal::failure::WrongUsage;
 use types::RegionName;
+
+/// Where a sandbox keeps its files unless `--data` says otherwise.
+pub const DATA_DEFAULT: &str = ".rhumb";
+
+#[derive(Debug, clap::Args)]
+pub struct Data {
+    /// Data directory of the sandbox
+    #[arg(long = "data", value_name = "DIR", default_value = DATA_DEFAULT)]
+    dir: PathBuf,
+}
+
+impl Data {
+    pub fn paths(&self) -> anyhow::Result<Paths> {
+        existing(&self.dir)
+    }
+}
 
 /// The paths below a data directory that should exist.
 pub fn existing(data: &Path) -> anyhow::Result<Paths> {
@@ -58,12 +74,16 @@ pub fn kept_layout(paths: &Paths) -> anyhow::Result<Layout> {
 }
 
 pub fn kept_layout_if_any(paths: &Paths) -> anyhow::Result<Option<Layout>> {
-    let path = paths.layout();
-    match std::fs::read(&path) {
-        // With a guessed layout, voters that have voted before could start with empty logs.
-        Ok(text) => serde_json::from_slice(&text).map(Some).with_context(|| {
-            format!("{} is damaged; restore it, or choose another directory with `--data`", path.display())
-        }),
+    // With a guessed layout, voters that have voted before could start with empty logs.
+    read_json(&paths.layout(), "restore it, or choose another directory with `--data`")
+}
+
+/// `None` if the file does not exist. `remedy` says what to do if it is damaged.
+fn read_json<T: serde::de::DeserializeOwned>(path: &Path, remedy: &str) -> anyhow::Result<Option<T>> {
+    match std::fs::read(path) {
+        Ok(text) => serde_json::from_slice(&text)
+            .map(Some)
+            .with_context(|| format!("{} is damaged; {remedy}", path.display())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
     }

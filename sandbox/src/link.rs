@@ -9,9 +9,10 @@ use chaos::network::{Faults, LinkReport};
 use clap::Args;
 use std::num::NonZeroU64;
 use std::time::Duration;
+use terminal::duration;
 use terminal::failure::WrongUsage;
+use terminal::options::Output;
 use terminal::table::table;
-use terminal::{duration, stdout};
 use types::RegionName;
 
 /// The links, and the faults to set.
@@ -42,7 +43,7 @@ pub struct Links {
 }
 
 impl Links {
-    pub fn run(&self, paths: &Paths, json: bool) -> anyhow::Result<()> {
+    pub fn run(&self, paths: &Paths, output: &Output) -> anyhow::Result<()> {
         let regions = kept_layout(paths)?.regions;
         for region in [&self.a, &self.b].into_iter().flatten() {
             known_region(paths, region.clone())?;
@@ -58,12 +59,7 @@ impl Links {
             other => bail!("unexpected answer from the sandbox: {other:?}"),
         };
         links.retain(|link| chosen.contains(&(link.from.clone(), link.to.clone())));
-        if json {
-            stdout::print_json(&links)?;
-        } else {
-            stdout::print(&shown(&links))?;
-        }
-        Ok(())
+        output.print(&links, || render(&links))
     }
 
     /// None = only show the links.
@@ -117,7 +113,7 @@ pub fn state(faults: &Faults) -> String {
     if words.is_empty() { "ok".to_owned() } else { words.join(", ") }
 }
 
-fn shown(links: &[LinkReport]) -> String {
+fn render(links: &[LinkReport]) -> String {
     let head = ["FROM", "TO", "ROUND TRIP", "STATE", "CONNECTIONS", "CARRIED", "LOST", "WAITING"];
     let row = |link: &LinkReport| {
         [

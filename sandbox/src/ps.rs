@@ -6,11 +6,11 @@ use crate::paths::Paths;
 use crate::supervise::Process;
 use crate::{kept_layout, replicas};
 use anyhow::bail;
+use terminal::options::Output;
 use terminal::say;
-use terminal::stdout;
 use terminal::table::table;
 
-pub fn run(paths: &Paths, json: bool) -> anyhow::Result<()> {
+pub fn run(paths: &Paths, output: &Output) -> anyhow::Result<()> {
     let processes = match control::ask(paths, &Question::Processes) {
         Ok(Answer::Processes { processes }) => {
             let layout = kept_layout(paths)?;
@@ -24,21 +24,11 @@ pub fn run(paths: &Paths, json: bool) -> anyhow::Result<()> {
         Ok(other) => bail!("unexpected answer from the sandbox: {other:?}"),
         Err(error) => return Err(error.into()),
     };
-    if json {
-        stdout::print_json(&processes)?;
-    } else {
-        let head = ["ROLE", "REGION", "PID", "ADDRESS"].map(str::to_owned);
-        let row = |process: &Process| {
-            [
-                process.role.clone(),
-                process.region.to_string(),
-                process.pid.to_string(),
-                process.addr.to_string(),
-            ]
-        };
-        stdout::print(&table(head, processes.iter().map(row)))?;
-    }
-    Ok(())
+    let head = ["ROLE", "REGION", "PID", "ADDRESS"].map(str::to_owned);
+    let row = |Process { role, region, pid, addr }: &Process| {
+        [role.clone(), region.to_string(), pid.to_string(), addr.to_string()]
+    };
+    output.print(&processes, || table(head, processes.iter().map(row)))
 }
 
 /// Engines are listed by their agents. If an agent is gone or does not answer, its engines are gone or unknown.

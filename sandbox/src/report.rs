@@ -136,7 +136,7 @@ impl Invocation {
     /// Leaves out `--data` for the default directory.
     pub fn of_this_process(data: &Path) -> Self {
         let program = std::env::args().next().unwrap_or_else(|| "rhumb".to_owned());
-        let data = (data != Path::new(terminal::options::DATA_DEFAULT)).then(|| data.to_owned());
+        let data = (data != Path::new(crate::DATA_DEFAULT)).then(|| data.to_owned());
         Self { program, data }
     }
 

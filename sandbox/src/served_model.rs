@@ -4,12 +4,10 @@
 
 use crate::paths::Paths;
 use anyhow::Context;
-use disk::{Readers, write_atomically};
 use engine::manifest::Manifest;
 use models::built_in::{self, BuiltInModel};
 use models::{Found, Progress, Settings, Source};
 use serde::{Deserialize, Serialize};
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use types::{ModelName, ModelVersion};
 
@@ -99,21 +97,11 @@ pub fn name(paths: &Paths) -> anyhow::Result<ModelName> {
 }
 
 fn kept(paths: &Paths) -> anyhow::Result<Option<Kept>> {
-    let path = paths.model();
-    match std::fs::read(&path) {
-        Ok(text) => serde_json::from_slice(&text).map(Some).with_context(|| {
-            format!("{} is damaged; remove it and choose a model with `--model`", path.display())
-        }),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
-    }
+    crate::read_json(&paths.model(), "remove it and choose a model with `--model`")
 }
 
 fn keep(paths: &Paths, kept: &Kept) -> anyhow::Result<()> {
-    let path = paths.model();
-    let text = serde_json::to_vec(kept).context("plain data serialises")?;
-    write_atomically(&path, &text, Readers::Everybody)
-        .with_context(|| format!("cannot write {}", path.display()))
+    crate::write::write_text(&paths.model(), &serde_json::to_string(kept)?)
 }
 
 fn built_in_name() -> ModelName {

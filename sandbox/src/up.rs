@@ -11,76 +11,97 @@ use crate::seed::Seed;
 use crate::supervise::{Exit, Supervisor};
 use crate::view::View;
 use crate::write::{self, Written};
-use crate::{kept_layout_if_any, link, logs, served_model};
+use crate::{Data, detach, kept_layout_if_any, link, logs, served_model};
 use anyhow::{Context, bail};
 use chaos::network::{Faults, Network};
+use clap::Args;
 use configuration::places;
 use daemon::lifeline;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::time::Duration;
 use terminal::failure::WrongUsage;
+use terminal::options::Output;
 use terminal::say;
-use terminal::{failure, stdout};
+use terminal::{duration, failure, stdout};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Interval;
 use types::{Place, RegionName};
 
-/// The options of the command.
-#[derive(Debug)]
+#[derive(Debug, Args)]
 pub struct Options {
-    pub data: PathBuf,
-    /// None = the regions of the last start, or the default.
-    pub regions: Option<Regions>,
-    /// A folder or a name on Hugging Face. None = the model of the last start, or the built-in one.
-    pub model: Option<PathBuf>,
-    pub subnet: Subnet,
-    /// None = the value of the last start, or the default.
-    pub step_time: Option<Duration>,
-    /// None = as in production.
-    pub certificate_life: Option<Duration>,
-    /// Between any two regions. None = by distance.
-    pub round_trip: Option<Duration>,
+    /// Return when everything is ready, and keep running until `rhumb down`
+    #[arg(long)]
+    detach: bool,
+    #[command(flatten)]
+    output: Output,
+    /// Region names, separated by commas, or a number of regions; clients are in the first one [default: the regions
+    /// of the last start, or us-east,eu-west,ap-south]
+    #[arg(long, value_name = "NAMES|N")]
+    regions: Option<Regions>,
+    /// The model to serve: a directory, or a name on Hugging Face such as HuggingFaceTB/SmolLM2-135M-Instruct;
+    /// rhumb-house is built in [default: the model of the last start, or rhumb-house]
+    #[arg(long, value_name = "MODEL")]
+    model: Option<PathBuf>,
+    #[command(flatten)]
+    data: Data,
+    /// Minimum time of one decode step, to stream like a large model; 0 for full speed [default: the value of the
+    /// last start, or 20ms]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    step_time: Option<Duration>,
+    /// Lifetime of certificates; set it low to test renewal [default: 7d]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    certificate_life: Option<Duration>,
+    /// Round-trip time between any two regions; 0 for none [default: by distance on the map]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    rtt: Option<Duration>,
+    /// Use the addresses 127.N.*.*; `auto` picks a free N, to run several sandboxes concurrently
+    #[arg(long, value_name = "N|auto", default_value = "0")]
+    subnet: Subnet,
+    /// Set by `--detach` for the process that it starts
+    #[arg(long, hide = true)]
+    detached: bool,
 }
 
 /// Who gets the output.
 #[derive(Debug, Clone, Copy)]
-pub enum Audience {
+enum Audience {
     /// A person at a terminal, or a script that reads `--json`.
     Caller { json: bool },
     /// The `rhumb up --detach` that started this process and waits for it.
     Detacher,
 }
 
-pub fn run(options: &Options, audience: Audience) -> anyhow::Result<ExitCode> {
-    match audience {
-        // Tests hold their sandboxes by this, so that these end with the test.
-        Audience::Caller { .. } => lifeline::watch().context("cannot watch the parent process")?,
-        // A new session, so that neither Ctrl-C nor closing the terminal ends the sandbox.
-        Audience::Detacher => {
-            nix::unistd::setsid().context("cannot start a new session")?;
-        }
-    }
+pub fn run(options: &Options) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let audience = if options.detached {
+        // A new session, so that neither Ctrl-C nor closing the terminal stops the sandbox.
+        nix::unistd::setsid().context("cannot start a new session")?;
+        Audience::Detacher
+    } else if options.detach {
+        let report = runtime.block_on(detach::start(&options.data.dir))?;
+        return options
+            .output
+            .print(&report, || report.summary(&Invocation::of_this_process(&options.data.dir)));
+    } else {
+        // Tests hold their sandboxes by this, so that these exit with the test.
+        lifeline::watch().context("cannot watch the parent process")?;
+        Audience::Caller { json: options.output.json }
+    };
     // The emulated network uses two files for each connection between regions.
     daemon::raise_open_files();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let done = runtime.block_on(up(options, audience));
-    match (audience, done) {
-        (_, Ok(())) => Ok(ExitCode::SUCCESS),
-        (Audience::Caller { .. }, Err(error)) => Err(error),
-        (Audience::Detacher, Err(error)) => {
-            send(&Message::Failed(failure::chain(&error)));
-            // The caller may be gone, but the log is not.
-            Err(error)
+    // The error also goes to the log, since the caller may be gone.
+    runtime.block_on(up(options, audience)).inspect_err(|error| {
+        if options.detached {
+            send(&Message::Failed(failure::chain(error)));
         }
-    }
+    })
 }
 
 async fn up(options: &Options, audience: Audience) -> anyhow::Result<()> {
-    let rhumb = Invocation::of_this_process(&options.data);
+    let rhumb = Invocation::of_this_process(&options.data.dir);
     let mut progress = match audience {
         Audience::Caller { .. } => Progress::on_stderr(),
         Audience::Detacher => Progress::Pipe(None),
@@ -147,7 +168,7 @@ impl Sandbox {
     /// Locks the data directory, writes all files, listens for other commands, and starts the processes.
     async fn prepare(options: &Options, progress: &mut Progress) -> anyhow::Result<Self> {
         let program = std::env::current_exe().context("cannot find the path of this program")?;
-        let paths = make_data(&options.data)?;
+        let paths = make_data(&options.data.dir)?;
         let data = claim::data(&paths)?;
         let kept = kept_layout_if_any(&paths)?;
         let wanted = wanted_layout(kept.as_ref(), options.regions.as_ref(), &paths)?;
@@ -172,7 +193,7 @@ impl Sandbox {
             .with_context(|| format!("cannot listen for other commands in {}", paths.data().display()))?;
         tokio::spawn(control::serve(listener, questions));
         let seed = getrandom::u64().context("cannot get random bytes from the operating system")?;
-        let network = Network::start(layout.network(options.round_trip), seed)?;
+        let network = Network::start(layout.network(options.rtt), seed)?;
         let (mut supervisor, exited) = Supervisor::new(program, layout.clone(), paths.clone());
         for instance in layout.instances() {
             supervisor.start(&instance)?;

@@ -74,9 +74,7 @@ pub fn everything(
     }
     write_operator(layout, paths, &cluster, &authority, now)?;
     // Last: after this, other commands find the sandbox, and the next start knows that the voters have data.
-    let kept = serde_json::to_vec(layout).context("plain data serialises")?;
-    write_atomically(&paths.layout(), &kept, Readers::Everybody)
-        .with_context(|| format!("cannot write {}", paths.layout().display()))?;
+    write_text(&paths.layout(), &serde_json::to_string(layout)?)?;
     Ok(Written { cluster, key, key_is_new })
 }
 
@@ -255,7 +253,7 @@ fn write_config(path: &Path, file: &impl Serialize, settings: &[Setting]) -> any
     write_text(path, &text)
 }
 
-fn write_text(path: &Path, text: &str) -> anyhow::Result<()> {
+pub(crate) fn write_text(path: &Path, text: &str) -> anyhow::Result<()> {
     if let Some(dir) = path.parent() {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     }

@@ -2,7 +2,7 @@
 
 use crate::failure::Problems;
 use crate::files::give_to;
-use crate::options::{DATA_DEFAULT, Output};
+use crate::options::Output;
 use crate::say::say;
 use anyhow::Context;
 use clap::Args;
@@ -13,6 +13,7 @@ use nix::unistd::{User, geteuid};
 use operator::Cluster;
 pub use operator::context::{File, dial};
 use operator::context::{read, write};
+use sandbox::DATA_DEFAULT;
 use sandbox::paths::Paths;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};

@@ -21,6 +21,3 @@ impl Output {
         Ok(())
     }
 }
-
-/// The sandbox's data directory.
-pub const DATA_DEFAULT: &str = ".rhumb";
