@@ -119,7 +119,7 @@ impl Target {
         self.reasons.lock().clone()
     }
 
-    /// Returns a connection whose answer was read to the end.
+    /// Returns a connection whose response was read to the end.
     pub fn give_back(&self, connection: Connection) {
         let mut idle = self.idle.lock();
         let is_full = idle.len() >= self.idle_max;
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_base_url_is_refused() {
+    fn what_is_no_base_url_is_rejected() {
         for bad in ["", "example.com", "ftp://a/v1", "http://", "http://u:p@a/v1", "http://a/v1?x=1", "/v1"] {
             assert!(target(bad).is_err(), "{bad}");
         }

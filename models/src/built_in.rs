@@ -1,4 +1,4 @@
-//! The built-in model, so that a sandbox answers without a download.
+//! The built-in model, so that a sandbox works without a download.
 
 use disk::{Readers, write_atomically};
 use engine::manifest::{self, Manifest};
@@ -73,7 +73,7 @@ macro_rules! files {
     };
 }
 
-/// The manifest is last: without it a folder is not a model, so an interrupted copy is never used.
+/// The manifest is last: without it a directory is not a model, so an interrupted copy is never used.
 const FILES: &[(&str, &[u8])] =
     files!["config.json", "tokenizer.json", "tokenizer_config.json", "model.safetensors", "manifest.json"];
 

@@ -1,6 +1,6 @@
 //! Locks what a sandbox must not share: its data directory, its subnet, its ports.
 //!
-//! The locks are the kernel's (`flock`), so they end with the process in any case. The process id in a lock file is
+//! The locks are the kernel's (`flock`), so they are released when the process exits in any case. The process id in a lock file is
 //! only informative.
 
 use crate::layout::Layout;

@@ -66,7 +66,7 @@ pub struct Request {
 pub enum ControlError {
     #[error("no sandbox is running in {}; start one with `rhumb up`", data.display())]
     NothingRuns { data: PathBuf },
-    #[error("the sandbox in {} (process {}) does not answer; stop it with `rhumb down`", data.display(), pid.unwrap_or(0))]
+    #[error("the sandbox in {} (process {}) does not respond; stop it with `rhumb down`", data.display(), pid.unwrap_or(0))]
     Silent { data: PathBuf, pid: Option<u32>, source: io::Error },
     #[error("cannot look for a sandbox in {}", data.display())]
     Look { data: PathBuf, source: io::Error },

@@ -44,16 +44,16 @@ pub async fn start(data: &Path) -> anyhow::Result<Report> {
             let status = child.wait().await.context("cannot wait for the background process")?;
             let lines = logs::last_lines(&log_path, logs::LINES_SHOWN).join("\n    ");
             anyhow::bail!(
-                "the background process ended before the sandbox was ready: {status}\n  last lines of {}:\n    {lines}",
+                "the background process exited before the sandbox was ready: {status}\n  last lines of {}:\n    {lines}",
                 log_path.display()
             )
         }
     }
 }
 
-/// The same program with the same arguments, independent of this process.
+/// The same binary with the same arguments, independent of this process.
 fn command(log: std::fs::File) -> anyhow::Result<Command> {
-    let program = std::env::current_exe().context("cannot find the path of this program")?;
+    let program = std::env::current_exe().context("cannot find the path of this binary")?;
     let mut arguments = std::env::args_os();
     let mut command = std::process::Command::new(program);
     command.arg0(arguments.next().unwrap_or_else(|| "rhumb".into()));
@@ -62,7 +62,7 @@ fn command(log: std::fs::File) -> anyhow::Result<Command> {
     Ok(command.into())
 }
 
-/// Shows the progress until the sandbox is ready; None if the process ends without a result.
+/// Shows the progress until the sandbox is ready; None if the process exits without a result.
 async fn follow(mut lines: Lines<BufReader<ChildStdout>>) -> anyhow::Result<Option<Report>> {
     let mut progress = Progress::on_stderr();
     while let Some(line) = lines.next_line().await.context("cannot read from the background process")? {

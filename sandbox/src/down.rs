@@ -20,7 +20,7 @@ pub fn run(paths: &Paths) -> anyhow::Result<()> {
         Err(error @ ControlError::Look { .. }) => return Err(error.into()),
         Err(ControlError::Silent { pid, .. }) => {
             let pid = pid.with_context(|| format!("a sandbox in {data} is just starting; try again"))?;
-            say!("the sandbox in {data} does not answer; sending SIGTERM to process {pid}");
+            say!("the sandbox in {data} does not respond; sending SIGTERM to process {pid}");
             signal(pid, Signal::SIGTERM);
         }
     }
@@ -29,7 +29,7 @@ pub fn run(paths: &Paths) -> anyhow::Result<()> {
         return Ok(());
     }
     let Some(claim::Holder { pid: Some(pid) }) = claim::holder(paths)? else { return Ok(()) };
-    say!("not stopped after {} s; killing process {pid}, which ends all others", STOP_MAX.as_secs());
+    say!("not stopped after {} s; killing process {pid}, which stops all others", STOP_MAX.as_secs());
     signal(pid, Signal::SIGKILL);
     if is_released(paths, KILL_MAX)? {
         return Ok(());
@@ -37,10 +37,10 @@ pub fn run(paths: &Paths) -> anyhow::Result<()> {
     bail!("process {pid} still holds {data} after it was killed; check it with `ps -fp {pid}`")
 }
 
-/// The lock ends with the process, so this waits for the end of the process.
-fn is_released(paths: &Paths, patience: Duration) -> anyhow::Result<bool> {
+/// The lock is released when the process exits, so this waits for its exit.
+fn is_released(paths: &Paths, timeout: Duration) -> anyhow::Result<bool> {
     let started = Instant::now();
-    while started.elapsed() < patience {
+    while started.elapsed() < timeout {
         if claim::holder(paths)?.is_none() {
             return Ok(true);
         }

@@ -56,7 +56,7 @@ impl Links {
         let mut links = match control::ask(paths, &question)? {
             Answer::Links { links } => links,
             Answer::Refused { problem } => bail!(problem),
-            other => bail!("unexpected answer from the sandbox: {other:?}"),
+            other => bail!("unexpected response from the sandbox: {other:?}"),
         };
         links.retain(|link| chosen.contains(&(link.from.clone(), link.to.clone())));
         output.print(&links, || render(&links))
@@ -159,7 +159,7 @@ fn bandwidth(text: &str) -> Result<NonZeroU64, &'static str> {
 const UNITS: [(&str, u64); 3] = [("kbit", 1_000), ("mbit", 1_000_000), ("gbit", 1_000_000_000)];
 const BANDWIDTH: &str = "must be a whole number with kbit, mbit or gbit, such as 10mbit";
 const LOSS: &str = "must be a percentage above 0 and at most 90, such as 5 or 0.1";
-/// Nobody waits longer for an answer.
+/// Nobody waits longer for a response.
 const DELAY_MAX: Duration = Duration::from_secs(60);
 const LOSS_PERCENT_MAX: f64 = 90.0;
 

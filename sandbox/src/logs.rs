@@ -82,7 +82,7 @@ pub fn last_lines(path: &Path, count: usize) -> Vec<String> {
 /// Enough for an error with its causes.
 pub const LINES_SHOWN: usize = 12;
 
-/// Each start begins with empty logs; those of the last start are kept beside them.
+/// Each start begins with empty logs; those of the last start are kept alongside them.
 pub fn put_aside(paths: &Paths, layout: &Layout) -> io::Result<()> {
     put_up_log_aside(paths)?;
     for region in layout.regions.names() {

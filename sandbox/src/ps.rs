@@ -21,7 +21,7 @@ pub fn run(paths: &Paths, output: &Output) -> anyhow::Result<()> {
             say!("{error}");
             Vec::new()
         }
-        Ok(other) => bail!("unexpected answer from the sandbox: {other:?}"),
+        Ok(other) => bail!("unexpected response from the sandbox: {other:?}"),
         Err(error) => return Err(error.into()),
     };
     let head = ["ROLE", "REGION", "PID", "ADDRESS"].map(str::to_owned);
@@ -31,7 +31,7 @@ pub fn run(paths: &Paths, output: &Output) -> anyhow::Result<()> {
     output.print(&processes, || table(head, processes.iter().map(row)))
 }
 
-/// Engines are listed by their agents. If an agent is gone or does not answer, its engines are gone or unknown.
+/// Engines are listed by their agents. If an agent is gone or does not respond, its engines are gone or unknown.
 async fn with_engines(processes: Vec<Process>, layout: &Layout) -> Vec<Process> {
     let mut all = Vec::new();
     for process in processes {

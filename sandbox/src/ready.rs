@@ -1,5 +1,5 @@
 //! Waits until a sandbox works: first the voters, which then get the resources of the cluster; then the agents, which
-//! start engines for them; then the edges, which must answer a request.
+//! start engines for them; then the edges, which must serve a request.
 
 use crate::layout::{Host, Instance, Layout, Role};
 use crate::paths::Paths;
@@ -44,7 +44,7 @@ pub struct Trial {
     pub model: ModelName,
     /// None until the resources are written.
     pub goal: watch::Receiver<Option<Goal>>,
-    /// Cancelled when the engines are ready, so that edges can answer.
+    /// Cancelled when the engines are ready, so that edges can serve.
     pub engines: CancellationToken,
     /// A majority of voters runs and can elect a leader. Otherwise a voter only has to be alive.
     pub has_quorum: bool,
@@ -54,7 +54,7 @@ impl Trial {
     /// For one process of a sandbox that was ready before.
     pub fn of_one(key: ApiKey, model: ModelName, goal: Goal, has_quorum: bool) -> Self {
         let engines = CancellationToken::new();
-        // Engines of any region can answer, and they are running already.
+        // Engines of any region can serve, and they are running already.
         engines.cancel();
         Self { key, model, goal: watch::channel(Some(goal)).1, engines, has_quorum }
     }
@@ -65,7 +65,7 @@ pub fn deadline() -> Instant {
     Instant::now() + START_MAX
 }
 
-/// Waits for all processes at once and reports each change.
+/// Waits for all processes concurrently and reports each change.
 pub async fn everything(begun: Started, steps: mpsc::Sender<Step>) -> Result<(), NotReady> {
     let Started { layout, paths, key, seed } = begun;
     let deadline = deadline();
@@ -97,13 +97,13 @@ pub async fn everything(begun: Started, steps: mpsc::Sender<Step>) -> Result<(),
 /// The address for clients leads to an edge only after the emulated network has found one that is ready.
 pub async fn endpoint(layout: &Layout, deadline: Instant) -> Result<(), NotReady> {
     let [address, _] = layout.anycast();
-    // Any answer comes from an edge.
+    // Any response comes from an edge.
     while let Err(error) = probe::get(address, "/v1/models").await {
         if Instant::now() > deadline {
             let instance = Instance { region: first(layout.regions.names()), role: Role::Edge };
             return Err(NotReady {
                 instance,
-                problem: format!("no edge answers at the address for clients: {error}"),
+                problem: format!("no edge responds at the address for clients: {error}"),
             });
         }
         tokio::time::sleep(ASK_EVERY).await;
@@ -142,7 +142,7 @@ async fn joined(mut waits: JoinSet<Result<(), NotReady>>) -> Result<(), NotReady
     Ok(())
 }
 
-/// Waits for one process. Edges must answer a request, after the engines are ready.
+/// Waits for one process. Edges must serve a request, after the engines are ready.
 pub async fn one(
     instance: Instance,
     host: Host,

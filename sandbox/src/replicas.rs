@@ -9,7 +9,7 @@ use types::admin::replicas::Replicas;
 pub enum ReplicasError {
     #[error(transparent)]
     Probe(#[from] ProbeError),
-    #[error("the region agent answered with status {0}")]
+    #[error("the region agent responded with status {0}")]
     Status(StatusCode),
     #[error("cannot parse the region agent's list of replicas")]
     Parse(#[source] serde_json::Error),

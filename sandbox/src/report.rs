@@ -125,7 +125,7 @@ impl RegionReport {
     }
 }
 
-/// How this program was called, so that hints can be pasted.
+/// How this binary was called, so that hints can be pasted.
 #[derive(Debug, Clone)]
 pub struct Invocation {
     program: String,
@@ -165,7 +165,7 @@ fn url(address: SocketAddr) -> String {
     format!("http://{address}")
 }
 
-/// Label beside the names of regions.
+/// Label next to the names of regions.
 const ANYWHERE: &str = "anywhere";
 const QUESTION: &str = "Hello";
 /// The built-in model can answer little else.

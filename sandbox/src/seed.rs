@@ -21,7 +21,7 @@ pub type Current = BTreeMap<ResourceId, Stored>;
 pub struct Seed {
     pub regions: Vec<(Region, Zone, Node)>,
     pub key: Key,
-    /// The API key was made just now. An older key that the cluster does not know was revoked.
+    /// The API key was generated just now. An older key that the cluster does not know was revoked.
     pub key_is_new: bool,
     pub version: Version,
     /// The models to replace; empty unless a model was asked for.
@@ -46,11 +46,11 @@ pub struct Goal {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answers {
-    /// Answer it.
+    /// Serve it.
     Served,
-    /// Answer it, or reject it with a client error.
+    /// Serve it, or reject it with a client error.
     Decided,
-    /// Not tested: it is known that they cannot answer.
+    /// Not tested: it is known that they cannot serve it.
     Unasked,
 }
 
@@ -453,7 +453,7 @@ mod tests {
         assert_eq!(Goal::of(&current, &layout, &key(), &chat.name).answers, Answers::Served);
         assert_eq!(start(current.clone(), &served("a/chat", "/cache/chat", 9, &[])), current);
 
-        // The same files with another name, then other files in that folder, then the first model again.
+        // The same files with another name, then other files in that directory, then the first model again.
         let current = start(current, &served("mine", "/mine", 9, &["a/chat"]));
         assert_eq!(deployed(&current), [("mine".to_owned(), digest(9))]);
         let current = start(current, &served("mine", "/mine", 10, &[]));

@@ -23,7 +23,7 @@ pub fn run(paths: &Paths, instance: &Instance) -> anyhow::Result<()> {
             return Ok(());
         }
         Answer::Refused { problem } => bail!(problem),
-        other => bail!("unexpected answer from the sandbox: {other:?}"),
+        other => bail!("unexpected response from the sandbox: {other:?}"),
     };
     say!("starting {instance} (process {pid})");
     let layout = kept_layout(paths)?;
@@ -73,7 +73,7 @@ async fn end(pid: u32) {
 /// Whether a majority of voters runs, so that one can lead.
 fn has_quorum(paths: &Paths, layout: &Layout) -> anyhow::Result<bool> {
     let Answer::Processes { processes } = control::ask(paths, &Question::Processes)? else {
-        bail!("unexpected answer from the sandbox");
+        bail!("unexpected response from the sandbox");
     };
     let running = processes.iter().filter(|process| process.role == Role::ControlPlane.as_str()).count();
     Ok(running * 2 > layout.voters.len())

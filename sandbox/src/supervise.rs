@@ -1,6 +1,6 @@
-//! The processes that `up` started. They end with it, and are never restarted automatically.
+//! The processes that `up` started. They exit with it, and are never restarted automatically.
 //!
-//! The standard input of each child is a pipe to which nothing is ever written. When `up` ends, for whatever reason,
+//! The standard input of each child is a pipe to which nothing is ever written. When `up` exits, for whatever reason,
 //! the kernel closes the pipe and the child stops.
 
 use crate::layout::{Instance, Layout, Role};
@@ -29,7 +29,7 @@ pub struct Supervisor {
     exits: mpsc::Sender<Exit>,
 }
 
-/// A process that ended.
+/// A process that exited.
 #[derive(Debug)]
 pub struct Exit {
     pub instance: Instance,
@@ -96,7 +96,7 @@ impl Supervisor {
         Ok(pid)
     }
 
-    /// Forgets a process that ended.
+    /// Forgets a process that exited.
     pub fn remove(&mut self, exit: &Exit) {
         if self.pid(&exit.instance) == Some(exit.pid) {
             self.children.remove(&exit.instance);
@@ -144,7 +144,7 @@ impl Supervisor {
     }
 }
 
-/// Owns one process until it ends.
+/// Owns one process until it exits.
 async fn hold(
     mut process: tokio::process::Child,
     lifeline: ChildStdin,
@@ -158,7 +158,7 @@ async fn hold(
             status = process.wait() => break status,
             Some(signal) = signals.recv() => {
                 if let Some(pid) = process.id() {
-                    // The process is not reaped yet, so the id is still its own. It may have just ended.
+                    // The process is not reaped yet, so the id is still its own. It may have just exited.
                     let _ = kill(Pid::from_raw(pid.cast_signed()), signal);
                 }
             }
@@ -180,6 +180,6 @@ fn open_log(path: &Path) -> io::Result<(File, File)> {
 
 /// Edges finish their streams within `write::DRAIN_SECONDS`; this is a little more.
 const STOP_MAX: Duration = Duration::from_secs(8);
-/// Each process ends at most once between two starts, and the receiving loop is fast.
+/// Each process exits at most once between two starts, and the receiving loop is fast.
 const EXITS_MAX: usize = 64;
 const SIGNALS_MAX: usize = 4;

@@ -167,7 +167,7 @@ enum Event {
 impl Sandbox {
     /// Locks the data directory, writes all files, listens for other commands, and starts the processes.
     async fn prepare(options: &Options, progress: &mut Progress) -> anyhow::Result<Self> {
-        let program = std::env::current_exe().context("cannot find the path of this program")?;
+        let program = std::env::current_exe().context("cannot find the path of this binary")?;
         let paths = make_data(&options.data.dir)?;
         let data = claim::data(&paths)?;
         let kept = kept_layout_if_any(&paths)?;
@@ -361,7 +361,7 @@ impl Sandbox {
         anyhow::anyhow!("{text}\n  next: read the whole log with `{next}`")
     }
 
-    /// Stops everything in order. After a second signal, all processes end at once, because this one does.
+    /// Stops everything in order. After a second signal, all processes exit immediately, because this one does.
     async fn stop(&mut self) {
         tokio::select! {
             () = self.supervisor.stop(&mut self.exited) => {}
@@ -465,14 +465,14 @@ mod tests {
         assert_eq!(wanted(Some("a"), None).unwrap().regions.names().len(), 1);
         let grown = wanted(Some("a"), Some("a,b,c")).unwrap();
         assert_eq!((grown.voters.len(), grown.regions.names().len()), (1, 3));
-        let refused = wanted(Some("a,b,c"), Some("a,b")).unwrap_err().to_string();
-        assert!(refused.contains("add c to --regions"), "{refused}");
+        let rejected = wanted(Some("a,b,c"), Some("a,b")).unwrap_err().to_string();
+        assert!(rejected.contains("add c to --regions"), "{rejected}");
     }
 
     #[test]
-    fn an_older_sandbox_is_refused() {
+    fn an_older_sandbox_is_rejected() {
         let older: Layout = serde_json::from_str(r#"{"subnet":0,"regions":["a"]}"#).unwrap();
-        let refused = wanted_layout(Some(&older), None, &Paths::below("/tmp/x".into())).unwrap_err();
-        assert!(refused.to_string().contains("`--data`"), "{refused}");
+        let rejected = wanted_layout(Some(&older), None, &Paths::below("/tmp/x".into())).unwrap_err();
+        assert!(rejected.to_string().contains("`--data`"), "{rejected}");
     }
 }

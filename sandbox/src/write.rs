@@ -1,7 +1,7 @@
 //! Writes the files that roles read: configurations, certificates, and the first data of voters.
 //!
 //! Everything is written again at each start, because certificates expire and the binary may have changed. Only the
-//! cluster's name, its certificate authority, the API key and the roles' own data are kept.
+//! cluster's name, its CA, the API key and the roles' own data are kept.
 
 use crate::layout::{Host, Instance, Layout, Role};
 use crate::paths::{self, Paths};
@@ -211,14 +211,14 @@ fn edge_file(instance: &Instance, host: &Host, layout: &Layout, paths: &Paths) -
         plain: Some(host.edge_plain()),
         https: Some(Https { listen: host.edge_tls(), certificate: paths.public_certificate(instance) }),
         voters: voters_from(layout, &instance.region),
-        // Only the emulated load balancer watches this edge, and it notices at once.
+        // Only the emulated load balancer watches this edge, and it notices immediately.
         notice_seconds: 0,
         drain_seconds: DRAIN_SECONDS,
         proxy_v2_from: vec![layout.balancer().into()],
         handover: None,
         other_edges: layout.hosts().filter(|other| other != host).map(|other| other.edge_admin()).collect(),
         redis: None,
-        // An edge refuses settings that it was built without.
+        // An edge rejects settings that it was built without.
         usage_export: cfg!(feature = "export").then(|| format!("file://{}", paths.raw_usage().display())),
     }
     .file()
@@ -264,8 +264,8 @@ pub(crate) fn write_text(path: &Path, text: &str) -> anyhow::Result<()> {
 const HEADER: &str = "Written by `rhumb up` at each start; changes will be lost.";
 /// The name in the sandbox's own zone, and the usual name of this host.
 const PUBLIC_NAMES: [&str; 2] = ["api.rhumb.test", "localhost"];
-/// Commands are too short-lived to renew a certificate, and each `up` makes a new one. The option for certificate
+/// Commands are too short-lived to renew a certificate, and each `up` issues a new one. The option for certificate
 /// lifetime only affects roles.
 const OPERATOR_LIFE: time::Duration = time::Duration::days(30);
-/// Short, since a person waits for the stop; five seconds are enough for almost all answers of a small model.
+/// Short, since a person waits for the stop; five seconds are enough for almost all responses of a small model.
 const DRAIN_SECONDS: u64 = 5;

@@ -56,7 +56,7 @@ impl Seed {
             _ => None,
         };
         let version = Resource::Version(Box::new(Version { price, ..self.version.clone() }));
-        // The folder was moved, or the same files had another name.
+        // The directory was moved, or the same files had another name.
         let is_other = known.is_some_and(|known| known.resource != version);
         if is_other {
             first.extend(known.map(delete));

@@ -54,7 +54,7 @@ fn head(frame: &Frame) -> Line<'static> {
             vec![bad("No leader"), plain(format!(" (revision {revision}): requests continue, changes fail"))]
         }
         (_, None) => {
-            vec![bad("The control plane does not answer"), plain(": requests continue, changes fail")]
+            vec![bad("The control plane does not respond"), plain(": requests continue, changes fail")]
         }
     };
     let mut spans = vec![time, plain("  ")];

@@ -15,10 +15,10 @@ pub struct Frame {
     pub healthy: bool,
     /// Region of the control plane's leader; null without a leader.
     pub leader: Option<RegionName>,
-    /// Null if no voter answers.
+    /// Null if no voter responds.
     pub revision: Option<u64>,
     pub regions: Vec<Region>,
-    /// Null if `up` does not answer.
+    /// Null if `up` does not respond.
     pub links: Option<Vec<Link>>,
     /// Changes since the last frame, as sentences.
     pub events: Vec<String>,
@@ -31,13 +31,13 @@ pub struct Region {
     pub name: RegionName,
     pub state: State,
     pub edge: EdgeState,
-    /// Running requests at the edge. Null, like the rates, if the edge does not answer.
+    /// Running requests at the edge. Null, like the rates, if the edge does not respond.
     pub streams: Option<u64>,
     pub requests_per_second: Option<f64>,
     pub tokens_per_second: Option<f64>,
-    /// Requests that were refused or cut off since the first frame.
+    /// Requests that were rejected or cut off since the first frame.
     pub failed: u64,
-    /// Replicas that are ready, and how many there should be. Null, like their load, if the agent does not answer.
+    /// Replicas that are ready, and how many there should be. Null, like their load, if the agent does not respond.
     pub replicas: Option<u64>,
     pub replicas_wanted: Option<u64>,
     pub queued: Option<u64>,
@@ -54,7 +54,7 @@ pub struct Region {
 pub enum Voter {
     Leads,
     Votes,
-    /// It does not answer, or follows no leader.
+    /// It does not respond, or follows no leader.
     Down,
 }
 
@@ -166,8 +166,8 @@ impl Region {
             since.map(|(then, now, seconds)| rate(risen(count(&then), count(&now)), seconds))
         };
         let failed = since.map_or(0, |(then, now, _)| risen(then.failed, now.failed));
-        // Without this, the agent has not answered.
-        let has_answered = status.wanted.replicas > 0 || status.wanted.is_idle;
+        // Without this, the agent has not responded.
+        let has_responded = status.wanted.replicas > 0 || status.wanted.is_idle;
         let voter =
             (status.wanted.voters > 0).then(|| match (status.voters, leader == Some(&status.region.name)) {
                 (0, _) => Voter::Down,
@@ -181,10 +181,10 @@ impl Region {
             requests_per_second: per_second(|counts| counts.requests),
             tokens_per_second: per_second(|counts| counts.tokens),
             failed: before.map_or(0, |before| before.failed) + failed,
-            replicas: has_answered.then_some(status.region.replicas),
-            replicas_wanted: has_answered.then_some(status.wanted.replicas),
-            queued: has_answered.then_some(status.region.queued),
-            running: has_answered.then_some(status.region.running),
+            replicas: has_responded.then_some(status.region.replicas),
+            replicas_wanted: has_responded.then_some(status.wanted.replicas),
+            queued: has_responded.then_some(status.region.queued),
+            running: has_responded.then_some(status.region.running),
             voter,
             counts: counts.map(|counts| (at, counts)).or(last),
             name: status.region.name,
@@ -199,7 +199,7 @@ impl Region {
             state => missing.push(format!("its edge {}", state.description())),
         }
         match self.replicas.zip(self.replicas_wanted) {
-            None => missing.push("its agent does not answer".to_owned()),
+            None => missing.push("its agent does not respond".to_owned()),
             Some((serving, wanted)) if serving < wanted => {
                 missing.push(format!("{serving} of {wanted} replicas are ready"));
             }
@@ -233,7 +233,7 @@ impl EdgeState {
         match self {
             Self::Ready => "is ready",
             Self::Waits => "accepts no requests",
-            Self::Hangs => "does not answer",
+            Self::Hangs => "does not respond",
             Self::Down => "is down",
         }
     }
@@ -315,7 +315,7 @@ mod tests {
         let broken = after(&first(), 20, &faults);
         let expected = [
             "the control plane has no leader",
-            "ap-south is down: its edge is down, its agent does not answer, its voter is down",
+            "ap-south is down: its edge is down, its agent does not respond, its voter is down",
             "us-east → eu-west is cut",
             "us-east ↔ ap-south is 2 % lost",
         ];

@@ -1,6 +1,6 @@
-//! Measures the state of a running sandbox. All roles are asked at once, and slow ones are marked.
+//! Measures the state of a running sandbox. All roles are asked concurrently, and slow ones are marked.
 //!
-//! This must cost a laptop almost nothing, so it only reads plain pages of the admin ports. It sends no requests to
+//! This must cost a laptop almost nothing, so it only reads plain endpoints of the admin ports. It sends no requests to
 //! models, because they would be counted as requests of clients.
 
 use crate::control::{self, Answer, ControlError, Question};
@@ -47,7 +47,7 @@ pub struct Measurement {
     pub status: Status,
     /// In the order of regions.
     pub edges: Vec<EdgeMeasurement>,
-    /// None if `up` does not answer.
+    /// None if `up` does not respond.
     pub links: Option<Vec<LinkReport>>,
 }
 
@@ -63,7 +63,7 @@ pub enum EdgeState {
     Ready,
     /// It runs, but is not ready yet or is stopping.
     Waits,
-    /// It accepts connections and does not answer: paused or overloaded.
+    /// It accepts connections and does not respond: paused or overloaded.
     Hangs,
     Down,
 }
@@ -73,7 +73,7 @@ pub enum EdgeState {
 pub struct EdgeCounts {
     pub in_flight: u64,
     pub requests: u64,
-    /// Refused or cut off.
+    /// Rejected or cut off.
     pub failed: u64,
     pub tokens: u64,
 }
@@ -195,7 +195,7 @@ impl EdgeCounts {
     }
 }
 
-/// Why a page could not be read.
+/// Why an endpoint could not be read.
 enum NoPage {
     Refused(#[expect(dead_code, reason = "for debugging")] StatusCode),
     Late,

@@ -12,7 +12,7 @@ use types::{Monotonic, RegionName, UnixMs};
 #[derive(Debug, Default)]
 pub struct Trouble {
     pub down: Vec<&'static str>,
-    /// Regions whose edge accepts connections and does not answer.
+    /// Regions whose edge accepts connections and does not respond.
     pub hanging: Vec<&'static str>,
     /// From, to, what.
     pub faults: Vec<(&'static str, &'static str, Faults)>,

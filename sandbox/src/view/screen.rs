@@ -2,7 +2,7 @@
 //!
 //! There is no alternate screen, so that the text above can be read, selected and scrolled; and no raw mode, so that
 //! Ctrl-C is still a signal. All moves are relative to the cursor, which rests below the last line: asking for its
-//! position would block on a terminal that does not answer. Only the echo of keys is off, because an echoed Enter would
+//! position would block on a terminal that does not respond. Only the echo of keys is off, because an echoed Enter would
 //! move the cursor. After a SIGKILL it stays off; `stty echo` turns it on again.
 
 use nix::libc::TIOCGWINSZ;
