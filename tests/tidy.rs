@@ -258,6 +258,28 @@ fn every_member_is_in_the_table() {
     assert_eq!(members, table);
 }
 
+/// Manifests switch off kinds of tests that a library does not have, to save builds. Cargo would skip a new one silently.
+#[test]
+fn no_test_is_switched_off() {
+    for (_, folder, ..) in PACKAGES {
+        let manifest = fs::read_to_string(root().join(folder).join("Cargo.toml")).unwrap();
+        let manifest: toml::Table = toml::from_str(&manifest).unwrap();
+        let is_off = |kind| manifest.get("lib").and_then(|lib| lib.get(kind)) == Some(&false.into());
+        for path in rust_files_below(&root().join(folder).join("src")) {
+            let text = fs::read_to_string(&path).unwrap();
+            let fences =
+                text.lines().map(str::trim).filter(|line| line.starts_with("//") && line.contains(" ```"));
+            let has_doctest = fences.step_by(2).any(|opening| !opening.ends_with("```text"));
+            assert!(!(is_off("doctest") && has_doctest), "{}: remove `doctest = false`", path.display());
+            assert!(
+                !(is_off("test") && text.contains("#[cfg(test)]")),
+                "{}: remove `test = false`",
+                path.display()
+            );
+        }
+    }
+}
+
 #[test]
 fn pure_packages_are_pure() {
     let mut wrong = Vec::new();
