@@ -4,11 +4,11 @@
 mod certificates;
 mod host;
 
-use crate::failure;
 use crate::host::layout::Configured;
 use crate::host::units;
 use identity::Role;
 use std::path::Path;
+use terminal::failure;
 use time::OffsetDateTime;
 
 /// What is wrong with a configuration file and all that it refers to.

@@ -6,10 +6,8 @@ use crate::check::Findings;
 use crate::commands;
 use crate::commands::context::ContextOptions;
 use crate::destination::DestinationOptions;
-use crate::options::Output;
-use crate::say::{say, without_long_words, without_secrets};
 use crate::version::VERSION;
-use crate::{check, config, doctor, duration, explain, host, model, role, stdout};
+use crate::{check, config, doctor, explain, host, model, role};
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 use engine::{PREFILL_CHUNK_MAX, QUEUE_MAX, SLOTS_MAX, THREADS_MAX};
@@ -24,6 +22,9 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
+use terminal::options::Output;
+use terminal::say::{without_long_words, without_secrets};
+use terminal::{duration, say, stdout};
 use types::{ModelName, ModelVersion, NodeName, RegionName, ReplicaId};
 
 /// One OpenAI-compatible endpoint in front of LLM engines in many regions.

@@ -9,8 +9,7 @@ use operator::status::Finding;
 use serde::Serialize;
 use std::path::Path;
 use std::process::ExitCode;
-use terminal::failure;
-use terminal::say;
+use terminal::{failure, say};
 
 #[derive(Debug, Args)]
 pub struct Doctor {

@@ -10,7 +10,7 @@ pub mod layout;
 pub mod leave;
 pub mod units;
 
-use crate::say::say;
+use terminal::say;
 
 /// One line of what a command has done.
 fn step(what: &str, how: impl std::fmt::Display) {

@@ -22,10 +22,8 @@ mod role;
 mod token;
 mod version;
 
-use disk::files;
-use operator::moment;
 use std::process::ExitCode;
-use terminal::{duration, failure, options, say, stdout, table};
+use terminal::failure;
 
 /// A proxy allocates and frees on many threads, which is where the system's allocator is slow.
 #[global_allocator]

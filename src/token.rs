@@ -1,15 +1,15 @@
 //! Exchanges a token for certificates. Hosts do it in `rhumb join`, and operators in `rhumb login`.
 
-use crate::failure::{Problems, WrongUsage};
-use crate::files;
 use anyhow::{Context, bail};
 use clap::Args;
 use client::join;
+use disk::files;
 use identity::{Identity, Name, Renewal, Role, Trusted};
 use std::io::{IsTerminal, Write};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use terminal::failure::{Problems, WrongUsage};
 use time::OffsetDateTime;
 use types::access::join::{Answer, Applicant, Application, Credentials, Question, Welcome, port};
 use types::access::{Grant, Secret, Token};

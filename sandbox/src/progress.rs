@@ -11,8 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
-use terminal::say;
-use terminal::stdout;
+use terminal::{say, stdout};
 
 /// A change of one process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,9 +1,6 @@
 //! `rhumb api-token`: tokens with which programs call the admin API.
 
 use crate::commands::{ClusterOptions, change, context};
-use crate::say::say;
-use crate::table::table;
-use crate::{duration, stdout};
 use clap::Subcommand;
 use control_plane::ApiFile;
 use operator::api_token::{self, NewToken, Row};
@@ -11,6 +8,8 @@ use operator::moment;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
+use terminal::table::table;
+use terminal::{duration, say, stdout};
 use types::TenantName;
 use types::access::api_token::BadTokenName;
 use types::access::{Bearer, Level, Order, Permissions, Scope, TokenName};

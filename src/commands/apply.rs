@@ -2,16 +2,16 @@
 
 use crate::commands::confirm::confirm;
 use crate::commands::{ClusterOptions, change};
-use crate::failure::Problems;
-use crate::say::say;
-use crate::{files, stdout};
 use anyhow::Context;
 use clap::Args;
+use disk::files;
 use operator::apply::{self, Options};
 use operator::difference::{Action, Difference};
 use operator::document::Document;
 use operator::{Applied, Cluster, Plan};
 use std::path::{Path, PathBuf};
+use terminal::failure::Problems;
+use terminal::{say, stdout};
 use types::intent::{CHANGES_MAX, Revision};
 
 #[derive(Debug, Args)]

@@ -2,10 +2,10 @@
 
 use crate::commands::confirm::confirm;
 use crate::commands::{ClusterOptions, change};
-use crate::say::say;
 use clap::Subcommand;
 use operator::access;
 use std::collections::BTreeSet;
+use terminal::say;
 use types::access::{ApprovalRequest, Order};
 use types::intent::Kind;
 

@@ -2,12 +2,14 @@
 
 use crate::commands::ClusterOptions;
 use crate::commands::context::{self, ContextOptions};
-use crate::table::table;
-use crate::{files, moment, stdout};
 use anyhow::Context;
 use clap::Subcommand;
+use disk::files;
 use operator::audit;
+use operator::moment;
 use std::path::{Path, PathBuf};
+use terminal::stdout;
+use terminal::table::table;
 use types::access::AuditEntry;
 
 #[derive(Debug, Subcommand)]

@@ -30,12 +30,12 @@ impl Backup {
 mod make {
     use super::Backup;
     use crate::commands::context;
-    use crate::failure::WrongUsage;
     use client::Operator;
     use control_plane::backup::seal::Seal;
     use control_plane::backup::store::{Place, Store};
     use serde::Serialize;
     use std::io;
+    use terminal::failure::WrongUsage;
 
     /// What `--json` prints.
     #[derive(Debug, Serialize)]

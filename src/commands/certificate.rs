@@ -3,9 +3,7 @@
 use crate::commands::change::approved;
 use crate::commands::confirm::confirm;
 use crate::commands::{ClusterOptions, context};
-use crate::failure::Problems;
 use crate::host::init::external;
-use crate::say::say;
 use anyhow::{Context, bail};
 use clap::Subcommand;
 use client::operator::access::RotationStep;
@@ -18,6 +16,8 @@ use operator::{Cluster, access, member};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use terminal::failure::Problems;
+use terminal::say;
 use time::OffsetDateTime;
 use types::access::{Holder, Order, Record};
 

@@ -1,13 +1,13 @@
 //! The steps of a change: waits for a second operator, writes, and names the edges that do not use it yet.
 
 use crate::commands::ClusterOptions;
-use crate::say::say;
 use operator::difference::Action;
 use operator::plan::Unconfirmed;
 use operator::{Cluster, Error, Plan, Result};
 use serde::Serialize;
 use std::fmt::Display;
 use std::time::{Duration, Instant};
+use terminal::say;
 use types::access::Order;
 use types::intent::{Kind, ResourceId, Revision};
 

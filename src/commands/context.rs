@@ -1,12 +1,9 @@
 //! Which cluster a command talks to, and with which identity.
 
-use crate::failure::Problems;
-use crate::files::give_to;
-use crate::options::Output;
-use crate::say::say;
 use anyhow::Context;
 use clap::Args;
 use client::VoterAddress;
+use disk::files::give_to;
 use identity::Identity;
 use identity::refusal::utc;
 use nix::unistd::{User, geteuid};
@@ -17,6 +14,9 @@ use sandbox::DATA_DEFAULT;
 use sandbox::paths::Paths;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use terminal::failure::Problems;
+use terminal::options::Output;
+use terminal::say;
 use time::OffsetDateTime;
 
 /// The cluster of a context file, or a sandbox.

@@ -2,13 +2,12 @@
 
 use crate::commands::confirm::confirm;
 use crate::commands::{ClusterOptions, change};
-use crate::duration;
-use crate::say::say;
-use crate::table::table;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use operator::deployment::{self, DeploymentChange, Planned, Row};
 use std::time::Duration;
+use terminal::table::table;
+use terminal::{duration, say};
 use types::intent::{Deployment as Intent, Placement};
 use types::{ModelName, ModelVersion, RegionName};
 

@@ -2,12 +2,12 @@
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Confirmed, Removed};
-use crate::say::say;
-use crate::{duration, moment};
 use clap::Args;
 use operator::Cluster;
 use operator::drain::{self, DEFAULT_DURATION, Load, Row};
+use operator::moment;
 use std::time::Duration;
+use terminal::{duration, say};
 use types::UnixMs;
 use types::intent::{Drain, DrainScope, ResourceId};
 

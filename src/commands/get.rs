@@ -1,10 +1,10 @@
 //! `rhumb get`: prints resources as a file that can be edited and applied.
 
 use crate::commands::ClusterOptions;
-use crate::stdout;
 use clap::Args;
 use operator::apply::{self, Row, Selection};
 use operator::document;
+use terminal::stdout;
 
 #[derive(Debug, Args)]
 pub struct Get {

@@ -1,11 +1,11 @@
 //! Adds to the errors of the library what to type next.
 
-use crate::failure::{Problems, WrongUsage};
 use identity::refusal;
 use operator::error::{Changed, Conflict, Failure, Invalid, Unknown};
 use operator::node::inspect;
 use operator::{Error, context};
 use std::collections::BTreeSet;
+use terminal::failure::{Problems, WrongUsage};
 use types::ModelName;
 use types::intent::{Fault, Reason};
 

@@ -3,12 +3,12 @@
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, approved};
 use crate::commands::confirm::confirm;
-use crate::moment;
-use crate::say::say;
 use clap::Subcommand;
 use operator::access;
 use operator::hosts::{Hosts, Row};
+use operator::moment;
 use std::collections::BTreeSet;
+use terminal::say;
 use types::access::Order;
 use types::{NodeKey, UnixMs};
 
@@ -99,5 +99,5 @@ pub fn table(hosts: &Hosts) -> String {
         ]
     };
     let head = ["HOST", "ADDRESS", "ROLES", "RELEASE", "CERTIFICATES EXPIRE", "FOR CLIENTS"];
-    crate::table::table(head.map(str::to_owned), hosts.0.iter().map(row))
+    terminal::table::table(head.map(str::to_owned), hosts.0.iter().map(row))
 }

@@ -1,18 +1,18 @@
 //! `rhumb invite` and `rhumb token`: tokens with which hosts join.
 
 use crate::commands::{ClusterOptions, change};
-use crate::failure::WrongUsage;
-use crate::say::say;
-use crate::table::table;
-use crate::{duration, moment};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use configuration::places;
 use identity::Role;
 use operator::Cluster;
 use operator::invitation::{self, Invited, NewInvitation};
+use operator::moment;
 use serde::Serialize;
 use std::time::Duration;
+use terminal::failure::WrongUsage;
+use terminal::table::table;
+use terminal::{duration, say};
 use types::access::{Grant, Invitation, Order};
 use types::intent::Region;
 use types::{NodeKey, RegionName, ZoneName};

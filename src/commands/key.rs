@@ -3,13 +3,13 @@
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Confirmed, Removed};
 use crate::commands::limits::{self, RemovedLimits};
-use crate::say::say;
-use crate::table::table;
-use crate::{duration, moment, stdout};
 use clap::{Args, Subcommand};
 use operator::key::{self, KeyChange, NewKey, Row};
+use operator::moment;
 use serde::Serialize;
 use std::time::Duration;
+use terminal::table::table;
+use terminal::{duration, say, stdout};
 use types::id::BadId;
 use types::intent::{Limits, ResourceId};
 use types::{KeyId, ModelName, TenantName};

@@ -1,10 +1,10 @@
 //! Options for limits, the same for tenants and keys.
 
-use crate::duration;
 use clap::Args;
 use operator::limits::LimitsChange;
 use operator::patch::Patch;
 use std::str::FromStr;
+use terminal::duration;
 use types::Money;
 use types::intent::{BadLimit, Limit, Limits};
 

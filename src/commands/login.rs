@@ -1,10 +1,8 @@
 //! `rhumb login`: gets the credentials of an operator.
 
 use crate::commands::context;
-use crate::failure::Problems;
 use crate::host::join::as_name;
 use crate::host::layout::Layout;
-use crate::say::say;
 use crate::token::{self, Certificates, TokenOptions};
 use anyhow::Context;
 use clap::Args;
@@ -12,6 +10,8 @@ use client::VoterAddress;
 use configuration::voter::Voter;
 use identity::{Authority, Identity, Name, OPERATOR_LIFE, Renewal, Role};
 use std::path::{Path, PathBuf};
+use terminal::failure::Problems;
+use terminal::say;
 use time::OffsetDateTime;
 use types::access::join::Credentials as Proof;
 use types::access::{Grant, Token};

@@ -1,14 +1,14 @@
 //! `rhumb logs` for a cluster: the last lines that its processes have in memory.
 
 use crate::commands::context;
-use crate::say::say;
-use crate::stdout::{self, Reader};
 use anyhow::bail;
 use identity::Role;
 use operator::cluster::call;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
+use terminal::say;
+use terminal::stdout::{self, Reader};
 use types::{NodeName, RegionName};
 
 /// Whose log to show.

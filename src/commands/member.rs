@@ -5,7 +5,6 @@ mod folder;
 use crate::commands::ClusterOptions;
 use crate::commands::change::approved;
 use crate::commands::confirm::confirm;
-use crate::table::table;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use configuration::voter::Voter;
@@ -14,6 +13,7 @@ use operator::Cluster;
 use operator::member::{self, AddMember, Change, Member as Row, Members};
 use serde::Serialize;
 use std::path::PathBuf;
+use terminal::table::table;
 use types::HostPort;
 use types::intent::NodeKey;
 

@@ -3,13 +3,13 @@
 use crate::commands::context::{self, ContextOptions};
 use crate::commands::price::{self, Price};
 use crate::commands::{ClusterOptions, change};
-use crate::moment;
-use crate::say::say;
-use crate::table::table;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use operator::model::{self, NewVersion, Row, Timeouts, VersionRow};
+use operator::moment;
 use std::path::{Path, PathBuf};
+use terminal::say;
+use terminal::table::table;
 use types::ModelName;
 
 #[derive(Debug, Subcommand)]

@@ -7,8 +7,8 @@ use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Removed};
 use crate::commands::confirm::confirm;
 use crate::commands::drain::{self, DrainOptions};
-use crate::say::say;
 use clap::Subcommand;
+use terminal::say;
 use types::intent::{DrainScope, NodeKey, ResourceId};
 
 #[derive(Debug, Subcommand)]

@@ -1,11 +1,12 @@
 //! `rhumb operator`: who may use commands, and at which level.
 
 use crate::commands::{ClusterOptions, change, invite};
-use crate::table::table;
-use crate::{duration, moment};
 use clap::Subcommand;
+use operator::moment;
 use operator::{access, invitation};
 use std::time::Duration;
+use terminal::duration;
+use terminal::table::table;
 use types::NodeName;
 use types::access::{Grant, Holder, Level, Operator, Order};
 

@@ -1,8 +1,8 @@
 //! `rhumb model price`: the price of a model's tokens.
 
 use crate::commands::{ClusterOptions, change};
-use crate::say::say;
 use clap::Args;
+use terminal::say;
 use types::{ModelName, ModelVersion, PerMillion, Price as Intent};
 
 #[derive(Debug, Args)]

@@ -2,9 +2,9 @@
 
 use crate::commands::ClusterOptions;
 use crate::commands::drain::{self, DrainOptions};
-use crate::table::table;
 use clap::Subcommand;
 use operator::region::{self, Row};
+use terminal::table::table;
 use types::RegionName;
 use types::intent::DrainScope;
 

@@ -4,16 +4,16 @@ use crate::commands::change::{self, Confirmed, Removed};
 use crate::commands::confirm::confirm;
 use crate::commands::limits::{self, RemovedLimits};
 use crate::commands::{ClusterOptions, key};
-use crate::say::say;
-use crate::table::table;
-use crate::{moment, stdout};
 use clap::{Args, Subcommand};
 use operator::Cluster;
+use operator::moment;
 use operator::tenant::history::{History, Inherited};
 use operator::tenant::{self, NewTenant, Row, TenantChange};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::str::FromStr;
+use terminal::table::table;
+use terminal::{say, stdout};
 use types::intent::{BadNearLimit, EnginePriority, NearLimit, OnStale, PromptCache, ResourceId, Resume};
 use types::{ModelName, Priority, RegionName, TenantName};
 
@@ -227,7 +227,7 @@ impl From<PolicyOptions> for TenantChange {
 }
 
 fn seconds(text: &str) -> Result<u32, &'static str> {
-    let seconds = crate::duration::parse(text)?.as_millis().div_ceil(1000);
+    let seconds = terminal::duration::parse(text)?.as_millis().div_ceil(1000);
     Ok(seconds.try_into().unwrap_or(u32::MAX))
 }
 

@@ -2,10 +2,10 @@
 
 use crate::commands::confirm::confirm;
 use crate::commands::{ClusterOptions, change};
-use crate::say::say;
 use clap::Args;
 use operator::upgrade;
 use std::time::Instant;
+use terminal::say;
 use types::NodeKey;
 
 #[derive(Debug, Args)]

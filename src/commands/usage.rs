@@ -5,15 +5,14 @@ mod reconcile;
 
 use crate::commands::confirm::confirm;
 use crate::commands::{ClusterOptions, change, key};
-use crate::moment::{self, Hour};
-use crate::say::say;
-use crate::stdout;
-use crate::table::aligned;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
+use operator::moment::{self, Hour};
 use operator::usage::{Amounts, Query, Report, erase, report, total};
 use serde::Serialize;
 use std::process::ExitCode;
+use terminal::table::aligned;
+use terminal::{say, stdout};
 use types::roll_up::Dimension;
 use types::{KeyId, ModelName, RegionName, TenantName};
 use usage::Destination;

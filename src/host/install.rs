@@ -5,24 +5,24 @@
 
 use super::layout::{self, Layout};
 use super::units;
-use crate::files::give_to;
-use crate::moment;
-use crate::say::say;
 use anyhow::Context;
 use configuration::control_plane::ControlPlane;
 use configuration::edge::{Edge, Https};
 use configuration::region_agent::{RegionAgent, usual_commands};
 use configuration::voter::{Voter, nearest_first};
 use configuration::{Site, annotated};
+use disk::files::give_to;
 use disk::{Readers, write_atomically};
 use identity::{Authority, CERTIFICATE_LIFE, Identity, Role};
 use models::built_in;
 use nix::unistd::User;
+use operator::moment;
 use std::fs::{self, DirBuilder, Permissions};
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use terminal::say;
 use types::access::join::port;
 use types::{DialMap, HostPort, NodeKey, ZoneName};
 

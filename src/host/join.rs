@@ -3,7 +3,6 @@
 use super::install::{self, OwnVoter, Setup};
 use super::layout::{self, Layout};
 use super::{step, units};
-use crate::failure::Problems;
 use crate::token::{self, Certificates, TokenOptions, random_secret};
 use anyhow::{Context, bail};
 use clap::Args;
@@ -12,6 +11,7 @@ use disk::{Readers, write_atomically};
 use identity::{Identity, Live, Name, Renewal, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use terminal::failure::Problems;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;

@@ -1,11 +1,11 @@
 //! Where the files of a host are, and where its roles listen. The units in `packaging/` agree with this.
 
-use crate::failure::Problems;
 use clap::Args;
 use client::VoterAddress;
 use identity::Role;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
+use terminal::failure::Problems;
 use types::access::join::port;
 use types::{DialMap, NodeKey};
 

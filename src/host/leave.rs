@@ -3,12 +3,12 @@
 use super::layout::Layout;
 use super::units;
 use crate::commands::confirm::confirm;
-use crate::say::say;
 use anyhow::Context;
 use clap::Args;
 use client::{Dialer, Operator, VoterList};
 use identity::{Identity, Live, Role};
 use std::io::ErrorKind;
+use terminal::say;
 
 #[derive(Debug, Args)]
 pub struct Leave {

@@ -2,8 +2,6 @@
 
 use super::layout::Layout;
 use super::step;
-use crate::failure::Problems;
-use crate::say::say;
 use anyhow::{Context, bail};
 use http::StatusCode;
 use identity::Role;
@@ -12,6 +10,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
+use terminal::failure::Problems;
+use terminal::say;
 use tokio::time::{Instant, sleep};
 
 pub fn name(role: Role) -> String {

@@ -12,8 +12,6 @@ macro_rules! say {
     ($($words:tt)*) => { $crate::say::line(format_args!($($words)*)) };
 }
 
-pub use say;
-
 pub fn line(words: Arguments<'_>) {
     let words = words.to_string();
     let _ = writeln!(std::io::stderr(), "{}", without_secrets(&words));

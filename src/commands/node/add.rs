@@ -2,17 +2,17 @@
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Confirmed};
-use crate::files;
-use crate::say::say;
-use crate::table::table;
 use anyhow::Context;
 use clap::Args;
+use disk::files;
 use identity::files::Paths;
 use operator::node::add::{NewServer, Offer, Server};
 use operator::node::inspect::Inspector;
 use outbound::Trust;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
+use terminal::say;
+use terminal::table::table;
 use types::intent::Revision;
 use types::{BaseUrl, NodeName, RegionName, ServerKey, ZoneName};
 

@@ -2,14 +2,14 @@
 
 use crate::commands::ClusterOptions;
 use crate::explain::render_learned;
-use crate::say::say;
-use crate::table::{printable, table};
 use anyhow::bail;
 use clap::Args;
 use operator::node::test;
 use serde::Deserialize;
 use serde_json::Value;
 use stock::checkup::Check;
+use terminal::say;
+use terminal::table::{printable, table};
 use types::{ModelName, NodeKey, RegionName};
 
 #[derive(Debug, Args)]

@@ -2,15 +2,15 @@
 //! Other hosts then join as voters.
 
 use super::Restore;
-use crate::failure::WrongUsage;
 use crate::host::install::{self, OwnVoter, Setup};
 use crate::host::units;
-use crate::say::say;
 use anyhow::Context;
 use configuration::voter::Voter;
 use control_plane::{NewVoter, VoterConfig};
 use identity::{Authority, CERTIFICATE_LIFE, Identity, Name, Role};
 use operator::invitation::ZONE;
+use terminal::failure::WrongUsage;
+use terminal::say;
 use time::OffsetDateTime;
 use types::access::join::port;
 use types::{HostPort, NodeKey};

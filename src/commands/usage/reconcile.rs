@@ -5,17 +5,17 @@
 //! and these are compared.
 
 use super::{Reconcile, cells};
-use crate::failure::{Problems, WrongUsage};
-use crate::moment::{self, Hour};
-use crate::say::say;
-use crate::table::aligned;
 use anyhow::Context;
 use client::operator::metering::{self, Group, Question};
 use operator::cluster::call;
+use operator::moment::{self, Hour};
 use operator::usage::{Amounts, period};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
+use terminal::failure::{Problems, WrongUsage};
+use terminal::say;
+use terminal::table::aligned;
 use types::roll_up::{Dimension, Sums, UNKNOWN};
 use types::{ModelName, ModelVersion, RequestId, TenantName};
 use usage::export::{RawRecords, Row, Store};
