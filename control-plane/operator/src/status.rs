@@ -11,7 +11,7 @@ use crate::{Cluster, moment};
 use schemars::JsonSchema;
 use serde::Serialize;
 use types::intent::{Drain, Kind};
-use types::{NodeKey, RegionName, ServerStatus};
+use types::{NodeKey, RegionName, ServerStatus, UnixMs};
 use verdict::Facts;
 
 /// The state of a cluster, as its voters know it.
@@ -41,6 +41,8 @@ pub struct Status {
     /// Null if no voter responds.
     pub drains: Option<Vec<Drain>>,
     pub hosts: Hosts,
+    /// The leader's background jobs; empty without a leader, or if it runs an older release.
+    pub jobs: Vec<Job>,
     /// What is wrong or soon will be. It covers more than `healthy` does, such as edges, certificates and disks.
     pub findings: Vec<Finding>,
     /// What could not be read, although a voter responded.
@@ -69,6 +71,20 @@ pub struct Voter {
     pub silent_seconds: Option<u64>,
     /// The newest cluster version that it supports.
     pub newest_version: Option<u32>,
+}
+
+/// A background job, since the leader was elected.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+pub struct Job {
+    pub name: String,
+    /// When its last run ended; null before that.
+    pub finished_unix_ms: Option<UnixMs>,
+    /// What that run did, or why it failed. Empty if there was nothing to do.
+    pub result: String,
+    /// Failed runs since the last success.
+    pub failures: u32,
+    /// Null unless it runs now.
+    pub running_since_unix_ms: Option<UnixMs>,
 }
 
 /// The nodes of a region, taken together.

@@ -146,6 +146,11 @@ async fn leader_makes_regular_backups() {
     std::fs::write(&key, KEYS[0]).unwrap();
     let line = "rhumb_control_plane_backup_age_seconds ";
     eventually("its age is exported", async || world.page(0, "/metrics").await.contains(line)).await;
+    eventually("the leader reports it", async || {
+        let jobs = world.operator(0).status(v1::StatusRequest {}).await.unwrap().into_inner().jobs;
+        jobs.iter().any(|job| job.name == "backup" && job.result.starts_with("newest: c1-"))
+    })
+    .await;
     let runtime = tokio::runtime::Handle::current();
     let checked = tokio::task::spawn_blocking(move || {
         let store = Store::open(&to.parse().unwrap(), runtime).unwrap();

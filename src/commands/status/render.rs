@@ -2,7 +2,7 @@
 
 use crate::commands::hosts;
 use operator::moment;
-use operator::status::{Server, State, Status, Voter};
+use operator::status::{Job, Server, State, Status, Voter};
 use sandbox::status::Status as SandboxStatus;
 use terminal::table::table;
 use types::{Condition, ServerStatus, UnixMs};
@@ -36,6 +36,7 @@ pub fn cluster(status: &Status, own_certificate_end: UnixMs) -> String {
     paragraphs([
         hosts,
         voters(&status.voters),
+        jobs(status.jobs.iter()),
         section(["REGION", "STATE", "NODES", "REPLICAS", "QUEUED", "RUNNING"], regions),
         section(["NODE", "STATE", "REPLICAS", "QUEUED", "RUNNING"], nodes),
         servers(&status.servers),
@@ -70,6 +71,7 @@ pub fn sandbox(SandboxStatus { cluster, regions }: &SandboxStatus) -> String {
     paragraphs([
         section(["REGION", "STATE", "VOTERS", "EDGES", "NODES", "REPLICAS", "QUEUED", "RUNNING"], rows),
         servers(&cluster.servers),
+        jobs(cluster.jobs.iter().filter(|job| job.failures > 0)),
         Some(format!("The control plane {control_plane}.\n{note}")),
     ])
 }
@@ -93,6 +95,19 @@ fn voters(voters: &[Voter]) -> Option<String> {
         ]
     });
     section(["VOTER", "ADDRESS", "ANSWERS", "LEADS", "LAG", "USAGE LAG", "SUPPORTS VERSION"], rows)
+}
+
+fn jobs<'a>(jobs: impl Iterator<Item = &'a Job>) -> Option<String> {
+    let rows = jobs.map(|job| {
+        let result = match (job.failures, job.result.as_str()) {
+            (0, "") => cell(job.finished_unix_ms.and(Some("ok")), ""),
+            (0, done) => done.to_owned(),
+            (failures, why) => format!("failed ({failures} in a row): {why}"),
+        };
+        let time = |at: Option<UnixMs>| cell(at.map(moment::shown), "");
+        [job.name.clone(), time(job.finished_unix_ms), time(job.running_since_unix_ms), result]
+    });
+    section(["JOB", "LAST RUN", "RUNNING SINCE", "RESULT"], rows)
 }
 
 /// A table, and a line for each fault.

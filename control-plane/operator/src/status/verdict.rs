@@ -1,10 +1,10 @@
 //! Derives the status of a cluster from what its voters said. Pure.
 
-use super::{Node, Region, Server, State, Status, Voter, findings};
+use super::{Job, Node, Region, Server, State, Status, Voter, findings};
 use crate::hosts::Hosts;
 use client::VoterAddress;
 use proto::signal::NodeReport;
-use proto::v1::{MemberStatus, StatusReply};
+use proto::v1::{JobStatus, MemberStatus, StatusReply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use types::intent::{self, Drain, DrainScope, Resource, Stored};
@@ -49,6 +49,7 @@ impl Status {
             version: newest.map(|reply| reply.version.max(ClusterVersion::FIRST.number())),
             voters: listed,
             hosts: facts.hosts,
+            jobs: voters.intent_leader.iter().flat_map(|leader| &leader.jobs).map(Job::new).collect(),
             errors: facts.errors,
             ..Self::default()
         };
@@ -94,6 +95,18 @@ impl Status {
         }
         self.regions = Some(regions.into_iter().map(|name| Region::new(name, &nodes)).collect());
         (self.nodes, self.drains) = (Some(nodes), Some(drains));
+    }
+}
+
+impl Job {
+    fn new(job: &JobStatus) -> Self {
+        Self {
+            name: job.name.clone(),
+            finished_unix_ms: job.finished_unix_ms.map(UnixMs),
+            result: job.result.clone(),
+            failures: job.failures,
+            running_since_unix_ms: job.running_since_unix_ms.map(UnixMs),
+        }
     }
 }
 
@@ -332,6 +345,24 @@ mod tests {
         // The other voters still hear it, so perhaps only this caller cannot reach it.
         let unreachable = without_third([1, 2].map(|id| reply(id, 2, 1)));
         assert!(!unreachable.healthy && unreachable.consequence.is_none());
+    }
+
+    #[test]
+    fn jobs_are_those_of_the_current_leader_and_a_failure_is_a_warning() {
+        let failed = |result: &str| {
+            vec![JobStatus {
+                name: "backup".into(),
+                result: result.into(),
+                failures: 1,
+                ..JobStatus::default()
+            }]
+        };
+        let previous = StatusReply { jobs: failed("stale"), ..reply(1, 1, 0) };
+        let status =
+            without_third([previous, StatusReply { jobs: failed("disk full"), term: 5, ..reply(2, 2, 0) }]);
+        let finding = status.findings.last().unwrap();
+        assert_eq!((status.jobs.len(), finding.is_fault), (1, false));
+        assert_eq!(finding.problem, "the leader's job backup failed: disk full");
     }
 
     #[test]
