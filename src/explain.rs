@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use terminal::options::Output;
 use terminal::table::table;
 use types::admin::request::{Event, RequestTrace, Step};
-use types::admin::route::{self, Learned, Predicted, RouteQuery};
+use types::admin::route::{self, Learned, Pinned, Predicted, RouteQuery};
 use types::{ModelName, Priority, RegionName, TenantName};
 
 #[derive(Debug, Subcommand)]
@@ -171,18 +171,22 @@ fn render_route(route: &route::Route) -> String {
         section(["EXCLUDED", "REASON"], vetoes),
     ];
     text.extend(tables.iter().flatten().flat_map(|table| ["\n", table]));
-    text + &render_learned(&route.learned)
+    text + &render_dialects(&route.pinned, &route.learned)
 }
 
-/// What the edge writes differently for servers that have rejected something. Empty if there is nothing.
-pub fn render_learned(lessons: &[Learned]) -> String {
+/// What the edge writes differently for single servers. Empty if there is nothing.
+pub fn render_dialects(pinned: &[Pinned], lessons: &[Learned]) -> String {
+    let pinned = pinned.iter().map(|it| [it.node.to_string(), it.name.clone(), it.effect.clone()]);
     let rows = lessons.iter().map(|it| {
         let tenants = it.tenants.map_or("all".to_owned(), |count| count.to_string());
         let expires = format!("{} min", it.expires_in_seconds.div_ceil(60));
         [it.node.to_string(), it.name.clone(), tenants, expires, it.effect.clone()]
     });
-    let table = section(["SERVER", "LEARNED", "TENANTS", "EXPIRES IN", "THE EDGE"], rows);
-    table.map(|table| format!("\n{table}")).unwrap_or_default()
+    let tables = [
+        section(["SERVER", "PINNED", "THE EDGE"], pinned),
+        section(["SERVER", "LEARNED", "TENANTS", "EXPIRES IN", "THE EDGE"], rows),
+    ];
+    tables.iter().flatten().flat_map(|table| ["\n", table]).collect()
 }
 
 fn render_request(request: &RequestTrace) -> String {

@@ -116,10 +116,18 @@ impl From<&EdgeStatus> for Unconfirmed {
 
 /// A resource is added after those that it refers to, and removed before them.
 fn place_in_order(change: &Change) -> isize {
-    use Kind::{Deployment, Drain, Key, Model, Node, Policy, Region, Tenant, Version, Zone};
-    let id = change.operation.id();
-    let kinds = [Region, Zone, Model, Version, Node, Policy, Tenant, Key, Deployment, Drain];
-    let place = 2 * kinds.iter().position(|kind| *kind == id.kind()).unwrap_or(0).cast_signed();
+    let place = match change.operation.id().kind() {
+        Kind::Region => 0,
+        Kind::Zone => 2,
+        Kind::Model => 4,
+        Kind::Version => 6,
+        Kind::Node => 8,
+        Kind::Policy => 10,
+        Kind::Tenant => 12,
+        Kind::Key => 14,
+        Kind::Deployment => 16,
+        Kind::Drain => 18,
+    };
     match &change.operation {
         Operation::Put(Resource::Node(node)) if node.host().is_some() => place + 1,
         Operation::Put(_) => place,

@@ -6,7 +6,8 @@ use crate::servers::Server;
 use openai::ErrorObject;
 use routing::{Explanation, Purpose, RegionSeen, RouteRequest, explain};
 use stock::dialect::Lesson;
-use types::admin::route::{Candidate, Choice, Learned, Route, RouteQuery, RouteRegion, Veto};
+use types::admin::route::{Candidate, Choice, Learned, Pinned, Route, RouteQuery, RouteRegion, Veto};
+use types::intent::Dialect;
 use types::{ModelName, NodeKey, Priority, TenantName};
 
 /// Why the query has no answer.
@@ -78,6 +79,14 @@ pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, Canno
             .flat_map(|(key, server)| learned(edge, key, server, &query.model))
             .take(CANDIDATES_SHOWN_MAX)
             .collect(),
+        pinned: edge
+            .servers
+            .all()
+            .iter()
+            .filter(|(_, server)| server.config.models.contains(&query.model))
+            .flat_map(|(key, server)| pinned(key, server))
+            .take(CANDIDATES_SHOWN_MAX)
+            .collect(),
     };
     Ok(proto::json::text(&page))
 }
@@ -112,6 +121,14 @@ pub(super) fn learned(
         tenants,
         expires_in_seconds: expires_in.as_secs(),
     })
+}
+
+pub(super) fn pinned(node: &NodeKey, server: &Server) -> impl Iterator<Item = Pinned> {
+    let dialect = Some(server.config.dialect).filter(|dialect| *dialect != Dialect::Auto);
+    let dialect =
+        dialect.map(|it| (it.to_string(), "uses this dialect, whatever the server reports".to_owned()));
+    let all = dialect.into_iter().chain(server.pinned.list());
+    all.map(|(name, effect)| Pinned { node: node.clone(), name, effect })
 }
 
 impl CannotExplain {

@@ -4,7 +4,7 @@
 //! A test takes longer than a voter waits, so it runs by itself, and the operator asks for its result by its id.
 
 use crate::Edge;
-use crate::admin::route_page::learned;
+use crate::admin::route_page::{learned, pinned};
 use crate::probe::server::ServerProbe;
 use crate::servers::Server;
 use crate::servers::checkup::Examiner;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use stock::checkup::{Finding, Software};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use types::admin::route::Learned;
+use types::admin::route::{Learned, Pinned};
 use types::{ModelName, NodeKey};
 
 pub(crate) struct ServerTests {
@@ -59,6 +59,7 @@ struct Report<'a> {
     duration_ms: u128,
     checks: Vec<Finding>,
     learned: Vec<Learned>,
+    pinned: Vec<Pinned>,
 }
 
 impl ServerTests {
@@ -139,6 +140,7 @@ async fn report(to: ServerProbe<'_>, model: &ModelName) -> Result<String, Untest
         duration_ms: began.elapsed().as_millis(),
         checks,
         learned: learned(to.edge, to.key, to.server, model).collect(),
+        pinned: pinned(to.key, to.server).collect(),
     }))
 }
 

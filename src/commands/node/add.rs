@@ -13,7 +13,7 @@ use serde::Serialize;
 use std::path::{Path, PathBuf};
 use terminal::say;
 use terminal::table::table;
-use types::intent::Revision;
+use types::intent::{Dialect, Revision};
 use types::{BaseUrl, NodeName, RegionName, ServerKey, ZoneName};
 
 #[derive(Debug, Args)]
@@ -39,6 +39,14 @@ pub struct Add {
     /// Concurrent requests from each edge [default: 256]
     #[arg(long)]
     slots: Option<u32>,
+    /// What edges treat the server as, if a proxy hides that: vllm, sglang, llama.cpp, ollama, or generic for none of
+    /// them [default: auto]
+    #[arg(long)]
+    dialect: Option<Dialect>,
+    /// A change that edges make from the first request, such as no-effort or at-most-8192-tokens. Can be repeated, and
+    /// replaces the node's quirks; `none` removes them
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    quirk: Option<Vec<String>>,
     /// CA by which this command verifies an https:// server [default: this host's and the cluster's, like an edge]
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
@@ -63,10 +71,11 @@ impl Add {
             Paths::in_dir(&operator::context::read(&self.at.context.file()?)?.identity).authority;
         let trust = self.cacert.as_deref().map_or(Trust::SystemAnd(&cluster_ca), Trust::Only);
         let inspector = Inspector { key: key.as_ref(), trust };
-        let (url, listing) = inspector.inspect(&self.url).await?;
-        let Self { region, zone, name, model: models, slots, .. } = self;
-        let new = NewServer { url, region, home, zone, name, models, key, slots };
-        let (plan, server) = new.plan(&cluster, &listing).await?;
+        let (url, list) = inspector.inspect(&self.url).await?;
+        let Self { region, zone, name, model: models, slots, dialect, quirk, .. } = self;
+        let quirks = quirk.map(|names| if names == ["none"] { Vec::new() } else { names });
+        let new = NewServer { url, region, home, zone, name, models, key, slots, dialect, quirks };
+        let (plan, server) = new.plan(&cluster, &list).await?;
         let revision = change::approved(|| cluster.commit(&plan)).await?;
         let Server { node, base_url, engine, models, is_new } = &server;
         match revision {

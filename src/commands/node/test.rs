@@ -1,7 +1,7 @@
 //! `rhumb node test`: lets an edge try what works through a server.
 
 use crate::commands::ClusterOptions;
-use crate::explain::render_learned;
+use crate::explain::render_dialects;
 use anyhow::bail;
 use clap::Args;
 use operator::node::test;
@@ -68,7 +68,10 @@ fn render(report: &Value) -> String {
     format!(
         "{title}\n{}{}",
         table(["CHECK", "RESULT", "DETAIL"].map(str::to_owned), rows),
-        render_learned(&Vec::deserialize(&report["learned"]).unwrap_or_default())
+        render_dialects(
+            &Vec::deserialize(&report["pinned"]).unwrap_or_default(),
+            &Vec::deserialize(&report["learned"]).unwrap_or_default()
+        )
     )
 }
 

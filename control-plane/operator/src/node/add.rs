@@ -7,7 +7,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use stock::Listing;
-use types::intent::{Model, Node, NodeKey, NodeKind, OpenAiServer, Resource, ResourceId};
+use types::intent::{Dialect, Model, Node, NodeKey, NodeKind, OpenAiServer, Resource, ResourceId};
 use types::{BadName, BaseUrl, Engine, ModelName, NodeName, RegionName, ServedName, ServerKey, ZoneName};
 
 /// If a node has this URL already, it is changed, and keeps what is not given.
@@ -28,6 +28,9 @@ pub struct NewServer {
     pub key: Option<ServerKey>,
     /// Concurrent requests from each edge.
     pub slots: Option<u32>,
+    pub dialect: Option<Dialect>,
+    /// They replace those that the node has.
+    pub quirks: Option<Vec<String>>,
 }
 
 /// A model of the server, and the name that clients request it by.
@@ -52,12 +55,15 @@ pub struct Server {
 }
 
 impl NewServer {
-    /// `listing` is what the server says of itself.
-    pub async fn plan(&self, cluster: &Cluster, listing: &Listing) -> Result<(Plan, Server)> {
+    /// `list` is the server's response to `GET /models`.
+    pub async fn plan(&self, cluster: &Cluster, list: &[u8]) -> Result<(Plan, Server)> {
         let known = cluster.read(&["zone", "node", "model"]).await?;
         let before = all::<Node>(&known).map(|(node, _)| node).find(|node| self.means(node));
-        let models = self.offers(listing, before.and_then(Node::server))?;
-        let server = self.server(&models, before.and_then(Node::server));
+        let stored = before.and_then(Node::server);
+        let dialect = self.dialect.or(stored.map(|server| server.dialect)).unwrap_or_default();
+        let listing = Listing::parse(list, dialect).unwrap_or_default();
+        let models = self.offers(&listing, stored)?;
+        let server = OpenAiServer { dialect, ..self.server(&models, stored) };
         let (node, zone) = match before {
             Some(before) => (before.key.clone(), self.zone.clone().unwrap_or_else(|| before.zone.clone())),
             None => self.place(&known, listing.engine)?,
@@ -127,6 +133,7 @@ impl NewServer {
         server.served_as = renamed.into();
         server.models = offers.iter().map(|offer| offer.name.clone()).collect();
         server.slots = self.slots.unwrap_or(server.slots);
+        server.quirks = self.quirks.clone().unwrap_or(server.quirks);
         if self.key.is_some() {
             (server.key, server.secret) = (self.key.clone(), None);
         }

@@ -37,8 +37,8 @@ pub enum Error {
 }
 
 impl Inspector<'_> {
-    /// Returns the base URL at which the server has its API, and its models.
-    pub async fn inspect(&self, url: &BaseUrl) -> Result<(BaseUrl, Listing), Error> {
+    /// Returns the base URL at which the server has its API, and its list of models.
+    pub async fn inspect(&self, url: &BaseUrl) -> Result<(BaseUrl, Bytes), Error> {
         if self.key.is_some() && !url.is_confidential() {
             return Err(Error::Unencrypted(url.clone()));
         }
@@ -57,7 +57,7 @@ impl Inspector<'_> {
                     self.ask(&server, &url, &format!("{}/chat/completions", url.path()), Some("{}")).await?;
                 }
             }
-            return Ok((url, listing));
+            return Ok((url, body));
         }
         Err(Error::NoModels(url.clone()))
     }

@@ -43,6 +43,8 @@ pub struct Route {
     pub vetoes: Vec<Veto>,
     #[serde(default)]
     pub learned: Vec<Learned>,
+    #[serde(default)]
+    pub pinned: Vec<Pinned>,
 }
 
 /// The node that would get the request.
@@ -106,6 +108,16 @@ pub struct Learned {
     /// For how many tenants; null for all.
     pub tenants: Option<u32>,
     pub expires_in_seconds: u64,
+}
+
+/// A dialect or a quirk that an operator has set for a server.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct Pinned {
+    pub node: NodeKey,
+    /// The name of the dialect or quirk.
+    pub name: String,
+    /// What the edge does about it.
+    pub effect: String,
 }
 
 /// A predicted time to the first token, in its parts.
