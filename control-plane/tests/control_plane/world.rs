@@ -86,6 +86,7 @@ impl World {
                 voters: entries.clone(),
                 dial_map: types::DialMap::default(),
                 backup: None,
+                api: None,
             };
             change(&mut file);
             world.ca.issue_for(&name, time::Duration::seconds(file.certificate_life_seconds as i64));
