@@ -70,6 +70,7 @@ edge-speed: program ## Compare what a request costs an edge with the recorded fi
 	tests/bench/edge-speed --binary $(RHUMB) --instructions
 
 api: program ## Test the HTTP API with schemathesis and curl
+	@scripts/prepare curl jq
 	RHUMB=$(RHUMB) tests/api/run --long
 
 upgrade: program ## Run earlier releases alongside this one, upgrade, and roll back
