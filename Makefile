@@ -69,7 +69,7 @@ edge-speed: program ## Compare what a request costs an edge with the recorded fi
 	@scripts/prepare valgrind
 	tests/bench/edge-speed --binary $(RHUMB) --instructions
 
-api: program ## Test the HTTP API with schemathesis and curl
+api: program ## Test the admin API with schemathesis and curl
 	@scripts/prepare curl jq
 	RHUMB=$(RHUMB) tests/api/run --long
 
