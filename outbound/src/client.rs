@@ -68,4 +68,5 @@ impl Proxies {
 
 /// At these addresses a proxy would reach its own host: loopback, and those of a cloud's metadata service, which would
 /// hand out the proxy's credentials.
-const LOCAL: &str = "localhost,127.0.0.0/8,::1,::ffff:127.0.0.0/104,169.254.0.0/16,fe80::/10,fd00:ec2::/32";
+const LOCAL: &str =
+    "localhost,127.0.0.0/8,0.0.0.0,::/127,::ffff:127.0.0.0/104,169.254.0.0/16,fe80::/10,fd00:ec2::/32";

@@ -43,6 +43,9 @@ impl Trust<'_> {
             if roots.is_empty() {
                 return Err(TrustError::NoSystemCas(found.errors.into_iter().next()));
             }
+            if let Some(error) = found.errors.first() {
+                tracing::warn!(%error, "cannot read some of the system's CAs");
+            }
         }
         Ok(config(roots))
     }

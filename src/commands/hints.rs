@@ -4,6 +4,8 @@ use identity::refusal;
 use operator::error::{Changed, Conflict, Failure, Invalid, Unknown};
 use operator::node::inspect;
 use operator::{Error, context};
+use outbound::ConnectError;
+use outbound::probe::ProbeError;
 use std::collections::BTreeSet;
 use terminal::failure::{Problems, WrongUsage};
 use types::ModelName;
@@ -133,6 +135,10 @@ fn for_server(error: &inspect::Error) -> Option<&'static str> {
     Some(match error {
         inspect::Error::Unencrypted(_) => "use https://, or a private IP address",
         inspect::Error::Trust(_) => return None,
+        inspect::Error::Unreachable(_, ProbeError::Connect(_, ConnectError::Tls(_))) => {
+            "check that the server speaks TLS, and that this host and the edges trust its CA; SSL_CERT_FILE must name a \
+             readable PEM file if it is set"
+        }
         inspect::Error::Unreachable(..) => {
             "check the URL, and that the server is up; vLLM refuses connections until it has loaded its model"
         }
