@@ -97,7 +97,8 @@ fn for_unknown(unknown: &Unknown) -> Option<String> {
             return Some(format!("`rhumb model show {model}` shows its versions"));
         }
         Unknown::Member(_) => "`rhumb member list` shows all members",
-        Unknown::Host(_) | Unknown::Edge => "`rhumb host list` shows all hosts",
+        Unknown::Host(_) => "`rhumb host list` shows all hosts",
+        Unknown::Edge => "`rhumb host list` shows all hosts; `explain --edge` asks an edge directly",
         Unknown::Joined(_) => "`rhumb host list` shows all hosts, and --roles sets the roles of a new one",
         Unknown::Request(_) => "`rhumb approval list` shows all requests",
         Unknown::AtEdges(_) => return None,

@@ -76,7 +76,7 @@ impl<T: DeserializeOwned> Question<T> {
                 Err(why) => why,
             });
         }
-        let messages = format!("no edge could respond: {}", Vec::from_iter(messages).join("; "));
+        let messages = format!("no edge could explain it: {}", Vec::from_iter(messages).join("; "));
         Err(if is_unknown { Unknown::AtEdges(messages).into() } else { Error::unavailable(messages) })
     }
 }
@@ -104,7 +104,7 @@ mod tests {
         let unknown = || Ok((404, br#"{"error":{"message":"no record"}}"#.to_vec()));
         let first = |other| request("0f").unwrap().first([unknown(), other]).unwrap_err();
         assert!(
-            matches!(first(unknown()), Error::Unknown(why) if why.to_string() == "no edge could respond: no record")
+            matches!(first(unknown()), Error::Unknown(why) if why.to_string() == "no edge could explain it: no record")
         );
         for other in [Err("timeout".to_owned()), Ok((200, b"<html>".to_vec())), Ok((502, Vec::new()))] {
             assert!(matches!(first(other), Error::Unavailable { .. }));

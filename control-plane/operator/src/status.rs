@@ -159,8 +159,16 @@ types::text_enum! { State {
 /// Asks all voters about themselves, and the most recent one about regions and nodes. It needs no leader and cannot
 /// fail: voters that do not respond are part of the result.
 pub async fn read(cluster: &Cluster) -> Status {
-    let (facts, hosts) = tokio::join!(gather(cluster.operator()), Hosts::ask(cluster));
-    Status::new(Facts { hosts, ..facts }, moment::now())
+    let facts = async {
+        let facts = gather(cluster.operator()).await;
+        // The call for hosts retries for seconds, which is pointless if no voter responds.
+        if facts.voters.iter().any(|(_, reply)| reply.is_ok()) { Ok(facts) } else { Err(facts) }
+    };
+    let facts = match tokio::try_join!(facts, async { Ok(Hosts::ask(cluster).await) }) {
+        Ok((facts, hosts)) => Facts { hosts, ..facts },
+        Err(facts) => facts,
+    };
+    Status::new(facts, moment::now())
 }
 
 async fn gather(operator: &client::Operator) -> Facts {
