@@ -82,6 +82,7 @@ impl Cluster {
                 voters: entries.clone(),
                 dial_map: addresses.dial_map(id),
                 backup: None,
+                api: None,
             };
             std::fs::write(home.join(voter::CONFIG), toml::to_string(&file)?)?;
             let address = VoterAddress { address, server_name };
