@@ -2,16 +2,15 @@
 //!
 //! Options cover what differs between hosts. Everything else gets its default, to be changed in the file.
 
+use ::edge::config::QuotaFile;
 use clap::{Args, Subcommand};
 use configuration::settings::Setting;
 use configuration::voter::{self, Voter, VoterOption};
 use configuration::{Site, annotated, control_plane, edge, region_agent};
-use identity::authority::CERTIFICATE_LIFE;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::str::FromStr;
 use terminal::failure::WrongUsage;
 use terminal::stdout;
 use types::{DialMap, NodeName, RegionName, ZoneName};
@@ -37,8 +36,8 @@ struct Cluster {
     #[arg(long = "member", value_name = "[ID:]REGION/NAME=HOST:PORT", required = true)]
     voters: Vec<VoterOption>,
     /// Connect to a different IP address than the configured one, for example behind NAT; can be repeated
-    #[arg(long = "dial", value_name = "IP=IP")]
-    dials: Vec<Dial>,
+    #[arg(long = "dial", value_name = "IP=IP", value_parser = dial)]
+    dials: Vec<(IpAddr, IpAddr)>,
 }
 
 #[derive(Debug, Args)]
@@ -141,29 +140,6 @@ pub struct ControlPlane {
     without_authority: bool,
 }
 
-/// `CONFIGURED=DIALLED`.
-#[derive(Debug, Clone, Copy)]
-struct Dial {
-    known: IpAddr,
-    dialled: IpAddr,
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "must be two IP addresses, such as 10.0.0.4=192.168.0.4: the configured one, then the one to connect to"
-)]
-struct BadDial;
-
-impl FromStr for Dial {
-    type Err = BadDial;
-
-    fn from_str(text: &str) -> Result<Self, BadDial> {
-        let (known, dialled) = text.split_once('=').ok_or(BadDial)?;
-        let ip = |text: &str| text.parse().map_err(|_| BadDial);
-        Ok(Self { known: ip(known)?, dialled: ip(dialled)? })
-    }
-}
-
 impl Config {
     pub fn run(self) -> anyhow::Result<()> {
         stdout::print(&self.text()?)?;
@@ -183,22 +159,16 @@ impl Edge {
     fn text(self) -> anyhow::Result<String> {
         self.cluster.check()?;
         let (voters, full_name) = (self.cluster.nearest_first(), self.cluster.full_name(&self.name));
-        let https = edge::Https { listen: self.tls_listen, certificate: self.public };
-        let file = edge::Edge {
-            site: self.cluster.site(self.admin, self.identity, self.data),
-            name: self.name,
-            plain: self.listen,
-            https: (!self.without_tls).then_some(https),
-            voters,
-            notice_seconds: ::edge::config::NOTICE_SECONDS,
-            drain_seconds: DRAIN_SECONDS,
+        let site = self.cluster.site(self.admin, self.identity, self.data);
+        let file = ::edge::File {
+            listen: self.listen,
+            tls: (!self.without_tls).then(|| edge::tls(self.tls_listen, &self.public)),
             proxy_v2_from: self.proxy_v2_from,
             handover: self.handover,
             other_edges: self.other_edges,
-            redis: self.redis,
-            usage_export: None,
-        }
-        .file();
+            quota: self.redis.map(|redis| QuotaFile { redis }),
+            ..edge::file(site, self.name, &voters)
+        };
         usable(edge::refused(file.clone()))?;
         print(&full_name, "edge", &file, &edge::settings())
     }
@@ -208,20 +178,12 @@ impl RegionAgent {
     fn text(self) -> anyhow::Result<String> {
         self.cluster.check()?;
         let (voters, full_name) = (self.cluster.nearest_first(), self.cluster.full_name(&self.node));
-        let file = region_agent::RegionAgent {
-            site: self.cluster.site(self.admin, self.identity, self.data),
-            zone: self.zone,
-            node: self.node,
-            ingress: self.ingress,
-            engines: self.engines_listen,
-            logs: self.logs,
-            voters,
-            drain_seconds: DRAIN_SECONDS,
-            handover: None,
-            program: None,
+        let site = self.cluster.site(self.admin, self.identity, self.data);
+        let file = ::region_agent::File {
+            engines_listen: self.engines_listen,
             commands: BTreeMap::new(),
-        }
-        .file();
+            ..region_agent::file(site, self.zone, self.node, self.ingress, self.logs, &voters)
+        };
         usable(region_agent::refused(file.clone()))?;
         print(&full_name, "region-agent", &file, &region_agent::settings())
     }
@@ -242,16 +204,11 @@ impl ControlPlane {
             ));
         };
         let every_address = (std::net::Ipv6Addr::UNSPECIFIED, own.address.port()).into();
-        let file = control_plane::ControlPlane {
-            site: self.cluster.site(self.admin, self.identity, self.data),
-            name: self.name,
-            id,
-            listen: self.listen.unwrap_or(every_address),
+        let site = self.cluster.site(self.admin, self.identity, self.data);
+        let file = ::control_plane::File {
             authority: (!self.without_authority).then_some(self.authority),
-            certificate_life_seconds: CERTIFICATE_LIFE.whole_seconds().unsigned_abs(),
-            voters,
-        }
-        .file();
+            ..control_plane::file(site, self.name, id, self.listen.unwrap_or(every_address), voters)
+        };
         usable(control_plane::refused(file.clone()))?;
         print(&full_name, "control-plane", &file, &control_plane::settings())
     }
@@ -260,8 +217,8 @@ impl ControlPlane {
 impl Cluster {
     fn check(&self) -> anyhow::Result<()> {
         let mut problems = voter::problems(&self.voters);
-        for (at, Dial { known, .. }) in self.dials.iter().enumerate() {
-            if self.dials[..at].iter().any(|other| other.known == *known) {
+        for (at, (known, _)) in self.dials.iter().enumerate() {
+            if self.dials[..at].iter().any(|(other, _)| other == known) {
                 problems.push(format!("--dial: {known} is given twice"));
             }
         }
@@ -293,9 +250,14 @@ impl Cluster {
     }
 
     fn site(self, admin: SocketAddr, identity: PathBuf, data: PathBuf) -> Site {
-        let dial_map = DialMap::new(self.dials.into_iter().map(|dial| (dial.known, dial.dialled)));
-        Site { region: self.region, admin, identity, data, dial_map }
+        Site { region: self.region, admin, identity, data, dial_map: DialMap::new(self.dials) }
     }
+}
+
+/// `CONFIGURED=DIALLED`.
+fn dial(text: &str) -> Result<(IpAddr, IpAddr), &'static str> {
+    let pair = text.split_once('=').and_then(|(known, dialled)| known.parse().ok().zip(dialled.parse().ok()));
+    pair.ok_or("must be two IP addresses, such as 10.0.0.4=192.168.0.4: the configured one, then the one to connect to")
 }
 
 fn usable(problems: Vec<String>) -> anyhow::Result<()> {
@@ -315,9 +277,6 @@ fn print(full_name: &str, role: &str, file: &impl Serialize, settings: &[Setting
     annotated::toml(&header, file, settings)
         .or_else(|error| wrong(format!("cannot write this as TOML: {error}")))
 }
-
-/// The default of all roles, written to each file so that it stays when the default changes.
-const DRAIN_SECONDS: u64 = 30;
 
 #[cfg(test)]
 mod tests;

@@ -4,53 +4,52 @@ use crate::settings::{Setting, Source};
 use crate::voter::Voter;
 use crate::{DIAL_MAP, Site};
 use ::control_plane::{ApiFile, BadConfig, Config, File, VoterEntry};
-use std::net::SocketAddr;
-use std::path::PathBuf;
-use types::NodeName;
+use identity::CERTIFICATE_LIFE;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
 use types::access::Role;
 use types::access::join::port;
+use types::{DialMap, NodeName};
 
-/// One voter.
-#[derive(Debug, Clone)]
-pub struct ControlPlane {
-    pub site: Site,
-    pub name: NodeName,
-    pub id: u64,
-    pub listen: SocketAddr,
-    /// If set, this voter renews the certificates of all roles.
-    pub authority: Option<PathBuf>,
-    pub certificate_life_seconds: u64,
-    /// All voters with their ids, including this one.
-    pub voters: Vec<(u64, Voter)>,
+/// The file of a voter without a CA. `voters` are all voters with their ids, including this one.
+pub fn file(site: Site, name: NodeName, id: u64, listen: SocketAddr, voters: Vec<(u64, Voter)>) -> File {
+    let Site { region, admin, identity, data, dial_map } = site;
+    let entry = |(id, voter): (u64, Voter)| VoterEntry {
+        id,
+        server_name: voter.server_name(),
+        address: voter.address,
+        region: voter.region,
+    };
+    File {
+        region,
+        name,
+        id,
+        listen,
+        admin,
+        identity,
+        data,
+        authority: None,
+        certificate_life_seconds: CERTIFICATE_LIFE.whole_seconds().unsigned_abs(),
+        snapshot_every: SNAPSHOT_EVERY,
+        voters: voters.into_iter().map(entry).collect(),
+        dial_map,
+        backup: None,
+        // With another port, several voters may share an address.
+        api: (listen.port() == port(Role::ControlPlane)).then(|| ApiFile::next_to(listen)),
+    }
 }
 
-impl ControlPlane {
-    pub fn file(self) -> File {
-        let Site { region, admin, identity, data, dial_map } = self.site;
-        let entry = |(id, voter): (u64, Voter)| VoterEntry {
-            id,
-            server_name: voter.server_name(),
-            address: voter.address,
-            region: voter.region,
-        };
-        File {
-            region,
-            name: self.name,
-            id: self.id,
-            listen: self.listen,
-            admin,
-            identity,
-            data,
-            authority: self.authority,
-            certificate_life_seconds: self.certificate_life_seconds,
-            snapshot_every: SNAPSHOT_EVERY,
-            voters: self.voters.into_iter().map(entry).collect(),
-            dial_map,
-            backup: None,
-            // With another port, several voters may share an address.
-            api: (self.listen.port() == port(Role::ControlPlane)).then(|| ApiFile::next_to(self.listen)),
-        }
-    }
+/// The file of a voter that has its identity, its data and the CA in one directory.
+pub fn file_in(dir: &Path, id: u64, own: &Voter, voters: Vec<(u64, Voter)>) -> File {
+    let site = Site {
+        region: own.region.clone(),
+        admin: (Ipv4Addr::LOCALHOST, ADMIN_PORT).into(),
+        identity: dir.join("identity"),
+        data: dir.join("data"),
+        dial_map: DialMap::default(),
+    };
+    let listen = (Ipv6Addr::UNSPECIFIED, own.address.port()).into();
+    File { authority: Some(dir.join("authority")), ..file(site, own.name.clone(), id, listen, voters) }
 }
 
 /// Problems in a file, except for paths, which can only be checked on the voter's host.
@@ -76,4 +75,6 @@ pub fn settings() -> Vec<Setting> {
 }
 
 /// The default of [`File`], written to each file so that it stays when the default changes.
-pub const SNAPSHOT_EVERY: u64 = 10_000;
+const SNAPSHOT_EVERY: u64 = 10_000;
+/// As `rhumb config` writes it.
+const ADMIN_PORT: u16 = 9103;

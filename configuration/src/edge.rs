@@ -2,75 +2,43 @@
 
 use crate::settings::{Setting, Source};
 use crate::voter::Voter;
-use crate::{DIAL_MAP, Site, VOTER_ADDRESS};
-use ::edge::config::{
-    BadConfig, Config, ExportFile, File, KEEP_ALIVE_SECONDS, QuotaFile, TlsFile, UsageFile,
-};
+use crate::{DIAL_MAP, DRAIN_SECONDS, Site, VOTER_ADDRESS};
+use ::edge::config::{BadConfig, Config, File, KEEP_ALIVE_SECONDS, NOTICE_SECONDS, TlsFile, UsageFile};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use types::NodeName;
 
-/// One edge.
-#[derive(Debug, Clone)]
-pub struct Edge {
-    pub site: Site,
-    pub name: NodeName,
-    /// Address for plain HTTP.
-    pub plain: Option<SocketAddr>,
-    pub https: Option<Https>,
-    /// Nearest first.
-    pub voters: Vec<Voter>,
-    pub notice_seconds: u64,
-    pub drain_seconds: u64,
-    pub proxy_v2_from: Vec<::edge::Network>,
-    pub handover: Option<PathBuf>,
-    /// Admin addresses of the other edges.
-    pub other_edges: Vec<SocketAddr>,
-    /// The address of a Redis server.
-    pub redis: Option<String>,
-    /// Where raw usage records go.
-    pub usage_export: Option<String>,
-}
-
-#[derive(Debug, Clone)]
-pub struct Https {
-    pub listen: SocketAddr,
-    /// Directory of the certificate for clients.
-    pub certificate: PathBuf,
-}
-
-impl Edge {
-    pub fn file(self) -> File {
-        let Site { region, admin, identity, data, dial_map } = self.site;
-        File {
-            region,
-            name: self.name,
-            listen: self.plain,
-            tls: self.https.map(|Https { listen, certificate }| {
-                let public = ::identity::files::Paths::in_dir(&certificate);
-                TlsFile { listen, certificate: public.certificate, key: public.key }
-            }),
-            admin,
-            identity,
-            control_plane: self.voters.iter().map(Voter::listed).collect(),
-            data,
-            notice_seconds: self.notice_seconds,
-            drain_seconds: self.drain_seconds,
-            keep_alive_seconds: KEEP_ALIVE_SECONDS,
-            idle_seconds: ::edge::IDLE_SECONDS,
-            proxy_v2_from: self.proxy_v2_from,
-            forwarded_for_from: Vec::new(),
-            cors_origins: Vec::new(),
-            handover: self.handover,
-            other_edges: self.other_edges,
-            usage: UsageFile {
-                export: self.usage_export.map(|url| ExportFile { url }),
-                ..UsageFile::default()
-            },
-            dial_map,
-            quota: self.redis.map(|redis| QuotaFile { redis }),
-        }
+/// The file of an edge with the defaults, and without an address for clients. `voters` are nearest first.
+pub fn file(site: Site, name: NodeName, voters: &[Voter]) -> File {
+    let Site { region, admin, identity, data, dial_map } = site;
+    File {
+        region,
+        name,
+        listen: None,
+        tls: None,
+        admin,
+        identity,
+        control_plane: voters.iter().map(Voter::listed).collect(),
+        data,
+        notice_seconds: NOTICE_SECONDS,
+        drain_seconds: DRAIN_SECONDS,
+        keep_alive_seconds: KEEP_ALIVE_SECONDS,
+        idle_seconds: ::edge::IDLE_SECONDS,
+        proxy_v2_from: Vec::new(),
+        forwarded_for_from: Vec::new(),
+        cors_origins: Vec::new(),
+        handover: None,
+        other_edges: Vec::new(),
+        usage: UsageFile::default(),
+        dial_map,
+        quota: None,
     }
+}
+
+/// HTTPS with the certificate for clients that is in `dir`.
+pub fn tls(listen: SocketAddr, dir: &Path) -> TlsFile {
+    let public = ::identity::files::Paths::in_dir(dir);
+    TlsFile { listen, certificate: public.certificate, key: public.key }
 }
 
 /// Problems in a file, except for paths, which can only be checked on the edge's host.

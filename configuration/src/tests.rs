@@ -1,7 +1,7 @@
 use super::settings::Setting;
 use super::voter::{Voter, VoterOption};
 use super::*;
-use ::edge::config::KafkaFile;
+use ::edge::config::{ExportFile, KafkaFile, QuotaFile};
 use client::VoterAddress;
 use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor, value::Error};
 use serde::{Serialize, forward_to_deserialize_any};
@@ -52,9 +52,9 @@ fn every_setting_has_a_comment() {
     let edge = edge::settings();
     assert_all_commented::<::edge::File>(&edge);
     assert_all_commented::<::edge::config::TlsFile>(inside(&edge, "tls"));
-    assert_all_commented::<::edge::config::QuotaFile>(inside(&edge, "quota"));
+    assert_all_commented::<QuotaFile>(inside(&edge, "quota"));
     assert_all_commented::<::edge::config::UsageFile>(inside(&edge, "usage"));
-    assert_all_commented::<::edge::config::ExportFile>(inside(inside(&edge, "usage"), "export"));
+    assert_all_commented::<ExportFile>(inside(inside(&edge, "usage"), "export"));
     assert_all_commented::<KafkaFile>(inside(inside(&edge, "usage"), "kafka"));
     assert_all_commented::<VoterAddress>(inside(&edge, "control_plane"));
     let agent = region_agent::settings();
@@ -91,83 +91,51 @@ fn dial_map() -> DialMap {
 }
 
 fn edges() -> [::edge::File; 2] {
-    let least = edge::Edge {
-        site: site(DialMap::default()),
-        name: "e1".parse().unwrap(),
-        plain: None,
-        https: None,
-        voters: voters(),
-        notice_seconds: 5,
-        drain_seconds: 30,
-        proxy_v2_from: Vec::new(),
-        handover: None,
-        other_edges: Vec::new(),
-        redis: None,
-        usage_export: None,
-    };
-    let most = edge::Edge {
-        site: site(dial_map()),
-        plain: Some(at("[::]:8080")),
-        https: Some(edge::Https { listen: at("[::]:8443"), certificate: "/p".into() }),
+    let file = |dial_map| edge::file(site(dial_map), "e1".parse().unwrap(), &voters());
+    let mut most = ::edge::File {
+        listen: Some(at("[::]:8080")),
+        tls: Some(edge::tls(at("[::]:8443"), "/p".as_ref())),
         proxy_v2_from: vec!["10.0.0.9".parse().unwrap(), "fd00::9".parse().unwrap()],
+        forwarded_for_from: vec!["10.0.0.0/24".parse().unwrap()],
+        cors_origins: vec!["*".to_owned()],
         handover: Some("/handover".into()),
         other_edges: vec![at("10.1.0.5:9101"), at("[fd00::5]:9101")],
-        redis: Some("rediss://10.1.0.20:6379/1".to_owned()),
-        usage_export: Some("s3://usage/a \"b\"".to_owned()),
-        ..least.clone()
+        quota: Some(QuotaFile { redis: "rediss://10.1.0.20:6379/1".to_owned() }),
+        ..file(dial_map())
     };
-    let mut most = most.file();
     let topic =
         KafkaFile { brokers: vec!["10.1.0.30:9092".to_owned()], topic: "usage".to_owned(), tls: true };
     (most.usage.kafka, most.usage.dir) = (Some(topic), Some("/usage".into()));
-    most.forwarded_for_from = vec!["10.0.0.0/24".parse().unwrap()];
-    most.cors_origins = vec!["*".to_owned()];
-    [least.file(), most]
+    most.usage.export = Some(ExportFile { url: "s3://usage/a \"b\"".to_owned() });
+    [file(DialMap::default()), most]
 }
 
 fn agents() -> [::region_agent::File; 2] {
-    let least = region_agent::RegionAgent {
-        site: site(DialMap::default()),
-        zone: "a".parse().unwrap(),
-        node: "n1".parse().unwrap(),
-        ingress: at("[::]:7443"),
-        engines: at("127.0.0.1:7500"),
-        logs: "/l".into(),
-        voters: voters(),
-        drain_seconds: 30,
-        commands: region_agent::usual_commands(),
-        handover: None,
-        program: None,
+    let file = |dial_map| {
+        let (zone, node) = ("a".parse().unwrap(), "n1".parse().unwrap());
+        region_agent::file(site(dial_map), zone, node, at("[::]:7443"), "/l".into(), &voters())
     };
-    let most = region_agent::RegionAgent {
-        site: site(dial_map()),
+    let most = ::region_agent::File {
         handover: Some("/run/rhumb/region-agent.sock".into()),
         program: Some("/usr/bin/rhumb".into()),
-        ..least.clone()
+        ..file(dial_map())
     };
-    [least.file(), most.file()]
+    [file(DialMap::default()), most]
 }
 
 fn control_planes() -> [::control_plane::File; 2] {
-    let least = control_plane::ControlPlane {
-        site: site(DialMap::default()),
-        name: "c1".parse().unwrap(),
-        id: 4,
-        listen: at("[::]:7001"),
-        authority: None,
-        certificate_life_seconds: 7 * 24 * 3600,
-        voters: [4, 2, 9].into_iter().zip(voters()).collect(),
+    let file = |dial_map| {
+        let voters = [4, 2, 9].into_iter().zip(voters()).collect();
+        control_plane::file(site(dial_map), "c1".parse().unwrap(), 4, at("[::]:7001"), voters)
     };
-    let most =
-        control_plane::ControlPlane { site: site(dial_map()), authority: Some("/a".into()), ..least.clone() };
-    let mut most = most.file();
+    let mut most = ::control_plane::File { authority: Some("/a".into()), ..file(dial_map()) };
     most.backup = Some(::control_plane::BackupFile {
         to: "s3://backups/a".to_owned(),
         every: "1d".to_owned(),
         keep: 7,
         recipients: vec!["age1a".to_owned(), "age1b".to_owned()],
     });
-    [least.file(), most]
+    [file(DialMap::default()), most]
 }
 
 fn read_back<F: Serialize + DeserializeOwned + Debug>(files: [F; 2], settings: &[Setting]) {

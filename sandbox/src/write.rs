@@ -6,13 +6,11 @@
 use crate::layout::{Host, Instance, Layout, Role};
 use crate::paths::{self, Paths};
 use anyhow::Context;
-use configuration::control_plane::ControlPlane;
-use configuration::edge::{Edge, Https};
-use configuration::region_agent::RegionAgent;
 use configuration::settings::Setting;
 use configuration::voter::Voter;
 use configuration::{Site, annotated};
 use disk::{Readers, write_atomically};
+use edge::config::{ExportFile, UsageFile};
 use identity::Authority;
 use identity::authority::CERTIFICATE_LIFE;
 use operator::{context, key};
@@ -192,36 +190,31 @@ fn control_plane_file(
     paths: &Paths,
     life: time::Duration,
 ) -> control_plane::File {
-    ControlPlane {
-        site: site(instance, host, layout, paths),
-        name: host.process(instance.role),
-        id: host.voter.expect("only voters have a control plane here"),
-        listen: host.control_plane(),
+    let (site, name) = (site(instance, host, layout, paths), host.process(instance.role));
+    let id = host.voter.expect("only voters have a control plane here");
+    let voters = layout.hosts().filter_map(|host| Some((host.voter?, voter(host)))).collect();
+    control_plane::File {
         authority: Some(paths.authority()),
         certificate_life_seconds: life.whole_seconds().unsigned_abs(),
-        voters: layout.hosts().filter_map(|host| Some((host.voter?, voter(host)))).collect(),
+        ..configuration::control_plane::file(site, name, id, host.control_plane(), voters)
     }
-    .file()
 }
 
 fn edge_file(instance: &Instance, host: &Host, layout: &Layout, paths: &Paths) -> edge::File {
-    Edge {
-        site: site(instance, host, layout, paths),
-        name: host.process(instance.role),
-        plain: Some(host.edge_plain()),
-        https: Some(Https { listen: host.edge_tls(), certificate: paths.public_certificate(instance) }),
-        voters: voters_from(layout, &instance.region),
+    let (site, voters) = (site(instance, host, layout, paths), voters_from(layout, &instance.region));
+    let export = ExportFile { url: format!("file://{}", paths.raw_usage().display()) };
+    edge::File {
+        listen: Some(host.edge_plain()),
+        tls: Some(configuration::edge::tls(host.edge_tls(), &paths.public_certificate(instance))),
         // Only the emulated load balancer watches this edge, and it notices immediately.
         notice_seconds: 0,
         drain_seconds: DRAIN_SECONDS,
         proxy_v2_from: vec![layout.balancer().into()],
-        handover: None,
         other_edges: layout.hosts().filter(|other| other != host).map(|other| other.edge_admin()).collect(),
-        redis: None,
         // An edge rejects settings that it was built without.
-        usage_export: cfg!(feature = "export").then(|| format!("file://{}", paths.raw_usage().display())),
+        usage: UsageFile { export: cfg!(feature = "export").then_some(export), ..UsageFile::default() },
+        ..configuration::edge::file(site, host.process(instance.role), &voters)
     }
-    .file()
 }
 
 fn agent_file(
@@ -231,20 +224,21 @@ fn agent_file(
     paths: &Paths,
     program: &Path,
 ) -> region_agent::File {
-    RegionAgent {
-        site: site(instance, host, layout, paths),
-        zone: host.zone(),
-        node: host.node(),
-        ingress: host.agent_ingress(),
-        engines: host.engines(),
-        logs: paths.region_logs(&instance.region),
-        voters: voters_from(layout, &instance.region),
+    let (site, voters) = (site(instance, host, layout, paths), voters_from(layout, &instance.region));
+    let logs = paths.region_logs(&instance.region);
+    region_agent::File {
+        engines_listen: host.engines(),
         drain_seconds: DRAIN_SECONDS,
-        handover: None,
         program: Some(program.to_owned()),
-        commands: configuration::region_agent::usual_commands(),
+        ..configuration::region_agent::file(
+            site,
+            host.zone(),
+            host.node(),
+            host.agent_ingress(),
+            logs,
+            &voters,
+        )
     }
-    .file()
 }
 
 fn write_config(path: &Path, file: &impl Serialize, settings: &[Setting]) -> anyhow::Result<()> {

@@ -7,13 +7,12 @@ use crate::host::layout::Layout;
 use anyhow::{Context, bail};
 use clap::Args;
 use configuration::voter::{self, Voter, VoterOption};
-use configuration::{Site, annotated, control_plane as generated};
+use configuration::{annotated, control_plane as generated};
 use control_plane::{AuthorityPem, Backup, BackupHead, NewVoter, Survivor, VoterConfig};
 use identity::authority::CERTIFICATE_LIFE;
 use identity::{Authority, Identity, Name, Role};
 use operator::moment;
 use serde::Serialize;
-use std::net::{Ipv4Addr, Ipv6Addr};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
@@ -22,8 +21,8 @@ use terminal::options::Output;
 use terminal::say;
 use terminal::table::table;
 use time::OffsetDateTime;
+use types::UnixMs;
 use types::intent::Position;
-use types::{DialMap, UnixMs};
 
 #[derive(Debug, Args)]
 pub struct Restore {
@@ -100,15 +99,8 @@ impl Restore {
         let voters = with_ids(&self.voters, backup.head.last_voter)?;
         let authority = self.authority(&backup.head)?;
         let (cluster, taken) = (backup.head.cluster.clone(), backup.head.taken);
-        let new = voters.iter().map(|(id, voter)| NewVoter {
-            config: VoterConfig {
-                id: *id,
-                region: voter.region.clone(),
-                address: voter.address.clone(),
-                server_name: voter.server_name(),
-            },
-            data: folder(&target.dir, voter).join("data"),
-        });
+        let new =
+            voters.iter().map(|(id, voter)| new_voter(*id, voter, folder(&target.dir, voter).join("data")));
         let position = control_plane::restore(backup, &new.collect::<Vec<_>>())?;
         for (id, voter) in &voters {
             write_configuration(&folder(&target.dir, voter), *id, voter, &voters, authority.is_some())?;
@@ -194,20 +186,12 @@ impl Restore {
                 })
                 .collect(),
         };
+        let row = |(id, voter): &(u64, Voter)| {
+            let name = format!("{}/{}", voter.region, voter.name);
+            [id.to_string(), name, voter.address.to_string(), folder(dir, voter).display().to_string()]
+        };
         self.output.print(&restored, || {
-            let head = ["ID", "VOTER", "ADDRESS", "FILES"].map(str::to_owned);
-            table(
-                head,
-                voters.iter().map(|(id, voter)| {
-                    let name = format!("{}/{}", voter.region, voter.name);
-                    [
-                        id.to_string(),
-                        name,
-                        voter.address.to_string(),
-                        folder(dir, voter).display().to_string(),
-                    ]
-                }),
-            )
+            table(["ID", "VOTER", "ADDRESS", "FILES"].map(str::to_owned), voters.iter().map(row))
         })?;
         if self.from_data.is_none() {
             say!("cluster {} is restored as of {}", restored.cluster, moment::shown(taken));
@@ -249,6 +233,11 @@ impl Drop for Target {
             let _ = std::fs::remove_dir_all(&self.dir);
         }
     }
+}
+
+fn new_voter(id: u64, voter: &Voter, data: PathBuf) -> NewVoter {
+    let (region, address) = (voter.region.clone(), voter.address.clone());
+    NewVoter { config: VoterConfig { id, region, address, server_name: voter.server_name() }, data }
 }
 
 fn folder(dir: &Path, voter: &Voter) -> PathBuf {
@@ -296,22 +285,8 @@ fn write_configuration(
     voters: &[(u64, Voter)],
     has_authority: bool,
 ) -> anyhow::Result<()> {
-    let file = generated::ControlPlane {
-        site: Site {
-            region: voter.region.clone(),
-            admin: (Ipv4Addr::LOCALHOST, ADMIN_PORT).into(),
-            identity: dir.join("identity"),
-            data: dir.join("data"),
-            dial_map: DialMap::default(),
-        },
-        name: voter.name.clone(),
-        id,
-        listen: (Ipv6Addr::UNSPECIFIED, voter.address.port()).into(),
-        authority: has_authority.then(|| dir.join("authority")),
-        certificate_life_seconds: CERTIFICATE_LIFE.whole_seconds().unsigned_abs(),
-        voters: voters.to_vec(),
-    }
-    .file();
+    let mut file = generated::file_in(dir, id, voter, voters.to_vec());
+    file.authority = file.authority.filter(|_| has_authority);
     let header = format!("Written by `rhumb restore` for voter {}/{}.", voter.region, voter.name);
     let text = annotated::toml(&header, &file, &generated::settings())?;
     write(&dir.join("control-plane.toml"), &text)
@@ -350,7 +325,6 @@ fn write(path: &Path, text: &str) -> anyhow::Result<()> {
 
 const OPERATOR: &str = "operator";
 const CONTEXT: &str = "context.toml";
-const ADMIN_PORT: u16 = 9103;
 
 #[cfg(test)]
 mod tests {

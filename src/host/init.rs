@@ -13,7 +13,6 @@ use anyhow::Context;
 use clap::Args;
 use client::{Dialer, Operator};
 use configuration::Site;
-use configuration::control_plane::ControlPlane;
 use configuration::voter::Voter;
 use identity::{Authority, CERTIFICATE_LIFE, Identity, Live, Name, Role};
 use models::built_in;
@@ -148,22 +147,16 @@ impl Init {
         let host = NodeKey { region: self.regions[0].clone(), node };
         let at = HostPort::of(address, port(Role::ControlPlane)).context("the address is malformed")?;
         let voter = Voter { region: host.region.clone(), name: host.node.clone(), address: at };
-        let file = ControlPlane {
-            site: Site {
-                region: host.region.clone(),
-                admin: layout::admin(Role::ControlPlane, address),
-                identity: staging.join("voter"),
-                data: staging.join("data"),
-                dial_map: DialMap::default(),
-            },
-            name: host.node.clone(),
-            id: FIRST_ID,
-            listen: layout::listen(Role::ControlPlane, address),
-            authority: Some(staging.join("authority")),
-            certificate_life_seconds: CERTIFICATE_LIFE.whole_seconds().unsigned_abs(),
-            voters: vec![(FIRST_ID, voter.clone())],
-        }
-        .file();
+        let site = Site {
+            region: host.region.clone(),
+            admin: layout::admin(Role::ControlPlane, address),
+            identity: staging.join("voter"),
+            data: staging.join("data"),
+            dial_map: DialMap::default(),
+        };
+        let (listen, voters) = (layout::listen(Role::ControlPlane, address), vec![(FIRST_ID, voter.clone())]);
+        let mut file = configuration::control_plane::file(site, host.node.clone(), FIRST_ID, listen, voters);
+        file.authority = Some(staging.join("authority"));
         let (data, founder) = (file.data.clone(), staging.join("founder"));
         authority.store(&staging.join("authority"))?;
         authority.issue(

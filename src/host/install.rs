@@ -6,19 +6,15 @@
 use super::layout::{self, Layout};
 use super::units;
 use anyhow::Context;
-use configuration::control_plane::ControlPlane;
-use configuration::edge::{Edge, Https};
-use configuration::region_agent::{RegionAgent, usual_commands};
 use configuration::voter::{Voter, nearest_first};
 use configuration::{Site, annotated};
 use disk::files::give_to;
 use disk::{Readers, write_atomically};
-use identity::{Authority, CERTIFICATE_LIFE, Identity, Role};
+use identity::{Authority, Identity, Role};
 use models::built_in;
 use nix::unistd::User;
 use operator::moment;
 use std::fs::{self, DirBuilder, Permissions};
-use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -168,18 +164,9 @@ impl Setup {
         Ok(match role {
             Role::ControlPlane => {
                 let id = self.voter.as_ref().map_or(0, |voter| voter.id);
-                let (authority, certificate_life_seconds) =
-                    (Some(layout.authority()), CERTIFICATE_LIFE.whole_seconds().unsigned_abs());
-                let new = ControlPlane {
-                    site,
-                    name,
-                    id,
-                    listen,
-                    authority,
-                    certificate_life_seconds,
-                    voters: usable(members, layout),
-                }
-                .file();
+                let mut new =
+                    configuration::control_plane::file(site, name, id, listen, usable(members, layout));
+                new.authority = Some(layout.authority());
                 let file = match kept {
                     true => control_plane::File {
                         id,
@@ -195,21 +182,12 @@ impl Setup {
                 annotated::toml(&header, &file, &configuration::control_plane::settings())?
             }
             Role::Edge => {
-                let new = Edge {
-                    site,
-                    name,
-                    plain: None,
-                    https: Some(Https { listen, certificate: layout.public() }),
-                    voters,
-                    notice_seconds: edge::config::NOTICE_SECONDS,
+                let new = edge::File {
+                    tls: Some(configuration::edge::tls(listen, &layout.public())),
                     drain_seconds: DRAIN_SECONDS,
-                    proxy_v2_from: Vec::new(),
                     handover,
-                    other_edges: Vec::new(),
-                    redis: None,
-                    usage_export: None,
-                }
-                .file();
+                    ..configuration::edge::file(site, name, &voters)
+                };
                 let file = match kept {
                     true => edge::File {
                         control_plane: new.control_plane,
@@ -221,20 +199,12 @@ impl Setup {
                 annotated::toml(&header, &file, &configuration::edge::settings())?
             }
             Role::RegionAgent | Role::Operator => {
-                let new = RegionAgent {
-                    engines: SocketAddr::new(site.admin.ip(), ENGINES_PORT),
-                    site,
-                    zone: self.zone.clone(),
-                    node: name,
-                    ingress: listen,
-                    logs: layout.home(role).join("logs"),
-                    voters,
+                let logs = layout.home(role).join("logs");
+                let new = region_agent::File {
                     drain_seconds: DRAIN_SECONDS,
                     handover,
-                    program: None,
-                    commands: usual_commands(),
-                }
-                .file();
+                    ..configuration::region_agent::file(site, self.zone.clone(), name, listen, logs, &voters)
+                };
                 let file = match kept {
                     true => region_agent::File {
                         control_plane: new.control_plane,
@@ -305,6 +275,5 @@ const PUBLIC_KEPT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Tells this certificate from one that an operator has put there. Hosts have it on disk, so it must not change.
 const PUBLIC_NOTE: &str =
     "From the cluster's own authority. Replace this file and key.pem, and the edge uses the new ones.\n";
-const ENGINES_PORT: u16 = 7500;
 /// Long responses take minutes. An upgrade waits for none of this, since the new process serves meanwhile.
 const DRAIN_SECONDS: u64 = 300;

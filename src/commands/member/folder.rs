@@ -3,17 +3,13 @@
 
 use anyhow::{Context, bail};
 use client::operator::members::Issued;
-use configuration::Site;
 use configuration::annotated;
-use configuration::control_plane::{ControlPlane, settings};
+use configuration::control_plane::{file_in, settings};
 use configuration::voter::Voter;
 use disk::{Readers, write_atomically};
-use identity::authority::CERTIFICATE_LIFE;
 use std::ffi::OsString;
 use std::fs;
-use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
-use types::DialMap;
 
 /// A new member.
 pub struct NewMember {
@@ -76,22 +72,9 @@ fn configuration(id: u64, voter: Voter, others: Vec<(u64, Voter)>) -> anyhow::Re
         "Written by `rhumb member` for control-plane {}/{}. Paths are relative to the directory in which `rhumb` is started.",
         voter.region, voter.name
     );
-    let file = ControlPlane {
-        site: Site {
-            region: voter.region.clone(),
-            admin: (Ipv4Addr::LOCALHOST, ADMIN_PORT).into(),
-            identity: IDENTITY.into(),
-            data: DATA.into(),
-            dial_map: DialMap::default(),
-        },
-        name: voter.name.clone(),
-        id,
-        listen: (Ipv6Addr::UNSPECIFIED, voter.address.port()).into(),
-        authority: Some(AUTHORITY.into()),
-        certificate_life_seconds: CERTIFICATE_LIFE.whole_seconds().unsigned_abs(),
-        voters: others.into_iter().chain([(id, voter)]).collect(),
-    };
-    annotated::toml(&header, &file.file(), &settings()).context("a configuration is plain data")
+    let voters = others.into_iter().chain([(id, voter.clone())]).collect();
+    let file = file_in(Path::new(""), id, &voter, voters);
+    annotated::toml(&header, &file, &settings()).context("a configuration is plain data")
 }
 
 pub const CONFIGURATION: &str = "control-plane.toml";
@@ -99,13 +82,11 @@ const IDENTITY: &str = "identity";
 const DATA: &str = "data";
 /// Empty: the member copies the authority from another voter.
 const AUTHORITY: &str = "authority";
-/// As `rhumb config` writes it.
-const ADMIN_PORT: u16 = 9103;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use identity::{Authority, Identity, Name, Renewal};
+    use identity::{Authority, CERTIFICATE_LIFE, Identity, Name, Renewal};
     use time::OffsetDateTime;
 
     /// An identity as a voter issues it.

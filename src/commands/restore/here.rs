@@ -1,12 +1,11 @@
 //! `rhumb restore --here`: restores a control plane into one voter on this host, in the place where its units expect it.
 //! Other hosts then join as voters.
 
-use super::Restore;
+use super::{Restore, new_voter};
 use crate::host::install::{self, OwnVoter, Setup};
 use crate::host::units;
 use anyhow::Context;
 use configuration::voter::Voter;
-use control_plane::{NewVoter, VoterConfig};
 use identity::{Authority, CERTIFICATE_LIFE, Identity, Name, Role};
 use operator::invitation::ZONE;
 use terminal::failure::WrongUsage;
@@ -33,14 +32,8 @@ impl Restore {
         let authority = Authority::from_pem(&pem.certificate, &pem.key, now)?;
         let (cluster, id, data) =
             (backup.head.cluster.clone(), backup.head.last_voter + 1, staging.join("data"));
-        let Voter { region, name, address } = voter.clone();
-        let config = VoterConfig {
-            id,
-            region: region.clone(),
-            address: address.clone(),
-            server_name: voter.server_name(),
-        };
-        control_plane::restore(backup, &[NewVoter { config, data: data.clone() }])?;
+        control_plane::restore(backup, &[new_voter(id, &voter, data.clone())])?;
+        let Voter { region, name, address } = voter;
         let (host, identity) = (NodeKey { region, node: name }, staging.join("identity"));
         authority.issue(
             &Name::on_host(&cluster, Role::ControlPlane, &host),
