@@ -337,12 +337,8 @@ impl Cli {
             Command::Certificate(certificate) => certificate.run()?,
             Command::Logs { role, region, host, follow, at } => match at.named() {
                 Some(file) => {
-                    let source = commands::logs::Source {
-                        role: role.of_certificate(),
-                        region: &region,
-                        host: host.as_ref(),
-                    };
-                    commands::logs::show(&file, &source, follow)?;
+                    let role = role.started_by_up().map(layout::Role::identity);
+                    commands::logs::show(&file, role, &region, host.as_ref(), follow)?;
                 }
                 None => {
                     let paths = at.sandbox()?;
@@ -459,15 +455,6 @@ impl From<ConfiguredRole> for Role {
 }
 
 impl RoleName {
-    fn of_certificate(self) -> Option<Role> {
-        match self {
-            Self::ControlPlane => Some(Role::ControlPlane),
-            Self::Edge => Some(Role::Edge),
-            Self::RegionAgent => Some(Role::RegionAgent),
-            Self::Engine => None,
-        }
-    }
-
     fn started_by_up(self) -> Option<layout::Role> {
         match self {
             Self::ControlPlane => Some(layout::Role::ControlPlane),

@@ -36,3 +36,10 @@ pub mod upgrade;
 pub mod usage;
 
 pub use context::ClusterOptions;
+
+/// Parses the options of one command.
+#[cfg(test)]
+fn parse<T: clap::Args>(words: &str) -> Result<T, clap::Error> {
+    let command = T::augment_args(clap::Command::new("x").no_binary_name(true));
+    T::from_arg_matches(&command.try_get_matches_from(words.split_whitespace())?)
+}

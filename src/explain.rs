@@ -194,7 +194,7 @@ fn render_request(request: &RequestTrace) -> String {
     let mut text = format!("request {id} of tenant {tenant}, reported by edge {edge}\n");
     text.extend(request.version.as_ref().map(|version| format!("version {version}\n")));
     text.push('\n');
-    text += &table(["TIME", "EVENT", "DETAILS"].map(str::to_owned), steps.iter().map(render_step));
+    text += &table(["TIME", "EVENT", "DETAILS"], steps.iter().map(render_step));
     if *steps_left_out > 0 {
         text += &format!("and {steps_left_out} more steps\n");
     }

@@ -33,11 +33,6 @@ pub struct Offer {
     pub own_address: IpAddr,
 }
 
-pub struct Certificates {
-    pub identities: Vec<Identity>,
-    pub welcome: Welcome,
-}
-
 impl TokenOptions {
     pub fn read(&self) -> anyhow::Result<Token> {
         let text = match (&self.token, &self.token_file) {
@@ -77,7 +72,7 @@ pub async fn redeem(
     credentials: Credentials,
     names: Vec<Name>,
     host: Option<Applicant>,
-) -> anyhow::Result<Certificates> {
+) -> anyhow::Result<(Vec<Identity>, Welcome)> {
     let keys = names.iter().map(|_| Renewal::begin()).collect::<Result<Vec<_>, _>>()?;
     let requests = names.iter().zip(&keys).map(|(name, key)| (name.role, key.request().to_owned())).collect();
     let question = Question::Join(Application { credentials, requests, host });
@@ -89,7 +84,7 @@ pub async fn redeem(
         let certificate = welcome.certificates.get(&name.role).context(UNEXPECTED)?;
         anyhow::Ok(key.finish_for(name, &trusted, certificate, OffsetDateTime::now_utc())?)
     };
-    Ok(Certificates { identities: names.iter().zip(&keys).map(identity).collect::<Result<_, _>>()?, welcome })
+    Ok((names.iter().zip(&keys).map(identity).collect::<Result<_, _>>()?, welcome))
 }
 
 pub fn voter_address(text: &str) -> Result<HostPort, BadHostPort> {

@@ -127,7 +127,7 @@ fn render(links: &[LinkReport]) -> String {
             format!("{} B", link.bytes_in_flight),
         ]
     };
-    table(head.map(str::to_owned), links.iter().map(row))
+    table(head, links.iter().map(row))
 }
 
 fn delay(text: &str) -> Result<Duration, String> {

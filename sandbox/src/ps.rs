@@ -24,7 +24,7 @@ pub fn run(paths: &Paths, output: &Output) -> anyhow::Result<()> {
         Ok(other) => bail!("unexpected response from the sandbox: {other:?}"),
         Err(error) => return Err(error.into()),
     };
-    let head = ["ROLE", "REGION", "PID", "ADDRESS"].map(str::to_owned);
+    let head = ["ROLE", "REGION", "PID", "ADDRESS"];
     let row = |Process { role, region, pid, addr }: &Process| {
         [role.clone(), region.to_string(), pid.to_string(), addr.to_string()]
     };

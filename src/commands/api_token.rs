@@ -82,7 +82,7 @@ impl ApiToken {
             Self::List { at } => {
                 let rows = api_token::list(&at.connect().await?).await?;
                 let head = ["TOKEN", "LEVEL", "SCOPE", "TENANTS", "EXPIRES", "CREATED BY"];
-                at.output.print(&rows, || table(head.map(str::to_owned), rows.iter().map(cells)))
+                at.output.print(&rows, || table(head, rows.iter().map(cells)))
             }
             Self::Revoke { name, at } => {
                 let done = format!("revoked API token {name}");

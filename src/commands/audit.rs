@@ -48,17 +48,12 @@ impl Audit {
                 let row = |it: &AuditEntry| {
                     [it.number.to_string(), moment::shown(it.unix_ms), it.by.to_string(), it.what.clone()]
                 };
-                at.output.print(&entries, || {
-                    table(["NUMBER", "TIME", "BY", "WHAT"].map(str::to_owned), entries.iter().map(row))
-                })
+                at.output.print(&entries, || table(["NUMBER", "TIME", "BY", "WHAT"], entries.iter().map(row)))
             }
             Self::Export { after, at } => {
+                let entries = read(&at, after, 0).await?;
                 stdout::print(
-                    &read(&at, after, 0)
-                        .await?
-                        .iter()
-                        .map(|entry| proto::json::text(entry) + "\n")
-                        .collect::<String>(),
+                    &entries.iter().map(|entry| proto::json::text(entry) + "\n").collect::<String>(),
                 )?;
                 Ok(())
             }

@@ -100,7 +100,7 @@ fn render(rows: &[Row]) -> String {
         let step = format!("{}ms", engine.step_time_ms);
         [model.to_string(), places.join(","), engine.slots.to_string(), step, version.to_string()]
     };
-    table(head.map(str::to_owned), rows.iter().map(cells))
+    table(head, rows.iter().map(cells))
 }
 
 fn placement(text: &str) -> anyhow::Result<Placement> {

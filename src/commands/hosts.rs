@@ -51,12 +51,8 @@ impl Host {
             }
             Self::Remove { name, yes, at } => remove(&name, yes, &at).await,
             Self::Readmit { name, at } => {
-                change::order(
-                    &at,
-                    &Order::Readmit(name.clone()),
-                    &format!("for one hour, {name} may renew certificates that have expired"),
-                )
-                .await
+                let done = format!("for one hour, {name} may renew certificates that have expired");
+                change::order(&at, &Order::Readmit(name), &done).await
             }
         }
     }
@@ -99,5 +95,5 @@ pub fn table(hosts: &Hosts) -> String {
         ]
     };
     let head = ["HOST", "ADDRESS", "ROLES", "RELEASE", "CERTIFICATES EXPIRE", "FOR CLIENTS"];
-    terminal::table::table(head.map(str::to_owned), hosts.0.iter().map(row))
+    terminal::table::table(head, hosts.0.iter().map(row))
 }

@@ -107,9 +107,7 @@ impl Tokens {
                         moment::shown(it.expires_unix_ms),
                     ]
                 };
-                at.output.print(&all, || {
-                    table(["ID", "FOR", "USED", "VALID UNTIL"].map(str::to_owned), all.iter().map(row))
-                })
+                at.output.print(&all, || table(["ID", "FOR", "USED", "VALID UNTIL"], all.iter().map(row)))
             }
             Self::Withdraw { id, at } => {
                 change::order(&at, &Order::Withdraw(id.clone()), &format!("token {id} is withdrawn")).await

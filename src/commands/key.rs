@@ -164,7 +164,7 @@ pub fn render(rows: &[Row]) -> String {
             limits::render(&row.limits),
         ]
     };
-    table(head.map(str::to_owned), rows.iter().map(cells))
+    table(head, rows.iter().map(cells))
 }
 
 #[cfg(test)]

@@ -116,18 +116,14 @@ const WHOLE: &str = "must be a whole number above 0, such as 600";
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
+    use crate::commands::parse;
 
-    #[derive(Debug, Parser)]
+    #[derive(Debug, Args)]
     struct Line {
         #[command(flatten)]
         typed: LimitOptions,
         #[command(flatten)]
         lifted: RemovedLimits,
-    }
-
-    fn line(words: &str) -> Result<Line, clap::Error> {
-        Line::try_parse_from(format!("x {words}").split_whitespace())
     }
 
     #[test]
@@ -139,7 +135,7 @@ mod tests {
             ..Limits::default()
         };
         let after = |words: &str| {
-            let Line { typed, lifted } = line(words).unwrap();
+            let Line { typed, lifted } = parse::<Line>(words).unwrap();
             typed.change(&lifted).apply_to(kept)
         };
         assert_eq!(after(""), kept);
@@ -163,7 +159,7 @@ mod tests {
             ("--burst 0", "longer than 0"),
             ("--no-limit rpm", "a limit must be requests-per-minute, tokens-per-minute"),
         ] {
-            let error = line(words).unwrap_err();
+            let error = parse::<Line>(words).unwrap_err();
             assert!(error.exit_code() == 2 && error.to_string().contains(expected), "{words}: {error}");
         }
     }

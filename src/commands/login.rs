@@ -3,7 +3,7 @@
 use crate::commands::context;
 use crate::host::join::as_name;
 use crate::host::layout::Layout;
-use crate::token::{self, Certificates, TokenOptions};
+use crate::token::{self, TokenOptions};
 use anyhow::Context;
 use clap::Args;
 use client::VoterAddress;
@@ -75,7 +75,7 @@ pub async fn redeem(
     };
     saved_in.map(|path| context::for_saving(path, Some(&offer.cluster))).transpose()?;
     let names = vec![Name::invited(&offer.cluster, name)];
-    let Certificates { mut identities, welcome } = token::redeem(voter, &token, proof, names, None).await?;
+    let (mut identities, welcome) = token::redeem(voter, &token, proof, names, None).await?;
     let voters = welcome.members.into_iter().map(|it| Voter::from(it).listed());
     Ok(Credentials {
         identity: identities.swap_remove(0),

@@ -11,18 +11,13 @@ use terminal::say;
 use terminal::stdout::{self, Reader};
 use types::{NodeName, RegionName};
 
-/// Whose log to show.
-pub struct Source<'a> {
-    /// `None` for engines.
-    pub role: Option<Role>,
-    pub region: &'a RegionName,
-    pub host: Option<&'a NodeName>,
-}
-
+/// `role` is `None` for engines.
 #[tokio::main(flavor = "current_thread")]
 pub async fn show(
     context: &Path,
-    Source { role, region, host }: &Source<'_>,
+    role: Option<Role>,
+    region: &RegionName,
+    host: Option<&NodeName>,
     follow: bool,
 ) -> anyhow::Result<()> {
     let cluster = context::connect(context).await?;
@@ -35,7 +30,7 @@ pub async fn show(
     loop {
         let mut processes = cluster.operator().processes().await;
         processes.retain(|it| {
-            it.role == role && it.host.region == **region && host.is_none_or(|host| it.host.node == *host)
+            it.role == role && it.host.region == *region && host.is_none_or(|host| it.host.node == *host)
         });
         if processes.is_empty() && positions.is_empty() {
             // Also explains why no voter responds.
@@ -59,9 +54,8 @@ pub async fn show(
             let line = |line: &str| {
                 format!("{prefix}{}\n", line.replace(|it: char| it.is_control() && it != '\t', "\u{fffd}"))
             };
-            if stdout::print(&String::from_utf8_lossy(&answer.body).lines().map(line).collect::<String>())?
-                == Reader::Gone
-            {
+            let text: String = String::from_utf8_lossy(&answer.body).lines().map(line).collect();
+            if stdout::print(&text)? == Reader::Gone {
                 return Ok(());
             }
         }

@@ -278,7 +278,7 @@ fn render(rows: &[Row]) -> String {
             row.lag.map_or_else(|| "no response".to_owned(), |lag| lag.to_string()),
         ]
     };
-    table(head.map(str::to_owned), rows.iter().map(cells))
+    table(head, rows.iter().map(cells))
 }
 
 #[cfg(test)]

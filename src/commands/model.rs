@@ -123,7 +123,7 @@ fn render_list(rows: &[Row]) -> String {
         let [first_token, stall] = waits;
         [row.name.to_string(), row.versions.len().to_string(), first_token, stall, deployed]
     };
-    table(head.map(str::to_owned), rows.iter().map(cells))
+    table(head, rows.iter().map(cells))
 }
 
 fn render(model: &Row) -> String {
@@ -134,5 +134,5 @@ fn render(model: &Row) -> String {
         let price = price::render(row.price.as_ref());
         [row.version.to_string(), deployed.to_owned(), added, price, row.source.clone()]
     };
-    table(head.map(str::to_owned), model.versions.iter().map(cells))
+    table(head, model.versions.iter().map(cells))
 }

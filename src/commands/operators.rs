@@ -71,17 +71,11 @@ impl Operators {
                     let until = it.until_unix_ms.map_or("-".to_owned(), moment::shown);
                     [it.name.to_string(), it.level.to_string(), moment::shown(it.enrolled_unix_ms), until]
                 };
-                at.output.print(&all, || {
-                    table(["OPERATOR", "LEVEL", "SINCE", "UNTIL"].map(str::to_owned), all.iter().map(row))
-                })
+                at.output.print(&all, || table(["OPERATOR", "LEVEL", "SINCE", "UNTIL"], all.iter().map(row)))
             }
             Self::Set { name, level, at } => {
-                change::order(
-                    &at,
-                    &Order::SetLevel(name.clone(), level),
-                    &format!("{name} has level {level} now"),
-                )
-                .await
+                let done = format!("{name} has level {level} now");
+                change::order(&at, &Order::SetLevel(name, level), &done).await
             }
             Self::Remove { name, at } => super::certificate::revoke(&at, Holder::Operator(name)).await,
         }

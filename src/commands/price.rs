@@ -60,16 +60,9 @@ pub fn render(price: Option<&Intent>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
-
-    #[derive(Debug, Parser)]
-    struct Line {
-        #[command(flatten)]
-        price: Price,
-    }
 
     fn line(words: &str) -> Result<Price, clap::Error> {
-        Line::try_parse_from(format!("x m {words}").split_whitespace()).map(|line| line.price)
+        crate::commands::parse(&format!("m {words}"))
     }
 
     #[test]

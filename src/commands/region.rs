@@ -61,5 +61,5 @@ fn render(rows: &[Row]) -> String {
             row.drain.as_ref().map(|drain| drain.reason.clone()).unwrap_or_default(),
         ]
     };
-    table(head.map(str::to_owned), rows.iter().map(cells))
+    table(head, rows.iter().map(cells))
 }

@@ -190,9 +190,8 @@ impl Restore {
             let name = format!("{}/{}", voter.region, voter.name);
             [id.to_string(), name, voter.address.to_string(), folder(dir, voter).display().to_string()]
         };
-        self.output.print(&restored, || {
-            table(["ID", "VOTER", "ADDRESS", "FILES"].map(str::to_owned), voters.iter().map(row))
-        })?;
+        self.output
+            .print(&restored, || table(["ID", "VOTER", "ADDRESS", "FILES"], voters.iter().map(row)))?;
         if self.from_data.is_none() {
             say!("cluster {} is restored as of {}", restored.cluster, moment::shown(taken));
         }

@@ -266,7 +266,7 @@ fn render_list(rows: &[WithKeys]) -> String {
             limits::render(&row.limits) + &models,
         ]
     };
-    table(head.map(str::to_owned), rows.iter().map(cells))
+    table(head, rows.iter().map(cells))
 }
 
 fn render_regions(row: &Row) -> String {
@@ -278,33 +278,28 @@ fn render_regions(row: &Row) -> String {
 
 fn render(row: &Row) -> String {
     let or_none = |text: Option<String>| text.unwrap_or("none".to_owned());
-    let facts = [
-        ("tenant".to_owned(), row.name.to_string()),
-        ("policy".to_owned(), or_none(row.policy.as_ref().map(ToString::to_string))),
-        ("regions".to_owned(), render_regions(row)),
-        ("priority".to_owned(), row.priority.to_string()),
-        ("resume".to_owned(), row.resume.to_string()),
-        ("limits".to_owned(), limits::render(&row.limits)),
-    ];
-    let of_models = row
-        .model_limits
-        .iter()
-        .map(|(model, limits)| (format!("limits for {model}"), limits::render(limits)));
-    let aliases = row.aliases.iter().map(|(name, model)| (format!("alias {name}"), model.to_string()));
-    let others = [
-        ("near a limit".to_owned(), or_none(row.near_limit.map(|near| near.to_string()))),
-        ("limits on stale".to_owned(), row.on_stale.to_string()),
-        ("engine priority".to_owned(), row.engine_priority.to_string()),
-        ("prompt cache".to_owned(), row.prompt_cache.to_string()),
-        (
-            "keeps responses".to_owned(),
-            or_none(row.keep_responses_seconds.map(|seconds| format!("{seconds} s"))),
-        ),
-        ("created".to_owned(), moment::shown(row.created_unix_ms)),
-        ("revision".to_owned(), row.revision.to_string()),
-    ];
-    let rows = facts.into_iter().chain(of_models).chain(aliases).chain(others);
-    rows.map(|(name, value)| format!("{name:20} {value}\n")).collect()
+    let line = |name: &str, value: &dyn std::fmt::Display| format!("{name:20} {value}\n");
+    let of_models = row.model_limits.iter();
+    let of_models =
+        of_models.map(|(model, limits)| line(&format!("limits for {model}"), &limits::render(limits)));
+    [
+        line("tenant", &row.name),
+        line("policy", &or_none(row.policy.as_ref().map(ToString::to_string))),
+        line("regions", &render_regions(row)),
+        line("priority", &row.priority),
+        line("resume", &row.resume),
+        line("limits", &limits::render(&row.limits)),
+        of_models.collect(),
+        row.aliases.iter().map(|(name, model)| line(&format!("alias {name}"), model)).collect(),
+        line("near a limit", &or_none(row.near_limit.map(|near| near.to_string()))),
+        line("limits on stale", &row.on_stale),
+        line("engine priority", &row.engine_priority),
+        line("prompt cache", &row.prompt_cache),
+        line("keeps responses", &or_none(row.keep_responses_seconds.map(|seconds| format!("{seconds} s")))),
+        line("created", &moment::shown(row.created_unix_ms)),
+        line("revision", &row.revision),
+    ]
+    .concat()
 }
 
 fn render_history(History { removed_unix_ms, usage }: &History) -> String {

@@ -204,18 +204,8 @@ const PROGRESS_FROM: u64 = 100_000;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
+    use crate::commands::parse;
     use types::roll_up::Sums;
-
-    #[derive(Debug, Parser)]
-    struct Line {
-        #[command(flatten)]
-        usage: Usage,
-    }
-
-    fn line(words: &str) -> Result<Usage, clap::Error> {
-        Line::try_parse_from(format!("x {words}").split_whitespace()).map(|line| line.usage)
-    }
 
     #[test]
     fn the_table_has_the_columns_of_by_and_a_total() {
@@ -226,7 +216,7 @@ mod tests {
             completion_tokens: 7,
             ..Sums::default()
         };
-        let by = line("--by region,model").unwrap().show.by;
+        let by = parse::<Usage>("--by region,model").unwrap().show.by;
         let group = by.iter().copied().zip(["eu-west", "large"].map(str::to_owned)).collect();
         let (totals, rows) = (sums.into(), vec![operator::usage::Row { group, amounts: sums.into() }]);
         let report =
@@ -241,7 +231,10 @@ mod tests {
 
     #[test]
     fn erasing_needs_a_name_and_takes_no_filters() {
-        assert!(matches!(line("erase --tenant acme --yes").unwrap().command, Some(Command::Erase { .. })));
+        assert!(matches!(
+            parse::<Usage>("erase --tenant acme --yes").unwrap().command,
+            Some(Command::Erase { .. })
+        ));
         for wrong in [
             "erase",
             "erase --tenant acme --by model",
@@ -249,7 +242,7 @@ mod tests {
             "--by color",
             "--from yesterday",
         ] {
-            assert_eq!(line(wrong).unwrap_err().exit_code(), 2, "{wrong}");
+            assert_eq!(parse::<Usage>(wrong).unwrap_err().exit_code(), 2, "{wrong}");
         }
     }
 }

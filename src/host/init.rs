@@ -20,7 +20,6 @@ use operator::invitation::{self, NewInvitation};
 use operator::moment;
 use operator::{Cluster, Plan, Resources, key};
 use std::collections::BTreeSet;
-use std::fmt::Write;
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -286,27 +285,18 @@ impl Init {
     fn next_steps(&self, address: &str, tokens: &[(RegionName, Token)], key: Option<&ApiKey>) -> String {
         let mut text = "\nWith two more hosts, the cluster survives the loss of one. Install the package on each, then:\n".to_owned();
         let width = tokens.iter().map(|(region, _)| region.as_str().len()).max().unwrap_or(0);
-        // Writing to memory does not fail.
         for (region, token) in tokens {
-            let _ = writeln!(
-                text,
-                "  in {region:width$}  sudo rhumb join {address} {}",
-                token.reveal(),
-                region = region.as_str()
-            );
+            text +=
+                &format!("  in {:width$}  sudo rhumb join {address} {}\n", region.as_str(), token.reveal());
         }
-        let _ = writeln!(
-            text,
-            "Each works once, until {}. `rhumb invite` issues more.",
-            moment::shown(moment::from_now(TOKENS_LAST))
-        );
+        let until = moment::shown(moment::from_now(TOKENS_LAST));
+        text += &format!("Each works once, until {until}. `rhumb invite` issues more.\n");
         if let Some((key, edge)) = key.zip(HostPort::of(address, port(Role::Edge))) {
-            let _ = writeln!(
-                text,
+            text += &format!(
                 "\nA first request, with a key of the tenant `{DEMO}` that is not shown again:\n  \
                  curl --cacert {} https://{edge}/v1/chat/completions -H 'authorization: Bearer {}' \\\n    \
                  -H 'content-type: application/json' \\\n    \
-                 -d '{{\"model\": \"{}\", \"messages\": [{{\"role\": \"user\", \"content\": \"What is Rhumb?\"}}]}}'",
+                 -d '{{\"model\": \"{}\", \"messages\": [{{\"role\": \"user\", \"content\": \"What is Rhumb?\"}}]}}'\n",
                 self.layout.clients_authority().display(),
                 key.reveal(),
                 built_in::NAME,

@@ -3,7 +3,7 @@
 use super::install::{self, OwnVoter, Setup};
 use super::layout::{self, Layout};
 use super::{step, units};
-use crate::token::{self, Certificates, TokenOptions, random_secret};
+use crate::token::{self, TokenOptions, random_secret};
 use anyhow::{Context, bail};
 use clap::Args;
 use client::{Dialer, Operator};
@@ -165,7 +165,7 @@ impl Joiner<'_> {
         };
         let names = roles.iter().map(|role| Name::on_host(&offer.cluster, *role, &host)).collect();
         let credentials = Credentials { token: self.token.secret, claim: self.claim };
-        let Certificates { identities, welcome } =
+        let (identities, welcome) =
             token::redeem(self.voter, &self.token, credentials, names, Some(applicant)).await?;
         // The roles need the ports.
         answering.shutdown().await;

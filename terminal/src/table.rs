@@ -2,10 +2,10 @@
 
 /// Columns are as wide as their widest cell and two spaces apart, without trailing spaces.
 pub fn table<const COLUMNS: usize>(
-    head: [String; COLUMNS],
+    head: [impl Into<String>; COLUMNS],
     rows: impl IntoIterator<Item = [String; COLUMNS]>,
 ) -> String {
-    let rows: Vec<Vec<String>> = std::iter::once(head).chain(rows).map(Vec::from).collect();
+    let rows: Vec<Vec<String>> = std::iter::once(head.map(Into::into)).chain(rows).map(Vec::from).collect();
     aligned(&rows, COLUMNS)
 }
 

@@ -7,7 +7,7 @@ use crate::resources::Resources;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use types::UnixMs;
 use types::intent::{Change, Expect, Kind, Operation, Removal, Resource, ResourceId, Revision, Stored};
@@ -178,9 +178,7 @@ impl fmt::Display for Difference {
 
 fn fields(before: &Resource, after: &Resource) -> Vec<Field> {
     let (before, after) = (flat(before), flat(after));
-    let mut names: Vec<&String> = before.keys().chain(after.keys()).collect();
-    names.sort();
-    names.dedup();
+    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     let value = |of: &BTreeMap<String, Value>, name: &str| of.get(name).cloned().unwrap_or(Value::Null);
     names
         .into_iter()

@@ -1,18 +1,13 @@
 //! Resources as a TOML file: one array of tables per kind, with the resources' own fields.
 
-use serde::Deserialize;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
-use types::intent::{
-    Deployment, Drain, Key, Kind, Model, Node, Policy, Region, Resource, ResourceId, Revision, Tenant,
-    Version, Zone,
-};
+use types::intent::{Kind, Resource, ResourceId, Revision};
 
 /// The content of a file.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -43,15 +38,13 @@ impl Document {
                 let (span, number) = (value.span(), u64::deserialize(ValueDeserializer::from(value)));
                 match number {
                     Ok(number) => document.revision = Some(Revision(number)),
-                    Err(error) => {
-                        problems.push((span, None, plain(error.message())));
-                    }
+                    Err(error) => problems.push((span, None, plain(error.message()))),
                 }
                 continue;
             }
             let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.as_str() == name.get_ref()) else {
-                let kinds: Vec<&str> = Kind::ALL.iter().map(|kind| kind.as_str()).collect();
-                let words = format!("unknown kind {}; the kinds are {}", name.get_ref(), kinds.join(", "));
+                let kinds = Kind::ALL.map(Kind::as_str).join(", ");
+                let words = format!("unknown kind {}; the kinds are {kinds}", name.get_ref());
                 problems.push((name.span(), None, words));
                 continue;
             };
@@ -140,20 +133,18 @@ fn entry(kind: &str, resource: &impl Serialize) -> Result<String, toml::ser::Err
 }
 
 fn resource(kind: Kind, table: Spanned<DeValue<'_>>) -> Result<Resource, toml::de::Error> {
-    fn of<T: DeserializeOwned>(table: Spanned<DeValue<'_>>) -> Result<T, toml::de::Error> {
-        T::deserialize(ValueDeserializer::from(table))
-    }
+    let table = ValueDeserializer::from(table);
     match kind {
-        Kind::Region => of::<Region>(table).map(Resource::Region),
-        Kind::Zone => of::<Zone>(table).map(Resource::Zone),
-        Kind::Node => of::<Box<Node>>(table).map(Resource::Node),
-        Kind::Policy => of::<Policy>(table).map(Resource::Policy),
-        Kind::Tenant => of::<Tenant>(table).map(Resource::Tenant),
-        Kind::Key => of::<Key>(table).map(Resource::Key),
-        Kind::Model => of::<Model>(table).map(Resource::Model),
-        Kind::Version => of::<Box<Version>>(table).map(Resource::Version),
-        Kind::Deployment => of::<Box<Deployment>>(table).map(Resource::Deployment),
-        Kind::Drain => of::<Drain>(table).map(Resource::Drain),
+        Kind::Region => Deserialize::deserialize(table).map(Resource::Region),
+        Kind::Zone => Deserialize::deserialize(table).map(Resource::Zone),
+        Kind::Node => Deserialize::deserialize(table).map(Resource::Node),
+        Kind::Policy => Deserialize::deserialize(table).map(Resource::Policy),
+        Kind::Tenant => Deserialize::deserialize(table).map(Resource::Tenant),
+        Kind::Key => Deserialize::deserialize(table).map(Resource::Key),
+        Kind::Model => Deserialize::deserialize(table).map(Resource::Model),
+        Kind::Version => Deserialize::deserialize(table).map(Resource::Version),
+        Kind::Deployment => Deserialize::deserialize(table).map(Resource::Deployment),
+        Kind::Drain => Deserialize::deserialize(table).map(Resource::Drain),
     }
 }
 

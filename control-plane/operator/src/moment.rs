@@ -38,14 +38,7 @@ pub fn from_now(wait: Duration) -> UnixMs {
 pub fn shown(at: UnixMs) -> String {
     let seconds = i64::try_from(at.0 / 1000).unwrap_or(i64::MAX);
     match OffsetDateTime::from_unix_timestamp(seconds) {
-        Ok(at) => format!(
-            "{}-{:02}-{:02} {:02}:{:02} UTC",
-            at.year(),
-            u8::from(at.month()),
-            at.day(),
-            at.hour(),
-            at.minute()
-        ),
+        Ok(at) => identity::refusal::utc(at),
         // After the year 9999.
         Err(_) => "never".to_owned(),
     }

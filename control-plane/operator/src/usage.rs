@@ -245,15 +245,12 @@ mod tests {
         };
         Usage {
             revision: 42,
-            totals: Sums::default(),
-            hourly_from: 0,
-            daily_from: 0,
-            kept_from: 0,
             groups: vec![
                 group("small", "us-east", 3, 1_500_000_000),
                 group("large", "eu-west", 10, 12_000_000),
                 group("large", "us-east", 1, 0),
             ],
+            ..Usage::default()
         }
     }
 

@@ -109,7 +109,7 @@ fn render(offers: &[Offer]) -> String {
         let context = offer.context_length.map_or("-".to_owned(), |tokens| tokens.to_string());
         [offer.name.to_string(), offer.served_as.to_string(), context]
     };
-    table(["MODEL", "SERVED AS", "CONTEXT"].map(str::to_owned), offers.iter().map(cells))
+    table(["MODEL", "SERVED AS", "CONTEXT"], offers.iter().map(cells))
 }
 
 const KEY_FILE_BYTES_MAX: u64 = 64 << 10;

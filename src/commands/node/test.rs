@@ -67,7 +67,7 @@ fn render(report: &Value) -> String {
     });
     format!(
         "{title}\n{}{}",
-        table(["CHECK", "RESULT", "DETAIL"].map(str::to_owned), rows),
+        table(["CHECK", "RESULT", "DETAIL"], rows),
         render_dialects(
             &Vec::deserialize(&report["pinned"]).unwrap_or_default(),
             &Vec::deserialize(&report["learned"]).unwrap_or_default()

@@ -177,7 +177,7 @@ fn paragraphs<const N: usize>(parts: [Option<String>; N]) -> String {
 /// A table, unless it has no rows.
 pub fn section<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> Option<String> {
     let mut rows = rows.peekable();
-    rows.peek().is_some().then(|| table(head.map(str::to_owned), rows))
+    rows.peek().is_some().then(|| table(head, rows))
 }
 
 pub fn cell(value: Option<impl std::fmt::Display>, unit: &str) -> String {

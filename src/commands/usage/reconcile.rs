@@ -270,10 +270,9 @@ impl Report {
         text += &format!(
             "raw records from {from} to {to}: {requests} requests, {prompt} prompt and {completion} completion tokens, cost {cost}\n"
         );
-        text += &match self.matches {
-            true => format!("the ledger matches, at revision {}\n", self.revision),
-            false => String::new(),
-        };
+        if self.matches {
+            text += &format!("the ledger matches, at revision {}\n", self.revision);
+        }
         let Witness { records, delivered_tokens, counted_tokens, .. } = &self.witness;
         text += &match records {
             0 => "no record has a region agent's count\n".to_owned(),
@@ -359,14 +358,10 @@ mod tests {
         }
     }
 
-    fn rows(items: Vec<Item>) -> Vec<Row> {
-        let log = LogId([1; 16]);
-        (1..).zip(items).map(|(sequence, item)| Row { log, sequence, item }).collect()
-    }
-
     fn counted(items: Vec<Item>) -> (Counted, Witness) {
         let (mut counted, mut witness) = (Counted::default(), Witness::default());
-        for row in rows(items) {
+        for (sequence, item) in (1..).zip(items) {
+            let row = Row { log: LogId([1; 16]), sequence, item };
             counted.add(&row);
             witness.add(&row);
         }
@@ -390,15 +385,11 @@ mod tests {
             cost_nanos,
             unpriced_requests: 0,
         };
-        let groups = vec![(group, sums)];
-        Counted::of_ledger(metering::Usage {
-            revision: 1,
-            totals: sums,
-            hourly_from: 0,
-            daily_from: 0,
-            kept_from: 0,
-            groups,
-        })
+        ledger_of(group, sums)
+    }
+
+    fn ledger_of(group: Group, sums: Sums) -> Counted {
+        Counted::of_ledger(metering::Usage { groups: vec![(group, sums)], ..metering::Usage::default() })
     }
 
     fn tally() -> Item {
@@ -442,16 +433,7 @@ mod tests {
             model: Some(model),
             ..Group::default()
         };
-        let groups = vec![(group, raw.total())];
-        let usage = metering::Usage {
-            revision: 1,
-            totals: raw.total(),
-            hourly_from: 0,
-            daily_from: 0,
-            kept_from: 0,
-            groups,
-        };
-        assert_eq!(differences(&Counted::of_ledger(usage), &raw), []);
+        assert_eq!(differences(&ledger_of(group, raw.total()), &raw), []);
     }
 
     #[test]
