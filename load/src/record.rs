@@ -1,7 +1,6 @@
 //! The result of one request, and its line in `--record`. Pure.
 
 use serde::Serialize;
-use std::fmt;
 use std::time::Duration;
 
 /// A finished request. Times count from the start of the run.
@@ -147,18 +146,14 @@ impl Outcome {
     }
 }
 
-impl fmt::Display for Kind {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::Served => "served",
-            Self::Refused => "refused",
-            Self::Failed => "failed",
-            Self::Broken => "broken",
-            Self::NotSent => "not sent",
-            Self::Abandoned => "abandoned",
-        })
-    }
-}
+types::text_enum! { Kind {
+    Served: "served",
+    Refused: "refused",
+    Failed: "failed",
+    Broken: "broken",
+    NotSent: "not sent",
+    Abandoned: "abandoned",
+} }
 
 /// Rounded to microseconds.
 pub fn millis(time: Duration) -> f64 {

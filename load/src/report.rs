@@ -6,7 +6,6 @@ use crate::summary::{Counts, Group, Summary};
 use crate::target::Reasons;
 use hdrhistogram::Histogram;
 use serde::Serialize;
-use std::fmt::Write;
 use std::time::Duration;
 use terminal::table::table;
 
@@ -111,15 +110,12 @@ impl Report {
         text.push_str(&self.measured.render());
         let Measured { output_tokens, output_tokens_per_second, served_per_second, .. } = self.measured;
         let seconds = self.duration_ms / 1000.0;
-        write!(
-            text,
+        text += &format!(
             "\n{seconds:.1} s: {served_per_second:.2} requests/s served, \
              {output_tokens_per_second:.1} tokens/s ({output_tokens} tokens)\n"
-        )
-        .expect("a string takes any text");
+        );
         if let Some(longest) = self.measured.longest_unserved_ms {
-            writeln!(text, "longest time without a served request: {:.2} s", longest / 1000.0)
-                .expect("a string takes any text");
+            text += &format!("longest time without a served request: {:.2} s\n", longest / 1000.0);
         }
         if !self.causes.is_empty() {
             text.push('\n');
@@ -149,10 +145,9 @@ impl Report {
         // Nothing is abandoned unless the run was ended early.
         let rows = rows.into_iter().filter(|(name, count)| *name != "abandoned" || *count > 0);
         let cells = |(name, count): (&str, u64)| [name.to_owned(), right(count), share(count)];
-        let all = ("scheduled", counts.scheduled);
         table(
             ["REQUESTS".to_owned(), right("COUNT"), format!("{:>8}", "SHARE")],
-            rows.map(cells).chain([[all.0.to_owned(), right(all.1), String::new()]]),
+            rows.map(cells).chain([["scheduled".to_owned(), right(counts.scheduled), String::new()]]),
         )
     }
 

@@ -138,14 +138,8 @@ mod tests {
             output_tokens: Span { min: 1, max: 1 },
         };
         let stop = CancellationToken::new();
-        let client = Client {
-            targets: vec![Target::new(&url, None, Trust::System).unwrap()],
-            authorization: None,
-            model: "m".to_owned(),
-            streams: true,
-            ignore_eos: true,
-            timeout: Duration::from_secs(2),
-        };
+        let target = Target::new(&url, None, Trust::System).unwrap();
+        let client = Client { timeout: Duration::from_secs(2), ..crate::send::tests::client(target) };
         let run = Run {
             schedule: Schedule::poisson(wish, 1, 7),
             client: Arc::new(client),

@@ -200,7 +200,7 @@ const REFUSAL_BYTES_MAX: usize = 64 << 10;
 const REST_MAX: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
     use crate::prompt::Prompt;
     use crate::record::Kind;
@@ -211,6 +211,22 @@ mod tests {
 
     const TEXT: &str = r#"data: {"choices":[{"delta":{"content":"a"}}]}"#;
     const DONE: &str = "data: [DONE]";
+
+    pub fn client(target: Target) -> Client {
+        Client {
+            targets: vec![target],
+            authorization: None,
+            model: "m".to_owned(),
+            streams: true,
+            ignore_eos: true,
+            timeout: Duration::from_secs(5),
+        }
+    }
+
+    fn arrival() -> Arrival {
+        let prompt = Prompt { tokens: 8, blocks: Vec::new(), block_tokens: 1, seed: 0, number: 0 };
+        Arrival { at: Duration::ZERO, target: 0, prompt, output_tokens: 1 }
+    }
 
     fn stream(events: &[&str]) -> String {
         let chunk = |event: &&str| format!("{:x}\r\n{event}\n\n\r\n", event.len() + 2);
@@ -247,19 +263,10 @@ mod tests {
             }
             connections
         });
-        let client = Client {
-            targets: vec![Target::new(&url, None, Trust::System).unwrap()],
-            authorization: None,
-            model: "m".to_owned(),
-            streams,
-            ignore_eos: true,
-            timeout: Duration::from_secs(5),
-        };
+        let client = Client { streams, ..client(Target::new(&url, None, Trust::System).unwrap()) };
         let mut outcomes = Vec::new();
         for _ in 0..count {
-            let prompt = Prompt { tokens: 8, blocks: Vec::new(), block_tokens: 1, seed: 0, number: 0 };
-            let arrival = Arrival { at: Duration::ZERO, target: 0, prompt, output_tokens: 1 };
-            let record = client.send(arrival, Instant::now(), &CancellationToken::new()).await;
+            let record = client.send(arrival(), Instant::now(), &CancellationToken::new()).await;
             outcomes.push(record.outcome);
         }
         (outcomes, server.await.unwrap())
@@ -327,17 +334,7 @@ mod tests {
             }
             stopped.cancel();
         });
-        let prompt = Prompt { tokens: 8, blocks: Vec::new(), block_tokens: 1, seed: 0, number: 0 };
-        let arrival = Arrival { at: Duration::ZERO, target: 0, prompt, output_tokens: 1 };
-        let client = Client {
-            targets: vec![target],
-            authorization: None,
-            model: "m".to_owned(),
-            streams: true,
-            ignore_eos: true,
-            timeout: Duration::from_secs(5),
-        };
-        assert_eq!(client.send(arrival, Instant::now(), &stop).await.outcome, Outcome::Served);
+        assert_eq!(client(target).send(arrival(), Instant::now(), &stop).await.outcome, Outcome::Served);
     }
 
     #[tokio::test]

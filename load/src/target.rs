@@ -70,13 +70,8 @@ impl Target {
         let is_bare = authority.as_str() == authority.host();
         let port = match authority.port_u16() {
             Some(port @ 1..) => port,
-            None if is_bare => {
-                if is_tls {
-                    443
-                } else {
-                    80
-                }
-            }
+            None if is_bare && is_tls => 443,
+            None if is_bare => 80,
             _ => return Err(UrlError::Port(url.to_owned()).into()),
         };
         let tls = is_tls.then(|| trust.load()).transpose()?.map(|mut config| {

@@ -149,7 +149,7 @@ fn converse(data: &Path, question: &Question) -> io::Result<Answer> {
     Ok(serde_json::from_str(&line)?)
 }
 
-fn line_of(value: &impl Serialize) -> String {
+pub(crate) fn line_of(value: &impl Serialize) -> String {
     let mut line = serde_json::to_string(value).expect("plain data serialises");
     line.push('\n');
     line

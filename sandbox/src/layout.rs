@@ -115,10 +115,7 @@ impl From<Regions> for Vec<RegionName> {
 
 impl fmt::Display for Regions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, name) in self.0.iter().enumerate() {
-            write!(f, "{}{name}", if at > 0 { ", " } else { "" })?;
-        }
-        Ok(())
+        f.write_str(&self.0.iter().map(RegionName::as_str).collect::<Vec<_>>().join(", "))
     }
 }
 
@@ -281,10 +278,6 @@ impl Host {
         self.at(control_plane::ApiFile::PORT)
     }
 
-    pub fn control_plane_admin(&self) -> SocketAddr {
-        self.at(9103)
-    }
-
     pub fn edge_plain(&self) -> SocketAddr {
         self.at(EDGE_PORT)
     }
@@ -321,7 +314,7 @@ impl Host {
 
     pub fn admin(&self, role: Role) -> SocketAddr {
         match role {
-            Role::ControlPlane => self.control_plane_admin(),
+            Role::ControlPlane => self.at(9103),
             Role::RegionAgent => self.agent_admin(),
             Role::Edge => self.edge_admin(),
         }
@@ -343,7 +336,7 @@ impl Host {
     fn listeners(&self) -> Vec<SocketAddr> {
         let roles =
             [self.edge_plain(), self.edge_tls(), self.edge_admin(), self.agent_ingress(), self.agent_admin()];
-        let voter = [self.control_plane(), self.control_plane_admin(), self.admin_api()].into_iter();
+        let voter = [self.control_plane(), self.admin(Role::ControlPlane), self.admin_api()].into_iter();
         let voter = voter.filter(|_| self.has(Role::ControlPlane));
         roles
             .into_iter()

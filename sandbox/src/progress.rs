@@ -162,7 +162,8 @@ impl Bars {
     }
 
     fn add(&mut self, instance: &Instance) -> &ProgressBar {
-        let bar = self.all.add(ProgressBar::new_spinner().with_style(waiting_style()));
+        let bar =
+            self.all.add(ProgressBar::new_spinner().with_style(style("  {spinner} {prefix}  {wide_msg}")));
         bar.set_prefix(title(instance, self.name_width));
         bar.set_message("starting");
         bar.enable_steady_tick(TICK);
@@ -179,7 +180,7 @@ impl Bars {
             StepState::Waits(what) => bar.set_message(waiting(first_clause(what))),
             StepState::Ready if is_crowded => bar.finish_and_clear(),
             StepState::Ready => {
-                bar.set_style(ready_style());
+                bar.set_style(style("  ✔ {prefix}  {wide_msg}"));
                 bar.finish_with_message(ready(started));
             }
         }
@@ -194,7 +195,7 @@ impl Bars {
     fn end(&mut self) {
         self.download.end();
         if !self.whole.is_finished() && self.parts.values().all(ProgressBar::is_finished) {
-            self.whole.set_style(all_ready_style());
+            self.whole.set_style(style("✔ {wide_msg}"));
             self.whole.finish_with_message(format!("all {}", ready(self.started)));
         }
         for bar in self.parts.values().chain([&self.whole]).filter(|bar| !bar.is_finished()) {
@@ -205,9 +206,7 @@ impl Bars {
 
 /// Sends one line to the command that waits. It does not matter if that command is gone.
 pub fn send(message: &Message) {
-    let mut line = serde_json::to_string(message).expect("plain data serialises");
-    line.push('\n');
-    let _ = stdout::print(&line);
+    let _ = stdout::print(&crate::control::line_of(message));
 }
 
 fn title(instance: &Instance, name_width: usize) -> String {
@@ -230,23 +229,14 @@ fn ready(started: Instant) -> String {
 }
 
 fn whole_style() -> ProgressStyle {
-    let template = "{spinner} {prefix}: {wide_msg}  {seconds}";
     let seconds = |state: &ProgressState, cell: &mut dyn Write| {
         let _ = write!(cell, "{:.1} s", state.elapsed().as_secs_f64());
     };
-    ProgressStyle::with_template(template).expect("the template is well formed").with_key("seconds", seconds)
+    style("{spinner} {prefix}: {wide_msg}  {seconds}").with_key("seconds", seconds)
 }
 
-fn all_ready_style() -> ProgressStyle {
-    ProgressStyle::with_template("✔ {wide_msg}").expect("the template is well formed")
-}
-
-fn waiting_style() -> ProgressStyle {
-    ProgressStyle::with_template("  {spinner} {prefix}  {wide_msg}").expect("the template is well formed")
-}
-
-fn ready_style() -> ProgressStyle {
-    ProgressStyle::with_template("  ✔ {prefix}  {wide_msg}").expect("the template is well formed")
+fn style(template: &str) -> ProgressStyle {
+    ProgressStyle::with_template(template).expect("the template is well formed")
 }
 
 const TICK: Duration = Duration::from_millis(100);

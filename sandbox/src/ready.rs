@@ -5,12 +5,12 @@ use crate::layout::{Host, Instance, Layout, Role};
 use crate::paths::Paths;
 use crate::progress::{Step, StepState};
 use crate::replicas;
-use crate::seed::{Answers, Current, Goal, Seed};
+use crate::seed::{Answers, Goal, Seed};
 use anyhow::Context;
 use bytes::Bytes;
 use http::StatusCode;
+use operator::Resources;
 use outbound::probe::{self, Probe, ProbeError};
-use serde::Deserialize;
 use std::time::Duration;
 use terminal::failure;
 use tokio::sync::{mpsc, watch};
@@ -112,7 +112,7 @@ pub async fn endpoint(layout: &Layout, deadline: Instant) -> Result<(), NotReady
 }
 
 /// Changes the cluster's resources as this start needs them, and returns all of them.
-async fn write_intent(paths: &Paths, seed: &Seed) -> anyhow::Result<Current> {
+async fn write_intent(paths: &Paths, seed: &Seed) -> anyhow::Result<Resources> {
     let cluster = operator::context::open(&paths.context())?;
     let kinds = Kind::ALL.map(Kind::as_str);
     let known = cluster.read(&kinds).await?;
@@ -253,26 +253,15 @@ fn expect_ok(path: &str, answer: Result<(StatusCode, Bytes), ProbeError>) -> Res
     }
 }
 
-/// The status and the message in the body, in one line.
+/// The status and the message in the body, which may be an error in the format of OpenAI, in one line.
 fn status_and_message(status: StatusCode, body: &[u8]) -> String {
-    let refusal: Option<Refusal> = serde_json::from_slice(body).ok();
-    let text = refusal.map_or_else(|| String::from_utf8_lossy(body).into_owned(), |body| body.error.message);
-    format!("{} {}", status.as_u16(), first_line(text.as_bytes())).trim_end().to_owned()
+    let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    let text = json["error"]["message"].as_str().map_or(body, str::as_bytes);
+    format!("{} {}", status.as_u16(), first_line(text)).trim_end().to_owned()
 }
 
 fn first_line(body: &[u8]) -> String {
     String::from_utf8_lossy(body).lines().next().unwrap_or_default().chars().take(LINE_SHOWN_MAX).collect()
-}
-
-/// An error in the format of OpenAI.
-#[derive(Deserialize)]
-struct Refusal {
-    error: RefusalError,
-}
-
-#[derive(Deserialize)]
-struct RefusalError {
-    message: String,
 }
 
 /// On a busy laptop a real model may take seconds for its first token; a second request would start again.

@@ -5,7 +5,6 @@ use crate::paths::Paths;
 use crate::seed::TENANT;
 use models::built_in;
 use serde::{Deserialize, Serialize};
-use std::fmt::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use types::{ApiKey, ModelName, RegionName};
@@ -60,22 +59,19 @@ impl Report {
         let Self { endpoint, api_key, model, .. } = self;
         let question = if self.serves_built_in_model() { BUILT_IN_MODEL_QUESTION } else { QUESTION };
         let width = width.max(ANYWHERE.len());
-        writeln!(text, "  {ANYWHERE:width$}  {endpoint}  (always leads to the nearest edge)")
-            .expect("a string takes any text");
+        text += &format!("  {ANYWHERE:width$}  {endpoint}  (always leads to the nearest edge)\n");
         for RegionReport { name, edge, .. } in &self.regions {
-            writeln!(text, "  {:width$}  {edge}", name.as_str()).expect("a string takes any text");
+            text += &format!("  {:width$}  {edge}\n", name.as_str());
         }
-        write!(
-            text,
+        text += &format!(
             "\nSend a request:\n\n  \
              curl {endpoint}/chat/completions \\\n    \
              -H 'authorization: Bearer {api_key}' \\\n    \
              -H 'content-type: application/json' \\\n    \
              -d '{{\"model\": \"{model}\", \"messages\": [{{\"role\": \"user\", \"content\": \"{question}\"}}]}}'\n\n"
-        )
-        .expect("a string takes any text");
+        );
         for (title, words) in self.next_steps() {
-            writeln!(text, "{title:13} {}", rhumb.command(&words)).expect("a string takes any text");
+            text += &format!("{title:13} {}\n", rhumb.command(&words));
         }
         text
     }

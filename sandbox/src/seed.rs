@@ -6,15 +6,14 @@ mod model;
 use crate::layout::{Host, Layout, Role};
 use crate::served_model::ServedModel;
 use configuration::places;
+use operator::Resources;
+use operator::resources::all;
 use std::collections::BTreeMap;
 use types::intent::{
-    Agent, Change, DrainScope, Expect, Key, Kind, Model, Node, NodeKey, NodeKind, Operation, Rare, Region,
-    Resource, ResourceId, Stored, Tenant, Version, Zone,
+    Agent, Change, Deployment, DrainScope, Expect, Key, Kind, Model, Node, NodeKey, NodeKind, Operation,
+    Rare, Region, Resource, ResourceId, Stored, Tenant, Version, Zone,
 };
 use types::{ApiKey, ModelName, RegionName, TenantName};
-
-/// The cluster's resources by id.
-pub type Current = BTreeMap<ResourceId, Stored>;
 
 /// What this start needs.
 #[derive(Debug, Clone)]
@@ -98,7 +97,7 @@ impl Seed {
     }
 
     /// The writes to make, in order; none if nothing must change.
-    pub fn plan(&self, current: &Current) -> Vec<Batch> {
+    pub fn plan(&self, current: &Resources) -> Vec<Batch> {
         let is_founded = current.keys().any(|id| id.kind() == Kind::Region);
         if !is_founded {
             return vec![self.everything()];
@@ -129,11 +128,10 @@ impl Seed {
         resources.into_iter().map(|resource| put(resource, Expect::AbsentOrRemoved)).collect()
     }
 
-    fn regions_that_differ(&self, current: &Current, batch: &mut Batch) -> Vec<RegionName> {
+    fn regions_that_differ(&self, current: &Resources, batch: &mut Batch) -> Vec<RegionName> {
         let mut new = Vec::new();
         for (region, zone, node) in &self.regions {
-            let region_is_new = add(current, batch, Resource::Region(region.clone()));
-            if region_is_new {
+            if add(current, batch, Resource::Region(region.clone())) {
                 new.push(region.name.clone());
             }
             add(current, batch, Resource::Zone(zone.clone()));
@@ -145,7 +143,7 @@ impl Seed {
 
     /// Removes the nodes of regions that this start leaves out, since edges would try them in vain. The regions stay,
     /// because policies may name them.
-    fn nodes_that_left(&self, current: &Current, batch: &mut Batch) {
+    fn nodes_that_left(&self, current: &Resources, batch: &mut Batch) {
         let name = |node: &Node| {
             let (_, _, ours) = self.regions.first().expect("a sandbox has a region");
             let suffix = |node: &Node| {
@@ -155,8 +153,7 @@ impl Seed {
             };
             node.key.node == ours.key.node && suffix(node) == suffix(ours)
         };
-        for stored in current.values() {
-            let Resource::Node(node) = &stored.resource else { continue };
+        for (node, stored) in all::<Node>(current) {
             let stays = self.regions.iter().any(|(region, ..)| region.name == node.key.region);
             if stays || !name(node) {
                 continue;
@@ -167,7 +164,7 @@ impl Seed {
         }
     }
 
-    fn key_if_new(&self, current: &Current, batch: &mut Batch) {
+    fn key_if_new(&self, current: &Resources, batch: &mut Batch) {
         let tenant_is_there = current.contains_key(&ResourceId::Tenant(tenant()));
         if self.key_is_new && tenant_is_there {
             add(current, batch, Resource::Key(self.key.clone()));
@@ -177,15 +174,14 @@ impl Seed {
 
 impl Goal {
     /// What follows from the resources, for the sandbox's own key.
-    pub fn of(current: &Current, layout: &Layout, key: &ApiKey, model: &ModelName) -> Self {
+    pub fn of(current: &Resources, layout: &Layout, key: &ApiKey, model: &ModelName) -> Self {
         let mut replicas: BTreeMap<RegionName, usize> =
             layout.regions.names().iter().map(|name| (name.clone(), 0)).collect();
         let is_drained = |region: &RegionName| {
             current.contains_key(&ResourceId::Drain(DrainScope::Region(region.clone())))
         };
         let mut model_serves = false;
-        for stored in current.values() {
-            let Resource::Deployment(deployment) = &stored.resource else { continue };
+        for (deployment, _) in all::<Deployment>(current) {
             for placement in &deployment.placements {
                 let Some(count) = replicas.get_mut(&placement.region) else { continue };
                 *count += usize::from(placement.replicas_per_node);
@@ -207,7 +203,7 @@ pub fn tenant() -> TenantName {
 }
 
 /// Creates a resource if it does not exist; returns whether it did.
-fn add(current: &Current, batch: &mut Batch, resource: Resource) -> bool {
+fn add(current: &Resources, batch: &mut Batch, resource: Resource) -> bool {
     let is_new = !current.contains_key(&resource.id());
     if is_new {
         batch.push(put(resource, Expect::Absent));
@@ -215,7 +211,7 @@ fn add(current: &Current, batch: &mut Batch, resource: Resource) -> bool {
     is_new
 }
 
-fn replace(current: &Current, batch: &mut Batch, resource: Resource) {
+fn replace(current: &Resources, batch: &mut Batch, resource: Resource) {
     match current.get(&resource.id()) {
         None => batch.push(put(resource, Expect::Absent)),
         Some(kept) if kept.resource != resource => {
@@ -240,7 +236,8 @@ const STEP_TIME_MS: u64 = 20;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::intent::{Deployment, Drain, Revision};
+    use operator::resources::find;
+    use types::intent::{Drain, Revision};
     use types::{ModelVersion, UnixMs};
 
     fn model() -> ModelName {
@@ -272,7 +269,7 @@ mod tests {
     }
 
     /// Like the control plane, but only checks the expected revisions.
-    fn done(mut current: Current, batches: &[Batch]) -> Current {
+    fn done(mut current: Resources, batches: &[Batch]) -> Resources {
         for (at, batch) in batches.iter().enumerate() {
             let revision = Revision(current.values().map(|stored| stored.revision.0).max().unwrap_or(0) + 1);
             for change in batch {
@@ -299,23 +296,25 @@ mod tests {
         current
     }
 
-    fn founded() -> Current {
-        done(Current::new(), &seed("us-east,eu-west,ap-south", &dir(), None).plan(&Current::new()))
+    fn founded() -> Resources {
+        done(Resources::new(), &seed("us-east,eu-west,ap-south", &dir(), None).plan(&Resources::new()))
     }
 
-    fn deployment(current: &Current) -> &Deployment {
-        match &current[&ResourceId::Deployment(model())].resource {
-            Resource::Deployment(deployment) => deployment,
-            other => panic!("{other:?}"),
-        }
+    fn deployment(current: &Resources) -> &Deployment {
+        find(current, &ResourceId::Deployment(model())).unwrap()
+    }
+
+    /// Adds or replaces a resource, as an operator would.
+    fn insert(current: &mut Resources, resource: Resource) {
+        current.insert(resource.id(), Stored { resource, revision: Revision(9), created_unix_ms: UnixMs(1) });
     }
 
     #[test]
     fn a_new_cluster_gets_everything_in_one_write() {
         let seed = seed("us-east,eu-west,ap-south", &dir(), None);
-        let batches = seed.plan(&Current::new());
+        let batches = seed.plan(&Resources::new());
         assert_eq!(batches.len(), 1);
-        let current = done(Current::new(), &batches);
+        let current = done(Resources::new(), &batches);
         assert_eq!(current.len(), 3 * 3 + 5);
         assert_eq!(deployment(&current).engine.step_time_ms, 20);
         assert_eq!(seed.plan(&current), Vec::<Batch>::new());
@@ -332,16 +331,11 @@ mod tests {
         let region: RegionName = "us-east".parse().unwrap();
         let drain =
             Drain { scope: DrainScope::Region(region.clone()), reason: String::new(), until_unix_ms: None };
-        let stored =
-            Stored { resource: Resource::Drain(drain), revision: Revision(9), created_unix_ms: UnixMs(1) };
-        current.insert(stored.resource.id(), stored);
-        let Resource::Deployment(kept) =
-            &mut current.get_mut(&ResourceId::Deployment(model())).unwrap().resource
-        else {
-            panic!("no deployment")
-        };
+        insert(&mut current, Resource::Drain(drain));
+        let mut kept = deployment(&current).clone();
         kept.placements.remove(0);
         kept.placements[0].replicas_per_node = 1;
+        insert(&mut current, Resource::Deployment(Box::new(kept)));
         assert_eq!(seed("us-east,eu-west,ap-south", &dir(), None).plan(&current), Vec::<Batch>::new());
         let layout = Layout::new(0, "us-east,eu-west,ap-south".parse().unwrap());
         let goal = Goal::of(&current, &layout, &key(), &model());
@@ -417,34 +411,21 @@ mod tests {
             source: "file:///opt/finetuned".to_owned(),
             price: None,
         };
-        let stored = Stored {
-            resource: Resource::Version(Box::new(other.clone())),
-            revision: Revision(9),
-            created_unix_ms: UnixMs(1),
-        };
-        current.insert(stored.resource.id(), stored);
-        let Resource::Deployment(kept) =
-            &mut current.get_mut(&ResourceId::Deployment(model())).unwrap().resource
-        else {
-            panic!("no deployment")
-        };
-        kept.version = other.version;
+        let kept = Deployment { version: other.version, ..deployment(&current).clone() };
+        insert(&mut current, Resource::Version(Box::new(other)));
+        insert(&mut current, Resource::Deployment(Box::new(kept)));
         assert_eq!(seed("us-east,eu-west,ap-south", &dir(), None).plan(&current), Vec::<Batch>::new());
     }
 
     #[test]
     fn a_requested_model_replaces_the_last_one() {
         let layout = Layout::new(0, "us-east,eu-west,ap-south".parse().unwrap());
-        let start = |current: Current, served: &ServedModel| {
+        let start = |current: Resources, served: &ServedModel| {
             let seed = Seed::new(&layout, "c", (&key(), false), served, None);
             done(current.clone(), &seed.plan(&current))
         };
-        let deployed = |current: &Current| -> Vec<(String, ModelVersion)> {
-            let deployments = current.values().filter_map(|stored| match &stored.resource {
-                Resource::Deployment(deployment) => Some((deployment.model.to_string(), deployment.version)),
-                _ => None,
-            });
-            deployments.collect()
+        let deployed = |current: &Resources| -> Vec<(String, ModelVersion)> {
+            all::<Deployment>(current).map(|(it, _)| (it.model.to_string(), it.version)).collect()
         };
         let digest = |byte| ModelVersion::from_digest([byte; 32]);
         let chat = served("a/chat", "/cache/chat", 9, &["rhumb-house"]);

@@ -199,11 +199,8 @@ impl Sandbox {
         }
         let report = Report::new(&layout, &paths, &key, &model.name);
         let (step, steps) = mpsc::channel(STEPS_MAX);
-        let waiting = {
-            let begun = Started { layout: layout.clone(), paths: paths.clone(), key, seed: intent };
-            tokio::spawn(ready::everything(begun, step))
-        };
-        let waiting = Some(waiting);
+        let begun = Started { layout: layout.clone(), paths: paths.clone(), key, seed: intent };
+        let waiting = Some(tokio::spawn(ready::everything(begun, step)));
         let looks = tokio::time::interval(LOOK_EVERY);
         Ok(Self {
             layout,
@@ -411,7 +408,8 @@ pub fn make_data(data: &Path) -> anyhow::Result<Paths> {
     Ok(paths)
 }
 
-struct Signals {
+/// The signals that end a command.
+pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
     hang_up: Signal,
@@ -420,7 +418,7 @@ struct Signals {
 }
 
 impl Signals {
-    fn new() -> std::io::Result<Self> {
+    pub(crate) fn new() -> std::io::Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
@@ -429,7 +427,7 @@ impl Signals {
         })
     }
 
-    async fn next(&mut self) {
+    pub(crate) async fn next(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}

@@ -9,7 +9,7 @@ use std::mem::discriminant;
 use std::time::Duration;
 use types::Monotonic;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Summary {
     pub seed: u64,
     pub voters: u64,
@@ -49,18 +49,8 @@ pub struct Writes {
 
 impl Summary {
     pub(crate) fn new(plan: &Plan) -> Self {
-        Self {
-            seed: plan.seed,
-            voters: plan.voters,
-            faults: plan.faults.iter().map(|kind| (*kind, Count::default())).collect(),
-            writes: Writes::default(),
-            reads: 0,
-            updates: 0,
-            longest_wait: Duration::ZERO,
-            restarts: 0,
-            contradictions: Vec::new(),
-            contradictions_total: 0,
-        }
+        let faults = plan.faults.iter().map(|kind| (*kind, Count::default())).collect();
+        Self { seed: plan.seed, voters: plan.voters, faults, ..Self::default() }
     }
 
     pub(crate) fn count(&mut self, kind: Kind, hit: &Hit, has_bitten: bool) {

@@ -9,7 +9,7 @@
 //! affects; the seed decides which ones. `GET /bad` returns the number of POST requests and how many were affected.
 //! `tests/bench/failure-drill` runs it.
 
-use crate::find;
+use crate::{find, read_head};
 use bytes::BytesMut;
 use std::env;
 use std::io::{self, ErrorKind};
@@ -166,15 +166,7 @@ struct Request {
 
 /// Reads the next request; `None` if the client has left.
 async fn request(client: &mut TcpStream, received: &mut BytesMut) -> io::Result<Option<Request>> {
-    let head_end = loop {
-        if let Some(at) = find(received, b"\r\n\r\n") {
-            break at + 4;
-        }
-        if client.read_buf(received).await? == 0 {
-            return Ok(None);
-        }
-    };
-    let head = String::from_utf8_lossy(&received.split_to(head_end)).into_owned();
+    let Some(head) = read_head(client, received).await? else { return Ok(None) };
     let mut lines = head.trim_end().split("\r\n");
     let first = lines.next().unwrap_or_default();
     let (mut kept, mut length, mut is_chunked, mut expects) = (format!("{first}\r\n"), 0, false, false);

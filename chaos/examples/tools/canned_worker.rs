@@ -8,7 +8,7 @@
 //! annotated stream is requested, and always reports free capacity. Each event has `--tokens` tokens. The bench
 //! `edge-vs-peers` runs it. With `--owned-by vllm`, its events have token ids as those of vLLM do.
 
-use crate::{find, value};
+use crate::{find, read_head, value};
 use bytes::BytesMut;
 use std::collections::BTreeMap;
 use std::env;
@@ -72,16 +72,8 @@ impl Worker {
     async fn converse(&self, mut client: TcpStream) -> io::Result<()> {
         client.set_nodelay(true)?;
         let mut received = BytesMut::new();
-        loop {
-            let head_end = loop {
-                if let Some(at) = find(&received, b"\r\n\r\n") {
-                    break at + 4;
-                }
-                if client.read_buf(&mut received).await? == 0 {
-                    return Ok(());
-                }
-            };
-            let head = String::from_utf8_lossy(&received.split_to(head_end)).to_ascii_lowercase();
+        while let Some(mut head) = read_head(&mut client, &mut received).await? {
+            head.make_ascii_lowercase();
             let length = value(&head, "content-length").map_or(0, |length| length.parse().unwrap());
             while received.len() < length {
                 if client.read_buf(&mut received).await? == 0 {
@@ -97,6 +89,7 @@ impl Worker {
                 client.write_all(self.whole(path, head.starts_with("post")).as_bytes()).await?;
             }
         }
+        Ok(())
     }
 
     fn frame(&self) -> LoadFrame {

@@ -8,6 +8,10 @@ mod network_bench;
 mod simulate;
 mod sse_client;
 
+use bytes::BytesMut;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+
 fn main() -> anyhow::Result<()> {
     match std::env::args().nth(1).as_deref() {
         Some("bad-worker") => bad_worker::main(),
@@ -22,6 +26,18 @@ fn main() -> anyhow::Result<()> {
 
 fn find(hay: &[u8], needle: &[u8]) -> Option<usize> {
     hay.windows(needle.len()).position(|window| window == needle)
+}
+
+/// Reads an HTTP head, and leaves what follows it in `received`. `None` if the peer has left.
+async fn read_head(socket: &mut TcpStream, received: &mut BytesMut) -> std::io::Result<Option<String>> {
+    loop {
+        if let Some(at) = find(received, b"\r\n\r\n") {
+            return Ok(Some(String::from_utf8_lossy(&received.split_to(at + 4)).into_owned()));
+        }
+        if socket.read_buf(received).await? == 0 {
+            return Ok(None);
+        }
+    }
 }
 
 /// The value of a header, in an HTTP head that is in lower case.

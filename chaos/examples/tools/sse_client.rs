@@ -4,7 +4,7 @@
 //! Reads its plan, one JSON object, from standard input. It uses plain HTTP/1.1 with one connection per stream. The
 //! benches `edge-vs-peers` and `failure-drill` run it.
 
-use crate::{find, value};
+use crate::{find, read_head, value};
 use bytes::{Buf, BytesMut};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -91,15 +91,8 @@ async fn stream(address: SocketAddr, request: &[u8], seen: &mut Seen) -> io::Res
     socket.set_nodelay(true)?;
     socket.write_all(request).await?;
     let mut raw = BytesMut::with_capacity(4096);
-    let head_end = loop {
-        if let Some(at) = find(&raw, b"\r\n\r\n") {
-            break at + 4;
-        }
-        if socket.read_buf(&mut raw).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    };
-    let head = String::from_utf8_lossy(&raw.split_to(head_end)).to_ascii_lowercase();
+    let head =
+        read_head(&mut socket, &mut raw).await?.ok_or(io::ErrorKind::UnexpectedEof)?.to_ascii_lowercase();
     seen.status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0);
     let mut framing = Framing::of(&head);
     let mut body = BytesMut::new();

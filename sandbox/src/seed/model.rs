@@ -1,8 +1,10 @@
 //! The model of a sandbox: registered with its path on disk, and deployed unless operators decided otherwise.
 
-use super::{Batch, Current, STEP_TIME_MS, Seed, add, delete, put};
+use super::{Batch, STEP_TIME_MS, Seed, add, delete, put};
 use crate::layout::ENGINES_PER_REGION;
 use models::built_in;
+use operator::Resources;
+use operator::resources::find;
 use types::intent::{
     Deployment, EngineSettings, Expect, Model, Placement, Resource, ResourceId, Stored, Version,
 };
@@ -32,7 +34,7 @@ impl Seed {
     /// second.
     pub(super) fn model_that_differs(
         &self,
-        current: &Current,
+        current: &Resources,
         new_regions: &[RegionName],
         first: &mut Batch,
         second: &mut Batch,
@@ -51,10 +53,8 @@ impl Seed {
             None => self.is_requested().then(|| self.deployment()),
         };
         let known = current.get(&ResourceId::Version(self.version.version));
-        let price = match known.map(|known| &known.resource) {
-            Some(Resource::Version(known)) => known.price,
-            _ => None,
-        };
+        let price =
+            find::<Version>(current, &ResourceId::Version(self.version.version)).and_then(|it| it.price);
         let version = Resource::Version(Box::new(Version { price, ..self.version.clone() }));
         // The directory was moved, or the same files had another name.
         let is_other = known.is_some_and(|known| known.resource != version);
@@ -85,7 +85,7 @@ impl Seed {
     }
 
     /// The deployment as it should be now. A version that an operator chose stays.
-    fn adapted(&self, current: &Current, kept: &Deployment, new_regions: &[RegionName]) -> Deployment {
+    fn adapted(&self, current: &Resources, kept: &Deployment, new_regions: &[RegionName]) -> Deployment {
         let mut wanted = kept.clone();
         for region in new_regions {
             if !kept.placements.iter().any(|placement| placement.region == *region) {
@@ -95,13 +95,10 @@ impl Seed {
         if let Some(step_time_ms) = self.step_time_ms {
             wanted.engine.step_time_ms = step_time_ms;
         }
-        let is_own = match current.get(&ResourceId::Version(kept.version)).map(|kept| &kept.resource) {
-            // The files of the old version are gone.
-            Some(Resource::Version(version)) => {
-                version.source == self.version.source || built_in::is_source(&version.source, version.version)
-            }
-            _ => false,
-        };
+        // The files of the old version are gone.
+        let is_own = find::<Version>(current, &ResourceId::Version(kept.version)).is_some_and(|version| {
+            version.source == self.version.source || built_in::is_source(&version.source, version.version)
+        });
         if is_own || self.is_requested() {
             wanted.version = self.version.version;
         }
@@ -109,12 +106,9 @@ impl Seed {
     }
 }
 
-fn deployment_of<'a>(current: &'a Current, model: &ModelName) -> Option<(&'a Stored, &'a Deployment)> {
-    let stored = current.get(&ResourceId::Deployment(model.clone()))?;
-    match &stored.resource {
-        Resource::Deployment(deployment) => Some((stored, deployment)),
-        _ => None,
-    }
+fn deployment_of<'a>(current: &'a Resources, model: &ModelName) -> Option<(&'a Stored, &'a Deployment)> {
+    let id = ResourceId::Deployment(model.clone());
+    current.get(&id).zip(find(current, &id))
 }
 
 fn placement(region: &RegionName) -> Placement {

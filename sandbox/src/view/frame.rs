@@ -219,16 +219,14 @@ impl Link {
     }
 }
 
-impl EdgeState {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Ready => "ready",
-            Self::Waits => "waits",
-            Self::Hangs => "hangs",
-            Self::Down => "down",
-        }
-    }
+types::text_enum! { EdgeState {
+    Ready: "ready",
+    Waits: "waits",
+    Hangs: "hangs",
+    Down: "down",
+} }
 
+impl EdgeState {
     fn description(self) -> &'static str {
         match self {
             Self::Ready => "is ready",

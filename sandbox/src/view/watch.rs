@@ -2,6 +2,7 @@
 
 use crate::kept_layout;
 use crate::paths::Paths;
+use crate::up::Signals;
 use crate::view::draw::Events;
 use crate::view::frame::Frame;
 use crate::view::lines::lines;
@@ -12,7 +13,6 @@ use std::io::Stdout;
 use std::time::Duration;
 use terminal::duration;
 use terminal::stdout::{self, Reader};
-use tokio::signal::unix::{SignalKind, signal};
 
 /// Runs until a signal, or until nobody reads the output. It is an error if the sandbox stops.
 pub fn run(paths: &Paths, every: Duration, json: bool) -> anyhow::Result<()> {
@@ -34,11 +34,7 @@ enum Shown {
 async fn watch(instruments: Instruments, every: Duration, mut shown: Shown) -> anyhow::Result<()> {
     let mut frames = frames(instruments, every);
     let mut changes = Changes::new()?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut hang_up = signal(SignalKind::hangup())?;
-    // Handled, because its default would leave the terminal without echo.
-    let mut quit = signal(SignalKind::quit())?;
+    let mut signals = Signals::new()?;
     loop {
         let reader = tokio::select! {
             frame = frames.recv() => match frame {
@@ -49,10 +45,7 @@ async fn watch(instruments: Instruments, every: Duration, mut shown: Shown) -> a
                 Shown::Screen(display) => display.adapt(change).map(|()| Reader::There)?,
                 Shown::Lines | Shown::Json => Reader::There,
             },
-            _ = interrupt.recv() => return Ok(()),
-            _ = terminate.recv() => return Ok(()),
-            _ = hang_up.recv() => return Ok(()),
-            _ = quit.recv() => return Ok(()),
+            () = signals.next() => return Ok(()),
         };
         if reader == Reader::Gone {
             return Ok(());
