@@ -204,6 +204,7 @@ mod tests {
                     "admin": "http://127.0.2.1:9101",
                     "agent": "http://127.0.2.1:9102",
                     "control_plane": null,
+                    "admin_api": null,
                 },
             ],
         });

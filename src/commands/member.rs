@@ -315,7 +315,7 @@ mod tests {
             "MEMBER       ID  ADDRESS         ROLE                 LEADS   LAG\n\
              us-east/c1   1   10.0.0.1:7001   voter                intent  0\n\
              eu-west/c1   2   10.0.0.2:7001   voter                usage   2\n\
-             ap-south/c1  3   10.0.0.3:7001   voter                        no answer\n\
+             ap-south/c1  3   10.0.0.3:7001   voter                        no response\n\
              ap-south/c1  57  10.0.0.57:7001  learner, replaces 3          1200\n"
         );
     }
