@@ -11,7 +11,7 @@ pub use proto::v1::{AddMember, ClusterMember, VotersReply};
 use std::time::Duration;
 use time::OffsetDateTime;
 use tokio::time::timeout;
-use tonic::{Code, Response};
+use tonic::Response;
 
 /// A new identity, and the certificate of the authority that it trusts, in PEM.
 pub struct Issued {
@@ -25,13 +25,6 @@ pub enum IssueError {
     Request(#[from] RenewalError),
     #[error(transparent)]
     Operator(#[from] OperatorError),
-}
-
-impl OperatorError {
-    /// Whether the voters run a release that does not have the call.
-    pub fn is_unknown_call(&self) -> bool {
-        matches!(self, Self::Denied(status) if status.code() == Code::Unimplemented)
-    }
 }
 
 impl Operator {
