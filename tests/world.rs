@@ -8,10 +8,13 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Output};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 pub use kit::blocking::eventually_within as eventually;
+
+pub const CHAT: &str = "/v1/chat/completions";
 
 pub struct World {
     data: TempDir,
@@ -81,7 +84,7 @@ impl World {
             .arg(data)
             .output()
             .unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        assert!(output.status.success(), "{}", stderr(&output));
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
@@ -95,6 +98,13 @@ impl World {
         self.command(arguments).output().unwrap()
     }
 
+    /// Runs a command that must succeed.
+    pub fn done(&self, arguments: &[&str]) -> Output {
+        let output = self.run(arguments);
+        assert!(output.status.success(), "{arguments:?}: {}", stderr(&output));
+        output
+    }
+
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = rhumb(arguments);
         command.arg("--data").arg(self.data.path());
@@ -104,19 +114,18 @@ impl World {
     pub fn json(&self, arguments: &[&str]) -> Value {
         let output = self.run(arguments);
         serde_json::from_slice(&output.stdout)
-            .unwrap_or_else(|_| panic!("{arguments:?}: {}", String::from_utf8_lossy(&output.stderr)))
+            .unwrap_or_else(|_| panic!("{arguments:?}: {}", stderr(&output)))
     }
 
     /// Creates a tenant with these options, and returns a key that works at all edges.
     pub fn tenant(&self, name: &str, options: &[&str]) -> String {
-        let made = self.run(&[&["tenant", "create", name], options].concat());
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        self.done(&[&["tenant", "create", name], options].concat());
         let key =
             self.json(&["key", "create", "--tenant", name, "--json"])["key"].as_str().unwrap().to_owned();
         for region in 0..self.facts["regions"].as_array().unwrap().len() {
             // This request does not count towards any limit.
             eventually("the key opens the edge", Duration::from_secs(5), || {
-                self.post_as(&key, region, "/v1/chat/completions", "{}").status == 400
+                self.post_as(&key, region, CHAT, "{}").status == 400
             });
         }
         key
@@ -181,8 +190,7 @@ impl World {
 
     /// Restarts a dead role and waits until it is ready.
     pub fn revive(&self, role: &str, region: &str) {
-        let output = self.run(&["sandbox", "start", role, region]);
-        assert!(output.status.success(), "{role} {region}: {}", String::from_utf8_lossy(&output.stderr));
+        self.done(&["sandbox", "start", role, region]);
     }
 
     /// Runs `rhumb sandbox link`.
@@ -202,27 +210,18 @@ impl World {
 
     /// A metric of an edge, summed over all series whose labels contain `part`.
     pub fn edge_metric(&self, region: usize, name: &str, part: &str) -> f64 {
-        self.metric(&self.facts["regions"][region]["admin"], name, part)
+        let admin = self.facts["regions"][region]["admin"].as_str().unwrap().replace("http://", "");
+        metric(admin.parse().unwrap(), name, part)
     }
 
     /// The same for a region's agent.
     pub fn agent_metric(&self, region: usize, name: &str, part: &str) -> f64 {
-        let mut admin = self.edge(region);
-        admin.set_port(9102);
-        self.metric(&Value::from(admin.to_string()), name, part)
+        metric((self.edge(region).ip(), 9102).into(), name, part)
     }
 
     /// The same for a region's voter.
     pub fn voter_metric(&self, region: usize, name: &str, part: &str) -> f64 {
-        let mut admin = self.edge(region);
-        admin.set_port(9103);
-        self.metric(&Value::from(admin.to_string()), name, part)
-    }
-
-    fn metric(&self, admin: &Value, name: &str, part: &str) -> f64 {
-        let admin = admin.as_str().unwrap().replace("http://", "");
-        let text = send(admin.parse().unwrap(), "GET /metrics HTTP/1.1\r\nhost: a\r\n", "").body;
-        kit::metric(&text, &format!("{name}{{{part}}}")).unwrap_or(0.0)
+        metric((self.edge(region).ip(), 9103).into(), name, part)
     }
 
     /// The head of a request with this sandbox's key.
@@ -241,7 +240,7 @@ impl World {
     }
 
     pub fn post(&self, region: usize, path: &str, body: &str) -> Answer {
-        send(self.edge(region), &self.head(&format!("POST {path}")), body)
+        self.post_as(self.key(), region, path, body)
     }
 
     pub fn stream(&self, region: usize, path: &str, body: &str) -> Events {
@@ -287,6 +286,38 @@ impl World {
             }
         }
         Some(events)
+    }
+
+    /// Sends chats at once to the first region's edge. Something happens when `count` of them have `events` events.
+    pub fn streams_while(
+        &self,
+        bodies: impl Iterator<Item = String>,
+        count: usize,
+        events: usize,
+        happens: impl FnOnce(),
+    ) -> Vec<Events> {
+        let (begun, has_begun) = mpsc::channel();
+        let stream = |body: String| {
+            self.stream_with(0, CHAT, &body, |so_far| {
+                if so_far.data.len() == events {
+                    let _ = begun.send(());
+                }
+                true
+            })
+        };
+        std::thread::scope(|scope| {
+            let streams: Vec<_> = bodies.map(|body| scope.spawn(move || stream(body))).collect();
+            for _ in 0..count {
+                has_begun.recv_timeout(Duration::from_secs(30)).expect("streams begin");
+            }
+            happens();
+            streams.into_iter().map(|stream| stream.join().unwrap()).collect()
+        })
+    }
+
+    /// Asks a region's edge for one token.
+    pub fn hello(&self, region: usize) -> Answer {
+        self.post(region, CHAT, &self.chat("Hello", r#","max_tokens":1"#))
     }
 
     /// A chat with one user message.
@@ -386,6 +417,10 @@ pub fn rhumb(arguments: &[&str]) -> Command {
     command
 }
 
+pub fn stderr(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
 pub fn kill(pid: i32) {
     signal::kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
 }
@@ -406,6 +441,11 @@ pub fn is_alive(pid: i32) -> bool {
 pub fn send(to: SocketAddr, head: &str, body: &str) -> Answer {
     let mut reader = open(to, &format!("{head}connection: close\r\n"), body).unwrap();
     read_answer(&mut reader).unwrap()
+}
+
+fn metric(admin: SocketAddr, name: &str, part: &str) -> f64 {
+    let text = send(admin, "GET /metrics HTTP/1.1\r\nhost: a\r\n", "").body;
+    kit::metric(&text, &format!("{name}{{{part}}}")).unwrap_or(0.0)
 }
 
 fn address(base: &Value) -> SocketAddr {

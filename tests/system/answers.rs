@@ -1,9 +1,7 @@
 //! Answers to clients while everything works.
 
-use crate::world::World;
+use crate::world::{CHAT, World};
 use serde_json::Value;
-
-const CHAT: &str = "/v1/chat/completions";
 
 #[test]
 fn clients_are_answered() {
@@ -129,7 +127,7 @@ fn one_connection_carries_many_requests(world: &World) {
 }
 
 fn any_edge_can_explain_a_request(world: &World) {
-    let answer = world.post(0, "/v1/chat/completions", &world.chat("Hello", r#","max_tokens":1"#)).json();
+    let answer = world.hello(0).json();
     let mut other = world.edge(1);
     other.set_port(9101);
     let id = answer["id"].as_str().unwrap();

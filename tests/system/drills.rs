@@ -258,6 +258,5 @@ fn many_processes_can_die_at_once() {
         }
     });
     assert!(cost.count("served") > 0);
-    let created = world.run(&["tenant", "create", "after-all"]);
-    assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
+    world.done(&["tenant", "create", "after-all"]);
 }

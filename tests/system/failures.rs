@@ -1,10 +1,7 @@
 //! What clients get when processes die.
 
-use crate::world::{Events, World, eventually};
-use std::sync::mpsc;
+use crate::world::{CHAT, Events, World, eventually};
 use std::time::Duration;
-
-const CHAT: &str = "/v1/chat/completions";
 
 fn long(tokens: usize) -> String {
     format!(r#","stream":true,"temperature":0,"max_tokens":{tokens},"ignore_eos":true"#)
@@ -77,10 +74,10 @@ fn an_agent_dies_and_comes_back(world: &World) {
     });
     // Its region's edge uses the other region.
     for _ in 0..8 {
-        assert_eq!(world.post(0, CHAT, &world.chat("Hello", r#","max_tokens":1"#)).status, 200);
+        assert_eq!(world.hello(0).status, 200);
     }
     assert!(!world.run(&["status"]).status.success(), "a dead role is a degraded world");
-    assert!(world.run(&["sandbox", "start", "region-agent", region]).status.success());
+    world.revive("region-agent", region);
     eventually("the region is whole again", Duration::from_secs(20), || {
         world.run(&["status"]).status.success()
     });
@@ -89,10 +86,10 @@ fn an_agent_dies_and_comes_back(world: &World) {
 fn an_edge_dies_and_comes_back(world: &World) {
     let region = world.region(1);
     world.kill("edge", region);
-    assert_eq!(world.post(0, CHAT, &world.chat("Hello", r#","max_tokens":1"#)).status, 200);
-    assert!(world.run(&["sandbox", "start", "edge", region]).status.success());
+    assert_eq!(world.hello(0).status, 200);
+    world.revive("edge", region);
     eventually("the edge answers again", Duration::from_secs(10), || world.run(&["status"]).status.success());
-    assert_eq!(world.post(1, CHAT, &world.chat("Hello", r#","max_tokens":1"#)).status, 200);
+    assert_eq!(world.hello(1).status, 200);
 }
 
 fn a_stopping_edge_finishes_its_streams(world: &World) {
@@ -116,27 +113,7 @@ fn a_stopping_edge_finishes_its_streams(world: &World) {
 
 /// Runs streams through the first region's edge, and breaks something after half of the possible ones have started.
 fn run_streams_and(world: &World, count: usize, break_something: impl FnOnce()) -> Vec<Events> {
-    let (begun, has_begun) = mpsc::channel();
-    std::thread::scope(|scope| {
-        let streams: Vec<_> = (0..count)
-            .map(|number| {
-                let begun = begun.clone();
-                // With different lengths, so that some are always running.
-                let body = world.chat("Tell me about Rhumb.", &long(40 + 7 * number % 41));
-                scope.spawn(move || {
-                    world.stream_with(0, CHAT, &body, |events| {
-                        if events.data.len() == 3 {
-                            let _ = begun.send(());
-                        }
-                        true
-                    })
-                })
-            })
-            .collect();
-        for _ in 0..count.min(16) / 2 {
-            has_begun.recv_timeout(Duration::from_secs(30)).expect("streams begin");
-        }
-        break_something();
-        streams.into_iter().map(|stream| stream.join().unwrap()).collect()
-    })
+    // With different lengths, so that some are always running.
+    let body = |number| world.chat("Tell me about Rhumb.", &long(40 + 7 * number % 41));
+    world.streams_while((0..count).map(body), count.min(16) / 2, 3, break_something)
 }

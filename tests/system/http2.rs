@@ -1,13 +1,11 @@
 //! HTTP/2 clients: many independent streams on one connection.
 
-use crate::world::{World, eventually};
+use crate::world::{CHAT, World, eventually};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::time::Duration;
-
-const CHAT: &str = "/v1/chat/completions";
 
 #[test]
 fn http2_clients_are_answered() {

@@ -1,23 +1,11 @@
 //! The control plane for its users: changes arrive everywhere quickly, and last while it is down.
 
-use crate::world::{Answer, World, eventually, rhumb};
+use crate::world::{Answer, CHAT, World, eventually, rhumb, stderr};
 use serde_json::Value;
-use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-const CHAT: &str = "/v1/chat/completions";
 const THREE: &[&str] = &["--regions", "us-east,eu-west,ap-south", "--step-time", "0ms"];
-
-fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
-fn done(world: &World, arguments: &[&str]) -> Output {
-    let output = world.run(arguments);
-    assert!(output.status.success(), "{arguments:?}: {}", stderr(&output));
-    output
-}
 
 fn refused(world: &World, arguments: &[&str]) -> String {
     let output = world.run(arguments);
@@ -49,14 +37,14 @@ fn changes_arrive_everywhere_and_outlive_the_control_plane() {
 }
 
 fn a_key_works_at_every_edge_until_it_is_revoked(world: &World) {
-    done(world, &["tenant", "create", "acme"]);
+    world.done(&["tenant", "create", "acme"]);
     let (key, id) = new_key(world, "acme");
     for region in 0..3 {
         eventually("the key opens the edge", Duration::from_secs(2), || {
             ask(world, region, &key).status == 200
         });
     }
-    done(world, &["key", "revoke", &id]);
+    world.done(&["key", "revoke", &id]);
     for region in 0..3 {
         eventually("the key is revoked", Duration::from_secs(2), || ask(world, region, &key).status == 401);
     }
@@ -79,16 +67,16 @@ fn a_drain_costs_no_request(world: &World) {
             })
         });
         let load: Vec<_> = load.collect();
-        done(world, &["region", "drain", world.region(0), "--wait"]);
+        world.done(&["region", "drain", world.region(0), "--wait"]);
         eventually("the drain shows", Duration::from_secs(2), || {
             status(world)["regions"][0]["state"] == "drained"
         });
         let began = world.agent_metric(0, "rhumb_agent_requests_total", "");
         for _ in 0..5 {
-            assert_eq!(ask(world, 0, world.key()).status, 200, "its edge goes on by other regions");
+            assert_eq!(world.hello(0).status, 200, "its edge goes on by other regions");
         }
         assert_eq!(world.agent_metric(0, "rhumb_agent_requests_total", ""), began, "nothing new runs there");
-        done(world, &["region", "undrain", world.region(0)]);
+        world.done(&["region", "undrain", world.region(0)]);
         eventually("it gets requests again", Duration::from_secs(5), || {
             world.agent_metric(0, "rhumb_agent_requests_total", "") > began
         });
@@ -110,17 +98,17 @@ fn each_voter_can_die(world: &World) {
     for region in 0..3 {
         let name = world.region(region).to_owned();
         world.kill("control-plane", &name);
-        done(world, &["tenant", "create", &format!("while-{name}-is-away")]);
+        world.done(&["tenant", "create", &format!("while-{name}-is-away")]);
         assert_eq!(world.run(&["status"]).status.code(), Some(1), "a dead voter is not healthy");
         eventually("the loss is explained", Duration::from_secs(10), || {
             let (code, report) = cluster_status(world);
             code == Some(1) && report["consequence"] == "one more loss stops all changes; requests continue"
         });
-        done(world, &["sandbox", "start", "control-plane", &name]);
+        world.revive("control-plane", &name);
         eventually("the voter is back", Duration::from_secs(20), || world.run(&["status"]).status.success());
         eventually("the cluster is whole", Duration::from_secs(10), || cluster_status(world).0 == Some(0));
     }
-    let tenants = String::from_utf8(done(world, &["tenant", "list"]).stdout).unwrap();
+    let tenants = String::from_utf8(world.done(&["tenant", "list"]).stdout).unwrap();
     assert_eq!(tenants.matches("-is-away").count(), 3, "{tenants}");
 }
 
@@ -136,17 +124,14 @@ fn all_voters_can_die(world: &World) {
     assert!(message.contains("control plane"), "{message}");
     world.kill("edge", &regions[1]);
     world.kill("region-agent", &regions[2]);
-    for role in [("edge", &regions[1]), ("region-agent", &regions[2])] {
-        done(world, &["sandbox", "start", role.0, role.1]);
-    }
-    eventually("an edge serves from its disk", Duration::from_secs(5), || {
-        ask(world, 1, world.key()).status == 200
-    });
+    world.revive("edge", &regions[1]);
+    world.revive("region-agent", &regions[2]);
+    eventually("an edge serves from its disk", Duration::from_secs(5), || world.hello(1).status == 200);
     eventually("an agent starts its engines from its disk", Duration::from_secs(20), || {
         status(world)["regions"][2]["replicas"] == 2
     });
     for region in &regions {
-        done(world, &["sandbox", "start", "control-plane", region]);
+        world.revive("control-plane", region);
     }
     eventually("all is well again", Duration::from_secs(20), || world.run(&["status"]).status.success());
     let after = status(world);
@@ -199,20 +184,25 @@ fn mistakes_are_named(world: &World) {
 }
 
 fn limits_and_prices_are_set_and_shown(world: &World) {
-    done(world, &["tenant", "create", "gamma", "--requests-per-minute", "600"]);
-    done(
-        world,
-        &["tenant", "set", "gamma", "--budget-per-month", "250.00", "--near-limit", "80%:lower-class"],
-    );
-    done(world, &["tenant", "set", "gamma", "--model", "rhumb-house", "--tokens-per-minute", "9"]);
+    world.done(&["tenant", "create", "gamma", "--requests-per-minute", "600"]);
+    world.done(&[
+        "tenant",
+        "set",
+        "gamma",
+        "--budget-per-month",
+        "250.00",
+        "--near-limit",
+        "80%:lower-class",
+    ]);
+    world.done(&["tenant", "set", "gamma", "--model", "rhumb-house", "--tokens-per-minute", "9"]);
     let id =
         world.json(&["key", "create", "--tenant", "gamma", "--requests-per-minute", "600", "--json"])["id"]
             .clone();
     let id = id.as_str().unwrap();
     let lowered = refused(world, &["tenant", "set", "gamma", "--requests-per-minute", "599"]);
     assert!(lowered.contains(&format!("contradicts limits.requests_per_minute of key/{id}: ")), "{lowered}");
-    done(world, &["key", "set", id, "--no-limit", "all"]);
-    done(world, &["tenant", "set", "gamma", "--requests-per-minute", "599"]);
+    world.done(&["key", "set", id, "--no-limit", "all"]);
+    world.done(&["tenant", "set", "gamma", "--requests-per-minute", "599"]);
     let gamma = world.json(&["tenant", "show", "gamma", "--json"]);
     assert_eq!(gamma["limits"], serde_json::json!({ "requests_per_minute": 599, "budget_per_month": "250" }));
     assert_eq!(gamma["model_limits"]["rhumb-house"]["tokens_per_minute"], 9);
@@ -225,21 +215,21 @@ fn limits_and_prices_are_set_and_shown(world: &World) {
         house["versions"][0]["price"],
         serde_json::json!({ "input": "0.15", "cached_input": "0.15", "output": "0.6" })
     );
-    assert_eq!(ask(world, 0, world.key()).status, 200, "a price restarts nothing");
+    assert_eq!(world.hello(0).status, 200, "a price restarts nothing");
 }
 
 fn the_output_of_get_can_be_applied(world: &World) {
-    let got = done(world, &["get"]);
+    let got = world.done(&["get"]);
     let file = world.data().join("intent.toml");
     std::fs::write(&file, &got.stdout).unwrap();
     let file = file.to_str().unwrap();
     let before = status(world)["revision"].clone();
-    done(world, &["apply", "-f", file, "--yes"]);
+    world.done(&["apply", "-f", file, "--yes"]);
     assert_eq!(status(world)["revision"], before, "equal resources change nothing");
     let text = String::from_utf8(got.stdout).unwrap();
     std::fs::write(file, format!("{text}\n[[tenant]]\nname = \"beta\"\nlimits.requests_per_minute = 7\n"))
         .unwrap();
-    let tried = done(world, &["apply", "-f", file, "--dry-run"]);
+    let tried = world.done(&["apply", "-f", file, "--dry-run"]);
     assert!(
         String::from_utf8_lossy(&tried.stdout).contains("+ tenant/beta")
             && status(world)["revision"] == before
@@ -247,7 +237,7 @@ fn the_output_of_get_can_be_applied(world: &World) {
     let broken = world.data().join("broken.toml");
     std::fs::write(&broken, "[[tenant]]\nname = \"gamma\"\npolicy = \"none\"\n").unwrap();
     assert!(refused(world, &["apply", "-f", broken.to_str().unwrap(), "--dry-run"]).contains("policy/none"));
-    let applied = done(world, &["apply", "-f", file, "--yes"]);
+    let applied = world.done(&["apply", "-f", file, "--yes"]);
     let diff = String::from_utf8_lossy(&applied.stdout).into_owned() + &stderr(&applied);
     assert!(diff.contains("+ tenant/beta"), "{diff}");
     let limit = || world.json(&["tenant", "show", "beta", "--json"])["limits"]["requests_per_minute"].clone();
@@ -255,7 +245,7 @@ fn the_output_of_get_can_be_applied(world: &World) {
     // Another operator changes the same tenant after the file was written.
     let other = world.data().join("other.toml");
     std::fs::write(&other, "[[tenant]]\nname = \"beta\"\nlimits.requests_per_minute = 9\n").unwrap();
-    done(world, &["apply", "-f", other.to_str().unwrap(), "--yes"]);
+    world.done(&["apply", "-f", other.to_str().unwrap(), "--yes"]);
     let overtaken = refused(world, &["apply", "-f", file, "--yes"]);
     assert!(overtaken.contains("tenant/beta: was changed at revision"), "{overtaken}");
     assert_eq!(limit(), 9);
@@ -264,13 +254,13 @@ fn the_output_of_get_can_be_applied(world: &World) {
 
 fn an_old_file_opens_no_revoked_key(world: &World, file: &str) {
     let (key, id) = new_key(world, "default");
-    std::fs::write(file, done(world, &["get", "key"]).stdout).unwrap();
-    done(world, &["key", "revoke", &id]);
+    std::fs::write(file, world.done(&["get", "key"]).stdout).unwrap();
+    world.done(&["key", "revoke", &id]);
     let refused = refused(world, &["apply", "-f", file, "--yes"]);
     assert!(refused.contains(&format!("key/{id}: was revoked at revision")), "{refused}");
-    done(world, &["apply", "-f", file, "--yes", "--restore"]);
+    world.done(&["apply", "-f", file, "--yes", "--restore"]);
     eventually("the key opens again", Duration::from_secs(2), || ask(world, 0, &key).status == 200);
-    done(world, &["key", "revoke", &id]);
+    world.done(&["key", "revoke", &id]);
 }
 
 fn a_voter_runs_once(world: &World) {
@@ -295,7 +285,7 @@ fn a_damaged_log_stops_its_voter(world: &World) {
     let output = stderr(&damaged);
     let name = log.file_name().unwrap().to_str().unwrap();
     assert!(output.contains(name) && output.contains("damaged at byte"), "{output}");
-    assert_eq!(ask(world, 0, world.key()).status, 200, "requests do not notice");
+    assert_eq!(world.hello(0).status, 200, "requests do not notice");
     let output = refused(world, &["sandbox", "start", "control-plane", "us-east"]);
     assert!(output.contains("exited during its start") && output.contains("damaged at byte"), "{output}");
 }
@@ -312,7 +302,7 @@ fn certificates_are_renewed_while_a_stream_runs() {
     let long = r#","stream":true,"max_tokens":350,"ignore_eos":true"#;
     let stream = world.stream(0, CHAT, &world.chat("Hello", long));
     assert!(stream.is_complete(), "{:?}", stream.data.last());
-    assert_eq!(ask(&world, 0, world.key()).status, 200);
+    assert_eq!(world.hello(0).status, 200);
     let (key, _) = new_key(&world, "default");
     eventually("the control plane is still connected", Duration::from_secs(3), || {
         ask(&world, 0, &key).status == 200

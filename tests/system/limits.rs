@@ -1,12 +1,11 @@
 //! One limit over three regions, as API clients see it.
 
-use crate::world::{Answer, World, eventually};
+use crate::world::{Answer, CHAT, World, eventually};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use usage::{EdgeId, Item, Options, Outcome, Record, UsageLog};
 
-const CHAT: &str = "/v1/chat/completions";
 const THREE: &[&str] = &["--regions", "us-east,eu-west,ap-south", "--step-time", "0ms"];
 
 #[test]
@@ -68,17 +67,15 @@ fn requests_per_minute_are_counted_over_all_regions(world: &World) {
 /// Sends requests in all regions until the limit is used up for longer than a slow leader could explain.
 fn until_used_up(world: &World, key: &str, max_tokens: u32, mut served: impl FnMut(Answer)) -> Answer {
     let mut regions = (0..3).cycle();
-    let mut refused = None;
     eventually("it is used up", Duration::from_secs(60), || {
         let answer = ask(world, regions.next().unwrap(), key, max_tokens);
         match answer.header("retry-after-ms") {
             _ if answer.status == 200 => served(answer),
             Some(wait) if wait.parse::<u64>().unwrap() < 1_000 => {}
-            _ => refused = Some(answer),
+            _ => return Some(answer),
         }
-        refused.is_some()
-    });
-    refused.unwrap()
+        None
+    })
 }
 
 fn tokens_per_day_are_counted_over_all_regions(world: &World) {
@@ -94,20 +91,17 @@ fn tokens_per_day_are_counted_over_all_regions(world: &World) {
 
 fn a_monthly_budget_is_used_up_and_not_exceeded(world: &World) {
     // Each completion token costs a thousandth.
-    let priced = world.run(&["model", "price", world.model(), "--input", "0", "--output", "1000"]);
-    assert!(priced.status.success(), "{}", String::from_utf8_lossy(&priced.stderr));
+    world.done(&["model", "price", world.model(), "--input", "0", "--output", "1000"]);
     let key = world.tenant("budget", &["--budget-per-month", "0.05"]);
     let mut served = 0;
     let refused = until_used_up(world, &key, 8, |_| served += 1);
     assert_eq!(refused.refusal(), (429, "insufficient_quota".to_owned()));
     assert_eq!(refused.header("x-should-retry"), Some("false"));
-    let mut spent = String::new();
-    eventually("what was spent is in the ledger", Duration::from_secs(5), || {
+    let usage = eventually("what was spent is in the ledger", Duration::from_secs(5), || {
         let usage = world.json(&["usage", "--tenant", "budget", "--json"]);
-        spent = usage["cost"].as_str().unwrap().to_owned();
-        usage["requests"] == served
+        (usage["requests"] == served).then_some(usage)
     });
-    let spent: f64 = spent.parse().unwrap();
+    let spent: f64 = usage["cost"].as_str().unwrap().parse().unwrap();
     assert!((0.03..=0.05).contains(&spent), "{spent} of 0.05 for {served} answers");
 }
 
@@ -212,12 +206,7 @@ fn the_metering_leader_can_die_under_load() {
     let key = world.tenant("flood", &["--requests-per-minute", "600", "--burst", "6s"]);
     let leads =
         |region: &usize| world.voter_metric(*region, "rhumb_control_plane_metering_leader", "") == 1.0;
-    let mut leader = None;
-    eventually("there is a leader", LONG, || {
-        leader = (0..3).find(leads);
-        leader.is_some()
-    });
-    let leader = leader.unwrap();
+    let leader = eventually("there is a leader", LONG, || (0..3).find(leads));
     let (began, is_over) = (Instant::now(), AtomicBool::new(false));
     let (served, refused) = ([const { AtomicU64::new(0) }; 3], AtomicU64::new(0));
     std::thread::scope(|scope| {

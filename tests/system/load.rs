@@ -1,6 +1,6 @@
 //! `rhumb load` against a sandbox: its numbers are correct, even when things break.
 
-use crate::world::{World, eventually, interrupt, rhumb};
+use crate::world::{World, eventually, interrupt, rhumb, stderr};
 use serde_json::Value;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
@@ -27,10 +27,6 @@ fn load(world: &World, arguments: &[&str]) -> Output {
 
 fn json(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", stderr(output)))
-}
-
-fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 fn count(report: &Value, name: &str) -> u64 {

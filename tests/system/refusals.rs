@@ -1,11 +1,9 @@
 //! Bad input from clients: always an OpenAI error object, never a hang or a crash.
 
-use crate::world::{World, send};
+use crate::world::{CHAT, World, send};
 use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
-
-const CHAT: &str = "/v1/chat/completions";
 
 #[test]
 fn bad_input_is_refused() {
@@ -19,7 +17,7 @@ fn bad_input_is_refused() {
     expect_100_continue_is_answered(&world);
     assert_eq!(world.edge_metric(0, "rhumb_edge_panics_total", ""), 0.0);
     assert_eq!(world.edge_metric(0, "rhumb_edge_requests_in_flight", ""), 0.0);
-    assert_eq!(world.post(0, CHAT, &world.chat("Hello", r#","max_tokens":1"#)).status, 200);
+    assert_eq!(world.hello(0).status, 200);
 }
 
 fn bad_keys_are_refused_before_the_body(world: &World) {

@@ -3,12 +3,11 @@
 //! The same hundred requests first run undisturbed. Each has its own seed, so the answers can be compared byte for
 //! byte; `docs/performance.md` has the figures that are printed here.
 
-use crate::world::{Events, World, eventually, kill, send};
+use crate::world::{CHAT, Events, World, eventually, kill, send};
 use serde_json::Value;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-const CHAT: &str = "/v1/chat/completions";
 const COMPLETIONS: &str = "/v1/completions";
 const STREAMS: usize = 100;
 const THREE: &[&str] = &["--regions", "us-east,eu-west,ap-south", "--step-time", "100ms"];
@@ -19,8 +18,7 @@ const TOKENS: usize = 40;
 fn world() -> World {
     let world = World::start(THREE);
     let slots = ["deployment", "apply", "--model", world.model(), "--slots", "64", "--yes"];
-    let applied = world.run(&slots);
-    assert!(applied.status.success(), "{}", String::from_utf8_lossy(&applied.stderr));
+    world.done(&slots);
     let replaced = |region| {
         let mut agent = world.edge(region);
         agent.set_port(9102);

@@ -2,10 +2,8 @@
 
 use crate::world::{Events, World};
 use serde_json::Value;
-use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-const CHAT: &str = "/v1/chat/completions";
 const STREAMS: usize = 24;
 
 #[test]
@@ -59,31 +57,13 @@ fn content(stream: &Events) -> Vec<Value> {
 /// Sends streams of different lengths, kinds and seeds through the first region's edge; something happens after some of
 /// them have started.
 fn streams_while(world: &World, happens: impl FnOnce()) -> Vec<Events> {
-    let (begun, has_begun) = mpsc::channel();
-    std::thread::scope(|scope| {
-        let streams: Vec<_> = (0..STREAMS)
-            .map(|number| {
-                let begun = begun.clone();
-                let usage = if number % 2 == 0 { r#","stream_options":{"include_usage":true}"# } else { "" };
-                let more = format!(
-                    r#","stream":true,"seed":{number},"temperature":0.9,"max_tokens":{},"ignore_eos":true{usage}"#,
-                    60 + number
-                );
-                let body = world.chat("Tell me about Rhumb.", &more);
-                scope.spawn(move || {
-                    world.stream_with(0, CHAT, &body, |events| {
-                        if events.data.len() == 5 {
-                            let _ = begun.send(());
-                        }
-                        true
-                    })
-                })
-            })
-            .collect();
-        for _ in 0..STREAMS / 4 {
-            has_begun.recv_timeout(Duration::from_secs(30)).expect("streams begin");
-        }
-        happens();
-        streams.into_iter().map(|stream| stream.join().unwrap()).collect()
-    })
+    let body = |number: usize| {
+        let usage = if number.is_multiple_of(2) { r#","stream_options":{"include_usage":true}"# } else { "" };
+        let more = format!(
+            r#","stream":true,"seed":{number},"temperature":0.9,"max_tokens":{},"ignore_eos":true{usage}"#,
+            60 + number
+        );
+        world.chat("Tell me about Rhumb.", &more)
+    };
+    world.streams_while((0..STREAMS).map(body), STREAMS / 4, 5, happens)
 }

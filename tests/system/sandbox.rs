@@ -1,17 +1,13 @@
 //! The sandbox itself: it reports errors clearly, stops cleanly, and restarts with the same data.
 
-use crate::world::{World, eventually, interrupt, is_alive, kill, processes_of, rhumb};
+use crate::world::{World, eventually, interrupt, is_alive, kill, processes_of, rhumb, stderr};
 use socket2::{Domain, Socket, Type};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Output, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 use tempfile::TempDir;
-
-fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
-}
 
 #[test]
 fn a_sandbox_starts_and_stops_cleanly() {
@@ -25,7 +21,7 @@ fn a_sandbox_starts_and_stops_cleanly() {
     let key = world.key().to_owned();
     world.restart();
     assert_eq!(world.key(), key, "the key stays the same");
-    assert_eq!(world.post(0, "/v1/chat/completions", &world.chat("Hello", r#","max_tokens":1"#)).status, 200);
+    assert_eq!(world.hello(0).status, 200);
 
     nothing_outlives_a_killed_sandbox(&world);
     a_sandbox_starts_after_a_power_loss(&mut world, &key);
@@ -79,7 +75,7 @@ fn a_sandbox_starts_after_a_power_loss(world: &mut World, key: &str) {
     std::fs::write(world.data().join("sandbox.json.unfinished"), "{\"subnet\":").unwrap();
     world.restart();
     assert_eq!(world.key(), key);
-    assert_eq!(world.post(0, "/v1/chat/completions", &world.chat("Hello", r#","max_tokens":1"#)).status, 200);
+    assert_eq!(world.hello(0).status, 200);
 }
 
 #[test]
@@ -107,7 +103,7 @@ fn an_interrupted_start_leaves_nothing_behind() {
 fn a_sandbox_of_five_regions_has_three_voters() {
     let world = World::start(&["--regions", "5"]);
     for region in 0..5 {
-        let answer = world.post(region, "/v1/chat/completions", &world.chat("Hello", r#","max_tokens":1"#));
+        let answer = world.hello(region);
         assert_eq!(answer.status, 200, "{}: {answer:?}", world.region(region));
     }
     let regions = world.json(&["status", "--json"])["regions"].clone();
@@ -123,7 +119,7 @@ fn a_sandbox_needs_no_root() {
         return;
     }
     let world = World::start_as_nobody(&["--regions", "us-east,eu-west"]);
-    assert_eq!(world.post(1, "/v1/chat/completions", &world.chat("Hello", r#","max_tokens":1"#)).status, 200);
+    assert_eq!(world.hello(1).status, 200);
     let cut = world.link(&["us-east", "eu-west", "--partition"]);
     assert_eq!(cut[0]["is_cut"], true, "{cut}");
 }
