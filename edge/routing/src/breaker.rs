@@ -211,6 +211,12 @@ mod tests {
         }
     }
 
+    fn ejected() -> Breaker {
+        let mut breaker = Breaker::default();
+        fail(&mut breaker, FAILURES_MAX, at(0));
+        breaker
+    }
+
     #[test]
     fn only_failures_in_a_row_open_it() {
         let mut breaker = Breaker::default();
@@ -228,8 +234,7 @@ mod tests {
     #[test]
     fn one_probe_decides() {
         for (outcome, closed) in [(Outcome::Served, true), (Outcome::Failed, false)] {
-            let mut breaker = Breaker::default();
-            fail(&mut breaker, FAILURES_MAX, at(0));
+            let mut breaker = ejected();
             let probe = breaker.admit(at(38)).unwrap();
             assert!(breaker.admit(at(38)).is_err(), "one probe at a time");
             breaker.record(probe, outcome, at(39));
@@ -239,8 +244,7 @@ mod tests {
 
     #[test]
     fn a_probe_without_a_verdict_is_followed_by_another() {
-        let mut breaker = Breaker::default();
-        fail(&mut breaker, FAILURES_MAX, at(0));
+        let mut breaker = ejected();
         let probe = breaker.admit(at(38)).unwrap();
         breaker.record(probe, Outcome::Unknown, at(39));
         assert!(breaker.admit(at(39)).is_ok());
@@ -248,8 +252,7 @@ mod tests {
 
     #[test]
     fn a_lost_probe_does_not_block_the_node_forever() {
-        let mut breaker = Breaker::default();
-        fail(&mut breaker, FAILURES_MAX, at(0));
+        let mut breaker = ejected();
         let _lost = breaker.admit(at(38)).unwrap();
         assert!(breaker.admit(at(42)).is_err());
         assert!(breaker.admit(at(43)).is_ok());
@@ -258,8 +261,7 @@ mod tests {
     #[test]
     fn the_first_token_of_a_probe_lets_other_requests_in_on_trial() {
         for (outcome, refused) in [(Outcome::Served, false), (Outcome::Failed, true)] {
-            let mut breaker = Breaker::default();
-            fail(&mut breaker, FAILURES_MAX, at(0));
+            let mut breaker = ejected();
             let probe = breaker.admit(at(38)).unwrap();
             breaker.begun(&probe);
             let _other = breaker.admit(at(38)).expect("others may follow at once");
@@ -281,8 +283,7 @@ mod tests {
 
     #[test]
     fn answers_that_outlast_the_cooldown_close_it_too() {
-        let mut breaker = Breaker::default();
-        fail(&mut breaker, FAILURES_MAX, at(0));
+        let mut breaker = ejected();
         let slow = breaker.admit(at(38)).unwrap();
         let _slower = breaker.admit(at(43)).unwrap();
         breaker.record(slow, Outcome::Served, at(44));
@@ -316,10 +317,9 @@ mod tests {
 
     #[test]
     fn a_node_that_keeps_failing_is_tried_less_and_less_often() {
-        let mut breaker = Breaker::default();
+        let mut breaker = ejected();
         let mut now = at(0);
         let mut probes = 0;
-        fail(&mut breaker, FAILURES_MAX, now);
         while now < at(3_600) {
             match breaker.admit(now) {
                 Ok(probe) => {
@@ -341,8 +341,7 @@ mod tests {
 
     #[test]
     fn a_new_process_is_tried_at_once() {
-        let mut breaker = Breaker::default();
-        fail(&mut breaker, FAILURES_MAX, at(0));
+        let mut breaker = ejected();
         breaker.replaced(at(1));
         assert!(breaker.admit(at(1)).is_ok());
         assert!(breaker.admit(at(1)).is_err(), "by one request");

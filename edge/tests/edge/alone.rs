@@ -62,8 +62,7 @@ async fn a_key_that_was_revoked_stays_so_after_crashes() {
 /// This happens when an edge is restarted while the previous process is still draining.
 #[tokio::test]
 async fn a_port_in_use_does_not_discard_a_snapshot() {
-    let scene = Scene::set().await;
-    scene.store(&scene.resources());
+    let scene = Scene::stored().await;
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let file = edge::File { admin: taken.local_addr().unwrap(), ..scene.file(None) };
     let prepared = edge::prepare(edge::Config::try_from(file).unwrap()).unwrap_or_else(|_| panic!());
@@ -99,8 +98,7 @@ async fn keys_expire_and_keep_their_scope_without_a_control_plane() {
     let expired = Key { expires_unix_ms: Some(UnixMs(1_000)), ..of_anyone("short") };
     let scoped = Key { models: Some(vec!["another".parse().unwrap()]).into(), ..of_anyone("scoped-key") };
     resources.extend([expired, scoped].map(Resource::Key));
-    scene.store(&resources);
-    let world = scene.start(None).await;
+    let world = scene.start_from(&resources).await;
 
     let got = world.ask_as("short", "").await;
     assert_eq!(got.status, 401);
@@ -133,8 +131,7 @@ async fn a_model_outside_of_a_tenants_regions_does_not_exist_for_it() {
             deployment.placements.retain(|placement| placement.region.as_str() == "us-east");
         }
     }
-    scene.store(&resources);
-    let world = scene.start(None).await;
+    let world = scene.start_from(&resources).await;
     let list = world.get("european", "/v1/models").await.body;
     assert!(list.contains(r#""id":"another""#) && !list.contains(r#""id":"m""#), "{list}");
     let got = world.ask_as("european", "").await;

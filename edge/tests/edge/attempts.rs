@@ -1,14 +1,12 @@
 //! Attempts: what reaches a node, and how the edge retries when nodes fail.
 
 use crate::node::{Act, TEXTS};
-use crate::world::{Got, SOON, Scene, World, body};
+use crate::world::{Got, SOON, STREAM, Scene, World, body};
 use kit::free_addresses;
 use kit::intent;
 use std::time::Duration;
 use types::intent::Kind;
 use types::{Failure, header};
-
-const STREAM: &str = r#", "stream":true"#;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_gets_the_same_body_and_no_header_of_the_client() {
@@ -238,8 +236,7 @@ async fn dead_nodes_get_six_attempts_at_most() {
     let [near, far] = free_addresses();
     resources.retain(|resource| resource.kind() != Kind::Node);
     resources.extend([intent::node("us-east", "n1", near), intent::node("eu-west", "n1", far)]);
-    scene.store(&resources);
-    let world = scene.start(None).await;
+    let world = scene.start_from(&resources).await;
     let got = tokio::time::timeout(SOON, world.ask("")).await.expect("refused soon");
     assert!(got.status >= 500, "{got:?}");
     let page = world.admin(&format!("/requests/{}", got.headers["x-request-id"].to_str().unwrap())).await;

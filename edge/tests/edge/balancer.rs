@@ -36,8 +36,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin + Send> Connection for C {}
 impl Behind {
     async fn start() -> Self {
         access::keep();
-        let scene = Scene::set().await;
-        scene.store(&scene.resources());
+        let scene = Scene::stored().await;
         let tls = scene.tls();
         let secure = tls.listen;
         let file = File { proxy_v2_from: vec![BALANCER.into()], tls: Some(tls), ..scene.file(None) };
@@ -197,14 +196,12 @@ async fn a_balancer_without_a_valid_header_is_disconnected_and_counted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_http_balancer_names_the_client_and_is_left_after_its_idle_time() {
     access::keep();
-    let scene = Scene::set().await;
-    scene.store(&scene.resources());
-    let file = File {
+    let world = World::start_as(|file| File {
         forwarded_for_from: vec!["127.0.0.0/8".parse().unwrap()],
         idle_seconds: 1,
-        ..scene.file(None)
-    };
-    let world = scene.start_as(file).await;
+        ..file
+    })
+    .await;
     let mut connection = raw::Connection::open(world.edge).await.unwrap();
     let request = format!(
         "GET /v1/models HTTP/1.1\r\n{}x-forwarded-for: 198.51.100.1, 203.0.113.7\r\n\r\n",
@@ -218,10 +215,8 @@ async fn an_http_balancer_names_the_client_and_is_left_after_its_idle_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_pages_of_listed_origins_are_allowed() {
-    let scene = Scene::set().await;
-    scene.store(&scene.resources());
-    let file = File { cors_origins: vec!["https://app.test".to_owned()], ..scene.file(None) };
-    let world = scene.start_as(file).await;
+    let world =
+        World::start_as(|file| File { cors_origins: vec!["https://app.test".to_owned()], ..file }).await;
     let mut connection = raw::Connection::open(world.edge).await.unwrap();
     for (method, origin, status, is_allowed) in [
         ("OPTIONS", "https://app.test", 204, true),

@@ -1,11 +1,11 @@
 //! Whose fault an error or a silence of a server is, and what its client is told.
 
+use crate::intent::models;
 use crate::server::{DONE, ONE, Reply, Server, TWO, WHOLE};
-use crate::world::{Scene, World, got};
+use crate::world::{STREAM, Scene, World, got};
 use std::time::Duration;
-use types::intent::{Kind, Resource};
+use types::intent::Kind;
 
-const STREAM: &str = r#", "stream":true"#;
 const ODD: &str = r#"{"error":{"message":"list index out of range"}}"#;
 
 /// A world whose only node is a server, with timeouts of a second.
@@ -14,13 +14,10 @@ async fn world() -> (World, Server) {
     let mut resources = scene.resources();
     resources.retain(|resource| !matches!(resource.kind(), Kind::Node | Kind::Deployment | Kind::Version));
     resources.push(server.resource("us-east/vllm", 8));
-    for resource in &mut resources {
-        if let Resource::Model(model) = resource {
-            (model.first_token_seconds, model.stall_seconds) = (Some(1), Some(1));
-        }
+    for model in models(&mut resources) {
+        (model.first_token_seconds, model.stall_seconds) = (Some(1), Some(1));
     }
-    scene.store(&resources);
-    let world = scene.start(None).await;
+    let world = scene.start_from(&resources).await;
     server.until_probed().await;
     world.until_ready().await;
     (world, server)

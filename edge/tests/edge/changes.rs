@@ -2,15 +2,13 @@
 
 use crate::intent::{VERSION, drain, key_of};
 use crate::node::Act;
-use crate::world::{Got, Scene, World, got};
+use crate::world::{Got, STREAM, Scene, World, got};
 use kit::intent::node;
 use kit::voter::{Change, Voter};
 use proto::signal::NodeReport;
 use std::time::Duration;
 use types::intent::{Policy, Resource, ResourceId};
 use types::{Failure, LoadFrame, LoadState};
-
-const STREAM: &str = r#", "stream":true"#;
 
 fn id(text: &str) -> ResourceId {
     text.parse().unwrap()

@@ -3,10 +3,19 @@
 use crate::node::Node;
 use client::Snapshot;
 use kit::intent::{deployment, model, node, position, stored, version};
-use types::intent::{self, Drain, Kind, Policy, Rare, Region, Resource, Resume, Revision, Tenant, Zone};
+use types::intent::{
+    self, Drain, Kind, Model, Policy, Rare, Region, Resource, Resume, Revision, Tenant, Zone,
+};
 use types::{ApiKey, Place, Priority};
 
 pub const VERSION: &str = "sha256:0000000000000000000000000000000000000000000000000000000000000001";
+
+pub fn models(resources: &mut [Resource]) -> impl Iterator<Item = &mut Model> {
+    resources.iter_mut().filter_map(|resource| match resource {
+        Resource::Model(model) => Some(model),
+        _ => None,
+    })
+}
 
 /// The API key of this tenant.
 pub fn key(tenant: &str) -> ApiKey {

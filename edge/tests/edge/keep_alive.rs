@@ -3,7 +3,7 @@
 use crate::access;
 use crate::intent::key;
 use crate::node::{Act, TEXTS};
-use crate::world::{Got, SOON, Scene, World, body, got};
+use crate::world::{Got, SOON, STREAM, World, body, got};
 use bytes::Bytes;
 use edge::File;
 use http_body_util::{BodyExt, Full};
@@ -14,16 +14,12 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use types::Failure;
 
-const STREAM: &str = r#", "stream":true"#;
 const COMMENT: &str = ": keep-alive\n\n";
 
 /// A world with a keep-alive comment after each second of silence.
 async fn start() -> World {
     access::keep();
-    let scene = Scene::set().await;
-    scene.store(&scene.resources());
-    let file = File { keep_alive_seconds: 1, ..scene.file(None) };
-    scene.start_as(file).await
+    World::start_as(|file| File { keep_alive_seconds: 1, ..file }).await
 }
 
 fn later(act: Act) -> Act {

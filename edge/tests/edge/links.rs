@@ -2,15 +2,13 @@
 
 use crate::link::Link;
 use crate::node::Act;
-use crate::world::{Got, SOON, Scene, World, got};
+use crate::world::{Got, SOON, STREAM, Scene, World, got};
 use edge::File;
 use kit::free_addresses;
 use kit::{eventually_within, intent};
 use std::time::{Duration, Instant};
 use types::DialMap;
 use types::intent::Resource;
-
-const STREAM: &str = r#", "stream":true"#;
 
 /// A world whose node in `region` is reached through a link.
 async fn behind_a_link(region: &str, latency: Duration) -> (World, Link) {
@@ -19,8 +17,7 @@ async fn behind_a_link(region: &str, latency: Duration) -> (World, Link) {
     let link = Link::to(node.address, latency).await;
     let mut resources = scene.resources();
     place(&mut resources, intent::node(region, "n1", link.address));
-    scene.store(&resources);
-    let world = scene.start(None).await;
+    let world = scene.start_from(&resources).await;
     (world, link)
 }
 
@@ -133,8 +130,7 @@ async fn dead_and_silent_nodes_only_delay_a_request() {
     let link = Link::to(scene.far.address, Duration::ZERO).await;
     link.hold();
     place(&mut resources, intent::node("eu-west", "a2", link.address));
-    scene.store(&resources);
-    let world = scene.start(None).await;
+    let world = scene.start_from(&resources).await;
     // Before any probe has noticed.
     let longest = futures_util::future::join_all((0..20).map(|_| time_of(&world, STREAM))).await;
     assert!(longest.iter().max() < Some(&Duration::from_millis(2500)), "{longest:?}");

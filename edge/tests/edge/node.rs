@@ -190,6 +190,7 @@ impl Node {
 }
 
 type Body = BoxBody<Bytes, io::Error>;
+type Part = io::Result<Frame<Bytes>>;
 
 async fn play(stage: Arc<Stage>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
     if request.uri().path() == "/rhumb/v1/load" {
@@ -292,17 +293,21 @@ fn endless(stage: &Arc<Stage>, mut position: StreamPosition, events: usize) -> B
     BodyExt::boxed(StreamBody::new(tokio_stream::iter(frames.take(events))))
 }
 
+fn send_on_cue(stage: &Arc<Stage>, send: mpsc::UnboundedSender<Part>, parts: Vec<Part>) {
+    let stage = stage.clone();
+    tokio::spawn(async move {
+        stage.cue.notified().await;
+        parts.into_iter().for_each(|part| _ = send.send(part));
+    });
+}
+
 fn parts_of(stage: &Arc<Stage>, parts: &[&'static [u8]], breaks: bool) -> Body {
     let (send, frames) = mpsc::unbounded_channel();
     for part in parts {
         send.send(Ok(Frame::data(Bytes::from_static(part)))).unwrap();
     }
     if breaks {
-        let stage = stage.clone();
-        tokio::spawn(async move {
-            stage.cue.notified().await;
-            let _ = send.send(broken());
-        });
+        send_on_cue(stage, send, vec![broken()]);
     }
     BodyExt::boxed(StreamBody::new(UnboundedReceiverStream::new(frames)))
 }
@@ -359,13 +364,7 @@ fn stream(stage: &Arc<Stage>, act: &Act, start: StreamPosition, usage: bool) -> 
     match act {
         // Without a pause, so that the reset probably overtakes the head.
         Act::BreakAfter(0) => send.send(broken()).unwrap(),
-        Act::BreakAfter(_) => {
-            let stage = stage.clone();
-            tokio::spawn(async move {
-                stage.cue.notified().await;
-                let _ = send.send(broken());
-            });
-        }
+        Act::BreakAfter(_) => send_on_cue(stage, send, vec![broken()]),
         Act::DieAfter(_) => {
             let stage = stage.clone();
             tokio::spawn(async move {
@@ -391,13 +390,7 @@ fn stream(stage: &Arc<Stage>, act: &Act, start: StreamPosition, usage: bool) -> 
             });
         }
         Act::WaitAfter(_) => {
-            let stage = stage.clone();
-            tokio::spawn(async move {
-                stage.cue.notified().await;
-                for frame in later.into_iter().chain([done(tokens)]) {
-                    let _ = send.send(Ok(frame));
-                }
-            });
+            send_on_cue(stage, send, later.into_iter().chain([done(tokens)]).map(Ok).collect());
         }
         _ => send.send(Ok(done(tokens))).unwrap(),
     }

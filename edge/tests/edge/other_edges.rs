@@ -9,8 +9,7 @@ use tokio::net::TcpListener;
 
 /// Starts two edges that list each other; the second one also lists `more`. Returns its admin address too.
 async fn two_edges(more: Vec<SocketAddr>) -> (World, Running, SocketAddr) {
-    let scene = Scene::set().await;
-    scene.store(&scene.resources());
+    let scene = Scene::stored().await;
     let mut file = scene.file(None);
     let [listen, admin] = free_addresses();
     let second = File {

@@ -3,12 +3,11 @@
 use crate::access;
 use crate::intent::drain;
 use crate::node::{Act, TEXTS};
-use crate::world::{Got, SOON, World, body, got};
+use crate::world::{Got, SOON, STREAM, World, body, got};
 use kit::voter::Change;
 use std::time::{Duration, Instant};
 use types::{Failure, ResumeLine, header};
 
-const STREAM: &str = r#", "stream":true"#;
 const WITH_USAGE: &str = r#", "stream":true,"stream_options":{"include_usage":true}"#;
 const EXACT: &str = ": rhumb-resume exact\n\n";
 

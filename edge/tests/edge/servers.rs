@@ -1,10 +1,10 @@
 //! Servers without an agent: what the edge sends to them, and how it handles their failures.
 
-use crate::intent::drain;
+use crate::intent::{drain, models};
 use crate::node::Act;
 use crate::raw::{Connection, request};
 use crate::server::{DONE, ONE, OPENING, Reply, Server, TWO, USAGE, WHOLE};
-use crate::world::{SOON, Scene, World, body};
+use crate::world::{SOON, STREAM, Scene, World, body};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http_body_util::BodyExt;
@@ -13,9 +13,8 @@ use kit::voter::Change;
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
-use types::intent::{Kind, Model, Resource};
+use types::intent::{Kind, Model};
 
-const STREAM: &str = r#", "stream":true"#;
 const WITH_USAGE: &str = r#", "stream":true, "stream_options":{"include_usage":true}"#;
 
 /// A world with a server in us-east, like the edge, and one agent far away.
@@ -30,13 +29,8 @@ async fn world_where(change: impl Fn(&mut Model)) -> (World, Server) {
     let near = node("us-east", "n1", scene.near.address);
     resources.retain(|resource| *resource != near);
     resources.push(server.resource("us-east/vllm", 8));
-    for resource in &mut resources {
-        if let Resource::Model(model) = resource {
-            change(model);
-        }
-    }
-    scene.store(&resources);
-    (scene.start(None).await, server)
+    models(&mut resources).for_each(change);
+    (scene.start_from(&resources).await, server)
 }
 
 async fn tokens(world: &World) -> (String, String) {
@@ -404,8 +398,7 @@ async fn a_server_needs_only_a_node_resource() {
     let is_left_out = |kind| matches!(kind, Kind::Node | Kind::Deployment | Kind::Version);
     resources.retain(|resource| !is_left_out(resource.kind()));
     resources.push(server.resource("us-east/vllm", 8));
-    scene.store(&resources);
-    let world = scene.start(None).await;
+    let world = scene.start_from(&resources).await;
     server.until_probed().await;
     world.until_ready().await;
     assert!(world.ask(STREAM).await.body.contains("two"));

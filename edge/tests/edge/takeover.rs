@@ -143,8 +143,7 @@ async fn ask_by_http2(sender: &mut h2::client::SendRequest<Bytes>) -> Result<u16
 }
 
 async fn start() -> World {
-    let scene = Scene::set().await;
-    scene.store(&scene.resources());
+    let scene = Scene::stored().await;
     let handover = Some(scene.dir.path().join("handover"));
     let file = File { handover, drain_seconds: 20, ..scene.file(None) };
     scene.start_as(file).await
@@ -251,10 +250,7 @@ async fn a_replacement_that_cannot_serve_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_edge_is_unready_before_it_refuses_connections() {
-    let scene = Scene::set().await;
-    scene.store(&scene.resources());
-    let file = File { notice_seconds: 2, drain_seconds: 20, ..scene.file(None) };
-    let mut world = scene.start_as(file).await;
+    let mut world = World::start_as(|file| File { notice_seconds: 2, drain_seconds: 20, ..file }).await;
     let mut idle = Connection::open(world.edge).await.unwrap();
     assert!(!idle.ask(&request("")).await.unwrap().closes());
     let began = Instant::now();

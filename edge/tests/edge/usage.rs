@@ -2,7 +2,7 @@
 
 use crate::node::Act;
 use crate::raw::{Connection, request};
-use crate::world::{SOON, Scene, World};
+use crate::world::{SOON, STREAM, Scene, World};
 use edge::File;
 use edge::config::{UsageFile, WhenFull};
 use http_body_util::BodyExt;
@@ -13,8 +13,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use types::intent::{Resource, Version};
 use types::{KeyId, PerMillion, Price, Priority, RequestId, UnixMs};
 use usage::{EdgeId, Item, Opened, Options, Record, UsageLog};
-
-const STREAM: &str = r#", "stream":true"#;
 
 fn ended(outcome: &str) -> String {
     format!("rhumb_edge_usage_records_total{{outcome=\"{outcome}\"}}")

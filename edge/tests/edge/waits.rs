@@ -1,22 +1,16 @@
 //! The time limits that operators set for a model.
 
+use crate::intent::models;
 use crate::node::{Act, TEXTS};
-use crate::world::{Scene, World};
+use crate::world::{STREAM, Scene, World};
 use std::time::{Duration, Instant};
-use types::intent::{Model, Resource};
-
-const STREAM: &str = r#", "stream":true"#;
+use types::intent::Model;
 
 async fn world(change: impl Fn(&mut Model)) -> World {
     let scene = Scene::set().await;
     let mut resources = scene.resources();
-    for resource in &mut resources {
-        if let Resource::Model(model) = resource {
-            change(model);
-        }
-    }
-    scene.store(&resources);
-    scene.start(None).await
+    models(&mut resources).for_each(change);
+    scene.start_from(&resources).await
 }
 
 fn hangs() -> impl Iterator<Item = Act> {

@@ -65,6 +65,13 @@ impl Scene {
         Self { near, far, ca, dir: TempDir::new().unwrap() }
     }
 
+    /// With all resources on the edge's disk.
+    pub async fn stored() -> Self {
+        let scene = Self::set().await;
+        scene.store(&scene.resources());
+        scene
+    }
+
     pub fn resources(&self) -> Vec<Resource> {
         crate::intent::world(&self.near, &self.far)
     }
@@ -137,6 +144,12 @@ impl Scene {
         self.start_as(file).await
     }
 
+    /// Starts an edge with these resources on disk and without a control plane.
+    pub async fn start_from(self, resources: &[Resource]) -> World {
+        self.store(resources);
+        self.start(None).await
+    }
+
     pub async fn start_as(self, file: File) -> World {
         let (listen, admin) = (file.listen.unwrap(), file.admin);
         let Running { run, shutdown } = run(file.clone());
@@ -160,9 +173,14 @@ pub fn run(file: File) -> Running {
 impl World {
     /// Starts an edge with snapshots on disk and without a control plane.
     pub async fn start() -> Self {
-        let scene = Scene::set().await;
-        scene.store(&scene.resources());
-        scene.start(None).await
+        Scene::stored().await.start(None).await
+    }
+
+    /// The same with other settings.
+    pub async fn start_as(change: impl FnOnce(File) -> File) -> Self {
+        let scene = Scene::stored().await;
+        let file = change(scene.file(None));
+        scene.start_as(file).await
     }
 
     /// Starts an edge that gets its snapshots from a voter, and waits until it is ready.
@@ -319,4 +337,5 @@ async fn node(ca: &Ca, region: &str, restarts: u32) -> Node {
 
 /// The time limit for events that should happen without further action.
 pub const SOON: Duration = Duration::from_secs(5);
+pub const STREAM: &str = r#", "stream":true"#;
 pub const EDGE: &str = "us-east/edge/e1";

@@ -32,6 +32,11 @@ fn agent() -> Node {
     Node::new("a".parse().unwrap(), NodeKind::Agent(agent))
 }
 
+fn server(slots: u32) -> NodeKind {
+    let server = OpenAiServer::new("http://vllm:8000/v1".parse().unwrap(), vec!["m".parse().unwrap()]);
+    NodeKind::OpenAi(OpenAiServer { slots, ..server })
+}
+
 fn table(nodes: &[&str]) -> RoutingTable {
     let mut table = RoutingTable::default();
     for (name, latitude, longitude) in PLACES {
@@ -86,6 +91,24 @@ impl World {
         let mut health = Health::default();
         health.follow(&table);
         Self { table, health, here: region("us-east") }
+    }
+
+    /// These nodes, each of which has answered a probe.
+    fn serving(nodes: &[&str]) -> Self {
+        let mut world = Self::of(table(nodes));
+        world.receive_all(frame(), at(0));
+        world
+    }
+
+    fn add_model(&mut self) {
+        let model = Model { version: VERSION, former: None, created: UnixMs(0), waits: Waits::default() };
+        self.table.models.insert("m".parse().unwrap(), model);
+    }
+
+    /// Changes a node in the table, and lets the health follow.
+    fn change(&mut self, node: &str, change: impl FnOnce(&mut Node)) {
+        change(self.table.nodes.get_mut(&key(node)).unwrap());
+        self.follow();
     }
 
     fn follow(&mut self) {
@@ -202,11 +225,9 @@ fn an_error_names_the_filter_that_left_no_node() {
         world.route(RouteRequest { regions: Some(&nowhere), ..request() }, 1, 0),
         Err(NoRoute::Residency)
     );
-    world.table.nodes.get_mut(&key("eu-west/n1")).unwrap().drained = true;
-    world.follow();
+    world.change("eu-west/n1", |node| node.drained = true);
     assert_eq!(world.route(in_europe, 1, 0), Err(NoRoute::Drained));
-    world.table.nodes.get_mut(&key("eu-west/n1")).unwrap().drained = false;
-    world.follow();
+    world.change("eu-west/n1", |node| node.drained = false);
     world.receive("eu-west/n1", LoadFrame { replicas: 0, ..frame() }, at(1));
     assert_eq!(world.route(in_europe, 1, 0), Err(NoRoute::NotReady));
     world.receive("eu-west/n1", LoadFrame { state: LoadState::Draining, ..frame() }, at(1));
@@ -226,8 +247,7 @@ fn an_error_names_the_filter_that_left_no_node() {
 #[test]
 fn a_drained_region_or_node_gets_no_new_requests() {
     let mut world = world();
-    world.table.nodes.get_mut(&key("us-east/n1")).unwrap().drained = true;
-    world.follow();
+    world.change("us-east/n1", |node| node.drained = true);
     assert_eq!(world.spread(request(), at(0)).into_keys().collect::<Vec<_>>(), ["us-east/n2"]);
     let seen = explain(&world.table, &mut world.health, &world.here, request(), at(0), 0);
     assert_eq!(seen.vetoes, [(key("us-east/n1"), Veto::Drained)]);
@@ -243,8 +263,7 @@ fn a_drained_region_or_node_gets_no_new_requests() {
 fn an_unhealthy_node_is_used_if_there_is_no_other() {
     let home = [region("us-east")];
     let at_home = RouteRequest { regions: Some(&home), ..request() };
-    let mut world = World::of(table(&["us-east/n1", "eu-west/n1"]));
-    world.receive_all(frame(), at(0));
+    let mut world = World::serving(&["us-east/n1", "eu-west/n1"]);
     world.silence("us-east/n1");
     let choice = world.route(at_home, 1, 0).unwrap();
     assert_eq!((choice.node, choice.reason), (key("us-east/n1"), Reason::LastResort));
@@ -257,8 +276,7 @@ fn an_unhealthy_node_is_used_if_there_is_no_other() {
 
 #[test]
 fn a_recovered_node_is_used_only_after_ten_good_probes() {
-    let mut world = World::of(table(&["us-east/n1", "us-east/n2"]));
-    world.receive_all(frame(), at(0));
+    let mut world = World::serving(&["us-east/n1", "us-east/n2"]);
     world.silence("us-east/n1");
     let used = |world: &mut World, now| world.spread(request(), now).contains_key("us-east/n1");
     for probe in 1..10 {
@@ -276,8 +294,7 @@ fn a_recovered_node_is_used_only_after_ten_good_probes() {
 
 #[test]
 fn a_restarted_node_gets_a_tenth_of_its_traffic_at_first() {
-    let mut world = World::of(table(&["us-east/n1", "us-east/n2"]));
-    world.receive_all(frame(), at(0));
+    let mut world = World::serving(&["us-east/n1", "us-east/n2"]);
     world.receive("us-east/n1", LoadFrame { boot: 2, ..frame() }, at(1));
     let share = |world: &mut World, now| world.spread(request(), now).get("us-east/n1").copied().unwrap_or(0);
     let first = share(&mut world, at(1));
@@ -290,8 +307,7 @@ fn a_restarted_node_gets_a_tenth_of_its_traffic_at_first() {
 
 #[test]
 fn an_ejected_node_is_tested_by_one_request_after_its_ejection() {
-    let mut world = World::of(table(&["us-east/n1", "us-east/n2", "us-east/n3"]));
-    world.receive_all(frame(), at(0));
+    let mut world = World::serving(&["us-east/n1", "us-east/n2", "us-east/n3"]);
     world.fail("us-east/n1", at(0));
     assert!(!world.spread(request(), at(1)).contains_key("us-east/n1"));
     world.receive_all(LoadFrame { sequence: 1, ..frame() }, at(40));
@@ -307,8 +323,7 @@ fn an_ejected_node_is_tested_by_one_request_after_its_ejection() {
 #[test]
 fn shared_failures_leave_two_thirds_of_a_region_in_use() {
     let nodes = ["us-east/n1", "us-east/n2", "us-east/n3", "us-east/n4", "us-east/n5", "us-east/n6"];
-    let mut world = World::of(table(&nodes));
-    world.receive_all(frame(), at(0));
+    let mut world = World::serving(&nodes);
     nodes[..3].iter().for_each(|node| world.fail(node, at(0)));
     assert_eq!(world.spread(request(), at(1)).len(), 4, "one of the three that failed stays in use");
 }
@@ -341,8 +356,7 @@ fn a_lost_region_sheds_batch_first_and_interactive_last() {
 
 #[test]
 fn if_most_nodes_look_unhealthy_and_the_rest_is_overloaded_some_requests_test_them() {
-    let mut world = World::of(table(&["us-east/n1", "us-east/n2", "us-east/n3"]));
-    world.receive_all(frame(), at(0));
+    let mut world = World::serving(&["us-east/n1", "us-east/n2", "us-east/n3"]);
     world.receive("us-east/n1", LoadFrame { sequence: 1, running: 8, queued: 8, ..frame() }, at(0));
     let requests_at_unhealthy_nodes = |world: &mut World| {
         let mut count = 0;
@@ -420,8 +434,7 @@ fn an_edge_uses_eight_nodes_of_a_remote_region() {
 
 #[test]
 fn a_remote_region_with_open_breakers_is_tested_once_the_near_one_is_busy() {
-    let mut world = World::of(table(&["us-east/n1", "eu-west/n1"]));
-    world.receive_all(frame(), at(0));
+    let mut world = World::serving(&["us-east/n1", "eu-west/n1"]);
     world.fail("eu-west/n1", at(0));
     let quiet = LoadFrame { sequence: 1, ..frame() };
     world.receive_all(quiet, at(40));
@@ -438,10 +451,9 @@ fn a_version_that_operators_removed_does_not_stay_lost() {
     let lost = |world: &World, now| {
         world.health.index.pools(VERSION).iter().any(|pool| pool.is_lost_or_recovering(now))
     };
-    let model = Model { version: VERSION, former: None, created: UnixMs(0), waits: Waits::default() };
     let gone = || {
         let mut world = world();
-        world.table.models.insert("m".parse().unwrap(), model);
+        world.add_model();
         world.health.catch_up(VERSION, at(0));
         world.receive_all(frame(), at(0));
         world.receive("eu-west/n1", LoadFrame { sequence: 1, replicas: 0, ..frame() }, at(1));
@@ -631,8 +643,7 @@ proptest! {
         world.health.catch_up(VERSION, now);
         let kept: Vec<_> = world.health.index.pools(VERSION).iter().map(|pool| pool.sums).collect();
         world.follow();
-        let model = Model { version: VERSION, former: None, created: UnixMs(0), waits: Waits::default() };
-        world.table.models.insert("m".parse().unwrap(), model);
+        world.add_model();
         world.follow();
         world.health.catch_up(VERSION, now);
         let counted: Vec<_> = world.health.index.pools(VERSION).iter().map(|pool| pool.sums).collect();

@@ -3,10 +3,11 @@
 use crate::metrics::Metrics;
 use crate::quota::redis::{Redis, RedisConfig};
 use crate::quota::store::Store;
+use kit::blocking::eventually_within;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 
 /// A server on a Unix socket in its own directory. It ends when this is dropped.
@@ -70,13 +71,9 @@ impl Server {
             std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
         other.ask::<()>(&["CONFIG", "SET", "port", &port]).unwrap();
         self.ask::<()>(&["REPLICAOF", "127.0.0.1", &port]).unwrap();
-        let began = Instant::now();
         let is_copied =
             || self.ask::<u64>(&["DBSIZE"]).unwrap_or(0) == other.ask::<u64>(&["DBSIZE"]).unwrap();
-        while !is_copied() {
-            assert!(began.elapsed() < Duration::from_secs(10), "nothing is copied");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        eventually_within("all is copied", Duration::from_secs(10), is_copied);
         self.ask::<()>(&["REPLICAOF", "NO", "ONE"]).unwrap();
         other.ask::<()>(&["CONFIG", "SET", "port", "0"]).unwrap();
     }
@@ -106,11 +103,7 @@ impl Server {
     }
 
     fn until_up(&self) {
-        let began = Instant::now();
-        while self.ask::<String>(&["PING"]).is_err() {
-            assert!(began.elapsed() < Duration::from_secs(10), "redis-server does not start");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        eventually_within("redis-server starts", Duration::from_secs(10), || self.ask::<String>(&["PING"]));
     }
 }
 

@@ -5,7 +5,7 @@ use super::http2::head_with;
 use super::resident_kib;
 use crate::node::Act;
 use crate::raw::{Connection, closes_within, fields, request};
-use crate::world::{SOON, Scene, World, body};
+use crate::world::{SOON, STREAM, Scene, World, body};
 use edge::File;
 use identity::Identity;
 use std::net::SocketAddr;
@@ -14,8 +14,6 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-
-const STREAM: &str = r#", "stream":true"#;
 
 /// Sends a byte every 200 ms until the edge closes the connection. Returns how long that took, and the answer.
 async fn drip(stream: impl AsyncRead + AsyncWrite, what: Vec<u8>) -> (Duration, String) {
@@ -47,8 +45,7 @@ async fn connect(to: SocketAddr) -> TcpStream {
 /// Heads, handshakes and bodies, in parallel, since each takes ten seconds.
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_uploads_are_cut_off_after_ten_seconds() {
-    let scene = Scene::set().await;
-    scene.store(&scene.resources());
+    let scene = Scene::stored().await;
     let tls = scene.tls();
     let secure = tls.listen;
     let file = File { tls: Some(tls), ..scene.file(None) };

@@ -25,12 +25,8 @@ fn of_class(priority: Priority) -> RouteRequest<'static> {
 impl Flooded {
     fn new(limit: u32, slots: Option<u32>, yields: Yields) -> Self {
         let mut world = World::of(table(&[NODE]));
-        let model = Model { version: VERSION, former: None, created: UnixMs(0), waits: Waits::default() };
-        world.table.models.insert("m".parse().unwrap(), model);
-        let server = OpenAiServer::new("http://vllm:8000/v1".parse().unwrap(), vec!["m".parse().unwrap()]);
-        world.table.nodes.get_mut(&key(NODE)).unwrap().kind =
-            NodeKind::OpenAi(OpenAiServer { slots: limit, ..server });
-        world.follow();
+        world.add_model();
+        world.change(NODE, |node| node.kind = server(limit));
         Self { world, slots, yields, batch: Vec::new(), higher: Vec::new(), others: 0, now: 0 }
     }
 

@@ -6,18 +6,12 @@ use crate::Observation;
 #[test]
 fn a_server_gets_only_its_models_and_no_more_than_its_slots() {
     let mut world = world();
-    let server = OpenAiServer {
-        slots: 1,
-        ..OpenAiServer::new("http://vllm:8000/v1".parse().unwrap(), vec!["m".parse().unwrap()])
-    };
     let node = key("eu-west/n1");
-    world.table.nodes.get_mut(&node).unwrap().kind = NodeKind::OpenAi(server);
-    world.follow();
+    world.change("eu-west/n1", |node| node.kind = server(1));
     let europe = [region("eu-west")];
     let in_europe = RouteRequest { regions: Some(&europe), ..request() };
     assert_eq!(world.route(in_europe, 0, 0), Err(NoRoute::NotReady), "not one of its models");
-    let model = Model { version: VERSION, former: None, created: UnixMs(0), waits: Waits::default() };
-    world.table.models.insert("m".parse().unwrap(), model);
+    world.add_model();
     world.follow();
     assert!(world.route(in_europe, 0, 0).is_ok());
     let held = world.health.begin(&node, COST, at(0));
@@ -37,14 +31,9 @@ fn a_server_gets_only_its_models_and_no_more_than_its_slots() {
 /// us-east has only servers without agents, of two slots each; eu-west has one agent.
 fn world_of_servers() -> World {
     let mut world = World::of(table(&["us-east/n1", "us-east/n2", "eu-west/n1"]));
-    let model = Model { version: VERSION, former: None, created: UnixMs(0), waits: Waits::default() };
-    world.table.models.insert("m".parse().unwrap(), model);
+    world.add_model();
     for node in ["us-east/n1", "us-east/n2"] {
-        let server = OpenAiServer {
-            slots: 2,
-            ..OpenAiServer::new("http://vllm:8000/v1".parse().unwrap(), vec!["m".parse().unwrap()])
-        };
-        world.table.nodes.get_mut(&key(node)).unwrap().kind = NodeKind::OpenAi(server);
+        world.table.nodes.get_mut(&key(node)).unwrap().kind = server(2);
     }
     world.follow();
     world.health.catch_up(VERSION, at(0));
@@ -111,8 +100,7 @@ fn without_metrics_the_load_of_a_server_is_this_edges_own_requests() {
 #[test]
 fn an_agents_answer_is_not_resumed_on_a_server() {
     let mut world = world_of_servers();
-    world.table.nodes.get_mut(&key("us-east/n2")).unwrap().kind = agent().kind;
-    world.follow();
+    world.change("us-east/n2", |node| node.kind = agent().kind);
     world.receive_all(LoadFrame { sequence: 1, slots: 2, ..frame() }, at(0));
     let resume = RouteRequest { purpose: Purpose::Resume, ..request() };
     for random in 0..50 {
@@ -152,8 +140,7 @@ fn servers_that_hang_get_single_trials_however_many_they_are() {
 
 #[test]
 fn prompts_that_no_node_has_counted_reject_no_request() {
-    let mut world = World::of(table(&["us-east/n1"]));
-    world.receive_all(frame(), at(0));
+    let mut world = World::serving(&["us-east/n1"]);
     let _held = world.health.begin(&key("us-east/n1"), Cost { prefill_tokens: 5_000_000, ..COST }, at(0));
     assert!(world.route(request(), 0, 0).is_ok());
     world.receive_all(LoadFrame { sequence: 1, queued_prefill_tokens: 5_000_000, ..frame() }, at(1));

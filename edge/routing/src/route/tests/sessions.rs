@@ -59,8 +59,7 @@ fn turn(prefix: &Prefix) -> RouteRequest<'_> {
 fn four_servers() -> World {
     let mut world = World::of(table(&["eu-west/gone"]));
     world.table = table(&["us-east/n1", "us-east/n2", "us-east/n3", "us-east/n4"]);
-    let model = Model { version: VERSION, former: None, created: UnixMs(0), waits: Waits::default() };
-    world.table.models.insert("m".parse().unwrap(), model);
+    world.add_model();
     let server = OpenAiServer::new("http://vllm:8000/v1".parse().unwrap(), vec!["m".parse().unwrap()]);
     world.table.nodes.values_mut().for_each(|node| node.kind = NodeKind::OpenAi(server.clone()));
     world.follow();
