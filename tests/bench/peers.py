@@ -2,7 +2,7 @@
 
 They come from Debian and PyPI, each in its own folder, in pinned versions. docs/performance.md has the figures."""
 
-import http.client, json, os, pathlib, signal, socket, subprocess, sys, time
+import http.client, json, os, pathlib, signal, socket, subprocess, sys, time, venv
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.append(str(ROOT / "scripts"))
@@ -31,6 +31,18 @@ PYPI = {
 
 def say(text):
     print(text, file=sys.stderr, flush=True)
+
+
+def inside_environment(name, *packages):
+    """Starts this script again in a virtual environment with these packages, unless it runs there already."""
+    environment = TARGET / name
+    python = environment / "bin/python"
+    if pathlib.Path(sys.prefix) == environment:
+        return
+    if not python.exists():
+        venv.create(environment, with_pip=True)
+        subprocess.run([python, "-m", "pip", "install", "-q", *packages], check=True)
+    os.execv(python, [python, *sys.argv])
 
 
 def build():
