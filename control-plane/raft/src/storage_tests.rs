@@ -5,7 +5,7 @@ use crate::log::{CHUNK_BYTES, Log};
 use crate::machine::Machine;
 use crate::sample::{apply, assert_golden, command, commands, entries, hex, log_id, machine, normal};
 use crate::tables::Tables;
-use crate::wire::{TypeConfig, Vote, entry_to_wire};
+use crate::wire::{LogId, TypeConfig, Vote, entry_to_wire};
 use crate::{damage, format, image, intent, log, snapshot, voter_file};
 use codeq::Encode;
 use openraft::StorageError;
@@ -113,6 +113,16 @@ fn chunks(dir: &Path) -> Vec<PathBuf> {
     chunks
 }
 
+fn remove_chunks_after(last: &Path) {
+    for file in chunks(last.parent().unwrap()).iter().filter(|file| *file > last) {
+        std::fs::remove_file(file).unwrap();
+    }
+}
+
+async fn last_id(dir: &Path) -> Option<LogId> {
+    open(dir).get_log_state().await.unwrap().last_log_id
+}
+
 /// A log of several files with every kind of record in them, also in the last file.
 async fn long_log(dir: &Path) {
     let mut log = open(dir);
@@ -207,7 +217,7 @@ async fn damaged_log_is_not_opened() {
 async fn incomplete_last_record_is_cut_off() {
     let dir = in_memory();
     long_log(dir.path()).await;
-    let before = open(dir.path()).get_log_state().await.unwrap().last_log_id.unwrap();
+    let before = last_id(dir.path()).await.unwrap();
     let next = || normal(5, before.index + 1, vec![0xab; 120].into());
     open(dir.path()).blocking_append([next()]).await.unwrap();
     let path = chunks(dir.path()).pop().unwrap();
@@ -215,26 +225,19 @@ async fn incomplete_last_record_is_cut_off() {
     let begin = boundaries(&whole).iter().rev().nth(1).copied().unwrap();
     for end in begin..whole.len() {
         std::fs::write(&path, &whole[..end]).unwrap();
-        for file in chunks(dir.path()).iter().filter(|file| **file > path) {
-            std::fs::remove_file(file).unwrap();
-        }
+        remove_chunks_after(&path);
         let mut log = open(dir.path());
         assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(before), "cut at {end}");
         log.blocking_append([next()]).await.unwrap();
         drop(log);
-        assert_eq!(
-            open(dir.path()).get_log_state().await.unwrap().last_log_id,
-            Some(log_id(5, before.index + 1))
-        );
+        assert_eq!(last_id(dir.path()).await, Some(log_id(5, before.index + 1)));
     }
     // The file was extended, but its data never reached the disk.
     let mut zeros = whole[..begin].to_vec();
     zeros.resize(whole.len(), 0);
     std::fs::write(&path, &zeros).unwrap();
-    for file in chunks(dir.path()).iter().filter(|file| **file > path) {
-        std::fs::remove_file(file).unwrap();
-    }
-    assert_eq!(open(dir.path()).get_log_state().await.unwrap().last_log_id, Some(before));
+    remove_chunks_after(&path);
+    assert_eq!(last_id(dir.path()).await, Some(before));
 }
 
 #[tokio::test]
@@ -244,7 +247,7 @@ async fn crash_between_two_files_is_not_damage() {
     let path = chunks(dir.path()).pop().unwrap();
     let whole = std::fs::read(&path).unwrap();
     let begin = boundaries(&whole).iter().rev().nth(1).copied().unwrap();
-    let last = open(dir.path()).get_log_state().await.unwrap().last_log_id.unwrap();
+    let last = last_id(dir.path()).await.unwrap();
     let wal = raft_log::chunked_wal::Config::new(dir.path().display());
     let start = |path: &Path| {
         raft_log::chunked_wal::Config::parse_chunk_file_name(&path.file_name().unwrap().to_string_lossy())
@@ -253,18 +256,16 @@ async fn crash_between_two_files_is_not_damage() {
     let next = start(&path) + whole.len() as u64;
     for end in begin..=whole.len() {
         let index = if end == whole.len() { last.index } else { last.index - 1 };
-        for file in chunks(dir.path()).iter().filter(|file| **file > path) {
-            std::fs::remove_file(file).unwrap();
-        }
+        remove_chunks_after(&path);
         std::fs::write(&path, &whole[..end]).unwrap();
         // The next files exist before this one has all of its data.
         for start in [next, next + 1_000] {
             std::fs::write(wal.chunk_path(raft_log::ChunkId(start)), []).unwrap();
         }
-        let found = open(dir.path()).get_log_state().await.unwrap().last_log_id.unwrap();
+        let found = last_id(dir.path()).await.unwrap();
         assert_eq!(found.index, index, "cut at {end}");
         open(dir.path()).blocking_append([normal(9, index + 1, vec![1; 9].into())]).await.unwrap();
-        assert_eq!(open(dir.path()).get_log_state().await.unwrap().last_log_id, Some(log_id(9, index + 1)));
+        assert_eq!(last_id(dir.path()).await, Some(log_id(9, index + 1)));
     }
 }
 
@@ -372,13 +373,8 @@ async fn snapshot_replaces_the_whole_state() {
     let snapshot = from.build_snapshot().await.unwrap();
     let mut to = machine(other.path());
     let (_, found) = &commands()[0];
-    let stranger = state::Stamped {
-        at: types::UnixMs(1),
-        command: state::Command::Write(crate::sample::write(
-            9,
-            vec![crate::sample::put(crate::sample::tenant("gone"))],
-        )),
-    };
+    let put = crate::sample::put(crate::sample::tenant("gone"));
+    let stranger = Stamped { at: UnixMs(1), command: Command::Write(crate::sample::write(9, vec![put])) };
     let mine = vec![crate::sample::command(1, 0, found), crate::sample::command(1, 1, &stranger)];
     apply(&to, mine).await.unwrap();
     to.install_snapshot(&snapshot.meta, copied(&to, snapshot.snapshot.path())).await.unwrap();

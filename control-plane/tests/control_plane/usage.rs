@@ -5,7 +5,7 @@ use identity::{Name, Role};
 use kit::eventually;
 use proto::v1;
 use proto::v1::metering_client::MeteringClient;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use types::roll_up::{Dimension, EdgeId, LogId, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
@@ -69,8 +69,7 @@ impl Edge {
 }
 
 fn now() -> u32 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-    u32::try_from(since.as_secs() / 3_600).unwrap()
+    u32::try_from(raft::now().0 / 3_600_000).unwrap()
 }
 
 pub async fn usage(

@@ -91,8 +91,11 @@ pub const ANNOTATED: [(&str, &str); 5] = [
 
 /// The body of a greedy request for an answer to `question`, with more fields.
 pub fn asking(question: &str, more: Value) -> Value {
-    let mut body =
-        json!({"model": "house", "temperature": 0, "messages": [{"role": "user", "content": question}]});
+    let messages = json!([{"role": "user", "content": question}]);
+    merged(json!({"model": "house", "temperature": 0, "messages": messages}), more)
+}
+
+pub fn merged(mut body: Value, more: Value) -> Value {
     body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     body
 }

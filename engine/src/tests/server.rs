@@ -4,7 +4,7 @@ use crate::Config;
 use crate::queue::{Command, Queue};
 use crate::tests::built_in;
 use crate::tests::client::{
-    self, ANNOTATED, Answer, CHAT, COMPLETIONS, Engine, Event, REQUEST_ID, asking, post,
+    self, ANNOTATED, Answer, CHAT, COMPLETIONS, Engine, Event, REQUEST_ID, asking, merged, post,
 };
 use crate::tokenizer::Tokenizer;
 use serde_json::{Value, json};
@@ -12,8 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use types::{EventId, LoadFrame, LoadState, PrefixHash, StreamPosition};
 
+fn config() -> Config {
+    built_in::config(built_in::folder())
+}
+
 async fn engine() -> Engine {
-    Engine::start(built_in::config(built_in::folder())).await
+    Engine::start(config()).await
 }
 
 fn content(event: &Event) -> String {
@@ -242,8 +246,7 @@ async fn logprobs_have_openai_s_form() {
 async fn bias_and_penalties_change_the_sampled_tokens() {
     let engine = engine().await;
     let drawn = async |more: Value| {
-        let mut body = json!({"ignore_eos": true, "max_tokens": 40});
-        body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        let body = merged(json!({"ignore_eos": true, "max_tokens": 40}), more);
         read_annotated(engine.annotated(CHAT, asking("What is Rhumb?", body)).await).await.ids
     };
     let distinct = |ids: &[u32]| ids.iter().collect::<std::collections::BTreeSet<_>>().len();
@@ -289,9 +292,7 @@ async fn other_requests_do_not_change_a_sampled_answer() {
     assert_ne!(alone[0][..100], alone[3][..100], "another seed gives another answer");
     // For a text unlike its training data, the model is unsure of every token.
     let unsure = |more: Value| {
-        let mut body = json!({"model": "m", "prompt": "zq xv", "temperature": 2, "max_tokens": 60});
-        body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        body
+        merged(json!({"model": "m", "prompt": "zq xv", "temperature": 2, "max_tokens": 60}), more)
     };
     let drawn =
         async |more: Value| read_annotated(reference.annotated(COMPLETIONS, unsure(more)).await).await.ids;
@@ -304,7 +305,7 @@ async fn other_requests_do_not_change_a_sampled_answer() {
     reference.stop().await;
 
     // The same with a cache for a quarter of the tokens, and small chunks.
-    let small = Config { kv_tokens: 1024, prefill_chunk: 7, ..built_in::config(built_in::folder()) };
+    let small = Config { kv_tokens: 1024, prefill_chunk: 7, ..config() };
     let small = Engine::start(small).await;
     assert_eq!(all_sampled(&small, true).await, alone);
     assert!(small.metric("rhumb_engine_preemptions_total").await > 0.0, "there was room for all of them");
@@ -315,9 +316,7 @@ async fn other_requests_do_not_change_a_sampled_answer() {
 #[tokio::test]
 async fn a_disconnected_client_frees_its_slot() {
     // Without a cancellation, these answers would take a minute.
-    let config =
-        Config { slots: 1, step_time: Duration::from_millis(60), ..built_in::config(built_in::folder()) };
-    let engine = Engine::start(config).await;
+    let engine = Engine::start(Config { slots: 1, step_time: Duration::from_millis(60), ..config() }).await;
     let endless = asking("What is Rhumb?", json!({"ignore_eos": true, "max_tokens": 990}));
     let mut streamed = engine.annotated(CHAT, endless.clone()).await;
     streamed.next_event().await.unwrap();
@@ -342,12 +341,7 @@ async fn a_disconnected_client_frees_its_slot() {
 
 #[tokio::test]
 async fn a_full_queue_refuses_requests() {
-    let config = Config {
-        slots: 1,
-        queue_max: 1,
-        step_time: Duration::from_millis(20),
-        ..built_in::config(built_in::folder())
-    };
+    let config = Config { slots: 1, queue_max: 1, step_time: Duration::from_millis(20), ..config() };
     let engine = Engine::start(config).await;
     let endless = asking("What is Rhumb?", json!({"ignore_eos": true, "max_tokens": 900, "stream": true}));
     let mut first = engine.annotated(CHAT, endless.clone()).await;
@@ -368,9 +362,7 @@ async fn a_full_queue_refuses_requests() {
 
 #[tokio::test]
 async fn a_drain_finishes_running_requests() {
-    let engine =
-        Engine::start(Config { step_time: Duration::from_millis(5), ..built_in::config(built_in::folder()) })
-            .await;
+    let engine = Engine::start(Config { step_time: Duration::from_millis(5), ..config() }).await;
     assert_eq!(engine.get("/readyz").await.status, 200);
     let mut running =
         engine.annotated(CHAT, asking("What is Rhumb?", json!({"max_tokens": 30, "ignore_eos": true}))).await;
@@ -441,7 +433,7 @@ async fn mistakes_of_clients_are_reported_like_openai_does() {
 #[tokio::test]
 async fn models_and_aliases_are_listed() {
     // Not a whole number of blocks, which must not make the cache usage negative.
-    let engine = Engine::start(Config { kv_tokens: 8190, ..built_in::config(built_in::folder()) }).await;
+    let engine = Engine::start(Config { kv_tokens: 8190, ..config() }).await;
     let list = engine.get("/v1/models").await.json().await;
     assert_eq!((&list["object"], &list["data"][0]["id"]), (&json!("list"), &json!("house")));
     assert_eq!(engine.get("/v1/models/house").await.json().await["object"], "model");
@@ -463,7 +455,7 @@ async fn models_and_aliases_are_listed() {
 
 /// A server without a step loop. The test gets its commands.
 async fn without_step_loop() -> (std::net::SocketAddr, tokio::sync::mpsc::Receiver<Command>) {
-    let config = built_in::config(built_in::folder());
+    let config = config();
     let loaded = crate::start::load(&config).unwrap();
     let load = Arc::new(crate::load::Load::new(1, 8, 1024));
     let (queue, commands) = Queue::new(8, 8, load);

@@ -40,6 +40,13 @@ impl TestNode {
         node
     }
 
+    /// All slots of its replicas are in use.
+    fn full(replicas: u16) -> Self {
+        let mut node = Self::with_replicas(replicas);
+        node.fill(u32::from(replicas) * SLOTS);
+        node
+    }
+
     fn request(&mut self, request: SlotRequest) -> Decision {
         let (answer, actions) = self.dispatch.request(request, self.now);
         assert!(actions.iter().all(|action| matches!(action, Action::Preempt { .. })));
@@ -171,8 +178,7 @@ fn requests_without_a_replica_are_refused() {
 
 #[test]
 fn resumed_streams_go_first_by_class_and_have_their_own_bound() {
-    let mut node = TestNode::with_replicas(1);
-    node.fill(SLOTS);
+    let mut node = TestNode::full(1);
     let new_requests: Vec<_> = (0..WAITING_MAX).map(|_| node.wait(request(&[]))).collect();
     assert_eq!(node.refused(request(&[])), Refused::QueueFull { wait: None });
     let [batch, standard, interactive] =
@@ -187,8 +193,7 @@ fn resumed_streams_go_first_by_class_and_have_their_own_bound() {
 
 #[test]
 fn requests_of_one_tenant_are_first_come_first_served_and_bounded() {
-    let mut node = TestNode::with_replicas(1);
-    node.fill(SLOTS);
+    let mut node = TestNode::full(1);
     let tickets: Vec<_> = (0..WAITING_MAX).map(|_| node.wait(request(&[]))).collect();
     assert_eq!(node.refused(request(&[])), Refused::QueueFull { wait: None });
     for ticket in tickets {
@@ -264,8 +269,7 @@ fn endless_requests_of_one_tenant_leave_room_for_the_next() {
 
 #[test]
 fn a_request_that_tried_the_free_replica_is_overtaken() {
-    let mut node = TestNode::with_replicas(2);
-    node.fill(2 * SLOTS);
+    let mut node = TestNode::full(2);
     let picky = node.wait(request(&[0]));
     let second = node.wait(request(&[]));
     assert_eq!(node.end_oldest(0), starts(second, 0));
@@ -274,8 +278,7 @@ fn a_request_that_tried_the_free_replica_is_overtaken() {
 
 #[test]
 fn requests_whose_last_replica_is_gone_are_refused_at_once() {
-    let mut node = TestNode::with_replicas(2);
-    node.fill(2 * SLOTS);
+    let mut node = TestNode::full(2);
     let picky = node.wait(request(&[0]));
     let other = node.wait(request(&[]));
     let refuse = |ticket| Action::Refuse { ticket, refused: Refused::NoReplica };
@@ -285,8 +288,7 @@ fn requests_whose_last_replica_is_gone_are_refused_at_once() {
 
 #[test]
 fn a_suspended_replica_gets_no_requests() {
-    let mut node = TestNode::with_replicas(2);
-    node.fill(2 * SLOTS);
+    let mut node = TestNode::full(2);
     let waiting = node.wait(request(&[]));
     assert_eq!(node.suspend(0), []);
     assert_eq!(node.end_oldest(0), []);
@@ -297,8 +299,7 @@ fn a_suspended_replica_gets_no_requests() {
 
 #[test]
 fn a_drain_refuses_waiting_and_new_requests() {
-    let mut node = TestNode::with_replicas(1);
-    node.fill(SLOTS);
+    let mut node = TestNode::full(1);
     let ticket = node.wait(request(&[]));
     let refuse = Action::Refuse { ticket, refused: Refused::Draining };
     assert_eq!(node.dispatch.drain(node.now), [refuse]);
@@ -307,8 +308,7 @@ fn a_drain_refuses_waiting_and_new_requests() {
 
 #[test]
 fn a_cancelled_request_does_not_start() {
-    let mut node = TestNode::with_replicas(1);
-    node.fill(SLOTS);
+    let mut node = TestNode::full(1);
     let ticket = node.wait(request(&[]));
     assert_eq!(node.status().waiting_prompt_tokens, 5);
     node.dispatch.cancel(version(), ticket, node.now);
@@ -318,8 +318,7 @@ fn a_cancelled_request_does_not_start() {
 
 #[test]
 fn the_queue_of_a_removed_version_goes_with_its_last_replica() {
-    let mut node = TestNode::with_replicas(2);
-    node.fill(2 * SLOTS);
+    let mut node = TestNode::full(2);
     let waiting = node.wait(request(&[]));
     assert_eq!(node.set_versions(&BTreeSet::new()), [], "its replicas serve until they are told to drain");
     assert!(!node.status().is_deployed);
@@ -339,8 +338,7 @@ fn the_queue_of_a_removed_version_goes_with_its_last_replica() {
 
 #[test]
 fn a_version_that_comes_back_in_time_keeps_its_queue() {
-    let mut node = TestNode::with_replicas(1);
-    node.fill(SLOTS);
+    let mut node = TestNode::full(1);
     let ticket = node.wait(request(&[]));
     node.set_versions(&BTreeSet::new());
     node.set_versions(&BTreeSet::from([version()]));
@@ -423,8 +421,7 @@ fn no_stream_is_preempted_on_a_replica_that_the_waiting_request_has_tried() {
 
 #[test]
 fn a_resumed_batch_stream_moves_up_when_half_of_its_time_is_over() {
-    let mut node = TestNode::with_replicas(1);
-    node.fill(SLOTS);
+    let mut node = TestNode::full(1);
     let resumed = node.wait(SlotRequest { time_left: Duration::from_secs(30), ..resume(Priority::Batch) });
     let new_requests = [(); 3].map(|()| node.wait(request(&[])));
     let broken = node.wait(resume(Priority::Standard));
@@ -438,8 +435,7 @@ fn a_resumed_batch_stream_moves_up_when_half_of_its_time_is_over() {
 
 #[test]
 fn one_start_of_eight_goes_to_standard_while_interactive_waits() {
-    let mut node = TestNode::with_replicas(1);
-    node.fill(SLOTS);
+    let mut node = TestNode::full(1);
     let standard = node.wait(request(&[]));
     let interactive = SlotRequest { class: Priority::Interactive, ..request(&[]) };
     let before = (0..100).take_while(|_| {
@@ -451,8 +447,7 @@ fn one_start_of_eight_goes_to_standard_while_interactive_waits() {
 
 #[test]
 fn a_full_class_keeps_no_other_class_out() {
-    let mut node = TestNode::with_replicas(1);
-    node.fill(SLOTS);
+    let mut node = TestNode::full(1);
     for class in [Priority::Batch, Priority::Standard, Priority::Interactive] {
         for _ in 0..WAITING_MAX {
             node.wait(SlotRequest { class, ..request(&[]) });

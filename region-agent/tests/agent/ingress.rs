@@ -102,6 +102,7 @@ impl World {
     }
 }
 
+type EdgeRequest = Request<BoxBody<Bytes, io::Error>>;
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Clone)]
@@ -134,14 +135,11 @@ fn nobody(authority: &Path) -> Arc<rustls::ClientConfig> {
 }
 
 impl Edge {
-    async fn send(
-        &self,
-        request: Request<BoxBody<Bytes, io::Error>>,
-    ) -> Result<Response<Incoming>, hyper::Error> {
+    async fn send(&self, request: EdgeRequest) -> Result<Response<Incoming>, hyper::Error> {
         soon(self.sender.clone().send_request(request)).await
     }
 
-    async fn ask(&self, request: Request<BoxBody<Bytes, io::Error>>) -> Response<Incoming> {
+    async fn ask(&self, request: EdgeRequest) -> Response<Incoming> {
         self.send(request).await.unwrap()
     }
 
@@ -152,7 +150,7 @@ impl Edge {
     }
 }
 
-fn request(body: &str) -> Request<BoxBody<Bytes, io::Error>> {
+fn request(body: &str) -> EdgeRequest {
     let body = Full::from(body.to_owned()).map_err(|never: Infallible| match never {}).boxed();
     Request::post("http://n1/v1/chat/completions")
         .header("content-type", "application/json")
@@ -166,7 +164,12 @@ fn request(body: &str) -> Request<BoxBody<Bytes, io::Error>> {
         .unwrap()
 }
 
-fn with(name: &'static str, value: &str) -> Request<BoxBody<Bytes, io::Error>> {
+fn load_request() -> EdgeRequest {
+    let body = Full::<Bytes>::default().map_err(|never| match never {}).boxed();
+    Request::get("http://n1/rhumb/v1/load").body(body).unwrap()
+}
+
+fn with(name: &'static str, value: &str) -> EdgeRequest {
     let mut request = request("{}");
     request.headers_mut().insert(name, value.parse().unwrap());
     request
@@ -218,16 +221,12 @@ async fn a_burst_of_edges_comes_in() {
 async fn only_edges_of_this_cluster_come_in() {
     let world = World::new().await;
     let _engine = world.attach_stand_in(0, 1).await;
-    let load = || {
-        let body = Full::<Bytes>::default().map_err(|never| match never {}).boxed();
-        Request::get("http://n1/rhumb/v1/load").body(body).unwrap()
-    };
     let edge = world.edge().await;
-    assert_eq!(edge.ask(load()).await.status(), 200);
+    assert_eq!(edge.ask(load_request()).await.status(), 200);
 
     let is_refused = async |dialled: Result<Edge, BoxError>| match dialled {
         Err(_) => true,
-        Ok(stranger) => stranger.send(load()).await.is_err(),
+        Ok(stranger) => stranger.send(load_request()).await.is_err(),
     };
     let agent = world.ca.issue(&name("us-east/region-agent/n2"));
     assert!(is_refused(world.dial(&agent).await).await, "an agent is no edge");
@@ -241,7 +240,7 @@ async fn only_edges_of_this_cluster_come_in() {
 
     let nobody = nobody(&our_certificate);
     assert!(is_refused(dial(world.address, nobody).await).await, "no certificate at all");
-    assert_eq!(edge.ask(load()).await.status(), 200, "the edge is still welcome");
+    assert_eq!(edge.ask(load_request()).await.status(), 200, "the edge is still welcome");
 }
 
 #[tokio::test]
@@ -366,8 +365,7 @@ async fn only_listed_paths_and_protocol_versions_are_served() {
 async fn the_load_has_one_line_for_each_version() {
     let world = World::new().await;
     let edge = world.edge().await;
-    let body = Full::<Bytes>::default().map_err(|never| match never {}).boxed();
-    let answer = edge.ask(Request::get("http://n1/rhumb/v1/load").body(body).unwrap()).await;
+    let answer = edge.ask(load_request()).await;
     let lines = text(answer).await;
     let (of, frame) = lines.trim_end().split_once(' ').unwrap();
     assert_eq!(of.parse(), Ok(version()));

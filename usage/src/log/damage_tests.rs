@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use types::RequestId;
 
-/// One segment with closed and resumed records, marks, a tally, the cursor and two open records.
-fn small_log(directory: &Path) -> usize {
+/// One segment with closed and resumed records, marks, a tally, the cursor and two open records: its name and content.
+fn small_log() -> (PathBuf, Vec<u8>) {
+    let directory = tempfile::tempdir().unwrap();
     let options = Options { segment_bytes: 64 << 10, ..small() };
-    let (mut log, _) = Log::open(directory, options);
+    let (mut log, _) = Log::open(directory.path(), options);
     let open: Vec<_> = [100, 101].map(|id| log.begin(id)).into();
     for id in 1..=6 {
         let ticket = log.begin(id);
@@ -23,14 +24,15 @@ fn small_log(directory: &Path) -> usize {
     log.step(true);
     drop(log);
     open.into_iter().for_each(std::mem::forget);
-    8
+    let [name] = &segments_in(directory.path())[..] else { panic!("one segment") };
+    (name.clone(), fs::read(name).unwrap())
 }
 
-fn segment_in(directory: &Path) -> PathBuf {
+fn segments_in(directory: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.retain(|path| path.extension().is_some_and(|kind| kind == "usage"));
-    assert_eq!(paths.len(), 1);
-    paths.remove(0)
+    paths.sort();
+    paths
 }
 
 /// Opens a log with this segment, and returns its records by id. Each must be there once.
@@ -100,10 +102,7 @@ fn outline(records: &BTreeMap<RequestId, Record>) -> BTreeMap<RequestId, (u64, O
 
 #[test]
 fn a_truncated_log_keeps_all_complete_frames() {
-    let directory = tempfile::tempdir().unwrap();
-    let count = small_log(directory.path());
-    let name = segment_in(directory.path());
-    let bytes = fs::read(&name).unwrap();
+    let (name, bytes) = small_log();
     let ends = ends(&bytes);
     for length in 0..=bytes.len() {
         let directory = in_memory();
@@ -116,17 +115,14 @@ fn a_truncated_log_keeps_all_complete_frames() {
         let whole = ends.iter().rev().find(|end| **end <= length).copied().unwrap_or(0);
         assert_eq!((recovered.cut_bytes, recovered.damaged_bytes), ((length - whole) as u64, 0));
         if length == bytes.len() {
-            assert_eq!(records.len(), count);
+            assert_eq!(records.len(), 8);
         }
     }
 }
 
 #[test]
 fn a_flipped_byte_costs_one_frame() {
-    let directory = tempfile::tempdir().unwrap();
-    small_log(directory.path());
-    let name = segment_in(directory.path());
-    let bytes = fs::read(&name).unwrap();
+    let (name, bytes) = small_log();
     let ends = ends(&bytes);
     let rng = &mut fastrand::Rng::with_seed(6);
     for position in 0..bytes.len() {
@@ -150,10 +146,7 @@ fn damage_in_an_older_segment_is_counted_and_skipped() {
         ticket.close(closed(id));
         log.step(true);
     }
-    let mut paths: Vec<_> =
-        fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
-    paths.retain(|path| path.extension().is_some_and(|kind| kind == "usage"));
-    paths.sort();
+    let paths = segments_in(directory.path());
     assert!(paths.len() > 3);
     let mut bytes = fs::read(&paths[1]).unwrap();
     let middle = bytes.len() / 2;
@@ -235,10 +228,7 @@ fn many_unreadable_pages_are_skipped_quickly() {
 
 #[test]
 fn any_content_can_be_opened() {
-    let directory = tempfile::tempdir().unwrap();
-    small_log(directory.path());
-    let name = segment_in(directory.path());
-    let bytes = fs::read(&name).unwrap();
+    let (_, bytes) = small_log();
     for seed in 0..300 {
         let rng = &mut fastrand::Rng::with_seed(seed);
         let directory = tempfile::tempdir().unwrap();

@@ -7,6 +7,12 @@ fn directory() -> tempfile::TempDir {
     tempfile::tempdir().unwrap()
 }
 
+fn new_log() -> (tempfile::TempDir, Log) {
+    let directory = directory();
+    let (log, _) = Log::open(directory.path(), small());
+    (directory, log)
+}
+
 #[test]
 fn a_record_is_opened_closed_and_shipped() {
     let directory = directory();
@@ -59,8 +65,7 @@ fn records_of_a_dead_edge_are_closed_with_their_last_mark() {
 
 #[test]
 fn a_dropped_ticket_is_closed_as_failed_with_its_progress() {
-    let directory = directory();
-    let (mut log, _) = Log::open(directory.path(), small());
+    let (_directory, mut log) = new_log();
     let ticket = log.begin(1);
     ticket.served(served(800));
     ticket.progress(7);
@@ -73,8 +78,7 @@ fn a_dropped_ticket_is_closed_as_failed_with_its_progress() {
 
 #[test]
 fn batches_keep_their_limits_and_miss_nothing() {
-    let directory = directory();
-    let (mut log, _) = Log::open(directory.path(), small());
+    let (_directory, mut log) = new_log();
     for id in 1..=100 {
         log.begin(id).close(closed(id));
         if id % 7 == 0 {
@@ -131,8 +135,7 @@ fn a_thousand_requests_cost_no_sync_and_are_not_read_back() {
 
 #[test]
 fn old_segments_are_deleted_although_records_stay_open() {
-    let directory = directory();
-    let (mut log, _) = Log::open(directory.path(), small());
+    let (directory, mut log) = new_log();
     let long: Vec<_> = (0..20).map(|id| log.begin(id)).collect();
     log.step(true);
     let mut most = 0;
@@ -202,8 +205,7 @@ fn a_full_log_refuses_new_records_and_closes_open_ones() {
 
 #[test]
 fn tallies_are_kept_and_shipped_once_there_is_room() {
-    let directory = directory();
-    let (mut log, _) = Log::open(directory.path(), small());
+    let (directory, mut log) = new_log();
     let before = log.begin(1);
     log.writer.disk.tape.set_full(true);
     log.step(true);
@@ -248,8 +250,7 @@ fn tallies_are_kept_and_shipped_once_there_is_room() {
 
 #[test]
 fn tallies_are_not_saved_while_they_may_be_in_the_log() {
-    let directory = directory();
-    let (mut log, _) = Log::open(directory.path(), small());
+    let (directory, mut log) = new_log();
     log.writer.disk.tape.fail_syncs(2);
     std::mem::forget(log.begin(1));
     log.step(false);
@@ -263,8 +264,7 @@ fn tallies_are_not_saved_while_they_may_be_in_the_log() {
 
 #[test]
 fn shipped_records_make_room_for_the_last_write() {
-    let directory = directory();
-    let (mut log, _) = Log::open(directory.path(), small());
+    let (directory, mut log) = new_log();
     for id in 1..=40 {
         log.begin(id).close(closed(1));
         log.step(true);
@@ -280,8 +280,7 @@ fn shipped_records_make_room_for_the_last_write() {
 #[test]
 fn lost_records_are_kept_while_the_disk_is_full() {
     for (begun_at, frees) in [(1, false), (25, true)] {
-        let directory = directory();
-        let (mut log, _) = Log::open(directory.path(), small());
+        let (directory, mut log) = new_log();
         let mut ticket = None;
         for id in 1..50 {
             match id == begun_at {
@@ -309,8 +308,7 @@ fn lost_records_are_kept_while_the_disk_is_full() {
 
 #[test]
 fn a_failed_sync_begins_a_new_segment() {
-    let directory = directory();
-    let (mut log, _) = Log::open(directory.path(), small());
+    let (directory, mut log) = new_log();
     let ticket = log.begin(1);
     log.step(false);
     log.writer.disk.tape.fail_syncs(1);
@@ -354,8 +352,7 @@ fn a_directory_is_used_by_one_process() {
 
 #[test]
 fn a_log_belongs_to_one_edge() {
-    let directory = directory();
-    let (mut log, _) = Log::open(directory.path(), small());
+    let (directory, mut log) = new_log();
     let ticket = log.begin(1);
     log.begin(2).close(closed(1));
     log.step(true);
@@ -421,8 +418,7 @@ async fn tickets_that_outlive_their_log_do_not_affect_the_next() {
 
 #[test]
 fn a_killed_process_loses_no_events() {
-    let directory = directory();
-    let (mut log, _) = Log::open(directory.path(), small());
+    let (directory, mut log) = new_log();
     let [synced, long] = [1, 2].map(|id| log.begin(id));
     log.step(true);
     log.begin(3).close(closed(30));
@@ -450,8 +446,7 @@ fn a_killed_process_loses_no_events() {
 
 #[test]
 fn a_hanging_disk_refuses_new_records_and_blocks_nothing() {
-    let directory = directory();
-    let (log, _) = Log::open(directory.path(), small());
+    let (_directory, log) = new_log();
     let ticket = log.begin(1);
     let before = std::time::Instant::now().checked_sub(Duration::from_secs(3));
     log.log.shared.state().writing_since = before;

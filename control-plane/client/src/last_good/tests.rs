@@ -1,7 +1,8 @@
 use super::*;
+use kit::intent::{model, position, stored};
 use tempfile::TempDir;
-use types::intent::{Key, Kind, Model, Rare, Resource, Tenant};
-use types::{ApiKey, UnixMs};
+use types::ApiKey;
+use types::intent::{Key, Kind, Rare, Resource, Tenant};
 
 fn interest(dir: &TempDir) -> Interest {
     Interest {
@@ -14,13 +15,7 @@ fn interest(dir: &TempDir) -> Interest {
 }
 
 fn snapshot(revision: u64) -> Snapshot {
-    let stored = Stored {
-        resource: Resource::Model(Model::named("small".parse().unwrap())),
-        revision: Revision(revision),
-        created_unix_ms: UnixMs(1),
-    };
-    let position = Position { incarnation: Incarnation(7), revision: Revision(revision) };
-    Snapshot::new(position, Revision(3), [stored])
+    Snapshot::new(position(revision), Revision(3), [stored(model("small"), revision)])
 }
 
 /// The revisions that a starting process would find, in the order in which it tries them.
@@ -46,11 +41,7 @@ fn the_newest_five_and_the_golden_snapshot_are_kept() {
 fn a_large_snapshot_can_be_read_back() {
     let dir = TempDir::new().unwrap();
     let kept = LastGood::open(dir.path(), &interest(&dir)).unwrap();
-    let model = |number: usize| Stored {
-        resource: Resource::Model(Model::named(format!("m{number:05}").parse().unwrap())),
-        revision: Revision(1),
-        created_unix_ms: UnixMs(1),
-    };
+    let model = |number: usize| stored(model(&format!("m{number:05}")), 1);
     let large = Snapshot::new(snapshot(1).position(), Revision(3), (0..2 * WRITTEN_AT_ONCE + 1).map(model));
     kept.store(&large).unwrap();
     assert_eq!(kept.read(&kept.candidates().unwrap()[0]).unwrap(), large);
@@ -156,9 +147,8 @@ fn rights(revision: u64, keys: &[u8]) -> Snapshot {
         Resource::Key(Key { id: key.id(), tenant, hash: key.hash(), expires_unix_ms: None, models, limits })
     };
     let tenant = Resource::Tenant(Tenant::named("acme".parse().unwrap()));
-    let stored = |resource| Stored { resource, revision: Revision(1), created_unix_ms: UnixMs(1) };
-    let position = Position { incarnation: Incarnation(7), revision: Revision(revision) };
-    Snapshot::new(position, Revision(0), keys.iter().map(key).chain([tenant]).map(stored))
+    let resources = keys.iter().map(key).chain([tenant]);
+    Snapshot::new(position(revision), Revision(0), resources.map(|resource| stored(resource, 1)))
 }
 
 /// The revision and the number of keys that a process starts with which then crashes.

@@ -1,11 +1,8 @@
 use super::*;
+use kit::intent::stored;
 use std::collections::BTreeMap;
 use types::intent::{Key, Policy, Rare, Revision};
-use types::{KeyHash, KeyId, UnixMs};
-
-fn stored(resource: Resource, revision: u64) -> Stored {
-    Stored { resource, revision: Revision(revision), created_unix_ms: UnixMs(1) }
-}
+use types::{KeyHash, KeyId};
 
 fn tenant(number: usize) -> Resource {
     let policy = Some("gold".parse().unwrap());

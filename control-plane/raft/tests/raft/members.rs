@@ -45,13 +45,7 @@ fn change(group: &Group, change: &MemberChange) {
     eventually("the change", || {
         let leader = group.voter(group.leader());
         let members = leader.raft.members();
-        match leader.run(async |raft: Raft| raft.change_members(&members, change).await) {
-            Ok(()) => Some(()),
-            Err(error) => {
-                eprintln!("not changed yet: {error}");
-                None
-            }
-        }
+        leader.run(async |raft: Raft| raft.change_members(&members, change).await)
     });
 }
 
