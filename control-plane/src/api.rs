@@ -4,10 +4,11 @@
 //! [`tenants`], [`keys`], [`usage`], [`resources`], [`drains`], [`diagnosis`]. They page through this voter's state, and
 //! make changes with the package `operator`, as the command line does. [`once`] makes creates safe to repeat.
 //!
-//! The OpenAPI description is generated from [`routes`] and the signatures of the handlers.
+//! The OpenAPI [`description`] is generated from [`routes`] and the signatures of the handlers.
 
 mod caller;
 mod certificate;
+mod description;
 mod diagnosis;
 mod drains;
 mod error;
@@ -26,17 +27,15 @@ use crate::guard::Guard;
 use crate::metrics::Metrics;
 use aide::axum::ApiRouter;
 use aide::axum::routing::{delete_with, get_with, patch_with, post_with, put_with};
-use aide::openapi::{OpenApi, SecurityScheme};
-use axum::Router;
-use axum::middleware::map_response;
+use axum::extract::Request;
+use axum::middleware::{map_request, map_response};
 use axum::response::Response;
-use axum::routing::get;
 use certificate::ClusterCertificate;
 use client::operator::Connections;
 use client::{Dialer, VoterAddress, VoterList};
 use error::Code;
 use http::HeaderValue;
-use http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use http::header::CACHE_CONTROL;
 use identity::public::PublicCertificate;
 use raft::Raft;
 use rustls::ServerConfig;
@@ -96,7 +95,14 @@ pub(crate) async fn serve(setup: Setup, config: Config, cluster: Cluster, stop: 
         response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         std::future::ready(response)
     };
-    let router = described(routes()).layer(map_response(finish)).with_state(Arc::new(api));
+    let router = description::add(routes())
+        .fallback(async || Code::NotFound.because("no such path; /v1/openapi.json lists all"))
+        .method_not_allowed_fallback(async || {
+            Code::MethodNotAllowed.because("the header `Allow` lists this path's methods")
+        })
+        .layer(map_request(reject_query_of_write))
+        .layer(map_response(finish))
+        .with_state(Arc::new(api));
     server::serve(settings.listen, tls, router, stop).await;
 }
 
@@ -151,33 +157,14 @@ fn routes() -> ApiRouter<Arc<Api>> {
     }
 }
 
-/// Adds the OpenAPI description of the routes, which needs no token.
-fn described(routes: ApiRouter<Arc<Api>>) -> Router<Arc<Api>> {
-    let mut description = OpenApi::default();
-    let router = routes.finish_api_with(&mut description, |it| {
-        let scheme = SecurityScheme::Http {
-            scheme: "bearer".to_owned(),
-            bearer_format: None,
-            description: Some("An API token from `rhumb api-token create`.".to_owned()),
-            extensions: Default::default(),
-        };
-        it.title("Rhumb admin API")
-            .version(env!("CARGO_PKG_VERSION"))
-            .security_scheme(SECURITY_SCHEME, scheme)
-    });
-    // OpenAPI has no wildcards. Generated clients escape the slashes in an id, which is accepted too.
-    let text =
-        serde_json::to_string_pretty(&description).expect("plain data serialises").replace("/{*", "/{");
-    let text = bytes::Bytes::from(text);
-    router
-        .route(
-            "/v1/openapi.json",
-            get(move || std::future::ready(([(CONTENT_TYPE, "application/json")], text.clone()))),
-        )
-        .fallback(async || Code::NotFound.because("no such path; /v1/openapi.json lists all"))
-        .method_not_allowed_fallback(async || {
-            Code::MethodNotAllowed.because("the header `Allow` lists this path's methods")
-        })
+/// Handlers of writes read no query, and `?dry_run=true` must not delete anything.
+async fn reject_query_of_write(request: Request) -> error::Result<Request> {
+    match request.uri().query().filter(|query| !query.is_empty() && !request.method().is_safe()) {
+        Some(_) => {
+            Err(Code::InvalidRequest.because(format!("{} takes no query parameters", request.method())))
+        }
+        None => Ok(request),
+    }
 }
 
 /// Where a process reaches its own listener. One on all IPv6 addresses takes IPv4 too, and containers often lack `::1`.
@@ -196,5 +183,3 @@ fn names(settings: &ApiFile, config: &Config, own: &VoterAddress) -> Vec<String>
         [local(settings.listen).ip().to_string(), Ipv6Addr::LOCALHOST.to_string(), "localhost".to_owned()];
     [own.server_name.clone()].into_iter().chain(listed).chain(settings.names.clone()).chain(local).collect()
 }
-
-const SECURITY_SCHEME: &str = "token";

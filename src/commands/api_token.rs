@@ -74,7 +74,11 @@ impl ApiToken {
                     stdout::print_json(&Created { name, token: new.bearer.reveal(), ca_file })?;
                     return Ok(());
                 }
-                say!("voters serve the admin API on port {}; trust {}", ApiFile::PORT, ca_file.display());
+                say!(
+                    "by default, voters serve the admin API on port {}; trust {}",
+                    ApiFile::PORT,
+                    ca_file.display()
+                );
                 say!("created API token {name} ({permissions}); save it, it cannot be shown again:");
                 stdout::print(&format!("{}\n", new.bearer.reveal()))?;
                 Ok(())

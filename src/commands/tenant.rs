@@ -196,7 +196,7 @@ impl Set {
         let mut wanted = TenantChange::from(policy_options);
         match model {
             None => wanted.limits = limits.change(&lifted),
-            Some(model) => wanted.model_limits = [(model, Some(limits.change(&lifted)))].into(),
+            Some(model) => wanted.model_limits = Some(Some([(model, Some(limits.change(&lifted)))].into())),
         }
         let cluster = at.connect().await?;
         let plan = tenant::plan_change(&cluster, &name, &wanted, None).await?;
@@ -217,7 +217,7 @@ impl From<PolicyOptions> for TenantChange {
             resume: options.resume,
             on_stale: options.on_stale,
             near_limit: options.near_limit.map(|near| near.0),
-            aliases: options.alias.into_iter().collect(),
+            aliases: (!options.alias.is_empty()).then(|| Some(options.alias.into_iter().collect())),
             engine_priority: options.engine_priority,
             prompt_cache: options.prompt_cache,
             keep_responses_seconds: options.keep_responses.map(Some),

@@ -65,6 +65,11 @@ def chat_status(edge, key):
         return error.code
 
 
+def first_result(response):
+    """Without the one field that depends on when it was asked."""
+    return {**response, "unconfirmed_edges": None}
+
+
 def tokens_are_checked(sandbox):
     brief, viewer = Api(sandbox, "brief", "--expires-in", "1s"), Api(sandbox, "viewer")
     viewer.fails(401, "missing_token", "GET", "/tenants", authorization=None)
@@ -120,12 +125,14 @@ def a_repeated_create_gets_the_first_result(sandbox):
     for name in ["lost", "raced"]:
         with ThreadPoolExecutor(6) as pool:
             key, *others = pool.map(lambda at: api.ok(*create, voter=at % 3, idempotency_key=name), range(6))
-        assert all(other == key for other in others), (key, others)
-        assert [chat_status(region["edge"], key["key"]) for region in sandbox.facts["regions"]] == [200] * 3
+        assert all(first_result(other) == first_result(key) for other in others), (key, others)
+        late = [edge["edge"].split("/")[0] for edge in key["unconfirmed_edges"]]
+        assert all(chat_status(it["edge"], key["key"]) == 200 for it in sandbox.facts["regions"] if it["name"] not in late)
     assert len(api.all("/keys?tenant=repeated")) == 2
 
-    assert api.ok("DELETE", f"/keys/{key['id']}")["unconfirmed_edges"] == []
-    assert api.ok(*create, idempotency_key="raced") == key and chat_status(sandbox.edge, key["key"]) == 401
+    api.ok("DELETE", f"/keys/{key['id']}")
+    eventually("the edge rejects the key", 10, lambda: chat_status(sandbox.edge, key["key"]) == 401)
+    assert first_result(api.ok(*create, idempotency_key="raced")) == first_result(key) and chat_status(sandbox.edge, key["key"]) == 401
     assert Api(sandbox, "stranger", "--level", "operator").ok(*create, idempotency_key="raced")["id"] != key["id"]
     secrets = [key["key"].rsplit("_", 1)[1].encode(), api.token.rsplit("_", 1)[1].encode()]
     for file in filter(Path.is_file, Path(sandbox.data).rglob("*")):
@@ -152,10 +159,35 @@ def revisions_guard_changes(sandbox):
     api.fails(412, "stale_revision", "POST", "/writes", {"changes": half})
     api.fails(404, "not_found", "GET", "/resources/model/half")
     replaced = api.ok("PUT", path, tenant, if_match=api.call("GET", path)[2]["etag"])
-    assert replaced == {**api.ok("GET", "/resources/tenant%2Fguarded"), "unconfirmed_edges": []}
+    assert first_result(replaced) == first_result(api.ok("GET", "/resources/tenant%2Fguarded"))
     api.ok("DELETE", path)
     api.fails(409, "conflict", "POST", "/resources", tenant)
+    etag = api.call("PUT", "/drains/ap-south", {"until_unix_ms": None})[2]["etag"]
+    for method, body in [("PUT", {}), ("DELETE", None)]:
+        api.fails(412, "stale_revision", method, "/drains/ap-south", body, if_match='"1"')
+    api.ok("DELETE", "/drains/ap-south", if_match=etag)
     assert api.all("/resources?limit=7") == api.all("/resources?limit=1000")
+
+
+def null_restores_each_default(sandbox):
+    api, model = Api(sandbox, "nulls", "--level", "operator", "--scope", "cluster"), sandbox.model
+    settings = {"limits": {"tokens_per_day": 9}, "model_limits": {model: {"tokens_per_day": 5}}, "regions": ["eu-west"],
+                "priority": "batch", "resume": "off", "on_stale": "open", "aliases": {"chat": model},
+                "near_limit": {"from_percent": 80, "action": "lower-class"}, "engine_priority": "class",
+                "prompt_cache": "shared", "keep_responses_seconds": 60}
+    of = lambda tenant: {field: tenant[field] for field in settings}
+    plain = api.ok("POST", "/tenants", {"name": "plain"})
+    assert of(api.ok("POST", "/tenants", {"name": "special", **settings})) == settings
+    assert of(api.ok("PATCH", "/tenants/special", dict.fromkeys(settings))) == of(plain)
+
+    api.ok("POST", "/resources", {"policy": {"name": "silver", "priority": "interactive"}})
+    api.fails(409, "conflict", "POST", "/tenants", {"name": "silver", "priority": "batch"})
+    assert api.ok("POST", "/tenants", {"name": "on-plan", "policy": "silver"})["priority"] == "interactive"
+    assert api.ok("PATCH", "/tenants/special", {"policy": "silver"})["priority"] == "interactive"
+    api.fails(409, "conflict", "PATCH", "/tenants/special", {"priority": "batch"})
+    api.fails(422, "invalid_value", "PATCH", "/tenants/special", {"policy": None, "priority": "batch"})
+    api.ok("PATCH", "/tenants/special", {"policy": None})
+    assert api.ok("PATCH", "/tenants/special", {"priority": "batch"})["policy"] == "special"
 
 
 def bad_bodies_get_typed_errors(sandbox):
@@ -166,11 +198,14 @@ def bad_bodies_get_typed_errors(sandbox):
         api.fails(400, "invalid_json", "POST", "/tenants", body)
     for body, cause in [({}, "`name`"), ({"name": "a b"}, "must match"), ({"name": "a", "limit": 1}, "`limit`"),
                         ({"name": "a", "limits": {"tokens_per_day": "1"}}, "limits.tokens_per_day"),
-                        ({"name": "a", "regions": ["mars"]}, "region/mars")]:
+                        ({"name": "a", "regions": ["mars"]}, "region/mars"), ({"name": "a", "regions": []}, "empty")]:
         assert cause in api.fails(422, "invalid_value", "POST", "/tenants", body)["message"], body
     api.fails(404, "not_found", "GET", "/resources/policy/a")
     for path in ["/tenants?limit=0", "/keys?tennant=a", "/usage?by=colour", "/keys/rk_"]:
         api.fails(400, "invalid_request", "GET", path)
+    api.fails(400, "invalid_request", "DELETE", f"/tenants/{sandbox.facts['tenant']}?dry_run=true")
+    api.fails(422, "invalid_value", "POST", "/keys", {"tenant": sandbox.facts["tenant"], "expires_unix_ms": 2 * 10**9})
+    api.fails(422, "invalid_value", "POST", "/writes", {"changes": []})
     api.fails(405, "method_not_allowed", "PUT", "/tenants")
     api.fails(404, "not_found", "GET", "/nothing")
     url = urllib.parse.urlparse(api.url)
@@ -218,8 +253,8 @@ def a_voter_without_a_majority_changes_nothing(sandbox):
             sandbox.rhumb("sandbox", "start", "control-plane", voter["region"])
     eventually("a restarted voter has a majority", 30, lambda: api.call("GET", "/token", voter=2)[0] == 200)
     api.fails(404, "not_found", "GET", "/tenants/minority", voter=2)
-    assert api.ok(*create, voter=2, idempotency_key="before") == key
+    assert first_result(api.ok(*create, voter=2, idempotency_key="before")) == first_result(key)
 
 
 ALL = [tokens_are_checked, a_token_sees_only_its_tenants, a_repeated_create_gets_the_first_result, revisions_guard_changes,
-       bad_bodies_get_typed_errors, approvals_apply_to_tokens, a_voter_without_a_majority_changes_nothing]
+       null_restores_each_default, bad_bodies_get_typed_errors, approvals_apply_to_tokens, a_voter_without_a_majority_changes_nothing]

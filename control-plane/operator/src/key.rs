@@ -34,6 +34,8 @@ pub struct KeyChange {
     /// The models that the key may use; null for all.
     #[serde(deserialize_with = "given")]
     pub models: Patch<Vec<ModelName>>,
+    #[serde(deserialize_with = "LimitsChange::or_none")]
+    #[schemars(with = "Option<LimitsChange>")]
     pub limits: LimitsChange,
 }
 

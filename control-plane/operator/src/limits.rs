@@ -31,6 +31,18 @@ pub struct LimitsChange {
 }
 
 impl LimitsChange {
+    /// Reads null as the removal of all limits.
+    pub(crate) fn or_none<'de, D: serde::Deserializer<'de>>(field: D) -> Result<Self, D::Error> {
+        Ok(Option::deserialize(field)?.unwrap_or(Self {
+            requests_per_minute: Some(None),
+            tokens_per_minute: Some(None),
+            tokens_per_day: Some(None),
+            concurrent_requests: Some(None),
+            budget_per_month: Some(None),
+            burst_seconds: Some(None),
+        }))
+    }
+
     pub fn apply_to(&self, limits: Limits) -> Limits {
         Limits {
             requests_per_minute: self.requests_per_minute.unwrap_or(limits.requests_per_minute),

@@ -66,6 +66,15 @@ impl Plan {
         self
     }
 
+    /// With a revision, the write fails unless the plan's resources have it.
+    #[must_use]
+    pub fn expecting(mut self, revision: Option<Revision>) -> Self {
+        for Difference { change, .. } in &mut self.differences {
+            change.expect = revision.map_or(change.expect, Expect::Revision);
+        }
+        self
+    }
+
     pub fn is_empty(&self) -> bool {
         self.differences.is_empty()
     }

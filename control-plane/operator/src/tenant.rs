@@ -2,9 +2,9 @@
 
 pub mod history;
 
-use crate::error::{Conflict, Error, Result};
+use crate::error::{Conflict, Error, Invalid, Result};
 use crate::limits::LimitsChange;
-use crate::patch::{Patch, given};
+use crate::patch::{MapPatch, Patch, given, or_default};
 use crate::resources::{Resources, all, check_revision, find, require};
 use crate::{Cluster, Plan};
 use schemars::JsonSchema;
@@ -24,31 +24,43 @@ pub struct NewTenant {
     pub settings: TenantChange,
 }
 
-/// An absent field keeps its value. All fields but the limits go into a policy that only this tenant may have.
+/// An absent field keeps its value, and null restores its default. The fields after `policy` go into a policy that only this tenant may have.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TenantChange {
     /// For all regions, models and keys together.
+    #[serde(deserialize_with = "LimitsChange::or_none")]
+    #[schemars(with = "Option<LimitsChange>")]
     pub limits: LimitsChange,
     /// Additional limits for single models; null removes all limits of a model.
-    pub model_limits: BTreeMap<ModelName, Option<LimitsChange>>,
+    #[serde(deserialize_with = "given")]
+    pub model_limits: MapPatch<ModelName, LimitsChange>,
+    /// An existing policy, such as that of a plan, in place of the following fields; null for none.
+    #[serde(deserialize_with = "given")]
+    pub policy: Patch<PolicyName>,
     /// The regions that may serve the tenant; null for all.
     #[serde(deserialize_with = "given")]
     pub regions: Patch<Vec<RegionName>>,
     /// Priority when capacity is short.
+    #[serde(deserialize_with = "or_default")]
     pub priority: Option<Priority>,
     /// How a stream continues after its engine fails.
+    #[serde(deserialize_with = "or_default")]
     pub resume: Option<Resume>,
     /// How limits apply while the control plane is unreachable.
+    #[serde(deserialize_with = "or_default")]
     pub on_stale: Option<OnStale>,
     /// What happens shortly before a limit is reached; null for nothing.
     #[serde(deserialize_with = "given")]
     pub near_limit: Patch<NearLimit>,
     /// More names that clients may request, and the model that each stands for; null removes a name.
-    pub aliases: BTreeMap<ModelName, Option<ModelName>>,
+    #[serde(deserialize_with = "given")]
+    pub aliases: MapPatch<ModelName, ModelName>,
     /// The `priority` that servers without an agent get.
+    #[serde(deserialize_with = "or_default")]
     pub engine_priority: Option<EnginePriority>,
     /// Whether the tenant shares cached prompts with others.
+    #[serde(deserialize_with = "or_default")]
     pub prompt_cache: Option<PromptCache>,
     /// How long responses of `/v1/responses` are stored; null or 0 erases them and stores none.
     #[serde(deserialize_with = "given")]
@@ -85,7 +97,7 @@ pub struct Row {
     /// Additional limits for single models.
     pub model_limits: BTreeMap<ModelName, Limits>,
     pub created_unix_ms: UnixMs,
-    /// The write that last changed the tenant itself, not its policy.
+    /// The write that last changed the tenant; in the admin API, the tenant or its policy.
     pub revision: Revision,
     /// The write that last changed the tenant or its policy. An expected revision is compared with this.
     #[serde(skip)]
@@ -112,23 +124,52 @@ impl TenantChange {
         let (tenant, _) = require::<Tenant>(known, &ResourceId::Tenant(name.clone()))?;
         let policy = self.changes_policy().then(|| changeable_policy(known, tenant)).transpose()?;
         // A new policy is meant, also if a removed one had its name.
-        Ok(Plan::put(known, self.apply_to(tenant.clone(), policy)).allowing_removed())
+        let mut plan = Plan::put(known, self.apply_to(tenant.clone(), policy)).allowing_removed();
+        // A policy of its own would be in the way when the tenant needs one again.
+        if self.policy.as_ref().is_some_and(|new| *new != tenant.policy) {
+            let Plan { differences, expects_shrink } = Plan::remove(own_policy(known, name));
+            plan.differences.extend(differences);
+            plan.expects_shrink = expects_shrink;
+        }
+        Ok(plan)
+    }
+
+    pub fn check(&self) -> Result<()> {
+        if self.policy.is_some() && self.changes_policy() {
+            return Err(Invalid::Request(
+                "policy: cannot be combined with the settings that a policy has".to_owned(),
+            )
+            .into());
+        }
+        Ok(())
     }
 
     fn changes_policy(&self) -> bool {
-        *self != Self { limits: self.limits, model_limits: self.model_limits.clone(), ..Self::default() }
+        *self
+            != Self {
+                limits: self.limits,
+                model_limits: self.model_limits.clone(),
+                policy: self.policy.clone(),
+                ..Self::default()
+            }
     }
 
     fn apply_to(&self, tenant: Tenant, policy: Option<Policy>) -> Vec<Resource> {
         let mut model_limits = BTreeMap::clone(&tenant.model_limits);
-        for (model, change) in &self.model_limits {
+        if self.model_limits == Some(None) {
+            model_limits.clear();
+        }
+        for (model, change) in self.model_limits.iter().flatten().flatten() {
             let kept = model_limits.remove(model).unwrap_or_default();
             let limits = change.map(|change| change.apply_to(kept)).filter(|limits| !limits.is_empty());
             model_limits.extend(limits.map(|limits| (model.clone(), limits)));
         }
         let tenant = Tenant {
             name: tenant.name,
-            policy: policy.as_ref().map(|policy| policy.name.clone()).or(tenant.policy),
+            policy: policy
+                .as_ref()
+                .map(|policy| policy.name.clone())
+                .or(self.policy.clone().unwrap_or(tenant.policy)),
             limits: self.limits.apply_to(*tenant.limits).into(),
             model_limits: model_limits.into(),
         };
@@ -138,7 +179,10 @@ impl TenantChange {
 
     fn apply_to_policy(&self, policy: Policy) -> Policy {
         let mut aliases = BTreeMap::clone(&policy.aliases);
-        for (name, model) in self.aliases.clone() {
+        if self.aliases == Some(None) {
+            aliases.clear();
+        }
+        for (name, model) in self.aliases.clone().into_iter().flatten().flatten() {
             aliases.remove(&name);
             aliases.extend(model.map(|model| (name, model)));
         }
@@ -204,8 +248,11 @@ pub async fn plan_change(
     change: &TenantChange,
     expected: Option<Revision>,
 ) -> Result<Plan> {
-    let known =
-        if change.changes_policy() { cluster.read(KINDS).await? } else { read_one(cluster, name).await? };
+    let known = if change.changes_policy() || change.policy.is_some() {
+        cluster.read(KINDS).await?
+    } else {
+        read_one(cluster, name).await?
+    };
     change.plan(&known, name, expected)
 }
 
@@ -220,11 +267,13 @@ pub async fn plan_remove(cluster: &Cluster, name: &TenantName, expected: Option<
 /// Also removes the policy of the same name, unless other tenants in `known` use it too.
 pub fn removal(known: &Resources, name: &TenantName, expected: Option<Revision>) -> Result<Plan> {
     row(known, name, expected)?;
+    Ok(Plan::remove(known.get(&ResourceId::Tenant(name.clone())).into_iter().chain(own_policy(known, name))))
+}
+
+/// The policy of a tenant's name, if only that tenant uses it.
+fn own_policy<'a>(known: &'a Resources, name: &TenantName) -> Option<&'a Stored> {
     let policy = policy_name(name);
-    let own = users(known, &policy).eq([name]).then(|| ResourceId::Policy(policy.clone()));
-    Ok(Plan::remove(
-        [ResourceId::Tenant(name.clone())].into_iter().chain(own).filter_map(|id| known.get(&id)),
-    ))
+    known.get(&ResourceId::Policy(policy.clone())).filter(|_| users(known, &policy).eq([name]))
 }
 
 /// A tenant and its policy, at one revision.

@@ -119,7 +119,7 @@ impl<P> Caller<P> {
         }
     }
 
-    fn deny(&self, why: &str) -> Error {
+    pub(super) fn deny(&self, why: &str) -> Error {
         let name = Name::invited(&self.api.cluster, self.token.name.operator().clone());
         self.api.guard.refused(&name, why);
         Code::PermissionDenied.because(why)
@@ -133,7 +133,10 @@ impl<P: Permission> FromRequestParts<Arc<Api>> for Caller<P> {
         let missing =
             || Code::MissingToken.because("send an API token in the header `Authorization: Bearer TOKEN`");
         let header = parts.headers.get(AUTHORIZATION).ok_or_else(missing)?;
-        let bearer = bearer(header).map_err(|bad| Code::InvalidToken.because(bad))?;
+        let bearer = bearer(header).map_err(|_| {
+            Code::InvalidToken
+                .because("expected `Bearer rha1_…`, with a whole token from `rhumb api-token create`")
+        })?;
         let caught_up = api.raft.catch_up().await;
         let token = api.raft.state().access().authenticate(&bearer, raft::now()).cloned();
         if let Some(error) = caught_up.err().filter(|_| P::NEEDS_MAJORITY || token.is_err()) {
@@ -160,7 +163,7 @@ impl<P: Permission> OperationInput for Caller<P> {
     fn operation_input(_: &mut GenContext, operation: &mut Operation) {
         operation.description =
             Some(format!("Needs level `{}` and scope `{}`, or more.", P::LEVEL, P::SCOPE));
-        operation.security = vec![[(super::SECURITY_SCHEME.to_owned(), Vec::new())].into()];
+        operation.security = vec![[(super::description::SECURITY_SCHEME.to_owned(), Vec::new())].into()];
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::caller::{Caller, ChangeCluster, ReadCluster};
 use super::error::{Code, Result, not_found};
-use super::input::{Body, Path, Query};
-use super::output::{Changed, Page, PageSize};
+use super::input::{Body, IfMatch, Path, Query, in_future};
+use super::output::{Changed, Page, PageSize, Versioned};
 use axum::Json;
 use operator::drain::{self, Load, Row};
 use operator::resources::Fields;
@@ -66,42 +66,45 @@ pub(super) async fn list(
 pub(super) async fn get(
     caller: Caller<ReadCluster>,
     Path(Scope { scope }): Path<Scope>,
-) -> Result<Json<DrainProgress>> {
+) -> Result<Versioned<DrainProgress>> {
     let id = ResourceId::Drain(scope.clone());
     let drain = caller.read(|state| row(state.get(&id)?)).ok_or_else(|| not_found(id))?;
     let (cluster, mut load) = (caller.cluster(), None);
     let waited =
         tokio::time::timeout(WAIT_MAX, drain::wait(&cluster, &scope, |now| load = now.cloned())).await;
     let last = waited.ok().transpose()?;
-    Ok(Json(DrainProgress { drain, finished: last.is_some(), load: last.or(load) }))
+    Ok(Versioned(drain.revision, DrainProgress { drain, finished: last.is_some(), load: last.or(load) }))
 }
 
 pub(super) async fn begin(
     caller: Caller<ChangeCluster>,
     Path(Scope { scope }): Path<Scope>,
+    IfMatch(expected): IfMatch,
     Body(NewDrain { reason, until_unix_ms }): Body<NewDrain>,
-) -> Result<Json<Changed<Row>>> {
+) -> Result<Versioned<Changed<Row>>> {
     let needs_approval = caller.read(|state| state.access().needs_approval(Kind::Drain));
     if needs_approval && until_unix_ms.is_none() {
         return Err(Code::InvalidValue
             .because("drains need approval, which is for one exact drain; set until_unix_ms"));
     }
     let until_unix_ms = until_unix_ms.unwrap_or_else(|| Some(moment::from_now(drain::DEFAULT_DURATION)));
-    if until_unix_ms.is_some_and(|until| until <= moment::now()) {
-        return Err(Code::InvalidValue.because("until_unix_ms: is in the past; it counts milliseconds"));
-    }
+    in_future("until_unix_ms", until_unix_ms)?;
     let drain = Drain { scope, reason, until_unix_ms };
-    let applied = caller.cluster().apply(&drain::plan_begin(drain.clone())).await?;
-    let result = Row::new(drain, applied.revision.unwrap_or_default());
-    Ok(Json(Changed { result, unconfirmed_edges: applied.unconfirmed_edges }))
+    let before = caller.read(|state| row(state.get(&ResourceId::Drain(drain.scope.clone()))?));
+    let applied = caller.cluster().apply(&drain::plan_begin(drain.clone()).expecting(expected)).await?;
+    let written = Row::new(drain.clone(), applied.revision.unwrap_or_default());
+    // A drain that stays the same keeps its revision.
+    let result = before.filter(|before| *before == Row::new(drain, before.revision)).unwrap_or(written);
+    Ok(Versioned(result.revision, Changed { result, unconfirmed_edges: applied.unconfirmed_edges }))
 }
 
 pub(super) async fn end(
     caller: Caller<ChangeCluster>,
     Path(Scope { scope }): Path<Scope>,
+    IfMatch(expected): IfMatch,
 ) -> Result<Json<Applied>> {
     let cluster = caller.cluster();
-    Ok(Json(cluster.apply(&drain::plan_lift(&cluster, &scope).await?).await?))
+    Ok(Json(cluster.apply(&drain::plan_lift(&cluster, &scope).await?.expecting(expected)).await?))
 }
 
 fn row(stored: &Arc<Stored>) -> Option<Row> {

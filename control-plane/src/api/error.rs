@@ -116,6 +116,17 @@ impl Code {
     }
 }
 
+impl Error {
+    /// Programs take `already_exists` to mean the resource that they wanted to create, and not another one.
+    pub(super) fn of_creating(mut self, id: &ResourceId) -> Self {
+        if self.code == Code::AlreadyExists && self.faults.iter().all(|fault| fault.subject != id.to_string())
+        {
+            self.code = Code::Conflict;
+        }
+        self
+    }
+}
+
 pub(super) fn not_found(id: ResourceId) -> Error {
     operator::Error::NotFound(id).into()
 }
@@ -127,7 +138,8 @@ impl From<operator::Error> for Error {
         match error {
             Cause::Rejected(faults) => {
                 let code = faults.first().map_or(Code::Conflict, Code::for_fault);
-                Self { faults, ..code.because(message) }
+                // A field that is really missing is noticed when the JSON is read.
+                Self { faults, ..code.because(message.replace(": is missing", ": must not be empty")) }
             }
             Cause::NotFound(_) | Cause::Unknown(_) => Code::NotFound.because(message),
             Cause::AwaitsApproval { id } => {

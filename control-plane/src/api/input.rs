@@ -12,6 +12,7 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::Duration;
+use types::UnixMs;
 use types::intent::Revision;
 
 pub(super) struct Path<T>(pub(super) T);
@@ -66,7 +67,9 @@ impl<S: Sync> FromRequestParts<S> for IfMatch {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self> {
-        let Some(text) = header(parts, "If-Match")? else { return Ok(Self(None)) };
+        let Some(text) = header(parts, "If-Match")?.filter(|text| *text != "*") else {
+            return Ok(Self(None));
+        };
         // Proxies that compress make an ETag weak, and people leave out the quotes.
         let number = text.trim_start_matches("W/").trim_matches('"');
         let revision = number.parse().ok().filter(|_| !number.starts_with('+')).map(Revision);
@@ -81,7 +84,7 @@ impl OperationInput for IfMatch {
         #[allow(dead_code, reason = "only its schema is used")]
         struct Headers {
             /// The `ETag` of an earlier response. The change fails with 412 if the resource has changed since.
-            #[schemars(rename = "If-Match", with = "String", default, pattern(r#"^(W/)*"*[0-9]+"*$"#))]
+            #[schemars(rename = "If-Match", with = "String", default, pattern(r#"^(\*|(W/)*"*[0-9]+"*)$"#))]
             revision: String,
         }
         describe::<Headers>(context, operation, ParamLocation::Header);
@@ -96,6 +99,16 @@ pub(super) fn describe<T: JsonSchema>(
     let schema = T::json_schema(&mut context.schema);
     let parameters = parameters_from_schema(context, schema, at);
     add_parameters(context, operation, parameters);
+}
+
+/// A time in seconds, by mistake, is in 1970.
+pub(super) fn in_future(field: &str, time: Option<UnixMs>) -> Result<()> {
+    match time.filter(|time| *time <= raft::now()) {
+        Some(_) => {
+            Err(Code::InvalidValue.because(format!("{field}: is in the past; it counts milliseconds")))
+        }
+        None => Ok(()),
+    }
 }
 
 /// A header that may appear once.

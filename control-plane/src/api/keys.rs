@@ -2,7 +2,7 @@
 
 use super::caller::{Caller, ChangeKeys, ReadTenants};
 use super::error::{Code, Result, not_found};
-use super::input::{Body, IfMatch, Path, Query};
+use super::input::{Body, IfMatch, Path, Query, in_future};
 use super::once::Create;
 use super::output::{Changed, Created, Page, PageSize, Versioned};
 use axum::Json;
@@ -80,19 +80,20 @@ pub(super) async fn get(caller: Caller<ReadTenants>, Path(Id { id }): Path<Id>) 
 pub(super) async fn create(
     caller: Caller<ChangeKeys>,
     Create(new, once): Create<NewKey>,
-) -> Result<Created<KeyWithSecret>> {
+) -> Result<Created<Changed<KeyWithSecret>>> {
     caller.check_tenant(&new.tenant)?;
     if !once.is_repeatable && caller.read(|state| state.access().needs_approval(Kind::Key)) {
         let why = "keys need approval, which is for one exact key; send an Idempotency-Key, and repeat it afterwards";
         return Err(Code::InvalidRequest.because(why));
     }
+    if !once.is_repetition(&caller) {
+        in_future("expires_unix_ms", new.expires_unix_ms)?;
+    }
     let key = once.api_key(&caller);
     let plan = new.plan(&key);
     let written = once.write(&caller, &plan).await?;
-    // The tenant may use the key as soon as it has it.
-    caller.cluster().confirmed(&plan, Some(written.receipt.revision)).await;
     let row = row(&written.resources(&plan), key.id())?;
-    Ok(written.created(KeyWithSecret { key: key.reveal(), row }))
+    Ok(written.confirmed(&caller, &plan, KeyWithSecret { key: key.reveal(), row }).await)
 }
 
 pub(super) async fn change(
@@ -101,6 +102,7 @@ pub(super) async fn change(
     IfMatch(expected): IfMatch,
     Body(change): Body<KeyChange>,
 ) -> Result<Versioned<Changed<Row>>> {
+    in_future("expires_unix_ms", change.expires_unix_ms.flatten())?;
     let plan = |known: &Resources| change.plan(known, id, expected);
     let (after, applied) = caller.change(|state| known(&caller, state, id), plan).await?;
     let result = row(&after, id)?;

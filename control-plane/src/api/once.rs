@@ -7,13 +7,13 @@
 use super::caller::Caller;
 use super::error::{Code, Error, Result};
 use super::input::{Body, describe, header, parse_with_value, read};
-use super::output::{Created, Versioned};
+use super::output::{Changed, Created, Versioned};
 use aide::OperationInput;
 use aide::generate::GenContext;
 use aide::openapi::Operation;
 use aide::operation::ParamLocation;
 use axum::extract::{FromRequest, Request};
-use operator::{Plan, Resources};
+use operator::{Applied, Plan, Resources};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use state::State;
@@ -41,6 +41,18 @@ impl Written {
         plan.applied_to(Resources::new(), self.receipt.revision, self.receipt.unix_ms)
     }
 
+    /// Waits briefly for all connected edges, so that the caller can use what it has created.
+    pub(super) async fn confirmed<P, T>(
+        &self,
+        caller: &Caller<P>,
+        plan: &Plan,
+        result: T,
+    ) -> Created<Changed<T>> {
+        let Applied { unconfirmed_edges, .. } =
+            caller.cluster().confirmed(plan, Some(self.receipt.revision)).await;
+        self.created(Changed { result, unconfirmed_edges })
+    }
+
     pub(super) fn created<T>(&self, result: T) -> Created<T> {
         Created { result: Versioned(self.receipt.revision, result), is_replayed: self.is_replayed }
     }
@@ -49,10 +61,10 @@ impl Written {
 impl Once {
     /// Makes the changes, unless an earlier request has.
     pub(super) async fn write<P>(&self, caller: &Caller<P>, plan: &Plan) -> Result<Written> {
-        let of = Idempotency {
-            id: Digest(self.derive(caller, "rhumb 2026 id of a receipt")),
-            request: self.request,
-        };
+        if plan.is_empty() {
+            return Err(Code::InvalidValue.because("changes: must not be empty"));
+        }
+        let of = Idempotency { id: self.id(caller), request: self.request };
         let find = |state: &State| state.access().receipt(&of.id, raft::now()).copied();
         let repeated = |receipt: Receipt| match receipt.of == of {
             true => Ok(Written { receipt, is_replayed: true }),
@@ -74,6 +86,14 @@ impl Once {
                 Ok(Written { receipt: Receipt { of, revision, unix_ms: raft::now() }, is_replayed: false })
             }
         }
+    }
+
+    pub(super) fn is_repetition<P>(&self, caller: &Caller<P>) -> bool {
+        caller.read(|state| state.access().receipt(&self.id(caller), raft::now()).is_some())
+    }
+
+    fn id<P>(&self, caller: &Caller<P>) -> Digest {
+        Digest(self.derive(caller, "rhumb 2026 id of a receipt"))
     }
 
     /// The same key for each repetition.

@@ -130,9 +130,10 @@ pub(super) async fn delete(
 pub(super) async fn write(
     caller: Caller<ChangeCluster>,
     Create(write, once): Create<Write>,
-) -> Result<Created<Written>> {
-    let written = once.write(&caller, &plan(write.changes, write.expect_shrink)).await?;
-    Ok(written.created(Written { revision: written.receipt.revision }))
+) -> Result<Created<Changed<Written>>> {
+    let plan = plan(write.changes, write.expect_shrink);
+    let written = once.write(&caller, &plan).await?;
+    Ok(written.confirmed(&caller, &plan, Written { revision: written.receipt.revision }).await)
 }
 
 pub(super) async fn check(caller: Caller<ReadCluster>, Body(write): Body<Write>) -> Result<NoContent> {

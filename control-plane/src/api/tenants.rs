@@ -64,10 +64,13 @@ pub(super) async fn create(
     caller: Caller<ChangeTenants>,
     Create(New(new), once): Create<New>,
 ) -> Result<Created<Row>> {
-    caller.check_tenant(&new.name)?;
-    let plan = new.plan();
-    let written = once.write(&caller, &plan).await?;
-    Ok(written.created(row(&written.resources(&plan), &new.name)?))
+    check(&caller, &new.name, &new.settings)?;
+    let (plan, id) = (new.plan(), ResourceId::Tenant(new.name.clone()));
+    let written = once.write(&caller, &plan).await.map_err(|error| error.of_creating(&id))?;
+    let mut known = written.resources(&plan);
+    known.extend(caller.read(|state| chosen_policy(state, &new.settings)));
+    // Also in a repetition, after that policy has changed.
+    Ok(written.created(Row { revision: written.receipt.revision, ..row(&known, &new.name)? }))
 }
 
 pub(super) async fn change(
@@ -76,9 +79,9 @@ pub(super) async fn change(
     IfMatch(expected): IfMatch,
     Body(change): Body<TenantChange>,
 ) -> Result<Versioned<Changed<Row>>> {
-    caller.check_tenant(&name)?;
-    let plan = |known: &Resources| change.plan(known, &name, expected);
-    let (after, applied) = caller.change(|state| known(state, &name), plan).await?;
+    check(&caller, &name, &change)?;
+    let read = |state: &State| known(state, &name).into_iter().chain(chosen_policy(state, &change)).collect();
+    let (after, applied) = caller.change(read, |known| change.plan(known, &name, expected)).await?;
     let result = row(&after, &name)?;
     Ok(Versioned(result.revision, Changed { result, unconfirmed_edges: applied.unconfirmed_edges }))
 }
@@ -91,6 +94,20 @@ pub(super) async fn delete(
     caller.check_tenant(&name)?;
     let plan = |known: &Resources| tenant::removal(known, &name, expected);
     Ok(Json(caller.change(|state| known(state, &name), plan).await?.1))
+}
+
+fn check<P>(caller: &Caller<P>, name: &TenantName, change: &TenantChange) -> Result<()> {
+    caller.check_tenant(name)?;
+    // It could name the policy of another tenant.
+    if change.policy.is_some() && caller.token.permissions.tenants.is_some() {
+        return Err(caller.deny("a token that is limited to some tenants cannot choose their policy"));
+    }
+    Ok(change.check()?)
+}
+
+fn chosen_policy(state: &State, change: &TenantChange) -> Option<(ResourceId, Stored)> {
+    let id = ResourceId::Policy(change.policy.clone()??);
+    Some((id.clone(), Stored::clone(state.get(&id)?)))
 }
 
 /// A tenant, its policy or that of its name, and enough users of that to tell whether it is shared.

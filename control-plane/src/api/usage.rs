@@ -27,8 +27,10 @@ pub(super) struct Erased {
 
 pub(super) async fn get(
     caller: Caller<ReadTenants>,
-    Query(query): Query<usage::Query>,
+    Query(mut query): Query<usage::Query>,
 ) -> Result<Json<Usage>> {
+    let only = caller.token.permissions.tenants.as_ref().filter(|tenants| tenants.len() == 1);
+    query.tenant = query.tenant.or_else(|| only?.first().cloned());
     match &query.tenant {
         Some(tenant) => caller.check_tenant(tenant)?,
         None if caller.token.permissions.tenants.is_none() => {}
