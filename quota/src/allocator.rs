@@ -438,12 +438,16 @@ impl Allocator {
     /// Fills the bucket of a client without waiting requests, unless other clients have some.
     fn fill(&mut self, limit: &LimitId, client: ClientId, want: Credit, now: Duration) -> Credit {
         let Some(state) = self.limits.get_mut(limit) else { return 0 };
-        if !state.waiting.is_empty() {
+        if state.first_need().is_some() {
             return 0;
         }
+        // Clients that only keep their place must not stop the others, or half of the limit would go unused.
+        let others = state.waiting.iter().filter(|waiting| waiting.client != client);
+        let set_aside = others.fold(0, |sum: Credit, waiting| sum.saturating_add(waiting.need));
         // The last credit of a day or month stays here, where all clients can ask for it.
         let most = if state.spec.is_period() { state.bucket.level / 8 } else { want };
-        let credit = state.grant(client, 0, want.min(most), 0, self.lends_until, now).unwrap_or(0);
+        let credit = state.grant(client, 0, want.min(most), set_aside, self.lends_until, now).unwrap_or(0);
+        state.waiting.retain(|waiting| waiting.client != client || credit < waiting.need);
         if self.issuer == Issuer::Central && state.is_low() {
             self.recalled.insert(limit.clone());
         }

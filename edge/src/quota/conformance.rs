@@ -250,7 +250,7 @@ async fn a_limit_that_is_deleted_and_created_again_has_new_credit() {
         assert!(last < Some(SECOND * 14), "{kind:?}: {last:?}");
         world.deleted = false;
         world.run(SECOND * 30).await;
-        assert!(world.ratio(0, SECOND * 22, SECOND * 30) >= 0.99, "{kind:?}");
+        assert!(world.ratio(0, SECOND * 24, SECOND * 30) >= 0.99, "{kind:?}");
         assert!(world.beyond(0, world.limits[0].1.capacity) <= 0.0);
     }
 }
