@@ -62,16 +62,14 @@ impl Group {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         let dir = tempfile::tempdir().unwrap();
-        // The ports are freed again, and each voter binds its own.
-        let held: Vec<_> = (1..=3).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let config = |(id, listener): (u64, &std::net::TcpListener)| VoterConfig {
+        let listen: BTreeMap<u64, SocketAddr> = (1..).zip(kit::free_addresses::<3>()).collect();
+        let config = |(&id, &address): (&u64, &SocketAddr)| VoterConfig {
             id,
             region: "us-east".parse().unwrap(),
-            address: listener.local_addr().unwrap().into(),
+            address: address.into(),
             server_name: name(id).host_name(),
         };
-        let voters = (1..=3).zip(&held).map(config).collect();
-        let listen = (1..=3).zip(held.iter().map(|listener| listener.local_addr().unwrap())).collect();
+        let voters = listen.iter().map(config).collect();
         let started = BTreeMap::new();
         let group = Self { dir, ca: Ca::default(), voters, listen, snapshot_every, started, links: None };
         for id in 1..=3 {
@@ -129,7 +127,7 @@ impl Group {
 
     /// The voter listens elsewhere from its next start on.
     pub fn move_to_free_port(&mut self, id: u64) -> SocketAddr {
-        let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let [address] = kit::free_addresses();
         self.listen.insert(id, address);
         address
     }
