@@ -135,6 +135,13 @@ fn control_planes() -> [::control_plane::File; 2] {
         keep: 7,
         recipients: vec!["age1a".to_owned(), "age1b".to_owned()],
     });
+    let (certificate, key) = (Some("/c".into()), Some("/k".into()));
+    most.api = most.api.map(|api| ::control_plane::ApiFile {
+        names: vec!["a.example".to_owned()],
+        certificate,
+        key,
+        ..api
+    });
     [file(DialMap::default()), most]
 }
 
@@ -173,7 +180,7 @@ fn each_optional_setting_can_be_uncommented() {
             switched_on(&control_planes[at], &control_plane::settings()),
         ]
     };
-    assert_eq!(off(0), [12, 3, 3]);
+    assert_eq!(off(0), [12, 3, 6]);
     assert_eq!(off(1), [0, 0, 0]);
 }
 

@@ -74,7 +74,10 @@ async fn each_service_refuses_other_roles() {
         (edge(1), &["subscribe", "subscribe to keys", "pictures", "roll up", "renew"]),
         (name(Role::RegionAgent, "us-east", "n1"), &["subscribe", "report", "renew"]),
         // A control-plane certificate that is not of a voter.
-        (name(Role::ControlPlane, "us-east", "cp9"), &["write", "read", "status", "heard", "usage", "renew"]),
+        (
+            name(Role::ControlPlane, "us-east", "cp9"),
+            &["write", "read", "status", "pictures", "heard", "usage", "renew"],
+        ),
     ] {
         for (call, code) in calls(&world, &name).await {
             let is_allowed = code != Code::PermissionDenied;
