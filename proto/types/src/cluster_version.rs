@@ -13,7 +13,7 @@ use std::fmt;
 /// | 3 | 699b696 | `served_as` and `key` of nodes; `aliases`, `engine_priority` and `prompt_cache` of policies |
 /// | 4 | ee5804a | servers under an agent; `keep_responses_seconds` of policies; more names for tenants and policies; prices with six decimal places |
 /// | 5 | 6778a75 | invitations, levels of operators, approvals, revoked certificates, changes of the authority, the audit log |
-/// | 6 | TBD | `dialect` and `quirks` of servers; API tokens, and receipts of their creates |
+/// | 6 | 0c4cdc7 | `dialect` and `quirks` of servers; API tokens, and receipts of their creates |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
