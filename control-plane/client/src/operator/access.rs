@@ -7,6 +7,8 @@ use proto::v1::access_client::AccessClient;
 use proto::{json, v1};
 use std::time::Duration;
 use tokio::time::timeout;
+use tonic::{Code, Status};
+use types::ClusterVersion;
 use types::access::{AuditEntry, Order, Record};
 
 impl OperatorError {
@@ -26,9 +28,15 @@ impl Operator {
             sequence: *last,
             order: json::text(order),
         };
+        // An older voter takes a newer order for malformed. Another voter may know it.
+        let is_newer = order.since() > ClusterVersion::CONTROLS_ACCESS;
+        let unknown = move |status: Status| match status.code() {
+            Code::InvalidArgument if is_newer => Status::unimplemented(status.message()),
+            _ => status,
+        };
         self.ask(CHANGED_WITHIN, |channel| {
             let request = request.clone();
-            async move { AccessClient::new(channel).order(request).await.map(drop) }
+            async move { AccessClient::new(channel).order(request).await.map(drop).map_err(unknown) }
         })
         .await
     }
@@ -51,7 +59,7 @@ impl Operator {
     /// All but the audit log.
     pub async fn access(&self) -> Result<Vec<Record>, OperatorError> {
         let list = |channel| async {
-            let request = v1::RecordsRequest { newest_version: types::ClusterVersion::NEWEST.number() };
+            let request = v1::RecordsRequest { newest_version: ClusterVersion::NEWEST.number() };
             all(AccessClient::new(channel).list(request).await?.into_inner()).await
         };
         records(self.ask(READ_WITHIN, list).await?)
