@@ -172,7 +172,7 @@ def revisions_guard_changes(sandbox):
 def null_restores_each_default(sandbox):
     api, model = Api(sandbox, "nulls", "--level", "operator", "--scope", "cluster"), sandbox.model
     settings = {"limits": {"tokens_per_day": 9}, "model_limits": {model: {"tokens_per_day": 5}}, "regions": ["eu-west"],
-                "priority": "batch", "resume": "off", "on_stale": "open", "aliases": {"chat": model},
+                "priority": "interactive", "resume": "off", "on_stale": "open", "aliases": {"chat": model},
                 "near_limit": {"from_percent": 80, "action": "lower-class"}, "engine_priority": "class",
                 "prompt_cache": "shared", "keep_responses_seconds": 60}
     of = lambda tenant: {field: tenant[field] for field in settings}
@@ -232,7 +232,8 @@ def approvals_apply_to_tokens(sandbox):
         last = json.loads(sandbox.rhumb("audit", "list", "--json"))[-1]
         assert (last["by"], last["what"]) == ("operator/api-approved", f"put key/{key['id']}"), last
     finally:
-        with subprocess.Popen([RHUMB, "approval", "off", "--data", sandbox.data], stderr=subprocess.PIPE) as off:
+        with subprocess.Popen([RHUMB, "approval", "off", "--data", sandbox.data], stdout=subprocess.DEVNULL,
+                              stderr=subprocess.PIPE) as off:
             grace("approval", "give", off.stderr.readline().decode().split("give ")[1][:12], "--yes")
 
 

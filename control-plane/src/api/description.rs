@@ -40,7 +40,10 @@ fn simplify(value: &mut Value) {
         Value::Array(items) => items.iter_mut().for_each(simplify),
         Value::Object(schema) => {
             // An absent field is neither null nor empty, and in a patch the difference matters.
-            if schema.get("default").is_some_and(|it| it.is_null() || it.is_object() || it == "") {
+            if schema
+                .get("default")
+                .is_some_and(|it| it.is_null() || it.is_object() || it.is_array() || it == "")
+            {
                 schema.remove("default");
             }
             if let Some(Value::Object(patterns)) = schema.remove("patternProperties") {

@@ -57,10 +57,24 @@ enum Edit {
     Create(Resource),
     /// Creates it also if it was removed.
     Restore(Resource),
-    /// Fails unless it has this revision.
-    Replace { resource: Resource, revision: Revision },
-    /// With a revision, fails unless it has that.
-    Delete { id: ResourceId, revision: Option<Revision> },
+    Replace(Replacement),
+    Delete(Deletion),
+}
+
+/// Fails unless the resource has this revision.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Replacement {
+    resource: Resource,
+    revision: Revision,
+}
+
+/// With a revision, fails unless the resource has that.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Deletion {
+    id: ResourceId,
+    revision: Option<Revision>,
 }
 
 /// The result of a write.
@@ -110,7 +124,7 @@ pub(super) async fn replace(
     // Without it, two programs would silently undo each other's changes.
     let revision =
         revision.ok_or_else(|| Code::RevisionRequired.because("send the resource's ETag as If-Match"))?;
-    let plan = plan(vec![Edit::Replace { resource: resource.clone(), revision }], false);
+    let plan = plan(vec![Edit::Replace(Replacement { resource: resource.clone(), revision })], false);
     let Applied { revision: written, unconfirmed_edges, .. } = caller.cluster().apply(&plan).await?;
     // A resource that stays the same keeps its revision.
     let revision = written.filter(|_| resource != before.stored.resource).unwrap_or(revision);
@@ -124,7 +138,7 @@ pub(super) async fn delete(
     IfMatch(revision): IfMatch,
 ) -> Result<Json<Applied>> {
     // One resource that was named is never a mistake in size.
-    Ok(Json(caller.cluster().apply(&plan(vec![Edit::Delete { id, revision }], true)).await?))
+    Ok(Json(caller.cluster().apply(&plan(vec![Edit::Delete(Deletion { id, revision })], true)).await?))
 }
 
 pub(super) async fn write(
@@ -161,8 +175,10 @@ impl From<Edit> for Change {
         let (expect, operation) = match edit {
             Edit::Create(resource) => (Expect::Absent, Operation::Put(resource)),
             Edit::Restore(resource) => (Expect::AbsentOrRemoved, Operation::Put(resource)),
-            Edit::Replace { resource, revision } => (Expect::Revision(revision), Operation::Put(resource)),
-            Edit::Delete { id, revision } => {
+            Edit::Replace(Replacement { resource, revision }) => {
+                (Expect::Revision(revision), Operation::Put(resource))
+            }
+            Edit::Delete(Deletion { id, revision }) => {
                 (revision.map_or(Expect::Anything, Expect::Revision), Operation::Delete(id))
             }
         };
