@@ -27,8 +27,7 @@ use crate::guard::Guard;
 use crate::metrics::Metrics;
 use aide::axum::ApiRouter;
 use aide::axum::routing::{delete_with, get_with, patch_with, post_with, put_with};
-use axum::extract::Request;
-use axum::middleware::{map_request, map_response};
+use axum::middleware::map_response;
 use axum::response::Response;
 use certificate::ClusterCertificate;
 use client::operator::Connections;
@@ -100,7 +99,6 @@ pub(crate) async fn serve(setup: Setup, config: Config, cluster: Cluster, stop: 
         .method_not_allowed_fallback(async || {
             Code::MethodNotAllowed.because("the header `Allow` lists this path's methods")
         })
-        .layer(map_request(reject_query_of_write))
         .layer(map_response(finish))
         .with_state(Arc::new(api));
     server::serve(settings.listen, tls, router, stop).await;
@@ -154,16 +152,6 @@ fn routes() -> ApiRouter<Arc<Api>> {
             get_with "/v1/explain/requests/{id}" diagnosis::request, "explainRequest", "Explain where a request went";
             get_with "/v1/token" diagnosis::token, "getToken", "Get the permissions and expiry of the token in use";
         }
-    }
-}
-
-/// Handlers of writes read no query, and `?dry_run=true` must not delete anything.
-async fn reject_query_of_write(request: Request) -> error::Result<Request> {
-    match request.uri().query().filter(|query| !query.is_empty() && !request.method().is_safe()) {
-        Some(_) => {
-            Err(Code::InvalidRequest.because(format!("{} takes no query parameters", request.method())))
-        }
-        None => Ok(request),
     }
 }
 

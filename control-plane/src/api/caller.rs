@@ -5,6 +5,7 @@
 
 use super::Api;
 use super::error::{Code, Error, Result};
+use super::input::reject_query_of_write;
 use crate::guard::bearer;
 use aide::OperationInput;
 use aide::generate::GenContext;
@@ -155,6 +156,7 @@ impl<P: Permission> FromRequestParts<Arc<Api>> for Caller<P> {
         if scope < P::SCOPE {
             return Err(caller.deny(&format!("this needs a token of scope {}, not {scope}", P::SCOPE)));
         }
+        reject_query_of_write(parts)?;
         Ok(caller)
     }
 }

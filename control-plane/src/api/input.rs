@@ -101,6 +101,14 @@ pub(super) fn describe<T: JsonSchema>(
     add_parameters(context, operation, parameters);
 }
 
+/// Handlers of writes read no query, and `?dry_run=true` must not delete anything.
+pub(super) fn reject_query_of_write(parts: &Parts) -> Result<()> {
+    match parts.uri.query().filter(|query| !query.is_empty() && !parts.method.is_safe()) {
+        Some(_) => Err(Code::InvalidRequest.because(format!("{} takes no query parameters", parts.method))),
+        None => Ok(()),
+    }
+}
+
 /// A time in seconds, by mistake, is in 1970.
 pub(super) fn in_future(field: &str, time: Option<UnixMs>) -> Result<()> {
     match time.filter(|time| *time <= raft::now()) {
