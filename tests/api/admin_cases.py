@@ -47,6 +47,12 @@ class Api:
         assert (found, body.get("error", {}).get("code")) == (status, code), (request[:2], found, body)
         return body["error"]
 
+    def is_served_by(self, voter):
+        try:
+            return self.call("GET", "/token", voter=voter)[0] == 200
+        except OSError:
+            return False
+
     def all(self, path):
         items, after = [], ""
         while True:
@@ -252,7 +258,7 @@ def a_voter_without_a_majority_changes_nothing(sandbox):
     finally:
         for voter in others:
             sandbox.rhumb("sandbox", "start", "control-plane", voter["region"])
-    eventually("a restarted voter has a majority", 30, lambda: api.call("GET", "/token", voter=2)[0] == 200)
+    eventually("all voters serve again", 60, lambda: all(api.is_served_by(voter) for voter in range(3)))
     api.fails(404, "not_found", "GET", "/tenants/minority", voter=2)
     assert first_result(api.ok(*create, voter=2, idempotency_key="before")) == first_result(key)
 
