@@ -204,7 +204,8 @@ def bad_bodies_get_typed_errors(sandbox):
         api.fails(400, "invalid_json", "POST", "/tenants", body)
     for body, cause in [({}, "`name`"), ({"name": "a b"}, "must match"), ({"name": "a", "limit": 1}, "`limit`"),
                         ({"name": "a", "limits": {"tokens_per_day": "1"}}, "limits.tokens_per_day"),
-                        ({"name": "a", "regions": ["mars"]}, "region/mars"), ({"name": "a", "regions": []}, "empty")]:
+                        ({"name": "a", "regions": ["mars"]}, "region/mars"), ({"name": "a", "regions": []}, "empty"),
+                        ({"name": "a", "limits": [5]}, "limits: has an array")]:
         assert cause in api.fails(422, "invalid_value", "POST", "/tenants", body)["message"], body
     api.fails(404, "not_found", "GET", "/resources/policy/a")
     for path in ["/tenants?limit=0", "/keys?tennant=a", "/usage?by=colour", "/keys/rk_"]:

@@ -11,6 +11,7 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::cell::LazyCell;
 use std::time::Duration;
 use types::UnixMs;
 use types::intent::Revision;
@@ -49,7 +50,7 @@ parameters! {
     Query: Query,
 }
 
-impl<T: DeserializeOwned, S: Sync> FromRequest<S> for Body<T> {
+impl<T: DeserializeOwned + JsonSchema, S: Sync> FromRequest<S> for Body<T> {
     type Rejection = Error;
 
     async fn from_request(request: Request, _: &S) -> Result<Self> {
@@ -142,7 +143,7 @@ pub(super) async fn read(body: axum::body::Body) -> Result<bytes::Bytes> {
 }
 
 /// Also returns the body as a value, which is the same however the JSON was spelled.
-pub(super) fn parse_with_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, Value)> {
+pub(super) fn parse_with_value<T: DeserializeOwned + JsonSchema>(bytes: &[u8]) -> Result<(T, Value)> {
     // Windows PowerShell writes a byte order mark.
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     let value: Value = serde_json::from_slice(bytes)
@@ -152,10 +153,33 @@ pub(super) fn parse_with_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, 
     }
     // From the bytes again, because the value has lost fields that appear twice.
     let parsed = serde_path_to_error::deserialize(&mut serde_json::Deserializer::from_slice(bytes));
-    Ok((parsed.map_err(|bad| Code::InvalidValue.because(bad))?, value))
+    let parsed = parsed.map_err(|bad| Code::InvalidValue.because(bad))?;
+    // Serde also reads an array as a struct, by position, so `"limits": [5]` would set some limit.
+    let schema = LazyCell::new(|| schemars::schema_for!(T).to_value());
+    let is_misplaced = |name: &str, field: &Value| {
+        let is_list = |other: &str, schema: &Value| other == name && schema.get("items").is_some();
+        field
+            .as_array()
+            .is_some_and(|items| items.iter().any(Value::is_array) || find(&schema, &is_list).is_none())
+    };
+    match find(&value, &is_misplaced) {
+        Some(name) => Err(Code::InvalidValue.because(format!("{name}: has an array in place of an object"))),
+        None => Ok((parsed, value)),
+    }
 }
 
-fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+/// The name of the first field, at any depth, that fits.
+fn find<'a>(value: &'a Value, fits: &dyn Fn(&str, &Value) -> bool) -> Option<&'a str> {
+    match value {
+        Value::Array(items) => items.iter().find_map(|item| find(item, fits)),
+        Value::Object(fields) => fields.iter().find_map(|(name, field)| {
+            fits(name, field).then_some(name.as_str()).or_else(|| find(field, fits))
+        }),
+        _ => None,
+    }
+}
+
+fn parse<T: DeserializeOwned + JsonSchema>(bytes: &[u8]) -> Result<T> {
     Ok(parse_with_value(bytes)?.0)
 }
 

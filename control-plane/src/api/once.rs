@@ -114,7 +114,7 @@ impl Once {
     }
 }
 
-impl<T: DeserializeOwned, S: Sync> FromRequest<S> for Create<T> {
+impl<T: DeserializeOwned + JsonSchema, S: Sync> FromRequest<S> for Create<T> {
     type Rejection = Error;
 
     async fn from_request(request: Request, _: &S) -> Result<Self> {
