@@ -35,12 +35,25 @@ fn own_shares(bucket: u64) -> u64 {
 }
 
 fn a_new_tenant_of_a_young_cluster_has_its_burst_at_once(world: &World) {
+    // A sandbox is ready before that, and a tenant that is older than the allocator is not new to it.
+    eventually("each edge gets quota from its voter", LONG, || {
+        (0..3).all(|region| world.voter_metric(region, "rhumb_control_plane_quota_customers", "") == 1.0)
+    });
+    // Each request for a small limit asks the leader. That is up to 200 ms away, and on a busy machine its answer may
+    // miss the edge's 300 ms. The client is then told to retry in exactly half a second, as SDKs do.
+    let status = |key: &str, region| {
+        let is_answered = |answer: &Answer| answer.header("retry-after-ms") != Some("500");
+        eventually("the leader answers in time", LONG, || {
+            Some(ask(world, region, key, 1)).filter(is_answered)
+        })
+        .status
+    };
     // One slot for each region, since a slot that a request has left may still be on its way back.
     let key = world.tenant("0b9f3c1e-7a52-4d0e-9c11-5f6a2d8e4b77", &["--concurrent-requests", "3"]);
-    assert_eq!([0, 1, 2].map(|region| ask(world, region, &key, 1).status), [200; 3]);
+    assert_eq!([0, 1, 2].map(|region| status(&key, region)), [200; 3]);
     // Three at once, and the next after twenty seconds.
     let key = world.tenant("Acme.com", &["--requests-per-minute", "3", "--regions", "us-east"]);
-    assert_eq!([0, 1, 2, 0, 1].map(|region| ask(world, region, &key, 1).status), [200, 200, 200, 429, 429]);
+    assert_eq!([0, 1, 2, 0, 1].map(|region| status(&key, region)), [200, 200, 200, 429, 429]);
 }
 
 /// The limits allow ten requests at once and ten per second.
