@@ -25,6 +25,9 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("operator", "control-plane/operator", false, &["types", "proto", "identity", "client", "stock"]),
     ("state", "control-plane/state", true, &["types"]),
     ("metering", "control-plane/metering", true, &["types"]),
+    ("planner", "control-plane/planner", true, &["types"]),
+    ("scalers", "control-plane/scalers", false, &["types"]),
+    ("gpu", "region-agent/gpu", false, &["types"]),
     // Voters connect to each other and renew their certificates with the client, like edges and agents.
     ("raft", "control-plane/raft", false, &["types", "proto", "identity", "client", "state", "metering"]),
     (
@@ -34,7 +37,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         // Backups go to the same object stores as usage records. The admin API calls what the command line calls.
         &[
             "types", "proto", "identity", "client", "operator", "quota", "state", "metering", "raft",
-            "usage", "daemon",
+            "usage", "daemon", "planner", "scalers",
         ],
     ),
     (
@@ -48,7 +51,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "region-agent",
         "region-agent",
         false,
-        &["types", "openai", "proto", "identity", "client", "stock", "daemon"],
+        &["types", "openai", "proto", "identity", "client", "stock", "daemon", "gpu"],
     ),
     ("engine", "engine", false, &["types", "openai"]),
     ("models", "models", false, &["types", "engine", "terminal"]),
@@ -56,6 +59,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     // Its simulator tries the routing that edges run, not a copy.
     ("chaos", "chaos", false, &["types", "routing"]),
     ("history", "chaos/history", true, &["types"]),
+    ("fleet-simulator", "chaos/fleet", false, &["types", "planner", "routing"]),
     // Only a dev-dependency. Tests of the packages that it uses do without it.
     ("kit", "tests/kit", false, &["types", "identity", "proto"]),
     // It founds clusters and connects to them as operators and edges do.
@@ -113,6 +117,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "daemon",
             "edge",
             "region-agent",
+            "gpu",
             "engine",
             "models",
             // `rhumb usage reconcile` reads what edges export.

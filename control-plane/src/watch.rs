@@ -173,7 +173,8 @@ fn authorise(name: &Name, interest: &Interest) -> Result<(), Status> {
         | Kind::Model
         | Kind::Version
         | Kind::Deployment
-        | Kind::Drain => false,
+        | Kind::Drain
+        | Kind::Pool => false,
     };
     match interest.kinds.iter().find(is_private) {
         Some(kind) => Err(Status::permission_denied(format!("kinds: an agent may not subscribe to {kind}"))),

@@ -1,6 +1,7 @@
 //! The gRPC contracts of the control plane, and the conversion between their messages and `types`.
 //!
-//! The contracts are `rhumb/v1/*.proto`; `tests/proto/generated.rs` generates [`v1`] from them.
+//! The contracts are `rhumb/v1/*.proto`; `tests/proto/generated.rs` generates [`v1`] from them, and [`keda`] from
+//! `keda/externalscaler.proto`.
 //!
 //! Conversion from a message checks the form of each field (names, digests, enumerations) and that required fields are
 //! present. Whether a value fits to the rest of the configuration is checked by the control plane.
@@ -16,6 +17,9 @@ pub mod servers;
 pub mod signal;
 pub mod write;
 
+#[allow(clippy::all, missing_docs)]
+#[rustfmt::skip]
+pub mod keda;
 #[allow(clippy::all, missing_docs)]
 #[rustfmt::skip]
 pub mod v1;

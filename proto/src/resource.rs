@@ -1,5 +1,6 @@
 //! Converts resources.
 
+mod deployment;
 mod node;
 
 use crate::bad::{BadMessage, parse, parse_all, required};
@@ -8,8 +9,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::str::FromStr;
 use types::intent::{
-    Deployment, Drain, EngineSettings, Key, Limits, Model, NearAction, NearLimit, OnStale, Placement, Policy,
-    Region, Resource, Resume, Revision, Stored, Tenant, Version, Zone,
+    Drain, Key, Limits, Model, NearAction, NearLimit, OnStale, Policy, Region, Resource, Resume, Revision,
+    Stored, Tenant, Version, Zone,
 };
 use types::{KeyHash, ModelName, Money, PerMillion, Price, Priority, UnixMs};
 
@@ -92,24 +93,8 @@ impl From<&Resource> for v1::Resource {
                     output_picos: price.output.picos_beyond(),
                 }),
             }),
-            Resource::Deployment(deployment) => Wire::Deployment(v1::Deployment {
-                model: deployment.model.to_string(),
-                version: deployment.version.to_string(),
-                placements: deployment
-                    .placements
-                    .iter()
-                    .map(|placement| v1::Placement {
-                        region: placement.region.to_string(),
-                        replicas_per_node: placement.replicas_per_node.into(),
-                    })
-                    .collect(),
-                engine: Some(v1::EngineSettings {
-                    slots: deployment.engine.slots,
-                    threads: deployment.engine.threads,
-                    kv_tokens: deployment.engine.kv_tokens,
-                    step_time_ms: deployment.engine.step_time_ms,
-                }),
-            }),
+            Resource::Deployment(deployment) => Wire::Deployment((&**deployment).into()),
+            Resource::Pool(pool) => Wire::Pool((&**pool).into()),
             Resource::Drain(drain) => Wire::Drain(v1::Drain {
                 scope: drain.scope.to_string(),
                 reason: drain.reason.clone(),
@@ -203,25 +188,8 @@ impl TryFrom<v1::Resource> for Resource {
                     output: PerMillion::of_parts(price.output_nanos_per_token, price.output_picos),
                 }),
             }))),
-            Wire::Deployment(deployment) => {
-                let placements = deployment.placements.iter().enumerate();
-                let engine = required("engine", deployment.engine)?;
-                Ok(Self::Deployment(Box::new(Deployment {
-                    model: parse("model", &deployment.model)?,
-                    version: parse("version", &deployment.version)?,
-                    placements: placements
-                        .map(|(at, placement)| {
-                            self::placement(placement).map_err(|bad| bad.within(&format!("placements[{at}]")))
-                        })
-                        .collect::<Result<_, _>>()?,
-                    engine: EngineSettings {
-                        slots: engine.slots,
-                        threads: engine.threads,
-                        kv_tokens: engine.kv_tokens,
-                        step_time_ms: engine.step_time_ms,
-                    },
-                })))
-            }
+            Wire::Deployment(deployment) => Ok(Self::Deployment(Box::new(deployment.try_into()?))),
+            Wire::Pool(pool) => Ok(Self::Pool(Box::new(pool.try_into()?))),
             Wire::Drain(drain) => Ok(Self::Drain(Drain {
                 scope: parse("scope", &drain.scope)?,
                 reason: drain.reason,
@@ -332,19 +300,6 @@ fn near_limit(wire: v1::NearLimit) -> Result<NearLimit, BadMessage> {
             }
             Action::CapOutputTokens(max_tokens) => NearAction::CapOutput { max_tokens },
         },
-    })
-}
-
-fn placement(wire: &v1::Placement) -> Result<Placement, BadMessage> {
-    let replicas = wire.replicas_per_node;
-    Ok(Placement {
-        region: parse("region", &wire.region)?,
-        replicas_per_node: replicas.try_into().map_err(|_| {
-            BadMessage::malformed(
-                "replicas_per_node",
-                format!("{replicas} is not between 0 and {}", u16::MAX),
-            )
-        })?,
     })
 }
 

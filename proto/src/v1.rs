@@ -250,8 +250,76 @@ pub struct Placement {
     pub region: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
     pub replicas_per_node: u32,
+    /// Cluster version 7 or later, like the fields below.
+    #[prost(uint32, tag = "3")]
+    pub min: u32,
+    #[prost(uint32, optional, tag = "4")]
+    pub max: ::core::option::Option<u32>,
+    #[prost(uint64, optional, tag = "5")]
+    pub price_nanos_per_hour: ::core::option::Option<u64>,
+    #[prost(uint32, tag = "6")]
+    pub energy: u32,
+    #[prost(string, repeated, tag = "7")]
+    pub tenants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Absent: the region's agents.
+    #[prost(message, optional, tag = "8")]
+    pub scaler: ::core::option::Option<Scaler>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Scaler {
+    #[prost(oneof = "scaler::Kind", tags = "1, 2, 3, 4")]
+    pub kind: ::core::option::Option<scaler::Kind>,
+}
+/// Nested message and enum types in `Scaler`.
+pub mod scaler {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Kubernetes(super::KubernetesScaler),
+        #[prost(message, tag = "2")]
+        Aws(super::AwsScaler),
+        /// Always true.
+        #[prost(bool, tag = "3")]
+        Keda(bool),
+        #[prost(message, tag = "4")]
+        Webhook(super::WebhookScaler),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KubernetesScaler {
+    #[prost(string, optional, tag = "1")]
+    pub context: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "3")]
+    pub deployment: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "4")]
+    pub leader_worker_set: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "5")]
+    pub port: u32,
+    #[prost(string, optional, tag = "6")]
+    pub served_as: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "7")]
+    pub secret: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "8")]
+    pub keda: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwsScaler {
+    #[prost(string, tag = "1")]
+    pub region: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WebhookScaler {
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// The name of an environment variable of voters, never its value.
+    #[prost(string, tag = "2")]
+    pub secret: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EngineSettings {
     #[prost(uint32, tag = "1")]
     pub slots: u32,
@@ -261,17 +329,139 @@ pub struct EngineSettings {
     pub kv_tokens: ::core::option::Option<u64>,
     #[prost(uint64, tag = "4")]
     pub step_time_ms: u64,
+    /// Cluster version 7 or later, like the fields below. Absent: the built-in engine.
+    #[prost(string, optional, tag = "5")]
+    pub kind: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "6")]
+    pub args: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "7")]
+    pub env: ::prost::alloc::vec::Vec<Alias>,
+    #[prost(bool, tag = "8")]
+    pub sleep: bool,
+    #[prost(uint32, optional, tag = "9")]
+    pub start_seconds: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "10")]
+    pub hang_seconds: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Needs {
+    #[prost(uint32, tag = "1")]
+    pub gpus: u32,
+    #[prost(string, optional, tag = "2")]
+    pub gpu_type: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "3")]
+    pub gpu_memory_gib: u32,
+    #[prost(uint32, tag = "4")]
+    pub memory_gib: u32,
+    #[prost(uint32, tag = "5")]
+    pub nodes: u32,
+    #[prost(message, repeated, tag = "6")]
+    pub labels: ::prost::alloc::vec::Vec<Alias>,
+    #[prost(string, repeated, tag = "7")]
+    pub files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Scaling {
+    #[prost(uint32, tag = "1")]
+    pub min: u32,
+    #[prost(uint32, tag = "2")]
+    pub max: u32,
+    #[prost(uint64, optional, tag = "3")]
+    pub budget_nanos_per_hour: ::core::option::Option<u64>,
+    #[prost(uint32, tag = "4")]
+    pub utilization_percent: u32,
+    #[prost(uint32, tag = "5")]
+    pub scale_down_seconds: u32,
+    #[prost(uint32, optional, tag = "6")]
+    pub idle_seconds: ::core::option::Option<u32>,
+    #[prost(uint32, tag = "7")]
+    pub hold_seconds: u32,
+    #[prost(uint32, tag = "8")]
+    pub drain_seconds: u32,
+    #[prost(uint32, tag = "9")]
+    pub warm: u32,
+    #[prost(bool, tag = "10")]
+    pub headroom: bool,
+    #[prost(uint32, tag = "11")]
+    pub price_weight: u32,
+    #[prost(uint32, tag = "12")]
+    pub distance_weight: u32,
+    #[prost(uint32, tag = "13")]
+    pub energy_weight: u32,
+    #[prost(bool, tag = "14")]
+    pub paused: bool,
+    #[prost(uint32, optional, tag = "15")]
+    pub fixed_replicas: ::core::option::Option<u32>,
+    #[prost(uint64, tag = "16")]
+    pub fixed_until_unix_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Deployment {
     #[prost(string, tag = "1")]
     pub model: ::prost::alloc::string::String,
+    /// For a stock engine without one, the version of servers without an agent.
     #[prost(string, tag = "2")]
     pub version: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "3")]
     pub placements: ::prost::alloc::vec::Vec<Placement>,
     #[prost(message, optional, tag = "4")]
     pub engine: ::core::option::Option<EngineSettings>,
+    /// Cluster version 7 or later, like scaling. Absent: nothing but one node.
+    #[prost(message, optional, tag = "5")]
+    pub needs: ::core::option::Option<Needs>,
+    #[prost(message, optional, tag = "6")]
+    pub scaling: ::core::option::Option<Scaling>,
+}
+/// Cluster version 7 or later.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Pool {
+    /// "<region>/<model>".
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub scaler: ::core::option::Option<Scaler>,
+    #[prost(uint32, optional, tag = "3")]
+    pub wanted: ::core::option::Option<u32>,
+    #[prost(bool, tag = "4")]
+    pub blocked: bool,
+    #[prost(uint32, optional, tag = "5")]
+    pub start_ms: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "6")]
+    pub request_ms: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "7")]
+    pub slots: ::core::option::Option<u32>,
+    #[prost(message, repeated, tag = "8")]
+    pub specs: ::prost::alloc::vec::Vec<ReplicaSpec>,
+    #[prost(message, repeated, tag = "9")]
+    pub replicas: ::prost::alloc::vec::Vec<Replica>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReplicaSpec {
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    #[prost(string, tag = "2")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub source: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub engine: ::core::option::Option<EngineSettings>,
+    #[prost(message, optional, tag = "5")]
+    pub needs: ::core::option::Option<Needs>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Replica {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub spec: u32,
+    #[prost(string, repeated, tag = "4")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "5")]
+    pub external_id: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "6")]
+    pub url: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Drain {
@@ -285,7 +475,7 @@ pub struct Drain {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Resource {
-    #[prost(oneof = "resource::Resource", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "resource::Resource", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub resource: ::core::option::Option<resource::Resource>,
 }
 /// Nested message and enum types in `Resource`.
@@ -312,6 +502,8 @@ pub mod resource {
         Deployment(super::Deployment),
         #[prost(message, tag = "10")]
         Drain(super::Drain),
+        #[prost(message, tag = "11")]
+        Pool(super::Pool),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1546,6 +1738,34 @@ pub struct ReportReply {}
 pub struct Picture {
     #[prost(message, repeated, tag = "1")]
     pub reports: ::prost::alloc::vec::Vec<NodeReport>,
+    /// Only between voters.
+    #[prost(message, repeated, tag = "2")]
+    pub inventories: ::prost::alloc::vec::Vec<FleetReport>,
+    #[prost(message, repeated, tag = "3")]
+    pub demands: ::prost::alloc::vec::Vec<FleetReport>,
+}
+/// A types::fleet::Inventory of an agent, or a types::fleet::Demand of an edge.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FleetReport {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub json: ::prost::bytes::Bytes,
+    /// region/name and the age, when a voter forwards it. Otherwise both come from the call.
+    #[prost(string, tag = "2")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub age_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShowFleetRequest {
+    /// "capacity", "headroom" or "plan".
+    #[prost(string, tag = "1")]
+    pub what: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShowFleetReply {
+    /// One of types::admin::fleet.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub json: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PicturesRequest {}
@@ -1581,6 +1801,352 @@ pub struct ServerStatuses {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListServersRequest {}
+/// Generated client implementations.
+pub mod fleet_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct FleetClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> FleetClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> FleetClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            FleetClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// From agents and edges to the nearest voter, once a second.
+        pub async fn report(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FleetReport>,
+        ) -> std::result::Result<tonic::Response<super::ReportReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/rhumb.v1.Fleet/Report");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Fleet", "Report"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// To operators. Only the leader has the plan.
+        pub async fn show(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ShowFleetRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShowFleetReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/rhumb.v1.Fleet/Show");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Fleet", "Show"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod fleet_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with FleetServer.
+    #[async_trait]
+    pub trait Fleet: std::marker::Send + std::marker::Sync + 'static {
+        /// From agents and edges to the nearest voter, once a second.
+        async fn report(
+            &self,
+            request: tonic::Request<super::FleetReport>,
+        ) -> std::result::Result<tonic::Response<super::ReportReply>, tonic::Status>;
+        /// To operators. Only the leader has the plan.
+        async fn show(
+            &self,
+            request: tonic::Request<super::ShowFleetRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShowFleetReply>, tonic::Status>;
+    }
+    #[derive(Debug)]
+    pub struct FleetServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> FleetServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for FleetServer<T>
+    where
+        T: Fleet,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/rhumb.v1.Fleet/Report" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportSvc<T: Fleet>(pub Arc<T>);
+                    impl<T: Fleet> tonic::server::UnaryService<super::FleetReport>
+                    for ReportSvc<T> {
+                        type Response = super::ReportReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FleetReport>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Fleet>::report(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rhumb.v1.Fleet/Show" => {
+                    #[allow(non_camel_case_types)]
+                    struct ShowSvc<T: Fleet>(pub Arc<T>);
+                    impl<T: Fleet> tonic::server::UnaryService<super::ShowFleetRequest>
+                    for ShowSvc<T> {
+                        type Response = super::ShowFleetReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ShowFleetRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Fleet>::show(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ShowSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for FleetServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "rhumb.v1.Fleet";
+    impl<T> tonic::server::NamedService for FleetServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// Generated client implementations.
 pub mod signal_client {
     #![allow(

@@ -114,7 +114,7 @@ pub async fn endpoint(layout: &Layout, deadline: Instant) -> Result<(), NotReady
 /// Changes the cluster's resources as this start needs them, and returns all of them.
 async fn write_intent(paths: &Paths, seed: &Seed) -> anyhow::Result<Resources> {
     let cluster = operator::context::open(&paths.context())?;
-    let kinds = Kind::ALL.map(Kind::as_str);
+    let kinds: Vec<&str> = Kind::of_operators().map(Kind::as_str).collect();
     let known = cluster.read(&kinds).await?;
     if known.is_empty() {
         // The voters do this themselves while a cluster is empty, which it is not for long here.

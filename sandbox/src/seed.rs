@@ -411,7 +411,7 @@ mod tests {
             source: "file:///opt/finetuned".to_owned(),
             price: None,
         };
-        let kept = Deployment { version: other.version, ..deployment(&current).clone() };
+        let kept = Deployment { version: Some(other.version), ..deployment(&current).clone() };
         insert(&mut current, Resource::Version(Box::new(other)));
         insert(&mut current, Resource::Deployment(Box::new(kept)));
         assert_eq!(seed("us-east,eu-west,ap-south", &dir(), None).plan(&current), Vec::<Batch>::new());
@@ -425,7 +425,7 @@ mod tests {
             done(current.clone(), &seed.plan(&current))
         };
         let deployed = |current: &Resources| -> Vec<(String, ModelVersion)> {
-            all::<Deployment>(current).map(|(it, _)| (it.model.to_string(), it.version)).collect()
+            all::<Deployment>(current).map(|(it, _)| (it.model.to_string(), it.served_version())).collect()
         };
         let digest = |byte| ModelVersion::from_digest([byte; 32]);
         let chat = served("a/chat", "/cache/chat", 9, &["rhumb-house"]);

@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 use types::access::join::port;
 use types::access::{Grant, Level, Token};
 use types::intent::{
-    Deployment, EngineSettings, Key, Model, Placement, Rare, Resource, Tenant, Version, Zone,
+    Deployment, Key, Model, Placement, Rare, Resource, Tenant, Version, Zone,
 };
 use types::{ApiKey, DialMap, HostPort, ModelName, NodeKey, NodeName, RegionName, TenantName, ZoneName};
 
@@ -254,7 +254,7 @@ impl Init {
         let placements = self
             .regions
             .iter()
-            .map(|region| Placement { region: region.clone(), replicas_per_node: 1 })
+            .map(|region| Placement::per_node(region.clone(), 1))
             .collect();
         Ok([
             Resource::Tenant(Tenant::named(tenant.clone())),
@@ -273,12 +273,7 @@ impl Init {
                 source: format!("file://{}", dir.display()),
                 price: None,
             })),
-            Resource::Deployment(Box::new(Deployment {
-                model,
-                version,
-                placements,
-                engine: EngineSettings::default(),
-            })),
+            Resource::Deployment(Box::new(Deployment::new(model, version, placements))),
         ])
     }
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 use types::UnixMs;
 use types::intent::{Kind, ResourceId, Revision, Stored};
 
-/// Kinds and single resources; all kinds if it is empty.
+/// Kinds and single resources; if it is empty, all kinds that operators write.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selection(Vec<String>);
 
@@ -61,7 +61,7 @@ impl From<&Stored> for Row {
 /// Fails if a resource that is selected by name does not exist.
 pub async fn get(cluster: &Cluster, Selection(what): &Selection) -> Result<(Revision, Resources)> {
     let what: Vec<&str> = match what.is_empty() {
-        true => Kind::ALL.map(Kind::as_str).into(),
+        true => Kind::of_operators().map(Kind::as_str).collect(),
         false => what.iter().map(String::as_str).collect(),
     };
     let (revision, known) = cluster.read_at(&what).await?;

@@ -98,6 +98,7 @@ pub fn write<'a>(
             Resource::Version(version) => entry("version", version),
             Resource::Deployment(deployment) => entry("deployment", deployment),
             Resource::Drain(drain) => entry("drain", drain),
+            Resource::Pool(pool) => entry("pool", pool),
         }?;
         text.push('\n');
         text += &one;
@@ -145,6 +146,7 @@ fn resource(kind: Kind, table: Spanned<DeValue<'_>>) -> Result<Resource, toml::d
         Kind::Version => Deserialize::deserialize(table).map(Resource::Version),
         Kind::Deployment => Deserialize::deserialize(table).map(Resource::Deployment),
         Kind::Drain => Deserialize::deserialize(table).map(Resource::Drain),
+        Kind::Pool => Deserialize::deserialize(table).map(Resource::Pool),
     }
 }
 
@@ -302,7 +304,7 @@ until_unix_ms = 1800000000000
     #[test]
     fn every_kind_is_written_and_read_back() {
         let document = Document::parse(WHOLE).unwrap();
-        assert_eq!(document.kinds.len(), Kind::ALL.len());
+        assert_eq!(document.kinds.len(), Kind::of_operators().count());
         assert_eq!(document.resources.len(), 12);
         let text = write(Revision(7), document.resources.values()).unwrap();
         let document = Document { revision: Some(Revision(7)), ..document };

@@ -74,7 +74,7 @@ impl Row {
         versions.sort_by_key(|row| row.revision);
         Self {
             name: model.name.clone(),
-            deployed: deployed(known, &model.name).map(|deployment| deployment.version),
+            deployed: deployed(known, &model.name).and_then(|deployment| deployment.version),
             versions,
             first_token_seconds: model.first_token_seconds.unwrap_or(Model::FIRST_TOKEN_SECONDS),
             stall_seconds: model.stall_seconds.unwrap_or(Model::STALL_SECONDS),

@@ -12,7 +12,7 @@ use std::path::Path;
 use types::UnixMs;
 use types::intent::{Change, ClientId, Expect, Incarnation, Operation, Resource, Revision, Write};
 
-/// One resource of each kind, in an order in which they can be created.
+/// One resource of each kind that operators write, in an order in which they can be created.
 pub(crate) fn resources() -> Vec<Resource> {
     use types::intent::*;
     let region = || "us-east".parse().unwrap();
@@ -71,10 +71,13 @@ pub(crate) fn resources() -> Vec<Resource> {
             }),
         })),
         Resource::Deployment(Box::new(Deployment {
-            model: "llama".parse().unwrap(),
-            version,
-            placements: vec![Placement { region: region(), replicas_per_node: 2 }],
-            engine: EngineSettings { slots: 8, threads: 2, kv_tokens: Some(4_096), step_time_ms: 5 },
+            engine: EngineSettings {
+                threads: 2,
+                kv_tokens: Some(4_096),
+                step_time_ms: 5,
+                ..Default::default()
+            },
+            ..Deployment::new("llama".parse().unwrap(), version, vec![Placement::per_node(region(), 2)])
         })),
         Resource::Drain(Drain {
             scope: DrainScope::Node(node),
@@ -82,7 +85,7 @@ pub(crate) fn resources() -> Vec<Resource> {
             until_unix_ms: Some(UnixMs(1_800_000_000_000)),
         }),
     ];
-    assert_eq!(all.iter().map(Resource::kind).collect::<Vec<_>>(), Kind::ALL);
+    assert_eq!(all.iter().map(Resource::kind).collect::<Vec<_>>(), Vec::from_iter(Kind::of_operators()));
     all
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use types::RegionName;
 use types::intent::{Event, Kind, Resource, ResourceId, Stored};
 
-/// The kinds that a subscriber asked for. With a region, also only the zones, nodes and drains of that region, and the
+/// The kinds that a subscriber asked for. With a region, also only the zones, nodes, drains and pools of that region, and the
 /// deployments placed in it. Regions, models, versions and everything else without a region go to all subscribers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Interest {
@@ -19,6 +19,8 @@ impl Interest {
     /// Whether the subscriber receives this resource in its current form.
     pub(crate) fn includes(&self, resource: &Resource) -> bool {
         let is_placed = match (resource, &self.region) {
+            // Edges that know no pools would reject their whole table, because it has no version.
+            (Resource::Deployment(it), _) if it.version.is_none() && !self.kinds.contains(&Kind::Pool) => false,
             (Resource::Deployment(deployment), Some(region)) => {
                 deployment.placements.iter().any(|placement| placement.region == *region)
             }
@@ -50,6 +52,7 @@ impl Interest {
         let is_here = match (id, &self.region) {
             (ResourceId::Zone(region, _), Some(here)) => region == here,
             (ResourceId::Node(key), Some(here)) => key.region == *here,
+            (ResourceId::Pool(key), Some(here)) => key.region == *here,
             (ResourceId::Drain(scope), Some(here)) => scope.region() == here,
             _ => true,
         };
@@ -61,7 +64,7 @@ impl Interest {
 mod tests {
     use super::*;
     use types::intent::{
-        Deployment, Drain, EngineSettings, Model, Node, NodeKind, OpenAiServer, Placement, Region, Revision,
+        Deployment, Drain, Model, Node, NodeKind, OpenAiServer, Placement, Region, Revision,
     };
     use types::{ServerKey, UnixMs};
 
@@ -78,13 +81,8 @@ mod tests {
     }
 
     fn deployment(regions: &[&str]) -> Resource {
-        let place = |region: &&str| Placement { region: region.parse().unwrap(), replicas_per_node: 1 };
-        Resource::Deployment(Box::new(Deployment {
-            model: "m".parse().unwrap(),
-            version: format!("sha256:{}", "0f".repeat(32)).parse().unwrap(),
-            placements: regions.iter().map(place).collect(),
-            engine: EngineSettings::default(),
-        }))
+        let place = |region: &&str| Placement::per_node(region.parse().unwrap(), 1);
+        Resource::Deployment(Box::new(Deployment::new("m".parse().unwrap(), format!("sha256:{}", "0f".repeat(32)).parse().unwrap(), regions.iter().map(place).collect())))
     }
 
     #[test]

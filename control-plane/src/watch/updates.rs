@@ -100,7 +100,7 @@ mod tests {
     use std::collections::BTreeSet;
     use types::UnixMs;
     use types::intent::{
-        Change, ClientId, Deployment, EngineSettings, Expect, Incarnation, Limits, Model, Operation,
+        Change, ClientId, Deployment, Expect, Incarnation, Limits, Model, Operation,
         Placement, Region, Resource, Tenant, Version, Write, is_large_loss,
     };
 
@@ -219,12 +219,7 @@ mod tests {
     }
 
     fn deployment(number: u8, region: &str) -> Resource {
-        Resource::Deployment(Box::new(Deployment {
-            model: format!("m{number}").parse().unwrap(),
-            version: version(number),
-            placements: vec![Placement { region: region.parse().unwrap(), replicas_per_node: 1 }],
-            engine: EngineSettings::default(),
-        }))
+        Resource::Deployment(Box::new(Deployment::new(format!("m{number}").parse().unwrap(), version(number), vec![Placement::per_node(region.parse().unwrap(), 1)])))
     }
 
     fn version(number: u8) -> types::ModelVersion {

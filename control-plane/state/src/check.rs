@@ -11,7 +11,7 @@
 //!
 //! All changes of a write are judged together, so one may refer to what another creates.
 
-mod hosted;
+pub(crate) mod hosted;
 mod limits;
 
 pub use types::intent::CHANGES_MAX;
@@ -30,7 +30,7 @@ use types::{BaseUrl, ModelVersion};
 
 /// The faults that were found so far.
 #[derive(Debug, Default)]
-pub(crate) struct Faults(Vec<Fault>);
+pub(crate) struct Faults(pub(crate) Vec<Fault>);
 
 /// The resources that a write changes, as they would be afterwards. `None` for those that it deletes.
 type After<'a> = BTreeMap<ResourceId, Option<&'a Resource>>;
@@ -76,14 +76,14 @@ impl Faults {
         faults.0
     }
 
-    fn add(&mut self, subject: &str, field: &str, reason: Reason) {
+    pub(crate) fn add(&mut self, subject: &str, field: &str, reason: Reason) {
         // A write can have one fault for each of its fields, and nobody reads more than this.
         if self.0.len() < FAULTS_MAX {
             self.0.push(Fault { subject: subject.to_owned(), field: field.to_owned(), reason });
         }
     }
 
-    fn range(&mut self, subject: &str, field: &str, value: u64, least: u64, most: u64) {
+    pub(crate) fn range(&mut self, subject: &str, field: &str, value: u64, least: u64, most: u64) {
         if !(least..=most).contains(&value) {
             let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
             let (value, least, most) = (signed(value), signed(least), signed(most));
@@ -91,7 +91,7 @@ impl Faults {
         }
     }
 
-    fn text(&mut self, subject: &str, field: &str, text: &str, most: usize) {
+    pub(crate) fn text(&mut self, subject: &str, field: &str, text: &str, most: usize) {
         if text.len() > most {
             let text = format!("has {} bytes; the maximum is {most}", text.len());
             self.add(subject, field, Reason::Malformed { text });
@@ -150,7 +150,8 @@ fn fields(faults: &mut Faults, resource: &Resource) {
         Resource::Deployment(deployment) => deployment_fields(faults, &subject, deployment),
         Resource::Drain(drain) => drain_fields(faults, &subject, drain),
         Resource::Model(model) => model_fields(faults, &subject, model),
-        Resource::Zone(_) => {}
+        // Only the planner writes pools.
+        Resource::Zone(_) | Resource::Pool(_) => {}
     }
 }
 
@@ -297,9 +298,9 @@ fn model_fields(faults: &mut Faults, subject: &str, model: &Model) {
 }
 
 fn deployment_fields(faults: &mut Faults, subject: &str, deployment: &Deployment) {
-    if deployment.version == ModelVersion::of_servers(&deployment.model) {
+    if deployment.version == Some(ModelVersion::of_servers(&deployment.model)) {
         let text =
-            "is for servers without an agent; a deployment needs a version that agents can load".to_owned();
+            "the built-in engine needs one from `rhumb model add`; for another, set `engine.kind`".to_owned();
         faults.add(subject, "version", Reason::Malformed { text });
     }
     duplicates(
@@ -312,7 +313,7 @@ fn deployment_fields(faults: &mut Faults, subject: &str, deployment: &Deployment
         let field = format!("placements[{at}].replicas_per_node");
         faults.range(subject, &field, placement.replicas_per_node.into(), 0, REPLICAS_PER_NODE_MAX);
     }
-    let EngineSettings { slots, threads, kv_tokens, step_time_ms } = deployment.engine;
+    let EngineSettings { slots, threads, kv_tokens, step_time_ms, .. } = deployment.engine;
     faults.range(subject, "engine.slots", slots.into(), 1, SLOTS_MAX);
     faults.range(subject, "engine.threads", threads.into(), 1, THREADS_MAX);
     faults.range(subject, "engine.step_time_ms", step_time_ms, 0, STEP_TIME_MS_MAX);
@@ -379,7 +380,7 @@ fn references(faults: &mut Faults, state: &State, after: &After<'_>) {
         }
         if let Resource::Deployment(deployment) = resource
             && let Some(Resource::Version(version)) =
-                after_write(state, after, &ResourceId::Version(deployment.version))
+                after_write(state, after, &ResourceId::Version(deployment.served_version()))
             && version.model != deployment.model
         {
             let to = ResourceId::Model(version.model.clone()).to_string();
@@ -445,7 +446,7 @@ fn count_max(kind: Kind) -> usize {
         Kind::Tenant => 1_000_000,
         Kind::Key => 10_000_000,
         Kind::Model | Kind::Deployment => 10_000,
-        Kind::Version => 100_000,
+        Kind::Version | Kind::Pool => 100_000,
         Kind::Drain => 50_256,
     }
 }

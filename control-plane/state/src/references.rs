@@ -15,7 +15,7 @@ pub struct Reference {
 pub fn of(resource: &Resource) -> Vec<Reference> {
     let one = |field: &str, to| vec![Reference { field: field.to_owned(), to }];
     match resource {
-        Resource::Region(_) | Resource::Model(_) => Vec::new(),
+        Resource::Region(_) | Resource::Model(_) | Resource::Pool(_) => Vec::new(),
         Resource::Zone(zone) => one("region", ResourceId::Region(zone.region.clone())),
         Resource::Node(node) => {
             let mut references = one("zone", ResourceId::Zone(node.key.region.clone(), node.zone.clone()));
@@ -55,11 +55,20 @@ pub fn of(resource: &Resource) -> Vec<Reference> {
         Resource::Version(version) => one("model", ResourceId::Model(version.model.clone())),
         Resource::Deployment(deployment) => {
             let mut references = one("model", ResourceId::Model(deployment.model.clone()));
-            references.extend(one("version", ResourceId::Version(deployment.version)));
+            references.extend(
+                deployment.version.into_iter().flat_map(|it| one("version", ResourceId::Version(it))),
+            );
             references.extend(deployment.placements.iter().enumerate().map(|(at, placement)| Reference {
                 field: format!("placements[{at}].region"),
                 to: ResourceId::Region(placement.region.clone()),
             }));
+            // Otherwise a later tenant of the same name would inherit the reservation.
+            for (at, placement) in deployment.placements.iter().enumerate() {
+                let field = format!("placements[{at}].tenants");
+                references.extend(
+                    placement.tenants.iter().flat_map(|it| one(&field, ResourceId::Tenant(it.clone()))),
+                );
+            }
             references
         }
         Resource::Drain(drain) => match &drain.scope {

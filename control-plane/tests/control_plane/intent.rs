@@ -170,7 +170,7 @@ fn malformed() -> Vec<Invalid> {
     let bad = |change, field| invalid(change, INDEX, field, |why| matches!(why, Malformed { .. }));
     let text = String::from;
     let digest = digest(1).to_string();
-    let engine = Some(v1::EngineSettings { slots: 1, threads: 1, kv_tokens: None, step_time_ms: 0 });
+    let engine = Some(v1::EngineSettings { slots: 1, threads: 1, ..Default::default() });
     let key =
         v1::Key { id: "a".repeat(16), tenant: text("acme"), hash: vec![1; 32].into(), ..Default::default() };
     let node = v1::Node {
@@ -188,9 +188,9 @@ fn malformed() -> Vec<Invalid> {
         ..Default::default()
     };
     let openai = |server| Wire::Node(v1::Node { openai: Some(server), ..node.clone() });
-    let deployment = v1::Deployment { model: text("m"), version: digest.clone(), placements: vec![], engine };
+    let deployment = v1::Deployment { model: text("m"), version: digest.clone(), engine, ..Default::default() };
     let placed = |region: &str, replicas_per_node| v1::Deployment {
-        placements: vec![v1::Placement { region: region.to_owned(), replicas_per_node }],
+        placements: vec![v1::Placement { region: region.to_owned(), replicas_per_node, ..Default::default() }],
         ..deployment.clone()
     };
     vec![

@@ -1,4 +1,4 @@
-//! Checks that `src/v1.rs` matches the contracts. After a change to a contract, regenerate it:
+//! Checks that `src/v1.rs` and `src/keda.rs` match the contracts. After a change to a contract, regenerate it:
 //!
 //! ```text
 //! RHUMB_GOLDEN=write cargo test -p rhumb-proto --features generate generated
@@ -24,11 +24,16 @@ fn generated_code_is_up_to_date() {
         "process",
     ]
     .map(|name| format!("rhumb/v1/{name}.proto"));
+    check(root, &contracts, "rhumb.v1.rs", "src/v1.rs");
+    check(root, &["keda/externalscaler.proto".to_owned()], "externalscaler.rs", "src/keda.rs");
+}
+
+fn check(root: &Path, contracts: &[String], output: &str, committed: &str) {
     let out = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let descriptors = protox::compile(contracts, [root]).unwrap();
     tonic_prost_build::configure().bytes(".").out_dir(out).compile_fds(descriptors).unwrap();
-    let generated = fs::read_to_string(out.join("rhumb.v1.rs")).unwrap();
-    let committed = root.join("src/v1.rs");
+    let generated = fs::read_to_string(out.join(output)).unwrap();
+    let committed = root.join(committed);
     if std::env::var("RHUMB_GOLDEN").is_ok_and(|value| value == "write") {
         fs::write(&committed, &generated).unwrap();
     }

@@ -54,13 +54,14 @@ fn resource() -> impl Strategy<Value = Resource> {
     let version = || any::<[u8; 32]>().prop_map(ModelVersion::from_digest);
     let priority = prop::sample::select(vec![Priority::Batch, Priority::Standard, Priority::Interactive]);
     let placement = (name(), any::<u16>())
-        .prop_map(|(region, replicas_per_node)| Placement { region, replicas_per_node });
+        .prop_map(|(region, replicas_per_node)| Placement::per_node(region, replicas_per_node));
     let engine = (any::<u32>(), any::<u32>(), any::<Option<u64>>(), any::<u64>()).prop_map(
         |(slots, threads, kv_tokens, step_time_ms)| EngineSettings {
             slots,
             threads,
             kv_tokens,
             step_time_ms,
+            ..EngineSettings::default()
         },
     );
     prop_oneof![
@@ -179,7 +180,10 @@ fn resource() -> impl Strategy<Value = Resource> {
         ),
         (name(), version(), prop::collection::vec(placement, 0..3), engine).prop_map(
             |(model, version, placements, engine)| {
-                Resource::Deployment(Box::new(Deployment { model, version, placements, engine }))
+                Resource::Deployment(Box::new(Deployment {
+                    engine,
+                    ..Deployment::new(model, version, placements)
+                }))
             }
         ),
         (name(), prop::option::of(name()), any::<String>(), any::<Option<u64>>()).prop_map(

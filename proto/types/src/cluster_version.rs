@@ -14,6 +14,7 @@ use std::fmt;
 /// | 4 | ee5804a | servers under an agent; `keep_responses_seconds` of policies; more names for tenants and policies; prices with six decimal places |
 /// | 5 | 6778a75 | invitations, levels of operators, approvals, revoked certificates, changes of the authority, the audit log |
 /// | 6 | 0c4cdc7 | `dialect` and `quirks` of servers; API tokens, and receipts of their creates |
+/// | 7 | SEVEN | deployments of any engine, with `needs` and `scaling`; pools |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -41,8 +42,10 @@ impl ClusterVersion {
     pub const PINS_DIALECTS: Self = Self(6);
     /// Programs can use the admin API.
     pub const ISSUES_API_TOKENS: Self = Self(6);
+    /// The planner scales deployments.
+    pub const SCALES: Self = Self(7);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(6);
+    pub const NEWEST: Self = Self(7);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

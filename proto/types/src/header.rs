@@ -51,3 +51,6 @@ pub const RESUME_PATH: &str = "/rhumb/v1/resume";
 pub const SERVERS_PATH: &str = "/rhumb/v1/servers/";
 /// A [`crate::Condition`]: why the agent did not pass a request on to a server that it hosts. The body has the details.
 pub const CONDITION: &str = "rhumb-condition";
+
+/// Followed by the name of a replica on standby, which the agent starts. The response is a [`crate::fleet::Waking`].
+pub const WAKE_PATH: &str = "/rhumb/v1/wake/";

@@ -3,6 +3,8 @@
 //! | Module | Content |
 //! |---|---|
 //! | [`resource`], [`node`], [`hosted`], [`dialect`] | the kinds of resources and their fields |
+//! | [`deployment`], [`scaling`], [`scaler`] | what runs a model, how many replicas, and who starts them |
+//! | [`pool`] | the replicas that the planner has decided on |
 //! | [`resource_id`] | how a resource is named, for example `tenant/acme` |
 //! | [`limits`], [`treatment`] | limits, and the choices of a policy |
 //! | [`since`] | the cluster version that each kind and field needs |
@@ -11,34 +13,43 @@
 //! | [`removal`] | what the control plane remembers of removed resources |
 //! | [`revision`], [`restore`] | versions of the whole configuration, and how they go on after a restore |
 
+pub mod deployment;
 pub mod dialect;
 pub mod hosted;
 pub mod limits;
 pub mod node;
+pub mod pool;
 pub mod rare;
 pub mod removal;
 pub mod resource;
 pub mod resource_id;
 pub mod restore;
 pub mod revision;
+pub mod scaler;
+pub mod scaling;
 pub mod since;
 pub mod treatment;
 pub mod write;
 
+pub use deployment::{Deployment, EngineKind, EngineSettings, Needs, Placement};
 pub use dialect::Dialect;
 pub use hosted::{Hosted, Launch, Supervision};
 pub use limits::{BadLimit, Limit, Limits};
 pub use node::{Agent, Location, Node, NodeKind, OpenAiServer};
+pub use pool::{External, Learned, Pool, Replica, ReplicaSpec, ReplicaState};
 pub use rare::Rare;
 pub use removal::Removal;
-pub use resource::{
-    Deployment, Drain, EngineSettings, Key, Model, Placement, Policy, Region, Resource, Resume, Stored,
-    Tenant, Version, Zone,
-};
-pub use resource_id::{BadResourceId, DrainScope, Kind, NodeKey, ResourceId};
+pub use resource::{Drain, Key, Model, Policy, Region, Resource, Resume, Stored, Tenant, Version, Zone};
+pub use resource_id::{BadResourceId, DrainScope, Kind, NodeKey, PoolKey, ResourceId};
 pub use restore::Restore;
 pub use revision::{Incarnation, Position, Revision};
+pub use scaler::Scaler;
+pub use scaling::{Fixed, Scaling, Weights};
 pub use treatment::{BadNearLimit, BadOnStale, EnginePriority, NearAction, NearLimit, OnStale, PromptCache};
 pub use write::{
     CHANGES_MAX, Change, ClientId, Event, Expect, Fault, Operation, Reason, Write, is_large_loss,
 };
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

@@ -7,6 +7,7 @@
 //! | [`intent`] | the resources that operators configure |
 //! | [`access`] | who belongs to a cluster, and who may do what |
 //! | [`engine`], [`server_key`], [`server_status`] | servers of other makers |
+//! | [`fleet`] | what agents, edges and scalers report to the planner |
 //! | [`admin`] | what the admin endpoints of edges and region agents return |
 //! | [`limit_id`] | how a limit is named outside of its resource |
 //! | [`header`], [`event`], [`resume`], [`load`], [`failure`] | the protocol between edges and region agents |
@@ -26,6 +27,7 @@ pub mod dial_map;
 pub mod engine;
 pub mod event;
 pub mod failure;
+pub mod fleet;
 pub mod header;
 pub mod host_port;
 pub mod id;

@@ -1,7 +1,7 @@
 //! JSON Schemas of the types that are written as one text, for the OpenAPI description. Other types derive theirs.
 
 use crate::access::Holder;
-use crate::intent::{DrainScope, NodeKey, ResourceId};
+use crate::intent::{DrainScope, NodeKey, PoolKey, ResourceId};
 use crate::roll_up::EdgeId;
 use crate::{BaseUrl, HostPort, KeyHash, KeyId, ModelVersion, Money, PerMillion, RequestId, ServerKey};
 
@@ -31,6 +31,7 @@ text_schemas! {
     Money, r"[0-9]{1,10}(\.[0-9]{1,9})?", "An amount of money, such as `250.00`.";
     PerMillion, r"[0-9]{1,13}(\.[0-9]{1,6})?", "The price of a million tokens, such as `0.15`.";
     NodeKey, "[a-z][a-z0-9-]{0,31}/[a-z][a-z0-9-]{0,31}", "`REGION/NODE`";
+    PoolKey, "[a-z][a-z0-9-]{0,31}/[A-Za-z0-9][A-Za-z0-9._:/-]{0,127}", "`REGION/MODEL`";
     EdgeId, "[a-z][a-z0-9-]{0,31}/[a-z][a-z0-9-]{0,31}", "`REGION/EDGE`";
     DrainScope, "[a-z][a-z0-9-]{0,31}(/[a-z][a-z0-9-]{0,31})?", "`REGION` or `REGION/NODE`";
     ResourceId, "[a-z]+/[A-Za-z0-9._:/-]+", "`KIND/NAME`, such as `tenant/acme` or `node/us-east/n1`.";

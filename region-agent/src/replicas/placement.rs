@@ -295,7 +295,7 @@ mod tests {
     fn resources(region: &str, replicas_per_node: u16, source: &str) -> Vec<Resource> {
         let version = ModelVersion::from_digest([7; 32]);
         let model: ModelName = "tiny".parse().unwrap();
-        let placement = Placement { region: region.parse().unwrap(), replicas_per_node };
+        let placement = Placement::per_node(region.parse().unwrap(), replicas_per_node);
         vec![
             Resource::Node(Box::new(Node {
                 key: node(),

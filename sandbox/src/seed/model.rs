@@ -17,16 +17,14 @@ impl Seed {
 
     /// A deployment to all regions.
     pub(super) fn deployment(&self) -> Deployment {
-        let settings = EngineSettings::default();
+        let placements = self.regions.iter().map(|(region, ..)| placement(&region.name)).collect();
         Deployment {
-            model: self.model().clone(),
-            version: self.version.version,
-            placements: self.regions.iter().map(|(region, ..)| placement(&region.name)).collect(),
             engine: EngineSettings {
                 step_time_ms: self.step_time_ms.unwrap_or(STEP_TIME_MS),
                 kv_tokens: self.kv_tokens,
-                ..settings
+                ..EngineSettings::default()
             },
+            ..Deployment::new(self.model().clone(), self.version.version, placements)
         }
     }
 
@@ -68,7 +66,7 @@ impl Seed {
         let batch = if is_other { &mut *second } else { &mut *first };
         match deployed {
             None => batch.push(put(Resource::Deployment(Box::new(wanted)), Expect::Absent)),
-            Some((stored, kept)) if is_other && kept.version == self.version.version => {
+            Some((stored, kept)) if is_other && kept.version == Some(self.version.version) => {
                 first.push(delete(stored));
                 second.push(put(Resource::Deployment(Box::new(wanted)), Expect::Absent));
             }
@@ -87,7 +85,10 @@ impl Seed {
     /// The deployment as it should be now. A version that an operator chose stays.
     fn adapted(&self, current: &Resources, kept: &Deployment, new_regions: &[RegionName]) -> Deployment {
         let mut wanted = kept.clone();
-        for region in new_regions {
+        if kept.engine.kind.stock().is_some() {
+            return wanted;
+        }
+        for region in new_regions.iter().filter(|_| kept.scaling.is_none()) {
             if !kept.placements.iter().any(|placement| placement.region == *region) {
                 wanted.placements.push(placement(region));
             }
@@ -96,11 +97,12 @@ impl Seed {
             wanted.engine.step_time_ms = step_time_ms;
         }
         // The files of the old version are gone.
-        let is_own = find::<Version>(current, &ResourceId::Version(kept.version)).is_some_and(|version| {
-            version.source == self.version.source || built_in::is_source(&version.source, version.version)
-        });
+        let is_own =
+            find::<Version>(current, &ResourceId::Version(kept.served_version())).is_some_and(|version| {
+                version.source == self.version.source || built_in::is_source(&version.source, version.version)
+            });
         if is_own || self.is_requested() {
-            wanted.version = self.version.version;
+            wanted.version = Some(self.version.version);
         }
         wanted
     }
@@ -112,5 +114,5 @@ fn deployment_of<'a>(current: &'a Resources, model: &ModelName) -> Option<(&'a S
 }
 
 fn placement(region: &RegionName) -> Placement {
-    Placement { region: region.clone(), replicas_per_node: ENGINES_PER_REGION }
+    Placement::per_node(region.clone(), ENGINES_PER_REGION)
 }

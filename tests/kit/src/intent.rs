@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use types::intent::{
-    Agent, Deployment, EngineSettings, Incarnation, Model, Node, NodeKind, Placement, Position, Resource,
+    Agent, Deployment, Incarnation, Model, Node, NodeKind, Placement, Position, Resource,
     Revision, Stored, Version,
 };
 use types::{ModelVersion, UnixMs};
@@ -44,11 +44,6 @@ pub fn version(model: &str, number: u32, source: &str) -> Resource {
 
 /// One replica on each node of these regions.
 pub fn deployment(model: &str, number: u32, regions: &[&str]) -> Resource {
-    let place = |region: &&str| Placement { region: region.parse().unwrap(), replicas_per_node: 1 };
-    Resource::Deployment(Box::new(Deployment {
-        model: model.parse().unwrap(),
-        version: digest(number),
-        placements: regions.iter().map(place).collect(),
-        engine: EngineSettings::default(),
-    }))
+    let place = |region: &&str| Placement::per_node(region.parse().unwrap(), 1);
+    Resource::Deployment(Box::new(Deployment::new(model.parse().unwrap(), digest(number), regions.iter().map(place).collect())))
 }

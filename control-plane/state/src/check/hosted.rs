@@ -5,7 +5,7 @@ use types::intent::{Hosted, Launch, Reason, Supervision};
 
 pub(super) fn fields(faults: &mut Faults, subject: &str, hosted: &Hosted) {
     match &hosted.supervision {
-        Supervision::Launch(launch) => launch_fields(faults, subject, launch),
+        Supervision::Launch(launch) => launch_fields(faults, subject, "", launch),
         // Any other address would make the agent a way into its network.
         Supervision::Attach(address) if !address.ip().is_loopback() || address.port() == 0 => {
             let text =
@@ -16,10 +16,13 @@ pub(super) fn fields(faults: &mut Faults, subject: &str, hosted: &Hosted) {
     }
 }
 
-fn launch_fields(faults: &mut Faults, subject: &str, launch: &Launch) {
-    faults.range(subject, "start_seconds", launch.start_seconds.into(), 1, SECONDS_MAX);
-    faults.range(subject, "hang_seconds", launch.hang_seconds.into(), HANG_SECONDS_MIN, SECONDS_MAX);
-    let mut malformed = |field: &str, text: String| faults.add(subject, field, Reason::Malformed { text });
+/// `prefix` comes before the name of each field.
+pub(crate) fn launch_fields(faults: &mut Faults, subject: &str, prefix: &str, launch: &Launch) {
+    let at = |field: &str| format!("{prefix}{field}");
+    faults.range(subject, &at("start_seconds"), launch.start_seconds.into(), 1, SECONDS_MAX);
+    faults.range(subject, &at("hang_seconds"), launch.hang_seconds.into(), HANG_SECONDS_MIN, SECONDS_MAX);
+    let mut malformed =
+        |field: &str, text: String| faults.add(subject, &at(field), Reason::Malformed { text });
     let variables = launch.env.iter().flat_map(|(name, value)| [name, value]);
     for (field, texts) in [("args", launch.args.iter().collect::<Vec<_>>()), ("env", variables.collect())] {
         if texts.iter().map(|text| text.len() + 1).sum::<usize>() > BYTES_MAX {

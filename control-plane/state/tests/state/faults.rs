@@ -39,10 +39,7 @@ fn every_invalid_field_is_reported() {
         NodeKind::Agent(Agent { ingress: ingress.parse().unwrap(), server_name: server_name.to_owned() })
     };
     let placements = |replicas| {
-        let one = |replicas| types::intent::Placement {
-            region: "us-east".parse().unwrap(),
-            replicas_per_node: replicas,
-        };
+        let one = |replicas| types::intent::Placement::per_node("us-east".parse().unwrap(), replicas);
         vec![one(replicas), one(1)]
     };
     let cases: Vec<(Resource, &[&str])> = vec![
@@ -95,7 +92,10 @@ fn every_invalid_field_is_reported() {
         (with!(Model, model("house"), stall_seconds = Some(u32::MAX)), &["stall_seconds"]),
         (deployment("house", 2), &["version"]),
         // This version does not exist either, hence the second fault.
-        (with!(Deployment, deployment("house", 1), version = of_servers("house")), &["version", "version"]),
+        (
+            with!(Deployment, deployment("house", 1), version = Some(of_servers("house"))),
+            &["version", "version"],
+        ),
         (with!(Deployment, deployment("house", 1), placements = placements(1)), &["placements[1]"]),
         (
             with!(Deployment, deployment("house", 1), placements = placements(u16::MAX)),

@@ -3,9 +3,9 @@
 use state::{Command, Stamped, State, WriteReply, Written};
 use types::UnixMs;
 use types::intent::{
-    Agent, Change, ClientId, Deployment, Drain, EngineSettings, Expect, Fault, Incarnation, Key, Model, Node,
-    NodeKind, OpenAiServer, Operation, Placement, Policy, Rare, Region, Resource, ResourceId, Revision,
-    Tenant, Version, Write, Zone,
+    Agent, Change, ClientId, Deployment, Drain, Expect, Fault, Incarnation, Key, Model, Node, NodeKind,
+    OpenAiServer, Operation, Placement, Policy, Rare, Region, Resource, ResourceId, Revision, Tenant,
+    Version, Write, Zone,
 };
 use types::{KeyHash, KeyId};
 
@@ -138,13 +138,12 @@ pub fn version(number: u8, model: &str) -> Resource {
 }
 
 pub fn deployment(model: &str, version: u8) -> Resource {
-    let placement = |region: &str| Placement { region: region.parse().unwrap(), replicas_per_node: 2 };
-    Resource::Deployment(Box::new(Deployment {
-        model: model.parse().unwrap(),
-        version: types::ModelVersion::from_digest([version; 32]),
-        placements: vec![placement("us-east"), placement("eu-west")],
-        engine: EngineSettings::default(),
-    }))
+    let placement = |region: &str| Placement::per_node(region.parse().unwrap(), 2);
+    Resource::Deployment(Box::new(Deployment::new(
+        model.parse().unwrap(),
+        types::ModelVersion::from_digest([version; 32]),
+        vec![placement("us-east"), placement("eu-west")],
+    )))
 }
 
 pub fn drain(scope: &str, until: Option<u64>) -> Resource {

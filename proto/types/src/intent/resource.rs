@@ -1,7 +1,10 @@
 //! The kinds of resources and their fields. Numbers are integers, so that all replicas compute the same results.
 
+use super::deployment::Deployment;
+use super::is_default;
 use super::limits::Limits;
 use super::node::Node;
+use super::pool::Pool;
 use super::rare::Rare;
 use super::resource_id::{DrainScope, Kind, ResourceId};
 use super::revision::Revision;
@@ -147,42 +150,6 @@ pub struct Version {
     pub price: Option<Price>,
 }
 
-/// Which version a model's name stands for, and where it runs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Deployment {
-    pub model: ModelName,
-    pub version: ModelVersion,
-    /// At most one per region.
-    pub placements: Vec<Placement>,
-    #[serde(default)]
-    pub engine: EngineSettings,
-}
-
-/// How many replicas run in a region.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Placement {
-    pub region: RegionName,
-    /// For each node of the region.
-    pub replicas_per_node: u16,
-}
-
-/// Settings of each engine of a deployment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct EngineSettings {
-    /// Sequences that one replica generates at once.
-    pub slots: u32,
-    /// CPU threads of one replica.
-    pub threads: u32,
-    /// KV cache of one replica, in tokens. Absent: the engine decides.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub kv_tokens: Option<u64>,
-    /// Minimum duration of a decode step; 0 for full speed. The sandbox uses it to simulate slow models.
-    pub step_time_ms: u64,
-}
-
 /// Stops new requests to a region or node; running ones finish.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -211,6 +178,7 @@ pub enum Resource {
     Version(Box<Version>),
     Deployment(Box<Deployment>),
     Drain(Drain),
+    Pool(Box<Pool>),
 }
 
 /// A resource with the metadata that the control plane adds.
@@ -283,12 +251,6 @@ impl Model {
     }
 }
 
-impl Default for EngineSettings {
-    fn default() -> Self {
-        Self { slots: 8, threads: 1, kv_tokens: None, step_time_ms: 0 }
-    }
-}
-
 crate::text_enum! { Resume {
     Exact: "exact",
     Approximate: "approximate",
@@ -312,6 +274,7 @@ impl Resource {
             Self::Version(version) => ResourceId::Version(version.version),
             Self::Deployment(deployment) => ResourceId::Deployment(deployment.model.clone()),
             Self::Drain(drain) => ResourceId::Drain(drain.scope.clone()),
+            Self::Pool(pool) => ResourceId::Pool(pool.key.clone()),
         }
     }
 
@@ -327,12 +290,9 @@ impl Resource {
             Self::Version(_) => Kind::Version,
             Self::Deployment(_) => Kind::Deployment,
             Self::Drain(_) => Kind::Drain,
+            Self::Pool(_) => Kind::Pool,
         }
     }
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ pub enum Kind {
     Version,
     Deployment,
     Drain,
+    Pool,
 }
 
 /// Names one resource.
@@ -41,6 +42,15 @@ pub enum ResourceId {
     /// Each model has at most one deployment.
     Deployment(ModelName),
     Drain(DrainScope),
+    Pool(PoolKey),
+}
+
+/// The replicas of one model in one region: `<region>/<model>`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct PoolKey {
+    pub region: RegionName,
+    pub model: ModelName,
 }
 
 /// Node names are unique within a region only.
@@ -78,9 +88,15 @@ crate::text_enum! { Kind {
     Version: "version",
     Deployment: "deployment",
     Drain: "drain",
+    Pool: "pool",
 } }
 
 impl Kind {
+    /// The kinds that operators write.
+    pub fn of_operators() -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().filter(|kind| *kind != Self::Pool)
+    }
+
     /// The kind in `<kind>` or `<kind>/<name>`, if this release knows it.
     pub fn at_start_of(text: &str) -> Option<Self> {
         let name = text.split_once('/').map_or(text, |(kind, _)| kind);
@@ -101,6 +117,7 @@ impl ResourceId {
             Self::Version(_) => Kind::Version,
             Self::Deployment(_) => Kind::Deployment,
             Self::Drain(_) => Kind::Drain,
+            Self::Pool(_) => Kind::Pool,
         }
     }
 }
@@ -118,6 +135,7 @@ impl fmt::Display for ResourceId {
             Self::Model(name) | Self::Deployment(name) => name.fmt(f),
             Self::Version(version) => version.fmt(f),
             Self::Drain(scope) => scope.fmt(f),
+            Self::Pool(key) => key.fmt(f),
         }
     }
 }
@@ -146,6 +164,7 @@ impl FromStr for ResourceId {
             Kind::Version => parse(name).map(Self::Version),
             Kind::Deployment => parse(name).map(Self::Deployment),
             Kind::Drain => parse(name).map(Self::Drain),
+            Kind::Pool => parse(name).map(Self::Pool),
         };
         id.map_err(bad)
     }
@@ -166,6 +185,24 @@ impl FromStr for NodeKey {
             Some(Self { region: region.parse().ok()?, node: node.parse().ok()? })
         };
         parse().ok_or_else(|| bad(text, "<region>/<node>"))
+    }
+}
+
+impl fmt::Display for PoolKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.region, self.model)
+    }
+}
+
+impl FromStr for PoolKey {
+    type Err = BadResourceId;
+
+    fn from_str(text: &str) -> Result<Self, BadResourceId> {
+        let parse = || {
+            let (region, model) = text.split_once('/')?;
+            Some(Self { region: region.parse().ok()?, model: model.parse().ok()? })
+        };
+        parse().ok_or_else(|| bad(text, "<region>/<model>"))
     }
 }
 
@@ -198,7 +235,7 @@ impl FromStr for DrainScope {
     }
 }
 
-text_form! { ResourceId NodeKey DrainScope }
+text_form! { ResourceId NodeKey PoolKey DrainScope }
 
 fn bad(text: &str, shape: &'static str) -> BadResourceId {
     BadResourceId { text: text.chars().take(TEXT_SHOWN_MAX).collect(), shape }
@@ -226,6 +263,7 @@ mod tests {
             "deployment/meta/llama:8b",
             "drain/us-east",
             "drain/us-east/n1",
+            "pool/us-east/meta/llama:8b",
         ];
         for text in texts {
             let id: ResourceId = text.parse().unwrap();

@@ -6,11 +6,13 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
+use super::scaler::{Aws, Keda, Kubernetes, Webhook};
 use super::{
-    Agent, Deployment, Dialect, Drain, DrainScope, EnginePriority, EngineSettings, Fault, Hosted, Key, Kind,
-    Launch, Limits, Location, Model, NearAction, NearLimit, Node, NodeKey, NodeKind, OnStale, OpenAiServer,
-    Operation, Placement, Policy, PromptCache, Reason, Region, Resource, ResourceId, Resume, Supervision,
-    Tenant, Version, Zone,
+    Agent, Deployment, Dialect, Drain, DrainScope, EngineKind, EnginePriority, EngineSettings, External,
+    Fault, Fixed, Hosted, Key, Kind, Launch, Learned, Limits, Location, Model, NearAction, NearLimit, Needs,
+    Node, NodeKey, NodeKind, OnStale, OpenAiServer, Operation, Placement, Policy, Pool, PromptCache, Reason,
+    Region, Replica, ReplicaSpec, ReplicaState, Resource, ResourceId, Resume, Scaler, Scaling, Supervision,
+    Tenant, Version, Weights, Zone,
 };
 use crate::name::is_label;
 use crate::{ClusterVersion, Engine, Price, Priority};
@@ -104,6 +106,121 @@ impl Since {
             .or(*cache != PromptCache::Tenant, "prompt_cache", ClusterVersion::ADAPTS_REQUESTS)
             .or(keep_responses_seconds.is_some(), "keep_responses_seconds", ClusterVersion::KEEPS_RESPONSES)
     }
+
+    fn deployment(self, deployment: &Deployment) -> Self {
+        let Deployment { model: _, version: _, placements, engine, needs, scaling } = deployment;
+        let since = scaling.iter().fold(self, Self::scaling).engine(engine).needs(needs);
+        placements.iter().fold(since, Self::placement)
+    }
+
+    fn scaling(self, scaling: &Scaling) -> Self {
+        let Scaling {
+            min: _,
+            max: _,
+            budget_per_hour: _,
+            utilization_percent: _,
+            scale_down_seconds: _,
+            idle_seconds: _,
+            hold_seconds: _,
+            drain_seconds: _,
+            warm: _,
+            headroom: _,
+            weights: Weights { price: _, distance: _, energy: _ },
+            paused: _,
+            fixed: None | Some(Fixed { replicas: _, until_unix_ms: _ }),
+        } = scaling;
+        self.or(true, "scaling", ClusterVersion::SCALES)
+    }
+
+    fn engine(self, engine: &EngineSettings) -> Self {
+        let EngineSettings {
+            kind: kind @ (EngineKind::BuiltIn | EngineKind::Vllm | EngineKind::Sglang | EngineKind::LlamaCpp),
+            args,
+            env,
+            sleep,
+            start_seconds,
+            hang_seconds,
+            slots: _,
+            threads: _,
+            kv_tokens: _,
+            step_time_ms: _,
+        } = engine;
+        self.or(*kind != EngineKind::BuiltIn, "engine.kind", ClusterVersion::SCALES)
+            .or(!args.is_empty(), "engine.args", ClusterVersion::SCALES)
+            .or(!env.is_empty(), "engine.env", ClusterVersion::SCALES)
+            .or(*sleep, "engine.sleep", ClusterVersion::SCALES)
+            .or(start_seconds.is_some(), "engine.start_seconds", ClusterVersion::SCALES)
+            .or(hang_seconds.is_some(), "engine.hang_seconds", ClusterVersion::SCALES)
+    }
+
+    fn needs(self, needs: &Needs) -> Self {
+        let Needs { gpus: _, gpu_type: _, gpu_memory_gib: _, memory_gib: _, nodes: _, labels: _, files: _ } =
+            needs;
+        self.or(*needs != Needs::default(), "needs", ClusterVersion::SCALES)
+    }
+
+    fn placement(self, placement: &Placement) -> Self {
+        let Placement {
+            region,
+            replicas_per_node,
+            min: _,
+            max: _,
+            price_per_hour: _,
+            energy: _,
+            tenants: _,
+            scaler,
+        } = placement;
+        let has_more = *placement != Placement::per_node(region.clone(), *replicas_per_node);
+        scaler.iter().fold(self.or(has_more, "placements", ClusterVersion::SCALES), Self::scaler)
+    }
+
+    fn scaler(self, scaler: &Scaler) -> Self {
+        let (Scaler::Kubernetes(Kubernetes {
+            context: _,
+            namespace: _,
+            deployment: _,
+            leader_worker_set: _,
+            port: _,
+            served_as: _,
+            secret: _,
+            keda: _,
+        })
+        | Scaler::Aws(Aws { region: _, group: _ })
+        | Scaler::Keda(Keda {})
+        | Scaler::Webhook(Webhook { url: _, secret: _ })) = scaler;
+        self
+    }
+
+    fn pool(self, pool: &Pool) -> Self {
+        let Pool {
+            key: _,
+            scaler,
+            wanted: _,
+            is_blocked: _,
+            learned: Learned { start_ms: _, request_ms: _, slots: _ },
+            specs,
+            replicas,
+        } = pool;
+        let spec = |since: Self, ReplicaSpec { id: _, version: _, source: _, engine, needs }: &_| {
+            since.engine(engine).needs(needs)
+        };
+        let replica = |since: Self, replica: &Replica| {
+            let Replica {
+                name: _,
+                state:
+                    ReplicaState::Active
+                    | ReplicaState::Warming
+                    | ReplicaState::Standby
+                    | ReplicaState::Draining
+                    | ReplicaState::Stopping,
+                spec: _,
+                nodes: _,
+                external: None | Some(External { id: _, url: _ }),
+            } = replica;
+            since
+        };
+        replicas.iter().fold(specs.iter().fold(scaler.iter().fold(self, Self::scaler), spec), replica)
+    }
 }
 
 impl Kind {
@@ -119,6 +236,7 @@ impl Kind {
             | Self::Version
             | Self::Deployment
             | Self::Drain => ClusterVersion::FIRST,
+            Self::Pool => ClusterVersion::SCALES,
         }
     }
 }
@@ -136,6 +254,7 @@ impl ResourceId {
             | Self::Model(_)
             | Self::Version(_)
             | Self::Deployment(_)
+            | Self::Pool(_)
             | Self::Drain(DrainScope::Region(_) | DrainScope::Node(_)) => since,
         }
     }
@@ -163,11 +282,8 @@ impl Resource {
                 let price @ Price { input: _, cached_input: _, output: _ } = price.unwrap_or_default();
                 since.or(price.has_picos(), "price", ClusterVersion::TAKES_USUAL_VALUES)
             }
-            Self::Deployment(deployment) => {
-                let Deployment { model: _, version: _, placements, engine } = &**deployment;
-                let EngineSettings { slots: _, threads: _, kv_tokens: _, step_time_ms: _ } = engine;
-                placements.iter().fold(since, |since, Placement { region: _, replicas_per_node: _ }| since)
-            }
+            Self::Deployment(deployment) => since.deployment(deployment),
+            Self::Pool(pool) => since.pool(pool),
         }
     }
 }

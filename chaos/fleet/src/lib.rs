@@ -1,0 +1,1 @@
+//! Simulates days of traffic against the real planner and routing.

@@ -1,0 +1,306 @@
+//! Converts deployments, and the pools that the planner makes of them.
+
+use super::{aliases, aliases_wire, choice, choice_wire};
+use crate::bad::{BadMessage, parse, parse_all, required};
+use crate::v1;
+use std::fmt::Display;
+use std::str::FromStr;
+use types::intent::scaler::{Aws, Keda, Kubernetes, Webhook};
+use types::intent::{
+    Deployment, EngineSettings, External, Fixed, Learned, Needs, Placement, Pool, Replica, ReplicaSpec,
+    Scaler, Scaling, Weights,
+};
+use types::{ModelVersion, Money, UnixMs};
+
+impl From<&Deployment> for v1::Deployment {
+    fn from(deployment: &Deployment) -> Self {
+        Self {
+            model: deployment.model.to_string(),
+            version: deployment.served_version().to_string(),
+            placements: deployment.placements.iter().map(placement_wire).collect(),
+            engine: Some(engine_wire(&deployment.engine)),
+            needs: needs_wire(&deployment.needs),
+            scaling: deployment.scaling.map(scaling_wire),
+        }
+    }
+}
+
+impl TryFrom<v1::Deployment> for Deployment {
+    type Error = BadMessage;
+
+    fn try_from(wire: v1::Deployment) -> Result<Self, BadMessage> {
+        let engine = engine(wire.engine)?;
+        let (model, version) = (parse("model", &wire.model)?, parse("version", &wire.version)?);
+        let has_version = engine.kind.stock().is_none() || version != ModelVersion::of_servers(&model);
+        Ok(Self {
+            model,
+            version: has_version.then_some(version),
+            placements: each("placements", wire.placements, placement)?,
+            engine,
+            needs: needs(wire.needs)?,
+            scaling: wire.scaling.map(scaling),
+        })
+    }
+}
+
+impl From<&Pool> for v1::Pool {
+    fn from(Pool { key, scaler, wanted, is_blocked, learned, specs, replicas }: &Pool) -> Self {
+        let spec = |ReplicaSpec { id, version, source, engine, needs }: &_| v1::ReplicaSpec {
+            id: *id,
+            version: version.to_string(),
+            source: source.clone(),
+            engine: Some(engine_wire(engine)),
+            needs: needs_wire(needs),
+        };
+        let replica = |Replica { name, state, spec, nodes, external }: &_| v1::Replica {
+            name: name.to_string(),
+            state: state.to_string(),
+            spec: *spec,
+            nodes: texts(nodes),
+            external_id: external.as_ref().map(|external| external.id.clone()),
+            url: external.as_ref().and_then(|external| text(&external.url)),
+        };
+        Self {
+            key: key.to_string(),
+            scaler: scaler.as_ref().map(scaler_wire),
+            wanted: *wanted,
+            blocked: *is_blocked,
+            start_ms: learned.start_ms,
+            request_ms: learned.request_ms,
+            slots: learned.slots,
+            specs: specs.iter().map(spec).collect(),
+            replicas: replicas.iter().map(replica).collect(),
+        }
+    }
+}
+
+impl TryFrom<v1::Pool> for Pool {
+    type Error = BadMessage;
+
+    fn try_from(wire: v1::Pool) -> Result<Self, BadMessage> {
+        let spec = |wire: v1::ReplicaSpec| {
+            Ok(ReplicaSpec {
+                id: wire.id,
+                version: parse("version", &wire.version)?,
+                source: wire.source,
+                engine: engine(wire.engine)?,
+                needs: needs(wire.needs)?,
+            })
+        };
+        let replica = |wire: v1::Replica| {
+            let url = optional("url", wire.url)?;
+            Ok(Replica {
+                name: parse("name", &wire.name)?,
+                state: parse("state", &wire.state)?,
+                spec: wire.spec,
+                nodes: parse_all("nodes", &wire.nodes)?,
+                external: wire.external_id.map(|id| External { id, url }),
+            })
+        };
+        Ok(Self {
+            key: parse("pool", &wire.key)?,
+            scaler: wire.scaler.map(scaler).transpose()?,
+            wanted: wire.wanted,
+            is_blocked: wire.blocked,
+            learned: Learned { start_ms: wire.start_ms, request_ms: wire.request_ms, slots: wire.slots },
+            specs: each("specs", wire.specs, spec)?,
+            replicas: each("replicas", wire.replicas, replica)?,
+        })
+    }
+}
+
+fn placement_wire(placement: &Placement) -> v1::Placement {
+    v1::Placement {
+        region: placement.region.to_string(),
+        replicas_per_node: placement.replicas_per_node.into(),
+        min: placement.min,
+        max: placement.max,
+        price_nanos_per_hour: placement.price_per_hour.map(|price| price.0),
+        energy: placement.energy,
+        tenants: texts(&placement.tenants),
+        scaler: placement.scaler.as_ref().map(scaler_wire),
+    }
+}
+
+fn placement(wire: v1::Placement) -> Result<Placement, BadMessage> {
+    Ok(Placement {
+        region: parse("region", &wire.region)?,
+        replicas_per_node: short("replicas_per_node", wire.replicas_per_node)?,
+        min: wire.min,
+        max: wire.max,
+        price_per_hour: wire.price_nanos_per_hour.map(Money),
+        energy: wire.energy,
+        tenants: parse_all("tenants", &wire.tenants)?,
+        scaler: wire.scaler.map(scaler).transpose()?,
+    })
+}
+
+fn engine_wire(engine: &EngineSettings) -> v1::EngineSettings {
+    v1::EngineSettings {
+        slots: engine.slots,
+        threads: engine.threads,
+        kv_tokens: engine.kv_tokens,
+        step_time_ms: engine.step_time_ms,
+        kind: choice_wire(engine.kind),
+        args: engine.args.clone(),
+        env: aliases_wire(&engine.env),
+        sleep: engine.sleep,
+        start_seconds: engine.start_seconds,
+        hang_seconds: engine.hang_seconds,
+    }
+}
+
+fn engine(wire: Option<v1::EngineSettings>) -> Result<EngineSettings, BadMessage> {
+    let wire = required("engine", wire)?;
+    Ok(EngineSettings {
+        kind: choice("engine.kind", wire.kind)?,
+        args: wire.args,
+        env: aliases("engine.env", &wire.env)?,
+        sleep: wire.sleep,
+        start_seconds: wire.start_seconds,
+        hang_seconds: wire.hang_seconds,
+        slots: wire.slots,
+        threads: wire.threads,
+        kv_tokens: wire.kv_tokens,
+        step_time_ms: wire.step_time_ms,
+    })
+}
+
+/// The default takes no bytes.
+fn needs_wire(needs: &Needs) -> Option<v1::Needs> {
+    (*needs != Needs::default()).then(|| v1::Needs {
+        gpus: needs.gpus.into(),
+        gpu_type: needs.gpu_type.clone(),
+        gpu_memory_gib: needs.gpu_memory_gib,
+        memory_gib: needs.memory_gib,
+        nodes: needs.nodes.into(),
+        labels: aliases_wire(&needs.labels),
+        files: needs.files.clone(),
+    })
+}
+
+fn needs(wire: Option<v1::Needs>) -> Result<Needs, BadMessage> {
+    let Some(wire) = wire else { return Ok(Needs::default()) };
+    Ok(Needs {
+        gpus: short("needs.gpus", wire.gpus)?,
+        gpu_type: wire.gpu_type,
+        gpu_memory_gib: wire.gpu_memory_gib,
+        memory_gib: wire.memory_gib,
+        nodes: short("needs.nodes", wire.nodes)?,
+        labels: aliases("needs.labels", &wire.labels)?,
+        files: wire.files,
+    })
+}
+
+fn scaling_wire(scaling: Scaling) -> v1::Scaling {
+    v1::Scaling {
+        min: scaling.min,
+        max: scaling.max,
+        budget_nanos_per_hour: scaling.budget_per_hour.map(|budget| budget.0),
+        utilization_percent: scaling.utilization_percent,
+        scale_down_seconds: scaling.scale_down_seconds,
+        idle_seconds: scaling.idle_seconds,
+        hold_seconds: scaling.hold_seconds,
+        drain_seconds: scaling.drain_seconds,
+        warm: scaling.warm,
+        headroom: scaling.headroom,
+        price_weight: scaling.weights.price,
+        distance_weight: scaling.weights.distance,
+        energy_weight: scaling.weights.energy,
+        paused: scaling.paused,
+        fixed_replicas: scaling.fixed.map(|fixed| fixed.replicas),
+        fixed_until_unix_ms: scaling.fixed.map_or(0, |fixed| fixed.until_unix_ms.0),
+    }
+}
+
+fn scaling(wire: v1::Scaling) -> Scaling {
+    let until_unix_ms = UnixMs(wire.fixed_until_unix_ms);
+    Scaling {
+        min: wire.min,
+        max: wire.max,
+        budget_per_hour: wire.budget_nanos_per_hour.map(Money),
+        utilization_percent: wire.utilization_percent,
+        scale_down_seconds: wire.scale_down_seconds,
+        idle_seconds: wire.idle_seconds,
+        hold_seconds: wire.hold_seconds,
+        drain_seconds: wire.drain_seconds,
+        warm: wire.warm,
+        headroom: wire.headroom,
+        weights: Weights {
+            price: wire.price_weight,
+            distance: wire.distance_weight,
+            energy: wire.energy_weight,
+        },
+        paused: wire.paused,
+        fixed: wire.fixed_replicas.map(|replicas| Fixed { replicas, until_unix_ms }),
+    }
+}
+
+fn scaler_wire(scaler: &Scaler) -> v1::Scaler {
+    use v1::scaler::Kind;
+    let kind = match scaler.clone() {
+        Scaler::Kubernetes(pods) => Kind::Kubernetes(v1::KubernetesScaler {
+            context: pods.context,
+            namespace: pods.namespace,
+            deployment: pods.deployment,
+            leader_worker_set: pods.leader_worker_set,
+            port: pods.port.into(),
+            served_as: text(&pods.served_as),
+            secret: text(&pods.secret),
+            keda: pods.keda,
+        }),
+        Scaler::Aws(Aws { region, group }) => Kind::Aws(v1::AwsScaler { region, group }),
+        Scaler::Keda(Keda {}) => Kind::Keda(true),
+        Scaler::Webhook(Webhook { url, secret }) => {
+            Kind::Webhook(v1::WebhookScaler { url, secret: secret.to_string() })
+        }
+    };
+    v1::Scaler { kind: Some(kind) }
+}
+
+fn scaler(wire: v1::Scaler) -> Result<Scaler, BadMessage> {
+    use v1::scaler::Kind;
+    Ok(match required("scaler.kind", wire.kind)? {
+        Kind::Kubernetes(wire) => Scaler::Kubernetes(Kubernetes {
+            context: wire.context,
+            namespace: wire.namespace,
+            deployment: wire.deployment,
+            leader_worker_set: wire.leader_worker_set,
+            port: short("scaler.port", wire.port)?,
+            served_as: optional("scaler.served_as", wire.served_as)?,
+            secret: optional("scaler.secret", wire.secret)?,
+            keda: wire.keda,
+        }),
+        Kind::Aws(v1::AwsScaler { region, group }) => Scaler::Aws(Aws { region, group }),
+        Kind::Keda(_) => Scaler::Keda(Keda {}),
+        Kind::Webhook(v1::WebhookScaler { url, secret }) => {
+            Scaler::Webhook(Webhook { url, secret: parse("scaler.secret", &secret)? })
+        }
+    })
+}
+
+fn each<W, T>(
+    field: &str,
+    wire: Vec<W>,
+    convert: impl Fn(W) -> Result<T, BadMessage>,
+) -> Result<Vec<T>, BadMessage> {
+    let one = |(at, wire)| convert(wire).map_err(|bad| bad.within(&format!("{field}[{at}]")));
+    wire.into_iter().enumerate().map(one).collect()
+}
+
+fn optional<T: FromStr<Err: Display>>(field: &str, wire: Option<String>) -> Result<Option<T>, BadMessage> {
+    wire.map(|text| parse(field, &text)).transpose()
+}
+
+fn short(field: &str, number: u32) -> Result<u16, BadMessage> {
+    let too_large = |_| BadMessage::malformed(field, format!("{number} is not between 0 and {}", u16::MAX));
+    number.try_into().map_err(too_large)
+}
+
+fn text(value: &Option<impl ToString>) -> Option<String> {
+    value.as_ref().map(ToString::to_string)
+}
+
+fn texts(values: &[impl ToString]) -> Vec<String> {
+    values.iter().map(ToString::to_string).collect()
+}

@@ -1,0 +1,122 @@
+//! What the planner tells operators: `rhumb capacity`, `rhumb headroom` and `rhumb plan explain`.
+
+use crate::{ModelName, Money, NodeKey, NodeName, RegionName};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The GPUs of all nodes with an agent.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Capacity {
+    pub rows: Vec<CapacityRow>,
+    /// GPUs with a fault, and nodes whose GPUs cannot be read.
+    pub faults: Vec<GpuFault>,
+    /// Nodes that do not report. What they have is unknown, and in no row.
+    pub silent_nodes: Vec<NodeKey>,
+}
+
+/// One type of GPU in one region.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct CapacityRow {
+    pub region: RegionName,
+    /// Null for nodes without a GPU.
+    pub gpu_type: Option<String>,
+    pub nodes: u32,
+    /// Engines that start, serve or drain on these nodes.
+    pub replicas: u32,
+    pub gpus: u32,
+    /// By replicas, or by other processes.
+    pub used: u32,
+    pub free: u32,
+    pub faulty: u32,
+    /// Unused, on a node that is drained or whose GPUs cannot be read.
+    pub unavailable: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct GpuFault {
+    pub node: NodeKey,
+    /// Its index; null if the fault concerns all of the node's.
+    pub gpu: Option<u32>,
+    pub problem: String,
+}
+
+/// Whether the requests of one residency class would be served after the loss of one region.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Headroom {
+    pub model: ModelName,
+    /// The model's regions that these requests may use.
+    pub regions: Vec<RegionName>,
+    pub without: RegionName,
+    /// In replicas, without batch requests, and with the other classes that need the same regions. Null if unknown.
+    pub load: Option<f64>,
+    /// The replicas that would still serve them.
+    pub replicas: u32,
+    /// Null if the load is unknown.
+    pub is_enough: Option<bool>,
+}
+
+/// The planner's last decision about one model.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ModelPlan {
+    pub model: ModelName,
+    pub wanted: u32,
+    /// Why that number.
+    pub reason: String,
+    /// What keeps it below the need; null if nothing does.
+    pub limit: Option<String>,
+    /// Arrivals at all edges.
+    pub requests_per_second: f64,
+    /// Requests that wait at edges and engines.
+    pub waiting: u32,
+    /// How long a request holds a slot; null until it is measured.
+    pub request_seconds: Option<f64>,
+    /// Of one replica.
+    pub slots: u32,
+    /// Of all replicas, including those on standby; null without prices.
+    pub cost_per_hour: Option<Money>,
+    pub regions: Vec<RegionPlan>,
+}
+
+/// The planner's last decision about one model in one region.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct RegionPlan {
+    pub region: RegionName,
+    pub wanted: u32,
+    /// Why that number.
+    pub reason: String,
+    pub serving: u32,
+    pub starting: u32,
+    pub draining: u32,
+    pub standby: u32,
+    /// Those of `replicas_per_node` and nodes that operators have added, if they serve.
+    pub unmanaged: u32,
+    /// How long a start takes; null until one was seen.
+    pub start_seconds: Option<f64>,
+    /// What needs an operator's attention.
+    pub problems: Vec<String>,
+    pub replicas: Vec<ReplicaPlan>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ReplicaPlan {
+    pub name: NodeName,
+    /// `serving`, `starting`, `stalled`, `failed`, `faulty-gpu`, `displaced`, `unknown`, `lost`, `standby`, `asleep`
+    /// or `draining`.
+    pub state: String,
+    /// Its nodes, or its pod.
+    pub on: Vec<String>,
+    pub running: u32,
+    pub queued: u32,
+    /// It was started with earlier settings, and is to be replaced.
+    pub is_outdated: bool,
+}
+
+impl Headroom {
+    /// Capacity over load: below 1, requests would wait or be rejected. `None` if the load is unknown.
+    pub fn ratio(&self) -> Option<f64> {
+        self.load.map(|load| f64::from(self.replicas) / load.max(LOAD_MIN))
+    }
+}
+
+/// So that a ratio stays finite.
+const LOAD_MIN: f64 = 0.01;

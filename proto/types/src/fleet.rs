@@ -1,0 +1,180 @@
+//! What the planner decides from: the [`Inventory`] of each agent, the [`Demand`] at each edge, and the
+//! [`ScalerReport`] of each pool with a scaler. None of it is stored.
+//!
+//! The first two travel as JSON. Unknown fields are skipped and missing ones take their default, so that releases can
+//! differ.
+
+use crate::{BaseUrl, Engine, ModelName, NodeKey, NodeName, Priority, RegionName};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What a node has, and what runs there.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Inventory {
+    /// The stock engines in its `commands`.
+    pub engines: BTreeSet<Engine>,
+    pub labels: BTreeMap<String, String>,
+    pub memory_gib: u32,
+    /// Of the paths that deployments in its region need, those that exist.
+    pub files: BTreeSet<String>,
+    pub gpus: Vec<GpuReport>,
+    /// Why the state of its GPUs is unknown. It gets no new replica that needs one, and loses none.
+    pub gpu_problem: Option<String>,
+    /// The agent is stopping.
+    pub is_draining: bool,
+    pub replicas: Vec<ReplicaReport>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GpuReport {
+    /// Such as `NVIDIA H100 80GB HBM3`.
+    pub name: String,
+    pub memory_mib: u32,
+    /// The replica or server that has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<NodeName>,
+    /// A process that the agent does not know uses it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_foreign: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fault: Option<String>,
+}
+
+/// One engine on a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReplicaReport {
+    /// That of a replica in a pool, or of a hosted server's node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<NodeName>,
+    /// Only for those of `replicas_per_node`, which have no name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub model: Option<ModelName>,
+    pub phase: Phase,
+    #[serde(flatten)]
+    pub load: Occupancy,
+    /// It is on standby, and an edge has woken it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_woken: bool,
+    /// How long its last start took, unless it only woke from sleep.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_ms: Option<u32>,
+    /// Why it does not serve.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub detail: String,
+}
+
+/// What an engine does now.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Phase {
+    Serving,
+    Draining,
+    Asleep,
+    Stopped,
+    /// It keeps failing to start, or a process of its group has exited.
+    Failed,
+    #[default]
+    #[serde(other)]
+    Starting,
+}
+
+crate::text_enum! { Phase {
+    Serving: "serving",
+    Draining: "draining",
+    Asleep: "asleep",
+    Stopped: "stopped",
+    Failed: "failed",
+    Starting: "starting",
+} }
+
+/// The requests at one engine.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Occupancy {
+    pub running: u32,
+    pub queued: u32,
+}
+
+/// The requests that arrive at one edge.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Demand {
+    /// Changes when the counters start again.
+    pub boot: u64,
+    /// Time since then.
+    pub uptime_ms: u64,
+    pub flows: Vec<Flow>,
+    /// Servers that no agent reports.
+    pub servers: Vec<ServerView>,
+}
+
+/// The requests for one model that may go to the same regions. Those over a tenant's limits do not count.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Flow {
+    pub model: ModelName,
+    /// By residency and reservations, in order; `None` for all.
+    pub regions: Option<Vec<RegionName>>,
+    pub priority: Priority,
+    /// Since the edge started, including those that it held or rejected for lack of capacity.
+    pub arrived: u64,
+    /// Those of them that an engine has worked on, and that have ended.
+    pub served: u64,
+    /// Requests that have not ended, and those of them that wait at the edge.
+    pub open: u32,
+    pub held: u32,
+    /// Time since a request was open.
+    pub idle_ms: u64,
+}
+
+/// A server without an agent, as one edge sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerView {
+    pub node: NodeKey,
+    pub is_serving: bool,
+    /// The edge sends it no new requests.
+    pub is_drained: bool,
+    /// The edge's own requests there.
+    pub in_flight: u32,
+    /// By the server's metrics.
+    pub queued: Option<u32>,
+}
+
+/// The response of an agent to an edge that wakes a replica.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Waking {
+    /// How long it has been starting.
+    pub elapsed_ms: u64,
+    /// It was only asleep, so it needs far less than a start.
+    pub is_quick: bool,
+}
+
+/// What a scaler has, as far as it tells. KEDA and webhooks tell no `units`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ScalerReport {
+    /// The number of replicas that it is set to.
+    pub replicas: Option<u32>,
+    /// The most that it accepts.
+    pub max: Option<u32>,
+    /// Without those that are already terminating.
+    pub units: Vec<Unit>,
+    /// It can only remove its last unit.
+    pub removes_last: bool,
+    /// Why it cannot add replicas, such as a lack of instances or a quota.
+    pub no_capacity: Option<String>,
+    /// Who else sets its number. Rhumb does not while that lasts.
+    pub rival: Option<String>,
+}
+
+/// A pod, the leader of a group of pods, or an instance.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Unit {
+    pub id: String,
+    /// Of a pod that has an address.
+    pub url: Option<BaseUrl>,
+    /// Why it does not start, such as `Insufficient nvidia.com/gpu` or `CrashLoopBackOff`.
+    pub problem: Option<String>,
+}

@@ -1,0 +1,97 @@
+//! Systems other than region agents that start and stop replicas. Their credentials are in the environment of voters.
+
+use super::is_default;
+use crate::{SecretName, ServedName};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// Who starts and stops the replicas of a region.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "kind", rename_all = "lowercase")]
+pub enum Scaler {
+    Kubernetes(Kubernetes),
+    Aws(Aws),
+    Keda(Keda),
+    Webhook(Webhook),
+}
+
+/// A Deployment or LeaderWorkerSet. Edges connect to its pods.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Kubernetes {
+    /// A context in the voters' kubeconfig. Absent: the current one, or the cluster that the voter runs in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub context: Option<String>,
+    pub namespace: String,
+    /// Name of the Deployment. Set either this or `leader_worker_set`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deployment: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader_worker_set: Option<String>,
+    /// Where the engine listens in each pod.
+    pub port: u16,
+    /// What the engine calls the model, if not by its name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub served_as: Option<ServedName>,
+    /// The environment variable of edges that holds the engine's API key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret: Option<SecretName>,
+    /// KEDA sets the number of pods. Rhumb still finds them, and drains and marks those that are to go.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub keda: bool,
+}
+
+/// An EC2 Auto Scaling group. Each instance joins the cluster under its instance id, and runs one replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Aws {
+    /// AWS's name of the region, such as `us-east-1`.
+    pub region: String,
+    pub group: String,
+}
+
+/// KEDA asks voters for the number. The pods are behind a node that operators add, and are not drained.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Keda {}
+
+/// A receiver that is told the number, and adds and removes nodes for the model in this region.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Webhook {
+    pub url: String,
+    /// The environment variable of voters that holds the signing secret, `whsec_…`.
+    pub secret: SecretName,
+}
+
+impl Scaler {
+    /// Whether both control the same replicas, so that a change from one to the other removes none.
+    pub fn has_target_of(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Kubernetes(one), Self::Kubernetes(other)) => {
+                (&one.context, &one.namespace, &one.deployment, &one.leader_worker_set)
+                    == (&other.context, &other.namespace, &other.deployment, &other.leader_worker_set)
+            }
+            (Self::Webhook(_), Self::Webhook(_)) => true,
+            _ => self == other,
+        }
+    }
+}
+
+impl fmt::Display for Scaler {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Kubernetes(Kubernetes { namespace, deployment: Some(name), .. }) => {
+                write!(f, "Deployment {namespace}/{name}")
+            }
+            Self::Kubernetes(Kubernetes { namespace, leader_worker_set: name, .. }) => {
+                write!(f, "LeaderWorkerSet {namespace}/{}", name.as_deref().unwrap_or_default())
+            }
+            Self::Aws(Aws { group, .. }) => write!(f, "Auto Scaling group {group}"),
+            Self::Keda(_) => f.write_str("KEDA"),
+            // Its URL may contain a token.
+            Self::Webhook(_) => f.write_str("the webhook"),
+        }
+    }
+}
