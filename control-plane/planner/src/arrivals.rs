@@ -1,0 +1,98 @@
+//! Turns the counters of edges into rates. Demand is counted there, because agents see only what reached them: a full
+//! region, or one without replicas, would look calm.
+
+use crate::facts::Facts;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use types::fleet::{Demand, Flow};
+use types::{ModelName, Monotonic, NodeKey, RegionName};
+
+#[derive(Debug, Default)]
+pub(crate) struct Meter(BTreeMap<NodeKey, Edge>);
+
+#[derive(Debug)]
+struct Edge {
+    last: Arc<Demand>,
+    heard: Monotonic,
+    /// Arrived and served per second, for each flow of the last report.
+    rates: Vec<(f64, f64)>,
+}
+
+pub(crate) struct Arrivals<'a> {
+    by_model: BTreeMap<&'a ModelName, Vec<Sample<'a>>>,
+    is_complete: bool,
+}
+
+/// The flows of one model.
+#[derive(Clone, Copy)]
+pub(crate) struct ModelArrivals<'a> {
+    pub(crate) samples: &'a [Sample<'a>],
+    /// False if an edge has just fallen silent, or none reports.
+    pub(crate) is_complete: bool,
+}
+
+/// One flow at one edge.
+pub(crate) struct Sample<'a> {
+    pub(crate) origin: &'a RegionName,
+    pub(crate) flow: &'a Flow,
+    pub(crate) arrived_per_second: f64,
+    pub(crate) served_per_second: f64,
+}
+
+impl Meter {
+    pub(crate) fn read(&mut self, facts: &Facts<'_>) -> Arrivals<'_> {
+        for (name, report) in facts.edges {
+            let before = self.0.remove(name).filter(|edge| edge.last.boot == report.boot);
+            let edge = match before {
+                Some(edge) if report.uptime_ms <= edge.last.uptime_ms => edge,
+                before => {
+                    let rates = rates(before.as_ref().map(|edge| &*edge.last), report);
+                    Edge { last: report.clone(), heard: facts.now, rates }
+                }
+            };
+            self.0.insert(name.clone(), edge);
+        }
+        self.0.retain(|_, edge| facts.now.since(edge.heard) < SILENCE_MAX);
+        let mut by_model: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (name, edge) in &self.0 {
+            for (flow, &(arrived_per_second, served_per_second)) in edge.last.flows.iter().zip(&edge.rates) {
+                let sample = Sample { origin: &name.region, flow, arrived_per_second, served_per_second };
+                by_model.entry(&flow.model).or_default().push(sample);
+            }
+        }
+        let is_complete = !self.0.is_empty() && self.0.keys().all(|name| facts.edges.contains_key(name));
+        Arrivals { by_model, is_complete }
+    }
+}
+
+impl Arrivals<'_> {
+    pub(crate) fn of(&self, model: &ModelName) -> ModelArrivals<'_> {
+        let samples = self.by_model.get(model).map_or(&[][..], Vec::as_slice);
+        ModelArrivals { samples, is_complete: self.is_complete }
+    }
+}
+
+/// Without an earlier report, these are the means since the edge started.
+fn rates(before: Option<&Demand>, now: &Demand) -> Vec<(f64, f64)> {
+    let key = |flow: &Flow| (flow.model.clone(), flow.regions.clone(), flow.priority);
+    let earlier: BTreeMap<_, _> =
+        before.iter().flat_map(|it| &it.flows).map(|flow| (key(flow), flow)).collect();
+    let elapsed_ms = now.uptime_ms.saturating_sub(before.map_or(0, |before| before.uptime_ms));
+    let rate = |count: u64, before: u64| {
+        (count.saturating_sub(before) as f64 * 1000.0 / elapsed_ms.max(INTERVAL_MS_MIN) as f64).min(RATE_MAX)
+    };
+    let rates = |flow: &Flow| {
+        let (arrived, served) = earlier.get(&key(flow)).map_or((0, 0), |it| (it.arrived, it.served));
+        (rate(flow.arrived, arrived), rate(flow.served, served))
+    };
+    now.flows.iter().map(rates).collect()
+}
+
+/// A silent edge is taken to have the same load for this long. By then its clients have moved to other edges, or the
+/// queues at the engines show that they have not.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Edges report once a second. A shorter interval would make a burst of a single request.
+const INTERVAL_MS_MIN: u64 = 500;
+/// More than any edge can receive.
+const RATE_MAX: f64 = 1e6;

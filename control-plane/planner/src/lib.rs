@@ -1,0 +1,101 @@
+//! Decides how many replicas of each model run where, and says why.
+//!
+//! This package is pure: the caller passes the time and all [`Facts`], and writes the changes. So voters, the simulator
+//! and the tests run the same code. A round takes each model through these steps:
+//!
+//! | Module | Step |
+//! |---|---|
+//! | [`facts`] | the intent, and what agents, edges and scalers report |
+//! | [`census`] | the state of each replica, and the queues at the engines |
+//! | [`arrivals`] | requests per second at the edges, by residency class |
+//! | [`rates`] | learns how long a request and a start take, and how many requests a replica runs |
+//! | [`demand`], [`forecast`] | the replicas that each class needs by the time a new one would serve |
+//! | [`allocate`], [`regions`] | a number for each region, within the limits |
+//! | [`reconcile`] | the replicas to start, drain and put on standby; [`room`] finds their nodes |
+//! | [`explain`], [`headroom`], [`capacity`] | what operators see |
+//!
+//! All decisions are in the pools, and each change expects the revision that it was made from. So a round can be lost or
+//! repeated, and the next leader continues it. What the planner remembers only improves its estimates: without that, it
+//! removes nothing until it has watched for `scale_down_seconds`.
+//!
+//! **Invariant:** a missing report means unknown, never zero.
+
+mod allocate;
+mod arrivals;
+mod capacity;
+mod census;
+mod demand;
+mod explain;
+mod facts;
+mod forecast;
+mod headroom;
+mod memory;
+mod rates;
+mod reconcile;
+mod regions;
+mod room;
+
+pub use capacity::capacity;
+pub use facts::{Facts, Intent};
+
+use arrivals::Meter;
+use census::{Servers, Site};
+use memory::Memory;
+use reconcile::Reconciler;
+use room::Rooms;
+use std::collections::BTreeMap;
+use types::admin::fleet::{Headroom, ModelPlan};
+use types::intent::{Change, Deployment, Expect, Operation, Resource, Scaling};
+use types::{ModelName, NodeKey};
+
+#[derive(Debug, Default)]
+pub struct Planner {
+    meter: Meter,
+    models: BTreeMap<ModelName, Memory>,
+}
+
+/// The result of one round.
+#[derive(Debug, Default)]
+pub struct Round {
+    /// The changes of one model must be written together, because they share its budget.
+    pub changes: Vec<Vec<Change>>,
+    /// Hosts whose instances were terminated.
+    pub gone_hosts: Vec<NodeKey>,
+    pub plans: Vec<ModelPlan>,
+    /// For all models, scaled or not.
+    pub headroom: Vec<Headroom>,
+}
+
+impl Planner {
+    /// To be called every second or so.
+    pub fn round(&mut self, facts: &Facts<'_>) -> Round {
+        let (mut round, mut rooms) = (Round::default(), Rooms::new(facts));
+        let (arrivals, servers) = (self.meter.read(facts), Servers::new(facts));
+        self.models.retain(|model, _| facts.intent.models.contains_key(model));
+        for (name, model) in &facts.intent.models {
+            let memory = self.models.entry(name.clone()).or_insert_with(|| Memory::new(model, facts.now));
+            let sites = Site::all(name, model, facts, &servers, memory);
+            memory.observe(model, &sites, arrivals.of(name), facts.now);
+            round.headroom.extend(headroom::of(name, &sites, memory));
+            if model.scaling().is_none() && model.pools.is_empty() {
+                continue;
+            }
+            let mut outcome = Reconciler::new(name, model, facts, &sites, memory, &mut rooms).run();
+            outcome.changes.extend(end_of_fixed(model, facts));
+            round.changes.extend(Some(outcome.changes).filter(|changes| !changes.is_empty()));
+            round.gone_hosts.extend(outcome.gone_hosts);
+            round.plans.push(outcome.plan);
+        }
+        round
+    }
+}
+
+/// Removes a fixed number that has expired, so that a clock which steps back does not revive it.
+fn end_of_fixed(model: &facts::Model, facts: &Facts<'_>) -> Option<Change> {
+    let (deployment, revision) = model.deployment.as_ref()?;
+    let scaling = deployment.scaling?;
+    scaling.fixed.filter(|fixed| fixed.until_unix_ms <= facts.wall)?;
+    let ended = Deployment { scaling: Some(Scaling { fixed: None, ..scaling }), ..deployment.clone() };
+    let operation = Operation::Put(Resource::Deployment(Box::new(ended)));
+    Some(Change { expect: Expect::Revision(*revision), operation })
+}

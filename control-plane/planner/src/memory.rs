@@ -1,0 +1,221 @@
+//! What the planner remembers about one model between rounds. None of it is needed for safety.
+
+use crate::arrivals::{ModelArrivals, Sample};
+use crate::census::{Health, Site};
+use crate::demand::{Class, Sizing};
+use crate::facts::Model;
+use crate::forecast::Mean;
+use crate::rates::{Rates, Starts};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use types::fleet::Phase;
+use types::intent::{ReplicaSpec, Revision, Scaling};
+use types::{Backoff, Monotonic, NodeName, RegionName};
+
+#[derive(Debug)]
+pub(crate) struct Memory {
+    pub(crate) sites: BTreeMap<RegionName, SiteMemory>,
+    /// By the regions that they may use; `None` for all.
+    pub(crate) classes: BTreeMap<Option<Vec<RegionName>>, Class>,
+    pub(crate) rates: Rates,
+    pub(crate) sizing: Sizing,
+    /// Requests at engines and in their queues.
+    pub(crate) occupied: Mean,
+    pub(crate) waiting: u32,
+    /// Time since the model had a request, or since the planner has known it.
+    pub(crate) idle: Duration,
+    /// Whether all edges and agents have reported.
+    pub(crate) is_complete: bool,
+    pub(crate) known_since: Monotonic,
+    /// When an edge last woke a replica. Its report of the request may come later than the agent's.
+    pub(crate) woken_at: Option<Monotonic>,
+    pub(crate) shrunk_at: Option<Monotonic>,
+    observed_at: Monotonic,
+    spec: Option<ReplicaSpec>,
+    revision: Option<Revision>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct SiteMemory {
+    pub(crate) replicas: BTreeMap<NodeName, ReplicaMemory>,
+    pub(crate) starts: Starts,
+    /// Since when the scaler has fewer replicas than it was asked for.
+    pub(crate) short_since: Option<Monotonic>,
+    /// The last reason why a replica could not be had here, and until when none is tried.
+    pub(crate) setback: Option<(String, Monotonic)>,
+    /// The size of the pool when its GPUs began to fail, and when one last did.
+    evictions: Option<(u32, Monotonic)>,
+    /// Setbacks since a replica last started.
+    setbacks: u32,
+    /// Nodes on which a replica has failed. Others are preferred.
+    pub(crate) failed_nodes: Vec<NodeName>,
+    /// Nodes that have run the model, and probably have its weights and kernels cached.
+    pub(crate) warm_nodes: Vec<NodeName>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReplicaMemory {
+    /// `None` while there is no report.
+    pub(crate) phase: Option<Phase>,
+    pub(crate) is_leaving: bool,
+    /// When either of the two changed.
+    pub(crate) since: Monotonic,
+    pub(crate) has_served: bool,
+    /// When the planner asked for it, if it has seen that.
+    pub(crate) asked_at: Option<Monotonic>,
+}
+
+impl Memory {
+    pub(crate) fn new(model: &Model, now: Monotonic) -> Self {
+        let mut stored = model.pools.values().map(|(pool, _)| pool.learned);
+        let rates = Rates::new(stored.find(|learned| learned.request_ms.is_some()).unwrap_or_default());
+        let sites = model.pools.iter().map(|(region, (pool, _))| {
+            let mut site = SiteMemory::default();
+            pool.learned.start_ms.inspect(|ms| site.starts.add(Duration::from_millis((*ms).into())));
+            (region.clone(), site)
+        });
+        let sites = sites.collect();
+        Self {
+            sizing: sizing(model, &rates, &sites),
+            sites,
+            classes: BTreeMap::new(),
+            rates,
+            occupied: Mean::default(),
+            waiting: 0,
+            idle: Duration::ZERO,
+            is_complete: false,
+            known_since: now,
+            woken_at: None,
+            shrunk_at: None,
+            observed_at: now,
+            spec: model.spec.clone(),
+            revision: model.deployment.as_ref().map(|(_, revision)| *revision),
+        }
+    }
+
+    pub(crate) fn observe(
+        &mut self,
+        model: &Model,
+        sites: &[Site<'_>],
+        arrivals: ModelArrivals<'_>,
+        now: Monotonic,
+    ) {
+        self.follow(model);
+        self.sites.retain(|region, _| sites.iter().any(|site| site.region == region));
+        let elapsed = now.since(std::mem::replace(&mut self.observed_at, now)).clamp(ROUND_MIN, ROUND_MAX);
+        let mut members = sites.iter().flat_map(|site| &site.members);
+        self.is_complete = arrivals.is_complete && members.all(|member| member.health != Health::Unknown);
+        if self.is_complete {
+            let served = arrivals.samples.iter().map(|sample| sample.served_per_second).sum();
+            self.rates.learn(sites, served, elapsed);
+        }
+        self.sizing = sizing(model, &self.rates, &self.sites);
+        let queued: u32 = sites.iter().map(|site| site.load.queued).sum();
+        let occupied = queued + sites.iter().map(|site| site.load.running).sum::<u32>();
+        self.occupied.add(occupied.into(), elapsed, self.sizing.scale_down / 5);
+        self.waiting =
+            arrivals.samples.iter().map(|sample| sample.flow.held).fold(queued, u32::saturating_add);
+        self.observe_classes(arrivals.samples, queued, elapsed, now);
+        let own = if occupied > 0 { Duration::ZERO } else { self.idle + elapsed };
+        self.idle = self.classes.values().map(|class| class.idle).fold(own, Duration::min);
+    }
+
+    fn observe_classes(&mut self, samples: &[Sample<'_>], queued: u32, elapsed: Duration, now: Monotonic) {
+        let mut by_class: BTreeMap<_, Vec<&Sample<'_>>> = BTreeMap::new();
+        samples.iter().for_each(|sample| by_class.entry(&sample.flow.regions).or_default().push(sample));
+        let is_new = now.since(self.known_since) > FIRST_REPORTS;
+        for regions in by_class.keys() {
+            if !self.classes.contains_key(*regions) && self.classes.len() < CLASSES_MAX {
+                self.classes.insert((*regions).clone(), Class::new(is_new));
+            }
+        }
+        let at_engines = |sample: &Sample<'_>| f64::from(sample.flow.open.saturating_sub(sample.flow.held));
+        let all = samples.iter().map(at_engines).sum::<f64>().max(1.0);
+        self.classes.retain(|regions, class| {
+            let samples = by_class.get(regions).map_or(&[][..], Vec::as_slice);
+            let share = samples.iter().copied().map(at_engines).sum::<f64>() / all;
+            class.observe(samples, f64::from(queued) * share, self.sizing, elapsed, now);
+            class.idle < FORGOTTEN_AFTER
+        });
+    }
+
+    /// An operator who changes a deployment may have fixed what failed, and expects another try.
+    fn follow(&mut self, model: &Model) {
+        let revision = model.deployment.as_ref().map(|(_, revision)| *revision);
+        if std::mem::replace(&mut self.revision, revision) == revision {
+            return;
+        }
+        for site in self.sites.values_mut() {
+            (site.setback, site.setbacks) = (None, 0);
+        }
+        if std::mem::replace(&mut self.spec, model.spec.clone()) != model.spec {
+            self.rates.forget_slots();
+        }
+    }
+}
+
+impl SiteMemory {
+    /// Tries no replica here for a while. Replicas that fail together count once.
+    pub(crate) fn set_back(&mut self, why: String, backoff: Backoff, now: Monotonic) {
+        if self.waits_for(now).is_none() {
+            self.setback = Some((why, now + backoff.delay(self.setbacks)));
+            self.setbacks += 1;
+        }
+    }
+
+    pub(crate) fn waits_for(&self, now: Monotonic) -> Option<Duration> {
+        self.setback.as_ref().map(|(_, until)| until.since(now)).filter(|left| !left.is_zero())
+    }
+
+    pub(crate) fn started(&mut self, took: Option<Duration>, nodes: &[NodeName], now: Monotonic) {
+        took.inspect(|took| self.starts.add(*took));
+        nodes.iter().for_each(|node| remember(&mut self.warm_nodes, node));
+        self.failed_nodes.retain(|node| !nodes.contains(node));
+        if self.waits_for(now).is_none() {
+            (self.setback, self.setbacks) = (None, 0);
+        }
+    }
+
+    /// What the brake measures against. With the current size, each round could take another third.
+    pub(crate) fn size_before_evictions(&mut self, serving: u32, has_faults: bool, now: Monotonic) -> u32 {
+        let before = self.evictions.filter(|(_, last)| now.since(*last) < EVICTIONS_REMEMBERED);
+        let size = before.map_or(serving, |(size, _)| size);
+        self.evictions = if has_faults { Some((size, now)) } else { before };
+        size
+    }
+
+    pub(crate) fn failed_on(&mut self, nodes: &[NodeName]) {
+        nodes.iter().for_each(|node| remember(&mut self.failed_nodes, node));
+    }
+}
+
+fn remember(nodes: &mut Vec<NodeName>, node: &NodeName) {
+    nodes.retain(|known| known != node);
+    if nodes.len() == NODES_KEPT {
+        nodes.remove(0);
+    }
+    nodes.push(node.clone());
+}
+
+fn sizing(model: &Model, rates: &Rates, sites: &BTreeMap<RegionName, SiteMemory>) -> Sizing {
+    let (scaling, most) = (model.scaling().unwrap_or(Scaling::up_to(0)), f64::from(model.slots()));
+    Sizing {
+        request_seconds: rates.request_seconds().unwrap_or(0.0),
+        slots: rates.slots().unwrap_or(most).min(most).max(1.0),
+        utilization: f64::from(scaling.utilization_percent.max(1)) / 100.0,
+        start: sites.values().filter_map(|site| site.starts.usual()).max().unwrap_or_default(),
+        scale_down: Duration::from_secs(scaling.scale_down_seconds.max(1).into()),
+    }
+}
+
+const ROUND_MIN: Duration = Duration::from_millis(10);
+/// After a longer pause, one sample must not stand for all of it.
+const ROUND_MAX: Duration = Duration::from_secs(60);
+/// By then a new planner has heard every edge.
+const FIRST_REPORTS: Duration = Duration::from_secs(15);
+/// Requests of further classes still count through the queues of engines.
+const CLASSES_MAX: usize = 64;
+/// A class that is only used by day keeps its history.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(25 * 3600);
+const EVICTIONS_REMEMBERED: Duration = Duration::from_secs(600);
+const NODES_KEPT: usize = 64;
