@@ -1,14 +1,26 @@
 //! Builds the routing table from a snapshot of the intent, and checks the snapshot before it is used.
 
+mod pools;
+
 use crate::{Model, Node, Region, RoutingTable, Via};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use types::intent::{self, Deployment, Drain, DrainScope, Kind, NodeKind, Resource, ResourceId, Stored};
+use types::intent::{
+    self, Deployment, Drain, DrainScope, Kind, NodeKind, Pool, Resource, ResourceId, Stored,
+};
 use types::{ModelName, ModelVersion, NodeKey, RegionName, UnixMs};
 
 /// The kinds of resources that the table is built from.
-pub const KINDS: [Kind; 7] =
-    [Kind::Region, Kind::Zone, Kind::Node, Kind::Model, Kind::Version, Kind::Deployment, Kind::Drain];
+pub const KINDS: [Kind; 8] = [
+    Kind::Region,
+    Kind::Zone,
+    Kind::Node,
+    Kind::Model,
+    Kind::Version,
+    Kind::Deployment,
+    Kind::Drain,
+    Kind::Pool,
+];
 
 /// Returns the table for an edge in the region `here`, or all problems of the snapshot.
 pub fn build<'a>(
@@ -31,8 +43,9 @@ struct Builder<'a> {
     versions: BTreeMap<ResourceId, &'a Resource>,
     deployments: Vec<&'a Deployment>,
     drains: Vec<&'a Drain>,
+    pools: Vec<&'a Pool>,
     /// Servers, and the agents that host them.
-    hosted: Vec<(&'a NodeKey, NodeKey)>,
+    hosted: Vec<(NodeKey, NodeKey)>,
 }
 
 impl<'a> Builder<'a> {
@@ -45,7 +58,7 @@ impl<'a> Builder<'a> {
             Resource::Node(node) => {
                 let row = Node::new(node.zone.clone(), node.kind.clone());
                 self.table.nodes.insert(node.key.clone(), row);
-                self.hosted.extend(node.host().map(|host| (&node.key, host)));
+                self.hosted.extend(node.host().map(|host| (node.key.clone(), host)));
             }
             Resource::Zone(_) => drop(self.zones.insert(stored.resource.id())),
             Resource::Model(model) => {
@@ -57,6 +70,7 @@ impl<'a> Builder<'a> {
             }
             Resource::Deployment(deployment) => self.deployments.push(deployment),
             Resource::Drain(drain) => self.drains.push(drain),
+            Resource::Pool(pool) => self.pools.push(pool),
             // These belong to the tenant table.
             Resource::Policy(_) | Resource::Tenant(_) | Resource::Key(_) => {}
         }
@@ -89,33 +103,36 @@ impl<'a> Builder<'a> {
                 }
             }
         }
+        // A pool outlives its model for a moment, and may then only finish its requests.
+        self.pools.retain(|pool| self.models.contains_key(&ResourceId::Model(pool.key.model.clone())));
+        self.hosted.extend(pools::add(&mut self.table, &self.deployments, &self.pools));
         reach_through_agents(&mut self.table.nodes, self.hosted);
         let mut others = Vec::new();
         let deployed: BTreeMap<ModelName, ModelVersion> = self
             .deployments
             .iter()
-            .map(|deployment| (deployment.model.clone(), deployment.version))
+            .map(|deployment| (deployment.model.clone(), deployment.served_version()))
             .collect();
         for deployment in self.deployments {
             let by = ResourceId::Deployment(deployment.model.clone());
             let model = ResourceId::Model(deployment.model.clone());
-            let version = ResourceId::Version(deployment.version);
+            let version = ResourceId::Version(deployment.served_version());
             match self.versions.get(&version) {
                 Some(Resource::Version(known)) if known.model != deployment.model => {
                     others.push(format!("{by} names {version}, which is a version of {}", known.model));
                 }
                 Some(_) => {}
+                None if deployment.version.is_none() => {}
                 None => missing(by.clone(), version),
             }
             let Some((model, created)) = self.models.get(&model).copied() else {
                 missing(by, model);
                 continue;
             };
-            let placed = deployment.placements.iter().filter(|placement| placement.replicas_per_node > 0);
             let mut placed =
-                placed.map(|placement| (deployment.version, placement.region.clone())).peekable();
+                deployment.regions().map(|it| (deployment.served_version(), it.clone())).peekable();
             if placed.peek().is_some() {
-                let (version, waits) = (deployment.version, model.into());
+                let (version, waits) = (deployment.served_version(), model.into());
                 let row = Model { version, former: None, created, waits };
                 self.table.models.insert(deployment.model.clone(), row);
                 self.table.placed.extend(placed);
@@ -136,7 +153,11 @@ impl<'a> Builder<'a> {
                     created,
                     waits: model.into(),
                 });
-                self.table.placed.insert((model.version, key.region.clone()));
+                let place = (model.version, key.region.clone());
+                if !node.is_planned && !node.drained {
+                    self.table.idle.remove(&place);
+                }
+                self.table.placed.insert(place);
             }
         }
         problems.extend(others);
@@ -146,12 +167,12 @@ impl<'a> Builder<'a> {
 
 /// Gives hosted servers the address and the drain of their agent. A server whose host is no agent cannot be reached, and
 /// its probes say so.
-fn reach_through_agents(nodes: &mut BTreeMap<NodeKey, Node>, hosted: Vec<(&NodeKey, NodeKey)>) {
+fn reach_through_agents(nodes: &mut BTreeMap<NodeKey, Node>, hosted: Vec<(NodeKey, NodeKey)>) {
     for (key, host) in hosted {
         let Some(Node { kind: NodeKind::Agent(agent), drained, .. }) = nodes.get(&host).cloned() else {
             continue;
         };
-        let Some(server) = nodes.get_mut(key) else { continue };
+        let Some(server) = nodes.get_mut(&key) else { continue };
         server.via = Some(Arc::new(Via { agent, server: key.node.clone() }));
         server.drained |= drained;
     }
@@ -162,7 +183,7 @@ mod tests {
     use super::*;
     use crate::Waits;
     use std::time::Duration;
-    use types::intent::{EngineSettings, Placement, Revision, Version, Zone};
+    use types::intent::{Placement, Revision, Version, Zone};
 
     fn region(name: &str) -> Resource {
         Resource::Region(intent::Region {
@@ -224,12 +245,11 @@ mod tests {
     }
 
     fn deployment(model: &str, byte: u8, replicas_per_node: u16) -> Resource {
-        Resource::Deployment(Box::new(Deployment {
-            model: model.parse().unwrap(),
-            version: version(byte),
-            placements: vec![Placement { region: "us-east".parse().unwrap(), replicas_per_node }],
-            engine: EngineSettings::default(),
-        }))
+        Resource::Deployment(Box::new(Deployment::new(
+            model.parse().unwrap(),
+            version(byte),
+            vec![Placement::per_node("us-east".parse().unwrap(), replicas_per_node)],
+        )))
     }
 
     fn drain(scope: &str) -> Resource {

@@ -14,6 +14,8 @@ pub(crate) struct Index {
     versions: BTreeMap<ModelVersion, Vec<Pool>>,
     /// The regions where operators want each version to run.
     placed: BTreeSet<(ModelVersion, RegionName)>,
+    /// Those of them where the planner wants no replica now.
+    idle: BTreeSet<(ModelVersion, RegionName)>,
     /// When the next signal of a node becomes too old, by time. Each node appears at most once.
     expiries: BTreeSet<(Monotonic, u32)>,
     expires: BTreeMap<u32, Monotonic>,
@@ -61,6 +63,7 @@ impl Index {
         let before: Vec<RegionName> = self.regions.drain(..).map(|region| region.name).collect();
         self.regions = lists.regions;
         self.placed.clone_from(&table.placed);
+        self.idle.clone_from(&table.idle);
         let names: Vec<RegionName> = self.regions.iter().map(|region| region.name.clone()).collect();
         for region in &mut self.regions {
             region.rtt_us = names.iter().map(|from| geography::rtt_us(table, from, &region.name)).collect();
@@ -75,8 +78,10 @@ impl Index {
             let pools = self.regions.iter().map(|region| {
                 let pool = known.remove(&region.name).unwrap_or_default();
                 let mut listed = region.slots.iter().filter_map(|slot| nodes.get(*slot as usize)?.as_ref());
-                let is_wanted = self.placed.contains(&(version, region.name.clone()));
-                pool.relisted(region.slots.len(), listed.any(|node| !node.drained), is_wanted)
+                let place = (version, region.name.clone());
+                let in_use = listed.any(|node| !node.drained);
+                pool.relisted(region.slots.len(), in_use, self.placed.contains(&place))
+                    .idle(self.idle.contains(&place))
             });
             self.versions.insert(version, pools.collect());
             // The next decision removes signals that have become too old.
@@ -106,8 +111,8 @@ impl Index {
             self.versions.clear();
         }
         let pools = self.regions.iter().map(|region| {
-            let is_wanted = self.placed.contains(&(version, region.name.clone()));
-            Pool::of(region.slots.len(), is_wanted)
+            let place = (version, region.name.clone());
+            Pool::of(region.slots.len(), self.placed.contains(&place)).idle(self.idle.contains(&place))
         });
         let pools = pools.collect();
         self.versions.insert(version, pools);

@@ -18,6 +18,7 @@
 //! - [`shift`] and [`slow_start`]: how fast traffic moves between regions and returns to recovered nodes.
 //! - [`affinity`]: which node has which conversation cached, in tables of [`recent`] keys.
 //! - [`batch`]: when batch requests wait or make room at a server, whose slots [`capacity`] learns.
+//! - [`wake`]: which replica a request waits for while its model has none that is ready.
 //! - [`geography`]: distances between regions.
 //! - [`round`]: how many attempts a request gets, how long they may take, and when a second one starts beside a slow one.
 //! - [`budgets`]: how much work may be done twice; [`hedge`] when a first token is late, and [`resume_queue`] in which
@@ -52,6 +53,7 @@ mod signals;
 mod slow_start;
 pub mod table;
 pub mod version;
+pub mod wake;
 mod window;
 
 pub use affinity::{Cut, Prefix};
@@ -66,7 +68,9 @@ pub use request::{Choice, Cost, Family, NoRoute, Prediction, Purpose, Reason, Ro
 pub use resume_queue::{Ticket, Turn};
 pub use route::{is_elsewhere, route};
 pub use signals::Readiness;
-pub use table::{BadTable, Model, Node, Region, RoutingTable, Via, Waits};
+pub use table::{
+    BadTable, Model, Node, Region, RoutingTable, ScaledModel, ScaledPool, ScaledReplica, Via, Waits,
+};
 pub use version::version;
 
 /// Points in time for tests.

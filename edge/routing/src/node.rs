@@ -46,6 +46,8 @@ pub struct NodeHealth {
     pub(crate) slow_since: Option<Monotonic>,
     /// It was added to the table while the edge was running, and has not served yet.
     pub(crate) is_new: bool,
+    /// It is a replica of the planner, and has not served yet.
+    pub(crate) is_pending: bool,
     probes_missed: u32,
     /// Successful probes in a row since it was down; `None` if it is not recovering.
     probes_good: Option<u32>,
@@ -110,6 +112,7 @@ impl NodeHealth {
             rtt_us: None,
             slow_since: None,
             is_new: false,
+            is_pending: false,
             probes_missed: 0,
             probes_good: None,
             was_up: false,
@@ -195,7 +198,7 @@ impl NodeHealth {
     }
 
     pub fn readiness(&self, version: ModelVersion, now: Monotonic) -> Readiness {
-        if self.serves_only.as_ref().is_some_and(|only| !only.contains(&version)) {
+        if self.is_pending || self.serves_only.as_ref().is_some_and(|only| !only.contains(&version)) {
             return Readiness::NotReady;
         }
         let signals = self.versions.get(&version);
@@ -312,6 +315,7 @@ impl NodeHealth {
         if self.versions.len() >= VERSIONS_MAX && !self.versions.contains_key(&version) {
             return;
         }
+        self.is_pending &= !serves;
         let restarted = self.versions.entry(version).or_default().receive(frame, rtt, now);
         if restarted {
             self.breaker.replaced(now);

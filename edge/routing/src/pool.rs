@@ -22,6 +22,7 @@ pub(crate) struct Pool {
     full: BTreeSet<usize>,
     /// Operators want this version in this region.
     is_wanted: bool,
+    is_idle: bool,
     had_ready: bool,
     lost_at: Option<Monotonic>,
     pub(crate) returned_at: Option<Monotonic>,
@@ -104,6 +105,15 @@ impl Pool {
         Self { had_ready, lost_at, returned_at, shift, ..Self::of(nodes, is_wanted) }
     }
 
+    /// A pool that was scaled to zero is not lost, and does not recover when it grows again.
+    pub(crate) fn idle(self, is_idle: bool) -> Self {
+        if is_idle {
+            Self { is_idle, had_ready: false, lost_at: None, returned_at: None, ..self }
+        } else {
+            self
+        }
+    }
+
     pub(crate) fn member(&self, position: usize) -> Option<&Member> {
         let index = self.at.get(position).copied().flatten()?;
         self.members.get(index as usize)
@@ -154,7 +164,7 @@ impl Pool {
     /// Only a pool that has served can be lost. Otherwise a starting edge or a new deployment would look like an
     /// outage until the first replica is ready.
     pub(crate) fn note_ready(&mut self) {
-        self.had_ready |= self.sums.ready > 0 || !self.full.is_empty();
+        self.had_ready |= !self.is_idle && (self.sums.ready > 0 || !self.full.is_empty());
     }
 
     /// Records when the pool loses its last healthy node, and when one returns.

@@ -2,12 +2,15 @@
 //!
 //! It is always replaced as a whole, so that one decision sees one consistent state.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use types::base_url::is_host_name;
-use types::intent::{self, Agent, NodeKind};
-use types::{ModelName, ModelVersion, NodeKey, NodeName, Place, Price, RegionName, UnixMs, ZoneName};
+use types::intent::{self, Agent, NodeKind, ReplicaState};
+use types::{
+    ModelName, ModelVersion, NodeKey, NodeName, Place, Price, RegionName, TenantName, UnixMs, ZoneName,
+};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RoutingTable {
@@ -19,6 +22,38 @@ pub struct RoutingTable {
     pub placed: BTreeSet<(ModelVersion, RegionName)>,
     /// Prices of the versions that have one.
     pub prices: BTreeMap<ModelVersion, Price>,
+    /// Models whose replicas the planner adds and removes.
+    pub scaled: BTreeMap<ModelName, ScaledModel>,
+    /// Of `placed`, those where the planner wants no replica now. That is no outage.
+    pub idle: BTreeSet<(ModelVersion, RegionName)>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ScaledModel {
+    /// How long a request may wait for a replica.
+    pub hold: Duration,
+    pub pools: BTreeMap<RegionName, ScaledPool>,
+    /// The regions that only these tenants may use.
+    pub reserved: BTreeMap<RegionName, Vec<TenantName>>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ScaledPool {
+    /// The planner can add no replica.
+    pub is_blocked: bool,
+    pub start: Option<Duration>,
+    /// Without those that drain.
+    pub replicas: Vec<ScaledReplica>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ScaledReplica {
+    pub name: NodeName,
+    pub state: ReplicaState,
+    /// The node that gets its requests.
+    pub node: NodeKey,
+    /// Those that run its processes.
+    pub agents: Vec<NodeKey>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -37,6 +72,8 @@ pub struct Node {
     pub via: Option<Arc<Via>>,
     /// New requests go to other nodes.
     pub drained: bool,
+    /// A replica of the planner. It gets no request, and counts as no failure, until it has served.
+    pub is_planned: bool,
 }
 
 /// The way to a server through its agent.
@@ -49,7 +86,7 @@ pub struct Via {
 
 impl Node {
     pub fn new(zone: ZoneName, kind: NodeKind) -> Self {
-        Self { zone, kind, via: None, drained: false }
+        Self { zone, kind, via: None, drained: false, is_planned: false }
     }
 }
 
@@ -112,6 +149,24 @@ impl RoutingTable {
     pub fn is_drained(&self, key: &NodeKey) -> bool {
         self.nodes.get(key).is_some_and(|node| node.drained)
             || self.regions.get(&key.region).is_some_and(|region| region.drained)
+    }
+
+    /// The regions where a tenant may use a model: those of its `residency` that are not reserved for others. `None`
+    /// means all.
+    pub fn regions_for<'a>(
+        &self,
+        model: &str,
+        tenant: &TenantName,
+        residency: Option<&'a [RegionName]>,
+    ) -> Option<Cow<'a, [RegionName]>> {
+        let Some(model) = self.scaled.get(model).filter(|model| !model.reserved.is_empty()) else {
+            return residency.map(Cow::Borrowed);
+        };
+        let is_open = |region: &&RegionName| {
+            residency.is_none_or(|allowed| allowed.contains(region))
+                && model.reserved.get(*region).is_none_or(|tenants| tenants.contains(tenant))
+        };
+        Some(self.regions.keys().filter(is_open).cloned().collect())
     }
 
     /// Whether operators want the model to run in one of these regions; `None` means any.

@@ -1,0 +1,90 @@
+//! Adds the planner's replicas to a routing table. Each stock engine becomes a node, as if an operator had added it.
+
+use crate::{Node, RoutingTable, ScaledModel, ScaledPool, ScaledReplica};
+use std::time::Duration;
+use types::intent::{Deployment, NodeKind, Pool, ReplicaState};
+use types::{NodeKey, ZoneName};
+
+/// Returns the new nodes that agents host, each with its agent. What a pool names may no longer exist.
+pub(super) fn add(
+    table: &mut RoutingTable,
+    deployments: &[&Deployment],
+    pools: &[&Pool],
+) -> Vec<(NodeKey, NodeKey)> {
+    for deployment in deployments {
+        let Some(scaling) = deployment.scaling else { continue };
+        let mut model =
+            ScaledModel { hold: Duration::from_secs(scaling.hold_seconds.into()), ..Default::default() };
+        for placement in &deployment.placements {
+            let region = || placement.region.clone();
+            model.pools.insert(region(), ScaledPool::default());
+            if !placement.tenants.is_empty() {
+                model.reserved.insert(region(), placement.tenants.clone());
+            }
+            if placement.replicas_per_node == 0 {
+                table.idle.insert((deployment.served_version(), region()));
+            }
+        }
+        table.scaled.insert(deployment.model.clone(), model);
+    }
+    let mut hosted = Vec::new();
+    for pool in pools {
+        let replicas = add_replicas(table, pool, &mut hosted);
+        let scaled = table.scaled.get_mut(&pool.key.model).and_then(|it| it.pools.get_mut(&pool.key.region));
+        let Some(scaled) = scaled else {
+            // Its reservation is no longer known, and other tenants must not get it while it drains.
+            let is_reserved =
+                table.scaled.get(&pool.key.model).is_none_or(|model| !model.reserved.is_empty());
+            for ScaledReplica { name, .. } in replicas.iter().filter(|_| is_reserved) {
+                table.nodes.entry(pool.node(name)).and_modify(|node| node.drained = true);
+            }
+            continue;
+        };
+        if replicas.iter().any(|replica| replica.state == ReplicaState::Active) {
+            let deployment = deployments.iter().find(|deployment| deployment.model == pool.key.model);
+            deployment.map(|it| table.idle.remove(&(it.served_version(), pool.key.region.clone())));
+        }
+        let start = pool.learned.start_ms.map(|ms| Duration::from_millis(ms.into()));
+        *scaled = ScaledPool { is_blocked: pool.is_blocked, start, replicas };
+    }
+    hosted
+}
+
+/// Returns those that stay.
+fn add_replicas(
+    table: &mut RoutingTable,
+    pool: &Pool,
+    hosted: &mut Vec<(NodeKey, NodeKey)>,
+) -> Vec<ScaledReplica> {
+    let mut staying = Vec::new();
+    for replica in pool.replicas.iter().filter(|_| table.regions.contains_key(&pool.key.region)) {
+        let agents: Vec<NodeKey> = replica.nodes.iter().map(|node| pool.node(node)).collect();
+        if !agents.iter().all(|agent| table.nodes.contains_key(agent)) {
+            continue;
+        }
+        let key = pool.node(&replica.name);
+        if let Some(server) = pool.server(replica).filter(|_| !table.nodes.contains_key(&key)) {
+            let zone = agents.first().map_or_else(unknown_zone, |agent| table.nodes[agent].zone.clone());
+            table
+                .nodes
+                .insert(key.clone(), Node { is_planned: true, ..Node::new(zone, NodeKind::OpenAi(server)) });
+            hosted.extend(agents.first().map(|agent| (key.clone(), agent.clone())));
+        }
+        if replica.state.is_leaving() {
+            table.nodes.entry(key).and_modify(|node| node.drained = true);
+            continue;
+        }
+        let node = Some(key).filter(|key| table.nodes.contains_key(key)).or(agents.first().cloned());
+        staying.extend(node.map(|node| ScaledReplica {
+            name: replica.name.clone(),
+            state: replica.state,
+            node,
+            agents,
+        }));
+    }
+    staying
+}
+
+fn unknown_zone() -> ZoneName {
+    "unknown".parse().expect("it is a name")
+}
