@@ -1,0 +1,196 @@
+//! Decides whether one GPU has a fault. It is pure: its only clock is the samples, which come once a second.
+//!
+//! | Fault | Clears |
+//! |---|---|
+//! | NVML says that it is lost, or misses it twice in a row | after 10 good samples |
+//! | the driver's advice, a failed row remapping, MIG | after 10 good samples |
+//! | hardware throttling for 60 samples | after 300 good samples |
+//! | XID 79 | when the GPU was lost and responds again, or after a reset |
+//! | other hardware XIDs | after a reset |
+//! | new uncorrected ECC errors, XID 48, NVLink XIDs | after a reset, or 300 samples without advice |
+//! | a failed self-test | when one passes |
+//!
+//! A reset shows in that the driver withdraws its advice to reset or reboot, or the count of ECC errors falls. An
+//! unknown value neither raises nor clears a fault. Nothing is stored, so a restart of the agent forgets XIDs.
+
+mod catalog;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+pub use catalog::Advice;
+use catalog::{REBOOT, RESET};
+
+use crate::Fault;
+
+/// What a sample says about health. `None` is unknown.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Signs {
+    pub advice: Option<Advice>,
+    pub ecc_errors: Option<u64>,
+    /// A remapping that is only pending takes effect at the next reset, and is no fault.
+    pub has_failed_remapping: Option<bool>,
+    pub is_throttled: Option<bool>,
+    pub is_mig: Option<bool>,
+}
+
+#[derive(Debug, Default)]
+pub struct Health {
+    faults: BTreeMap<Cause, Held>,
+    /// Samples in a row.
+    missed: u32,
+    throttled: u32,
+    /// The last known values.
+    advice: Option<Advice>,
+    ecc_errors: Option<u64>,
+}
+
+/// Of several faults, the first in this order is reported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    OffTheBus,
+    Lost,
+    Remapping,
+    Xid,
+    /// An error that the GPU may have recovered from. The driver knows.
+    Suspect,
+    Advice,
+    Throttling,
+    Mig,
+    SelfTest,
+}
+
+#[derive(Debug)]
+struct Held {
+    fault: Fault,
+    good_samples: u32,
+}
+
+impl Health {
+    pub fn fault(&self) -> Option<Fault> {
+        let (cause, held) = self.faults.first_key_value()?;
+        let mut fault = held.fault.clone();
+        // The error says best what happened, and the driver what to do about it.
+        if let (Cause::Xid | Cause::Suspect, Some(driver)) = (cause, self.faults.get(&Cause::Advice)) {
+            fault.advice.clone_from(&driver.fault.advice);
+        }
+        Some(fault)
+    }
+
+    /// Whether a passed self-test would put the GPU back into service.
+    pub fn awaits_test(&self) -> bool {
+        self.faults.keys().eq([&Cause::SelfTest])
+    }
+
+    pub fn sampled(&mut self, signs: Signs) {
+        self.forget_after_reset(signs);
+        self.missed = 0;
+        self.count(Cause::Lost, true);
+
+        let advises_nothing = signs.advice == Some(Advice::Nothing);
+        self.count(Cause::Advice, advises_nothing);
+        if let Some((detail, advice)) = signs.advice.and_then(Advice::words) {
+            self.faults.remove(&Cause::Advice);
+            self.raise(Cause::Advice, detail, advice);
+        }
+        self.advice = signs.advice.or(self.advice);
+
+        self.count(Cause::Suspect, advises_nothing);
+        if let Some(errors) = signs.ecc_errors {
+            // Errors from before the agent started are settled if the driver is content.
+            let settled = self.ecc_errors.unwrap_or(if advises_nothing { errors } else { 0 });
+            if errors > settled {
+                self.raise(Cause::Suspect, "its memory has uncorrected ECC errors", RESET);
+            }
+            self.ecc_errors = Some(errors);
+        }
+
+        self.count(Cause::Remapping, signs.has_failed_remapping == Some(false));
+        if signs.has_failed_remapping == Some(true) {
+            self.raise(Cause::Remapping, "a bad memory row could not be remapped", "replace the GPU");
+        }
+
+        self.count(Cause::Throttling, signs.is_throttled == Some(false));
+        self.throttled = if signs.is_throttled == Some(true) { self.throttled.saturating_add(1) } else { 0 };
+        if self.throttled >= THROTTLED_SAMPLES {
+            self.raise(Cause::Throttling, "its hardware is throttling", "check its cooling and power supply");
+        }
+
+        self.count(Cause::Mig, signs.is_mig == Some(false));
+        if signs.is_mig == Some(true) {
+            let detail = "MIG is enabled, so it cannot be used as a whole GPU";
+            self.raise(Cause::Mig, detail, "stop the agent and run `nvidia-smi -mig 0` for this GPU");
+        }
+    }
+
+    /// NVML has listed the GPUs, and this one was not among them.
+    pub fn missed(&mut self) {
+        self.missed = self.missed.saturating_add(1);
+        if self.missed >= MISSED_SAMPLES {
+            self.raise(Cause::Lost, "it has vanished from the driver's list", REBOOT);
+        }
+    }
+
+    pub fn lost(&mut self) {
+        self.missed = MISSED_SAMPLES;
+        self.raise(Cause::Lost, "the driver reports it as lost", REBOOT);
+    }
+
+    pub fn xid(&mut self, xid: u64) {
+        if let Some((cause, meaning)) = catalog::xid(xid) {
+            let advice = if cause == Cause::OffTheBus { REBOOT } else { RESET };
+            self.raise(cause, &format!("XID {xid}: {meaning}"), advice);
+        }
+    }
+
+    /// A failure reads "cause; fix", as a [`crate::SelfTestError`] does.
+    pub fn tested(&mut self, result: &Result<(), String>) {
+        self.faults.remove(&Cause::SelfTest);
+        if let Err(failure) = result {
+            let (cause, fix) =
+                failure.rsplit_once("; ").unwrap_or((failure, "run `rhumb doctor` on the host"));
+            self.raise(Cause::SelfTest, &format!("the self-test failed: {cause}"), fix);
+        }
+    }
+
+    fn forget_after_reset(&mut self, signs: Signs) {
+        let is_withdrawn = matches!(
+            (self.advice, signs.advice),
+            (Some(Advice::Reset | Advice::Reboot), Some(Advice::Nothing))
+        );
+        let has_fewer_errors =
+            signs.ecc_errors.zip(self.ecc_errors).is_some_and(|(now, before)| now < before);
+        if is_withdrawn || has_fewer_errors {
+            self.faults.retain(|cause, _| !matches!(cause, Cause::OffTheBus | Cause::Xid | Cause::Suspect));
+        }
+        if self.missed >= MISSED_SAMPLES {
+            self.faults.remove(&Cause::OffTheBus);
+        }
+    }
+
+    /// The first words for a cause stay, because later errors tend to be its consequences.
+    fn raise(&mut self, cause: Cause, detail: &str, advice: &str) {
+        let is_lost = matches!(cause, Cause::OffTheBus | Cause::Lost);
+        let fault = Fault { is_lost, detail: detail.to_owned(), advice: advice.to_owned() };
+        self.faults.entry(cause).or_insert(Held { fault, good_samples: 0 }).good_samples = 0;
+    }
+
+    /// Clears a fault after enough good samples in a row.
+    fn count(&mut self, cause: Cause, is_good: bool) {
+        let Some(held) = self.faults.get_mut(&cause) else { return };
+        held.good_samples = if is_good { held.good_samples + 1 } else { 0 };
+        let is_slow = matches!(cause, Cause::Throttling | Cause::Suspect);
+        if held.good_samples >= if is_slow { PROBATION_SAMPLES } else { GOOD_SAMPLES } {
+            self.faults.remove(&cause);
+        }
+    }
+}
+
+/// Two, because one failed call must not end a replica's streams.
+const MISSED_SAMPLES: u32 = 2;
+/// Hardware also slows down briefly when it changes its clocks, or at a peak of power.
+const THROTTLED_SAMPLES: u32 = 60;
+const GOOD_SAMPLES: u32 = 10;
+/// A drained GPU cools down and makes no errors, so it looks good soon. This limits how often its replica moves.
+const PROBATION_SAMPLES: u32 = 300;

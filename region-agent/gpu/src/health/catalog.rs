@@ -1,0 +1,68 @@
+//! What the driver's numbers mean, after NVIDIA's XID catalog and `nvml.h`.
+
+use super::Cause;
+
+pub const REBOOT: &str = "reboot the host";
+/// The driver rejects a reset while any process has the GPU open, and the agent has, through NVML.
+pub const RESET: &str = "stop the agent and run `nvidia-smi --gpu-reset`, or reboot the host";
+
+/// The XIDs that are faults. The others are bugs of an engine (13, 31, 43), follow another error (45), or report what
+/// the GPU has handled (63, 94). If one that is not listed matters, the driver's advice says so.
+pub(super) fn xid(xid: u64) -> Option<(Cause, &'static str)> {
+    Some(match xid {
+        79 => (Cause::OffTheBus, "it has fallen off the bus"),
+        46 => (Cause::Xid, "it has stopped processing"),
+        62 => (Cause::Xid, "its microcontroller has halted"),
+        64 => (Cause::Xid, "a memory row could not be remapped"),
+        95 => (Cause::Xid, "uncontained memory error"),
+        109 => (Cause::Xid, "a context switch timed out"),
+        110 => (Cause::Xid, "security fault"),
+        119 | 120 => (Cause::Xid, "its system processor (GSP) has failed"),
+        140 => (Cause::Xid, "unrecovered ECC error"),
+        143 => (Cause::Xid, "it could not be initialized"),
+        155 | 156 => (Cause::Xid, "fatal NVLink or resource error"),
+        158 => (Cause::Xid, "fatal timeout"),
+        48 => (Cause::Suspect, "double-bit ECC error"),
+        74 | 144..=150 => (Cause::Suspect, "NVLink error"),
+        _ => return None,
+    })
+}
+
+/// The driver's recovery action (field 230).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Advice {
+    Nothing,
+    Reset,
+    Reboot,
+    DrainPeers,
+    RecoverImex,
+}
+
+impl Advice {
+    pub fn from_field(value: u64) -> Option<Self> {
+        match value {
+            0 => Some(Self::Nothing),
+            1 | 4 | 6 => Some(Self::Reset),
+            2 | 7 => Some(Self::Reboot),
+            3 => Some(Self::DrainPeers),
+            5 => Some(Self::RecoverImex),
+            _ => None,
+        }
+    }
+
+    /// The detail and the advice of its fault.
+    pub(super) fn words(self) -> Option<(&'static str, &'static str)> {
+        match self {
+            Self::Nothing => None,
+            Self::Reset => Some(("the driver asks for a reset", RESET)),
+            Self::Reboot => Some(("the driver asks for a reboot", REBOOT)),
+            Self::DrainPeers => {
+                Some(("the driver asks to drain peer-to-peer traffic", "stop all processes that use the GPU"))
+            }
+            Self::RecoverImex => Some((
+                "the driver asks to recover the IMEX domain",
+                "restart nvidia-imex on the domain's hosts",
+            )),
+        }
+    }
+}

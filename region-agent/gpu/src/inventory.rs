@@ -1,0 +1,176 @@
+//! Every GPU that was ever seen, by UUID. Changes of faults and problems are logged here, once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tracing::{info, warn};
+
+use crate::child::Turn;
+use crate::health::{Health, Signs};
+use crate::{Gpu, Reading};
+
+#[derive(Default)]
+pub struct Inventory {
+    entries: BTreeMap<String, Entry>,
+    problem: Option<String>,
+    logged_problem: Option<String>,
+    /// When the watcher entered NVML, unless it is pausing.
+    calling_since: Option<Instant>,
+}
+
+/// What NVML says about one GPU.
+pub enum Sample {
+    /// Without `last_xid` and `fault`.
+    Read(Gpu, Signs),
+    Lost {
+        uuid: String,
+    },
+    /// Not even its UUID is known.
+    Unreadable {
+        index: u32,
+        error: String,
+    },
+}
+
+#[derive(Default)]
+struct Entry {
+    gpu: Gpu,
+    health: Health,
+    turn: Arc<Turn>,
+}
+
+impl Inventory {
+    pub fn reading(&mut self) -> Reading {
+        let mut gpus: Vec<Gpu> = self.entries.values().map(|entry| entry.gpu.clone()).collect();
+        gpus.sort_by_key(|gpu| gpu.index);
+        let mut problem = self.problem.clone();
+        if self.calling_since.is_some_and(|since| since.elapsed() > HANG) {
+            gpus.iter_mut().for_each(forget_gauges);
+            problem =
+                Some(format!("an NVML call has not returned for over {HANG:?}; look for NVRM in `dmesg`"));
+        }
+        // The watcher cannot report its own hang, so readers do.
+        if problem != self.logged_problem {
+            match &problem {
+                Some(problem) => warn!(problem, "cannot read GPUs"),
+                None => info!("GPUs can be read again"),
+            }
+            self.logged_problem.clone_from(&problem);
+        }
+        Reading { gpus, problem }
+    }
+
+    pub fn calling(&mut self) {
+        self.calling_since = Some(Instant::now());
+    }
+
+    /// NVML fails as a whole, which says nothing about any GPU.
+    pub fn failed(&mut self, problem: String) {
+        self.entries.values_mut().for_each(|entry| forget_gauges(&mut entry.gpu));
+        (self.problem, self.calling_since) = (Some(problem), None);
+    }
+
+    /// That is normal on a CPU node.
+    pub fn has_no_library(&mut self) {
+        self.failed("libnvidia-ml.so.1 is no longer installed; reinstall the NVIDIA driver".to_owned());
+        self.problem.take_if(|_| self.entries.is_empty());
+    }
+
+    pub fn sampled(&mut self, samples: Vec<Sample>) {
+        let mut missing: Vec<String> = self.entries.keys().cloned().collect();
+        let mut unreadable = Vec::new();
+        for sample in samples {
+            match sample {
+                Sample::Read(gpu, signs) => {
+                    missing.retain(|uuid| *uuid != gpu.uuid);
+                    self.read(gpu, signs);
+                }
+                Sample::Lost { uuid } => {
+                    missing.retain(|missing| *missing != uuid);
+                    self.change(&uuid, |entry| {
+                        forget_gauges(&mut entry.gpu);
+                        entry.health.lost();
+                    });
+                }
+                Sample::Unreadable { index, error } => unreadable.push(format!("GPU {index}: {error}")),
+            }
+        }
+        for uuid in &missing {
+            self.change(uuid, |entry| {
+                forget_gauges(&mut entry.gpu);
+                entry.health.missed();
+            });
+        }
+        // A known GPU that cannot be read gets a fault. One that was never identified can only be told this way.
+        self.problem = (unreadable.len() > missing.len())
+            .then(|| format!("NVML cannot identify {}; look for NVRM in `dmesg`", unreadable.join(", ")));
+    }
+
+    pub fn xid(&mut self, uuid: &str, xid: u64) {
+        self.change(uuid, |entry| {
+            // A crashing engine can cause the same XID thousands of times.
+            if entry.gpu.last_xid.replace(xid) != Some(xid) {
+                info!(gpu = uuid, xid, "GPU reported an XID");
+            }
+            entry.health.xid(xid);
+        });
+    }
+
+    pub fn tested(&mut self, uuid: &str, result: &Result<(), String>) {
+        self.change(uuid, |entry| entry.health.tested(result));
+    }
+
+    pub fn awaiting_test(&self) -> Vec<String> {
+        let awaiting = self.entries.iter().filter(|(_, entry)| entry.health.awaits_test());
+        awaiting.map(|(uuid, _)| uuid.clone()).collect()
+    }
+
+    pub fn turn(&self, uuid: &str) -> Option<Arc<Turn>> {
+        self.entries.get(uuid).map(|entry| Arc::clone(&entry.turn))
+    }
+
+    fn read(&mut self, mut gpu: Gpu, signs: Signs) {
+        let uuid = gpu.uuid.clone();
+        if self.entries.len() < GPUS_MAX as usize {
+            self.entries.entry(uuid.clone()).or_default();
+        }
+        self.change(&uuid, |entry| {
+            let known = std::mem::take(&mut entry.gpu);
+            if gpu.name.is_empty() {
+                gpu.name = known.name;
+            }
+            if gpu.memory_mib == 0 {
+                gpu.memory_mib = known.memory_mib;
+            }
+            entry.gpu = Gpu { last_xid: known.last_xid, fault: known.fault, ..gpu };
+            entry.health.sampled(signs);
+        });
+    }
+
+    fn change(&mut self, uuid: &str, change: impl FnOnce(&mut Entry)) {
+        let Some(entry) = self.entries.get_mut(uuid) else { return };
+        change(entry);
+        let (fault, index) = (entry.health.fault(), entry.gpu.index);
+        if fault == entry.gpu.fault {
+            return;
+        }
+        match &fault {
+            Some(fault) => {
+                warn!(gpu = uuid, index, fault.is_lost, fault.detail, fault.advice, "GPU has a fault");
+            }
+            None => info!(gpu = uuid, index, "GPU fault cleared"),
+        }
+        entry.gpu.fault = fault;
+    }
+}
+
+fn forget_gauges(gpu: &mut Gpu) {
+    let Gpu { index, uuid, name, memory_mib, last_xid, fault, .. } = std::mem::take(gpu);
+    *gpu = Gpu { index, uuid, name, memory_mib, last_xid, fault, ..Gpu::default() };
+}
+
+/// Calls usually take milliseconds, and waiting for events takes at most a second.
+const HANG: Duration = Duration::from_secs(5);
+/// The driver supports 32 on a host. More than twice that is garbage.
+pub const GPUS_MAX: u32 = 64;

@@ -1,0 +1,46 @@
+//! What is known about the GPUs of a node.
+
+use serde::{Deserialize, Serialize};
+
+/// A CPU node has neither GPUs nor a problem.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reading {
+    /// All that were ever seen, ordered by index.
+    pub gpus: Vec<Gpu>,
+    /// Why the list may be incomplete or out of date.
+    pub problem: Option<String>,
+}
+
+/// A gauge is `None` if the card does not support it, its value is implausible, or NVML does not respond.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gpu {
+    /// As `nvidia-smi` shows it. Indexes shift when a GPU vanishes, and that GPU keeps its last one: only the UUID is
+    /// unique.
+    pub index: u32,
+    pub uuid: String,
+    pub name: String,
+    /// The last plausible value, or 0 if there has never been one.
+    pub memory_mib: u32,
+    pub memory_used_mib: Option<u32>,
+    pub utilization_percent: Option<u32>,
+    pub temperature_celsius: Option<u32>,
+    /// Uncorrected errors since the driver was loaded or the GPU was reset.
+    pub ecc_errors: Option<u64>,
+    pub remapped_rows: Option<u64>,
+    /// Whether the hardware slows itself down. The software power cap is normal at full load, and does not count.
+    pub is_throttled: Option<bool>,
+    /// The latest XID since watching began, even a harmless one.
+    pub last_xid: Option<u64>,
+    pub fault: Option<Fault>,
+}
+
+/// Why a GPU must not serve.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fault {
+    /// It computes nothing any more, so there is no point in waiting for its streams to end.
+    pub is_lost: bool,
+    /// Such as "XID 79: it has fallen off the bus".
+    pub detail: String,
+    /// Such as "reboot the host".
+    pub advice: String,
+}

@@ -1,0 +1,7 @@
+//! The library against fakes of NVML and CUDA, through the real `nvml-wrapper` and `cudarc`.
+
+#![allow(clippy::unwrap_used)]
+
+mod self_test;
+mod watch;
+mod world;
