@@ -1,0 +1,159 @@
+//! What moto lacks: old descriptions, failed launches, throttling, and AWS's checks. `tests/platforms` uses moto.
+
+use super::*;
+use crate::driver::Platform;
+use crate::mock::{Leader, serve};
+use axum::response::{IntoResponse, Response};
+use http::StatusCode;
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// A group whose description does not follow writes.
+#[derive(Default)]
+struct Mock {
+    min: u32,
+    desired: u32,
+    /// Ids and lifecycle states.
+    instances: Vec<(&'static str, &'static str)>,
+    activities: String,
+    /// The code of an error for every request.
+    rejects: Option<&'static str>,
+    requests: usize,
+    writes: Vec<String>,
+}
+
+impl Mock {
+    fn respond(&mut self, form: &BTreeMap<String, String>) -> Response {
+        self.requests += 1;
+        let action = form["Action"].as_str();
+        let is_pending = |id: &String| self.instances.contains(&(id, "Pending"));
+        let is_invalid = match action {
+            "SetInstanceProtection" => form.values().any(is_pending),
+            "SetDesiredCapacity" => !(self.min..=5).contains(&form["DesiredCapacity"].parse().unwrap()),
+            _ => false,
+        };
+        if let Some(code) = self.rejects.or(is_invalid.then_some("ValidationError")) {
+            let error = format!("<Type>Sender</Type><Code>{code}</Code><Message>no, {TOKEN}</Message>");
+            return (
+                StatusCode::BAD_REQUEST,
+                format!("<ErrorResponse><Error>{error}</Error></ErrorResponse>"),
+            )
+                .into_response();
+        }
+        let result = match action {
+            "DescribeAutoScalingGroups" => self.description(),
+            "DescribeScalingActivities" => format!("<Activities>{}</Activities>", self.activities),
+            _ => {
+                let fields = ["DesiredCapacity", "InstanceId", "ShouldDecrementDesiredCapacity"];
+                let values: Vec<_> = fields.iter().filter_map(|name| form.get(*name).cloned()).collect();
+                self.writes.extend((!values.is_empty()).then(|| values.join(" ")));
+                String::new()
+            }
+        };
+        format!("<{action}Response><{action}Result>{result}</{action}Result><ResponseMetadata/></{action}Response>").into_response()
+    }
+
+    fn description(&self) -> String {
+        let member = |(id, state): &(_, _)| {
+            format!("<member><InstanceId>{id}</InstanceId><LifecycleState>{state}</LifecycleState></member>")
+        };
+        let (Self { min, desired, .. }, members) =
+            (self, self.instances.iter().map(member).collect::<String>());
+        format!(
+            "<AutoScalingGroups><member><MinSize>{min}</MinSize><MaxSize>5</MaxSize>
+             <DesiredCapacity>{desired}</DesiredCapacity><Instances>{members}</Instances></member></AutoScalingGroups>"
+        )
+    }
+
+    async fn start(self, token: &str) -> (Leader, Arc<Mutex<Self>>) {
+        let mock = Arc::new(Mutex::new(self));
+        let shared = Arc::clone(&mock);
+        let url = serve(move |headers, body| {
+            assert!(
+                headers["authorization"].to_str().unwrap().contains("/eu-west-1/autoscaling/aws4_request")
+            );
+            shared.lock().respond(&serde_urlencoded::from_str(body).unwrap())
+        });
+        let credentials =
+            AmazonS3Builder::new().with_access_key_id("id").with_secret_access_key("key").with_token(token);
+        let settings = Aws { region: "eu-west-1".to_owned(), group: "gpus".to_owned() };
+        let group = Group::new(&settings, Some(url.await), credentials).unwrap();
+        (Leader::new(Platform::Aws(group.into())), mock)
+    }
+}
+
+const TOKEN: &str = "session-t0ken";
+
+fn ids(report: &ScalerReport) -> Vec<&str> {
+    report.units.iter().map(|unit| unit.id.as_str()).collect()
+}
+
+#[tokio::test]
+async fn an_old_description_is_no_rival_and_repeats_no_write() {
+    let instances =
+        vec![("i-a", "InService"), ("i-b", "InService"), ("i-c", "Pending"), ("i-d", "Terminating:Wait")];
+    let (mut leader, mock) = Mock { desired: 3, instances, ..Mock::default() }.start(TOKEN).await;
+    for seconds in [0, 25] {
+        let report = leader.sync(seconds, Some(2), &["i-a"]).await.unwrap();
+        assert_eq!((report.replicas, &report.rival, ids(&report)), (Some(2), &None, vec!["i-b", "i-c"]));
+    }
+    assert!(leader.sync(60, Some(2), &["i-a"]).await.unwrap().rival.is_some());
+    assert_eq!(mock.lock().writes, ["i-a true"]);
+}
+
+#[tokio::test]
+async fn the_limits_of_the_group_are_kept() {
+    let (mut leader, mock) =
+        Mock { min: 1, desired: 1, instances: vec![("i-a", "InService")], ..Mock::default() }
+            .start(TOKEN)
+            .await;
+    let report = leader.sync(0, Some(0), &["i-a"]).await.unwrap();
+    assert_eq!((report.rival.as_deref(), ids(&report)), (Some("the group's minimum size of 1"), vec!["i-a"]));
+    assert_eq!(leader.sync(0, Some(9), &["i-a"]).await.unwrap().rival, None);
+    assert_eq!(mock.lock().writes, ["5", "i-a false"]);
+}
+
+#[tokio::test]
+async fn only_a_last_and_recent_failed_launch_is_no_capacity() {
+    let activity = |doing, second, status| {
+        format!(
+            "<member><Description>{doing} a new EC2 instance.</Description><StatusCode>{status}</StatusCode>
+             <StartTime>2026-01-01T00:00:0{second}.123Z</StartTime><StatusMessage>No p5 &amp; no p4</StatusMessage></member>"
+        )
+    };
+    let activities = activity("Terminating", 3, "Successful") + &activity("Launching", 2, "Failed");
+    let (mut leader, mock) = Mock { desired: 2, activities, ..Mock::default() }.start(TOKEN).await;
+    assert_eq!(leader.sync(10, Some(2), &[]).await.unwrap().no_capacity.as_deref(), Some("No p5 & no p4"));
+    assert_eq!(leader.sync(700, Some(2), &[]).await.unwrap().no_capacity, None);
+
+    let activities = activity("Launching", 4, "PreInService") + &mock.lock().activities;
+    let (mut leader, mock) = Mock { desired: 2, activities, ..Mock::default() }.start(TOKEN).await;
+    assert_eq!(leader.sync(10, Some(2), &[]).await.unwrap().no_capacity, None);
+    leader.sync(10, Some(0), &[]).await.unwrap();
+    assert_eq!(mock.lock().writes, ["0"], "instances that do not exist need no draining");
+}
+
+#[tokio::test]
+async fn requests_are_paced_and_even_a_new_wish_waits_after_throttling() {
+    let (mut leader, mock) = Mock::default().start(TOKEN).await;
+    for seconds in 0..10 {
+        leader.sync(seconds, Some(0), &[]).await.unwrap();
+    }
+    assert_eq!(mock.lock().requests, 1);
+    mock.lock().rejects = Some("Throttling");
+    for wanted in [1, 2] {
+        assert!(leader.sync(9, Some(wanted), &[]).await.unwrap_err().contains("Throttling"));
+    }
+    assert_eq!(mock.lock().requests, 2);
+    mock.lock().rejects = None;
+    assert_eq!(leader.sync(20, Some(2), &[]).await.unwrap().replicas, Some(2));
+}
+
+#[tokio::test]
+async fn errors_name_their_fix_and_no_token() {
+    let (mut leader, _) = Mock { rejects: Some("AccessDenied"), ..Mock::default() }.start(TOKEN).await;
+    let error = leader.sync(0, None, &[]).await.unwrap_err();
+    assert!(error.contains("no, ***; allow autoscaling:DescribeAutoScalingGroups"), "{error}");
+    let (mut leader, _) = Mock::default().start("pasted\n").await;
+    assert!(leader.sync(0, None, &[]).await.unwrap_err().contains("a line break"));
+}

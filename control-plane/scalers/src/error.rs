@@ -1,0 +1,97 @@
+//! Why a driver has failed. Operators see the whole chain, so it contains no secret and no URL of a webhook.
+
+use std::sync::Arc;
+use std::time::Duration;
+use types::SecretName;
+
+/// It is shared, because a driver repeats its last error until it tries again.
+type Cause = Arc<dyn std::error::Error + Send + Sync>;
+
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum Error {
+    #[error("this build of rhumb lacks the feature `{0}`; run the voters with a build that has it")]
+    Feature(&'static str),
+    #[error("no response within {} s; check the network between the voters and the scaler", .0.as_secs())]
+    Timeout(Duration),
+    #[error("cannot reach {service}")]
+    Unreachable { service: &'static str, source: Cause },
+    #[error("cannot read the response of {service}")]
+    Unreadable { service: &'static str, source: Cause },
+    #[error("{0} is not supported")]
+    Unsupported(&'static str),
+
+    #[error("cannot load the voter's kubeconfig; set KUBECONFIG, or run the voters in the cluster")]
+    Kubeconfig(#[source] Cause),
+    #[error(
+        "cannot get credentials for Kubernetes; check the token file or the `exec` command in the kubeconfig"
+    )]
+    KubernetesCredentials,
+    #[error("Kubernetes rejected the request to {doing} with status {status}: {message}{}", kubernetes_fix(*.status))]
+    Kubernetes { doing: &'static str, status: u16, message: String },
+    #[error("its status has no pod selector; check that its controller is running")]
+    NoSelector,
+
+    #[error("{0}")]
+    AwsSetting(&'static str),
+    #[error(
+        "cannot get AWS credentials; give the voters a role, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+    )]
+    AwsCredentials(#[source] Cause),
+    #[error("AWS rejected {action} with {code}: {message}{}", aws_fix(.action, .code))]
+    Aws { action: &'static str, code: String, message: String },
+    #[error("the group does not exist in {region}; create it, or correct the scaler's `group` and `region`")]
+    NoGroup { region: String },
+
+    #[error("set {0} in the environment of voters to `whsec_` and at least 24 bytes in base64")]
+    WebhookSecret(SecretName),
+    #[error("the webhook's `url` is not an http:// or https:// URL")]
+    WebhookUrl,
+    #[error("the webhook responded with status {status}{}: {excerpt:?}", webhook_fix(*.status))]
+    Webhook { status: u16, excerpt: String, retry_after: Option<Duration> },
+}
+
+impl Error {
+    pub(crate) fn unreachable(
+        service: &'static str,
+        source: impl std::error::Error + Send + Sync + 'static,
+    ) -> Self {
+        Self::Unreachable { service, source: Arc::new(source) }
+    }
+}
+
+/// The beginning of a text from another system, as one line that is safe to print.
+pub(crate) fn excerpt(text: &str) -> String {
+    let words = text.split_whitespace().flat_map(|word| std::iter::once(' ').chain(word.chars())).skip(1);
+    words.map(|c| if c == ' ' || c.is_ascii_graphic() { c } else { '?' }).take(EXCERPT_CHARS_MAX).collect()
+}
+
+fn kubernetes_fix(status: u16) -> &'static str {
+    match status {
+        401 => "; renew the credentials in the voters' kubeconfig",
+        403 => "; grant the voters the Role in packaging/kubernetes/rbac.yaml",
+        404 => "; create it, or correct the scaler's name and `namespace`",
+        _ => "",
+    }
+}
+
+fn aws_fix(action: &str, code: &str) -> String {
+    match code {
+        "AccessDenied" => format!("; allow autoscaling:{action} in the voters' IAM policy"),
+        "InvalidClientTokenId" | "ExpiredToken" | "SignatureDoesNotMatch" => {
+            "; check the voters' AWS credentials and clocks".to_owned()
+        }
+        _ => String::new(),
+    }
+}
+
+fn webhook_fix(status: u16) -> &'static str {
+    match status {
+        300..=399 => " (redirects are not followed; set `url` to the final address)",
+        401 | 403 => " (check that it has the same secret as the voters)",
+        409 => " (it knows a newer revision; check that no other cluster calls it)",
+        _ => "",
+    }
+}
+
+/// Enough for the messages of the Kubernetes scheduler and of EC2.
+const EXCERPT_CHARS_MAX: usize = 400;

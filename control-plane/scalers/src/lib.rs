@@ -1,0 +1,22 @@
+//! Carries out pools whose replicas Kubernetes, AWS or the receiver of a webhook starts and stops.
+//!
+//! The planner decides, and edges drain. A [`Driver`] only compares a committed pool with what its platform has, and
+//! removes the difference. So a call can be cancelled at any point, and another leader can repeat it.
+
+#[cfg(feature = "aws")]
+mod aws;
+mod driver;
+mod error;
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
+#[cfg(test)]
+mod mock;
+mod response;
+#[cfg(any(feature = "aws", feature = "kubernetes"))]
+mod rival;
+mod webhook;
+mod wish;
+
+pub use driver::Driver;
+pub use error::Error;
+pub use wish::Wish;
