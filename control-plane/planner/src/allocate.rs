@@ -160,17 +160,24 @@ impl Allocator<'_> {
         let mut open = self.order.iter().copied().filter(has_room).peekable();
         open.peek().ok_or(Limit::Regions)?;
         let affordable = open.filter(|at| self.offers[*at].price <= self.limits.budget - self.spent);
-        affordable
-            .reduce(|best, at| if self.score(at) > self.score(best) { at } else { best })
-            .ok_or(Limit::Budget)
+        let neediest = |has_replica: bool| {
+            let is_left = |at: usize| self.result.targets[at] < self.offers[at].current;
+            let regions = affordable.clone().filter(|at| is_left(*at) == has_replica);
+            regions.reduce(|best, at| if self.lack(at) > self.lack(best) { at } else { best })
+        };
+        // A replica that exists is kept unless another region clearly lacks one, because a move costs a start.
+        let is_worth_a_move = |from: usize, to: usize| {
+            self.lack(to) > self.lack(from).max(0.0) + INERTIA + INERTIA_PER_REPLICA * self.ideal[to]
+        };
+        match (neediest(true), neediest(false)) {
+            (Some(kept), Some(new)) if is_worth_a_move(kept, new) => Ok(new),
+            (kept, new) => kept.or(new).ok_or(Limit::Budget),
+        }
     }
 
-    /// A replica that exists is kept unless another region clearly lacks one, because a move costs a start.
-    fn score(&self, region: usize) -> (f64, f64) {
-        let (Offer { current, unmanaged, .. }, target) = (self.offers[region], self.result.targets[region]);
-        let lack = self.ideal[region] - f64::from(target + unmanaged);
-        let inertia = INERTIA + INERTIA_PER_REPLICA * f64::from(current);
-        (if target < current { lack.max(0.0) + inertia } else { lack }, lack)
+    /// How far a region is below its share.
+    fn lack(&self, region: usize) -> f64 {
+        self.ideal[region] - f64::from(self.result.targets[region] + self.offers[region].unmanaged)
     }
 }
 
@@ -191,5 +198,5 @@ fn shares(offers: &[Offer], claims: &[Claim]) -> Vec<f64> {
 }
 
 /// In replicas: how far a region must be below its share before it takes a replica from another.
-const INERTIA: f64 = 0.6;
+const INERTIA: f64 = 0.5;
 const INERTIA_PER_REPLICA: f64 = 0.05;

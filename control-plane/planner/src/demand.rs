@@ -1,4 +1,10 @@
 //! How many replicas each residency class of a model needs, by the time that a new one would serve.
+//!
+//! Demand is the slots that would be busy if no request had to wait: those that are, plus the requests per second that
+//! get none, times the time of a request. So it is right immediately when requests get longer or shorter.
+//!
+//! Each region's demand gets its own margin, because routing keeps a request in its region until that is nearly full, and
+//! what it sends elsewhere waits more often. `tests/bench/autoscaling` measures the constants.
 
 use crate::arrivals::Sample;
 use crate::forecast::{Forecast, Mean};
@@ -9,15 +15,16 @@ use types::{Monotonic, Priority, RegionName};
 /// The requests that may go to the same regions.
 #[derive(Debug)]
 pub(crate) struct Class {
-    /// Requests per second: of the last fifth of `scale_down_seconds`, and of all of it.
-    latest: Mean,
-    recent: Mean,
-    waiting: Mean,
+    /// Requests per second: of the last fifth of `scale_down_seconds`, and of [`ESTABLISHED_WINDOW`].
+    rate: Mean,
+    long_rate: Mean,
     forecast: Forecast,
-    /// Requests per second by the region of their edge and their priority.
-    sources: BTreeMap<(RegionName, Priority), Mean>,
-    /// The needs within `scale_down_seconds` that no later one has exceeded, so the largest is first.
-    needs: VecDeque<(Monotonic, f64)>,
+    sources: BTreeMap<(RegionName, Priority), Source>,
+    /// The mean that a new source begins with.
+    blank: Mean,
+    /// In slots, so that they stay right when the planner learns how many a replica has.
+    peak: Peak,
+    need: f64,
     /// Time since it had a request.
     pub(crate) idle: Duration,
 }
@@ -32,12 +39,46 @@ pub(crate) struct Sizing {
     pub(crate) scale_down: Duration,
 }
 
+/// The requests of a class that have one priority, at the edges of one region.
+#[derive(Debug, Default)]
+struct Source {
+    /// Its demand: of two fifths of `scale_down_seconds`, and of a thirtieth.
+    steady: Mean,
+    quick: Mean,
+    waiting: Mean,
+    before: Option<Requests>,
+    peak: Peak,
+}
+
+/// What the edges of a source report.
+#[derive(Debug, Clone, Copy, Default)]
+struct Requests {
+    running: f64,
+    waiting: f64,
+    /// Since the edges started.
+    rejected: f64,
+    arrived_per_second: f64,
+}
+
+/// The values within `scale_down_seconds` that no later one has exceeded, so the largest is first.
+#[derive(Debug, Default)]
+struct Peak(VecDeque<(Monotonic, f64)>);
+
 impl Class {
     /// `is_new` if its requests have only just begun, and not just the planner.
     pub(crate) fn new(is_new: bool) -> Self {
-        let mean = if is_new { Mean::of_zeros() } else { Mean::default() };
-        let (forecast, sources, needs) = Default::default();
-        Self { latest: mean, recent: mean, waiting: mean, forecast, sources, needs, idle: Duration::MAX }
+        let blank = if is_new { Mean::of_zeros() } else { Mean::default() };
+        let (forecast, sources, peak, need) = Default::default();
+        Self {
+            rate: blank,
+            long_rate: Mean::of_zeros(),
+            forecast,
+            sources,
+            blank,
+            peak,
+            need,
+            idle: Duration::MAX,
+        }
     }
 
     /// `queued` is its share of the requests that wait at engines.
@@ -50,69 +91,121 @@ impl Class {
         now: Monotonic,
     ) {
         let rate = samples.iter().map(|sample| sample.arrived_per_second).sum();
-        let held: f64 = samples.iter().map(|sample| f64::from(sample.flow.held)).sum();
-        self.latest.add(rate, elapsed, sizing.scale_down / 5);
-        self.recent.add(rate, elapsed, sizing.scale_down);
-        self.waiting.add(queued + held, elapsed, sizing.scale_down / 30);
-        self.forecast.add(rate, elapsed, self.recent.get(), sizing.start);
+        self.rate.add(rate, elapsed, sizing.scale_down / 5);
+        self.long_rate.add(rate, elapsed, ESTABLISHED_WINDOW);
         let reported = samples.iter().map(|sample| Duration::from_millis(sample.flow.idle_ms));
         self.idle = reported.fold(self.idle.saturating_add(elapsed), Duration::min);
-        self.observe_sources(samples, elapsed);
 
-        let need = self.need_now(sizing);
-        while self.needs.pop_back_if(|(_, earlier)| *earlier <= need).is_some() {}
-        self.needs.push_back((now, need));
-        while self.needs.pop_front_if(|(at, _)| now.since(*at) > sizing.scale_down).is_some() {}
-    }
-
-    fn observe_sources(&mut self, samples: &[&Sample<'_>], elapsed: Duration) {
-        let mut rates: BTreeMap<_, f64> = BTreeMap::new();
-        for Sample { origin, flow, arrived_per_second, .. } in samples {
-            let source = ((*origin).clone(), flow.priority);
-            self.sources.entry(source.clone()).or_insert_with(Mean::of_zeros);
-            *rates.entry(source).or_default() += arrived_per_second;
+        let (requests, blank) = (by_source(samples, queued), self.blank);
+        for key in requests.keys() {
+            self.sources.entry(key.clone()).or_insert(Source {
+                steady: blank,
+                quick: blank,
+                ..Source::default()
+            });
         }
-        for (source, mean) in &mut self.sources {
-            mean.add(rates.get(source).copied().unwrap_or(0.0), elapsed, SOURCES_WINDOW);
+        let (growth, mut demand, mut need) = (self.forecast.growth(sizing.start), 0.0, 0.0);
+        for (key, source) in &mut self.sources {
+            demand += source.observe(requests.get(key).copied().unwrap_or_default(), sizing, elapsed);
+            let own = source.need(growth, sizing);
+            source.peak.add(own, now, sizing.scale_down);
+            need += own;
         }
+        self.forecast.add(demand, elapsed);
+        self.peak.add(need, now, sizing.scale_down);
+        // It keeps what it would soon have to start again.
+        let kept = self.forecast.growth(LOOK_AHEAD).max(DEAD_BAND);
+        self.need = self.need.min(self.peak.get() * kept).max(self.peak.get());
     }
 
-    /// In slots, so that what is remembered stays right when the planner learns how many a replica has.
-    fn need_now(&self, sizing: Sizing) -> f64 {
-        let expected = self.forecast.predict(self.recent.get(), sizing.start);
-        let busy = expected.max(self.latest.get()) * sizing.request_seconds;
-        // Replicas that are started for a backlog are of no use if it is gone before they serve.
-        let catch_up = self.waiting.get() * sizing.request_seconds / sizing.start.max(CATCH_UP).as_secs_f64();
-        // Random arrivals vary by the square root of their mean, so a small fleet needs a larger margin.
-        busy + RANDOMNESS * busy.sqrt() + catch_up
-    }
-
-    /// In replicas: the most that it has needed within `scale_down_seconds`.
+    /// In replicas: at least the most that it has needed within `scale_down_seconds`.
     pub(crate) fn need(&self, sizing: Sizing) -> f64 {
-        self.needs.front().map_or(0.0, |(_, slots)| slots / sizing.slots / sizing.utilization)
+        self.need / sizing.slots / sizing.utilization
     }
 
     pub(crate) fn requests_per_second(&self) -> f64 {
-        self.latest.get()
+        self.rate.get()
     }
 
     /// Where its requests come from, with the share of each. The shares add up to 1.
     pub(crate) fn sources(&self) -> impl Iterator<Item = (&RegionName, Priority, f64)> {
-        let weight = |mean: &Mean| mean.get() + f64::EPSILON;
+        let weight = |source: &Source| source.peak.get() + f64::EPSILON;
         let all: f64 = self.sources.values().map(weight).sum();
-        self.sources.iter().map(move |((origin, priority), mean)| (origin, *priority, weight(mean) / all))
+        self.sources.iter().map(move |((origin, priority), source)| (origin, *priority, weight(source) / all))
     }
 
     /// Whether it has had enough requests to tell where they usually come from.
     pub(crate) fn is_established(&self) -> bool {
-        let rate: f64 = self.sources.values().map(|mean| mean.get()).sum();
-        rate * SOURCES_WINDOW.as_secs_f64() >= ESTABLISHED_REQUESTS
+        self.long_rate.get() * ESTABLISHED_WINDOW.as_secs_f64() >= ESTABLISHED_REQUESTS
     }
 }
 
-/// Standard deviations of the number of busy slots.
-const RANDOMNESS: f64 = 1.0;
+impl Source {
+    /// Returns its demand. That is below the busy slots while a queue gets shorter.
+    fn observe(&mut self, requests: Requests, sizing: Sizing, elapsed: Duration) -> f64 {
+        let Requests { running, waiting, rejected, arrived_per_second } = requests;
+        let (before, seconds) = (self.before.replace(requests).unwrap_or(requests), elapsed.as_secs_f64());
+        // The sum of the counters jumps when an edge comes or goes.
+        let rejected_per_second = ((rejected - before.rejected) / seconds).min(arrived_per_second).max(0.0);
+        let unserved_per_second = rejected_per_second + (waiting - before.waiting) / seconds;
+        let demand = running + unserved_per_second * sizing.request_seconds;
+        self.steady.add(demand, elapsed, sizing.scale_down * 2 / 5);
+        self.quick.add(demand, elapsed, sizing.scale_down / 30);
+        self.waiting.add(waiting, elapsed, sizing.scale_down / 30);
+        demand
+    }
+
+    /// In slots. Random arrivals keep a number of slots busy that varies by the square root of its mean.
+    fn need(&self, growth: f64, sizing: Sizing) -> f64 {
+        let [steady, quick] = [self.steady, self.quick].map(|mean| mean.get().max(0.0));
+        let has_jumped = (quick - steady).abs() > JUMP_DEVIATIONS * steady.sqrt();
+        let busy = if has_jumped { quick } else { steady } * growth;
+        let margin = (MARGIN_SHARE * busy + MARGIN_DEVIATIONS * busy.sqrt()).min(MARGIN_SHARE_MAX * busy);
+        // Replicas that are started for a backlog are of no use if it is gone before they serve.
+        let catch_up = sizing.request_seconds / sizing.start.max(CATCH_UP).as_secs_f64();
+        busy + margin + self.waiting.get() * catch_up.max(CATCH_UP_MIN)
+    }
+}
+
+impl Peak {
+    fn add(&mut self, value: f64, now: Monotonic, window: Duration) {
+        while self.0.pop_back_if(|(_, earlier)| *earlier <= value).is_some() {}
+        self.0.push_back((now, value));
+        while self.0.pop_front_if(|(at, _)| now.since(*at) > window).is_some() {}
+    }
+
+    fn get(&self) -> f64 {
+        self.0.front().map_or(0.0, |(_, value)| *value)
+    }
+}
+
+/// Engines do not tell whose requests wait, so each source gets its share of `queued`.
+fn by_source(samples: &[&Sample<'_>], queued: f64) -> BTreeMap<(RegionName, Priority), Requests> {
+    let sent = |sample: &Sample<'_>| f64::from(sample.flow.open.saturating_sub(sample.flow.held));
+    let queued_share = (queued / samples.iter().copied().map(sent).sum::<f64>().max(1.0)).min(1.0);
+    let mut sources: BTreeMap<_, Requests> = BTreeMap::new();
+    for sample in samples {
+        let source = sources.entry((sample.origin.clone(), sample.flow.priority)).or_default();
+        source.running += sent(sample) * (1.0 - queued_share);
+        source.waiting += sent(sample) * queued_share + f64::from(sample.flow.held);
+        source.rejected +=
+            sample.flow.arrived as f64 - sample.flow.served as f64 - f64::from(sample.flow.open);
+        source.arrived_per_second += sample.arrived_per_second;
+    }
+    sources
+}
+
+/// Together they fill 74 % of the slots for 100 busy ones, and 85 % for 1,000, where routing begins to spill.
+const MARGIN_SHARE: f64 = 0.1;
+const MARGIN_DEVIATIONS: f64 = 2.4;
+/// A few requests must not get a replica each.
+const MARGIN_SHARE_MAX: f64 = 0.6;
+/// Chance rarely moves the quick mean this far. With 3, twice as many starts are undone.
+const JUMP_DEVIATIONS: f64 = 4.0;
+const DEAD_BAND: f64 = 1.03;
+const LOOK_AHEAD: Duration = Duration::from_secs(1800);
 const CATCH_UP: Duration = Duration::from_secs(30);
-/// Moving a replica costs a start, so placement follows more slowly than the number does.
-const SOURCES_WINDOW: Duration = Duration::from_secs(600);
+/// Before the time of a request is known, those that wait still tell where the first replica belongs.
+const CATCH_UP_MIN: f64 = 0.001;
+const ESTABLISHED_WINDOW: Duration = Duration::from_secs(600);
 const ESTABLISHED_REQUESTS: f64 = 100.0;

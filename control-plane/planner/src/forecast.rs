@@ -1,5 +1,4 @@
-//! Predicts the arrivals of one residency class: the recent mean, bent as yesterday's curve was at this time, and raised
-//! by as much as such predictions have usually been too low.
+//! Predicts the demand of one residency class from the shape of yesterday's curve. The level is always today's.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,15 +12,13 @@ pub(crate) struct Mean {
 
 #[derive(Debug, Default)]
 pub(crate) struct Forecast {
-    /// The mean of each past minute, the latest last.
-    minutes: VecDeque<f32>,
-    /// The requests and the time of the minute that is not over yet.
+    /// The integral and the length of the minute that is not over yet.
     current: (f64, Duration),
-    /// The predictions of the last minutes, the latest last.
-    predicted: VecDeque<f32>,
-    /// Of each past minute, its mean over what was predicted for it.
-    errors: VecDeque<f32>,
-    margin: f64,
+    /// The means of the last minutes, the latest last.
+    minutes: VecDeque<f32>,
+    /// For each minute of the last day, the median of the minutes around it, so that a surge is not expected again. It
+    /// ends [`SMOOTHING_MINUTES`] ago.
+    curve: VecDeque<f32>,
 }
 
 impl Mean {
@@ -42,50 +39,27 @@ impl Mean {
 }
 
 impl Forecast {
-    /// `recent` is the mean rate of the last minutes, and `horizon` how far ahead it has to be predicted.
-    pub(crate) fn add(&mut self, rate: f64, elapsed: Duration, recent: f64, horizon: Duration) {
-        self.current = (self.current.0 + rate * elapsed.as_secs_f64(), self.current.1 + elapsed);
+    pub(crate) fn add(&mut self, demand: f64, elapsed: Duration) {
+        self.current = (self.current.0 + demand * elapsed.as_secs_f64(), self.current.1 + elapsed);
         while let Some(rest) = self.current.1.checked_sub(MINUTE) {
             let mean = self.current.0 / self.current.1.as_secs_f64();
             self.current = (mean * rest.as_secs_f64(), rest);
-            push(&mut self.minutes, mean as f32, DAY_MINUTES + 2 * SMOOTHING_MINUTES);
-            let made = self.predicted.len().checked_sub(minutes(horizon).max(1));
-            if let Some(predicted) = made.map(|at| self.predicted[at]).filter(|predicted| *predicted > 0.0) {
-                push(&mut self.errors, mean as f32 / predicted, DAY_MINUTES);
-                self.margin = usual_error(&self.errors);
-            }
-            let predicted = recent * self.trend(horizon);
-            push(&mut self.predicted, predicted as f32, HORIZON_MINUTES_MAX);
+            push(&mut self.minutes, mean as f32, 2 * SMOOTHING_MINUTES + 1);
+            let mut around = Vec::from(self.minutes.clone());
+            let median = *around.select_nth_unstable_by(self.minutes.len() / 2, f32::total_cmp).1;
+            push(&mut self.curve, median, CURVE_MINUTES);
         }
     }
 
-    /// The rate to be ready for after `horizon`.
-    pub(crate) fn predict(&self, recent: f64, horizon: Duration) -> f64 {
-        recent * self.trend(horizon) * self.margin.max(1.0)
+    /// The most by which demand grew yesterday within `horizon` of this time, as a factor. It is never below 1: a replica
+    /// drains when demand has fallen, not when it is expected to.
+    pub(crate) fn growth(&self, horizon: Duration) -> f64 {
+        let then = self.curve.front().filter(|then| self.curve.len() == CURVE_MINUTES && **then > 0.0);
+        let Some(&then) = then else { return 1.0 };
+        let minutes = horizon.as_secs().div_ceil(60).min(HORIZON_MINUTES_MAX) as usize;
+        let most = self.curve.iter().take(minutes + 1).copied().fold(then, f32::max);
+        f64::from(most / then).min(GROWTH_MAX)
     }
-
-    /// By what factor the rate changed yesterday, from this time until `horizon` later.
-    fn trend(&self, horizon: Duration) -> f64 {
-        let Some(now) = self.minutes.len().checked_sub(DAY_MINUTES + SMOOTHING_MINUTES) else { return 1.0 };
-        // A median, so that yesterday's surge is not expected again.
-        let around = |first: usize| quantile(self.minutes.range(first..first + 2 * SMOOTHING_MINUTES), 0.5);
-        let (then, later) = (around(now), around(now + minutes(horizon)));
-        if then > 0.0 { (later / then).clamp(0.5, 2.0) } else { 1.0 }
-    }
-}
-
-fn usual_error(errors: &VecDeque<f32>) -> f64 {
-    if errors.len() < ERRORS_MIN { 1.0 } else { quantile(errors.iter(), ERROR_QUANTILE).min(MARGIN_MAX) }
-}
-
-fn quantile<'a>(values: impl Iterator<Item = &'a f32>, part: f64) -> f64 {
-    let mut values: Vec<f32> = values.copied().collect();
-    let at = ((values.len() - 1) as f64 * part) as usize;
-    f64::from(*values.select_nth_unstable_by(at, f32::total_cmp).1)
-}
-
-fn minutes(horizon: Duration) -> usize {
-    (horizon.as_secs().div_ceil(60) as usize).min(HORIZON_MINUTES_MAX)
 }
 
 fn push(values: &mut VecDeque<f32>, value: f32, most: usize) {
@@ -96,11 +70,59 @@ fn push(values: &mut VecDeque<f32>, value: f32, most: usize) {
 }
 
 const MINUTE: Duration = Duration::from_secs(60);
-const DAY_MINUTES: usize = 24 * 60;
 /// To each side.
 const SMOOTHING_MINUTES: usize = 15;
-const HORIZON_MINUTES_MAX: usize = 120;
-/// Fewer would make a margin of the first ramp.
-const ERRORS_MIN: usize = 60;
-const ERROR_QUANTILE: f64 = 0.8;
-const MARGIN_MAX: f64 = 1.6;
+const CURVE_MINUTES: usize = 24 * 60 - SMOOTHING_MINUTES;
+const HORIZON_MINUTES_MAX: u64 = 120;
+/// A ratio to a quiet minute can be anything.
+const GROWTH_MAX: f64 = 2.0;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// After these minutes, in rounds that do not divide a minute.
+    fn after(minutes: u64, demand_in_minute: impl Fn(u64) -> f64) -> Forecast {
+        let mut forecast = Forecast::default();
+        for second in (0..minutes * 60).step_by(7) {
+            forecast.add(demand_in_minute(second / 60), Duration::from_secs(7));
+        }
+        forecast
+    }
+
+    #[test]
+    fn yesterdays_rise_is_expected_one_horizon_ahead_at_any_level() {
+        let demand = |minute| match minute {
+            ..600 => 100.0,
+            600..1440 => 150.0,
+            _ => 10.0,
+        };
+        let growth = |minutes| after(minutes, demand).growth(10 * MINUTE);
+        assert_eq!(
+            [595, 1440 + 587, 1440 + 592, 1440 + 598, 1440 + 603].map(growth),
+            [1.0, 1.0, 1.5, 1.5, 1.0]
+        );
+    }
+
+    #[test]
+    fn a_surge_a_fall_and_a_start_from_nothing_predict_little() {
+        for (before, later, minutes, expected) in [
+            (100.0, 250.0, 10, 1.0),
+            (100.0, 20.0, 300, 1.0),
+            (0.0, 50.0, 300, 1.0),
+            (0.1, 50.0, 300, GROWTH_MAX),
+        ] {
+            let demand = |minute| if (600..600 + minutes).contains(&minute) { later } else { before };
+            assert_eq!(after(1440 + 595, demand).growth(10 * MINUTE), expected, "{before} to {later}");
+        }
+    }
+
+    #[test]
+    fn a_young_mean_is_its_samples_unless_it_has_seen_zeros() {
+        let means = [Mean::default(), Mean::of_zeros()].map(|mut mean| {
+            mean.add(100.0, MINUTE / 100, MINUTE);
+            mean.get().round()
+        });
+        assert_eq!(means, [100.0, 1.0]);
+    }
+}
