@@ -1,1 +1,46 @@
-//! Simulates days of traffic against the real planner and routing.
+//! Simulates days of traffic against the real planner and routing, beside other autoscalers.
+//!
+//! | Module | Subject |
+//! |---|---|
+//! | [`load`] | the requests: a trace, shifted over five regions and over days that differ |
+//! | [`world`] | one run: the clock, and the way of each request |
+//! | [`store`] | the intent, written as a voter would |
+//! | [`agents`] | replicas that start, queue and drain, and the reports about them |
+//! | [`edge`] | the real routing, and the reports of an edge |
+//! | [`baselines`] | the autoscalers to compare with |
+//! | [`tally`] | the figures of a run |
+//! | [`rounds`] | times the planner with a large fleet |
+//!
+//! The same load and settings always give the same figures. A request holds its slot for a time that depends only on its
+//! tokens: neither caches, nor the size of a batch, nor the network are simulated.
+
+mod agents;
+mod baselines;
+mod edge;
+pub mod load;
+pub mod rounds;
+mod store;
+mod tally;
+mod world;
+
+pub use tally::{Figures, Minute, Tally};
+pub use world::{Autoscaler, Settings, simulate};
+
+use types::Monotonic;
+
+/// The regions, with their latitude and longitude. Each has its day by its longitude.
+const REGIONS: [(&str, i32, i32); 5] = [
+    ("ap-northeast", 36, 140),
+    ("ap-south", 19, 73),
+    ("eu-central", 50, 9),
+    ("us-east", 39, -77),
+    ("us-west", 46, -120),
+];
+
+fn clock(ms: u32) -> Monotonic {
+    Monotonic::from_micros(u64::from(ms) * 1000)
+}
+
+fn name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
+    text.parse().expect("the simulator's own names are valid")
+}

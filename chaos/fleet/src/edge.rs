@@ -1,0 +1,71 @@
+//! One edge: the real code of [`routing`], what its probes tell it, and what it reports to the planner.
+
+use crate::agents::Agents;
+use crate::{REGIONS, clock, name};
+use routing::{Health, Observation};
+use std::collections::VecDeque;
+use std::time::Duration;
+use types::fleet::{Demand, Flow, Phase};
+use types::{LoadFrame, LoadState, ModelName, ModelVersion, NodeKey, Priority};
+
+pub(crate) struct Edge {
+    pub(crate) key: NodeKey,
+    pub(crate) health: Health,
+    /// The numbers of the requests that wait here, the oldest first.
+    pub(crate) held: VecDeque<usize>,
+    pub(crate) flow: Flow,
+    open_at_ms: u32,
+}
+
+impl Edge {
+    pub(crate) fn new(region: usize, model: &ModelName) -> Self {
+        let (arrived, served, open, held, idle_ms) = Default::default();
+        let (model, priority) = (model.clone(), Priority::Standard);
+        Self {
+            key: name(&format!("{}/edge", REGIONS[region].0)),
+            health: Health::new(region as u64),
+            held: VecDeque::new(),
+            flow: Flow { model, regions: None, priority, arrived, served, open, held, idle_ms },
+            open_at_ms: 0,
+        }
+    }
+
+    /// To be called every second. Each replica's metrics are read, as a real edge does.
+    pub(crate) fn probe(&mut self, agents: &Agents, version: ModelVersion, slots: u32, now_ms: u32) {
+        let frames =
+            [(version, LoadFrame { state: LoadState::Serving, replicas: 1, slots, ..Default::default() })];
+        let now = clock(now_ms);
+        // An answer that says the same as the last one only has to come before that one is too old.
+        let is_due = now_ms % 4_000 == 1_000;
+        // Routing takes the round trip to another region from its distance.
+        let rtt = Duration::from_micros(500);
+        for agent in agents.nodes.iter().filter(|_| is_due || agents.lost.is_some()) {
+            match agents.lost.is_some_and(|lost| agent.region.as_str() == REGIONS[lost].0) {
+                true => self.health.probe_missed(agent, now),
+                false => self.health.probe_answered(agent, &[], rtt, now),
+            }
+        }
+        for (key, replica) in &agents.replicas {
+            if agents.lost == Some(replica.region) {
+                self.health.probe_missed(key, now);
+            } else if replica.phase == Phase::Serving {
+                if is_due || now_ms < replica.ready_ms + 2_000 {
+                    self.health.probe_answered(key, &frames, rtt, now);
+                }
+                let (running, waiting) = (Some(replica.running), Some(replica.queue.len() as u32));
+                let seen = Observation { has_worked: Some(true), running, waiting, ..Observation::default() };
+                self.health.server_observed(key, &seen, now);
+            }
+        }
+        if self.flow.open > 0 {
+            self.open_at_ms = now_ms;
+        }
+    }
+
+    pub(crate) fn report(&self, now_ms: u32) -> Demand {
+        let (held, idle_ms) = (self.held.len() as u32, (now_ms - self.open_at_ms).into());
+        let flows =
+            Vec::from_iter((self.flow.arrived > 0).then(|| Flow { held, idle_ms, ..self.flow.clone() }));
+        Demand { boot: 1, uptime_ms: now_ms.into(), flows, servers: Vec::new() }
+    }
+}

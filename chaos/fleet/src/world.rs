@@ -1,0 +1,149 @@
+//! One run. Each second, replicas advance and edges probe them; each round, the autoscaler writes pools. [`requests`]
+//! happen in between.
+
+mod requests;
+
+use crate::agents::{Agents, GPUS};
+use crate::baselines::{Foresight, Rule, resize};
+use crate::edge::Edge;
+use crate::load::Arrival;
+use crate::store::Store;
+use crate::tally::Tally;
+use crate::{REGIONS, clock, name};
+use planner::{Facts, Intent, Planner};
+use requests::Requests;
+use routing::RoutingTable;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use types::UnixMs;
+use types::fleet::Phase;
+use types::intent::{Deployment, Scaling};
+
+#[derive(Debug, Clone, Copy)]
+pub struct Settings {
+    pub autoscaler: Autoscaler,
+    /// Only the planner reads more of it than `hold_seconds`. Each region has the GPUs for half of `max`.
+    pub scaling: Scaling,
+    /// Of one replica.
+    pub slots: u32,
+    pub start_ms: u32,
+    pub round_seconds: u32,
+    pub seconds: u32,
+    /// When the region with the most open requests loses its nodes. Its edge and its clients stay.
+    pub loss_second: Option<u32>,
+}
+
+/// The baselines have the percentage of the slots that they aim to fill.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Autoscaler {
+    Planner,
+    Rule(u32),
+    Foresight(u32),
+}
+
+enum Decider {
+    Planner(Planner),
+    Rule(Box<Rule>),
+    Foresight(Foresight),
+}
+
+struct World {
+    settings: Settings,
+    deployment: Deployment,
+    store: Store,
+    /// Both follow the store.
+    intent: Intent,
+    table: RoutingTable,
+    agents: Agents,
+    edges: Vec<Edge>,
+    requests: Requests,
+    tally: Tally,
+    now_ms: u32,
+}
+
+/// `load` is in the order of arrival.
+pub fn simulate(load: &[Arrival], settings: Settings) -> Tally {
+    let Settings { slots, start_ms, round_seconds, scaling, .. } = settings;
+    let mut decider = match settings.autoscaler {
+        Autoscaler::Planner => Decider::Planner(Planner::default()),
+        Autoscaler::Rule(busy) => Decider::Rule(Box::new(Rule::new(slots, busy))),
+        Autoscaler::Foresight(busy) => {
+            Decider::Foresight(Foresight::new(load, slots, busy, start_ms + round_seconds * 1000))
+        }
+    };
+    let mut store = Store::new(scaling.max.div_ceil(2 * GPUS));
+    let deployment = store.deploy(&name("model"), slots, scaling);
+    let agents = Agents::new(&store, start_ms);
+    let edges = (0..REGIONS.len()).map(|region| Edge::new(region, &deployment.model)).collect();
+    let (intent, table, tally) = Default::default();
+    let requests = Requests::new(deployment.served_version());
+    let mut world =
+        World { settings, deployment, store, intent, table, agents, edges, requests, tally, now_ms: 0 };
+    world.follow();
+    let mut load = load.iter().peekable();
+    for second in 1..=settings.seconds {
+        while let Some(arrival) = load.next_if(|arrival| arrival.at_ms < second * 1000) {
+            world.run_until(arrival.at_ms);
+            world.arrive(*arrival);
+        }
+        world.run_until(second * 1000);
+        if settings.loss_second == Some(second) {
+            world.lose((0..REGIONS.len()).max_by_key(|at| world.edges[*at].flow.open).unwrap_or(0));
+        }
+        world.second();
+        if second.is_multiple_of(round_seconds) {
+            world.round(&mut decider);
+        }
+    }
+    world.tally
+}
+
+impl World {
+    fn second(&mut self) {
+        let paid = self.agents.replicas.values().filter(|replica| replica.phase != Phase::Stopped).count();
+        self.tally.minute(self.now_ms - 1).replica_seconds += paid as u64;
+        self.agents.advance(self.now_ms);
+        for at in 0..self.edges.len() {
+            self.edges[at].probe(&self.agents, self.requests.version, self.settings.slots, self.now_ms);
+            self.release(at);
+        }
+    }
+
+    fn round(&mut self, decider: &mut Decider) {
+        let targets = match decider {
+            Decider::Planner(planner) => {
+                let report = |edge: &Edge| (edge.key.clone(), Arc::new(edge.report(self.now_ms)));
+                let round = planner.round(&Facts {
+                    intent: &self.intent,
+                    nodes: self.agents.report(),
+                    edges: &self.edges.iter().map(report).collect(),
+                    scalers: &BTreeMap::new(),
+                    now: clock(self.now_ms),
+                    wall: UnixMs(self.now_ms.into()),
+                });
+                round.changes.into_iter().for_each(|changes| self.store.apply(changes));
+                None
+            }
+            Decider::Rule(rule) => Some(rule.targets(&self.edges, self.now_ms)),
+            Decider::Foresight(foresight) => Some(foresight.targets(self.now_ms)),
+        };
+        if let Some(targets) = targets {
+            resize(&mut self.store, &self.agents, &self.deployment, targets);
+        }
+        if self.store.revision != self.intent.revision() {
+            self.follow();
+        }
+    }
+
+    /// Agents and edges learn of a write in the same second.
+    fn follow(&mut self) {
+        let (resources, now_ms) = (self.store.resources.values(), self.now_ms);
+        self.intent = Intent::new(self.store.revision, resources.clone());
+        let table = routing::from_intent::build(resources, &self.edges[0].key.region);
+        self.table = table.expect("edges accept every pool that the planner writes");
+        self.edges.iter_mut().for_each(|edge| edge.health.follow(&self.table));
+        self.agents
+            .follow(&self.store, now_ms, |region, is_start| self.tally.turned(region, is_start, now_ms));
+    }
+}
