@@ -162,7 +162,7 @@ impl Source {
         let busy = if has_jumped { quick } else { steady } * growth;
         let margin = (MARGIN_SHARE * busy + MARGIN_DEVIATIONS * busy.sqrt()).min(MARGIN_SHARE_MAX * busy);
         // Replicas that are started for a backlog are of no use if it is gone before they serve.
-        let catch_up = sizing.request_seconds / sizing.start.max(CATCH_UP).as_secs_f64();
+        let catch_up = sizing.request_seconds / (sizing.start / 2).max(CATCH_UP).as_secs_f64();
         busy + margin + self.waiting.get() * catch_up.max(CATCH_UP_MIN)
     }
 }
@@ -195,16 +195,16 @@ fn by_source(samples: &[&Sample<'_>], queued: f64) -> BTreeMap<(RegionName, Prio
     sources
 }
 
-/// Together they fill 74 % of the slots for 100 busy ones, and 85 % for 1,000, where routing begins to spill.
+/// Together they fill 75 % of the slots for 100 busy ones, and 85 % for 1,000, where routing begins to spill.
 const MARGIN_SHARE: f64 = 0.1;
-const MARGIN_DEVIATIONS: f64 = 2.4;
+const MARGIN_DEVIATIONS: f64 = 2.3;
 /// A few requests must not get a replica each.
 const MARGIN_SHARE_MAX: f64 = 0.6;
-/// Chance rarely moves the quick mean this far. With 3, twice as many starts are undone.
+/// Chance rarely moves the quick mean this far. With 3, far more starts are undone.
 const JUMP_DEVIATIONS: f64 = 4.0;
 const DEAD_BAND: f64 = 1.03;
 const LOOK_AHEAD: Duration = Duration::from_secs(1800);
-const CATCH_UP: Duration = Duration::from_secs(30);
+const CATCH_UP: Duration = Duration::from_secs(15);
 /// Before the time of a request is known, those that wait still tell where the first replica belongs.
 const CATCH_UP_MIN: f64 = 0.001;
 const ESTABLISHED_WINDOW: Duration = Duration::from_secs(600);
