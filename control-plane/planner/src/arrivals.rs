@@ -15,20 +15,20 @@ pub(crate) struct Meter(BTreeMap<NodeKey, Edge>);
 struct Edge {
     last: Arc<Demand>,
     heard: Monotonic,
-    /// Arrived and served per second, for each flow of the last report.
-    rates: Vec<(f64, f64)>,
+    /// Arrived and served per second, for each flow of the last report. `None` until a second report has come.
+    rates: Option<Vec<(f64, f64)>>,
 }
 
 pub(crate) struct Arrivals<'a> {
     by_model: BTreeMap<&'a ModelName, Vec<Sample<'a>>>,
-    is_complete: bool,
+    /// False if an edge has just fallen silent or begun to report, or if none reports.
+    pub(crate) is_complete: bool,
 }
 
 /// The flows of one model.
 #[derive(Clone, Copy)]
 pub(crate) struct ModelArrivals<'a> {
     pub(crate) samples: &'a [Sample<'a>],
-    /// False if an edge has just fallen silent, or none reports.
     pub(crate) is_complete: bool,
 }
 
@@ -56,12 +56,16 @@ impl Meter {
         self.0.retain(|_, edge| facts.now.since(edge.heard) < SILENCE_MAX);
         let mut by_model: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (name, edge) in &self.0 {
-            for (flow, &(arrived_per_second, served_per_second)) in edge.last.flows.iter().zip(&edge.rates) {
-                let sample = Sample { origin: &name.region, flow, arrived_per_second, served_per_second };
+            let origin = &name.region;
+            for (flow, rates) in edge.last.flows.iter().zip(edge.rates.iter().flatten()) {
+                let (arrived_per_second, served_per_second) = *rates;
+                let sample = Sample { origin, flow, arrived_per_second, served_per_second };
                 by_model.entry(&flow.model).or_default().push(sample);
             }
         }
-        let is_complete = !self.0.is_empty() && self.0.keys().all(|name| facts.edges.contains_key(name));
+        let is_known =
+            |(name, edge): (&NodeKey, &Edge)| edge.rates.is_some() && facts.edges.contains_key(name);
+        let is_complete = !self.0.is_empty() && self.0.iter().all(is_known);
         Arrivals { by_model, is_complete }
     }
 }
@@ -73,8 +77,11 @@ impl Arrivals<'_> {
     }
 }
 
-/// Without an earlier report, these are the means since the edge started.
-fn rates(before: Option<&Demand>, now: &Demand) -> Vec<(f64, f64)> {
+/// Without an earlier report, only an edge that has just started tells them: a mean of days says nothing about now.
+fn rates(before: Option<&Demand>, now: &Demand) -> Option<Vec<(f64, f64)>> {
+    if before.is_none() && now.uptime_ms > JUST_STARTED_MS {
+        return None;
+    }
     let key = |flow: &Flow| (flow.model.clone(), flow.regions.clone(), flow.priority);
     let earlier: BTreeMap<_, _> =
         before.iter().flat_map(|it| &it.flows).map(|flow| (key(flow), flow)).collect();
@@ -86,7 +93,7 @@ fn rates(before: Option<&Demand>, now: &Demand) -> Vec<(f64, f64)> {
         let (arrived, served) = earlier.get(&key(flow)).map_or((0, 0), |it| (it.arrived, it.served));
         (rate(flow.arrived, arrived), rate(flow.served, served))
     };
-    now.flows.iter().map(rates).collect()
+    Some(now.flows.iter().map(rates).collect())
 }
 
 /// A silent edge is taken to have the same load for this long. By then its clients have moved to other edges, or the
@@ -94,5 +101,6 @@ fn rates(before: Option<&Demand>, now: &Demand) -> Vec<(f64, f64)> {
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Edges report once a second. A shorter interval would make a burst of a single request.
 const INTERVAL_MS_MIN: u64 = 500;
+const JUST_STARTED_MS: u64 = 15_000;
 /// More than any edge can receive.
 const RATE_MAX: f64 = 1e6;

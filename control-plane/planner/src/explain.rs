@@ -1,176 +1,202 @@
 //! Gives one reason for each number of a round.
 
 use crate::allocate::{Cause, Limit, Shortfall};
-use crate::census::Health;
+use crate::census::{Health, Member};
 use crate::demand::Class;
-use crate::reconcile::{Bound, Draft, Reconciler};
+use crate::reconcile::{Draft, Floor, Obstacle, Reconciler};
 use crate::regions::RegionSet;
 use types::Money;
 use types::admin::fleet::{ModelPlan, RegionPlan, ReplicaPlan};
 
 pub(crate) fn plan(round: &Reconciler<'_, '_>) -> ModelPlan {
-    let memory = &*round.memory;
-    let rate: f64 = memory.classes.values().map(Class::requests_per_second).sum();
-    let has_prices = round.drafts.iter().any(|draft| draft.price > 0);
+    let (memory, drafts) = (&*round.memory, &round.drafts);
     let is_shown = |at: &usize| round.sites[*at].placement.is_some() || round.sites[*at].stored.is_some();
+    let shortfall = round.allocation.shortfall.map(|it| shortfall(round, it));
     ModelPlan {
         model: round.name.clone(),
-        wanted: round.allocation.targets.iter().sum(),
-        reason: reason(round, round.allocation.cause, None),
-        limit: round.allocation.shortfall.map(|shortfall| limit(round, shortfall)).or_else(|| wait(round)),
-        requests_per_second: rounded(rate),
+        engine: round.model.deployment().map(|deployment| deployment.engine.kind).unwrap_or_default(),
+        wanted: drafts.iter().map(|draft| draft.target).sum(),
+        reason: model_reason(round),
+        limit: shortfall.or_else(|| drafts.iter().find_map(|draft| wait(round, draft))),
+        requests_per_second: rounded(memory.classes.values().map(Class::requests_per_second).sum()),
         waiting: memory.waiting,
         request_seconds: memory.rates.request_seconds().map(rounded),
         slots: memory.sizing.slots.round() as u32,
-        cost_per_hour: has_prices.then(|| Money(round.committed().1)),
-        regions: (0..round.sites.len()).filter(is_shown).map(|at| region(round, at)).collect(),
+        cost_per_hour: drafts.iter().any(|draft| draft.price > 0).then(|| Money(round.committed().cost)),
+        regions: (0..drafts.len()).filter(is_shown).map(|at| region(round, at)).collect(),
     }
 }
 
 fn region(round: &Reconciler<'_, '_>, at: usize) -> RegionPlan {
-    let (site, draft) = (&round.sites[at], &round.drafts[at]);
-    let memory = &round.memory.sites[site.region];
-    let mut problems = draft.problems.clone();
-    let troubled = draft
-        .members
-        .iter()
-        .enumerate()
-        .filter(|(_, it)| matches!(it.health, Health::Stalled | Health::Lost));
-    problems.extend(troubled.take(PROBLEMS_MAX).map(|(index, _)| round.trouble(at, index)));
-    problems.extend(memory.setback.iter().map(|(why, _)| why.clone()));
-    let own = reason(round, round.allocation.causes[at], Some(at));
+    let draft = &round.drafts[at];
     RegionPlan {
-        region: site.region.clone(),
-        wanted: round.allocation.targets[at],
-        reason: ceiling(round, at).filter(|_| !round.scaling.paused).unwrap_or(own),
-        serving: draft.serving() + draft.count(&[Health::FaultyGpu]),
+        region: draft.site.region.clone(),
+        wanted: draft.target,
+        reason: region_reason(round, at),
+        serving: draft.serving() + draft.count_of(&[Health::FaultyGpu]),
         starting: draft.starting(),
-        draining: draft.count(&[Health::Draining, Health::Gone]),
-        standby: draft.count(&[Health::Standby, Health::Asleep]),
-        unmanaged: site.unmanaged,
-        start_seconds: memory.starts.usual().map(|start| rounded(start.as_secs_f64())),
-        problems,
-        replicas: replicas(draft),
+        draining: draft.count_of(&[Health::Draining, Health::Gone]),
+        standby: draft.count_of(&[Health::Standby, Health::Asleep]),
+        unmanaged: draft.site.unmanaged,
+        start_seconds: draft.memory.starts.usual().map(|start| rounded(start.as_secs_f64())),
+        problems: problems(round, draft),
+        replicas: draft.members.iter().map(replica).collect(),
     }
 }
 
-fn replicas(draft: &Draft) -> Vec<ReplicaPlan> {
-    let replicas = draft.iter().map(|(replica, member)| ReplicaPlan {
-        name: replica.name.clone(),
+fn replica(member: &Member) -> ReplicaPlan {
+    ReplicaPlan {
+        name: member.replica.name.clone(),
         state: member.health.to_string(),
-        on: match &replica.external {
+        on: match &member.replica.external {
             Some(external) => vec![external.id.clone()],
-            None => replica.nodes.iter().map(ToString::to_string).collect(),
+            None => member.replica.nodes.iter().map(ToString::to_string).collect(),
         },
         running: member.load.running,
         queued: member.load.queued,
         is_outdated: member.is_outdated,
-    });
-    replicas.collect()
+    }
 }
 
-/// Why the model, or one region of it, got its last replica.
-fn reason(round: &Reconciler<'_, '_>, cause: Option<Cause>, at: Option<usize>) -> String {
-    let (scaling, need) = (&round.scaling, round.allocation.shares.iter().sum::<f64>());
-    let idle = round.idle_time().as_secs();
-    match (cause, at) {
-        _ if round.model.scaling().is_none() => "the model is no longer scaled".to_owned(),
-        _ if scaling.paused => "scaling is paused".to_owned(),
-        (_, None) if scaling.fixed.is_some() => {
-            let left =
-                scaling.fixed.map_or(0, |fixed| fixed.until_unix_ms.0.saturating_sub(round.facts.wall.0));
-            format!(
-                "an operator has fixed the number at {} for {} more minutes",
-                scaling.max,
-                left.div_ceil(60_000)
-            )
+fn problems(round: &Reconciler<'_, '_>, draft: &Draft<'_>) -> Vec<String> {
+    let of_members = draft.members.iter().filter_map(|member| match member.health {
+        Health::Stalled | Health::Failed | Health::Lost => Some(member.trouble()),
+        Health::FaultyGpu => Some(format!("{}; it stays until a replacement serves", member.trouble())),
+        _ => None,
+    });
+    // A region that is not needed again would show its last setback for ever.
+    let is_current = draft.memory.retry_in(round.facts.now).is_some() || draft.starting() > 0;
+    let setback = draft.memory.setback.as_ref().filter(|_| is_current).map(|setback| setback.why.clone());
+    let mut problems: Vec<String> =
+        draft.problems.iter().cloned().chain(setback).chain(of_members).take(PROBLEMS_MAX).collect();
+    problems.dedup();
+    problems
+}
+
+fn model_reason(round: &Reconciler<'_, '_>) -> String {
+    if let Some(reason) = overriding(round) {
+        return reason;
+    }
+    if let Some(fixed) = round.scaling.fixed {
+        let minutes = fixed.until_unix_ms.0.saturating_sub(round.facts.wall.0).div_ceil(60_000);
+        return format!("an operator has fixed the number at {} for another {minutes} min", fixed.replicas);
+    }
+    match round.allocation.cause {
+        None if round.allocation.shortfall.is_some() => "no replica can start".to_owned(),
+        None if round.need > 0.0 => "servers that the planner does not control carry the load".to_owned(),
+        None if !round.memory.is_complete => "no requests are known, but reports are missing".to_owned(),
+        None => "no recent requests".to_owned(),
+        Some(Cause::RegionMin) => "the `min` of its placements".to_owned(),
+        Some(cause) => general(round, cause),
+    }
+}
+
+fn region_reason(round: &Reconciler<'_, '_>, at: usize) -> String {
+    if let Some(reason) = overriding(round).or_else(|| ceiling(&round.drafts[at])) {
+        return reason;
+    }
+    let share = round.allocation.shares[at];
+    match round.allocation.causes[at] {
+        None if round.allocation.cause.is_some() => {
+            "other regions are preferred, or have the replicas".to_owned()
         }
-        (None, None) if round.allocation.shortfall.is_some() => "no replica can start".to_owned(),
-        (None, None) if need > 0.0 => "replicas that operators have added carry the load".to_owned(),
-        (None, None) => "no recent requests".to_owned(),
-        (None, Some(_)) if round.allocation.cause.is_none() => "the model needs none".to_owned(),
-        (None, Some(_)) => "other regions carry the load".to_owned(),
-        (Some(Cause::RegionMin), None) => "the `min` of its placements".to_owned(),
-        (Some(Cause::RegionMin), Some(_)) => "the `min` of its placement".to_owned(),
-        (Some(Cause::Demand(_)), None) if need < NEED_SHOWN_MIN => {
-            format!("it has had requests in the last {idle} s")
-        }
-        (Some(Cause::Demand(_)), None) => {
-            format!(
-                "demand has needed {need:.1} replicas in the last {} s, with its margin",
-                scaling.scale_down_seconds
-            )
-        }
-        (Some(Cause::Demand(set)), Some(_)) if set != RegionSet::all(round.sites.len()) => {
+        None => model_reason(round),
+        Some(Cause::RegionMin) => "the `min` of its placement".to_owned(),
+        Some(Cause::Demand(set)) if set != RegionSet::all(round.sites.len()) => {
             format!("for requests that must stay in {}", names(round, set))
         }
-        (Some(Cause::Demand(_)), Some(at)) if round.allocation.shares[at] < NEED_SHOWN_MIN => {
-            "it serves requests from elsewhere, and a move is not worth a start".to_owned()
+        Some(Cause::Demand(_)) if round.need >= NEED_SHOWN_MIN && round.sites.len() > 1 => {
+            if share < NEED_SHOWN_MIN {
+                "it serves requests from other regions, and a move is not worth a start".to_owned()
+            } else {
+                format!(
+                    "it is the best region by distance, price and energy for {share:.1} replicas of demand"
+                )
+            }
         }
-        (Some(Cause::Demand(_)), Some(at)) => {
-            format!(
-                "demand for {:.1} replicas prefers it, by distance, price and energy",
-                round.allocation.shares[at]
-            )
-        }
-        (Some(Cause::Spare(lost)), _) => format!("headroom for the loss of {}", round.sites[lost].region),
-        (Some(Cause::Min), _) => match round.bound {
-            Bound::Min if scaling.fixed.is_some() => "its part of the fixed number".to_owned(),
-            Bound::Min => format!("the deployment's `min` is {}", scaling.min),
-            Bound::NotIdle => format!("the model has not been idle for {idle} s yet"),
-            Bound::Unknown => "reports of edges or agents are missing, so nothing is removed".to_owned(),
-            Bound::Young => "the demand has not been watched for long enough to remove any".to_owned(),
-        },
+        Some(cause) => general(round, cause),
     }
 }
 
-/// Why a region has no more replicas, if it should.
-fn ceiling(round: &Reconciler<'_, '_>, at: usize) -> Option<String> {
-    let max = round.sites[at].placement.and_then(|placement| placement.max);
-    let target = round.allocation.targets[at];
-    match (&round.drafts[at].barrier, max) {
-        (_, Some(max)) if target >= max => Some(format!("the `max` of its placement is {max}")),
-        (Some(barrier), _) => Some(barrier.clone()),
-        _ if target >= round.drafts[at].scaler_max => {
-            Some(format!("its scaler allows no more than {target}"))
-        }
-        _ => None,
+/// Why the demand does not count at all.
+fn overriding(round: &Reconciler<'_, '_>) -> Option<String> {
+    match round.model.scaling() {
+        None => Some("the model is no longer scaled".to_owned()),
+        Some(scaling) => scaling.paused.then(|| "scaling is paused".to_owned()),
     }
 }
 
-fn limit(round: &Reconciler<'_, '_>, Shortfall { cause, regions, missing, limit }: Shortfall) -> String {
-    let purpose = match cause {
-        Cause::Demand(_) => "demand",
-        Cause::Min | Cause::RegionMin => "the minimum",
-        Cause::Spare(_) => "headroom",
+/// In words that fit the model as well as one region.
+fn general(round: &Reconciler<'_, '_>, cause: Cause) -> String {
+    let (scaling, need, idle) = (&round.scaling, round.need, round.idle_time().as_secs());
+    match (cause, round.floor) {
+        (Cause::Demand(_), _) if need < NEED_SHOWN_MIN => {
+            format!("the model had a request in the last {idle} s")
+        }
+        (Cause::Demand(_), _) => {
+            let seconds = scaling.scale_down_seconds;
+            format!("the peak demand of the last {seconds} s needs {need:.1} replicas, margin included")
+        }
+        (Cause::Spare(lost), _) => format!("headroom for the loss of {}", round.sites[lost].region),
+        (_, Floor::Min) if scaling.fixed.is_some() => "its part of the fixed number".to_owned(),
+        (_, Floor::Min) => format!("the deployment's `min` is {}", scaling.min),
+        (_, Floor::NotIdle) => format!("the model has not been idle for {idle} s yet"),
+        (_, Floor::Unknown) => "reports of edges or agents are missing, so nothing is removed".to_owned(),
+        (_, Floor::Young) => "the demand has not been watched for long enough to remove a replica".to_owned(),
+    }
+}
+
+/// Why a region can have no more replicas.
+fn ceiling(draft: &Draft<'_>) -> Option<String> {
+    let target = draft.target;
+    if draft.site.placement.is_some_and(|placement| placement.max.is_some_and(|max| target >= max)) {
+        return Some(format!("the `max` of its placement is {target}"));
+    }
+    let by_scaler = (target >= draft.scaler_max).then(|| format!("its scaler allows no more than {target}"));
+    let by_nodes = draft.no_room.clone().filter(|_| draft.obstacle != Some(Obstacle::Nodes));
+    draft.barrier.clone().or(by_nodes).or(by_scaler)
+}
+
+fn shortfall(round: &Reconciler<'_, '_>, Shortfall { cause, regions, missing, limit }: Shortfall) -> String {
+    let purpose = match (cause, round.floor) {
+        (Cause::Demand(_), _) => "demand",
+        (Cause::Spare(_), _) => "headroom",
+        (Cause::Min, Floor::Min) if round.scaling.fixed.is_some() => "the fixed number",
+        (Cause::RegionMin, _) | (Cause::Min, Floor::Min) => "the minimum",
+        (Cause::Min, _) => "its earlier size",
     };
-    let ceilings =
-        regions.iter().filter_map(|at| Some(format!("{}: {}", round.sites[at].region, ceiling(round, at)?)));
-    let why = match limit {
-        Limit::Regions => ceilings.collect::<Vec<_>>().join("; "),
-        Limit::Max | Limit::Budget => named(round, limit),
-    };
+    let ceilings = regions.iter().map(|at| &round.drafts[at]).map(|draft| {
+        let why = ceiling(draft).or(draft.no_room.clone()).unwrap_or_default();
+        format!("{}: {why}", draft.site.region)
+    });
+    let why = named(round, limit).unwrap_or_else(|| ceilings.collect::<Vec<_>>().join("; "));
     format!("{missing} short of {purpose}: {why}")
 }
 
-fn wait(round: &Reconciler<'_, '_>) -> Option<String> {
-    Some(format!("a replica can start only when another has gone: {}", named(round, round.waits_for?)))
+/// Why replicas of the allocation have not started.
+fn wait(round: &Reconciler<'_, '_>, draft: &Draft<'_>) -> Option<String> {
+    let why = match draft.obstacle? {
+        Obstacle::Model(limit) => format!("{}, so another has to go first", named(round, limit)?),
+        Obstacle::RegionMax => "the region is at its `max`, so another has to go first".to_owned(),
+        Obstacle::Nodes => draft.no_room.clone()?,
+        Obstacle::Barrier => draft.barrier.clone()?,
+    };
+    Some(format!("{} waiting to start in {}: {why}", draft.missing(), draft.site.region))
 }
 
-fn named(round: &Reconciler<'_, '_>, limit: Limit) -> String {
-    let lost: u32 = round.drafts.iter().map(|draft| draft.count(&[Health::Lost])).sum();
+/// `None` unless it is a limit of the whole model.
+fn named(round: &Reconciler<'_, '_>, limit: Limit) -> Option<String> {
+    let lost: u32 = round.drafts.iter().map(|draft| draft.count_of(&[Health::Lost])).sum();
     let budget = round.scaling.budget_per_hour.unwrap_or_default();
-    match limit {
+    Some(match limit {
         Limit::Max if round.scaling.fixed.is_some() => "the number is fixed".to_owned(),
         Limit::Max => format!("`max` is {}", round.scaling.max),
-        Limit::Budget if lost > 0 => {
-            format!(
-                "the budget is {budget} an hour, and {lost} lost replicas may still run; drain their nodes to write them off"
-            )
-        }
+        Limit::Budget if lost > 0 => format!(
+            "the budget is {budget} an hour, and counts lost replicas ({lost}) until their nodes are drained"
+        ),
         Limit::Budget => format!("the budget is {budget} an hour"),
-        Limit::Regions => "the nodes are full".to_owned(),
-    }
+        Limit::Regions => return None,
+    })
 }
 
 fn names(round: &Reconciler<'_, '_>, set: RegionSet) -> String {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use types::fleet::{Demand, Inventory, ScalerReport};
 use types::intent::{
     Deployment, DrainScope, Kind, NodeKind, Pool, PoolKey, ReplicaSpec, Resource, Revision, Scaling, Stored,
@@ -129,6 +130,13 @@ impl Model {
         self.deployment().map(|deployment| deployment.engine.slots).or_else(of_servers).unwrap_or(1)
     }
 
+    /// After this time, a start is given up.
+    pub(crate) fn start_timeout(&self) -> Duration {
+        Duration::from_secs(
+            self.deployment().map_or(0, |deployment| deployment.engine.start_seconds()).into(),
+        )
+    }
+
     pub(crate) fn is_current(&self, spec: &ReplicaSpec) -> bool {
         let ReplicaSpec { id: _, version, source, engine, needs } = spec;
         let is_same = |it: &ReplicaSpec| {
@@ -139,10 +147,10 @@ impl Model {
 }
 
 /// The entries of a map that belong to one region.
-pub(crate) fn in_region<'a, T>(
-    all: &'a BTreeMap<NodeKey, T>,
-    region: &'a RegionName,
-) -> impl Iterator<Item = (&'a NodeKey, &'a T)> {
+pub(crate) fn in_region<T>(
+    all: &BTreeMap<NodeKey, T>,
+    region: RegionName,
+) -> impl Iterator<Item = (&NodeKey, &T)> {
     let first = NodeKey { region: region.clone(), node: "a".parse().expect("no name sorts before it") };
-    all.range(first..).take_while(move |(key, _)| key.region == *region)
+    all.range(first..).take_while(move |(key, _)| key.region == region)
 }

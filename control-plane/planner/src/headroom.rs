@@ -4,49 +4,30 @@
 use crate::census::Site;
 use crate::memory::Memory;
 use crate::regions::{RegionSet, requirements};
+use std::collections::BTreeMap;
 use types::admin::fleet::Headroom;
 use types::{ModelName, Priority, RegionName};
 
 /// One row for each class with requests, and each region of the model.
 pub(crate) fn of(model: &ModelName, sites: &[Site<'_>], memory: &Memory) -> Vec<Headroom> {
-    let sizing = memory.sizing;
-    let classes = memory.classes.iter().filter(|(_, class)| class.idle < sizing.scale_down);
-    let mut classes: Vec<(RegionSet, f64)> = classes
-        .map(|(regions, class)| {
-            // Batch requests give way.
-            let urgent: f64 =
-                class.sources().filter(|source| source.1 > Priority::Batch).map(|it| it.2).sum();
-            let load = class.requests_per_second() * urgent * sizing.request_seconds / sizing.slots;
-            (allowed(sites, regions.as_deref()), if urgent > 0.0 { load.max(f64::MIN_POSITIVE) } else { 0.0 })
-        })
-        .collect();
-    classes.retain(|(set, _)| !set.is_empty());
-    let mut sets: Vec<RegionSet> = classes.iter().map(|(set, _)| *set).collect();
-    sets.sort_unstable();
-    sets.dedup();
+    let loads = loads(sites, memory);
     let is_known = memory.is_complete && memory.rates.request_seconds().is_some();
     let serving: Vec<u32> = sites.iter().map(Site::serving).collect();
+    let replicas_in = |set: RegionSet| set.sum(|at| serving[at]);
+    let ratio = |(set, load): &(RegionSet, f64)| f64::from(replicas_in(*set)) / load;
     let mut rows = Vec::new();
-    for (lost, site) in sites.iter().enumerate().filter(|_| !sets.is_empty()) {
-        let left: Vec<_> = classes.iter().map(|(set, load)| (set.without(lost), *load)).collect();
-        let needs: Vec<_> = requirements(&left)
-            .into_iter()
-            .map(|(set, load)| (set, load, set.sum(|at| serving[at])))
-            .collect();
-        for set in &sets {
-            let own = (
-                classes.iter().filter(|(class, _)| class == set).map(|(_, load)| load).sum(),
-                set.without(lost).sum(|at| serving[at]),
-            );
-            let shared = needs.iter().filter(|(union, ..)| {
-                set.len() > set.contains(lost).into() && union.includes(set.without(lost))
-            });
-            let spare = |(load, replicas): &(f64, u32)| f64::from(*replicas) / load;
-            let (load, replicas) =
-                shared.map(|it| (it.1, it.2)).min_by(|a, b| spare(a).total_cmp(&spare(b))).unwrap_or(own);
+    for (lost, site) in sites.iter().enumerate() {
+        let needs = requirements(&Vec::from_iter(loads.iter().map(|(set, load)| (set.without(lost), *load))));
+        for (class, own_load) in &loads {
+            // A class suffers from the tightest set of regions that it has to share.
+            let left = class.without(lost);
+            let shared = needs.iter().copied().filter(|(set, _)| !left.is_empty() && set.includes(left));
+            let (set, load) =
+                shared.min_by(|a, b| ratio(a).total_cmp(&ratio(b))).unwrap_or((left, *own_load));
+            let replicas = replicas_in(set);
             rows.push(Headroom {
                 model: model.clone(),
-                regions: set.iter().map(|at| sites[at].region.clone()).collect(),
+                regions: class.iter().map(|at| sites[at].region.clone()).collect(),
                 without: site.region.clone(),
                 load: is_known.then(|| (load * 100.0).round() / 100.0),
                 replicas,
@@ -60,4 +41,19 @@ pub(crate) fn of(model: &ModelName, sites: &[Site<'_>], memory: &Memory) -> Vec<
 /// `None` allows all.
 pub(crate) fn allowed(sites: &[Site<'_>], regions: Option<&[RegionName]>) -> RegionSet {
     (0..sites.len()).filter(|at| regions.is_none_or(|regions| regions.contains(sites[*at].region))).collect()
+}
+
+/// In replicas, by the regions that it may use. Batch requests give way, and do not count.
+fn loads(sites: &[Site<'_>], memory: &Memory) -> BTreeMap<RegionSet, f64> {
+    let (sizing, mut loads) = (memory.sizing, BTreeMap::new());
+    for (regions, class) in memory.classes.iter().filter(|(_, class)| class.idle < sizing.scale_down) {
+        let urgent = class.sources().filter(|(_, priority, _)| *priority > Priority::Batch);
+        let share: f64 = urgent.map(|(_, _, share)| share).sum();
+        let load = class.requests_per_second() * share * sizing.request_seconds / sizing.slots;
+        // Any request needs a replica, even before its cost is known.
+        let least = if share > 0.0 { f64::MIN_POSITIVE } else { 0.0 };
+        *loads.entry(allowed(sites, regions.as_deref())).or_default() += load.max(least);
+    }
+    loads.remove(&RegionSet::default());
+    loads
 }

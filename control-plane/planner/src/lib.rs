@@ -39,7 +39,7 @@ pub use capacity::capacity;
 pub use facts::{Facts, Intent};
 
 use arrivals::Meter;
-use census::{Servers, Site};
+use census::{Reports, Site};
 use memory::Memory;
 use reconcile::Reconciler;
 use room::Rooms;
@@ -59,7 +59,7 @@ pub struct Planner {
 pub struct Round {
     /// The changes of one model must be written together, because they share its budget.
     pub changes: Vec<Vec<Change>>,
-    /// Hosts whose instances were terminated.
+    /// Hosts whose instances were terminated. Remove them first: once `changes` are written, no round names them again.
     pub gone_hosts: Vec<NodeKey>,
     pub plans: Vec<ModelPlan>,
     /// For all models, scaled or not.
@@ -70,11 +70,12 @@ impl Planner {
     /// To be called every second or so.
     pub fn round(&mut self, facts: &Facts<'_>) -> Round {
         let (mut round, mut rooms) = (Round::default(), Rooms::new(facts));
-        let (arrivals, servers) = (self.meter.read(facts), Servers::new(facts));
+        let arrivals = self.meter.read(facts);
+        let reports = Reports::new(facts, arrivals.is_complete);
         self.models.retain(|model, _| facts.intent.models.contains_key(model));
         for (name, model) in &facts.intent.models {
             let memory = self.models.entry(name.clone()).or_insert_with(|| Memory::new(model, facts.now));
-            let sites = Site::all(name, model, facts, &servers, memory);
+            let sites = Site::all(name, model, &reports, memory);
             memory.observe(model, &sites, arrivals.of(name), facts.now);
             round.headroom.extend(headroom::of(name, &sites, memory));
             if model.scaling().is_none() && model.pools.is_empty() {
@@ -82,7 +83,9 @@ impl Planner {
             }
             let mut outcome = Reconciler::new(name, model, facts, &sites, memory, &mut rooms).run();
             outcome.changes.extend(end_of_fixed(model, facts));
-            round.changes.extend(Some(outcome.changes).filter(|changes| !changes.is_empty()));
+            if !outcome.changes.is_empty() {
+                round.changes.push(outcome.changes);
+            }
             round.gone_hosts.extend(outcome.gone_hosts);
             round.plans.push(outcome.plan);
         }

@@ -1,16 +1,19 @@
 //! What the planner remembers about one model between rounds. None of it is needed for safety.
 
+mod site;
+
+pub(crate) use site::{ReplicaMemory, SiteMemory};
+
 use crate::arrivals::{ModelArrivals, Sample};
 use crate::census::{Health, Site};
 use crate::demand::{Class, Sizing};
 use crate::facts::Model;
 use crate::forecast::Mean;
-use crate::rates::{Rates, Starts};
+use crate::rates::Rates;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use types::fleet::Phase;
 use types::intent::{ReplicaSpec, Revision, Scaling};
-use types::{Backoff, Monotonic, NodeName, RegionName};
+use types::{Monotonic, RegionName};
 
 #[derive(Debug)]
 pub(crate) struct Memory {
@@ -21,6 +24,8 @@ pub(crate) struct Memory {
     pub(crate) sizing: Sizing,
     /// Requests at engines and in their queues.
     pub(crate) occupied: Mean,
+    /// Positive if they are clearly more than the edges report.
+    pub(crate) unreported: Mean,
     pub(crate) waiting: u32,
     /// Time since the model had a request, or since the planner has known it.
     pub(crate) idle: Duration,
@@ -30,63 +35,35 @@ pub(crate) struct Memory {
     /// When an edge last woke a replica. Its report of the request may come later than the agent's.
     pub(crate) woken_at: Option<Monotonic>,
     pub(crate) shrunk_at: Option<Monotonic>,
+    /// When a replica last had to make room for another, and how many served before.
+    pub(crate) made_room: Option<(Monotonic, u32)>,
+    /// The number of replicas when the demand was last known.
+    pub(crate) last_wanted: u32,
     observed_at: Monotonic,
     spec: Option<ReplicaSpec>,
     revision: Option<Revision>,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct SiteMemory {
-    pub(crate) replicas: BTreeMap<NodeName, ReplicaMemory>,
-    pub(crate) starts: Starts,
-    /// Since when the scaler has fewer replicas than it was asked for.
-    pub(crate) short_since: Option<Monotonic>,
-    /// The last reason why a replica could not be had here, and until when none is tried.
-    pub(crate) setback: Option<(String, Monotonic)>,
-    /// The size of the pool when its GPUs began to fail, and when one last did.
-    evictions: Option<(u32, Monotonic)>,
-    /// Setbacks since a replica last started.
-    setbacks: u32,
-    /// Nodes on which a replica has failed. Others are preferred.
-    pub(crate) failed_nodes: Vec<NodeName>,
-    /// Nodes that have run the model, and probably have its weights and kernels cached.
-    pub(crate) warm_nodes: Vec<NodeName>,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct ReplicaMemory {
-    /// `None` while there is no report.
-    pub(crate) phase: Option<Phase>,
-    pub(crate) is_leaving: bool,
-    /// When either of the two changed.
-    pub(crate) since: Monotonic,
-    pub(crate) has_served: bool,
-    /// When the planner asked for it, if it has seen that.
-    pub(crate) asked_at: Option<Monotonic>,
 }
 
 impl Memory {
     pub(crate) fn new(model: &Model, now: Monotonic) -> Self {
         let mut stored = model.pools.values().map(|(pool, _)| pool.learned);
         let rates = Rates::new(stored.find(|learned| learned.request_ms.is_some()).unwrap_or_default());
-        let sites = model.pools.iter().map(|(region, (pool, _))| {
-            let mut site = SiteMemory::default();
-            pool.learned.start_ms.inspect(|ms| site.starts.add(Duration::from_millis((*ms).into())));
-            (region.clone(), site)
-        });
-        let sites = sites.collect();
+        let sites = BTreeMap::new();
         Self {
             sizing: sizing(model, &rates, &sites),
             sites,
             classes: BTreeMap::new(),
             rates,
             occupied: Mean::default(),
+            unreported: Mean::default(),
             waiting: 0,
             idle: Duration::ZERO,
             is_complete: false,
             known_since: now,
             woken_at: None,
             shrunk_at: None,
+            made_room: None,
+            last_wanted: 0,
             observed_at: now,
             spec: model.spec.clone(),
             revision: model.deployment.as_ref().map(|(_, revision)| *revision),
@@ -113,6 +90,12 @@ impl Memory {
         let queued: u32 = sites.iter().map(|site| site.load.queued).sum();
         let occupied = queued + sites.iter().map(|site| site.load.running).sum::<u32>();
         self.occupied.add(occupied.into(), elapsed, self.sizing.scale_down / 5);
+        let sent: f64 = arrivals.samples.iter().map(at_engines).sum();
+        self.unreported.add(
+            f64::from(occupied) - REPORTS_DIFFER_BY * sent,
+            elapsed,
+            self.sizing.scale_down / 5,
+        );
         self.waiting =
             arrivals.samples.iter().map(|sample| sample.flow.held).fold(queued, u32::saturating_add);
         self.observe_classes(arrivals.samples, queued, elapsed, now);
@@ -129,7 +112,7 @@ impl Memory {
                 self.classes.insert((*regions).clone(), Class::new(is_new));
             }
         }
-        let at_engines = |sample: &Sample<'_>| f64::from(sample.flow.open.saturating_sub(sample.flow.held));
+
         let all = samples.iter().map(at_engines).sum::<f64>().max(1.0);
         self.classes.retain(|regions, class| {
             let samples = by_class.get(regions).map_or(&[][..], Vec::as_slice);
@@ -145,56 +128,15 @@ impl Memory {
         if std::mem::replace(&mut self.revision, revision) == revision {
             return;
         }
-        for site in self.sites.values_mut() {
-            (site.setback, site.setbacks) = (None, 0);
-        }
+        self.sites.values_mut().for_each(|site| site.setback = None);
         if std::mem::replace(&mut self.spec, model.spec.clone()) != model.spec {
             self.rates.forget_slots();
         }
     }
 }
 
-impl SiteMemory {
-    /// Tries no replica here for a while. Replicas that fail together count once.
-    pub(crate) fn set_back(&mut self, why: String, backoff: Backoff, now: Monotonic) {
-        if self.waits_for(now).is_none() {
-            self.setback = Some((why, now + backoff.delay(self.setbacks)));
-            self.setbacks += 1;
-        }
-    }
-
-    pub(crate) fn waits_for(&self, now: Monotonic) -> Option<Duration> {
-        self.setback.as_ref().map(|(_, until)| until.since(now)).filter(|left| !left.is_zero())
-    }
-
-    pub(crate) fn started(&mut self, took: Option<Duration>, nodes: &[NodeName], now: Monotonic) {
-        took.inspect(|took| self.starts.add(*took));
-        nodes.iter().for_each(|node| remember(&mut self.warm_nodes, node));
-        self.failed_nodes.retain(|node| !nodes.contains(node));
-        if self.waits_for(now).is_none() {
-            (self.setback, self.setbacks) = (None, 0);
-        }
-    }
-
-    /// What the brake measures against. With the current size, each round could take another third.
-    pub(crate) fn size_before_evictions(&mut self, serving: u32, has_faults: bool, now: Monotonic) -> u32 {
-        let before = self.evictions.filter(|(_, last)| now.since(*last) < EVICTIONS_REMEMBERED);
-        let size = before.map_or(serving, |(size, _)| size);
-        self.evictions = if has_faults { Some((size, now)) } else { before };
-        size
-    }
-
-    pub(crate) fn failed_on(&mut self, nodes: &[NodeName]) {
-        nodes.iter().for_each(|node| remember(&mut self.failed_nodes, node));
-    }
-}
-
-fn remember(nodes: &mut Vec<NodeName>, node: &NodeName) {
-    nodes.retain(|known| known != node);
-    if nodes.len() == NODES_KEPT {
-        nodes.remove(0);
-    }
-    nodes.push(node.clone());
+fn at_engines(sample: &Sample<'_>) -> f64 {
+    sample.flow.open.saturating_sub(sample.flow.held).into()
 }
 
 fn sizing(model: &Model, rates: &Rates, sites: &BTreeMap<RegionName, SiteMemory>) -> Sizing {
@@ -208,6 +150,8 @@ fn sizing(model: &Model, rates: &Rates, sites: &BTreeMap<RegionName, SiteMemory>
     }
 }
 
+/// Edges and agents do not count at the same moment.
+const REPORTS_DIFFER_BY: f64 = 1.2;
 const ROUND_MIN: Duration = Duration::from_millis(10);
 /// After a longer pause, one sample must not stand for all of it.
 const ROUND_MAX: Duration = Duration::from_secs(60);
@@ -217,5 +161,3 @@ const FIRST_REPORTS: Duration = Duration::from_secs(15);
 const CLASSES_MAX: usize = 64;
 /// A class that is only used by day keeps its history.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(25 * 3600);
-const EVICTIONS_REMEMBERED: Duration = Duration::from_secs(600);
-const NODES_KEPT: usize = 64;

@@ -4,6 +4,7 @@
 //! budget. A replica that serves is removed only if the others that *serve* are enough, unless a limit forces it.
 
 mod draft;
+mod grow;
 mod heal;
 mod scaler;
 mod shrink;
@@ -11,35 +12,35 @@ mod standby;
 mod target;
 
 pub(crate) use draft::Draft;
-pub(crate) use target::Bound;
+pub(crate) use grow::Obstacle;
+pub(crate) use target::Floor;
 
 use crate::allocate::{Allocation, Limit};
-use crate::census::{Health, Site};
+use crate::census::{Health, Member, SILENCE_MAX, Site};
 use crate::explain;
 use crate::facts::{Facts, Model};
-use crate::memory::{Memory, SiteMemory};
+use crate::memory::Memory;
 use crate::room::Rooms;
-use types::access::Digest;
 use types::admin::fleet::ModelPlan;
-use types::intent::{Change, ReplicaState, Scaling};
-use types::{ModelName, NodeKey, NodeName};
+use types::intent::{Change, Scaling};
+use types::{ModelName, NodeKey};
 
 pub(crate) struct Reconciler<'r, 'a> {
-    pub(crate) name: &'a ModelName,
-    pub(crate) model: &'a Model,
-    pub(crate) facts: &'r Facts<'a>,
-    pub(crate) sites: &'r [Site<'a>],
+    pub(crate) name: &'r ModelName,
+    pub(crate) model: &'r Model,
+    pub(crate) facts: &'r Facts<'r>,
+    pub(crate) sites: &'r [Site<'r>],
+    /// Without that of the sites, which the drafts have for this round.
     pub(crate) memory: &'r mut Memory,
     rooms: &'r mut Rooms<'a>,
     /// With `min` and `max` as they apply now.
     pub(crate) scaling: Scaling,
     /// One for each site.
-    pub(crate) drafts: Vec<Draft>,
+    pub(crate) drafts: Vec<Draft<'r>>,
+    /// In replicas, for all classes together.
+    pub(crate) need: f64,
+    pub(crate) floor: Floor,
     pub(crate) allocation: Allocation,
-    pub(crate) bound: Bound,
-    /// What keeps a replica of the allocation from starting before another has gone.
-    pub(crate) waits_for: Option<Limit>,
-    gone_hosts: Vec<NodeKey>,
 }
 
 pub(crate) struct Outcome {
@@ -48,12 +49,20 @@ pub(crate) struct Outcome {
     pub(crate) plan: ModelPlan,
 }
 
+/// What some replicas take of `max` and of the budget.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Tally {
+    count: u32,
+    /// In nanos per hour.
+    pub(crate) cost: u64,
+}
+
 impl<'r, 'a> Reconciler<'r, 'a> {
     pub(crate) fn new(
-        name: &'a ModelName,
-        model: &'a Model,
-        facts: &'r Facts<'a>,
-        sites: &'r [Site<'a>],
+        name: &'r ModelName,
+        model: &'r Model,
+        facts: &'r Facts<'r>,
+        sites: &'r [Site<'r>],
         memory: &'r mut Memory,
         rooms: &'r mut Rooms<'a>,
     ) -> Self {
@@ -62,178 +71,98 @@ impl<'r, 'a> Reconciler<'r, 'a> {
         if let Some(fixed) = scaling.fixed {
             (scaling.min, scaling.max) = (fixed.replicas, fixed.replicas);
         }
-        let drafts = sites.iter().map(|site| Draft::new(name, model, site)).collect();
-        let (allocation, bound, gone_hosts) = Default::default();
-        Self {
-            name,
-            model,
-            facts,
-            sites,
-            memory,
-            rooms,
-            scaling,
-            drafts,
-            allocation,
-            bound,
-            waits_for: None,
-            gone_hosts,
-        }
+        let draft = |site: &'r Site<'r>| {
+            Draft::new(name, model, facts, site, memory.sites.remove(site.region).unwrap_or_default())
+        };
+        let drafts = sites.iter().map(draft).collect();
+        let (need, floor, allocation) = Default::default();
+        Self { name, model, facts, sites, memory, rooms, scaling, drafts, need, floor, allocation }
     }
 
     pub(crate) fn run(mut self) -> Outcome {
-        for at in 0..self.sites.len() {
-            self.follow_scaler(at);
-            self.settle(at);
+        let mut gone_hosts = Vec::new();
+        for draft in &mut self.drafts {
+            gone_hosts.extend(draft.follow_scaler(&self.scaling));
+            draft.settle(self.memory);
         }
         if self.scaling.paused {
             self.keep_numbers();
         } else {
-            self.remove_failed();
-            self.allocate();
-            self.evict_from_faulty_gpus();
-            self.grow();
-            self.shrink();
-            self.keep_standbys();
+            self.decide();
         }
         let plan = explain::plan(&self);
-        let changes = (0..self.sites.len()).filter_map(|at| self.finish(at)).collect();
-        Outcome { changes, gone_hosts: self.gone_hosts, plan }
+        Outcome { changes: self.finish(), gone_hosts, plan }
     }
 
-    /// Adds one replica to each region in turn, so that a limit is shared.
-    fn grow(&mut self) {
-        let mut missing: Vec<u32> = self
-            .drafts
-            .iter()
-            .zip(&self.allocation.targets)
-            .map(|(it, target)| target.saturating_sub(it.usable()))
-            .collect();
-        let (mut count, mut cost) = self.committed();
-        for (at, missing) in missing.iter_mut().enumerate() {
-            *missing -= self.reactivate(at, *missing);
+    fn decide(&mut self) {
+        for draft in &mut self.drafts {
+            draft.remove_failed();
+            draft.evict_from_faulty_gpus();
+            draft.hold_off();
         }
-        let mut found: Vec<_> =
-            (0..self.sites.len()).map(|at| self.places(at, missing[at]).into_iter()).collect();
-        while missing.iter().any(|missing| *missing > 0) {
-            for at in 0..self.sites.len() {
-                let Some(left) = missing[at].checked_sub(1) else { continue };
-                let limit = self.limit_on(count + 1, cost + self.drafts[at].price);
-                match (found[at].next(), limit) {
-                    (Some(nodes), None) => self.add(at, nodes, ReplicaState::Active),
-                    (nodes, limit) => {
-                        // After a setback, nothing that serves may be given up for another try.
-                        let has_no_room = self.drafts[at].has_no_room.then_some(Limit::Regions);
-                        self.waits_for = self.waits_for.or(if nodes.is_some() { limit } else { has_no_room });
-                        missing[at] = 0;
-                        continue;
-                    }
-                }
-                (missing[at], count, cost) = (left, count + 1, cost + self.drafts[at].price);
-            }
+        self.allocate();
+        self.grow();
+        // In a few seconds such a replica is back, or lost. Until then, no other may go in its favour.
+        let is_in_doubt = |member: &Member| member.health == Health::Unknown && member.age <= SILENCE_MAX;
+        if self.drafts.iter().flat_map(|draft| &draft.members).any(is_in_doubt) {
+            return;
         }
+        self.drafts.iter_mut().for_each(Draft::cancel_starts);
+        self.remove_useless();
+        self.shrink();
+        self.make_room();
+        self.keep_standbys();
     }
 
-    /// Uses replicas that are paid for already. Returns how many.
-    fn reactivate(&mut self, at: usize, most: u32) -> u32 {
-        let (mut count, region) = (0, self.sites[at].region);
-        let draft = &mut self.drafts[at];
-        for index in 0..draft.members.len() {
-            let (replica, member) = (&draft.pool.replicas[index], &draft.members[index]);
-            let Some(spec) = self.model.spec.as_ref().filter(|_| count < most && !member.is_outdated) else {
-                continue;
-            };
-            let is_usable = match (replica.state, member.health) {
-                (ReplicaState::Warming, Health::Serving | Health::Starting) => true,
-                (ReplicaState::Standby, Health::Standby | Health::Asleep) => {
-                    let fits = self.rooms.fits(region, &replica.nodes, spec);
-                    fits.then(|| self.rooms.take(region, &replica.nodes, &spec.needs)).is_some()
-                }
-                // Only edges have stopped using it.
-                (ReplicaState::Draining, Health::Draining) => {
-                    replica.nodes.is_empty() && draft.barrier.is_none()
-                }
-                _ => false,
-            };
-            if is_usable {
-                draft.set(index, ReplicaState::Active, Health::Starting);
-                count += 1;
-            }
+    fn finish(mut self) -> Vec<Change> {
+        let blocked: Vec<bool> = (0..self.drafts.len()).map(|at| self.is_blocked(at)).collect();
+        let mut changes = Vec::new();
+        for (mut draft, is_blocked) in std::mem::take(&mut self.drafts).into_iter().zip(blocked) {
+            draft.note_requests();
+            changes.extend(draft.change(is_blocked, &self.memory.rates));
+            self.memory.sites.insert(draft.site.region.clone(), draft.memory);
         }
-        count
+        changes
     }
 
-    /// The nodes for up to `count` new replicas. A scaler chooses its own.
-    fn places(&mut self, at: usize, count: u32) -> Vec<Vec<NodeName>> {
-        let draft = &mut self.drafts[at];
-        let Some(spec) = self.model.spec.as_ref().filter(|_| count > 0) else { return Vec::new() };
-        if draft.barrier.is_some() && !draft.has_no_room {
-            return Vec::new();
+    /// Whether a request would wait in vain for a replica in this region.
+    fn is_blocked(&self, at: usize) -> bool {
+        let draft = &self.drafts[at];
+        // A new leader has to ask the scaler first.
+        if draft.is_frozen && draft.site.report.is_none() {
+            return draft.pool.is_blocked;
         }
-        if draft.pool.scaler.is_some() {
-            return vec![Vec::new(); count.min(draft.scaler_room()) as usize];
-        }
-        let (found, why) =
-            self.rooms.find(&draft.pool, spec, &self.memory.sites[self.sites[at].region], count);
-        if let Some(why) = why {
-            (draft.barrier, draft.has_no_room) = (Some(why), true);
-        }
-        found
+        let has = |at: usize| self.drafts[at].target + self.sites[at].unmanaged;
+        let is_wanted_in_vain = self.allocation.sets.iter().any(|set| set.contains(at) && set.sum(has) == 0);
+        draft.target == 0 && (is_wanted_in_vain || self.scaling.paused || self.scaling.max == 0)
     }
 
-    fn add(&mut self, at: usize, nodes: Vec<NodeName>, state: ReplicaState) {
-        let (draft, Some(spec)) = (&mut self.drafts[at], &self.model.spec) else { return };
-        if nodes.is_empty() {
-            return draft.ask_for(1);
-        }
-        if state != ReplicaState::Standby {
-            self.rooms.take(&draft.pool.key.region, &nodes, &spec.needs);
-        }
-        let unique = format!("{} {}", self.facts.intent.revision, draft.members.len());
-        let name = replica_name(self.name, &format!("{} {unique}", draft.pool.key));
-        draft.add(name, state, nodes, None);
+    /// All replicas that may be running. A lost one may still cost money, but `max` must not prevent its replacement.
+    pub(crate) fn committed(&self) -> Tally {
+        Tally { count: self.tally(Draft::alive).count, cost: self.tally(Draft::size).cost }
     }
 
-    /// The replicas that count towards `max`, and the cost of all that may be running.
-    pub(crate) fn committed(&self) -> (u32, u64) {
-        let count = self.drafts.iter().map(|it| it.size() - it.count(&[Health::Lost])).sum();
-        (count, self.drafts.iter().map(|it| u64::from(it.size()) * it.price).sum())
-    }
-
-    fn limit_on(&self, count: u32, cost: u64) -> Option<Limit> {
-        let is_too_dear = self.scaling.budget_per_hour.is_some_and(|budget| cost > budget.0);
-        (count > self.scaling.max).then_some(Limit::Max).or(is_too_dear.then_some(Limit::Budget))
-    }
-
-    fn site_memory(&mut self, at: usize) -> &mut SiteMemory {
-        self.memory.sites.entry(self.sites[at].region.clone()).or_default()
-    }
-
-    /// The change of one pool, if it has any.
-    fn finish(&mut self, at: usize) -> Option<Change> {
-        let (site, draft) = (&self.sites[at], &self.drafts[at]);
-        let is_short = self.allocation.shortfall.is_some_and(|shortfall| shortfall.regions.contains(at));
-        let is_blocked =
-            self.allocation.targets[at] == 0 && (is_short || self.scaling.paused || self.scaling.max == 0);
-        let start = self.memory.sites[site.region].starts.usual();
-        let (request, slots) = (self.memory.rates.request_seconds(), self.memory.rates.slots());
-        draft.change(site, is_blocked, start.map(|it| it.as_secs_f64()), request, slots)
+    fn tally(&self, replicas: impl Fn(&Draft<'r>) -> u32) -> Tally {
+        self.drafts.iter().fold(Tally::default(), |tally, draft| tally.plus(replicas(draft), draft.price))
     }
 }
 
-/// Such as `qwen3-8b-7f21c90a4e`. The first part only helps people.
-fn replica_name(model: &ModelName, unique: &str) -> NodeName {
-    let last = model.as_str().rsplit('/').find(|part| !part.is_empty()).unwrap_or_default();
-    let letters = last.chars().skip_while(|letter| !letter.is_ascii_alphabetic()).take(NAME_LETTERS_MAX);
-    let slug: String =
-        letters.map(|it| if it.is_ascii_alphanumeric() { it.to_ascii_lowercase() } else { '-' }).collect();
-    let name = format!(
-        "{}-{}",
-        if slug.is_empty() { "model" } else { &slug },
-        &Digest::of(unique.as_bytes()).short()[..NAME_DIGITS]
-    );
-    name.parse().expect("it has only the letters of a name, and not too many")
-}
+impl Tally {
+    fn plus(self, replicas: u32, price: u64) -> Self {
+        Self {
+            count: self.count + replicas,
+            cost: self.cost.saturating_add(price.saturating_mul(replicas.into())),
+        }
+    }
 
-const NAME_LETTERS_MAX: usize = 21;
-/// Names of 10,000 replicas of one pool collide with a chance of 1 in 20,000.
-const NAME_DIGITS: usize = 10;
+    fn minus_one(self, price: u64) -> Self {
+        Self { count: self.count.saturating_sub(1), cost: self.cost.saturating_sub(price) }
+    }
+
+    fn exceeds(self, scaling: &Scaling) -> Option<Limit> {
+        if self.count > scaling.max {
+            return Some(Limit::Max);
+        }
+        scaling.budget_per_hour.is_some_and(|budget| self.cost > budget.0).then_some(Limit::Budget)
+    }
+}

@@ -1,213 +1,222 @@
 //! One pool while a round changes it.
 
+use super::Obstacle;
 use crate::census::{Health, Member, Site};
-use crate::facts::Model;
-use std::time::Duration;
-use types::fleet::Occupancy;
+use crate::facts::{Facts, Model};
+use crate::memory::SiteMemory;
+use crate::rates::Rates;
+use types::access::Digest;
 use types::intent::{
-    Change, Expect, External, Learned, Operation, Pool, PoolKey, Replica, ReplicaSpec, ReplicaState,
-    Resource, ResourceId, Scaler,
+    Change, Expect, Learned, Operation, Pool, PoolKey, Replica, ReplicaSpec, ReplicaState, Resource,
+    ResourceId, Scaler,
 };
-use types::{ModelName, NodeName};
+use types::{ModelName, Money, Monotonic, NodeName};
 
-pub(crate) struct Draft {
+pub(crate) struct Draft<'a> {
+    pub(crate) site: &'a Site<'a>,
+    pub(super) model: &'a Model,
+    pub(super) now: Monotonic,
+    pub(crate) memory: SiteMemory,
+    /// Without its replicas, which are in `members`.
     pub(crate) pool: Pool,
-    /// One for each replica of the pool, in its order.
     pub(crate) members: Vec<Member>,
     /// Of a replica, in nanos per hour.
     pub(crate) price: u64,
-    /// Why no further replica can start here.
-    pub(crate) barrier: Option<String>,
-    /// That is so only because the nodes are full.
-    pub(crate) has_no_room: bool,
-    /// Its scaler cannot be told anything now.
-    pub(crate) is_frozen: bool,
-    pub(crate) problems: Vec<String>,
-    /// Replicas that were healthy when this round began to drain them.
-    pub(super) retired: Vec<NodeName>,
+    /// The most replicas that operators allow here, and that the scaler does.
+    pub(crate) max: u32,
     pub(crate) scaler_max: u32,
+    /// Its number in the allocation.
+    pub(crate) target: u32,
+    /// Why no replica may be tried here.
+    pub(crate) barrier: Option<String>,
+    /// Why its nodes cannot take all replicas that were to start.
+    pub(crate) no_room: Option<String>,
+    /// What keeps it below its target.
+    pub(crate) obstacle: Option<Obstacle>,
+    pub(crate) problems: Vec<String>,
+    /// Its scaler cannot be told anything now.
+    pub(super) is_frozen: bool,
     pub(super) removes_last: bool,
+    /// The members that were healthy when this round began to drain them.
+    pub(super) retired: Vec<usize>,
     /// The id of the spec for new replicas.
     spec: u32,
 }
 
-impl Draft {
-    pub(super) fn new(name: &ModelName, model: &Model, site: &Site<'_>) -> Self {
-        let key = PoolKey { region: site.region.clone(), model: name.clone() };
-        let mut pool = site.pool().cloned().unwrap_or_else(|| Pool::new(key, None));
+impl<'a> Draft<'a> {
+    pub(super) fn new(
+        name: &ModelName,
+        model: &'a Model,
+        facts: &Facts<'_>,
+        site: &'a Site<'a>,
+        memory: SiteMemory,
+    ) -> Self {
+        let mut pool = Pool::new(PoolKey { region: site.region.clone(), model: name.clone() }, None);
+        if let Some(Pool { scaler, wanted, is_blocked, learned, specs, .. }) = site.pool() {
+            (pool.wanted, pool.is_blocked, pool.learned) = (*wanted, *is_blocked, *learned);
+            (pool.scaler, pool.specs) = (scaler.clone(), specs.clone());
+        }
         if let Some(placement) = site.placement {
             pool.scaler.clone_from(&placement.scaler);
         }
-        let current = pool.specs.iter().find(|spec| model.is_current(spec)).map(|spec| spec.id);
-        let spec = current.unwrap_or_else(|| pool.specs.iter().map(|spec| spec.id + 1).max().unwrap_or(0));
-        pool.specs.extend(
-            model.spec.iter().filter(|_| current.is_none()).map(|it| ReplicaSpec { id: spec, ..it.clone() }),
-        );
-        if model.spec.is_some() {
-            pool.replicas.iter_mut().filter(|it| it.nodes.is_empty()).for_each(|replica| replica.spec = spec);
+        let (spec, mut members) = (current_spec(&mut pool.specs, model), site.members.clone());
+        if let Some(spec) = spec {
+            members
+                .iter_mut()
+                .filter(|it| it.replica.nodes.is_empty())
+                .for_each(|pod| pod.replica.spec = spec);
         }
-        let placements = || model.deployment().into_iter().flat_map(|deployment| &deployment.placements);
-        // The price of a region that was taken out is no longer known, so its replicas count as the dearest.
-        let own = placements().find(|placement| placement.region == *site.region);
-        let price =
-            own.map_or_else(|| placements().filter_map(|it| it.price_per_hour).max(), |it| it.price_per_hour);
+        let (max, barrier) = match site.placement {
+            None => (0, Some("its placement was removed, or has another scaler")),
+            Some(_) if facts.intent.is_region_drained(site.region) => (0, Some("the region is drained")),
+            Some(placement) => (placement.max.unwrap_or(u32::MAX), None),
+        };
         Self {
+            site,
+            model,
+            now: facts.now,
+            memory,
             pool,
-            members: site.members.clone(),
-            price: price.unwrap_or_default().0,
-            barrier: None,
-            has_no_room: false,
-            is_frozen: false,
-            problems: Vec::new(),
-            retired: Vec::new(),
+            members,
+            price: price(model, site).unwrap_or_default().0,
+            max,
             scaler_max: u32::MAX,
+            target: 0,
+            barrier: barrier.map(str::to_owned),
+            no_room: None,
+            obstacle: None,
+            problems: Vec::new(),
+            is_frozen: false,
             removes_last: false,
-            spec,
+            retired: Vec::new(),
+            spec: spec.unwrap_or_default(),
         }
     }
 
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (&Replica, &Member)> + ExactSizeIterator {
-        self.pool.replicas.iter().zip(&self.members)
+    pub(crate) fn count(&self, matches: impl Fn(&Member) -> bool) -> u32 {
+        self.members.iter().filter(|member| matches(member)).count() as u32
     }
 
-    pub(super) fn indexes(&self, matches: impl Fn(&Replica, &Member) -> bool) -> Vec<usize> {
-        self.iter()
-            .enumerate()
-            .filter(|(_, (replica, member))| matches(replica, member))
-            .map(|(at, _)| at)
-            .collect()
+    pub(crate) fn count_of(&self, healths: &[Health]) -> u32 {
+        self.count(|member| healths.contains(&member.health))
     }
 
-    pub(crate) fn count(&self, healths: &[Health]) -> u32 {
-        self.members.iter().filter(|member| healths.contains(&member.health)).count() as u32
+    pub(super) fn indexes(&self, matches: impl Fn(&Member) -> bool) -> Vec<usize> {
+        (0..self.members.len()).filter(|index| matches(&self.members[*index])).collect()
     }
 
-    /// Active replicas with the current settings that serve or soon will.
-    pub(crate) fn usable(&self) -> u32 {
-        self.active(|member| !member.is_outdated && is_capacity(member.health)) + self.unborn()
+    /// Replicas that serve or soon will.
+    pub(super) fn capacity(&self) -> u32 {
+        (self.count(Member::is_capacity) + self.unborn()).saturating_sub(self.surge())
     }
 
-    /// The same with earlier settings.
+    /// Those of them that are to be replaced, and the others.
     pub(super) fn outdated(&self) -> u32 {
-        self.active(|member| member.is_outdated && is_capacity(member.health))
+        self.count(|member| member.is_capacity() && member.is_outdated)
+    }
+
+    pub(super) fn up_to_date(&self) -> u32 {
+        self.capacity().saturating_sub(self.outdated())
+    }
+
+    pub(crate) fn missing(&self) -> u32 {
+        self.target.saturating_sub(self.up_to_date())
     }
 
     pub(crate) fn serving(&self) -> u32 {
-        // KEDA does not tell what it has.
         let assumed = if self.is_opaque() { self.unborn() } else { 0 };
-        self.active(|member| member.health == Health::Serving) + assumed
+        self.count(|member| member.is(ReplicaState::Active, Health::Serving)) + assumed
     }
 
     pub(crate) fn starting(&self) -> u32 {
-        self.count(&[Health::Starting]) + if self.is_opaque() { 0 } else { self.unborn() }
+        self.count_of(&[Health::Starting]) + if self.is_opaque() { 0 } else { self.unborn() }
     }
 
-    pub(super) fn is_opaque(&self) -> bool {
-        matches!(self.pool.scaler, Some(Scaler::Keda(_)))
-    }
-
-    fn active(&self, matches: impl Fn(&Member) -> bool) -> u32 {
-        self.iter()
-            .filter(|(replica, member)| replica.state == ReplicaState::Active && matches(member))
-            .count() as u32
-    }
-
-    /// Replicas that the scaler was asked for and does not have yet.
-    pub(super) fn unborn(&self) -> u32 {
-        self.pool.wanted.map_or(0, |wanted| wanted.saturating_sub(self.at_scaler()))
-    }
-
-    /// The replicas that count towards the scaler's number.
-    pub(super) fn at_scaler(&self) -> u32 {
-        self.pool.replicas.iter().filter(|replica| replica.state != ReplicaState::Stopping).count() as u32
-    }
-
+    /// All replicas, whatever their state is.
     pub(super) fn size(&self) -> u32 {
         self.members.len() as u32 + self.unborn()
     }
 
-    pub(super) fn scaler_room(&self) -> u32 {
-        self.scaler_max.saturating_sub(self.pool.wanted.unwrap_or(0))
+    pub(super) fn alive(&self) -> u32 {
+        self.size() - self.count_of(&[Health::Lost])
     }
 
-    pub(super) fn ask_for(&mut self, more: i32) {
-        self.pool.wanted = self.pool.wanted.map(|wanted| wanted.saturating_add_signed(more));
+    /// KEDA does not tell what it has.
+    pub(super) fn is_opaque(&self) -> bool {
+        matches!(self.pool.scaler, Some(Scaler::Keda(_)))
     }
 
-    pub(super) fn add(
-        &mut self,
-        name: NodeName,
-        state: ReplicaState,
-        nodes: Vec<NodeName>,
-        external: Option<External>,
-    ) {
+    pub(super) fn new_member(&self, name: NodeName, state: ReplicaState, nodes: Vec<NodeName>) -> Member {
         let health = if state == ReplicaState::Standby { Health::Standby } else { Health::Starting };
-        self.pool.replicas.push(Replica { name, state, spec: self.spec, nodes, external });
-        let (detail, load, age) = (String::new(), Occupancy::default(), Duration::ZERO);
-        self.members.push(Member { health, detail, load, is_outdated: false, is_woken: false, age });
+        Member::new(Replica { name, state, spec: self.spec, nodes, external: None }, health)
     }
 
-    pub(super) fn set(&mut self, index: usize, state: ReplicaState, health: Health) {
-        (self.pool.replicas[index].state, self.members[index].health) = (state, health);
-    }
-
-    /// Whether its scaler could remove just this one.
-    pub(super) fn can_drain(&self, index: usize) -> bool {
-        let is_last = || self.pool.replicas[index + 1..].iter().all(|later| later.state.is_leaving());
-        !self.is_frozen && !self.pool.replicas[index].state.is_leaving() && (!self.removes_last || is_last())
-    }
-
-    /// Returns false if that is not possible.
+    /// Returns false if it is leaving already, or its scaler could not remove just this one.
     pub(super) fn drain(&mut self, index: usize) -> bool {
-        let is_possible = self.can_drain(index);
+        let is_leaving = |member: &Member| member.replica.state.is_leaving();
+        let is_removable = !self.removes_last || self.members[index + 1..].iter().all(is_leaving);
+        let is_possible = is_removable && !self.is_frozen && !is_leaving(&self.members[index]);
         if is_possible {
-            self.set(index, ReplicaState::Draining, Health::Draining);
+            self.members[index].set(ReplicaState::Draining, Health::Draining);
         }
         is_possible
     }
 
-    pub(super) fn retain(&mut self, mut keeps: impl FnMut(&Replica, &Member) -> bool) {
-        let all = std::mem::take(&mut self.pool.replicas).into_iter().zip(std::mem::take(&mut self.members));
-        (self.pool.replicas, self.members) = all.filter(|(replica, member)| keeps(replica, member)).unzip();
-    }
-
     /// What to write, if the pool differs from the stored one.
-    pub(super) fn change(
-        &self,
-        site: &Site<'_>,
-        is_blocked: bool,
-        start_seconds: Option<f64>,
-        request_seconds: Option<f64>,
-        slots: Option<f64>,
-    ) -> Option<Change> {
-        let expect = site.stored.map_or(Expect::Absent, |(_, revision)| Expect::Revision(*revision));
-        // A scaler that cannot be reached keeps what it has. Nothing more can be done about that.
-        let is_told = self.is_frozen || site.pool().is_none_or(|stored| stored.wanted.unwrap_or(0) == 0);
-        if site.placement.is_none()
-            && (self.size() == 0 && is_told || self.is_frozen && self.members.iter().all(is_given_up))
-        {
+    pub(super) fn change(&mut self, is_blocked: bool, rates: &Rates) -> Option<Change> {
+        let stored = self.site.stored;
+        let expect = stored.map_or(Expect::Absent, |(_, revision)| Expect::Revision(*revision));
+        if self.is_finished() {
             let operation = Operation::Delete(ResourceId::Pool(self.pool.key.clone()));
-            return site.stored.map(|_| Change { expect, operation });
+            return stored.map(|_| Change { expect, operation });
         }
-        let mut pool = Pool { is_blocked, ..self.pool.clone() };
-        pool.specs.retain(|spec| self.pool.replicas.iter().any(|replica| replica.spec == spec.id));
-        let Learned { start_ms, request_ms, slots: stored_slots } = pool.learned;
-        pool.learned = Learned {
-            start_ms: updated(start_ms, start_seconds.map(|seconds| seconds * 1000.0)),
-            request_ms: updated(request_ms, request_seconds.map(|seconds| seconds * 1000.0)),
-            slots: slots.and(updated(stored_slots, slots)),
-        };
-        (site.pool() != Some(&pool))
-            .then(|| Change { expect, operation: Operation::Put(Resource::Pool(Box::new(pool))) })
+        let replicas: Vec<Replica> = self.members.drain(..).map(|member| member.replica).collect();
+        self.pool.specs.retain(|spec| replicas.iter().any(|replica| replica.spec == spec.id));
+        let pool = Pool { is_blocked, learned: self.learned(rates), replicas, ..self.pool.clone() };
+        let is_changed = self.site.pool() != Some(&pool);
+        is_changed.then(|| Change { expect, operation: Operation::Put(Resource::Pool(Box::new(pool))) })
+    }
+
+    fn learned(&self, rates: &Rates) -> Learned {
+        let Learned { start_ms, request_ms, slots } = self.pool.learned;
+        Learned {
+            start_ms: updated(start_ms, self.memory.starts.usual().map(|start| start.as_millis() as f64)),
+            request_ms: updated(request_ms, rates.request_seconds().map(|seconds| seconds * 1000.0)),
+            // What was measured with other settings is forgotten.
+            slots: rates.slots().and(updated(slots, rates.slots())),
+        }
     }
 }
 
-fn is_capacity(health: Health) -> bool {
-    matches!(health, Health::Serving | Health::Starting | Health::Unknown)
+/// Such as `qwen3-8b-7f21c90a4e`. The first part only helps people.
+pub(super) fn replica_name(model: &ModelName, unique: &str) -> NodeName {
+    let last = model.as_str().rsplit('/').find(|part| !part.is_empty()).unwrap_or_default();
+    let letters = last.chars().skip_while(|letter| !letter.is_ascii_alphabetic()).take(NAME_LETTERS_MAX);
+    let slug: String =
+        letters.map(|it| if it.is_ascii_alphanumeric() { it.to_ascii_lowercase() } else { '-' }).collect();
+    let slug = if slug.is_empty() { "model" } else { &slug };
+    let digits = Digest::of(unique.as_bytes()).short();
+    let name = format!("{slug}-{}", &digits[..NAME_DIGITS]);
+    name.parse().expect("it has only the letters of a name, and not too many")
 }
 
-fn is_given_up(member: &Member) -> bool {
-    member.load == Occupancy::default() && member.age > super::heal::GIVEN_UP_AFTER
+/// The id of the deployment's settings among `specs`, to which they are added if they are new.
+fn current_spec(specs: &mut Vec<ReplicaSpec>, model: &Model) -> Option<u32> {
+    if let Some(spec) = specs.iter().find(|spec| model.is_current(spec)) {
+        return Some(spec.id);
+    }
+    let id = specs.iter().map(|spec| spec.id + 1).max().unwrap_or(0);
+    specs.push(ReplicaSpec { id, ..model.spec.clone()? });
+    Some(id)
+}
+
+/// The price in a region that was taken out is no longer known, so its replicas count as the dearest.
+fn price(model: &Model, site: &Site<'_>) -> Option<Money> {
+    let deployment = model.deployment()?;
+    match deployment.placement(site.region) {
+        Some(placement) => placement.price_per_hour,
+        None => deployment.placements.iter().filter_map(|placement| placement.price_per_hour).max(),
+    }
 }
 
 /// Each write makes every edge build its routing table again, so only a clear change is stored.
@@ -216,3 +225,7 @@ fn updated(stored: Option<u32>, measured: Option<f64>) -> Option<u32> {
         |new: &f64| stored.is_none_or(|old| (new - f64::from(old)).abs() > f64::from(old) / 4.0 + 0.5);
     measured.filter(differs).map(|new| new.round() as u32).or(stored)
 }
+
+const NAME_LETTERS_MAX: usize = 21;
+/// Names of 10,000 replicas of one pool collide with a chance of 1 in 20,000.
+const NAME_DIGITS: usize = 10;

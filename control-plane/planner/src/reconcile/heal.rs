@@ -1,80 +1,142 @@
 //! Follows what has happened to replicas, and removes those that are broken.
 
-use super::Reconciler;
-use crate::census::{Health, start_timeout};
+use super::{Draft, Reconciler};
+use crate::census::{Health, Member};
+use crate::memory::Memory;
 use std::time::Duration;
 use types::Backoff;
 use types::intent::ReplicaState;
 
-impl Reconciler<'_, '_> {
+impl Draft<'_> {
     /// Completes what earlier rounds and edges have begun. That happens even during a pause.
-    pub(super) fn settle(&mut self, at: usize) {
-        let draft = &mut self.drafts[at];
-        draft.retain(|replica, member| member.health != Health::Gone || replica.external.is_some());
-        for index in 0..draft.members.len() {
-            let (state, member) = (draft.pool.replicas[index].state, &draft.members[index]);
+    pub(super) fn settle(&mut self, memory: &mut Memory) {
+        self.members.retain(|member| {
+            // No agent will say that a lost replica has drained.
+            let is_gone =
+                member.health == Health::Gone || member.replica.state.is_leaving() && is_given_up(member);
+            !is_gone || member.replica.external.is_some()
+        });
+        let may_be_awaited = memory.waiting > 0 && self.serving() == 0;
+        for member in &mut self.members {
             if member.is_woken {
-                draft.set(index, ReplicaState::Active, member.health);
-                self.memory.woken_at = Some(self.facts.now);
-            } else if state == ReplicaState::Warming
-                && member.health == Health::Serving
-                && self.memory.waiting == 0
-            {
-                draft.set(index, ReplicaState::Standby, Health::Standby);
+                member.replica.state = ReplicaState::Active;
+                memory.woken_at = Some(self.now);
+            } else if member.is(ReplicaState::Warming, Health::Serving) && !may_be_awaited {
+                member.set(ReplicaState::Standby, Health::Standby);
             }
         }
     }
 
     pub(super) fn remove_failed(&mut self) {
-        let (now, timeout) = (self.facts.now, start_timeout(self.model));
-        for at in 0..self.drafts.len() {
-            let has_failed =
-                |health, age| health == Health::Failed || health == Health::Stalled && age > timeout;
-            for index in self.drafts[at].indexes(|_, member| has_failed(member.health, member.age)) {
-                let (why, nodes) =
-                    (self.trouble(at, index), self.drafts[at].pool.replicas[index].nodes.clone());
-                let is_outdated = self.drafts[at].members[index].is_outdated;
-                if self.drafts[at].drain(index) && !is_outdated {
-                    self.site_memory(at).set_back(why, FAILED, now);
-                    self.site_memory(at).failed_on(&nodes);
-                }
-            }
+        let timeout = self.model.start_timeout();
+        let has_failed = |member: &Member| match member.health {
+            Health::Stalled => member.age > timeout || member.is_outdated,
+            health => health == Health::Failed,
+        };
+        for index in self.indexes(has_failed).into_iter().rev() {
+            self.give_up(index);
         }
     }
 
     /// The brake: a false alarm for all GPUs must not empty a pool. Replacements start at once, and a replica goes
     /// before they serve only while two thirds of the pool stay.
     pub(super) fn evict_from_faulty_gpus(&mut self) {
-        for draft in &mut self.drafts {
-            let faulty = draft.indexes(|_, member| member.health == Health::FaultyGpu);
-            let mut serving = draft.serving() + faulty.len() as u32;
-            let Some(memory) = self.memory.sites.get_mut(&draft.pool.key.region) else { continue };
-            let kept =
-                (memory.size_before_evictions(serving, !faulty.is_empty(), self.facts.now) * 2 / 3).max(1);
-            for index in faulty {
-                let problem = format!("{}: {}", draft.pool.replicas[index].name, draft.members[index].detail);
-                if serving > kept && draft.drain(index) {
-                    serving -= 1;
-                } else {
-                    draft.problems.push(format!("{problem}; it stays until a replacement serves"));
-                }
+        let faulty = self.indexes(|member| member.health == Health::FaultyGpu);
+        if faulty.is_empty() {
+            return;
+        }
+        let mut serving = self.serving() + faulty.len() as u32;
+        let kept = (self.memory.size_before_evictions(serving, self.now) * 2 / 3).max(1);
+        for index in faulty {
+            if serving > kept && self.drain(index) {
+                serving -= 1;
             }
         }
     }
 
-    /// What is wrong with a replica, for operators.
-    pub(crate) fn trouble(&self, at: usize, index: usize) -> String {
-        let (replica, member) = (&self.drafts[at].pool.replicas[index], &self.drafts[at].members[index]);
-        let name = replica.external.as_ref().map_or(replica.name.as_str(), |external| &external.id);
-        let on = replica.nodes.first().filter(|_| replica.external.is_none()).map(|it| format!(" on {it}"));
-        let what = match member.health {
-            Health::Failed => "failed".to_owned(),
-            Health::Lost => format!("is lost for {} s", member.age.as_secs()),
-            _ => format!("does not serve after {} s", member.age.as_secs()),
-        };
-        let detail = if member.detail.is_empty() { String::new() } else { format!(": {}", member.detail) };
-        format!("{name}{} {what}{detail}", on.unwrap_or_default())
+    /// Lets no replica start after a setback, or while starts are stalled for a reason that is not one node's.
+    pub(super) fn hold_off(&mut self) {
+        let stalled: Vec<&Member> = self.members.iter().filter(|it| it.health == Health::Stalled).collect();
+        stalled.iter().for_each(|member| self.memory.failed_on(&member.replica.nodes));
+        let stall = stalled.first().filter(|first| {
+            self.pool.scaler.is_some()
+                || stalled.iter().any(|other| other.replica.nodes != first.replica.nodes)
+        });
+        let setback = self.memory.setback.as_ref().zip(self.memory.retry_in(self.now));
+        let setback =
+            setback.map(|(setback, left)| format!("{}; next try in {} s", setback.why, left.as_secs() + 1));
+        self.barrier = self.barrier.take().or(stall.map(|member| member.trouble())).or(setback);
     }
+
+    /// Drains a replica that does not start, and remembers where that was.
+    fn give_up(&mut self, index: usize) -> bool {
+        let member = self.members[index].clone();
+        let is_drained = self.drain(index);
+        if is_drained && !member.is_outdated {
+            let lacks_capacity = member.health == Health::Stalled && self.pool.scaler.is_some();
+            self.memory.set_back(
+                member.trouble(),
+                if lacks_capacity { NO_CAPACITY } else { FAILED },
+                self.now,
+            );
+            self.memory.failed_on(&member.replica.nodes);
+        }
+        is_drained
+    }
+}
+
+impl Reconciler<'_, '_> {
+    /// Removes replicas that are no capacity, once nothing is gained by waiting for them or a limit demands it.
+    pub(super) fn remove_useless(&mut self) {
+        let serves = |member: &Member| member.is(ReplicaState::Active, Health::Serving);
+        let old = self.tally(|draft| draft.count(|member| serves(member) && member.is_outdated)).count;
+        let (serving, wanted) = (self.tally(Draft::serving).count, self.tally(|draft| draft.target).count);
+        let is_met = serving >= wanted && self.allocation.shortfall.is_none();
+        let mut staying = self.tally(Draft::staying);
+        for at in 0..self.drafts.len() {
+            let is_in_the_way = self.holds_up(at) && self.is_pressing();
+            let draft = &mut self.drafts[at];
+            let is_over_max = draft.staying() > draft.max;
+            for index in (0..draft.members.len()).rev() {
+                let (member, is_forced) = (&draft.members[index], staying.exceeds(&self.scaling).is_some());
+                let is_removed = match member.health {
+                    // It may still become the replacement of an outdated one.
+                    Health::Stalled if is_met && serving - old >= wanted || is_in_the_way || is_forced => {
+                        draft.give_up(index)
+                    }
+                    Health::Displaced if is_met || is_in_the_way || is_forced || member.is_outdated => {
+                        draft.drain(index)
+                    }
+                    Health::FaultyGpu if is_met || is_forced || is_over_max => draft.drain(index),
+                    // Edges may still reach it, although the control plane does not.
+                    Health::Lost if is_met && self.memory.is_complete && is_given_up(member) => {
+                        draft.drain(index);
+                        false
+                    }
+                    _ => false,
+                };
+                if is_removed {
+                    staying = staying.minus_one(draft.price);
+                }
+            }
+        }
+    }
+}
+
+impl Draft<'_> {
+    /// The replicas that run, and are not on their way out.
+    pub(super) fn staying(&self) -> u32 {
+        let is_useless = |member: &Member| {
+            member.replica.state == ReplicaState::Active
+                && !member.is_capacity()
+                && member.health != Health::Lost
+        };
+        self.capacity() + self.count(is_useless)
+    }
+}
+
+fn is_given_up(member: &Member) -> bool {
+    member.health == Health::Lost && member.age > GIVEN_UP_AFTER
 }
 
 /// The fault may be that of one node, so the first retry comes soon.

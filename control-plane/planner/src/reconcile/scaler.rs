@@ -1,124 +1,207 @@
 //! Keeps a pool in step with its scaler. The scaler says which replicas exist; the planner says how many should, and
 //! names each one that is to go after it has drained.
 
-use super::heal::NO_CAPACITY;
-use super::{Reconciler, replica_name};
-use crate::census::{Health, start_patience};
-use std::collections::{BTreeMap, BTreeSet};
+use super::Draft;
+use super::draft::replica_name;
+use super::heal::{GIVEN_UP_AFTER, NO_CAPACITY};
+use crate::census::{Health, Member};
+use crate::memory::ReplicaMemory;
+use std::collections::BTreeMap;
 use std::time::Duration;
-use types::NodeName;
 use types::fleet::{ScalerReport, Unit};
-use types::intent::{External, ReplicaState, Scaler};
+use types::intent::{External, ReplicaState, Scaler, Scaling};
+use types::{NodeKey, NodeName};
 
-impl Reconciler<'_, '_> {
-    pub(super) fn follow_scaler(&mut self, at: usize) {
-        let Some(scaler) = self.drafts[at].pool.scaler.clone() else { return };
-        let trouble = match self.sites[at].report {
-            None => format!("{scaler} has not been asked yet"),
-            Some(Err(error)) => error.clone(),
-            Some(Ok(report)) => {
-                self.list_units(at, &scaler, report);
-                let Some(rival) = &report.rival else { return self.follow_number(at, &scaler, report) };
-                // Its number is taken over once the other writer has stopped.
-                self.drafts[at].pool.wanted = None;
-                format!(
-                    "{rival} also sets the replicas of {scaler}, so Rhumb does not; remove one of the two"
-                )
+impl Draft<'_> {
+    /// Returns the hosts whose instances no longer exist.
+    pub(super) fn follow_scaler(&mut self, scaling: &Scaling) -> Vec<NodeKey> {
+        let Some(scaler) = self.pool.scaler.clone() else { return Vec::new() };
+        self.memory.asked_at.truncate(self.unborn() as usize);
+        let report = match self.site.report {
+            Some(Ok(report)) => report,
+            Some(Err(error)) => {
+                self.withdraw_unmet(&scaler, None);
+                self.freeze(error.clone());
+                return Vec::new();
+            }
+            None => {
+                self.freeze(format!("waiting for the first response of {scaler}"));
+                return Vec::new();
             }
         };
-        let draft = &mut self.drafts[at];
-        draft.problems.extend(self.sites[at].report.map(|_| trouble.clone()));
-        (draft.barrier, draft.is_frozen) = (Some(trouble), true);
+        (self.removes_last, self.scaler_max) = (report.removes_last, report.max.unwrap_or(u32::MAX));
+        let gone_hosts = self.list_units(&scaler, report);
+        if let Some(rival) = &report.rival {
+            // Its number is taken over once the other writer has stopped.
+            self.pool.wanted = None;
+            self.freeze(format!(
+                "{rival} also sets the replicas of {scaler}, so Rhumb does not; remove one of them"
+            ));
+        } else {
+            self.adopt_number(&scaler, report);
+            self.stop_drained(&scaler, Duration::from_secs(scaling.drain_seconds.into()));
+            self.withdraw_unmet(&scaler, report.no_capacity.as_deref());
+        }
+        gone_hosts
     }
 
-    /// Makes the pool's replicas those that the scaler has.
-    fn list_units(&mut self, at: usize, scaler: &Scaler, report: &ScalerReport) {
-        let draft = &mut self.drafts[at];
-        let added = self.model.servers.iter().filter(|server| server.key.region == draft.pool.key.region);
+    fn freeze(&mut self, why: String) {
+        if self.site.report.is_some() {
+            self.problems.push(why.clone());
+        }
+        self.barrier.get_or_insert(why);
+        self.is_frozen = true;
+    }
+
+    /// Makes the members those that the scaler has. Returns the hosts of the others.
+    fn list_units(&mut self, scaler: &Scaler, report: &ScalerReport) -> Vec<NodeKey> {
+        let added = self.model.servers.iter().filter(|server| server.key.region == *self.site.region);
         let added: Vec<Unit> =
             added.map(|it| Unit { id: it.key.node.to_string(), ..Unit::default() }).collect();
         let units = if matches!(scaler, Scaler::Webhook(_)) { &added } else { &report.units };
-        let by_id: BTreeMap<&str, (usize, &Unit)> =
-            units.iter().enumerate().map(|(at, unit)| (unit.id.as_str(), (at, unit))).collect();
-        let unit_of = |external: &Option<External>| by_id.get(external.as_ref()?.id.as_str()).copied();
-
-        let gone = draft.pool.replicas.iter().filter(|replica| unit_of(&replica.external).is_none());
-        self.gone_hosts.extend(gone.flat_map(|replica| &replica.nodes).map(|node| draft.pool.node(node)));
-        draft.retain(|replica, _| unit_of(&replica.external).is_some());
-        let known: BTreeSet<usize> =
-            draft.pool.replicas.iter().filter_map(|it| Some(unit_of(&it.external)?.0)).collect();
-        for Unit { id, .. } in
-            units.iter().enumerate().filter(|(at, _)| !known.contains(at)).map(|(_, unit)| unit)
-        {
-            let (own, generated) = (id.parse::<NodeName>().ok(), replica_name(self.name, id));
-            let (name, nodes) = match scaler {
-                Scaler::Webhook(_) => (own.unwrap_or(generated), Vec::new()),
-                Scaler::Aws(_) => (generated, Vec::from_iter(own)),
-                Scaler::Kubernetes(_) | Scaler::Keda(_) => (generated, Vec::new()),
-            };
-            draft.add(name, ReplicaState::Active, nodes, Some(External { id: id.clone(), url: None }));
+        let mut positions: BTreeMap<&str, usize> =
+            units.iter().map(|unit| unit.id.as_str()).zip(0..).collect();
+        let (mut listed, mut gone_hosts) = (Vec::new(), Vec::new());
+        for member in std::mem::take(&mut self.members) {
+            match positions.remove(unit_id(&member)) {
+                Some(position) => listed.push((position, member)),
+                None => gone_hosts.extend(member.replica.nodes.iter().map(|node| self.pool.node(node))),
+            }
         }
-        for replica in &mut draft.pool.replicas {
-            let url = unit_of(&replica.external).and_then(|(_, unit)| unit.url.clone());
-            replica.external.iter_mut().for_each(|external| external.url.clone_from(&url));
+        listed.extend(positions.into_iter().map(|(id, position)| (position, self.adopt(scaler, id))));
+        // Otherwise the order means nothing, and a change of it is not worth a write.
+        if self.removes_last {
+            listed.sort_by_key(|(position, _)| *position);
         }
-        (draft.removes_last, draft.scaler_max) = (report.removes_last, report.max.unwrap_or(u32::MAX));
-        if draft.removes_last {
-            let mut all: Vec<_> = draft.pool.replicas.drain(..).zip(draft.members.drain(..)).collect();
-            all.sort_by_key(|(replica, _)| unit_of(&replica.external).map(|(at, _)| at));
-            (draft.pool.replicas, draft.members) = all.into_iter().unzip();
+        for (position, mut member) in listed {
+            let Unit { id, url, .. } = &units[position];
+            member.replica.external = Some(External { id: id.clone(), url: url.clone() });
+            self.members.push(member);
         }
+        gone_hosts
     }
 
-    fn follow_number(&mut self, at: usize, scaler: &Scaler, report: &ScalerReport) {
-        let (now, drain_max) = (self.facts.now, Duration::from_secs(self.scaling.drain_seconds.into()));
-        let memory = self.memory.sites.entry(self.sites[at].region.clone()).or_default();
-        let draft = &mut self.drafts[at];
-        let is_webhook = matches!(scaler, Scaler::Webhook(_));
-        // More pods than the scaler is set to are those of a rolling update, which go by themselves.
-        let set_to = report.replicas.filter(|_| !is_webhook).unwrap_or(draft.at_scaler());
-        let wanted = draft.pool.wanted.unwrap_or(set_to).max(draft.at_scaler().min(set_to));
-        draft.pool.wanted = Some(wanted);
+    fn adopt(&mut self, scaler: &Scaler, id: &str) -> Member {
+        let (own, generated) = (id.parse::<NodeName>().ok(), replica_name(&self.pool.key.model, id));
+        let (name, nodes) = match scaler {
+            Scaler::Webhook(_) => (own.unwrap_or(generated), Vec::new()),
+            Scaler::Aws(_) => (generated, Vec::from_iter(own)),
+            Scaler::Kubernetes(_) | Scaler::Keda(_) => (generated, Vec::new()),
+        };
+        let past = ReplicaMemory::new(self.memory.asked_at.pop_front(), self.now);
+        self.memory.replicas.insert(name.clone(), past);
+        self.new_member(name, ReplicaState::Active, nodes)
+    }
 
-        let mut is_last = true;
-        for index in (0..draft.members.len()).rev() {
-            let (replica, member) = (&draft.pool.replicas[index], &draft.members[index]);
+    /// Takes over what the scaler is set to, at first, and later the units that came after they were cancelled.
+    fn adopt_number(&mut self, scaler: &Scaler, report: &ScalerReport) {
+        let has = self.at_scaler();
+        let set_to = match scaler {
+            Scaler::Keda(_) => self.site.assumed,
+            Scaler::Webhook(_) => has,
+            Scaler::Kubernetes(_) | Scaler::Aws(_) => report.replicas.unwrap_or(has),
+        };
+        let wanted = self.pool.wanted.map_or(set_to, |wanted| wanted.max(has.min(set_to)));
+        self.pool.wanted = Some(wanted.min(Scaling::REPLICAS_MAX));
+    }
+
+    fn stop_drained(&mut self, scaler: &Scaler, drain_max: Duration) {
+        // What follows a unit decides whether a scaler that only removes its last can get to it.
+        let (mut is_followed, mut is_buried) = (false, false);
+        for index in (0..self.members.len()).rev() {
+            let member = &mut self.members[index];
             let has_drained = member.health == Health::Gone && member.age >= EDGES_FOLLOW_IN
                 || member.health == Health::Lost
                 || member.age > drain_max;
-            match replica.state {
-                ReplicaState::Draining if has_drained && (is_last || !draft.removes_last) => {
-                    draft.set(index, ReplicaState::Stopping, Health::Draining);
-                    draft.ask_for(-1);
+            match member.replica.state {
+                ReplicaState::Draining | ReplicaState::Stopping if is_buried => {
+                    member.set(ReplicaState::Active, Health::Starting);
+                }
+                ReplicaState::Draining if has_drained && !is_followed => {
+                    member.set(ReplicaState::Stopping, Health::Draining);
+                    self.ask_for(-1);
                 }
                 ReplicaState::Stopping if member.age > REMOVAL_MAX => {
-                    let id = replica.external.as_ref().map_or("", |external| &external.id);
-                    draft.problems.push(format!("{scaler} was told to remove {id}, and has not"));
+                    self.problems
+                        .push(format!("{scaler} was told to remove {}, and has not", unit_id(member)));
                 }
                 _ => {}
             }
-            is_last &= draft.pool.replicas[index].state == ReplicaState::Stopping;
+            let state = self.members[index].replica.state;
+            is_followed |= self.removes_last && state != ReplicaState::Stopping;
+            is_buried |= self.removes_last && !state.is_leaving();
         }
+    }
 
-        let unborn = if draft.is_opaque() { 0 } else { draft.unborn() };
-        memory.short_since = memory.short_since.or(Some(now)).filter(|_| unborn > 0);
+    /// Stops counting on replicas that do not come, so that other regions can grow instead.
+    fn withdraw_unmet(&mut self, scaler: &Scaler, no_capacity: Option<&str>) {
+        let Some(asked_at) = self.memory.asked_at.front().filter(|_| self.unborn() > 0) else { return };
+        let (waited, has) = (self.now.since(*asked_at), self.at_scaler());
         // A receiver adds a node when its server runs. Pods and instances are listed as soon as they are created.
-        let patience = if is_webhook { start_patience(self.model, memory) } else { CREATION_MAX };
-        let waited = memory.short_since.map_or(Duration::ZERO, |since| now.since(since));
-        let why = match &report.no_capacity {
+        let is_webhook = matches!(scaler, Scaler::Webhook(_));
+        let patience = if is_webhook { self.memory.start_patience(self.model) } else { CREATION_MAX };
+        let why = match no_capacity {
             Some(why) if waited > EDGES_FOLLOW_IN => format!("{scaler} has no capacity: {why}"),
             _ if waited > patience => {
-                let (has, seconds) = (draft.at_scaler(), waited.as_secs());
-                format!("{scaler} accepted {wanted} replicas, and has {has} after {seconds} s")
+                let (wanted, seconds) = (has + self.unborn(), waited.as_secs());
+                format!("{scaler} was asked for {wanted} replicas, and has {has} after {seconds} s")
             }
             _ => return,
         };
-        memory.set_back(why, NO_CAPACITY, now);
-        draft.pool.wanted = Some(draft.at_scaler());
+        self.memory.set_back(why, NO_CAPACITY, self.now);
+        self.pool.wanted = Some(has);
+    }
+
+    /// Remembers when each replica was asked for.
+    pub(super) fn note_requests(&mut self) {
+        let awaited = if self.is_opaque() { 0 } else { self.unborn() };
+        self.memory.asked_at.resize(awaited as usize, self.now);
+    }
+
+    /// Whether a pool without a placement can be deleted. Its scaler is told nothing after that.
+    pub(super) fn is_finished(&mut self) -> bool {
+        let wait = match self.site.report {
+            _ if self.site.placement.is_some() => None,
+            _ if self.pool.scaler.is_none() => return self.size() == 0,
+            // It keeps what it has. Nothing more can be done about that.
+            Some(_) if self.is_frozen => Some(GIVEN_UP_AFTER),
+            Some(Ok(report)) if self.size() == 0 => {
+                let is_told = self.site.pool().is_some_and(|pool| pool.wanted == Some(0));
+                Some(if is_told && report.replicas == Some(0) { Duration::ZERO } else { KEDA_POLLS_IN })
+            }
+            _ => None,
+        };
+        self.memory.finished_at = wait.and(self.memory.finished_at.or(Some(self.now)));
+        wait.zip(self.memory.finished_at).is_some_and(|(wait, since)| self.now.since(since) >= wait)
+    }
+
+    pub(super) fn ask_for(&mut self, more: i32) {
+        self.pool.wanted = self.pool.wanted.map(|wanted| wanted.saturating_add_signed(more));
+    }
+
+    /// Replicas that the scaler was asked for and does not have yet.
+    pub(super) fn unborn(&self) -> u32 {
+        self.pool.wanted.map_or(0, |wanted| wanted.saturating_sub(self.at_scaler()))
+    }
+
+    /// Pods beyond its number are those of a rolling update, and as many go by themselves.
+    pub(super) fn surge(&self) -> u32 {
+        self.pool.wanted.map_or(0, |wanted| self.at_scaler().saturating_sub(wanted))
+    }
+
+    /// The members that count towards the scaler's number.
+    fn at_scaler(&self) -> u32 {
+        self.count(|member| member.replica.state != ReplicaState::Stopping)
     }
 }
 
+fn unit_id(member: &Member) -> &str {
+    member.replica.external.as_ref().map_or("", |external| &external.id)
+}
+
 /// A change reaches all edges, and their next reports the planner.
-const EDGES_FOLLOW_IN: Duration = Duration::from_secs(2);
+const EDGES_FOLLOW_IN: Duration = Duration::from_secs(3);
 const CREATION_MAX: Duration = Duration::from_secs(90);
 const REMOVAL_MAX: Duration = Duration::from_secs(120);
+/// Twice its default interval.
+const KEDA_POLLS_IN: Duration = Duration::from_secs(60);

@@ -2,138 +2,132 @@
 //!
 //! Edges wake these without asking the control plane, so each counts towards `max` and the budget as if it ran.
 
-use super::Reconciler;
-use crate::census::Health;
+use super::{Draft, Reconciler, Tally};
+use crate::census::{Health, Member};
 use crate::headroom::allowed;
 use crate::regions::RegionSet;
+use std::cmp::Reverse;
 use types::intent::ReplicaState;
 
-/// What is left to do.
+/// The standbys that are still to be found.
 struct Wishes {
     /// The classes without a replica, the strictest first.
     uncovered: Vec<RegionSet>,
     warm: u32,
-    /// Of the allocation and the standbys so far.
-    count: u32,
-    cost: u64,
+    /// The replicas that run or are to, and the standbys so far: in all, and in each region.
+    tally: Tally,
+    sizes: Vec<u32>,
+    /// The regions in which a standby would keep a needed replica from starting.
+    crowded: RegionSet,
 }
 
 impl Reconciler<'_, '_> {
+    /// Keeps the standbys that exist, then takes replicas that have just served, and only then adds new ones.
     pub(super) fn keep_standbys(&mut self) {
-        let targets = &self.allocation.targets;
-        let cost =
-            targets.iter().zip(&self.drafts).map(|(target, draft)| u64::from(*target) * draft.price).sum();
-        let mut wishes = Wishes {
-            uncovered: self.uncovered(),
-            warm: self.scaling.warm,
-            count: targets.iter().sum(),
-            cost,
-        };
-        // Those that have just served are the warmest.
-        for is_retired in [true, false] {
-            for at in self.by_preference(RegionSet::all(self.drafts.len()), None) {
-                let draft = &self.drafts[at];
-                let candidates = draft.indexes(|replica, member| match is_retired {
-                    true => {
-                        draft.retired.contains(&replica.name)
-                            && draft.pool.scaler.is_none()
-                            && !member.is_outdated
-                    }
-                    false => {
-                        matches!(replica.state, ReplicaState::Standby | ReplicaState::Warming)
-                            && !draft.retired.contains(&replica.name)
-                    }
-                });
-                for index in candidates {
-                    let is_kept = (is_retired || self.can_wake(at, index)) && self.grant(at, &mut wishes);
-                    match (is_kept, is_retired) {
-                        (true, true) => self.drafts[at].set(index, ReplicaState::Standby, Health::Standby),
-                        (false, false) => drop(self.drafts[at].drain(index)),
-                        _ => {}
-                    }
+        let (mut wishes, everywhere) = (self.wishes(), RegionSet::all(self.drafts.len()));
+        let order = self.by_preference(everywhere, None);
+        for &at in &order {
+            for index in self.drafts[at].indexes(Member::is_reserve) {
+                if !(self.could_wake(at, index) && self.grant(at, &mut wishes)) {
+                    self.drafts[at].drain(index);
                 }
             }
         }
-        self.add_standbys(&mut wishes);
+        for &at in &order {
+            for index in std::mem::take(&mut self.drafts[at].retired) {
+                if self.grant(at, &mut wishes) {
+                    self.drafts[at].members[index].set(ReplicaState::Standby, Health::Standby);
+                }
+            }
+        }
+        for set in wishes.uncovered.clone() {
+            if wishes.uncovered.contains(&set) {
+                self.add_standby(set, &mut wishes);
+            }
+        }
+        while wishes.warm > 0 && self.add_standby(everywhere, &mut wishes) {}
+    }
+
+    fn wishes(&self) -> Wishes {
+        let size = |draft: &Draft<'_>| draft.target.max(draft.staying());
+        let sizes: Vec<u32> = self.drafts.iter().map(size).collect();
+        let lost = self.tally(|draft| draft.count(|it| it.health == Health::Lost && !it.is_reserve()));
+        let running = self.tally(size);
+        Wishes {
+            uncovered: self.uncovered(),
+            warm: self.scaling.warm,
+            tally: Tally { cost: running.cost.saturating_add(lost.cost), ..running },
+            crowded: (0..sizes.len()).filter(|at| self.holds_up(*at) && self.is_pressing()).collect(),
+            sizes,
+        }
     }
 
     fn uncovered(&self) -> Vec<RegionSet> {
-        let is_shared =
-            |at: &usize| self.sites[*at].placement.is_none_or(|placement| placement.tenants.is_empty());
+        let is_shared = |at: &usize| !self.sites[*at].is_reserved();
         let residencies =
             self.facts.intent.residencies.iter().map(|regions| Some(&regions[..])).chain([None]);
         let shared =
             residencies.map(|regions| allowed(self.sites, regions).iter().filter(is_shared).collect());
         let reserved = (0..self.sites.len()).filter(|at| !is_shared(at)).map(RegionSet::only);
-        let has_any =
-            |set: &RegionSet| set.iter().any(|at| self.allocation.targets[at] + self.sites[at].unmanaged > 0);
-        let mut sets: Vec<RegionSet> =
-            shared.chain(reserved).filter(|set| !set.is_empty() && !has_any(set)).collect();
+        let has = |at: usize| {
+            let draft = &self.drafts[at];
+            draft.target + draft.capacity() + draft.count_of(&[Health::FaultyGpu]) + draft.site.unmanaged
+        };
+        let mut sets: Vec<RegionSet> = shared.chain(reserved).filter(|set| set.sum(has) == 0).collect();
         sets.sort_unstable_by_key(|set| (set.len(), *set));
         sets.dedup();
         sets
     }
 
     /// One whose node is full stays while no other has room, since that may change before a request comes.
-    fn can_wake(&mut self, at: usize, index: usize) -> bool {
-        let (replica, member) = (&self.drafts[at].pool.replicas[index], &self.drafts[at].members[index]);
+    fn could_wake(&mut self, at: usize, index: usize) -> bool {
+        let (member, region) = (&self.drafts[at].members[index], self.sites[at].region);
         let Some(spec) = self.model.spec.as_ref().filter(|_| !member.is_outdated) else { return false };
         match member.health {
-            Health::Standby | Health::Asleep if member.age > crate::census::SILENCE_MAX => {
-                self.rooms.fits(self.sites[at].region, &replica.nodes, spec) || self.places(at, 1).is_empty()
+            Health::Standby | Health::Asleep => {
+                self.rooms.will_fit(region, &member.replica, spec)
+                    || self.drafts[at].barrier.is_some()
+                    || self.find_nodes(at, 1).places.is_empty()
             }
-            Health::Lost | Health::Displaced | Health::Failed => false,
+            Health::Lost | Health::Displaced | Health::FaultyGpu => false,
             _ => true,
         }
     }
 
     /// Whether a standby in this region is wanted and within the limits. If so, it counts from now on.
     fn grant(&self, at: usize, wishes: &mut Wishes) -> bool {
-        let (count, cost) = (wishes.count + 1, wishes.cost + self.drafts[at].price);
-        let is_granted = self.is_wanted(at, wishes) && self.limit_on(count, cost).is_none();
-        if is_granted {
+        let draft = &self.drafts[at];
+        let tally = wishes.tally.plus(1, draft.price);
+        let is_wanted = wishes.warm > 0 || wishes.uncovered.iter().any(|set| set.contains(at));
+        let is_allowed = tally.exceeds(&self.scaling).is_none()
+            && wishes.sizes[at] < draft.max
+            && !wishes.crowded.contains(at);
+        if is_wanted && is_allowed {
             wishes.uncovered.retain(|set| !set.contains(at));
-            (wishes.warm, wishes.count, wishes.cost) = (wishes.warm.saturating_sub(1), count, cost);
+            (wishes.warm, wishes.tally) = (wishes.warm.saturating_sub(1), tally);
+            wishes.sizes[at] += 1;
         }
-        is_granted
+        is_wanted && is_allowed
     }
 
-    fn is_wanted(&self, at: usize, wishes: &Wishes) -> bool {
-        let is_allowed = self.sites[at].placement.is_some_and(|placement| {
-            let resting = self.drafts[at].count(&[Health::Standby, Health::Asleep]).saturating_sub(1);
-            placement.max.is_none_or(|max| self.allocation.targets[at] + resting < max)
-        });
-        // Replacements need its part of the limits.
-        is_allowed
-            && self.waits_for.is_none()
-            && (wishes.warm > 0 || wishes.uncovered.iter().any(|set| set.contains(at)))
+    /// In the region that has most replicas, since it is the most likely to need another.
+    fn add_standby(&mut self, regions: RegionSet, wishes: &mut Wishes) -> bool {
+        let mut regions = self.by_preference(regions, None);
+        regions.sort_by_key(|at| Reverse(self.drafts[*at].target));
+        regions.into_iter().any(|at| self.add_standby_in(at, wishes))
     }
 
-    fn add_standbys(&mut self, wishes: &mut Wishes) {
-        let everywhere = RegionSet::all(self.drafts.len());
-        let warm = std::iter::repeat_n(everywhere, wishes.warm as usize);
-        for set in wishes.uncovered.clone().into_iter().chain(warm) {
-            if !wishes.uncovered.contains(&set) && (set != everywhere || wishes.warm == 0) {
-                continue;
-            }
-            let mut regions = self.by_preference(set, None);
-            regions.sort_by_key(|at| std::cmp::Reverse(self.allocation.targets[*at]));
-            let is_placed = regions.into_iter().any(|at| self.add_standby(at, wishes));
-            if !is_placed && set == everywhere {
-                return;
-            }
-        }
-    }
-
-    fn add_standby(&mut self, at: usize, wishes: &mut Wishes) -> bool {
-        let ((count, cost), draft) = (self.committed(), &self.drafts[at]);
-        let is_full = self.sites[at].placement.and_then(|it| it.max).is_some_and(|max| draft.size() >= max);
-        if draft.pool.scaler.is_some() || is_full || self.limit_on(count + 1, cost + draft.price).is_some() {
+    fn add_standby_in(&mut self, at: usize, wishes: &mut Wishes) -> bool {
+        let draft = &self.drafts[at];
+        let is_open = draft.pool.scaler.is_none() && draft.barrier.is_none() && draft.below_max() > 0;
+        if !is_open || self.committed().plus(1, draft.price).exceeds(&self.scaling).is_some() {
             return false;
         }
+        let mut found = self.find_nodes(at, 1);
+        self.drafts[at].problems.extend(found.lack.map(|why| format!("no standby can be added: {why}")));
+        let Some(nodes) = found.places.pop().filter(|_| self.grant(at, wishes)) else { return false };
         // The first start shows that the settings work, how long it takes, and may download the weights.
         let warms = self.scaling.warm > 0 || self.memory.sizing.start.is_zero();
-        let Some(nodes) = self.places(at, 1).pop().filter(|_| self.grant(at, wishes)) else { return false };
         self.add(at, nodes, if warms { ReplicaState::Warming } else { ReplicaState::Standby });
         true
     }

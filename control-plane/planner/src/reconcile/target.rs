@@ -1,17 +1,17 @@
 //! Gathers what each region offers and each class claims, for [`allocate`].
 
-use super::Reconciler;
+use super::{Draft, Reconciler};
 use crate::allocate::{Allocation, Claim, Limits, Offer, allocate};
-use crate::census::Health;
+use crate::census::{Health, Member};
 use crate::headroom::allowed;
 use crate::regions::RegionSet;
 use std::time::Duration;
-use types::intent::{Placement, Weights};
+use types::intent::{ReplicaState, Weights};
 use types::{Priority, RegionName};
 
-/// Why the number may not fall below what it is, apart from demand.
+/// Why the number may not fall further, whatever the demand is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Bound {
+pub(crate) enum Floor {
     #[default]
     Min,
     /// The model has had a request within its idle time.
@@ -24,61 +24,44 @@ pub(crate) enum Bound {
 
 impl Reconciler<'_, '_> {
     pub(super) fn keep_numbers(&mut self) {
-        let targets: Vec<u32> = self.drafts.iter().map(|draft| draft.usable() + draft.outdated()).collect();
-        let (causes, shares) = (vec![None; targets.len()], vec![0.0; targets.len()]);
-        self.allocation = Allocation { targets, causes, shares, ..Allocation::default() };
+        self.drafts.iter_mut().for_each(|draft| draft.target = draft.capacity());
+        self.allocation = Allocation { causes: vec![None; self.drafts.len()], ..Allocation::default() };
     }
 
     /// Nodes are searched only in regions that are to grow. If one lacks room, the rest is divided again.
     pub(super) fn allocate(&mut self) {
-        let mut offers: Vec<Offer> = (0..self.sites.len()).map(|at| self.offer(at)).collect();
-        let (claims, limits) = (self.claims(), self.limits(&offers));
-        let order = self.by_preference(RegionSet::all(offers.len()), None);
-        let mut searched = vec![0; offers.len()];
-        loop {
+        let mut offers: Vec<Offer> = self.drafts.iter().map(Draft::offer).collect();
+        let (claims, limits) = (self.claims(), self.limits());
+        let mut order = self.by_preference(RegionSet::all(offers.len()), None);
+        // A replica that only meets the minimum should be of use to all tenants.
+        order.sort_by_key(|at| self.sites[*at].is_reserved());
+        let mut is_possible = false;
+        while !is_possible {
             self.allocation = allocate(&offers, &order, &claims, limits);
-            let mut is_possible = true;
+            is_possible = true;
             for (at, offer) in offers.iter_mut().enumerate() {
-                let missing = self.allocation.targets[at].saturating_sub(offer.current);
-                if missing > searched[at] && self.drafts[at].pool.scaler.is_none() {
-                    let warming = self.drafts[at]
-                        .count(&[Health::Starting, Health::Serving])
-                        .saturating_sub(offer.current);
-                    let room = warming + self.places(at, missing).len() as u32;
-                    searched[at] = missing;
-                    if room < missing {
-                        (offer.max, is_possible) = (offer.current + room, false);
-                    }
+                self.drafts[at].target = self.allocation.targets[at];
+                if let Some(most) = self.short_of_nodes(at) {
+                    (offer.max, is_possible) = (most, false);
                 }
             }
-            if is_possible {
-                return;
-            }
+        }
+        self.need = claims.iter().map(|claim| claim.replicas).sum();
+        if self.is_sure() {
+            self.memory.last_wanted = self.allocation.targets.iter().sum();
         }
     }
 
-    fn offer(&mut self, at: usize) -> Offer {
-        let (site, now) = (&self.sites[at], self.facts.now);
-        let stalled =
-            self.drafts[at].indexes(|_, member| member.health == Health::Stalled && !member.is_outdated);
-        let stalled = stalled.first().map(|index| self.trouble(at, *index));
-        let memory = &self.memory.sites[site.region];
-        let setback = memory.setback.as_ref().zip(memory.waits_for(now));
-        let setback = setback.map(|((why, _), left)| format!("{why}; next try in {} s", left.as_secs() + 1));
-        let draft = &mut self.drafts[at];
-        draft.barrier = draft.barrier.take().or(stalled).or(setback);
-        let current = draft.usable() + draft.outdated();
-        let offer = Offer { price: draft.price, min: 0, max: 0, current, unmanaged: site.unmanaged };
-        let Some(Placement { min, max, .. }) = site.placement else {
-            draft.barrier = Some("it has no placement, or its scaler was changed".to_owned());
-            return offer;
-        };
-        if self.facts.intent.is_region_drained(site.region) {
-            draft.barrier = Some("the region is drained".to_owned());
-            return offer;
-        }
-        let possible = if draft.barrier.is_some() { current } else { draft.scaler_max };
-        Offer { min: *min, max: possible.min(max.unwrap_or(u32::MAX)), ..offer }
+    /// The most replicas that the region's nodes can run, if that is below its target.
+    fn short_of_nodes(&mut self, at: usize) -> Option<u32> {
+        let draft = &self.drafts[at];
+        let is_warming =
+            |member: &Member| member.replica.state == ReplicaState::Warming && is_ready_to_use(member);
+        let has = draft.capacity() + draft.count(is_warming);
+        let missing = draft.target.checked_sub(has).filter(|missing| *missing > 0)?;
+        let found = self.find_nodes(at, missing);
+        self.drafts[at].no_room = Some(found.lack?);
+        Some(has + found.places.len() as u32)
     }
 
     fn claims(&self) -> Vec<Claim> {
@@ -92,47 +75,54 @@ impl Reconciler<'_, '_> {
                 is_established: class.is_established(),
             }));
         }
-        // Requests of edges that do not report still show at the engines. They cannot need more than they have there.
+        // Requests of edges that do not report still show at the engines.
         let occupied = memory.occupied.get() / memory.sizing.slots / memory.sizing.utilization;
-        let unclaimed = occupied - claims.iter().map(|claim| claim.replicas).sum::<f64>();
-        if (!memory.is_complete || claims.is_empty())
-            && unclaimed > OCCUPIED_MIN
-            && memory.idle < self.idle_time()
-        {
+        let replicas = occupied - claims.iter().map(|claim| claim.replicas).sum::<f64>();
+        if memory.unreported.get() > 0.0 && replicas > OCCUPIED_MIN && memory.idle < self.idle_time() {
             let regions = self.by_preference(RegionSet::all(self.sites.len()), None);
-            claims.push(Claim {
-                regions,
-                priority: Priority::Standard,
-                replicas: unclaimed,
-                is_established: false,
-            });
+            claims.push(Claim { regions, priority: Priority::Standard, replicas, is_established: false });
         }
         claims
     }
 
-    fn limits(&mut self, offers: &[Offer]) -> Limits {
-        let (memory, now) = (&*self.memory, self.facts.now);
-        let current: u32 = offers.iter().map(|offer| offer.current).sum();
-        let has_just_woken = memory.woken_at.is_some_and(|at| now.since(at) < WAKE_REPORTED_IN);
-        let is_alone = offers.iter().all(|offer| offer.unmanaged == 0);
-        let (bound, least) = match () {
-            () if !memory.is_complete => (Bound::Unknown, current),
-            () if now.since(memory.known_since) < memory.sizing.scale_down || has_just_woken => {
-                (Bound::Young, current)
-            }
-            () if memory.idle < self.idle_time() && is_alone => (Bound::NotIdle, current.min(1)),
-            () => (Bound::Min, 0),
-        };
+    fn limits(&mut self) -> Limits {
+        let (floor, least) = self.least();
         let least = least.min(self.scaling.max);
-        self.bound = if least > self.scaling.min { bound } else { Bound::Min };
-        let lost: u64 =
-            self.drafts.iter().map(|draft| u64::from(draft.count(&[Health::Lost])) * draft.price).sum();
+        self.floor = if least > self.scaling.min { floor } else { Floor::Min };
+        let lost = self.tally(|draft| draft.count_of(&[Health::Lost]));
         Limits {
             min: least.max(self.scaling.min),
             max: self.scaling.max,
-            budget: self.scaling.budget_per_hour.map_or(u64::MAX, |budget| budget.0.saturating_sub(lost)),
+            budget: self
+                .scaling
+                .budget_per_hour
+                .map_or(u64::MAX, |budget| budget.0.saturating_sub(lost.cost)),
             keeps_headroom: self.scaling.headroom,
         }
+    }
+
+    /// The fewest replicas to keep, apart from `min`.
+    fn least(&self) -> (Floor, u32) {
+        // A replica and its replacement are one.
+        let current = self.tally(Draft::up_to_date).count.max(self.tally(Draft::outdated).count);
+        let is_alone = self.sites.iter().all(|site| site.unmanaged == 0);
+        if !self.memory.is_complete {
+            (Floor::Unknown, current.max(self.memory.last_wanted))
+        } else if !self.is_sure() {
+            (Floor::Young, current)
+        } else if self.memory.idle < self.idle_time() && is_alone {
+            (Floor::NotIdle, current.min(1))
+        } else {
+            (Floor::Min, 0)
+        }
+    }
+
+    /// Whether the demand is known well enough to remove replicas.
+    fn is_sure(&self) -> bool {
+        let (memory, now) = (&*self.memory, self.facts.now);
+        memory.is_complete
+            && now.since(memory.known_since) >= memory.sizing.scale_down
+            && memory.woken_at.is_none_or(|at| now.since(at) >= WAKE_REPORTED_IN)
     }
 
     pub(crate) fn idle_time(&self) -> Duration {
@@ -143,22 +133,41 @@ impl Reconciler<'_, '_> {
     /// Without an origin, distance does not count.
     pub(super) fn by_preference(&self, regions: RegionSet, origin: Option<&RegionName>) -> Vec<usize> {
         let (Weights { price, distance, energy }, places) = (self.scaling.weights, &self.facts.intent.places);
-        let energy_of =
-            |at: usize| self.sites[at].placement.map_or(0.0, |placement| f64::from(placement.energy));
-        let price_of = |at: usize| self.drafts[at].price as f64;
-        let relative =
-            |of: &dyn Fn(usize) -> f64, at| of(at) / (0..self.sites.len()).map(of).fold(1.0, f64::max);
-        let cost = |at: usize| {
-            let ends = origin.and_then(|origin| places.get(origin).zip(places.get(self.sites[at].region)));
+        let price_of = |draft: &Draft<'_>| draft.price as f64;
+        let energy_of = |draft: &Draft<'_>| draft.site.placement.map_or(0.0, |it| f64::from(it.energy));
+        let dearest = self.drafts.iter().map(price_of).fold(1.0, f64::max);
+        let dirtiest = self.drafts.iter().map(energy_of).fold(1.0, f64::max);
+        let cost = |draft: &Draft<'_>| {
+            let ends = origin.and_then(|origin| places.get(origin).zip(places.get(draft.site.region)));
             let kilometres = ends.map_or(0.0, |(from, to)| from.kilometres_to(*to));
-            f64::from(price) * relative(&price_of, at)
+            f64::from(price) * price_of(draft) / dearest
                 + f64::from(distance) * kilometres / 10_000.0
-                + f64::from(energy) * relative(&energy_of, at)
+                + f64::from(energy) * energy_of(draft) / dirtiest
         };
-        let mut order: Vec<(f64, usize)> = regions.iter().map(|at| (cost(at), at)).collect();
+        let mut order: Vec<(f64, usize)> = regions.iter().map(|at| (cost(&self.drafts[at]), at)).collect();
         order.sort_by(|one, other| one.0.total_cmp(&other.0));
         order.into_iter().map(|(_, at)| at).collect()
     }
+}
+
+impl Draft<'_> {
+    fn offer(&self) -> Offer {
+        let possible = if self.barrier.is_some() { self.capacity() } else { self.scaler_max };
+        Offer {
+            price: self.price,
+            min: self.site.placement.filter(|_| self.max > 0).map_or(0, |placement| placement.min),
+            max: possible.min(self.max),
+            // A standby draws the next replica to its region. An edge may have woken it already.
+            current: self.capacity() + self.count(|member| member.is_reserve() && is_ready_to_use(member)),
+            unmanaged: self.site.unmanaged,
+        }
+    }
+}
+
+fn is_ready_to_use(reserve: &Member) -> bool {
+    let is_well =
+        matches!(reserve.health, Health::Starting | Health::Serving | Health::Standby | Health::Asleep);
+    is_well && !reserve.is_outdated
 }
 
 /// A mean of past requests never quite reaches zero.

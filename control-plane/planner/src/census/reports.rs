@@ -1,0 +1,165 @@
+//! Looks up what agents and edges say about one replica or server.
+
+use crate::facts::{Facts, Model, Server};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use types::fleet::{Occupancy, Phase, ReplicaReport};
+use types::intent::{Pool, Replica};
+use types::{ModelName, NodeKey, RegionName};
+
+pub(crate) struct Reports<'a> {
+    pub(super) facts: Facts<'a>,
+    are_edges_complete: bool,
+    by_edges: BTreeMap<&'a NodeKey, EdgeViews>,
+    per_node: BTreeMap<(&'a ModelName, &'a RegionName), Vec<Sighting>>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Sighting {
+    pub(super) phase: Phase,
+    pub(super) load: Occupancy,
+    pub(super) detail: String,
+    pub(super) has_faulty_gpu: bool,
+    pub(super) waits_for_gpus: bool,
+    pub(super) is_woken: bool,
+    /// Its node is drained, or its agent is stopping.
+    pub(super) is_displaced: bool,
+    pub(super) start: Option<Duration>,
+}
+
+/// A server without an agent, as all edges together see it.
+#[derive(Debug, Clone, Copy, Default)]
+struct EdgeViews {
+    is_serving: bool,
+    gets_requests: bool,
+    in_flight: u32,
+    queued: u32,
+}
+
+impl<'a> Reports<'a> {
+    pub(crate) fn new(facts: &Facts<'a>, are_edges_complete: bool) -> Self {
+        let mut by_edges: BTreeMap<_, EdgeViews> = BTreeMap::new();
+        for view in facts.edges.values().flat_map(|edge| &edge.servers) {
+            let all = by_edges.entry(&view.node).or_default();
+            all.is_serving |= view.is_serving;
+            all.gets_requests |= !view.is_drained;
+            all.in_flight = all.in_flight.saturating_add(view.in_flight).min(REQUESTS_MAX);
+            all.queued = all.queued.max(view.queued.unwrap_or(0));
+        }
+        let mut per_node: BTreeMap<_, Vec<Sighting>> = BTreeMap::new();
+        for (node, inventory) in facts.nodes {
+            for report in &inventory.replicas {
+                let Some(model) = &report.model else { continue };
+                let is_displaced = inventory.is_draining || facts.intent.is_drained(node);
+                let seen = Sighting { is_displaced, ..report.into() };
+                per_node.entry((model, &node.region)).or_default().push(seen);
+            }
+        }
+        Self { facts: *facts, are_edges_complete, by_edges, per_node }
+    }
+
+    /// The replicas of `replicas_per_node`.
+    pub(super) fn per_node(&self, model: &ModelName, region: &RegionName) -> Vec<Sighting> {
+        self.per_node.get(&(model, region)).cloned().unwrap_or_default()
+    }
+
+    /// A node that an operator has added.
+    pub(super) fn server(&self, server: &Server) -> Option<Sighting> {
+        let mut seen = match &server.agent {
+            Some(agent) => self.process(agent, &server.key, false)?,
+            None => (*self.by_edges.get(&server.key)?).into(),
+        };
+        seen.is_displaced |=
+            server.agent.iter().chain([&server.key]).any(|it| self.facts.intent.is_drained(it));
+        Some(seen)
+    }
+
+    pub(super) fn replica(&self, model: &Model, pool: &Pool, replica: &Replica) -> Option<Sighting> {
+        let key = pool.node(&replica.name);
+        let needs_gpus = pool.spec(replica).is_some_and(|spec| spec.needs.gpus > 0);
+        let mut processes = replica.nodes.iter().map(|node| self.process(&pool.node(node), &key, needs_gpus));
+        match processes.next() {
+            Some(leader) => processes.try_fold(leader?, |group, worker| Some(group.with_worker(worker?))),
+            None => self.external(model, &key, replica),
+        }
+    }
+
+    /// An agent that does not list an engine has not heard of it yet.
+    fn process(&self, agent: &NodeKey, engine: &NodeKey, needs_gpus: bool) -> Option<Sighting> {
+        let (inventory, name) = (self.facts.nodes.get(agent)?, Some(&engine.node));
+        let report = inventory.replicas.iter().find(|report| report.name.as_ref() == name);
+        let mut seen = report.map(Sighting::from).unwrap_or_default();
+        let mut gpus =
+            inventory.gpus.iter().enumerate().filter(|(_, gpu)| gpu.user.as_ref() == name).peekable();
+        seen.is_displaced = inventory.is_draining;
+        seen.waits_for_gpus = needs_gpus && gpus.peek().is_none() && !seen.detail.is_empty();
+        if let Some((index, fault)) = gpus.find_map(|(index, gpu)| Some((index, gpu.fault.as_ref()?))) {
+            (seen.has_faulty_gpu, seen.detail) = (true, format!("GPU {index} of {agent}: {fault}"));
+        }
+        Some(seen)
+    }
+
+    /// A pod, or a node that a webhook's receiver has added. It does not stop by itself when it has drained.
+    fn external(&self, model: &Model, key: &NodeKey, replica: &Replica) -> Option<Sighting> {
+        let views = self.by_edges.get(key).copied().unwrap_or_default();
+        let added = model.servers.iter().find(|server| server.key == *key);
+        let mut seen = match added.and_then(|server| server.agent.as_ref()) {
+            Some(agent) => self.process(agent, key, false)?,
+            None if self.facts.edges.is_empty() => return None,
+            None => views.into(),
+        };
+        let is_unused = self.are_edges_complete && !views.gets_requests && seen.load == Occupancy::default();
+        if replica.state.is_leaving() && is_unused {
+            seen.phase = Phase::Stopped;
+        }
+        Some(seen)
+    }
+}
+
+impl Sighting {
+    /// A group is as well as the worst of its processes, and has stopped when all have.
+    fn with_worker(mut self, worker: Self) -> Self {
+        let is_troubled = worker.phase == Phase::Failed || worker.has_faulty_gpu || worker.waits_for_gpus;
+        if is_troubled && self.phase != Phase::Failed {
+            self.detail = worker.detail;
+        }
+        self.phase = match (self.phase, worker.phase) {
+            (_, Phase::Failed) => Phase::Failed,
+            (Phase::Stopped, Phase::Stopped) => Phase::Stopped,
+            (Phase::Stopped, _) => Phase::Starting,
+            (leader, _) => leader,
+        };
+        self.has_faulty_gpu |= worker.has_faulty_gpu;
+        self.waits_for_gpus |= worker.waits_for_gpus;
+        self.is_displaced |= worker.is_displaced;
+        self.is_woken |= worker.is_woken;
+        self
+    }
+}
+
+impl From<&ReplicaReport> for Sighting {
+    fn from(report: &ReplicaReport) -> Self {
+        let [running, queued] =
+            [report.load.running, report.load.queued].map(|count| count.min(REQUESTS_MAX));
+        Self {
+            phase: report.phase,
+            load: Occupancy { running, queued },
+            detail: report.detail.clone(),
+            is_woken: report.is_woken,
+            start: report.start_ms.map(|ms| Duration::from_millis(ms.into())),
+            ..Self::default()
+        }
+    }
+}
+
+impl From<EdgeViews> for Sighting {
+    fn from(views: EdgeViews) -> Self {
+        // Metrics may be garbage, or count the requests of other clients. The edges know their own.
+        let queued = views.queued.min(views.in_flight);
+        let phase = if views.is_serving { Phase::Serving } else { Phase::Starting };
+        Self { phase, load: Occupancy { running: views.in_flight - queued, queued }, ..Self::default() }
+    }
+}
+
+/// More than any engine holds. Sums over a whole fleet still fit.
+const REQUESTS_MAX: u32 = 20_000;

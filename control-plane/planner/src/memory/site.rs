@@ -1,0 +1,141 @@
+//! What the planner remembers about a model in one region: how its replicas have started and failed.
+
+use crate::facts::Model;
+use crate::rates::Starts;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+use types::fleet::Phase;
+use types::intent::{Learned, ReplicaState};
+use types::{Backoff, Monotonic, NodeName};
+
+#[derive(Debug, Default)]
+pub(crate) struct SiteMemory {
+    pub(crate) replicas: BTreeMap<NodeName, ReplicaMemory>,
+    pub(crate) starts: Starts,
+    last_start: Duration,
+    /// When the scaler was asked for each replica that it does not have yet, the earliest first.
+    pub(crate) asked_at: VecDeque<Monotonic>,
+    /// Since when nothing is left to do for a pool without a placement.
+    pub(crate) finished_at: Option<Monotonic>,
+    pub(crate) setback: Option<Setback>,
+    /// The size of the pool when its GPUs began to fail, and when one last did.
+    evictions: Option<(u32, Monotonic)>,
+    /// Nodes on which a replica has failed. Others are preferred.
+    pub(crate) failed_nodes: Vec<NodeName>,
+    /// Nodes that have run the model, and probably have its weights and kernels cached.
+    pub(crate) warm_nodes: Vec<NodeName>,
+}
+
+/// The last reason why a replica could not be had. It ends when one has started.
+#[derive(Debug)]
+pub(crate) struct Setback {
+    pub(crate) why: String,
+    retry_at: Monotonic,
+    in_a_row: u32,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReplicaMemory {
+    /// `None` while there is no report.
+    phase: Option<Phase>,
+    pub(crate) phase_since: Monotonic,
+    state: ReplicaState,
+    state_since: Monotonic,
+    pub(crate) has_served: bool,
+    /// When its scaler was asked for it, if this planner has done that.
+    pub(crate) asked_at: Option<Monotonic>,
+}
+
+impl SiteMemory {
+    /// Until it has seen a start itself, it relies on what a leader has stored.
+    pub(crate) fn inherit(&mut self, learned: Learned) {
+        if let Some(ms) = learned.start_ms.filter(|_| self.starts.usual().is_none()) {
+            self.starts.add(Duration::from_millis(ms.into()));
+        }
+    }
+
+    /// After this time, a start is not counted on any more. It doubles with each setback, since new settings may
+    /// simply take longer.
+    pub(crate) fn start_patience(&self, model: &Model) -> Duration {
+        let Some(usual) = self.starts.usual() else { return model.start_timeout() };
+        let expected = usual.max(self.last_start);
+        let patience = Backoff { first: expected + expected.max(START_SLACK), max: model.start_timeout() };
+        patience.delay(self.setbacks())
+    }
+
+    pub(crate) fn started(&mut self, took: Option<Duration>, nodes: &[NodeName], now: Monotonic) {
+        if let Some(took) = took {
+            self.starts.add(took);
+            self.last_start = took;
+        }
+        remember(&mut self.warm_nodes, nodes);
+        self.failed_nodes.retain(|node| !nodes.contains(node));
+        if self.retry_in(now).is_none() {
+            self.setback = None;
+        }
+    }
+
+    pub(crate) fn failed_on(&mut self, nodes: &[NodeName]) {
+        remember(&mut self.failed_nodes, nodes);
+    }
+
+    /// Tries no replica here for a while. Replicas that fail together count once.
+    pub(crate) fn set_back(&mut self, why: String, backoff: Backoff, now: Monotonic) {
+        if self.retry_in(now).is_none() {
+            let earlier = self.setbacks();
+            self.setback =
+                Some(Setback { why, retry_at: now + backoff.delay(earlier), in_a_row: earlier + 1 });
+        }
+    }
+
+    /// `None` if a replica may be tried now.
+    pub(crate) fn retry_in(&self, now: Monotonic) -> Option<Duration> {
+        self.setback.as_ref().map(|setback| setback.retry_at.since(now)).filter(|left| !left.is_zero())
+    }
+
+    /// What the brake measures against. With the current size, each round could take another third.
+    pub(crate) fn size_before_evictions(&mut self, serving: u32, now: Monotonic) -> u32 {
+        let before = self.evictions.filter(|(_, last)| now.since(*last) < EVICTIONS_REMEMBERED);
+        let size = before.map_or(serving, |(size, _)| size);
+        self.evictions = Some((size, now));
+        size
+    }
+
+    fn setbacks(&self) -> u32 {
+        self.setback.as_ref().map_or(0, |setback| setback.in_a_row)
+    }
+}
+
+impl ReplicaMemory {
+    pub(crate) fn new(asked_at: Option<Monotonic>, now: Monotonic) -> Self {
+        let state = ReplicaState::Active;
+        Self { phase: None, phase_since: now, state, state_since: now, has_served: false, asked_at }
+    }
+
+    /// Returns true if it has just finished a start.
+    pub(crate) fn follow(&mut self, state: ReplicaState, phase: Option<Phase>, now: Monotonic) -> bool {
+        let was_starting = !self.has_served || matches!(self.phase, Some(Phase::Starting | Phase::Stopped));
+        if self.state != state {
+            (self.state, self.state_since) = (state, now);
+        }
+        if self.phase != phase {
+            (self.phase, self.phase_since) = (phase, now);
+        }
+        self.has_served |= phase == Some(Phase::Serving);
+        was_starting && phase == Some(Phase::Serving)
+    }
+
+    pub(crate) fn unchanged_for(&self, now: Monotonic) -> Duration {
+        now.since(self.phase_since.max(self.state_since))
+    }
+}
+
+fn remember(known: &mut Vec<NodeName>, nodes: &[NodeName]) {
+    known.retain(|node| !nodes.contains(node));
+    known.extend_from_slice(nodes);
+    known.drain(..known.len().saturating_sub(NODES_KEPT));
+}
+
+const START_SLACK: Duration = Duration::from_secs(60);
+const EVICTIONS_REMEMBERED: Duration = Duration::from_secs(600);
+const NODES_KEPT: usize = 64;

@@ -1,0 +1,139 @@
+//! Adds the replicas that each region lacks, and notes what is in the way of the rest.
+
+use super::draft::replica_name;
+use super::{Draft, Reconciler};
+use crate::allocate::Limit;
+use crate::census::Health;
+use crate::regions::RegionSet;
+use crate::room::Found;
+use types::NodeName;
+use types::intent::ReplicaState;
+
+/// Why a replica of the allocation cannot start yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    /// Other replicas of the model take up its `max` or its budget.
+    Model(Limit),
+    /// Those of the region take up the `max` of its placement or its scaler.
+    RegionMax,
+    Nodes,
+    Barrier,
+}
+
+impl Reconciler<'_, '_> {
+    /// Adds one replica to each region in turn, so that a limit is shared.
+    pub(super) fn grow(&mut self) {
+        let mut places: Vec<_> = (0..self.drafts.len()).map(|at| self.prepare(at).into_iter()).collect();
+        let mut committed = self.committed();
+        while places.iter().any(|places| places.len() > 0) {
+            for (at, places) in places.iter_mut().enumerate() {
+                let Some(nodes) = places.next() else { continue };
+                let grown = committed.plus(1, self.drafts[at].price);
+                if let Some(limit) = grown.exceeds(&self.scaling) {
+                    self.drafts[at].obstacle = Some(Obstacle::Model(limit));
+                    *places = Default::default();
+                    continue;
+                }
+                self.add(at, nodes, ReplicaState::Active);
+                committed = grown;
+            }
+        }
+    }
+
+    /// The nodes for each new replica that the region needs and could take. A scaler chooses its own.
+    fn prepare(&mut self, at: usize) -> Vec<Vec<NodeName>> {
+        self.reactivate(at);
+        let missing = self.drafts[at].missing();
+        if missing == 0 || self.drafts[at].barrier.is_some() {
+            self.drafts[at].obstacle = (missing > 0).then_some(Obstacle::Barrier);
+            return Vec::new();
+        }
+        let Found { mut places, lack } = self.find_nodes(at, missing);
+        let draft = &mut self.drafts[at];
+        let room = draft.below_max() as usize;
+        if room < places.len() {
+            places.truncate(room);
+            draft.obstacle = Some(Obstacle::RegionMax);
+        } else if lack.is_some() {
+            (draft.obstacle, draft.no_room) = (Some(Obstacle::Nodes), lack);
+        }
+        places
+    }
+
+    /// Uses replicas that are paid for already.
+    fn reactivate(&mut self, at: usize) {
+        let (draft, Some(spec)) = (&mut self.drafts[at], &self.model.spec) else { return };
+        let (region, mut missing) = (draft.site.region, draft.missing());
+        for member in draft.members.iter_mut().filter(|member| !member.is_outdated && !member.is_displaced) {
+            if missing == 0 {
+                return;
+            }
+            let is_usable = match (member.replica.state, member.health) {
+                (ReplicaState::Warming, Health::Serving | Health::Starting) => true,
+                (ReplicaState::Standby, Health::Standby | Health::Asleep) => {
+                    self.rooms.fits_in_place_of(region, &member.replica, spec)
+                }
+                // Only edges have stopped using it.
+                (ReplicaState::Draining, Health::Draining | Health::Gone) => {
+                    member.replica.nodes.is_empty() && draft.barrier.is_none()
+                }
+                _ => false,
+            };
+            if is_usable {
+                member.set(ReplicaState::Active, Health::Starting);
+                self.rooms.take(region, &member.replica, &spec.needs);
+                missing -= 1;
+            }
+        }
+    }
+
+    pub(super) fn find_nodes(&mut self, at: usize, count: u32) -> Found {
+        let draft = &self.drafts[at];
+        match &self.model.spec {
+            Some(spec) if draft.pool.scaler.is_none() => {
+                self.rooms.find(draft.site.region, &draft.members, spec, &draft.memory, count)
+            }
+            _ => Found { places: vec![Vec::new(); count as usize], lack: None },
+        }
+    }
+
+    pub(super) fn add(&mut self, at: usize, nodes: Vec<NodeName>, state: ReplicaState) {
+        let (draft, Some(spec)) = (&mut self.drafts[at], &self.model.spec) else { return };
+        if draft.pool.scaler.is_some() {
+            return draft.ask_for(1);
+        }
+        // No member is removed after one was added, so their number does not repeat within a revision.
+        let unique = format!("{} {} {}", draft.pool.key, self.facts.intent.revision, draft.members.len());
+        let member = draft.new_member(replica_name(self.name, &unique), state, nodes);
+        if state != ReplicaState::Standby {
+            self.rooms.take(draft.site.region, &member.replica, &spec.needs);
+        }
+        draft.members.push(member);
+    }
+
+    /// Whether a replica that waits is needed. A mere preference for another region is worth no sacrifice.
+    pub(super) fn is_pressing(&self) -> bool {
+        let (drafts, everywhere) = (&self.drafts, RegionSet::all(self.drafts.len()));
+        let lacks = |set: &RegionSet| set.sum(|at| drafts[at].up_to_date()) < set.sum(|at| drafts[at].target);
+        let is_out_of_bounds = |draft: &Draft<'_>| {
+            let min = draft.site.placement.map_or(0, |placement| placement.min);
+            draft.up_to_date() < min.min(draft.target) || draft.capacity() > draft.max
+        };
+        self.allocation.sets.iter().chain([&everywhere]).any(lacks) || drafts.iter().any(is_out_of_bounds)
+    }
+
+    /// Whether a replica that goes from this region would make room under a limit that another one waits for.
+    pub(super) fn holds_up(&self, at: usize) -> bool {
+        self.drafts[at].obstacle == Some(Obstacle::RegionMax)
+            || self.drafts.iter().any(|draft| matches!(draft.obstacle, Some(Obstacle::Model(_))))
+    }
+}
+
+impl Draft<'_> {
+    /// How many more replicas its placement and its scaler allow.
+    pub(super) fn below_max(&self) -> u32 {
+        self.max
+            .saturating_sub(self.alive())
+            .min(self.scaler_max.saturating_sub(self.pool.wanted.unwrap_or(0)))
+    }
+}

@@ -1,0 +1,13 @@
+//! The planner in a simulated world of agents, edges and scalers.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod faults;
+mod placing;
+mod random;
+mod replacing;
+mod reports;
+mod scalers;
+mod sizing;
+mod world;
+mod zero;

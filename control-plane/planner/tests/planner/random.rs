@@ -1,0 +1,140 @@
+//! Throws faults and edits at two models. The world checks the limits in each round; here, the planner must recover
+//! and then stop writing.
+
+use crate::scalers::{AWS, GROUPS, PODS};
+use crate::world::{CHAT, World};
+use fastrand::Rng;
+use types::intent::{Fixed, Placement};
+use types::{Money, Priority, UnixMs};
+
+const REGIONS: [&str; 3] = ["us", "eu", "ap"];
+const MODELS: [&str; 2] = [CHAT, "code"];
+const NODES: usize = 3;
+
+#[test]
+fn after_any_faults_and_edits_the_fleet_converges_and_rests() {
+    let seeds = match std::env::var("RHUMB_TEST_SEED") {
+        Ok(seed) => vec![seed.parse().unwrap()],
+        Err(_) => (0..if std::env::var_os("RHUMB_LONG").is_some() { 400 } else { 8 }).collect(),
+    };
+    for seed in seeds {
+        println!("RHUMB_TEST_SEED={seed}");
+        let mut rng = Rng::with_seed(seed);
+        let mut world = cluster(&mut rng);
+        for _ in 0..60 {
+            disturb(&mut world, &mut rng);
+            world.run(rng.choice([0, 1, 3, 15, 40, 150]).unwrap());
+        }
+        calm(&mut world);
+        world.run(3_000);
+        world.rests(700);
+        assert_converged(&world);
+    }
+}
+
+fn cluster(rng: &mut Rng) -> World {
+    let mut world = World::with_nodes(&REGIONS[..2], NODES, 4);
+    world.lag = rng.usize(..=2);
+    world.cloud("ap");
+    world.put("policy", "name = 'european'\nregions = ['eu']");
+    let agents = "{ region = 'us', price_per_hour = '2' }, { region = 'eu', price_per_hour = '3' }";
+    let scaler = rng.choice([PODS, GROUPS, AWS]).unwrap();
+    let scaling = "scaling = { max = 8, scale_down_seconds = 100, idle_seconds = 200 }";
+    world.deploy(&format!(
+        "placements = [{agents}, {{ region = 'ap', price_per_hour = '1', scaler = {scaler} }}]\n{scaling}"
+    ));
+    let nodes = rng.u8(1..=2);
+    world.deploy(&format!(
+        "model = 'code'\nplacements = [{agents}]\nneeds = {{ gpus = 2, memory_gib = 100, nodes = {nodes} }}\n{scaling}"
+    ));
+    world
+}
+
+fn disturb(world: &mut World, rng: &mut Rng) {
+    let region = rng.choice(REGIONS).unwrap();
+    let node = format!("{}/n{}", REGIONS[rng.usize(..2)], rng.usize(..NODES));
+    let is_on = rng.u8(..3) == 0;
+    match rng.u8(..22) {
+        0..=4 => {
+            let regions: &[&str] = if rng.u8(..4) == 0 { &["eu"] } else { &[] };
+            let priority = rng.choice([Priority::Standard, Priority::Batch]).unwrap();
+            world.load_of(rng.choice(MODELS).unwrap(), region, regions, priority, rng.u32(..3));
+        }
+        5..=9 => edit(world, rng),
+        10 => world.agent(&node).is_down = is_on,
+        11 => world.agent(&node).is_silent = is_on,
+        12 => world.agent(&node).hangs = is_on,
+        13 => world.agent(&node).crash_engines(),
+        14 => world.agent(&node).inventory.gpus[rng.usize(..4)].fault = Some("XID 48".to_owned()),
+        15 => world.agents_in(region).for_each(|agent| agent.is_down = is_on),
+        16 => {
+            let scope = if rng.bool() { region } else { &node };
+            if is_on {
+                world.put("drain", &format!("scope = '{scope}'"))
+            } else {
+                world.delete(&format!("drain/{scope}"))
+            }
+        }
+        17 => world.traffic.edge(region).is_silent = is_on,
+        18 => world.change_leader(rng.bool()),
+        19 => world.loses_writes = is_on,
+        20 => world.cloud("ap").is_unreachable = is_on,
+        _ => world.cloud("ap").capacity = is_on.then_some(1),
+    }
+}
+
+fn edit(world: &mut World, rng: &mut Rng) {
+    let until_unix_ms = UnixMs(world.wall_ms + 200_000);
+    world.edit(|deployment| {
+        let (scaling, at) = (deployment.scaling.as_mut().unwrap(), rng.usize(..deployment.placements.len()));
+        match rng.u8(..10) {
+            0 => scaling.max = rng.u32(3..10),
+            1 => scaling.min = rng.u32(..=3),
+            2 => scaling.warm = rng.u32(..=2),
+            3 => scaling.budget_per_hour = rng.bool().then(|| Money(rng.u64(1..20) * Money::UNIT.0)),
+            4 => scaling.fixed = Some(Fixed { replicas: rng.u32(..10), until_unix_ms }),
+            5 => (scaling.paused, scaling.headroom) = (rng.u8(..4) == 0, rng.bool()),
+            6 => deployment.placements[at].max = rng.bool().then(|| rng.u32(..4)),
+            7 if deployment.placements.len() == 3 => drop(deployment.placements.remove(at)),
+            _ => deployment.engine.args = vec![rng.choice(["--a", "--b", "--crash"]).unwrap().to_owned()],
+        }
+    });
+}
+
+/// Ends the faults that pass. Drains, faulty GPUs, limits and the load stay.
+fn calm(world: &mut World) {
+    for agent in world.agents.values_mut() {
+        (agent.is_down, agent.is_silent, agent.hangs) = (false, false, false);
+    }
+    world.traffic.edges.values_mut().for_each(|edge| edge.is_silent = false);
+    world.loses_writes = false;
+    let cloud = world.cloud("ap");
+    (cloud.is_unreachable, cloud.capacity) = (false, None);
+    world.edit(|deployment| {
+        deployment.scaling.as_mut().unwrap().paused = false;
+        deployment.engine.args.retain(|arg| arg != "--crash");
+    });
+}
+
+fn assert_converged(world: &World) {
+    for plan in &world.round.plans {
+        let deployment = world.deployment(plan.model.as_str()).unwrap();
+        let scaling = deployment.scaling.unwrap();
+        let require = |holds: bool, what: &str| assert!(holds, "{}: {what}\n{}", plan.model, world.explain());
+        let replicas = || plan.regions.iter().flat_map(|region| &region.replicas);
+        let serving: u32 = plan.regions.iter().map(|region| region.serving).sum();
+        require(serving >= plan.wanted || plan.limit.is_some(), "too few serve, and no limit is named");
+        require(replicas().count() as u32 <= scaling.max, "over max");
+        require(scaling.budget_per_hour.is_none_or(|it| plan.cost_per_hour <= Some(it)), "over the budget");
+        require(
+            replicas().all(|it| it.state != "draining" && it.state != "failed"),
+            "a replica has not gone",
+        );
+        require(replicas().all(|it| !it.is_outdated) || plan.limit.is_some(), "a replica is outdated");
+        for region in &plan.regions {
+            let max =
+                deployment.placement(&region.region).map(|Placement { max, .. }| max.unwrap_or(u32::MAX));
+            require(max.is_some_and(|max| region.replicas.len() as u32 <= max), "outside its placements");
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Pools whose replicas Kubernetes, AWS, KEDA or a webhook starts and stops.
+
+use crate::world::{CHAT, World};
+use types::intent::ReplicaState::{Active, Draining};
+
+pub const PODS: &str = "{ kind = 'kubernetes', namespace = 'ml', deployment = 'chat', port = 8000 }";
+pub const GROUPS: &str = "{ kind = 'kubernetes', namespace = 'ml', leader_worker_set = 'chat', port = 8000 }";
+pub const AWS: &str = "{ kind = 'aws', region = 'us-east-1', group = 'gpus' }";
+pub const WEBHOOK: &str = "{ kind = 'webhook', url = 'https://hook.test', secret = 'RHUMB_SECRET_HOOK' }";
+const KEDA: &str = "{ kind = 'keda' }";
+
+/// `us` has the scaler and is preferred; `eu` has agents.
+fn with_scaler(scaler: &str, min: u32) -> World {
+    let mut world = World::with_nodes(&["eu"], 2, 4);
+    world.cloud("us");
+    world.deploy(&format!(
+        "placements = [{{ region = 'us', scaler = {scaler} }}, {{ region = 'eu', energy = 1, max = 0 }}]
+         scaling = {{ min = {min}, max = 8, idle_seconds = 400 }}"
+    ));
+    world
+}
+
+fn open_eu_and_raise_min(world: &mut World, min: u32) {
+    world.edit(|it| (it.placements[1].max, it.scaling.as_mut().unwrap().min) = (None, min));
+}
+
+fn has_problem(world: &World, text: &str) -> bool {
+    world.region_plan("us").problems.iter().any(|problem| problem.contains(text))
+}
+
+#[test]
+fn each_scaler_goes_from_zero_to_the_demand_and_back_without_breaking_a_request() {
+    for scaler in [PODS, GROUPS, AWS, WEBHOOK, KEDA] {
+        let mut world = with_scaler(scaler, 0);
+        if scaler == KEDA {
+            world.add_server("us/service", None);
+        }
+        world.run(30);
+        world.load("us", 4);
+        world.until(50, |world| world.serving() > 0);
+        world.run(1_800);
+        world.rests(300);
+        assert!((5..=7).contains(&world.cloud("us").machines.len()), "{scaler} {}", world.explain());
+        let start_ms = world.pool("us").learned.start_ms;
+        // An instance has to boot before its engine can start.
+        let real_ms = if scaler == AWS { 40_000 } else { 20_000 };
+        assert!(scaler == KEDA || start_ms.unwrap().abs_diff(real_ms) <= 5_000, "{scaler} {start_ms:?}");
+
+        world.load("us", 1);
+        world.until(1_800, |world| world.pool("us").wanted == Some(2));
+        world.load("us", 0);
+        world.until(600, |world| world.pool("us").wanted == Some(0) && world.states("us").is_empty());
+        world.rests(300);
+        assert!(world.cloud("us").machines.is_empty() && !world.has("node/us/m-0"), "{scaler}");
+        assert!(scaler == KEDA || world.traffic.broken == 0, "{scaler}");
+    }
+}
+
+#[test]
+fn existing_pods_are_adopted_and_a_rolling_update_is_left_alone() {
+    let mut world = with_scaler(PODS, 3);
+    world.cloud("us").preset(3);
+    world.until(10, |world| world.serving() == 3);
+    world.run(400);
+    world.cloud("us").surge = 1;
+    world.always(400, |world| world.pool("us").wanted == Some(3) && !world.states("us").contains(&Draining));
+    world.cloud("us").surge = 0;
+    world.cloud("us").machines.remove(0);
+    world.until(5, |world| world.states("us") == [Active; 3]);
+    assert_eq!(world.cloud("us").created, 4);
+}
+
+#[test]
+fn a_scaler_that_adds_nothing_is_named_and_remembered_while_another_region_grows() {
+    for (scaler, is_idle, problem) in [
+        (PODS, false, "Insufficient nvidia.com/gpu"),
+        (AWS, false, "Auto Scaling group gpus has no capacity: InsufficientInstanceCapacity"),
+        (PODS, true, "replicas, and has 1 after 91 s"),
+        (WEBHOOK, true, "the webhook was asked for"),
+    ] {
+        let mut world = with_scaler(scaler, 1);
+        world.run(400);
+        let cloud = world.cloud("us");
+        (cloud.capacity, cloud.is_idle) = (Some(1), is_idle);
+        open_eu_and_raise_min(&mut world, 3);
+        world.until(130, |world| world.serving_in("eu", CHAT) == 2);
+        world.until(20, |world| world.pool("us").wanted == Some(1) && world.states("us") == [Active]);
+        assert!(has_problem(&world, problem), "{}", world.explain());
+        world.load("us", 2);
+        world.always(240, |world| world.pool("us").wanted == Some(1));
+    }
+}
+
+#[test]
+fn a_scaler_with_a_rival_or_out_of_reach_keeps_its_number() {
+    let mut world = with_scaler(PODS, 2);
+    world.run(400);
+    let cloud = world.cloud("us");
+    (cloud.rival, cloud.replicas) = (Some("HorizontalPodAutoscaler chat".to_owned()), 4);
+    world.until(40, |world| world.serving() == 4);
+    world.rests(600);
+    assert!(has_problem(&world, "HorizontalPodAutoscaler chat also sets"), "{}", world.explain());
+    world.cloud("us").rival = None;
+    world.until(200, |world| world.pool("us").wanted == Some(2));
+
+    world.cloud("us").is_unreachable = true;
+    world.run(10);
+    open_eu_and_raise_min(&mut world, 3);
+    world.always(900, |world| world.pool("us").wanted == Some(2));
+    assert!(has_problem(&world, "cannot connect") && world.serving() == 3, "{}", world.explain());
+}
+
+#[test]
+fn pods_are_neither_replaced_nor_removed_while_edges_are_silent() {
+    let mut world = with_scaler(PODS, 2);
+    world.run(400);
+    world.traffic.edges.values_mut().for_each(|edge| edge.is_silent = true);
+    world.rests(900);
+
+    world.traffic.edges.values_mut().for_each(|edge| edge.is_silent = false);
+    world.load("us", 1);
+    world.run(100);
+    world.traffic.edge("us").is_silent = true;
+    world.run(10);
+    world.edit(|it| it.scaling = Some(types::intent::Scaling::up_to(1)));
+    world.until(120, |world| world.states("us") == [Active]);
+    assert_eq!(world.traffic.broken, 0);
+}
+
+#[test]
+fn only_a_terminated_instance_loses_its_host_record() {
+    let mut world = with_scaler(AWS, 2);
+    world.run(400);
+    world.agent("us/m-0").is_silent = true;
+    world.always(300, |world| world.has("node/us/m-0"));
+    world.cloud("us").is_unreachable = true;
+    world.cloud("us").machines.remove(1);
+    world.always(100, |world| world.has("node/us/m-1"));
+    world.cloud("us").is_unreachable = false;
+    world.until(5, |world| !world.has("node/us/m-1"));
+}
+
+#[test]
+fn a_scaler_is_emptied_before_it_is_changed_or_forgotten() {
+    for scaler in [PODS, AWS, WEBHOOK, KEDA] {
+        let mut world = with_scaler(scaler, 2);
+        world.run(900);
+        world.change_leader(false);
+        world.edit(|deployment| deployment.placements[0].scaler = None);
+        world.join("us/n0", "a", 2);
+        world.until(120, |world| world.has("pool/us/chat") && world.pool("us").scaler.is_none());
+        assert!(world.cloud("us").machines.is_empty(), "{scaler}");
+        world.until(30, |world| world.serving() == 2);
+    }
+    let mut world = with_scaler(PODS, 2);
+    world.run(900);
+    world.cloud("us").is_unreachable = true;
+    world.run(5);
+    world.delete("deployment/chat");
+    world.always(500, |world| world.has("pool/us/chat"));
+    world.until(200, |world| !world.has("pool/us/chat"));
+}

@@ -1,0 +1,259 @@
+//! Edges, and the requests that they send to engines, hold or reject.
+
+use super::{CHAT, World, name};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use types::fleet::{Demand, Flow, Occupancy, Phase, ServerView};
+use types::intent::{Pool, Replica, ReplicaState, Resource};
+use types::{ModelName, NodeKey, Priority, RegionName};
+
+const SLOTS: usize = 8;
+const REQUEST_SECONDS: u32 = 8;
+const HOLD_SECONDS: u64 = 55;
+
+#[derive(Default)]
+pub struct Traffic {
+    pub edges: BTreeMap<RegionName, Edge>,
+    /// Requests whose engine ended under them.
+    pub broken: u32,
+    pub rejected: u32,
+    streams: Vec<Stream>,
+    /// By server. The first run, and the others wait.
+    requests: BTreeMap<NodeKey, (usize, Vec<Request>)>,
+}
+
+#[derive(Default)]
+pub struct Edge {
+    /// It still serves.
+    pub is_silent: bool,
+    pub tamper: Option<fn(&mut Demand)>,
+}
+
+struct Stream {
+    origin: RegionName,
+    per_second: u32,
+    flow: Flow,
+    /// When each request arrived that waits at the edge.
+    held: Vec<u64>,
+}
+
+struct Request {
+    stream: usize,
+    seconds_left: u32,
+}
+
+/// What edges can send requests to.
+pub(super) struct Server {
+    pub(super) key: NodeKey,
+    pub(super) model: ModelName,
+    phase: Phase,
+    is_drained: bool,
+    has_agent: bool,
+    engines: usize,
+}
+
+impl Server {
+    pub(super) fn is_ready(&self) -> bool {
+        self.phase == Phase::Serving && !self.is_drained
+    }
+}
+
+impl World {
+    /// Requests for `chat` that may go anywhere.
+    pub fn load(&mut self, origin: &str, per_second: u32) {
+        self.load_of(CHAT, origin, &[], Priority::Standard, per_second);
+    }
+
+    /// No `regions` stands for all.
+    pub fn load_of(
+        &mut self,
+        model: &str,
+        origin: &str,
+        regions: &[&str],
+        priority: Priority,
+        per_second: u32,
+    ) {
+        let regions = (!regions.is_empty()).then(|| regions.iter().copied().map(name).collect());
+        let (model, origin) = (name(model), name(origin));
+        let mut streams = self.traffic.streams.iter_mut();
+        let key = (&origin, &model, &regions, priority);
+        match streams.find(|it| (&it.origin, &it.flow.model, &it.flow.regions, it.flow.priority) == key) {
+            Some(stream) => stream.per_second = per_second,
+            None if per_second == 0 => {}
+            None => {
+                let flow =
+                    Flow { model, regions, priority, arrived: 0, served: 0, open: 0, held: 0, idle_ms: 0 };
+                self.traffic.streams.push(Stream { origin, per_second, flow, held: Vec::new() });
+            }
+        }
+    }
+}
+
+impl Traffic {
+    pub(super) fn add_edge(&mut self, region: &str) {
+        self.edges.insert(name(region), Edge::default());
+    }
+
+    pub fn edge(&mut self, region: &str) -> &mut Edge {
+        self.edges.get_mut(region).unwrap()
+    }
+
+    pub(super) fn has_requests(&self, server: &NodeKey) -> bool {
+        self.requests.get(server).is_some_and(|(_, requests)| !requests.is_empty())
+    }
+
+    pub(super) fn load(&self, server: &NodeKey) -> Occupancy {
+        let (slots, all) = self.requests.get(server).map_or((0, 0), |(slots, it)| (*slots, it.len()));
+        Occupancy { running: all.min(slots) as u32, queued: all.saturating_sub(slots) as u32 }
+    }
+
+    fn compute(&mut self, servers: &[Server]) {
+        let mut before = std::mem::take(&mut self.requests);
+        for server in servers.iter().filter(|it| matches!(it.phase, Phase::Serving | Phase::Draining)) {
+            let (_, mut requests) = before.remove(&server.key).unwrap_or_default();
+            let slots = SLOTS * server.engines;
+            requests.iter_mut().take(slots).for_each(|request| request.seconds_left -= 1);
+            for ended in requests.extract_if(.., |request| request.seconds_left == 0) {
+                self.streams[ended.stream].flow.served += 1;
+            }
+            self.requests.insert(server.key.clone(), (slots, requests));
+        }
+        self.broken += before.values().map(|(_, requests)| requests.len() as u32).sum::<u32>();
+    }
+
+    /// To the emptiest server that has room in its queue. Returns false if none is ready.
+    fn send(&mut self, at: usize, servers: &[Server]) -> bool {
+        let stream = &mut self.streams[at];
+        let ready: Vec<&NodeKey> = servers
+            .iter()
+            .filter(|it| it.is_ready() && stream.may_use(&it.model, &it.key.region))
+            .map(|it| &it.key)
+            .collect();
+        for _ in stream.held.drain(..if ready.is_empty() { 0 } else { stream.held.len() }) {
+            let emptiest = ready.iter().min_by_key(|key| self.requests[**key].1.len()).unwrap();
+            match self.requests.get_mut(*emptiest).unwrap() {
+                (slots, requests) if requests.len() >= 2 * *slots => self.rejected += 1,
+                (_, requests) => requests.push(Request { stream: at, seconds_left: REQUEST_SECONDS }),
+            }
+        }
+        !ready.is_empty()
+    }
+
+    fn in_flight<'a>(&'a self, server: Option<&'a NodeKey>) -> impl Iterator<Item = usize> {
+        let meant = self.requests.iter().filter(move |(key, _)| server.is_none_or(|server| server == *key));
+        meant.flat_map(|(_, (_, requests))| requests).map(|request| request.stream)
+    }
+
+    fn report(&self, region: &RegionName, servers: &[Server], second: u64) -> Demand {
+        let view = |server: &Server| ServerView {
+            node: server.key.clone(),
+            is_serving: server.phase == Phase::Serving,
+            is_drained: server.is_drained,
+            in_flight: self
+                .in_flight(Some(&server.key))
+                .filter(|at| self.streams[*at].origin == *region)
+                .count() as u32,
+            queued: Some(self.load(&server.key).queued),
+        };
+        Demand {
+            boot: 1,
+            uptime_ms: second * 1_000,
+            flows: self.streams.iter().filter(|it| it.origin == *region).map(|it| it.flow.clone()).collect(),
+            servers: servers.iter().filter(|server| !server.has_agent).map(view).collect(),
+        }
+    }
+}
+
+impl Stream {
+    fn may_use(&self, model: &ModelName, region: &RegionName) -> bool {
+        self.flow.model == *model && self.flow.regions.as_ref().is_none_or(|regions| regions.contains(region))
+    }
+}
+
+/// Returns the reports of the edges.
+pub(super) fn step(world: &mut World) -> BTreeMap<NodeKey, Arc<Demand>> {
+    let (servers, second) = (servers(world), world.second);
+    world.traffic.compute(&servers);
+    for at in 0..world.traffic.streams.len() {
+        let stream = &mut world.traffic.streams[at];
+        stream.flow.arrived += u64::from(stream.per_second);
+        stream.held.extend((0..stream.per_second).map(|_| second));
+        let is_worth_waiting = stream.held.is_empty() || world.traffic.send(at, &servers) || wake(world, at);
+        let in_flight = world.traffic.in_flight(None).filter(|stream| *stream == at).count() as u32;
+        let Stream { flow, held, per_second, .. } = &mut world.traffic.streams[at];
+        let given_up = held.extract_if(.., |since| !is_worth_waiting || second - *since > HOLD_SECONDS);
+        world.traffic.rejected += given_up.count() as u32;
+        (flow.held, flow.open) = (held.len() as u32, held.len() as u32 + in_flight);
+        flow.idle_ms = if flow.open + *per_second > 0 { 0 } else { flow.idle_ms + 1_000 };
+    }
+    let reporting = world.traffic.edges.iter().filter(|(_, edge)| !edge.is_silent);
+    let report = |(region, edge): (&RegionName, &Edge)| {
+        let mut demand = world.traffic.report(region, &servers, second);
+        edge.tamper.inspect(|tamper| tamper(&mut demand));
+        (NodeKey { region: region.clone(), node: name("edge") }, Arc::new(demand))
+    };
+    reporting.map(report).collect()
+}
+
+/// Wakes a standby unless a replica starts. Returns false if no replica can be expected.
+fn wake(world: &mut World, at: usize) -> bool {
+    let (stream, store) = (&world.traffic.streams[at], &world.store);
+    let mut pools: Vec<&Pool> =
+        store.pools().filter(|it| stream.may_use(&it.key.model, &it.key.region)).collect();
+    pools.sort_by_key(|pool| pool.key.region != stream.origin);
+    let is_up =
+        |node: NodeKey| !store.is_drained(&node) && world.agents.get(&node).is_some_and(|it| !it.is_down);
+    let replicas = pools.iter().flat_map(|pool| pool.replicas.iter().map(move |replica| (*pool, replica)));
+    let usable: Vec<(&Pool, &Replica)> = replicas
+        .filter(|(pool, it)| !it.state.is_leaving() && it.nodes.iter().all(|node| is_up(pool.node(node))))
+        .collect();
+    let Some((pool, first)) = usable.first() else { return pools.iter().any(|pool| !pool.is_blocked) };
+    if usable.iter().all(|(_, replica)| replica.state == ReplicaState::Standby) {
+        for node in &first.nodes {
+            let process = world.agents.get_mut(&pool.node(node)).unwrap().processes.get_mut(&first.name);
+            process.into_iter().for_each(|process| process.is_woken = true);
+        }
+    }
+    true
+}
+
+pub(super) fn servers(world: &World) -> Vec<Server> {
+    let (store, mut servers) = (&world.store, Vec::new());
+    let replica = |model: &ModelName, key: &NodeKey| {
+        let pool = store.pools().find(|pool| pool.key.model == *model && pool.key.region == key.region)?;
+        pool.replicas.iter().find(|replica| replica.name == key.node)
+    };
+    let mut add = |key: NodeKey, model: &ModelName, phase, agent: Option<&NodeKey>, engines| {
+        let replica = replica(model, &key);
+        let is_worker = replica.zip(agent).is_some_and(|(replica, agent)| replica.nodes[0] != agent.node);
+        let is_drained = replica.is_some_and(|replica| replica.state.is_leaving())
+            || store.is_drained(&key)
+            || agent.is_some_and(|agent| store.is_drained(agent));
+        let server =
+            Server { key, model: model.clone(), phase, is_drained, has_agent: agent.is_some(), engines };
+        servers.extend((!is_worker).then_some(server));
+    };
+    let phase = |is_up| if is_up { Phase::Serving } else { Phase::Starting };
+    for (host, agent) in &world.agents {
+        for (node, process) in &agent.processes {
+            let key = NodeKey { region: host.region.clone(), node: node.clone() };
+            add(key, &process.model, process.phase, Some(host), 1);
+        }
+    }
+    for (pool, cloud) in world.clouds.iter().filter_map(|(key, cloud)| Some((store.pool(key)?, cloud))) {
+        for pod in
+            pool.replicas.iter().filter(|replica| replica.nodes.is_empty() && pool.server(replica).is_some())
+        {
+            let is_up = cloud.is_up(&pod.external.as_ref().unwrap().id, world.second);
+            add(pool.node(&pod.name), &pool.key.model, phase(is_up), None, 1);
+        }
+    }
+    for resource in store.all() {
+        let Resource::Node(node) = resource else { continue };
+        let Some(server) = node.server().filter(|server| server.hosted().is_none()) else { continue };
+        let cloud = world.clouds.iter().find(|(key, _)| key.region == node.key.region);
+        let engines = cloud.and_then(|(_, cloud)| cloud.behind_node(world.second)).unwrap_or(1);
+        add(node.key.clone(), &server.models[0], phase(engines > 0), None, engines);
+    }
+    servers
+}
