@@ -200,3 +200,6 @@ fn shares(offers: &[Offer], claims: &[Claim]) -> Vec<f64> {
 /// In replicas: how far a region must be below its share before it takes a replica from another.
 const INERTIA: f64 = 0.5;
 const INERTIA_PER_REPLICA: f64 = 0.05;
+
+#[cfg(test)]
+mod tests;

@@ -209,3 +209,77 @@ const CATCH_UP: Duration = Duration::from_secs(15);
 const CATCH_UP_MIN: f64 = 0.001;
 const ESTABLISHED_WINDOW: Duration = Duration::from_secs(600);
 const ESTABLISHED_REQUESTS: f64 = 100.0;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::fleet::Flow;
+
+    /// One edge, whose requests take ten seconds. A replica has one slot.
+    struct World {
+        class: Class,
+        flow: Flow,
+        second: u64,
+    }
+
+    impl World {
+        fn new() -> Self {
+            let (arrived, served, open, held, idle_ms) = Default::default();
+            let (model, priority) = ("chat".parse().unwrap(), Priority::Standard);
+            let flow = Flow { model, regions: None, priority, arrived, served, open, held, idle_ms };
+            Self { class: Class::new(false), flow, second: 0 }
+        }
+
+        /// Returns the need after these seconds.
+        fn run(&mut self, seconds: u64, running: u32, rejected_per_second: u64) -> f64 {
+            let (start, scale_down) = (Duration::ZERO, Duration::from_secs(300));
+            let sizing = Sizing { request_seconds: 10.0, slots: 1.0, utilization: 1.0, start, scale_down };
+            let (origin, served) = (&"us".parse().unwrap(), u64::from(running / 10));
+            for _ in 0..seconds {
+                let Self { class, flow, second } = self;
+                let ended = flow.arrived - u64::from(flow.open) + served + rejected_per_second;
+                (flow.arrived, flow.served, flow.open) =
+                    (ended + u64::from(running), flow.served + served, running);
+                let [arrived_per_second, served_per_second] =
+                    [served + rejected_per_second, served].map(|it| it as f64);
+                let sample = Sample { origin, flow, arrived_per_second, served_per_second };
+                *second += 1;
+                class.observe(
+                    &[&sample],
+                    0.0,
+                    sizing,
+                    Duration::from_secs(1),
+                    Monotonic::from_micros(*second * 1_000_000),
+                );
+            }
+            self.class.need(sizing).round()
+        }
+    }
+
+    #[test]
+    fn rejected_requests_need_as_much_as_those_that_run() {
+        assert_eq!([World::new().run(1_800, 100, 0), World::new().run(1_800, 40, 6)], [133.0; 2]);
+    }
+
+    #[test]
+    fn a_surge_is_followed_within_seconds_and_given_up_after_the_delay() {
+        let mut world = World::new();
+        world.run(1_800, 100, 0);
+        assert!(world.run(25, 250, 0) > 290.0);
+        world.run(575, 250, 0);
+        assert!(world.run(295, 100, 0) > 300.0);
+        assert!(world.run(60, 100, 0) < 200.0);
+    }
+
+    #[test]
+    fn a_dip_that_ended_soon_yesterday_is_sat_out() {
+        let mut world = World::new();
+        let [first_day, second_day] = [(); 2].map(|()| {
+            world.run(84_600, 200, 0);
+            let need = world.run(1_200, 100, 0);
+            world.run(600, 100, 0);
+            need
+        });
+        assert!(first_day < 140.0 && second_day > 250.0, "{first_day} {second_day}");
+    }
+}

@@ -7,13 +7,14 @@ use crate::census::Site;
 use crate::forecast::Mean;
 use std::collections::VecDeque;
 use std::time::Duration;
+use types::fleet::Occupancy;
 use types::intent::Learned;
 
 #[derive(Debug, Default)]
 pub(crate) struct Rates {
     busy: Mean,
     started: Mean,
-    running_before: u32,
+    running_before: Option<u32>,
     /// Requests that the estimate rests on, up to the number that makes it count.
     evidence: f64,
     request_seconds: Option<f64>,
@@ -33,8 +34,13 @@ impl Rates {
     }
 
     pub(crate) fn learn(&mut self, sites: &[Site<'_>], served_per_second: f64, elapsed: Duration) {
-        let running: u32 = sites.iter().map(|site| site.load.running).sum();
-        let begun = f64::from(running) - f64::from(std::mem::replace(&mut self.running_before, running));
+        self.learn_seconds(sites.iter().map(|site| site.load.running).sum(), served_per_second, elapsed);
+        self.learn_slots(sites.iter().flat_map(|site| &site.engines), elapsed);
+    }
+
+    fn learn_seconds(&mut self, running: u32, served_per_second: f64, elapsed: Duration) {
+        // The requests that a new leader finds have not all just begun.
+        let begun = f64::from(running) - f64::from(self.running_before.replace(running).unwrap_or(running));
         let started = served_per_second + begun / elapsed.as_secs_f64();
         // Idle time must not make it forget.
         if running > 0 || started != 0.0 {
@@ -46,12 +52,11 @@ impl Rates {
         if counts && self.started.get() > 0.0 {
             self.request_seconds = Some((self.busy.get() / self.started.get()).min(REQUEST_SECONDS_MAX));
         }
-        self.learn_slots(sites, elapsed);
     }
 
     /// An engine that lets requests wait runs as many as it can, for example because its KV cache is full.
-    fn learn_slots(&mut self, sites: &[Site<'_>], elapsed: Duration) {
-        let engines = || sites.iter().flat_map(|site| &site.engines).filter(|engine| engine.running > 0);
+    fn learn_slots<'a>(&mut self, engines: impl Iterator<Item = &'a Occupancy> + Clone, elapsed: Duration) {
+        let engines = || engines.clone().filter(|engine| engine.running > 0);
         let most = engines().map(|engine| f64::from(engine.running)).fold(0.0, f64::max);
         let full: Vec<f64> = engines().filter(|it| it.queued > 0).map(|it| it.running.into()).collect();
         // In a large fleet, some request always waits for the next step of its engine.
@@ -104,3 +109,55 @@ const REQUEST_SECONDS_MAX: f64 = 3_600.0;
 const SATURATED_MIN: Duration = Duration::from_secs(3);
 const SLOTS_WINDOW: Duration = Duration::from_secs(30);
 const STARTS_KEPT: usize = 9;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn the_time_of_a_request_is_learned_under_load_and_kept_while_idle() {
+        let mut rates = Rates::new(Learned { request_ms: Some(3_000), ..Learned::default() });
+        let mut after = |seconds, running, served_per_second| {
+            (0..seconds).for_each(|_| rates.learn_seconds(running, served_per_second, SECOND));
+            rates.request_seconds().map(f64::round)
+        };
+        assert_eq!(after(3, 40, 5.0), Some(3.0), "15 requests do not outweigh the last leader");
+        assert_eq!(after(2, 40, 5.0), Some(8.0));
+        assert_eq!(after(900, 40, 5.0), Some(8.0));
+        assert_eq!(after(1, 0, 40.0), Some(8.0));
+        assert_eq!(after(7_200, 0, 0.0), Some(8.0));
+        assert_eq!(after(7_200, 40, 0.0), Some(REQUEST_SECONDS_MAX), "the counter stands still");
+    }
+
+    #[test]
+    fn slots_are_learned_only_while_most_engines_have_a_queue() {
+        let mut rates = Rates::default();
+        let mut after = |seconds, engines: &[(u32, u32)]| {
+            let engines: Vec<_> =
+                engines.iter().map(|&(running, queued)| Occupancy { running, queued }).collect();
+            (0..seconds).for_each(|_| rates.learn_slots(engines.iter(), SECOND));
+            rates.slots().map(f64::round)
+        };
+        assert_eq!(after(60, &[(9, 1), (9, 0), (9, 0)]), None);
+        assert_eq!(after(2, &[(9, 1), (9, 1)]), None, "a burst");
+        assert_eq!(after(1, &[(9, 0)]), None);
+        assert_eq!(after(3, &[(20, 4), (24, 1), (0, 0)]), Some(22.0));
+        assert_eq!(after(600, &[(3, 0)]), Some(22.0), "a calm engine says nothing about its limit");
+        assert_eq!(after(600, &[(40, 0)]), Some(40.0), "prompts have become shorter");
+    }
+
+    #[test]
+    fn one_slow_start_is_not_usual_and_old_ones_are_forgotten() {
+        let mut starts = Starts::default();
+        let mut after = |seconds: &[u32]| {
+            seconds.iter().for_each(|seconds| starts.add(*seconds * SECOND));
+            starts.usual().map(|usual| usual.as_secs())
+        };
+        assert_eq!(
+            [after(&[]), after(&[900, 30]), after(&[30; 20]), after(&[70; 5])],
+            [None, Some(30), Some(30), Some(70)]
+        );
+    }
+}
