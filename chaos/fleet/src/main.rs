@@ -64,10 +64,17 @@ impl Run {
             Trace::read(&text).map_err(|error| format!("{}: {error}", path.display()))
         };
         let trace = self.trace.as_ref().map_or_else(|| Ok(Trace::invented(self.seed)), read)?;
-        let first = 60 * usize::from(self.warm_up_hours);
+        let hours = u32::from(self.warm_up_hours) + u32::from(self.hours.get());
+        let mut load = trace.spread(self.peak_slots.into(), (hours + 1) * HOUR_MS, self.seed);
+        // The baselines remember only minutes.
+        let skipped =
+            if self.autoscaler == Autoscaler::Planner { 0 } else { self.warm_up_hours.saturating_sub(1) };
+        load.retain_mut(|it| {
+            it.at_ms.checked_sub(u32::from(skipped) * HOUR_MS).map(|ms| it.at_ms = ms).is_some()
+        });
+        let first = 60 * usize::from(self.warm_up_hours - skipped);
         let last = first + 60 * usize::from(self.hours.get());
         let (slots, loss_second) = (self.slots.get().into(), 60 * last as u32);
-        let load = trace.spread(self.peak_slots.into(), loss_second * 1000 + HOUR_MS, self.seed);
         let settings = Settings {
             autoscaler: self.autoscaler,
             scaling: self.scaling,

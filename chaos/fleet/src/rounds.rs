@@ -21,18 +21,22 @@ pub struct Timed {
     pub round_ms: f64,
 }
 
-/// Each model has requests in all regions. The first round places all replicas, and the last a tenth more.
+/// Each model has requests in all regions. The first round places all replicas. In the last but one, one model grows,
+/// and in the last all do.
 pub fn time(nodes: u32, models: u32, replicas_per_model: u32, rounds: u32) -> Vec<Timed> {
     let mut store = Store::new(nodes / REGIONS.len() as u32);
     let models: Vec<ModelName> = (0..models).map(|number| name(&format!("model-{number}"))).collect();
     let (mut agents, mut planner) = (Agents::new(&store, 0), Planner::default());
     let round = |number: u32| {
         let now_ms = number * 1000;
-        if number == 1 || number == rounds {
-            let min = replicas_per_model + if number == 1 { 0 } else { replicas_per_model / 10 };
-            models.iter().for_each(|model| {
-                drop(store.deploy(model, SLOTS, Scaling { min, ..Scaling::up_to(2 * min) }))
-            });
+        let (changed, min) = match rounds - number {
+            _ if number == 1 => (models.len(), replicas_per_model),
+            1 => (1, replicas_per_model * 11 / 10),
+            0 => (models.len(), replicas_per_model * 12 / 10),
+            _ => (0, 0),
+        };
+        for model in models.iter().take(changed) {
+            store.deploy(model, SLOTS, Scaling { min, ..Scaling::up_to(2 * min) });
         }
         // Requests take a second, and keep half of the slots busy.
         let open = replicas_per_model * SLOTS / 2 / REGIONS.len() as u32;
@@ -56,10 +60,9 @@ pub fn time(nodes: u32, models: u32, replicas_per_model: u32, rounds: u32) -> Ve
         round.changes.into_iter().for_each(|changes| store.apply(changes));
         let mut started = 0;
         agents.follow(&store, now_ms, |_, is_start| started += usize::from(is_start));
-        agents.replicas.values_mut().for_each(|it| {
-            it.running = u32::from(it.phase == Phase::Starting || it.phase == Phase::Serving) * SLOTS / 2
-        });
         agents.advance(now_ms);
+        let serving = agents.replicas.values_mut().filter(|replica| replica.phase == Phase::Serving);
+        serving.for_each(|replica| replica.running = SLOTS / 2);
         Timed { replicas: agents.replicas.len(), started, intent_ms, round_ms }
     };
     (1..=rounds).map(round).collect()
