@@ -8,6 +8,7 @@
 //! | [`facts`] | the intent, and what agents, edges and scalers report |
 //! | [`census`] | the state of each replica, and the queues at the engines |
 //! | [`arrivals`] | requests per second at the edges, by residency class |
+//! | [`memory`] | what is kept between rounds, such as the regions that had no capacity |
 //! | [`rates`] | learns how long a request and a start take, and how many requests a replica runs |
 //! | [`demand`], [`forecast`] | the replicas that each class needs by the time a new one would serve |
 //! | [`allocate`], [`regions`] | a number for each region, within the limits |

@@ -101,6 +101,11 @@ impl<'r, 'a> Reconciler<'r, 'a> {
             draft.hold_off();
         }
         self.allocate();
+        // What a new scaler has may be enough already, and counts towards the limits.
+        let is_new = |since| self.facts.now.since(since) <= SILENCE_MAX;
+        if self.drafts.iter().any(|draft| draft.memory.unheard_since.is_some_and(is_new)) {
+            return;
+        }
         self.grow();
         // In a few seconds such a replica is back, or lost. Until then, no other may go in its favour.
         let is_in_doubt = |member: &Member| member.health == Health::Unknown && member.age <= SILENCE_MAX;

@@ -15,6 +15,8 @@ pub(crate) struct SiteMemory {
     last_start: Duration,
     /// When the scaler was asked for each replica that it does not have yet, the earliest first.
     pub(crate) asked_at: VecDeque<Monotonic>,
+    /// Since when its scaler has not responded even once.
+    pub(crate) unheard_since: Option<Monotonic>,
     /// Since when nothing is left to do for a pool without a placement.
     pub(crate) finished_at: Option<Monotonic>,
     pub(crate) setback: Option<Setback>,

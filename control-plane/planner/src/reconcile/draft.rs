@@ -132,6 +132,16 @@ impl<'a> Draft<'a> {
         self.count_of(&[Health::Starting]) + if self.is_opaque() { 0 } else { self.unborn() }
     }
 
+    /// The replicas that run, well or not, and are not on their way out.
+    pub(super) fn staying(&self) -> u32 {
+        let is_unwell = |member: &Member| {
+            member.replica.state == ReplicaState::Active
+                && !member.is_capacity()
+                && member.health != Health::Lost
+        };
+        self.capacity() + self.count(is_unwell)
+    }
+
     /// All replicas, whatever their state is.
     pub(super) fn size(&self) -> u32 {
         self.members.len() as u32 + self.unborn()

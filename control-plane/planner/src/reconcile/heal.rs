@@ -68,6 +68,17 @@ impl Draft<'_> {
         self.barrier = self.barrier.take().or(stall.map(|member| member.trouble())).or(setback);
     }
 
+    /// Edges may still reach a lost replica, so it stays until the others are enough, or an operator has given it up.
+    fn write_off_lost(&mut self, are_others_enough: bool) {
+        let is_unwanted = |member: &Member| member.is_displaced || self.site.placement.is_none();
+        let is_due = |it: &Member| {
+            it.health == Health::Lost && is_unwanted(it) || are_others_enough && is_given_up(it)
+        };
+        for index in self.indexes(is_due).into_iter().rev() {
+            self.drain(index);
+        }
+    }
+
     /// Drains a replica that does not start, and remembers where that was.
     fn give_up(&mut self, index: usize) -> bool {
         let member = self.members[index].clone();
@@ -88,31 +99,24 @@ impl Draft<'_> {
 impl Reconciler<'_, '_> {
     /// Removes replicas that are no capacity, once nothing is gained by waiting for them or a limit demands it.
     pub(super) fn remove_useless(&mut self) {
-        let serves = |member: &Member| member.is(ReplicaState::Active, Health::Serving);
-        let old = self.tally(|draft| draft.count(|member| serves(member) && member.is_outdated)).count;
+        let is_old = |member: &Member| member.is(ReplicaState::Active, Health::Serving) && member.is_outdated;
         let (serving, wanted) = (self.tally(Draft::serving).count, self.tally(|draft| draft.target).count);
         let is_met = serving >= wanted && self.allocation.shortfall.is_none();
+        // Otherwise a stalled replica may still become the replacement of an outdated one.
+        let is_met_by_new = is_met && serving - self.tally(|draft| draft.count(is_old)).count >= wanted;
         let mut staying = self.tally(Draft::staying);
         for at in 0..self.drafts.len() {
             let is_in_the_way = self.holds_up(at) && self.is_pressing();
             let draft = &mut self.drafts[at];
+            draft.write_off_lost(is_met && self.memory.is_complete);
             let is_over_max = draft.staying() > draft.max;
             for index in (0..draft.members.len()).rev() {
-                let (member, is_forced) = (&draft.members[index], staying.exceeds(&self.scaling).is_some());
-                let is_removed = match member.health {
-                    // It may still become the replacement of an outdated one.
-                    Health::Stalled if is_met && serving - old >= wanted || is_in_the_way || is_forced => {
-                        draft.give_up(index)
-                    }
-                    Health::Displaced if is_met || is_in_the_way || is_forced || member.is_outdated => {
-                        draft.drain(index)
-                    }
+                let is_forced = staying.exceeds(&self.scaling).is_some();
+                let is_removed = match draft.members[index].health {
+                    Health::Stalled if is_met_by_new || is_in_the_way || is_forced => draft.give_up(index),
+                    Health::Displaced if is_met || is_in_the_way || is_forced => draft.drain(index),
+                    Health::Displaced if draft.members[index].is_outdated => draft.drain(index),
                     Health::FaultyGpu if is_met || is_forced || is_over_max => draft.drain(index),
-                    // Edges may still reach it, although the control plane does not.
-                    Health::Lost if is_met && self.memory.is_complete && is_given_up(member) => {
-                        draft.drain(index);
-                        false
-                    }
                     _ => false,
                 };
                 if is_removed {
@@ -120,18 +124,6 @@ impl Reconciler<'_, '_> {
                 }
             }
         }
-    }
-}
-
-impl Draft<'_> {
-    /// The replicas that run, and are not on their way out.
-    pub(super) fn staying(&self) -> u32 {
-        let is_useless = |member: &Member| {
-            member.replica.state == ReplicaState::Active
-                && !member.is_capacity()
-                && member.health != Health::Lost
-        };
-        self.capacity() + self.count(is_useless)
     }
 }
 

@@ -17,6 +17,8 @@ impl Draft<'_> {
     pub(super) fn follow_scaler(&mut self, scaling: &Scaling) -> Vec<NodeKey> {
         let Some(scaler) = self.pool.scaler.clone() else { return Vec::new() };
         self.memory.asked_at.truncate(self.unborn() as usize);
+        let is_unheard = self.site.report.is_none() && self.pool.wanted.is_none();
+        self.memory.unheard_since = is_unheard.then(|| self.memory.unheard_since.unwrap_or(self.now));
         let report = match self.site.report {
             Some(Ok(report)) => report,
             Some(Err(error)) => {

@@ -10,6 +10,7 @@ use types::{Money, Priority, UnixMs};
 const REGIONS: [&str; 3] = ["us", "eu", "ap"];
 const MODELS: [&str; 2] = [CHAT, "code"];
 const NODES: usize = 3;
+const SETTLED: [&str; 5] = ["serving", "standby", "asleep", "faulty-gpu", "displaced"];
 
 #[test]
 fn after_any_faults_and_edits_the_fleet_converges_and_rests() {
@@ -28,6 +29,7 @@ fn after_any_faults_and_edits_the_fleet_converges_and_rests() {
         calm(&mut world);
         world.run(3_000);
         world.rests(700);
+
         assert_converged(&world);
     }
 }
@@ -124,12 +126,10 @@ fn assert_converged(world: &World) {
         let replicas = || plan.regions.iter().flat_map(|region| &region.replicas);
         let serving: u32 = plan.regions.iter().map(|region| region.serving).sum();
         require(serving >= plan.wanted || plan.limit.is_some(), "too few serve, and no limit is named");
+        require(serving <= plan.wanted || replicas().any(|it| it.state == "faulty-gpu"), "too many serve");
         require(replicas().count() as u32 <= scaling.max, "over max");
         require(scaling.budget_per_hour.is_none_or(|it| plan.cost_per_hour <= Some(it)), "over the budget");
-        require(
-            replicas().all(|it| it.state != "draining" && it.state != "failed"),
-            "a replica has not gone",
-        );
+        require(replicas().all(|it| SETTLED.contains(&it.state.as_str())), "a replica is in between");
         require(replicas().all(|it| !it.is_outdated) || plan.limit.is_some(), "a replica is outdated");
         for region in &plan.regions {
             let max =

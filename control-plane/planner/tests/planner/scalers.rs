@@ -60,6 +60,7 @@ fn each_scaler_goes_from_zero_to_the_demand_and_back_without_breaking_a_request(
 fn existing_pods_are_adopted_and_a_rolling_update_is_left_alone() {
     let mut world = with_scaler(PODS, 3);
     world.cloud("us").preset(3);
+    open_eu_and_raise_min(&mut world, 3);
     world.until(10, |world| world.serving() == 3);
     world.run(400);
     world.cloud("us").surge = 1;
@@ -67,7 +68,7 @@ fn existing_pods_are_adopted_and_a_rolling_update_is_left_alone() {
     world.cloud("us").surge = 0;
     world.cloud("us").machines.remove(0);
     world.until(5, |world| world.states("us") == [Active; 3]);
-    assert_eq!(world.cloud("us").created, 4);
+    assert_eq!((world.cloud("us").created, world.starts()), (4, 0));
 }
 
 #[test]
@@ -89,6 +90,20 @@ fn a_scaler_that_adds_nothing_is_named_and_remembered_while_another_region_grows
         world.load("us", 2);
         world.always(240, |world| world.pool("us").wanted == Some(1));
     }
+}
+
+#[test]
+fn the_maximum_of_a_scaler_and_a_unit_that_it_does_not_remove_are_named() {
+    let mut world = with_scaler(AWS, 3);
+    world.cloud("us").max = Some(2);
+    world.run(400);
+    let why = "eu: the `max` of its placement is 0; us: its scaler allows no more than 2";
+    assert_eq!(world.limit(), format!("1 short of the minimum: {why}"));
+    world.cloud("us").is_idle = true;
+    world.edit(|deployment| deployment.scaling = Some(types::intent::Scaling::up_to(1)));
+    world.until(150, |world| {
+        has_problem(world, "Auto Scaling group gpus was told to remove m-1, and has not")
+    });
 }
 
 #[test]
@@ -138,6 +153,9 @@ fn only_a_terminated_instance_loses_its_host_record() {
     world.always(100, |world| world.has("node/us/m-1"));
     world.cloud("us").is_unreachable = false;
     world.until(5, |world| !world.has("node/us/m-1"));
+
+    world.put("drain", "scope = 'us/m-0'");
+    world.until(10, |world| !world.has("node/us/m-0"));
 }
 
 #[test]

@@ -10,6 +10,7 @@ pub struct Cloud {
     /// The number that it is set to.
     pub replicas: u32,
     pub machines: Vec<Machine>,
+    pub max: Option<u32>,
     /// More machines than this get no GPU.
     pub capacity: Option<usize>,
     /// Machines beyond its number, as in a rolling update.
@@ -67,7 +68,7 @@ impl Cloud {
             Scaler::Webhook(_) => ScalerReport { replicas: pool.wanted.and(replicas), ..Default::default() },
             _ => ScalerReport {
                 replicas,
-                max: None,
+                max: self.max,
                 units: self.machines.iter().map(unit).collect(),
                 removes_last: self.removes_last(),
                 no_capacity: is_full.then(|| "InsufficientInstanceCapacity".to_owned()),
