@@ -19,7 +19,7 @@ fn after_any_faults_and_edits_the_fleet_converges_and_rests() {
         Err(_) => (0..if std::env::var_os("RHUMB_LONG").is_some() { 400 } else { 8 }).collect(),
     };
     for seed in seeds {
-        println!("RHUMB_TEST_SEED={seed}");
+        eprintln!("RHUMB_TEST_SEED={seed}");
         let mut rng = Rng::with_seed(seed);
         let mut world = cluster(&mut rng);
         for _ in 0..60 {
@@ -72,9 +72,9 @@ fn disturb(world: &mut World, rng: &mut Rng) {
         16 => {
             let scope = if rng.bool() { region } else { &node };
             if is_on {
-                world.put("drain", &format!("scope = '{scope}'"))
+                world.put("drain", &format!("scope = '{scope}'"));
             } else {
-                world.delete(&format!("drain/{scope}"))
+                world.delete(&format!("drain/{scope}"));
             }
         }
         17 => world.traffic.edge(region).is_silent = is_on,

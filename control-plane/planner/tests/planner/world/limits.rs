@@ -1,4 +1,5 @@
-//! What must hold after each write that adds a replica. A limit that an operator has lowered may be exceeded until then.
+//! What must hold after each write of the planner. A limit that an operator has lowered may be exceeded, but then no
+//! replica may be added.
 
 use super::World;
 use types::admin::fleet::ReplicaPlan;
@@ -7,20 +8,39 @@ use types::{NodeKey, UnixMs};
 
 pub(super) fn check(world: &World, before: &[Pool]) {
     for pool in world.store.pools() {
-        let before = before.iter().find(|before| before.key == pool.key);
-        let earlier = |it: &Replica| before?.replicas.iter().find(|earlier| earlier.name == it.name);
-        let on_agents = || pool.replicas.iter().filter(|replica| replica.external.is_none());
-        let added: Vec<&Replica> = on_agents().filter(|replica| earlier(replica).is_none()).collect();
+        let blank = Pool::new(pool.key.clone(), None);
+        let before = before.iter().find(|before| before.key == pool.key).unwrap_or(&blank);
         // What a scaler has, the planner can only take over.
-        let is_raised = before.is_some_and(|before| {
-            before.wanted.is_some() && pool.wanted > before.wanted && unborn(pool) > unborn(before)
-        });
-        if is_raised || !added.is_empty() {
+        let is_raised =
+            before.wanted.is_some() && pool.wanted > before.wanted && unborn(pool) > unborn(before);
+        let on_agents = || pool.replicas.iter().filter(|replica| replica.external.is_none());
+        if is_raised || on_agents().any(|replica| state_in(before, replica).is_none()) {
             check_numbers(world, pool);
         }
-        let started = added.iter().filter(|replica| replica.state != ReplicaState::Standby);
-        started.flat_map(|replica| &replica.nodes).for_each(|node| check_node(world, &pool.node(node)));
+        for replica in on_agents().filter(|it| runs(Some(it.state)) && !runs(state_in(before, it))) {
+            replica.nodes.iter().for_each(|node| check_node(world, &pool.node(node), replica));
+        }
+        let is_ended = |it: &&Replica| matches!(state_in(pool, it), None | Some(ReplicaState::Stopping));
+        before.replicas.iter().filter(is_ended).for_each(|replica| check_drained(world, pool, replica));
     }
+}
+
+/// A replica may go with requests only if no report can tell of them.
+fn check_drained(world: &World, pool: &Pool, replica: &Replica) {
+    let is_heard = match &replica.nodes[..] {
+        [] => world.heard.edges.len() == world.traffic.edges.len(),
+        nodes => nodes.iter().all(|node| world.heard.nodes.contains_key(&pool.node(node))),
+    };
+    let is_busy = world.traffic.has_requests(&pool.node(&replica.name));
+    assert!(!(is_heard && is_busy), "{} goes with its requests\n{}", replica.name, world.explain());
+}
+
+fn state_in(pool: &Pool, replica: &Replica) -> Option<ReplicaState> {
+    pool.replicas.iter().find(|other| other.name == replica.name).map(|other| other.state)
+}
+
+fn runs(state: Option<ReplicaState>) -> bool {
+    matches!(state, Some(ReplicaState::Active | ReplicaState::Warming))
 }
 
 fn check_numbers(world: &World, grown: &Pool) {
@@ -41,11 +61,14 @@ fn check_numbers(world: &World, grown: &Pool) {
 }
 
 /// Edges wake replicas without asking, so only those that the planner has started count.
-fn check_node(world: &World, node: &NodeKey) {
+fn check_node(world: &World, node: &NodeKey, started: &Replica) {
+    let mut reports = world.heard.nodes.get(node).into_iter().flat_map(|inventory| &inventory.replicas);
+    if reports.any(|report| report.is_woken && report.name.as_ref() == Some(&started.name)) {
+        return;
+    }
     let mut needs: Vec<&Needs> = Vec::new();
     for pool in world.store.pools().filter(|pool| pool.key.region == node.region) {
-        let runs = |it: &&Replica| matches!(it.state, ReplicaState::Active | ReplicaState::Warming);
-        let here = pool.replicas.iter().filter(runs).filter(|replica| replica.nodes.contains(&node.node));
+        let here = pool.replicas.iter().filter(|it| runs(Some(it.state)) && it.nodes.contains(&node.node));
         needs.extend(here.map(|replica| &pool.spec(replica).unwrap().needs));
     }
     let inventory = &world.agents[node].inventory;
