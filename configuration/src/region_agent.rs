@@ -34,6 +34,7 @@ pub fn file(
         handover: None,
         program: None,
         commands: usual_commands(),
+        labels: BTreeMap::new(),
         control_plane: voters.iter().map(Voter::listed).collect(),
         dial_map,
     }
@@ -53,6 +54,7 @@ pub fn settings() -> Vec<Setting> {
             ("handover", "\"/run/rhumb/region-agent.sock\""),
             ("program", "\"/usr/bin/rhumb\""),
             ("commands", COMMANDS),
+            ("labels", r#"{ fabric = "infiniband" }"#),
             DIAL_MAP,
         ],
     }

@@ -1,8 +1,9 @@
-//! The pages for operators and probes: health, metrics and replicas. Plain HTTP, read only.
+//! The pages for operators and probes: health, metrics, replicas and GPUs. Plain HTTP, read only.
 
 use crate::intent::Intent;
 use crate::metrics::Current;
 use crate::node::Node;
+use crate::pools::assignment::Work;
 use crate::replicas::placement::Desired;
 use crate::replicas::status::{NodeStatus, ReplicaStatus};
 use crate::servers::server::ServerPage;
@@ -17,6 +18,7 @@ use identity::Live;
 use serde::Serialize;
 use std::sync::Arc;
 use tokio::sync::watch;
+use types::Condition;
 use types::admin::NO_REPLICAS;
 use types::admin::replicas::{Replica, Replicas};
 
@@ -36,6 +38,7 @@ impl Pages {
             .route("/readyz", get(readyz))
             .route("/metrics", get(metrics))
             .route("/replicas", get(replicas))
+            .route("/gpus", get(gpus))
             .with_state(self)
     }
 
@@ -66,7 +69,7 @@ fn health(is_draining: bool, is_serving: bool, desired: Option<&Desired>) -> Hea
         _ if is_serving => Health::Serving,
         None => Health::NoIntent,
         Some(desired) if !desired.is_known => Health::Unknown,
-        Some(desired) if desired.replicas.is_empty() && desired.servers.is_empty() => Health::NoReplicas,
+        Some(desired) if desired.is_idle() => Health::NoReplicas,
         Some(_) => Health::Starting,
     }
 }
@@ -96,8 +99,13 @@ async fn metrics(State(pages): State<Pages>) -> impl IntoResponse {
         replicas: pages.replicas.borrow().clone(),
         follower_state: *pages.intent.follower_state.borrow(),
         certificate_expires: pages.identity.current().not_after(),
+        gpus: pages.node.gpus.reading(),
     });
     ([(CONTENT_TYPE, "text/plain; version=0.0.4")], text)
+}
+
+async fn gpus(State(pages): State<Pages>) -> impl IntoResponse {
+    ([(CONTENT_TYPE, "application/json")], proto::json::text(&pages.node.gpus.reading()))
 }
 
 async fn replicas(State(pages): State<Pages>) -> impl IntoResponse {
@@ -108,6 +116,9 @@ async fn replicas(State(pages): State<Pages>) -> impl IntoResponse {
         let queue = queues.get(&replica.spec.version)?;
         Some(queue.replicas.get(replica.id.as_ref()?)?.running)
     };
+    let (planned, stock) = planned(&pages);
+    let (stock_wanted, stock_queued) =
+        (stock.len() as u32, stock.iter().map(|(_, queued)| queued).sum::<u32>());
     let replicas: Vec<_> = status
         .by_number
         .values()
@@ -122,6 +133,7 @@ async fn replicas(State(pages): State<Pages>) -> impl IntoResponse {
             running: running(replica).unwrap_or(0),
             slots: replica.spec.slots,
         })
+        .chain(stock.into_iter().map(|(replica, _)| replica))
         .collect();
     let node = Replicas {
         region: pages.node.region.clone(),
@@ -132,16 +144,41 @@ async fn replicas(State(pages): State<Pages>) -> impl IntoResponse {
             Health::Draining => "draining",
         }
         .into(),
-        queued: queues.values().map(|queue| queue.waiting).sum(),
+        queued: queues.values().map(|queue| queue.waiting).sum::<u32>() + stock_queued,
         running: replicas.iter().map(|replica| replica.running).sum(),
         revision: state.position.map(|position| position.revision.0),
         live: state.is_live,
-        wanted: status.wanted,
+        wanted: status.wanted + stock_wanted,
+        planned,
         waiting: status.waiting_count(),
         replicas,
     };
     let page = NodePage { node, servers: pages.node.servers.pages() };
     ([(CONTENT_TYPE, "application/json")], proto::json::text(&page))
+}
+
+/// How many of the planner's replicas are to run, and the stock engines among them with their queues.
+fn planned(Pages { node, intent, .. }: &Pages) -> (u32, Vec<(Replica, u32)>) {
+    let (desired, mut statuses) = (intent.desired.borrow().clone(), node.planned.statuses());
+    statuses.retain(|_, status| status.runs());
+    let stock = statuses.keys().filter_map(|name| {
+        let Work::Stock(stock) = &desired.as_ref()?.planned.get(name)?.work else { return None };
+        let server = node.servers.get(name.as_str())?;
+        let (load, state) = (server.load(), server.state().clone());
+        let replica = Replica {
+            replica: Some(name.to_string()),
+            pid: state.pid,
+            addr: state.address?,
+            state: if state.condition == Condition::Serving { "serving" } else { "starting" }.into(),
+            model: stock.model.to_string(),
+            version: stock.version,
+            starts: state.starts,
+            running: load.running,
+            slots: stock.slots,
+        };
+        Some((replica, load.queued))
+    });
+    (statuses.len() as u32, stock.collect())
 }
 
 #[derive(Serialize)]

@@ -3,7 +3,9 @@
 use crate::admin::Pages;
 use crate::config::Config;
 use crate::ingress::Ingress;
+use crate::inventory::Reporter;
 use crate::node::Node;
+use crate::pools::{self, Host};
 use crate::processes::Processes;
 use crate::replicas::launch::Launcher;
 use crate::replicas::life::Stage;
@@ -26,6 +28,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -91,15 +94,14 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     });
     let status = replicas.status();
     let drain = CancellationToken::new();
-    let replicas = replicas.run(intent.desired.clone(), drain.clone());
-    let servers = servers::run(
-        node.clone(),
-        Arc::new(config.clone()),
-        processes.clone(),
-        intent.desired.clone(),
-        drain.clone(),
-    );
-    let engines = [tokio::spawn(replicas), tokio::spawn(servers)];
+    node.gpus.watch(gpu::Gpus::watch(config.program.clone()).await);
+    let (built_in, with_planned) = watch::channel(None);
+    let replicas = replicas.run(with_planned, drain.clone());
+    let host = Host { node: node.clone(), config: Arc::new(config.clone()), processes: processes.clone() };
+    let planned = pools::run(host.clone(), intent.desired.clone(), built_in, drain.clone());
+    let servers =
+        servers::run(node.clone(), host.config, processes.clone(), intent.desired.clone(), drain.clone());
+    let engines = [tokio::spawn(replicas), tokio::spawn(servers), tokio::spawn(planned)];
 
     let close = CancellationToken::new();
     let clients = TaskTracker::new();
@@ -109,6 +111,8 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     clients.spawn(follower.run(dialer.clone(), voters.clone(), close.clone()));
     let report = report_of(config.node_key(), node.clone());
     clients.spawn(client::signal::report(dialer.clone(), voters.clone(), report, close.clone()));
+    let reporter = Reporter::new(&config, node.clone(), intent.desired.clone(), status.clone());
+    clients.spawn(close.clone().run_until_cancelled_owned(reporter.clone().watch_files()));
     let (signer, dir) =
         (Signer::Voters { dialer: dialer.clone(), voters: voters.clone() }, config.identity.clone());
     clients.spawn(keep_renewed(signer, identity.clone(), dir, close.clone()));
@@ -116,6 +120,9 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     if sockets.are_taken_over() {
         shutdown.run_until_cancelled(until_adopted(&pages)).await.unwrap_or(Err(HandoverError::NotReady))?;
     }
+    // Only now, because the agent that this one replaces reports under the same name.
+    let inventory = move || reporter.inventory().map(|inventory| proto::json::text(&inventory));
+    clients.spawn(client::signal::report_fleet(dialer.clone(), voters.clone(), inventory, close.clone()));
     clients.spawn(attended(pages.clone(), &config).attend(dialer, voters, close.clone()));
     clients.close();
 
@@ -200,7 +207,7 @@ pub fn load_identity(config: &Config) -> Result<Identity, StartError> {
 }
 
 /// Refuses new requests, lets running ones finish, and ends the engines.
-async fn finish(config: &Config, node: &Arc<Node>, engines: [JoinHandle<()>; 2], drain: &CancellationToken) {
+async fn finish(config: &Config, node: &Arc<Node>, engines: [JoinHandle<()>; 3], drain: &CancellationToken) {
     info!(
         seconds = config.drain.as_secs(),
         in_flight = node.in_flight.len(),

@@ -31,7 +31,8 @@ pub struct File {
     pub control_plane: Vec<VoterAddress>,
     /// Directory for the last known intent, from which the agent runs engines if no voter can be reached.
     pub data: PathBuf,
-    /// Directory for the logs of engines: `engine-<number>.log`, and `server-<node>.log` for stock engines.
+    /// Directory for the logs of engines: `engine-<number>.log`, and for stock engines `server-<node>.log` or
+    /// `replica-<name>.log`.
     pub logs: PathBuf,
     /// Address of the first engine; others use the following ports. Keep it on loopback: engines check no credentials.
     pub engines_listen: SocketAddr,
@@ -54,6 +55,10 @@ pub struct File {
     /// `env`, by which an operator of the cluster can run any code as this agent's user.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub commands: BTreeMap<Engine, Vec<String>>,
+    /// What deployments can ask for in `needs.labels`, such as an interconnect or a kind of contract. Releases before
+    /// cluster version 7 reject this setting.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
     /// Connect to other IP addresses than the configured ones, for example behind NAT. Ports and names stay the same.
     #[serde(default, skip_serializing_if = "DialMap::is_empty")]
     pub dial_map: DialMap,
@@ -80,6 +85,7 @@ pub struct Config {
     pub program: PathBuf,
     /// Program and first arguments.
     pub commands: BTreeMap<Engine, Vec<String>>,
+    pub labels: BTreeMap<String, String>,
 }
 
 impl Config {
@@ -121,6 +127,11 @@ impl TryFrom<File> for Config {
         for (engine, _) in file.commands.iter().filter(|(_, command)| command.is_empty()) {
             check.problem(format!("commands.{engine}"), "must name a program");
         }
+        if file.labels.iter().map(|(name, value)| name.len() + value.len() + 1).sum::<usize>()
+            > LABEL_BYTES_MAX
+        {
+            check.problem("labels", format!("must have at most {LABEL_BYTES_MAX} bytes in all"));
+        }
         for problem in file.handover.iter().flat_map(|path| daemon::handover::problems_of(path)) {
             check.problem("handover", problem);
         }
@@ -146,6 +157,7 @@ impl TryFrom<File> for Config {
                 handover: file.handover,
                 program,
                 commands: file.commands,
+                labels: file.labels,
             }),
             _ => Err(ConfigError { problems: check.problems }),
         }
@@ -244,6 +256,8 @@ fn drain_seconds() -> u64 {
 /// In a longer queue, the last requests would wait longer than any deadline.
 const QUEUE_MAX: u64 = 65_536;
 const DRAIN_SECONDS_MAX: u64 = 24 * 3600;
+/// They are in each report.
+const LABEL_BYTES_MAX: usize = 4_096;
 /// More than any host has accelerators.
 const ENGINE_PORTS_MAX: u16 = 256;
 /// More than a control plane has voters and learners near one node.

@@ -91,6 +91,12 @@ async fn answer(node: &Arc<Node>, request: Request<Incoming>) -> Answer {
             }
             answer
         }
+        (&Method::POST, path) if let Some(replica) = path.strip_prefix(header::WAKE_PATH) => {
+            match node.planned.wake(replica) {
+                Some(waking) => Response::new(Either::Left(Full::from(proto::json::text(&waking)))),
+                None => Refusal::NoSuchPath.to_answer().map(Either::Left),
+            }
+        }
         (&Method::GET, load::PATH) => Response::new(Either::Left(Full::from(loads(node)))),
         (_, header::RESUME_PATH) => refuse(node, Kind::Resume, &Refusal::WrongMethod),
         (_, path) if path == load::PATH || is_served(path) => refuse(node, Kind::New, &Refusal::WrongMethod),

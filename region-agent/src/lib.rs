@@ -11,7 +11,8 @@
 //! a process for each replica.
 //!
 //! Stock engines, such as vLLM, are no replicas: [`servers`] runs them, and passes requests on as they are.
-//! [`processes`] of both kinds outlive an agent that is replaced.
+//! [`pools`] runs the replicas of both kinds that the planner has put here, on [`gpus`] that it claims, and
+//! [`inventory`] tells the planner how they are. [`processes`] of both kinds outlive an agent that is replaced.
 //!
 //! Around all of it: [`agent`] starts and stops everything, [`config`] holds the settings and [`node`] what all parts share.
 //! [`load`] is what edges learn of this node; [`admin`] and [`metrics`] are for operators.
@@ -23,11 +24,14 @@ mod dispatch;
 pub mod engine;
 mod engine_logs;
 mod forward;
+mod gpus;
 pub mod ingress;
 pub mod intent;
+mod inventory;
 mod load;
 mod metrics;
 pub mod node;
+mod pools;
 pub mod processes;
 pub mod replicas;
 mod servers;

@@ -1,5 +1,7 @@
 //! The agent's metrics.
 
+mod gpus;
+
 use crate::dispatch::{CLASSES, QueueStatus};
 use crate::replicas::life::Stage;
 use crate::replicas::status::NodeStatus;
@@ -43,6 +45,7 @@ pub struct Current {
     pub replicas: NodeStatus,
     pub follower_state: FollowerState,
     pub certificate_expires: OffsetDateTime,
+    pub gpus: gpu::Reading,
 }
 
 /// Whether a request is new.
@@ -228,7 +231,8 @@ impl Metrics {
         self.intent_revision.set(i64::try_from(revision).unwrap_or(i64::MAX));
         self.intent_live.set(current.follower_state.is_live.into());
         self.certificate_expiry.set(current.certificate_expires.unix_timestamp());
-        let text = TextEncoder::new().encode_to_string(&self.registry.gather());
+        let gpus = gpus::registry(&current.gpus).expect(UNIQUE);
+        let text = TextEncoder::new().encode_to_string(&[self.registry.gather(), gpus.gather()].concat());
         text.expect("metrics have names, and writing to memory does not fail").into_bytes()
     }
 }

@@ -1,7 +1,9 @@
 //! The state that all parts of one agent share.
 
+use crate::gpus::Gpus;
 use crate::load;
 use crate::metrics::Metrics;
+use crate::pools::Planned;
 use crate::servers::server::Servers;
 use crate::slots::Slots;
 use std::sync::Arc;
@@ -13,6 +15,8 @@ pub struct Node {
     pub name: NodeName,
     pub slots: Arc<Slots>,
     pub(crate) servers: Servers,
+    pub(crate) planned: Planned,
+    pub(crate) gpus: Gpus,
     pub metrics: Metrics,
     /// Holds a token for each request until its answer has ended. A drain waits for them.
     pub in_flight: TaskTracker,
@@ -27,6 +31,8 @@ impl Node {
             name,
             slots: Slots::new(waiting_max),
             servers: Servers::default(),
+            planned: Planned::default(),
+            gpus: Gpus::default(),
             metrics: Metrics::new(),
             in_flight: TaskTracker::new(),
             boot: getrandom::u64().expect("the operating system has random numbers for a running process"),

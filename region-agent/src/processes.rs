@@ -16,7 +16,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::unix::AsyncFd;
 use tokio::process::Child;
 use tracing::{info, warn};
@@ -55,6 +55,9 @@ struct Note {
     address: SocketAddr,
     engine: u32,
     guard: Option<u32>,
+    /// The UUIDs of those that the agent has given it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    gpus: Vec<String>,
 }
 
 /// A running engine. Dropping it kills the engine, unless another agent supervises it too.
@@ -66,6 +69,8 @@ pub struct Process {
     lifeline: Option<OwnedFd>,
     note: Option<PathBuf>,
     all: Arc<Processes>,
+    /// `None` if it was adopted.
+    started: Option<Instant>,
 }
 
 enum Handle {
@@ -96,6 +101,12 @@ impl Processes {
         self.inherited.lock().iter().map(|note| note.purpose.clone()).collect()
     }
 
+    /// Those of the former agent's server of this name, if it has one.
+    pub(crate) fn inherited_gpus(&self, server: &NodeName) -> Option<Vec<String>> {
+        let is_meant = |note: &&Note| matches!(&note.purpose, Purpose::Server { name, .. } if name == server);
+        self.inherited.lock().iter().find(is_meant).map(|note| note.gpus.clone())
+    }
+
     /// Engines that were not adopted end with the former agent.
     pub(crate) fn forget_inherited(&self) {
         for path in self.inherited.lock().drain(..).filter_map(|note| self.path_of(note.engine)) {
@@ -123,6 +134,7 @@ impl Processes {
                 lifeline: Some(lifeline.into()),
                 note,
                 all,
+                started: None,
             })
         };
         adopted()
@@ -137,13 +149,14 @@ impl Processes {
         address: SocketAddr,
         mut engine: Child,
         mut guard: Option<Child>,
+        gpus: Vec<String>,
     ) -> Process {
         let lifeline =
             guard.as_mut().unwrap_or(&mut engine).stdin.take().and_then(|stdin| stdin.into_owned_fd().ok());
         let pid = engine.id().unwrap_or_default();
         let (note, content) = (
             self.path_of(pid),
-            Note { purpose, address, engine: pid, guard: guard.as_ref().and_then(Child::id) },
+            Note { purpose, address, engine: pid, guard: guard.as_ref().and_then(Child::id), gpus },
         );
         if let Some(Err(error)) = note.as_ref().map(|note| std::fs::write(note, proto::json::text(&content)))
         {
@@ -156,6 +169,7 @@ impl Processes {
             lifeline,
             note,
             all: self.clone(),
+            started: Some(Instant::now()),
         }
     }
 
@@ -170,6 +184,11 @@ impl Process {
             Handle::Child(child) => child.id(),
             Handle::Adopted { pid, .. } => Some(*pid),
         }
+    }
+
+    /// Time since this agent started it.
+    pub(crate) fn age(&self) -> Option<Duration> {
+        self.started.map(|started| started.elapsed())
     }
 
     /// Waits until the engine has ended, and says how. Can be called again.

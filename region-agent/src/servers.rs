@@ -7,7 +7,7 @@
 mod process;
 pub(crate) mod proxy;
 pub(crate) mod server;
-mod supervise;
+pub(crate) mod supervise;
 mod watchdog;
 
 use crate::config::Config;
@@ -59,6 +59,7 @@ pub(crate) async fn run(
                     processes: processes.clone(),
                     server,
                     drain: drain.clone(),
+                    once: None,
                 };
                 let supervisor = supervisors.spawn(supervisor.run(supervision.clone())).id();
                 Supervised { supervision: supervision.clone(), drain, supervisor }

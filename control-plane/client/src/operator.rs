@@ -5,6 +5,7 @@
 pub mod access;
 mod delegate;
 pub mod edges;
+mod fleet;
 pub mod members;
 pub mod metering;
 pub mod processes;

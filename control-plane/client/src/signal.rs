@@ -1,5 +1,5 @@
 //! Load reports: region agents send them to a voter, voters send them to edges. For servers without an agent, edges
-//! report to a voter what operators need to know.
+//! report to a voter what operators need to know. Both also tell a voter what the planner decides from.
 //!
 //! Nothing is stored or retried: a lost report is replaced by the next one a second later.
 
@@ -9,6 +9,7 @@ use crate::voter_list::VoterList;
 use proto::servers::report_interval;
 use proto::signal::NodeReport;
 use proto::v1;
+use proto::v1::fleet_client::FleetClient;
 use proto::v1::servers_client::ServersClient;
 use proto::v1::signal_client::SignalClient;
 use std::time::{Duration, Instant};
@@ -100,6 +101,33 @@ pub async fn report_servers(
     stop.run_until_cancelled(reporting).await;
 }
 
+/// Sends an agent's inventory or an edge's demand to a voter each second, as JSON, unless there is none yet.
+pub async fn report_fleet(
+    dialer: Dialer,
+    voters: VoterList,
+    make: impl Fn() -> Option<String> + Send,
+    stop: CancellationToken,
+) {
+    let reporting = async move {
+        let mut tour = Tour::new(voters);
+        while let Some(voter) = tour.voter() {
+            let (began, mut client) = (Instant::now(), FleetClient::new(dialer.channel(&voter)));
+            let mut second = interval(REPORT_EVERY);
+            second.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            loop {
+                second.tick().await;
+                let Some(json) = make() else { continue };
+                let report = v1::FleetReport { json: json.into(), ..v1::FleetReport::default() };
+                if !matches!(timeout(FLEET_TIMEOUT, client.report(report)).await, Ok(Ok(_))) {
+                    break;
+                }
+            }
+            sleep(tour.ended(began.elapsed(), random())).await;
+        }
+    };
+    stop.run_until_cancelled(reporting).await;
+}
+
 async fn report_to(
     dialer: &Dialer,
     voter: &VoterAddress,
@@ -175,6 +203,8 @@ impl Link {
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// Edges ignore a report after 5 s, so another voter must receive one before that.
 const STUCK_MAX: u32 = 3;
+/// A handshake across the world, and time for another voter before the last report expires.
+const FLEET_TIMEOUT: Duration = Duration::from_secs(2);
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// Thousands of nodes with several versions each.
 const PICTURE_BYTES_MAX: usize = 16 << 20;

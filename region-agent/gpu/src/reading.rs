@@ -34,6 +34,13 @@ pub struct Gpu {
     pub fault: Option<Fault>,
 }
 
+impl Gpu {
+    /// No engine has taken its memory. A display or a monitoring agent uses less than this.
+    pub fn is_idle(&self) -> bool {
+        self.memory_used_mib.is_none_or(|used| used <= 1_024)
+    }
+}
+
 /// Why a GPU must not serve.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {

@@ -48,7 +48,7 @@ impl Launcher {
             .process_group(0)
             .spawn()
             .map_err(|source| LaunchError::Spawn { program: self.program.clone(), source })?;
-        Ok(self.processes.add(purpose, address, child, None))
+        Ok(self.processes.add(purpose, address, child, None, Vec::new()))
     }
 
     fn log_path(&self, number: u16) -> PathBuf {

@@ -21,7 +21,7 @@ pub struct Life {
     /// It ended or was killed, and has not served since.
     pub is_failing: bool,
     /// Restarts since it last served for a long time.
-    retries: u32,
+    pub retries: u32,
     patience: Patience,
 }
 

@@ -7,10 +7,14 @@
 //! until its successor does, so that the node keeps its capacity. But if the successor's first start fails, the old
 //! replica drains: the two may not fit on the node together.
 
-use std::collections::BTreeMap;
+use crate::pools::assignment::{self, Assignment};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
-use types::intent::{Deployment, NodeKey, OpenAiServer, Resource, Supervision, Version};
+use types::intent::{
+    self, Deployment, EngineSettings, NodeKey, NodeKind, OpenAiServer, ReplicaState, Resource, Supervision,
+    Version,
+};
 use types::{ModelName, ModelVersion, NodeName};
 
 /// The settings of a replica.
@@ -31,10 +35,14 @@ pub struct ReplicaSpec {
 pub struct Desired {
     /// Whether the intent names this node. If not, nothing runs on it, whatever is deployed in its region.
     pub is_known: bool,
-    /// One for each model, ordered by model.
+    /// One for each model, and another while the planner replaces its replicas.
     pub replicas: Vec<ReplicaSet>,
     /// The stock engines that this node hosts, by the names of their own nodes.
     pub servers: BTreeMap<NodeName, Supervision>,
+    /// The replicas that the planner has put here. [`crate::pools`] runs them.
+    pub planned: BTreeMap<NodeName, Assignment>,
+    /// The paths that the planner would need here for the deployments of this region.
+    pub files: BTreeSet<String>,
 }
 
 /// The replicas of one model.
@@ -92,13 +100,20 @@ pub fn desired<'a>(
     let mut servers = BTreeMap::new();
     let mut versions: BTreeMap<ModelVersion, &Version> = BTreeMap::new();
     let mut deployments: BTreeMap<&ModelName, &Deployment> = BTreeMap::new();
+    let (mut pools, mut addresses) = (Vec::new(), BTreeMap::new());
     for resource in resources {
         match resource {
+            Resource::Pool(pool) if pool.key.region == node.region => pools.push(pool),
             Resource::Node(known) if known.host().as_ref() == Some(node) => {
                 let hosted = known.server().and_then(OpenAiServer::hosted);
                 servers.extend(hosted.map(|hosted| (known.key.node.clone(), hosted.supervision.clone())));
             }
-            Resource::Node(known) => is_known |= known.key == *node,
+            Resource::Node(known) => {
+                is_known |= known.key == *node;
+                if let NodeKind::Agent(agent) = &known.kind {
+                    addresses.insert(&known.key.node, agent.ingress.ip());
+                }
+            }
             Resource::Version(version) => {
                 versions.insert(version.version, version);
             }
@@ -108,46 +123,76 @@ pub fn desired<'a>(
             _ => {}
         }
     }
-    let mut replicas = Vec::new();
-    if is_known {
-        for deployment in deployments.into_values() {
-            let here = deployment.placements.iter().find(|placement| placement.region == node.region);
-            let count = here.map_or(0, |placement| placement.replicas_per_node);
-            if count > 0 {
-                replicas.push(ReplicaSet { spec: spec(deployment, &versions)?, count });
-            }
+    let mut desired = Desired { is_known, servers, ..Desired::default() };
+    for deployment in deployments.values().filter(|_| is_known) {
+        let (model, version) = (&deployment.model, deployment.served_version());
+        let source = versions.get(&version).map(|version| version.source.as_str());
+        let count = deployment.placement(&node.region).map_or(0, |placement| placement.replicas_per_node);
+        if count > 0 {
+            let source = source.ok_or(BadIntent::NoVersion { model: model.clone(), version })?;
+            desired.replicas.push(ReplicaSet {
+                spec: ReplicaSpec::new(model, version, source, &deployment.engine)?,
+                count,
+            });
+        }
+        if deployment.scaling.is_some() {
+            let spec = intent::ReplicaSpec::new(0, deployment, source.unwrap_or_default());
+            desired.files.extend(spec.files().map(str::to_owned));
         }
     }
-    Ok(Desired { is_known, replicas, servers })
+    for pool in pools.into_iter().filter(|_| is_known) {
+        let drain_seconds = deployments.get(&pool.key.model).and_then(|it| Some(it.scaling?.drain_seconds));
+        for replica in &pool.replicas {
+            let Some(work) = assignment::work(pool, replica, &node.node, &addresses) else { continue };
+            desired
+                .planned
+                .insert(replica.name.clone(), Assignment { state: replica.state, drain_seconds, work });
+        }
+    }
+    Ok(desired)
 }
 
-fn spec(
-    deployment: &Deployment,
-    versions: &BTreeMap<ModelVersion, &Version>,
-) -> Result<ReplicaSpec, BadIntent> {
-    let Deployment { model, version, engine, .. } = deployment;
-    let model = || model.clone();
-    let known = versions.get(version).ok_or(BadIntent::NoVersion { model: model(), version: *version })?;
-    let path = known.source.strip_prefix(FILE).filter(|path| path.starts_with('/'));
-    let model_dir =
-        path.ok_or_else(|| BadIntent::Source { version: *version, found: known.source.clone() })?.into();
-    if engine.slots == 0 || engine.threads == 0 {
-        return Err(BadIntent::Engine { model: model() });
+impl ReplicaSpec {
+    pub(crate) fn new(
+        model: &ModelName,
+        version: ModelVersion,
+        source: &str,
+        engine: &EngineSettings,
+    ) -> Result<Self, BadIntent> {
+        let path = source.strip_prefix(FILE).filter(|path| path.starts_with('/'));
+        let model_dir = path.ok_or_else(|| BadIntent::Source { version, found: source.to_owned() })?.into();
+        if engine.slots == 0 || engine.threads == 0 {
+            return Err(BadIntent::Engine { model: model.clone() });
+        }
+        Ok(Self {
+            version,
+            model_dir,
+            served_name: model.clone(),
+            slots: engine.slots,
+            threads: engine.threads,
+            kv_tokens: engine.kv_tokens,
+            step_time: Duration::from_millis(engine.step_time_ms),
+        })
     }
-    Ok(ReplicaSpec {
-        version: *version,
-        model_dir,
-        served_name: model(),
-        slots: engine.slots,
-        threads: engine.threads,
-        kv_tokens: engine.kv_tokens,
-        step_time: Duration::from_millis(engine.step_time_ms),
-    })
 }
 
 impl Desired {
     pub fn replica_count(&self) -> u32 {
         self.replicas.iter().map(|set| u32::from(set.count)).sum()
+    }
+
+    /// Whether nothing is to run here now.
+    pub(crate) fn is_idle(&self) -> bool {
+        let rests = |it: &Assignment| !matches!(it.state, ReplicaState::Active | ReplicaState::Warming);
+        self.replicas.is_empty() && self.servers.is_empty() && self.planned.values().all(rests)
+    }
+
+    /// Adds one replica.
+    pub(crate) fn add(&mut self, spec: &ReplicaSpec) {
+        match self.replicas.iter_mut().find(|set| set.spec == *spec) {
+            Some(set) => set.count = set.count.saturating_add(1),
+            None => self.replicas.push(ReplicaSet { spec: spec.clone(), count: 1 }),
+        }
     }
 }
 
@@ -172,7 +217,9 @@ pub fn plan(desired: &Desired, current: &BTreeMap<u16, Current>, ports: u16) -> 
         let bridged = starting + started.len();
         plan.start.extend(started.into_iter().map(|number| (number, spec.clone())));
 
-        let is_old = |it: &Current| it.spec.served_name == spec.served_name && it.spec != *spec;
+        let is_old = |it: &Current| {
+            it.spec.served_name == spec.served_name && desired.replicas.iter().all(|set| set.spec != it.spec)
+        };
         let serving = numbers(current, |it| is_old(it) && it.progress == Progress::Serving);
         plan.drain.extend(&serving[serving.len().min(bridged)..]);
         let never_served = |progress| matches!(progress, Progress::Starting | Progress::Failing);
@@ -216,7 +263,7 @@ mod tests {
             spec: spec(*model, *variant),
             count: *count,
         };
-        Desired { is_known: true, servers: BTreeMap::new(), replicas: sets.iter().map(set).collect() }
+        Desired { is_known: true, replicas: sets.iter().map(set).collect(), ..Desired::default() }
     }
 
     fn current(ports: &[(u16, u8, u8, Progress)]) -> BTreeMap<u16, Current> {
@@ -312,10 +359,8 @@ mod tests {
                 price: None,
             })),
             Resource::Deployment(Box::new(Deployment {
-                model,
-                version,
-                placements: vec![placement],
                 engine: EngineSettings { step_time_ms: 20, ..EngineSettings::default() },
+                ..Deployment::new(model, version, vec![placement])
             })),
         ]
     }

@@ -4,6 +4,7 @@ use crate::replicas::life::Stage;
 use crate::replicas::placement::{Progress, ReplicaSet, ReplicaSpec};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 use types::ReplicaId;
 
 #[derive(Debug, Clone, Default)]
@@ -22,6 +23,10 @@ pub struct ReplicaStatus {
     pub spec: ReplicaSpec,
     pub stage: Stage,
     pub is_failing: bool,
+    /// Exits since it last served for long.
+    pub failures: u32,
+    /// How long its last start took.
+    pub start: Option<Duration>,
     /// `None` before the first start.
     pub id: Option<ReplicaId>,
     /// `None` while no process runs.
@@ -42,7 +47,17 @@ impl NodeStatus {
 
 impl ReplicaStatus {
     pub fn new(address: SocketAddr, spec: ReplicaSpec, starts: u32) -> Self {
-        Self { address, spec, stage: Stage::Gone, is_failing: false, id: None, pid: None, starts }
+        Self {
+            address,
+            spec,
+            stage: Stage::Gone,
+            is_failing: false,
+            failures: 0,
+            start: None,
+            id: None,
+            pid: None,
+            starts,
+        }
     }
 
     pub fn progress(&self) -> Progress {

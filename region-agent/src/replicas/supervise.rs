@@ -40,6 +40,8 @@ struct Running {
     process: Process,
     engine: Arc<Engine>,
     probes: Probes,
+    /// How long it took to become ready.
+    start: Option<Duration>,
     /// `None` unless the replica drains.
     drain_deadline: Option<Instant>,
 }
@@ -85,6 +87,7 @@ impl Supervisor {
             (Action::Announce, Some(running)) => {
                 if event == Event::Ready {
                     info!(replica = %running.engine.replica, "engine ready");
+                    running.start = running.process.age();
                 }
                 self.node.slots.engine_ready(&running.engine);
             }
@@ -133,7 +136,7 @@ impl Supervisor {
                 info!(%replica, pid = process.id(), %address, model = %spec.served_name, "engine started");
                 let engine = Engine::new(replica, spec.version, *address, spec.slots);
                 let probes = Probes { next: Instant::now(), is_missed: false };
-                Some(Running { process, engine, probes, drain_deadline: None })
+                Some(Running { process, engine, probes, start: None, drain_deadline: None })
             }
             Err(error) => {
                 error!(%replica, error = &error as &dyn std::error::Error, "cannot start engine");
@@ -161,7 +164,8 @@ impl Supervisor {
             let Some(status) = status.by_number.get_mut(&self.number) else { return };
             status.stage = life.stage();
             status.is_failing = life.is_failing;
-            status.starts = life.starts;
+            (status.starts, status.failures) = (life.starts, life.retries);
+            status.start = running.and_then(|running| running.start);
             status.pid = running.and_then(|running| running.process.id());
             if let Some(running) = running {
                 status.id = Some(running.engine.replica.clone());
@@ -171,7 +175,7 @@ impl Supervisor {
 }
 
 async fn next_event(running: Option<&mut Running>, stage: Stage) -> Event {
-    let Some(Running { process, engine, probes, drain_deadline }) = running else {
+    let Some(Running { process, engine, probes, drain_deadline, .. }) = running else {
         return match stage {
             Stage::Gone => std::future::pending().await,
             // The process could not be started.
@@ -248,7 +252,7 @@ async fn read_load(engine: &Engine) {
     }
 }
 
-const READY_EVERY: Duration = Duration::from_millis(50);
+const READY_EVERY: Duration = Duration::from_millis(25);
 /// Also the timeout of a probe, so a missed one is followed by the next at once. An engine on loopback answers in a
 /// millisecond. One that hangs is found within 1.4 s, and edges resume its streams elsewhere.
 const PROBE_EVERY: Duration = Duration::from_millis(350);

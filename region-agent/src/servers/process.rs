@@ -1,6 +1,7 @@
 //! Starts a stock engine so that none of its processes outlives it or the agent. A worker that was left behind would
 //! keep its accelerator's memory, and the next start would fail.
 
+use crate::gpus::{Devices, VISIBLE};
 use crate::processes::{Process, Processes, Purpose};
 use crate::replicas::launch::{self, LOG_MAX};
 use std::ffi::{OsStr, OsString};
@@ -20,6 +21,7 @@ pub(super) fn start(
     name: &NodeName,
     command: &[String],
     launch: &Launch,
+    Devices { uuids, visible }: Devices,
     ip: IpAddr,
     log: &Path,
 ) -> io::Result<Process> {
@@ -50,10 +52,16 @@ pub(super) fn start(
         .envs(std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited)))
         .envs(std::env::var_os("PATH").map(|path| ("PATH", search_path(program.as_ref(), &path))))
         .envs(&launch.env)
+        // CUDA then counts as NVML does.
+        .envs(
+            visible
+                .iter()
+                .flat_map(|devices| [(VISIBLE, devices.as_str()), ("CUDA_DEVICE_ORDER", "PCI_BUS_ID")]),
+        )
         .stdin(Stdio::null())
         .process_group(group)
         .spawn()?;
-    Ok(processes.add(purpose, address, engine, Some(guard)))
+    Ok(processes.add(purpose, address, engine, Some(guard), uuids))
 }
 
 /// vLLM and SGLang install tools such as `ninja` beside their program, and look for them in `PATH`. So `inherited` gains

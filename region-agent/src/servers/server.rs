@@ -5,7 +5,9 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio_util::task::TaskTracker;
+use types::fleet::Occupancy;
 use types::{Condition, NodeName};
 
 #[derive(Default)]
@@ -29,6 +31,14 @@ pub(crate) struct State {
     /// `None` while no process runs, and for an attached engine.
     pub(crate) pid: Option<u32>,
     pub(crate) starts: u32,
+    /// How long its last start took.
+    #[serde(skip)]
+    pub(crate) start: Option<Duration>,
+    #[serde(skip)]
+    pub(crate) ready_at: Option<Instant>,
+    /// At the last probe. Its metrics and the agent's own count must be of the same moment.
+    #[serde(skip)]
+    load: Option<Occupancy>,
 }
 
 /// A server on the agent's page `/replicas`.
@@ -43,7 +53,16 @@ pub(crate) struct ServerPage {
 impl Servers {
     pub(crate) fn add(&self, name: &NodeName) -> Arc<Server> {
         let detail = "its agent starts it".to_owned();
-        let state = State { condition: Condition::Loading, detail, address: None, pid: None, starts: 0 };
+        let state = State {
+            condition: Condition::Loading,
+            detail,
+            address: None,
+            pid: None,
+            starts: 0,
+            start: None,
+            ready_at: None,
+            load: None,
+        };
         let server =
             Arc::new(Server { name: name.clone(), in_flight: TaskTracker::new(), state: Mutex::new(state) });
         self.0.lock().insert(name.clone(), server.clone());
@@ -71,6 +90,19 @@ impl Servers {
 impl Server {
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
+    }
+
+    /// `waiting` is what its metrics say. They may be garbage, so the agent's own count bounds them.
+    pub(crate) fn measure(&self, waiting: Option<u32>) {
+        let all = self.in_flight.len() as u32;
+        let queued = waiting.unwrap_or(0).min(all.saturating_sub(1));
+        self.state().load = Some(Occupancy { running: all - queued, queued });
+    }
+
+    pub(crate) fn load(&self) -> Occupancy {
+        let state = self.state();
+        let measured = state.load.filter(|_| state.condition == Condition::Serving);
+        measured.unwrap_or(Occupancy { running: self.in_flight.len() as u32, queued: 0 })
     }
 
     pub(crate) fn set(&self, condition: Condition, detail: impl Into<String>) {

@@ -2,6 +2,8 @@
 //! [`Life`] as a replica, with more patience.
 
 use crate::config::Config;
+use crate::engine_logs::REPLICA_LOG;
+use crate::gpus::Devices;
 use crate::node::Node;
 use crate::processes::{Process, Processes};
 use crate::replicas::clock::Clock;
@@ -24,17 +26,25 @@ use tracing::{error, info, warn};
 use types::intent::{Launch, Supervision};
 use types::{Condition, Engine};
 
-pub(super) struct Supervisor {
-    pub(super) node: Arc<Node>,
-    pub(super) config: Arc<Config>,
-    pub(super) processes: Arc<Processes>,
-    pub(super) server: Arc<Server>,
-    pub(super) drain: CancellationToken,
+pub(crate) struct Supervisor {
+    pub(crate) node: Arc<Node>,
+    pub(crate) config: Arc<Config>,
+    pub(crate) processes: Arc<Processes>,
+    pub(crate) server: Arc<Server>,
+    pub(crate) drain: CancellationToken,
+    pub(crate) once: Option<Once>,
+}
+
+/// For a replica of the planner, whose own task drains it and starts it again.
+pub(crate) struct Once {
+    pub(crate) devices: Devices,
+    /// It is a process of a group that serves no HTTP, so it counts as well for as long as it runs.
+    pub(crate) is_worker: bool,
 }
 
 impl Supervisor {
     /// Returns when the server was told to drain, has finished its requests and has ended.
-    pub(super) async fn run(self, supervision: Supervision) {
+    pub(crate) async fn run(self, supervision: Supervision) {
         match supervision {
             Supervision::Launch(launch) => self.keep_running(&launch).await,
             Supervision::Attach(address) => {
@@ -86,6 +96,10 @@ impl Supervisor {
                 (Action::Start { .. }, _) => (process, watchdog) = (self.start(launch), Watchdog::default()),
                 (Action::Announce, _) if event == Event::Ready => {
                     info!(server = %self.server.name, "engine ready");
+                    let mut state = self.server.state();
+                    (state.start, state.ready_at) =
+                        (process.as_ref().and_then(Process::age), Some(std::time::Instant::now()));
+                    drop(state);
                     self.server.set(Condition::Serving, "");
                 }
                 (Action::Kill(reason), Some(process)) => self.kill(process, reason, launch).await,
@@ -96,6 +110,7 @@ impl Supervisor {
                 }
                 (Action::Terminate, Some(process)) => drop(process.stop(STOP_MAX).await),
                 (Action::Finish, _) => return,
+                (Action::Rest(_), _) if self.once.is_some() => return,
                 _ => {}
             }
         }
@@ -113,8 +128,16 @@ impl Supervisor {
             return if stage == Stage::Gone { std::future::pending().await } else { Event::Exited };
         };
         let address = process.address;
+        let is_worker = self.once.as_ref().is_some_and(|once| once.is_worker);
         let progress = async {
             match stage {
+                Stage::Starting if is_worker => Event::Ready,
+                Stage::Serving if is_worker => {
+                    let _ = process::bound_log(&self.log()).await;
+                    tokio::time::sleep(PROBE_EVERY).await;
+                    Event::ProbeAnswered
+                }
+                Stage::Draining if self.once.is_some() => Event::Stop,
                 Stage::Starting => until_ready(address).await,
                 Stage::Serving => self.probe(address, watchdog, launch).await,
                 Stage::Draining => self.finish_requests().await,
@@ -139,6 +162,7 @@ impl Supervisor {
             let rests = launch.engine == Engine::LlamaCpp && watchdog.is_unused() && !has_requests;
             let page = get(address, if rests { MODELS } else { "/metrics" }).await.ok();
             let gauges = page.map(|page| Gauges::parse(launch.engine, page.body()));
+            self.server.measure(gauges.and_then(|gauges| gauges.waiting));
             let event = watchdog.judge(gauges, has_requests);
             sleep_until(next).await;
             if let Some(event) = event {
@@ -158,9 +182,12 @@ impl Supervisor {
 
     fn start(&self, launch: &Launch) -> Option<Process> {
         let (server, ip) = (&self.server, self.config.engines_first.ip());
+        let devices = self.once.as_ref().map(|once| once.devices.clone()).unwrap_or_default();
         let started = match self.config.commands.get(&launch.engine) {
-            Some(command) => process::start(&self.processes, &server.name, command, launch, ip, &self.log())
-                .map_err(|error| format!("its agent cannot run `{}`: {error}", command.join(" "))),
+            Some(command) => {
+                process::start(&self.processes, &server.name, command, launch, devices, ip, &self.log())
+                    .map_err(|error| format!("its agent cannot run `{}`: {error}", command.join(" ")))
+            }
             None => {
                 Err(format!("`commands` in its agent's configuration has no entry for {}", launch.engine))
             }
@@ -211,12 +238,14 @@ impl Supervisor {
     }
 
     fn stopped(&self, reason: &str) {
-        let detail = format!("it {reason}, and its agent starts it again; log: {}", self.log().display());
+        let again = if self.once.is_some() { "" } else { ", and its agent starts it again" };
+        let detail = format!("it {reason}{again}; log: {}", self.log().display());
         self.server.set(Condition::Stopped, detail);
     }
 
     fn log(&self) -> PathBuf {
-        self.config.logs.join(format!("server-{}.log", self.server.name))
+        let kind = if self.once.is_some() { REPLICA_LOG } else { "server-" };
+        self.config.logs.join(format!("{kind}{}.log", self.server.name))
     }
 }
 
@@ -234,6 +263,7 @@ async fn get(address: SocketAddr, path: &str) -> Result<Response<Bytes>, ProbeEr
 
 const MODELS: &str = "/v1/models";
 const PROBE_EVERY: Duration = Duration::from_secs(1);
-const READY_EVERY: Duration = Duration::from_millis(250);
+/// A request may be waiting for it.
+const READY_EVERY: Duration = Duration::from_millis(50);
 /// An idle vLLM needs some seconds to stop its workers.
 const STOP_MAX: Duration = Duration::from_secs(10);

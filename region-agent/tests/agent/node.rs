@@ -81,7 +81,7 @@ impl TestNode {
     }
 
     pub fn want(&self, replicas: &[ReplicaSet]) {
-        let desired = Desired { is_known: true, servers: Default::default(), replicas: replicas.to_vec() };
+        let desired = Desired { is_known: true, replicas: replicas.to_vec(), ..Desired::default() };
         self.intent.send_replace(Some(Arc::new(desired)));
     }
 

@@ -19,6 +19,9 @@ pub struct Replicas {
     pub live: bool,
     /// Replicas that the intent wants on this node.
     pub wanted: u32,
+    /// Those of them that the planner has added.
+    #[serde(default)]
+    pub planned: u32,
     /// Those of them for which no engine port is free.
     pub waiting: u32,
     /// Includes draining ones.
@@ -50,9 +53,14 @@ impl Replicas {
         self.replicas.iter().filter(|replica| replica.state == SERVING).count()
     }
 
-    /// No replicas should run here, and the agent knows it.
+    /// Replicas that must be ready. Those of the planner come and go.
+    pub fn required(&self) -> u32 {
+        self.wanted.saturating_sub(self.planned)
+    }
+
+    /// No replicas are required here, and the agent knows it.
     pub fn is_idle(&self) -> bool {
-        self.wanted == 0 && self.revision.is_some()
+        self.required() == 0 && self.revision.is_some()
     }
 }
 

@@ -1,0 +1,30 @@
+//! Asks what the planner knows, for operators.
+
+use super::{ATTEMPT_MAX, MESSAGE_BYTES_MAX, Operator, OperatorError};
+use proto::v1;
+use proto::v1::fleet_client::FleetClient;
+use serde::de::DeserializeOwned;
+use types::admin::fleet::{Capacity, Headroom, ModelPlan};
+
+impl Operator {
+    pub async fn capacity(&self) -> Result<Capacity, OperatorError> {
+        self.show_fleet("capacity").await
+    }
+
+    pub async fn headroom(&self) -> Result<Vec<Headroom>, OperatorError> {
+        self.show_fleet("headroom").await
+    }
+
+    /// Needs a leader.
+    pub async fn plans(&self) -> Result<Vec<ModelPlan>, OperatorError> {
+        self.show_fleet("plan").await
+    }
+
+    async fn show_fleet<T: DeserializeOwned>(&self, what: &str) -> Result<T, OperatorError> {
+        let show = |channel| async move {
+            let mut client = FleetClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            client.show(v1::ShowFleetRequest { what: what.to_owned() }).await
+        };
+        Ok(proto::json::parse(what, &self.ask(ATTEMPT_MAX, show).await?.into_inner().json)?)
+    }
+}

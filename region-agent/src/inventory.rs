@@ -1,0 +1,175 @@
+//! What this node tells the planner: what it has, and the state and queue of each engine.
+
+use crate::config::Config;
+use crate::node::Node;
+use crate::pools::Status;
+use crate::pools::assignment::Work;
+use crate::replicas::placement::{Desired, Progress, ReplicaSpec};
+use crate::replicas::status::{NodeStatus, ReplicaStatus};
+use crate::servers::server::Server;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use types::fleet::{Inventory, Occupancy, Phase, ReplicaReport};
+use types::{Condition, NodeName};
+
+#[derive(Clone)]
+pub(crate) struct Reporter {
+    node: Arc<Node>,
+    desired: watch::Receiver<Option<Arc<Desired>>>,
+    replicas: watch::Receiver<NodeStatus>,
+    /// What does not change, and the files.
+    host: watch::Sender<Inventory>,
+}
+
+impl Reporter {
+    pub(crate) fn new(
+        config: &Config,
+        node: Arc<Node>,
+        desired: watch::Receiver<Option<Arc<Desired>>>,
+        replicas: watch::Receiver<NodeStatus>,
+    ) -> Self {
+        let memory = nix::sys::sysinfo::sysinfo().map_or(0, |info| info.ram_total());
+        let host = Inventory {
+            engines: config.commands.keys().copied().collect(),
+            labels: config.labels.clone(),
+            memory_gib: u32::try_from(memory.div_ceil(1 << 30)).unwrap_or(u32::MAX),
+            ..Inventory::default()
+        };
+        Self { node, desired, replicas, host: watch::Sender::new(host) }
+    }
+
+    /// On a task of its own, because a network file system may hang.
+    pub(crate) async fn watch_files(mut self) {
+        loop {
+            let wanted =
+                self.desired.borrow_and_update().as_ref().map(|it| it.files.clone()).unwrap_or_default();
+            let mut files = BTreeSet::new();
+            for file in wanted {
+                files.extend(tokio::fs::try_exists(&file).await.unwrap_or(false).then_some(file));
+            }
+            self.host.send_modify(|host| host.files = files);
+            if let Ok(Err(_)) = tokio::time::timeout(FILES_EVERY, self.desired.changed()).await {
+                return;
+            }
+        }
+    }
+
+    /// `None` before the first intent, when it would seem that nothing is to run here.
+    pub(crate) fn inventory(&self) -> Option<Inventory> {
+        let desired = self.desired.borrow().clone()?;
+        let (reading, statuses) = (self.node.gpus.reading(), self.node.planned.statuses());
+        let mut replicas = self.built_in(&desired, &statuses);
+        let stock =
+            desired.planned.iter().filter(|(_, it)| matches!(it.work, Work::Stock(_))).map(|(name, _)| name);
+        for name in stock.chain(desired.servers.keys()) {
+            replicas.push(of_server(
+                name,
+                self.node.servers.get(name.as_str()).as_deref(),
+                statuses.get(name),
+            ));
+        }
+        Some(Inventory {
+            gpus: self.node.gpus.reports(&reading),
+            gpu_problem: reading.problem,
+            is_draining: self.node.slots.is_draining(),
+            replicas,
+            ..self.host.borrow().clone()
+        })
+    }
+
+    /// Those with the same settings are interchangeable. So they get the planner's names in order, the best first.
+    fn built_in(&self, desired: &Desired, statuses: &BTreeMap<NodeName, Status>) -> Vec<ReplicaReport> {
+        let (node, mut queues) = (self.replicas.borrow(), self.node.slots.status());
+        let mut engines: Vec<&ReplicaStatus> = node.by_number.values().collect();
+        let order = [Progress::Serving, Progress::Starting, Progress::Failing, Progress::Draining];
+        engines.sort_by_key(|engine| order.iter().position(|progress| *progress == engine.progress()));
+        let mut report = |spec: &ReplicaSpec, runs: bool| {
+            let fits =
+                |it: &&ReplicaStatus| it.spec == *spec && !(runs && it.progress() == Progress::Draining);
+            let Some(engine) = engines.iter().position(fits).map(|at| engines.remove(at)) else {
+                return ReplicaReport {
+                    phase: if runs { Phase::Starting } else { Phase::Stopped },
+                    ..Default::default()
+                };
+            };
+            let load = queues.get_mut(&spec.version).zip(engine.id.as_ref()).and_then(|(queue, id)| {
+                // They share one queue.
+                let running = queue.replicas.remove(id)?.running;
+                let queued = queue.waiting.div_ceil(queue.replicas.len() as u32 + 1);
+                queue.waiting -= queued;
+                Some(Occupancy { running, queued })
+            });
+            of_engine(engine, runs, load.unwrap_or_default())
+        };
+        let mut reports = Vec::new();
+        for set in &desired.replicas {
+            let model = Some(set.spec.served_name.clone());
+            reports.extend(
+                (0..set.count).map(|_| ReplicaReport { model: model.clone(), ..report(&set.spec, true) }),
+            );
+        }
+        for runs in [true, false] {
+            for (name, status) in statuses.iter().filter(|(_, status)| status.runs() == runs) {
+                let Some(Work::BuiltIn(spec)) = desired.planned.get(name).map(|it| &it.work) else {
+                    continue;
+                };
+                reports.push(ReplicaReport {
+                    name: Some(name.clone()),
+                    is_woken: status.is_woken,
+                    ..report(spec, runs)
+                });
+            }
+        }
+        reports
+    }
+}
+
+fn of_engine(engine: &ReplicaStatus, runs: bool, load: Occupancy) -> ReplicaReport {
+    let (phase, detail) = match engine.progress() {
+        _ if !runs => (Phase::Draining, ""),
+        Progress::Serving => (Phase::Serving, ""),
+        Progress::Failing if engine.failures >= FAILURES_MAX => {
+            (Phase::Failed, "it keeps exiting; see `rhumb logs engine`")
+        }
+        Progress::Starting | Progress::Failing | Progress::Draining => (Phase::Starting, ""),
+    };
+    ReplicaReport {
+        phase,
+        load,
+        start_ms: millis(engine.start),
+        detail: detail.to_owned(),
+        ..ReplicaReport::default()
+    }
+}
+
+/// `planned` is `None` for a server that an operator has added.
+fn of_server(name: &NodeName, server: Option<&Server>, planned: Option<&Status>) -> ReplicaReport {
+    let state = server.map(|server| server.state().clone());
+    let (phase, detail) = match (state.as_ref().map(|state| state.condition), planned) {
+        (Some(Condition::Serving), _) => (Phase::Serving, String::new()),
+        (_, Some(status)) if status.runs() && matches!(status.phase, Phase::Stopped | Phase::Asleep) => {
+            (Phase::Starting, String::new())
+        }
+        (_, Some(status)) => (status.phase, status.detail.clone()),
+        (Some(Condition::Draining), None) => (Phase::Draining, String::new()),
+        (_, None) => (Phase::Starting, String::new()),
+    };
+    ReplicaReport {
+        name: Some(name.clone()),
+        model: None,
+        phase,
+        load: server.map(Server::load).unwrap_or_default(),
+        is_woken: planned.is_some_and(|status| status.is_woken),
+        start_ms: millis(state.and_then(|state| state.start)),
+        detail,
+    }
+}
+
+fn millis(time: Option<Duration>) -> Option<u32> {
+    time.map(|time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX))
+}
+
+const FILES_EVERY: Duration = Duration::from_secs(5);
+const FAILURES_MAX: u32 = 3;

@@ -1,0 +1,90 @@
+//! Reads this node's part of a pool. Pure.
+
+use crate::replicas::placement::ReplicaSpec;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use types::access::Digest;
+use types::intent::{Launch, Needs, Pool, Replica, ReplicaState};
+use types::{Engine, ModelName, ModelVersion, NodeName};
+
+/// A replica, or this node's process of a group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Assignment {
+    pub state: ReplicaState,
+    /// `None` if its deployment is gone.
+    pub drain_seconds: Option<u32>,
+    pub work: Work,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Work {
+    BuiltIn(ReplicaSpec),
+    Stock(Arc<Stock>),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Stock {
+    pub model: ModelName,
+    pub version: ModelVersion,
+    pub slots: u32,
+    pub launch: Launch,
+    pub needs: Needs,
+    /// What the engine calls its model.
+    pub served_name: String,
+    pub sleeps: bool,
+    /// Its place in a group; 0 gets the requests.
+    pub rank: Option<usize>,
+}
+
+/// `None` if the replica is not on this node, or cannot run: the planner then finds it stalled. `addresses` are those of
+/// the region's agents.
+pub(crate) fn work(
+    pool: &Pool,
+    replica: &Replica,
+    node: &NodeName,
+    addresses: &BTreeMap<&NodeName, IpAddr>,
+) -> Option<Work> {
+    let rank = replica.nodes.iter().position(|name| name == node)?;
+    let (spec, model) = (pool.spec(replica)?, &pool.key.model);
+    let Some(mut launch) = spec.launch(model) else {
+        return ReplicaSpec::new(model, spec.version, &spec.source, &spec.engine).ok().map(Work::BuiltIn);
+    };
+    let rank = (replica.nodes.len() > 1).then_some(rank);
+    if let Some(rank) = rank {
+        let leader = SocketAddr::new(*addresses.get(&replica.nodes[0])?, rendezvous_port(&replica.name));
+        launch.args.extend(group_flags(launch.engine, replica.nodes.len(), rank, leader));
+    }
+    let served_name = spec.engine.flag(spec.engine.name_flags()).unwrap_or(model.as_str()).to_owned();
+    Some(Work::Stock(Arc::new(Stock {
+        model: model.clone(),
+        version: spec.version,
+        slots: spec.engine.slots,
+        launch,
+        needs: spec.needs.clone(),
+        served_name,
+        sleeps: spec.engine.sleep,
+        rank,
+    })))
+}
+
+fn group_flags(engine: Engine, size: usize, rank: usize, leader: SocketAddr) -> Vec<String> {
+    let place = match engine {
+        Engine::Sglang => format!("--dist-init-addr {leader}"),
+        Engine::Vllm | Engine::LlamaCpp => {
+            let headless = if rank > 0 { " --headless" } else { "" };
+            format!("--master-addr {} --master-port {}{headless}", leader.ip(), leader.port())
+        }
+    };
+    format!("--nnodes {size} --node-rank {rank} {place}").split(' ').map(str::to_owned).collect()
+}
+
+/// All processes of a group must agree on it without talking. If it is taken, the group fails, and the next one has
+/// another name.
+fn rendezvous_port(replica: &NodeName) -> u16 {
+    // SGLang also uses the ports after it.
+    FIRST_PORT + u16::from(Digest::of(replica.as_str().as_bytes()).0[0] % 50) * 10
+}
+
+/// PyTorch's default.
+const FIRST_PORT: u16 = 29_500;

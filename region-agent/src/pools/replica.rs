@@ -1,0 +1,238 @@
+//! Runs one planned replica of a stock engine, as its orders say.
+//!
+//! ```text
+//! Stopped ──run──▶ claims and tests GPUs ──▶ Starting ──▶ Serving ──rest, stop──▶ Draining ──▶ Stopped
+//!                        ▲                       │ exit       │  ▲                    │ rest
+//!                        └─────── backoff ───────┴────────────┘  └──────run────── Asleep
+//! ```
+
+use super::assignment::Stock;
+use super::{Host, sleep};
+use crate::engine_logs;
+use crate::gpus::Claim;
+use crate::servers::server::{Server, State};
+use crate::servers::supervise::{Once, Supervisor};
+use futures_util::future::OptionFuture;
+use std::future::pending;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+use types::fleet::Phase;
+use types::intent::Supervision;
+use types::{Backoff, Condition, NodeName};
+
+/// Without a sender, it stops and is forgotten. `drain` is how long its requests may take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Order {
+    Run,
+    Rest { drain: Duration },
+    Stop { drain: Duration },
+}
+
+pub(super) struct Replica {
+    host: Host,
+    name: NodeName,
+    stock: Arc<Stock>,
+    orders: watch::Receiver<Order>,
+    /// The GPUs of the engine that the previous agent has left.
+    inherited: Option<Claim>,
+    /// Starts in a row that did not serve for long.
+    failures: u32,
+}
+
+impl Replica {
+    pub(super) fn new(host: Host, name: NodeName, stock: Arc<Stock>, orders: watch::Receiver<Order>) -> Self {
+        let gpus = host.processes.inherited_gpus(&name).filter(|_| *orders.borrow() == Order::Run);
+        let inherited = gpus.map(|gpus| host.node.gpus.adopt(&name, gpus));
+        Self { host, name, stock, orders, inherited, failures: 0 }
+    }
+
+    pub(super) async fn run(mut self) {
+        while self.until(|order| order == Order::Run).await.is_some() {
+            let inherited = self.inherited.take();
+            let gpus = tokio::select! {
+                biased;
+                _ = self.until(|order| order != Order::Run) => None,
+                gpus = self.claim_gpus(inherited) => Some(gpus),
+            };
+            match OptionFuture::from(gpus.map(|gpus| self.serve(gpus))).await.flatten() {
+                Some(ended) => self.back_off(ended).await,
+                None => self.failures = 0,
+            }
+            if *self.orders.borrow() != Order::Run {
+                self.set(Phase::Stopped, "");
+            }
+        }
+        let (logs, live) =
+            (self.host.config.logs.clone(), Vec::from_iter(self.host.node.planned.statuses().into_keys()));
+        // If this fails, the next replica that ends tries again.
+        let _ = tokio::task::spawn_blocking(move || engine_logs::prune(&logs, &live)).await;
+    }
+
+    /// `None` if there are no more orders.
+    async fn until(&self, matches: impl Fn(Order) -> bool) -> Option<Order> {
+        let mut orders = self.orders.clone();
+        while orders.has_changed().is_ok() {
+            let order = *orders.borrow_and_update();
+            if matches(order) {
+                return Some(order);
+            }
+            let _ = orders.changed().await;
+        }
+        None
+    }
+
+    fn set(&self, phase: Phase, detail: impl Into<String>) {
+        self.host.node.planned.set(&self.name, phase, detail);
+    }
+
+    /// It stays failed until it serves, so that the planner cannot miss that between two starts.
+    fn set_starting(&self, detail: &str) {
+        if self.failures < FAILURES_MAX {
+            self.set(Phase::Starting, detail);
+        }
+    }
+
+    async fn claim_gpus(&self, inherited: Option<Claim>) -> Claim {
+        self.set_starting("");
+        if let Some(gpus) = inherited {
+            return gpus;
+        }
+        let is_awaited = self.host.node.planned.statuses().get(&self.name).is_some_and(|it| it.is_woken);
+        loop {
+            match self.host.node.gpus.claim(&self.name, &self.stock.needs, is_awaited).await {
+                Ok(gpus) => return gpus,
+                Err(why) => self.set_starting(&why),
+            }
+            tokio::time::sleep(CLAIM_EVERY).await;
+        }
+    }
+
+    /// Runs the engine once. Returns its last state, unless it was ordered to end.
+    async fn serve(&self, mut gpus: Claim) -> Option<State> {
+        let Host { node, config, processes } = self.host.clone();
+        let (server, stop) = (node.servers.add(&self.name), CancellationToken::new());
+        let once = Some(Once { devices: gpus.devices(), is_worker: self.is_worker() });
+        let supervisor =
+            Supervisor { node, config, processes, server: server.clone(), drain: stop.clone(), once };
+        self.set_starting("");
+        let obey = async {
+            self.obey(&server, &mut gpus).await;
+            stop.cancel();
+            pending().await
+        };
+        tokio::select! {
+            () = supervisor.run(Supervision::Launch(self.stock.launch.clone())) => {}
+            () = obey => {}
+        }
+        self.host.node.servers.remove(&self.name);
+        if stop.is_cancelled() || *self.orders.borrow() != Order::Run {
+            return None;
+        }
+        gpus.distrust();
+        Some(server.state().clone())
+    }
+
+    /// Returns when the engine is to end.
+    async fn obey(&self, server: &Server, gpus: &mut Claim) {
+        loop {
+            let order = self.until(|order| order != Order::Run).await;
+            let State { condition: Condition::Serving, address: Some(address), .. } = *server.state() else {
+                return;
+            };
+            let is_needed_again = tokio::select! {
+                () = self.drain(server, order, gpus) => false,
+                Some(_) = self.until(|order| order == Order::Run) => true,
+            };
+            let sleeps =
+                self.stock.sleeps && matches!(order, Some(Order::Rest { .. })) && server.in_flight.is_empty();
+            if !(is_needed_again || sleeps && self.sleep(server, address, gpus).await) {
+                return;
+            }
+            server.in_flight.reopen();
+            server.set(Condition::Serving, "");
+            self.set(Phase::Starting, "");
+        }
+    }
+
+    async fn drain(&self, server: &Server, order: Option<Order>, gpus: &Claim) {
+        let usual = self.host.config.drain;
+        if self.is_worker() {
+            // Its leader may still have requests. The planner removes the replica when that has drained.
+            if let Some(Order::Stop { drain }) = order {
+                self.set(Phase::Stopped, "");
+                server.set(Condition::Draining, "");
+                let _ = timeout(drain, self.until(|_| false)).await;
+            }
+            return;
+        }
+        let most = match (order, gpus.fault()) {
+            // Edges resume its streams elsewhere as soon as they break.
+            (_, Some(fault)) if fault.is_lost => Duration::ZERO,
+            (Some(Order::Rest { drain } | Order::Stop { drain }), None) => drain,
+            _ => usual,
+        };
+        info!(replica = %self.name, in_flight = server.in_flight.len(), "replica draining");
+        self.set(Phase::Draining, "");
+        server.set(Condition::Draining, "the planner removes it, or its agent stops");
+        server.in_flight.close();
+        let agent_stops = async {
+            self.until(|_| false).await;
+            tokio::time::sleep(usual).await;
+        };
+        tokio::select! {
+            _ = timeout(most, server.in_flight.wait()) => {}
+            () = agent_stops => {}
+        }
+    }
+
+    /// Returns true when it is awake again, and false if it has to end or to start again.
+    async fn sleep(&self, server: &Server, address: SocketAddr, gpus: &mut Claim) -> bool {
+        let failed = |error: &sleep::SleepError| {
+            warn!(replica = %self.name, error = error as &dyn std::error::Error, "cannot use sleep mode; stopping the engine");
+        };
+        server.set(Condition::Loading, "it is asleep");
+        let Ok(asleep) = sleep::fall_asleep(address, &self.stock.served_name).await.inspect_err(failed)
+        else {
+            return false;
+        };
+        info!(replica = %self.name, "replica asleep");
+        gpus.lend();
+        self.set(Phase::Asleep, "");
+        let order = self.until(|order| !matches!(order, Order::Rest { .. })).await;
+        if order != Some(Order::Run) || !gpus.take_back() {
+            return false;
+        }
+        self.set(Phase::Starting, "it wakes up");
+        // The planner must not take this for a start.
+        server.state().start = None;
+        asleep.wake().await.inspect_err(failed).is_ok()
+    }
+
+    /// A process of a group cannot join the others again, so the planner replaces the whole group.
+    async fn back_off(&mut self, ended: State) {
+        let has_served = ended.ready_at.is_some_and(|at| at.elapsed() > SERVED_WELL);
+        self.failures = if has_served { 1 } else { self.failures + 1 };
+        let is_group = self.stock.rank.is_some();
+        self.set(
+            if is_group || self.failures >= FAILURES_MAX { Phase::Failed } else { Phase::Starting },
+            ended.detail,
+        );
+        let pause = if is_group { Duration::MAX } else { BACKOFF.delay(self.failures - 1) };
+        let _ = timeout(pause, self.until(|order| order != Order::Run)).await;
+    }
+
+    fn is_worker(&self) -> bool {
+        self.stock.rank.is_some_and(|rank| rank > 0)
+    }
+}
+
+/// Another replica may be about to give its GPUs back.
+const CLAIM_EVERY: Duration = Duration::from_millis(250);
+const FAILURES_MAX: u32 = 3;
+const SERVED_WELL: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), max: Duration::from_secs(30) };
