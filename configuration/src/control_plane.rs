@@ -34,6 +34,7 @@ pub fn file(site: Site, name: NodeName, id: u64, listen: SocketAddr, voters: Vec
         voters: voters.into_iter().map(entry).collect(),
         dial_map,
         backup: None,
+        keda_listen: None,
         // With another port, several voters may share an address.
         api: (listen.port() == port(Role::ControlPlane)).then(|| ApiFile::next_to(listen)),
     }
@@ -64,6 +65,7 @@ pub fn settings() -> Vec<Setting> {
     let files = &[include_str!("../../control-plane/src/config.rs")];
     let examples = &[
         ("authority", "\"/etc/rhumb/control-plane/authority\""),
+        ("keda_listen", r#""[::]:7002""#),
         DIAL_MAP,
         ("backup", BACKUP),
         ("api", r#"{ listen = "[::]:7000" }"#),

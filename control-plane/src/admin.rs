@@ -1,5 +1,6 @@
 //! Health checks and metrics over plain HTTP, read only.
 
+use crate::fleet::Fleet;
 use crate::metrics::Metrics;
 use axum::Router;
 use axum::extract;
@@ -19,6 +20,7 @@ pub(crate) struct Pages {
     pub(crate) metering: Raft<Ledger>,
     pub(crate) identity: Arc<Live>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) fleet: Fleet,
 }
 
 impl Pages {
@@ -43,6 +45,7 @@ async fn readyz(extract::State(pages): extract::State<Pages>) -> (StatusCode, &'
 }
 
 async fn metrics(extract::State(pages): extract::State<Pages>) -> impl IntoResponse {
-    let text = pages.metrics.render(&pages.raft, &pages.metering, &pages.identity.current());
+    let mut text = pages.metrics.render(&pages.raft, &pages.metering, &pages.identity.current());
+    text.extend(pages.fleet.metrics().expect("names are valid and unique").into_bytes());
     ([(CONTENT_TYPE, "text/plain; version=0.0.4")], text)
 }

@@ -97,6 +97,9 @@ const TABLE: &[Rule] = &[
     // Voters ask for the admin API, to see whether a drain has finished.
     rule("Signal/Pictures", &[Role::Edge, Role::ControlPlane], Some(Viewer)),
     rule("Signal/Heard", VOTERS, None),
+    // Only for the host in the certificate.
+    rule("Fleet/Report", SUBSCRIBERS, None),
+    rule("Fleet/Show", NONE, Some(Viewer)),
     rule("Servers/Report", EDGES, None),
     rule("Servers/List", NONE, Some(Viewer)),
     // Edges call any voter, voters call the leader.

@@ -42,6 +42,10 @@ pub struct File {
     /// Take a snapshot and shorten the log after this many entries.
     #[serde(default = "snapshot_every")]
     pub snapshot_every: u64,
+    /// Address at which KEDA asks for the number of replicas, in plain gRPC. Keep it private. Releases before cluster
+    /// version 7 reject this setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keda_listen: Option<SocketAddr>,
     /// Voters that this one asks for the others when it starts for the first time, and itself. To create a control
     /// plane, list all its voters, and the same on each. Later changes are made with `rhumb member`; of them, this file
     /// only needs a new address of this voter itself.
@@ -124,6 +128,7 @@ pub struct Config {
     pub voters: Vec<VoterConfig>,
     pub dial_map: DialMap,
     pub backup: Option<BackupPlan>,
+    pub keda: Option<SocketAddr>,
     pub api: Option<ApiFile>,
 }
 
@@ -199,6 +204,7 @@ impl TryFrom<File> for Config {
             voters: voters.collect(),
             dial_map: file.dial_map,
             backup,
+            keda: file.keda_listen,
             api: file.api,
         })
     }

@@ -2,6 +2,8 @@
 
 use crate::cluster::{Cluster, NotRaised};
 use crate::config::Config;
+use crate::fleet::Fleet;
+use crate::fleet::job::Planning;
 use crate::jobs::{Done, Job, JobError, Jobs, Writer};
 use crate::metrics::Metrics;
 use crate::restored::Reminder;
@@ -19,6 +21,7 @@ use types::intent::{Kind, is_large_loss};
 pub(crate) fn tasks(
     jobs: &Jobs,
     cluster: &Cluster,
+    fleet: &Fleet,
     config: &Config,
     metrics: &Arc<Metrics>,
 ) -> impl Iterator<Item = BoxFuture<'static, ()>> + use<> {
@@ -27,6 +30,7 @@ pub(crate) fn tasks(
         Some(jobs.task(DrainExpiry { raft: raft.clone(), writer: Writer::default() })),
         Some(jobs.task(FirstVersion { cluster: cluster.clone(), is_settled: false })),
         Some(jobs.task(Reminder(raft.clone()))),
+        Some(jobs.task(Planning::new(fleet.clone(), cluster.clone()))),
         #[cfg(feature = "backup")]
         config.backup.clone().map(|plan| {
             jobs.task(crate::backup::schedule::Schedule::new(cluster.backups.clone(), plan, metrics.clone()))

@@ -6,6 +6,7 @@
 //! - [`watch`]: edges and agents subscribe to it. [`watch::subscriber`] sends one subscriber the updates that
 //!   [`watch::updates`] makes from the changes, as far as [`watch::interest`] includes them
 //! - [`signal`]: current load of the nodes; [`servers`]: the state of those without an agent
+//! - [`fleet`]: reports for the planner, and what it decides
 //! - [`quota`](mod@quota): credit for limits
 //! - [`usage`]: roll-ups from edges, queries from operators
 //! - [`access`]: hosts, operators and the audit log; [`join`] receives those without a certificate
@@ -30,6 +31,7 @@ pub mod backup;
 mod cluster;
 pub mod config;
 mod edges;
+mod fleet;
 mod guard;
 mod intent;
 mod jobs;
@@ -63,6 +65,8 @@ use client::renew::{Signer, keep_renewed};
 use client::{Dialer, VoterList};
 use cluster::Cluster;
 use edges::Edges;
+use fleet::Fleet;
+use fleet::board::Boards;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use guard::Guard;
@@ -192,6 +196,10 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
     let listen = |field, address| move |source| RunError::Listen { field, address, source };
     let listener = TcpListener::bind(config.listen).await.map_err(listen("listen", config.listen))?;
     let pages = TcpListener::bind(config.admin).await.map_err(listen("admin", config.admin))?;
+    let keda = match config.keda {
+        Some(address) => Some(TcpListener::bind(address).await.map_err(listen("keda_listen", address))?),
+        None => None,
+    };
 
     let cluster = identity.name().cluster.clone();
     let identity = Live::new(identity);
@@ -211,7 +219,9 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
 
     let guard = Guard::new(raft.clone());
-    let signal = Signal::new(guard.clone(), metrics.clone(), stop.clone());
+    let boards = Arc::new(Boards::default());
+    let fleet = Fleet::new(raft.clone(), boards.clone());
+    let signal = Signal::new(guard.clone(), boards, metrics.clone(), stop.clone());
     let edges = Edges::default();
     let watch = Watch::new(
         raft.clone(),
@@ -268,6 +278,7 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         .add_service(UsageService::new(raft.clone(), metering.clone(), guard, metrics.clone()).service())
         .add_service(watch.service())
         .add_service(signal.service())
+        .add_service(fleet.service())
         .add_service(servers::Servers::default().service())
         .add_service(responses.service())
         .add_service(quota.service())
@@ -282,6 +293,7 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         metering: metering.clone(),
         identity: identity.clone(),
         metrics: metrics.clone(),
+        fleet: fleet.clone(),
     };
     let process = Process::new(endpoints.clone().router(), config.data.clone());
 
@@ -296,8 +308,12 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         renew::watch_expiry(identity.clone()).boxed(),
         renew.keep_authority(identity.clone(), dialer.clone(), others).boxed(),
         jobs.clone().log_terms().boxed(),
+        fleet.clone().follow().boxed(),
     ];
-    for task in loops.into_iter().chain(leader::tasks(&jobs, &cluster_calls, &config, &metrics)) {
+    let keda = keda.map(|listener| fleet::keda::serve(listener, raft.clone()).boxed());
+    for task in
+        loops.into_iter().chain(keda).chain(leader::tasks(&jobs, &cluster_calls, &fleet, &config, &metrics))
+    {
         tasks.spawn(stop.clone().run_until_cancelled_owned(task));
     }
     // These watch `stop` themselves.

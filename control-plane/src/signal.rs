@@ -9,6 +9,7 @@ mod reports;
 pub(crate) use peers::follow_peers;
 
 use crate::authorise::caller;
+use crate::fleet::board::Boards;
 use crate::guard::Guard;
 use crate::listener::shutting_down;
 use crate::metrics::Metrics;
@@ -31,6 +32,8 @@ pub(crate) struct Signal {
 
 struct Shared {
     reports: Reports,
+    /// Voters exchange these on the same streams.
+    boards: Arc<Boards>,
     /// Reports that this voter received from agents, for the other voters.
     own: watch::Sender<Arc<v1::Picture>>,
     /// Reports of all nodes, for edges.
@@ -41,9 +44,16 @@ struct Shared {
 }
 
 impl Signal {
-    pub(crate) fn new(guard: Guard, metrics: Arc<Metrics>, stop: CancellationToken) -> Self {
+    pub(crate) fn new(
+        guard: Guard,
+        boards: Arc<Boards>,
+        metrics: Arc<Metrics>,
+        stop: CancellationToken,
+    ) -> Self {
         let (own, all) = (watch::Sender::default(), watch::Sender::default());
-        Self { shared: Arc::new(Shared { reports: Reports::default(), own, all, guard, metrics, stop }) }
+        Self {
+            shared: Arc::new(Shared { reports: Reports::default(), boards, own, all, guard, metrics, stop }),
+        }
     }
 
     pub(crate) fn service(&self) -> v1::signal_server::SignalServer<Self> {
@@ -52,7 +62,7 @@ impl Signal {
 
     /// Publishes the reports each second, until `stop`.
     pub(crate) async fn publish(self) {
-        let Shared { reports, own, all, metrics, stop, .. } = &*self.shared;
+        let Shared { reports, boards, own, all, metrics, stop, .. } = &*self.shared;
         let mut second = tokio::time::interval(PICTURE_EVERY);
         second.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while stop.run_until_cancelled(second.tick()).await.is_some() {
@@ -60,10 +70,11 @@ impl Signal {
             reports.remove_old(now);
             metrics.nodes_heard.set(i64::try_from(reports.count()).unwrap_or(i64::MAX));
             if own.receiver_count() > 0 {
-                own.send_replace(Arc::new(v1::Picture { reports: reports.own(now) }));
+                let (inventories, demands) = (boards.inventories.own(now), boards.demands.own(now));
+                own.send_replace(Arc::new(v1::Picture { reports: reports.own(now), inventories, demands }));
             }
             if all.receiver_count() > 0 {
-                all.send_replace(Arc::new(v1::Picture { reports: reports.all(now) }));
+                all.send_replace(Arc::new(v1::Picture { reports: reports.all(now), ..Default::default() }));
             }
         }
     }

@@ -31,6 +31,6 @@ spec:
       metricType: AverageValue
       metadata:
         # Where the voters listen for KEDA.
-        scalerAddress: rhumb-voters.example.com:9090
+        scalerAddress: rhumb-voters.example.com:7002
         model: llama
         region: us-east

@@ -69,6 +69,7 @@ impl Cluster {
             authority.issue(&name(id), &identity, CERTIFICATE_LIFE, valid_from())?;
             control_plane::create(&data, CLUSTER, id)?;
             let file = File {
+                keda_listen: None,
                 region: region.clone(),
                 name: name(id).name,
                 id,

@@ -1,14 +1,16 @@
-//! The health of the cluster, and why edges route as they do. These also work without a majority.
+//! The health of the cluster, its capacity, and why edges and the planner decide as they do. All but the plan also
+//! work without a majority.
 
 use super::caller::{Caller, Diagnose, ReadTenants};
 use super::error::Result;
 use super::input::{Path, Query};
 use axum::Json;
 use operator::status::Status;
-use operator::{api_token, explain};
+use operator::{api_token, explain, fleet};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use types::RegionName;
+use types::admin::fleet::{Capacity, Headroom, ModelPlan};
 use types::admin::request::RequestTrace;
 use types::admin::route::{Route, RouteQuery};
 
@@ -42,6 +44,18 @@ pub(super) async fn request(
     Path(Request { id }): Path<Request>,
 ) -> Result<Json<RequestTrace>> {
     Ok(Json(explain::request(&id)?.ask(&caller.cluster(), None).await?))
+}
+
+pub(super) async fn capacity(caller: Caller<Diagnose>) -> Result<Json<Capacity>> {
+    Ok(Json(fleet::capacity(&caller.cluster()).await?))
+}
+
+pub(super) async fn headroom(caller: Caller<Diagnose>) -> Result<Json<Vec<Headroom>>> {
+    Ok(Json(fleet::headroom(&caller.cluster(), None, None).await?))
+}
+
+pub(super) async fn plan(caller: Caller<Diagnose>) -> Result<Json<Vec<ModelPlan>>> {
+    Ok(Json(fleet::plans(&caller.cluster(), None).await?))
 }
 
 pub(super) async fn token(caller: Caller<ReadTenants>) -> Result<Json<api_token::Row>> {

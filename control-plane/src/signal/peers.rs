@@ -55,6 +55,8 @@ async fn receive(client: &mut SignalClient<Channel>, signal: &Signal) -> Result<
         // An invalid report is left out, as if it had never arrived.
         let reports = picture.reports.into_iter().filter_map(|report| NodeReport::try_from(report).ok());
         signal.shared.reports.add_from_voter(reports.collect(), Instant::now());
+        signal.shared.boards.inventories.add_from_voter(picture.inventories, Instant::now());
+        signal.shared.boards.demands.add_from_voter(picture.demands, Instant::now());
     }
     Err(Status::unavailable("the voter closed the stream"))
 }

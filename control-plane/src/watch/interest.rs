@@ -20,7 +20,9 @@ impl Interest {
     pub(crate) fn includes(&self, resource: &Resource) -> bool {
         let is_placed = match (resource, &self.region) {
             // Edges that know no pools would reject their whole table, because it has no version.
-            (Resource::Deployment(it), _) if it.version.is_none() && !self.kinds.contains(&Kind::Pool) => false,
+            (Resource::Deployment(it), _) if it.version.is_none() && !self.kinds.contains(&Kind::Pool) => {
+                false
+            }
             (Resource::Deployment(deployment), Some(region)) => {
                 deployment.placements.iter().any(|placement| placement.region == *region)
             }
@@ -82,7 +84,11 @@ mod tests {
 
     fn deployment(regions: &[&str]) -> Resource {
         let place = |region: &&str| Placement::per_node(region.parse().unwrap(), 1);
-        Resource::Deployment(Box::new(Deployment::new("m".parse().unwrap(), format!("sha256:{}", "0f".repeat(32)).parse().unwrap(), regions.iter().map(place).collect())))
+        Resource::Deployment(Box::new(Deployment::new(
+            "m".parse().unwrap(),
+            format!("sha256:{}", "0f".repeat(32)).parse().unwrap(),
+            regions.iter().map(place).collect(),
+        )))
     }
 
     #[test]

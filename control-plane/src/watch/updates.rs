@@ -100,8 +100,8 @@ mod tests {
     use std::collections::BTreeSet;
     use types::UnixMs;
     use types::intent::{
-        Change, ClientId, Deployment, Expect, Incarnation, Limits, Model, Operation,
-        Placement, Region, Resource, Tenant, Version, Write, is_large_loss,
+        Change, ClientId, Deployment, Expect, Incarnation, Limits, Model, Operation, Placement, Region,
+        Resource, Tenant, Version, Write, is_large_loss,
     };
 
     fn interest(kinds: &[Kind], region: Option<&str>) -> Interest {
@@ -219,7 +219,11 @@ mod tests {
     }
 
     fn deployment(number: u8, region: &str) -> Resource {
-        Resource::Deployment(Box::new(Deployment::new(format!("m{number}").parse().unwrap(), version(number), vec![Placement::per_node(region.parse().unwrap(), 1)])))
+        Resource::Deployment(Box::new(Deployment::new(
+            format!("m{number}").parse().unwrap(),
+            version(number),
+            vec![Placement::per_node(region.parse().unwrap(), 1)],
+        )))
     }
 
     fn version(number: u8) -> types::ModelVersion {

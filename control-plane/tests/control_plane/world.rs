@@ -72,6 +72,7 @@ impl World {
             let data = world.dir.path().join(format!("data{}", entry.id));
             control_plane::create(&data, CLUSTER, entry.id).unwrap();
             let mut file = File {
+                keda_listen: None,
                 region: entry.region.clone(),
                 name: name.name.clone(),
                 id: entry.id,

@@ -151,6 +151,8 @@ impl Draft<'_> {
         if let Victim::Member(index) = victim
             && self.pool.scaler.is_none()
             && !self.is_outdated(victim)
+            // The workers of a group cannot tell when its leader has drained, and would stop under its requests.
+            && self.members[index].replica.nodes.len() == 1
         {
             self.retired.push(index);
         }

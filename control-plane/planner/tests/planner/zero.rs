@@ -3,7 +3,7 @@
 use crate::world::{CHAT, START_SECONDS, World};
 use types::Priority;
 use types::fleet::Phase;
-use types::intent::ReplicaState::{Active, Standby, Warming};
+use types::intent::ReplicaState::{Active, Draining, Standby, Warming};
 
 #[test]
 fn a_model_warms_up_once_rests_on_standby_and_is_woken_by_a_request() {
@@ -115,4 +115,17 @@ fn edges_are_told_when_no_replica_can_come() {
     assert_eq!(world.plan().reason, "no replica can start");
     world.edit(|deployment| deployment.scaling.as_mut().unwrap().budget_per_hour = None);
     world.until(1, |world| !world.pool("us").is_blocked && world.states("us") == [Active]);
+}
+
+#[test]
+fn a_group_drains_before_another_takes_its_place_on_standby() {
+    let mut world = World::with_nodes(&["us"], 4, 8);
+    world.deploy(
+        "placements = [{ region = 'us' }]\nneeds = { gpus = 8, nodes = 2 }\nscaling = { min = 1, max = 1 }",
+    );
+    world.until(60, |world| world.serving() == 1);
+    world.edit(|deployment| deployment.scaling.as_mut().unwrap().min = 0);
+    world.until(2_000, |world| world.states("us") != [Active]);
+    assert_eq!(world.states("us"), [Draining]);
+    world.until(60, |world| world.states("us") == [Standby]);
 }

@@ -1,5 +1,6 @@
 //! What the planner tells operators: `rhumb capacity`, `rhumb headroom` and `rhumb plan explain`.
 
+use crate::intent::EngineKind;
 use crate::{ModelName, Money, NodeKey, NodeName, RegionName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,7 @@ pub struct Headroom {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ModelPlan {
     pub model: ModelName,
+    pub engine: EngineKind,
     pub wanted: u32,
     /// Why that number.
     pub reason: String,

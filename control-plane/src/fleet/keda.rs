@@ -1,0 +1,116 @@
+//! An external scaler for KEDA. It publishes the number that a pool's scaler is asked for, with a target of 1.
+//!
+//! KEDA asks any voter. All answer from the replicated pool, so they agree, and keep the last number without a leader.
+
+use futures_util::stream::{self, BoxStream, StreamExt};
+use proto::keda::external_scaler_server::{ExternalScaler, ExternalScalerServer};
+use proto::keda::{
+    GetMetricSpecResponse, GetMetricsRequest, GetMetricsResponse, IsActiveResponse, MetricSpec, MetricValue,
+    ScaledObjectRef,
+};
+use raft::Raft;
+use state::State;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tonic::transport::Server;
+use tonic::transport::server::TcpIncoming;
+use tonic::{Request, Response, Status};
+use tracing::error;
+use types::intent::{PoolKey, Resource, ResourceId};
+
+#[derive(Clone)]
+struct Keda(Raft<State>);
+
+pub(crate) async fn serve(listener: TcpListener, raft: Raft<State>) {
+    let service = ExternalScalerServer::new(Keda(raft)).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let server =
+        Server::builder().max_concurrent_streams(STREAMS_MAX).http2_keepalive_interval(Some(PING_EVERY));
+    if let Err(error) = server.serve_with_incoming(service, TcpIncoming::from(listener)).await {
+        error!(error = &error as &dyn std::error::Error, "listener for KEDA failed");
+    }
+}
+
+impl Keda {
+    /// An error makes KEDA leave the number as it is.
+    fn wanted(&self, key: &PoolKey) -> Result<u32, Status> {
+        let stored = self.0.state().get(&ResourceId::Pool(key.clone())).cloned();
+        match stored.as_ref().map(|stored| &stored.resource) {
+            Some(Resource::Pool(pool)) if pool.scaler.is_some() => pool
+                .wanted
+                .ok_or_else(|| Status::unavailable(format!("the planner has no number for {key} yet"))),
+            _ => Err(Status::not_found(format!(
+                "no deployment of {} has a `scaler` in {}",
+                key.model, key.region
+            ))),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl ExternalScaler for Keda {
+    type StreamIsActiveStream = BoxStream<'static, Result<IsActiveResponse, Status>>;
+
+    async fn is_active(
+        &self,
+        request: Request<ScaledObjectRef>,
+    ) -> Result<Response<IsActiveResponse>, Status> {
+        Ok(Response::new(IsActiveResponse { result: self.wanted(&pool_of(request.get_ref())?)? > 0 }))
+    }
+
+    /// Sends the state immediately, and then each change of it.
+    async fn stream_is_active(
+        &self,
+        request: Request<ScaledObjectRef>,
+    ) -> Result<Response<Self::StreamIsActiveStream>, Status> {
+        let key = pool_of(request.get_ref())?;
+        self.wanted(&key)?;
+        let state = (self.clone(), key, self.0.recent().newest(), None);
+        let changes = stream::unfold(state, async |(keda, key, mut revision, sent)| {
+            loop {
+                revision.mark_unchanged();
+                match keda.wanted(&key).ok().map(|wanted| wanted > 0) {
+                    Some(result) if Some(result) != sent => {
+                        return Some((Ok(IsActiveResponse { result }), (keda, key, revision, Some(result))));
+                    }
+                    _ => revision.changed().await.ok()?,
+                }
+            }
+        });
+        Ok(Response::new(changes.boxed()))
+    }
+
+    async fn get_metric_spec(
+        &self,
+        request: Request<ScaledObjectRef>,
+    ) -> Result<Response<GetMetricSpecResponse>, Status> {
+        pool_of(request.get_ref())?;
+        let spec = MetricSpec { metric_name: METRIC.to_owned(), target_size: 1, target_size_float: 1.0 };
+        Ok(Response::new(GetMetricSpecResponse { metric_specs: vec![spec] }))
+    }
+
+    async fn get_metrics(
+        &self,
+        request: Request<GetMetricsRequest>,
+    ) -> Result<Response<GetMetricsResponse>, Status> {
+        let wanted = self.wanted(&pool_of(&request.into_inner().scaled_object_ref.unwrap_or_default())?)?;
+        let value = MetricValue {
+            metric_name: METRIC.to_owned(),
+            metric_value: wanted.into(),
+            metric_value_float: wanted.into(),
+        };
+        Ok(Response::new(GetMetricsResponse { metric_values: vec![value] }))
+    }
+}
+
+fn pool_of(object: &ScaledObjectRef) -> Result<PoolKey, Status> {
+    let field = |name| object.scaler_metadata.get(name).map_or("", String::as_str);
+    let bad =
+        |bad| Status::invalid_argument(format!("the trigger's metadata needs `model` and `region`: {bad}"));
+    Ok(PoolKey { region: field("region").parse().map_err(bad)?, model: field("model").parse().map_err(bad)? })
+}
+
+const METRIC: &str = "rhumb-replicas";
+const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// KEDA opens one stream for each ScaledObject, all on one connection.
+const STREAMS_MAX: u32 = 4_096;
+const PING_EVERY: Duration = Duration::from_secs(60);

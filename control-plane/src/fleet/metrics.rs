@@ -1,0 +1,71 @@
+//! The planner's last round as metrics. Only the leader has those of the plan, so sums over all voters are right.
+
+use super::Fleet;
+use prometheus::{GaugeVec, Opts, Registry, TextEncoder};
+use std::collections::BTreeMap;
+use types::admin::fleet::RegionPlan;
+use types::{Money, RegionName};
+
+impl Fleet {
+    /// From a new registry each time, so that no series outlives its model.
+    pub(crate) fn metrics(&self) -> prometheus::Result<String> {
+        let (registry, latest) = (Registry::new(), self.latest());
+        let gauges = |name: &str, help: &str, labels: &[&str]| {
+            let gauges = GaugeVec::new(Opts::new(format!("rhumb_{name}"), help), labels)?;
+            registry.register(Box::new(gauges.clone())).map(|()| gauges)
+        };
+        gauges("planner_round_seconds", "Duration of the last round.", &[])?
+            .with_label_values::<&str>(&[])
+            .set(latest.took.as_secs_f64());
+
+        let help = "Capacity over load after the worst loss of one region, by model and residency class.";
+        let ratios = gauges("headroom_ratio", help, &["model", "regions"])?;
+        let mut worst = BTreeMap::new();
+        for (row, ratio) in latest.headroom.iter().filter_map(|row| Some((row, row.ratio()?))) {
+            let regions = row.regions.iter().map(RegionName::as_str).collect::<Vec<_>>().join(",");
+            worst
+                .entry((row.model.as_str(), regions))
+                .and_modify(|worst| *worst = ratio.min(*worst))
+                .or_insert(ratio);
+        }
+        worst.iter().for_each(|((model, regions), ratio)| {
+            ratios.with_label_values(&[model, regions.as_str()]).set(*ratio)
+        });
+
+        let replicas = gauges(
+            "planner_replicas",
+            "Replicas by state, and the number that is wanted.",
+            &["model", "region", "state"],
+        )?;
+        let problems =
+            gauges("planner_problems", "Problems that `rhumb plan explain` lists.", &["model", "region"])?;
+        let limited = gauges("planner_limited", "1 while a limit keeps a model below its need.", &["model"])?;
+        let waiting =
+            gauges("planner_waiting_requests", "Requests that wait at edges and engines.", &["model"])?;
+        let cost =
+            gauges("planner_cost_per_hour", "Price of all replicas, in the cluster's currency.", &["model"])?;
+        for plan in latest.plans.iter().filter(|_| self.is_leader()) {
+            let model = plan.model.as_str();
+            limited.with_label_values(&[model]).set(plan.limit.is_some().into());
+            waiting.with_label_values(&[model]).set(plan.waiting.into());
+            plan.cost_per_hour
+                .inspect(|money| cost.with_label_values(&[model]).set(money.0 as f64 / Money::UNIT.0 as f64));
+            for site @ RegionPlan { region, wanted, serving, starting, draining, standby, .. } in
+                &plan.regions
+            {
+                problems.with_label_values(&[model, region.as_str()]).set(site.problems.len() as f64);
+                let states = [
+                    ("wanted", wanted),
+                    ("serving", serving),
+                    ("starting", starting),
+                    ("draining", draining),
+                    ("standby", standby),
+                ];
+                for (state, count) in states {
+                    replicas.with_label_values(&[model, region.as_str(), state]).set((*count).into());
+                }
+            }
+        }
+        TextEncoder::new().encode_to_string(&registry.gather())
+    }
+}
