@@ -3,8 +3,8 @@
 //! Only the edge retries. Nothing of a node's answer reaches the client before the first event, so a node that answers
 //! with 200 and then dies costs the client only time. [`Round`] has the rules: how many attempts, how long, and what
 //! pays for them. [`race`] runs a second attempt beside a slow one, and [`resume`] continues an answer that broke off.
-//! Batch requests [`hold`] back and [`preempt`] for others. [`blame`] decides whether an error is the fault of a server or
-//! of the request.
+//! Batch requests [`hold`] back and [`preempt`] for others, and those for a [`cold`] model wait for a replica.
+//! [`blame`] decides whether an error is the fault of a server or of the request.
 
 pub(crate) mod attempt;
 pub(crate) mod blame;
@@ -13,6 +13,7 @@ pub(crate) mod lease;
 pub(crate) mod patience;
 pub(crate) mod resume_buffer;
 
+mod cold;
 mod preempt;
 mod race;
 pub(crate) mod resume;
@@ -22,6 +23,7 @@ use crate::attempts::attempt::{Answering, Attempt, Failed, NodeFailed, Rejection
 use crate::attempts::blame::{Suspect, Suspects};
 use crate::attempts::lease::Lease;
 use crate::decision_log::{Decision, Event, predicted};
+use crate::demand::Counted;
 use crate::request::admit::Admitted;
 use crate::request::refusal::{self, Refusal};
 use crate::request::stop::Stop;
@@ -31,10 +33,11 @@ use openai::ErrorObject;
 use openai::reply::ServerError;
 use resume::Resumed;
 use routing::round::{ATTEMPTS_MAX, GaveUp, RESTARTS_MAX, Round};
-use routing::{Family, NoRoute, Node, Outcome, Purpose, RouteRequest, is_elsewhere, route};
+use routing::{Family, NoRoute, Node, Outcome, Purpose, RouteRequest, RoutingTable, is_elsewhere, route};
+use std::borrow::Cow;
 use std::time::{Duration, Instant};
 use types::intent::NodeKind;
-use types::{NodeKey, header};
+use types::{NodeKey, RegionName, header};
 
 /// All attempts of one request.
 pub(crate) struct Attempts<'a> {
@@ -51,6 +54,7 @@ pub(crate) struct Attempts<'a> {
     /// Nodes that would answer the same again, so they get no further attempt to begin the answer.
     rejected: Vec<Rejected>,
     suspects: Suspects,
+    missed: Option<Box<cold::Missed>>,
     /// The body has lost its token limit, for which the context had no room.
     is_unlimited: bool,
     restarts: u32,
@@ -79,6 +83,7 @@ impl<'a> Attempts<'a> {
             last: None,
             rejected: Vec::new(),
             suspects: Suspects::default(),
+            missed: None,
             is_unlimited: false,
             restarts: 0,
             preemptions: 0,
@@ -148,6 +153,7 @@ impl<'a> Attempts<'a> {
     /// Records that a node has begun or continued the answer.
     pub(crate) fn answered(&mut self) {
         self.suspects.answered_elsewhere(self.edge);
+        self.admitted.counted.iter().for_each(Counted::served);
     }
 
     /// Ends a lease without blame if it is not settled whose fault the error is.
@@ -179,6 +185,7 @@ impl<'a> Attempts<'a> {
 
     /// Records a failure that the client has not noticed. Returns an error if there may be no further attempt.
     pub(crate) fn failed(&mut self, failed: NodeFailed) -> Result<(), Stop> {
+        self.note_miss(&failed);
         let (edge, replica) = (self.edge, failed.replica.as_ref());
         let outcome = self.round.failed(failed.stage, replica, &mut edge.budgets(), edge.clock.now());
         self.remember(failed);
@@ -247,9 +254,10 @@ impl<'a> Attempts<'a> {
     fn has_unasked_server(&self) -> bool {
         let Ok(table) = self.edge.routing_table() else { return false };
         let residency = self.edge.tenants.residency(&self.admitted.tenant);
+        let regions = allowed(&table, self.admitted, &residency);
         let is_unasked = |(key, node): (&NodeKey, &Node)| {
             matches!(&node.kind, NodeKind::OpenAi(server) if server.models.contains(&self.admitted.model))
-                && residency.regions().is_none_or(|regions| regions.contains(&key.region))
+                && regions.as_ref().is_none_or(|regions| regions.contains(&key.region))
                 && !table.is_drained(key)
                 && !self.round.tried().contains(key)
         };
@@ -264,7 +272,11 @@ impl<'a> Attempts<'a> {
         self.choose_in_turn(&tried, self.round.purpose(), None).await.map_err(|refused| {
             self.decision.add(Event::Refused { why: refused.to_string() });
             // The failure of an attempt says more than the state of the routing table after it.
-            if self.last.is_some() { self.exhausted() } else { refused }
+            if self.last.is_some() && !matches!(refused, Refusal::Starting { .. }) {
+                self.exhausted()
+            } else {
+                refused
+            }
         })
     }
 
@@ -281,8 +293,15 @@ impl<'a> Attempts<'a> {
             // The table only changes under this lock, so both belong together.
             let mut health = edge.health();
             let table = edge.routing_table()?;
-            let request =
-                route_request(admitted, &residency, self.round.tokens(), tried, purpose, self.round.family());
+            let regions = allowed(&table, admitted, &residency);
+            let request = route_request(
+                admitted,
+                regions.as_deref(),
+                self.round.tokens(),
+                tried,
+                purpose,
+                self.round.family(),
+            );
             let mut choice = route(&table, &mut health, &edge.region, request, now, fastrand::u64(..))?;
             if !table.nodes.contains_key(&choice.node) {
                 let tried: Vec<_> = tried.iter().cloned().chain([choice.node]).collect();
@@ -292,6 +311,9 @@ impl<'a> Attempts<'a> {
             if purpose != Purpose::Resume && self.rejected.iter().any(|rejected| rejected.node == choice.node)
             {
                 return Err(NoRoute::Tried.into());
+            }
+            if self.is_futile(&choice, &health, tried) {
+                return Err(NoRoute::NotReady.into());
             }
             let entry = table.nodes.get(&choice.node).ok_or(NoRoute::NoNodes)?.clone();
             (Lease::take(edge, &mut health, &choice, entry), choice)
@@ -347,18 +369,28 @@ impl<'a> Attempts<'a> {
         let (edge, admitted, tokens) = (self.edge, self.admitted, self.round.tokens());
         move || {
             let residency = edge.tenants.residency(&admitted.tenant);
-            let request = route_request(admitted, &residency, tokens, &tried, purpose, family);
             let mut health = edge.health();
             let Ok(table) = edge.routing_table() else { return false };
+            let regions = allowed(&table, admitted, &residency);
+            let request = route_request(admitted, regions.as_deref(), tokens, &tried, purpose, family);
             is_elsewhere(&table, &mut health, &edge.region, request, edge.clock.now(), fastrand::u64(..))
         }
     }
 }
 
+/// The regions that the request may use now; `None` for all.
+fn allowed<'a>(
+    table: &RoutingTable,
+    admitted: &Admitted,
+    residency: &'a Residency,
+) -> Option<Cow<'a, [RegionName]>> {
+    table.regions_for(admitted.model.as_str(), &admitted.tenant, residency.regions())
+}
+
 /// Everything but the regions is as it was when the request was admitted.
 fn route_request<'a>(
     admitted: &'a Admitted,
-    residency: &'a Residency,
+    regions: Option<&'a [RegionName]>,
     prompt_tokens: u64,
     tried: &'a [NodeKey],
     purpose: Purpose,
@@ -366,7 +398,7 @@ fn route_request<'a>(
 ) -> RouteRequest<'a> {
     RouteRequest {
         version: admitted.version,
-        regions: residency.regions(),
+        regions,
         priority: admitted.priority,
         prompt_tokens,
         prefix: &admitted.prefix,

@@ -5,6 +5,7 @@ use crate::attempts::resume_buffer::{RESUME_BYTES_MAX, ResumeBuffer};
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::decision_log::DecisionLog;
+use crate::demand::Flows;
 use crate::intent::Refusals;
 use crate::kept_responses::KeptResponses;
 use crate::metrics::Metrics;
@@ -18,6 +19,7 @@ use crate::request::refusal::Refusal;
 use crate::servers::Servers;
 use crate::tenant_table::TenantTable;
 use crate::usage_log::Recorder;
+use crate::waking::Wakes;
 use arc_swap::ArcSwapOption;
 use identity::Live;
 use identity::files::Paths;
@@ -46,6 +48,8 @@ pub(crate) struct Edge {
     pub(crate) servers: Servers,
     pub(crate) budgets: Mutex<Budgets>,
     pub(crate) held: Held,
+    pub(crate) flows: Flows,
+    pub(crate) wakes: Wakes,
     pub(crate) resume_buffer: Arc<ResumeBuffer>,
     pub(crate) kept_responses: KeptResponses,
     pub(crate) decisions: DecisionLog,
@@ -84,6 +88,8 @@ impl Edge {
             servers: Servers::default(),
             budgets: Mutex::default(),
             held: Held::default(),
+            flows: Flows::new(random::seed()),
+            wakes: Wakes::default(),
             resume_buffer: ResumeBuffer::new(RESUME_BYTES_MAX),
             kept_responses,
             decisions: DecisionLog::default(),

@@ -14,6 +14,7 @@
 //! - [`start`] and [`shutdown`] run an edge with its [`config`]; [`mod@edge`] is the state that requests share.
 //! - [`intent`] receives what operators configured, and [`tenant_table`] holds the keys, tenants and policies of it.
 //! - [`probe`] finds out which nodes are up, and [`servers`] keeps what is known of those without an agent.
+//! - [`demand`] counts requests for the planner, and [`waking`] starts a replica for those that have none.
 //! - [`admin`] and [`metrics`] show operators what the edge does.
 //! - [`clock`] and [`random`] are the only sources of time and randomness for decisions.
 
@@ -23,6 +24,7 @@ mod attempts;
 mod clock;
 pub mod config;
 mod decision_log;
+mod demand;
 mod edge;
 mod intent;
 mod kept_responses;
@@ -39,6 +41,7 @@ mod shutdown;
 mod start;
 mod tenant_table;
 mod usage_log;
+mod waking;
 
 pub use config::{BadConfig, Config, File, IDLE_SECONDS, NotBuilt};
 pub use network::balancers::{Balancers, Network};

@@ -196,7 +196,7 @@ impl Metrics {
             ),
             held_requests: Gauge(gauge(
                 "rhumb_edge_held_requests",
-                "Requests that wait for a free slot at a server.",
+                "Requests that wait for a free slot at a server, or for a replica to start.",
             )),
             preempted: counter(
                 "rhumb_edge_preempted_total",

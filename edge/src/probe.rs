@@ -96,13 +96,27 @@ async fn probe(edge: Arc<Edge>, target: Arc<Target>, dead_turn: Arc<Mutex<()>>) 
         let answered = ask(&edge, edge.workers.by_turn(turn), &target, patience(took)).await;
         if answered.is_some() {
             (took, alive_at) = (asked.elapsed(), asked);
-        } else if alive_at.elapsed() > DEAD_AFTER {
+        } else if alive_at.elapsed() > DEAD_AFTER && !edge.wakes.is_awaited(&target.key) {
             let _turn = dead_turn.lock().await;
             tokio::time::sleep(DEAD_TURN).await;
         }
         let serves = answered.is_some_and(|frames| frames.iter().any(|(_, frame)| frame.replicas > 0));
-        tokio::time::sleep_until(asked + interval(&target.node.kind, serves, in_flight(&edge, &target)))
+        pause(&edge, &target.key, asked, interval(&target.node.kind, serves, in_flight(&edge, &target)))
             .await;
+    }
+}
+
+/// A node that requests wait for is probed again almost immediately.
+async fn pause(edge: &Edge, node: &NodeKey, asked: Instant, interval: Duration) {
+    loop {
+        let awaits_more = edge.wakes.awaits_more.notified();
+        if edge.wakes.is_awaited(node) {
+            edge.held.slot_freed.notify_waiters();
+            return tokio::time::sleep_until(asked + INTERVAL_WHILE_AWAITED).await;
+        }
+        if tokio::time::timeout_at(asked + interval, awaits_more).await.is_err() {
+            return;
+        }
     }
 }
 
@@ -167,6 +181,12 @@ fn record(edge: &Edge, target: &Target, answered: Result<&Frames, &Fault>, took:
             Ok(frames) => health.probe_answered(key, frames, took, now),
             // It takes no new requests, but is alive: those that it has must not be given up.
             Err(Fault { condition: Condition::Draining, .. }) => health.probe_answered(key, &[], took, now),
+            // Its agent answers, and it is expected to be stopped for much of its life.
+            Err(Fault { condition: Condition::Loading | Condition::Stopped, .. })
+                if target.node.is_planned =>
+            {
+                health.probe_answered(key, &[], took, now);
+            }
             Err(_) => health.probe_missed(key, now),
         }
         (was_down, is_down(&health))
@@ -222,6 +242,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_IN_USE: Duration = Duration::from_millis(500);
 /// Requests are refused until a probe finds a replica, so a starting node is probed more often.
 const INTERVAL_UNTIL_SERVING: Duration = Duration::from_millis(250);
+const INTERVAL_WHILE_AWAITED: Duration = Duration::from_millis(40);
 /// A node is down after three missed probes: 1.2 s, in which a lost packet is sent again twice. This is twice the
 /// longest round trip on earth.
 const PATIENCE: Duration = Duration::from_millis(400);

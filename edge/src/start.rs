@@ -126,6 +126,9 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let reporter = edge.clone();
     let statuses = move || reporter.server_statuses();
     background.spawn(client::signal::report_servers(dialer.clone(), voters.clone(), statuses, stop.clone()));
+    let reporter = edge.clone();
+    let demand = move || reporter.demand().map(|demand| proto::json::text(&demand));
+    background.spawn(client::signal::report_fleet(dialer.clone(), voters.clone(), demand, stop.clone()));
     let signer = client::renew::Signer::Voters { dialer, voters };
     background.spawn(client::renew::keep_renewed(signer, identity, config.identity, stop.clone()));
     tracing::info!(region = %config.region, edge = %config.name, "edge started");

@@ -17,7 +17,7 @@ use crate::signals::Readiness;
 use crate::table::RoutingTable;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use types::{LoadFrame, ModelVersion, Monotonic, NodeKey, Priority};
+use types::{LoadFrame, ModelVersion, Monotonic, NodeKey, Priority, RegionName};
 
 /// The state of all nodes of the routing table.
 #[derive(Debug, Default)]
@@ -86,10 +86,21 @@ impl Health {
 
     /// The number of nodes that are known to serve some model.
     pub fn nodes_serving(&self, now: Monotonic) -> usize {
-        let serves = |node: &&NodeHealth| {
-            node.kind.is_some() && node.versions.keys().any(|version| node.serves(*version, now))
-        };
-        self.nodes.iter().flatten().filter(serves).count()
+        self.nodes.iter().flatten().filter(|node| node.kind.is_some() && node.serves_any(now)).count()
+    }
+
+    /// Whether a replica of the version is ready in one of these regions, be it full.
+    pub fn is_served(
+        &mut self,
+        version: ModelVersion,
+        regions: Option<&[RegionName]>,
+        now: Monotonic,
+    ) -> bool {
+        self.catch_up(version, now);
+        let mut pools = self.index.regions.iter().zip(self.index.pools(version));
+        pools.any(|(region, pool)| {
+            pool.is_ready() && regions.is_none_or(|regions| regions.contains(&region.name))
+        })
     }
 
     /// Prompt tokens per second of all nodes together, from recent load reports. Work that the nodes already have is

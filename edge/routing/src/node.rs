@@ -220,6 +220,10 @@ impl NodeHealth {
         !self.is_down() && self.readiness(version, now) == Readiness::Ready
     }
 
+    pub fn serves_any(&self, now: Monotonic) -> bool {
+        self.versions.keys().any(|version| self.serves(*version, now))
+    }
+
     /// True if it has as many requests of this edge as its `slots` allow, and none can be preempted, or if it has asked for
     /// a pause.
     pub(crate) fn is_full(&self, version: ModelVersion, now: Monotonic) -> bool {

@@ -161,10 +161,14 @@ impl Pool {
         }
     }
 
+    pub(crate) fn is_ready(&self) -> bool {
+        self.sums.ready > 0 || !self.full.is_empty()
+    }
+
     /// Only a pool that has served can be lost. Otherwise a starting edge or a new deployment would look like an
     /// outage until the first replica is ready.
     pub(crate) fn note_ready(&mut self) {
-        self.had_ready |= !self.is_idle && (self.sums.ready > 0 || !self.full.is_empty());
+        self.had_ready |= !self.is_idle && self.is_ready();
     }
 
     /// Records when the pool loses its last healthy node, and when one returns.
@@ -174,7 +178,7 @@ impl Pool {
             if self.had_ready && self.lost_at.is_none() {
                 self.lost_at = Some(now);
             }
-        } else if (self.sums.ready > 0 || !self.full.is_empty()) && self.lost_at.take().is_some() {
+        } else if self.is_ready() && self.lost_at.take().is_some() {
             self.returned_at = Some(now);
         }
     }

@@ -150,6 +150,11 @@ impl Round {
         self.attempts -= withdrawn;
     }
 
+    /// Does not count the last attempt. Its node is still avoided.
+    pub fn forgive(&mut self) {
+        self.attempts = self.attempts.saturating_sub(1);
+    }
+
     /// Replaces the time of the round, for answers that take longer than others to begin.
     #[must_use]
     pub fn within(self, time: Duration, now: Monotonic) -> Self {

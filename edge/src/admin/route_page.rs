@@ -33,6 +33,10 @@ pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, Canno
         }
         None => (None, Priority::default()),
     };
+    let regions = match &query.tenant {
+        Some(tenant) => table.regions_for(query.model.as_str(), tenant, regions.as_deref()),
+        None => None,
+    };
     let priority = query.priority.unwrap_or(usual);
     let prompt_tokens = query.prompt_tokens.unwrap_or(PROMPT_TOKENS_USUAL);
     let now = edge.clock.now();

@@ -8,6 +8,7 @@ use super::Attempts;
 use super::attempt::Attempt;
 use super::resume::Resumed;
 use crate::decision_log::Event;
+use crate::demand::Counted;
 use crate::request::refusal::Refusal;
 use parking_lot::Mutex;
 use routing::round::ATTEMPT_TIME_MIN;
@@ -22,8 +23,8 @@ use types::{ModelVersion, NodeKey, Priority, TenantName};
 #[derive(Default)]
 pub(crate) struct Held {
     state: Mutex<State>,
-    /// Notified when a request at a server has ended.
-    pub(super) slot_freed: Notify,
+    /// Notified when a request at a server has ended, or a replica that requests wait for is ready.
+    pub(crate) slot_freed: Notify,
 }
 
 #[derive(Default)]
@@ -44,7 +45,7 @@ struct Lane {
 
 /// Lower ranks let higher ones ask first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Rank {
+pub(super) enum Rank {
     NewBatch,
     /// It has been preempted, or an attempt has failed.
     BegunBatch,
@@ -66,51 +67,77 @@ impl<'a> Attempts<'a> {
         purpose: Purpose,
         resumed: Option<&Resumed>,
     ) -> Result<Box<Attempt<'a>>, Refusal> {
-        let is_batch = self.admitted.priority == Priority::Batch;
-        if !is_batch || !self.edge.held.has_lane(|lane| lane.version == self.admitted.version) {
-            match self.choose(tried, purpose, resumed) {
-                Err(Refusal::NoRoute(NoRoute::Busy)) => {}
-                chosen => return chosen,
-            }
-        }
+        let (is_batch, version) = (self.admitted.priority == Priority::Batch, self.admitted.version);
         let rank = match (is_batch, self.count) {
             (true, 0) => Rank::NewBatch,
             (true, _) => Rank::BegunBatch,
             (false, _) => Rank::HigherClass,
         };
+        // New requests must not take each slot that those in a lane have waited for.
+        let has_own_lane =
+            || self.edge.held.has_lane(|it| it.version == version && it.tenant == self.admitted.tenant);
+        let refused = if is_batch && self.edge.held.has_lane(|lane| lane.version == version) {
+            NoRoute::Busy
+        } else if self.admitted.hold.is_some() && self.count == 0 && has_own_lane() {
+            self.refusal_now()
+        } else {
+            match self.choose(tried, purpose, resumed) {
+                Err(Refusal::NoRoute(refused))
+                    if refused == NoRoute::Busy || self.may_scale_away(&refused) =>
+                {
+                    refused
+                }
+                chosen => return chosen,
+            }
+        };
+        if refused != NoRoute::Busy {
+            return Box::pin(self.wait_for_replica(refused, rank, tried, purpose, resumed)).await;
+        }
         let left = self.round.deadline().since(self.edge.clock.now());
         let (began, _counted) = (Instant::now(), self.edge.metrics.held_requests.guard());
         // Boxed, because most requests never wait.
         let chosen = Box::pin(tokio::time::timeout(
             if is_batch { BATCH_WAIT_MAX } else { left.saturating_sub(ATTEMPT_TIME_MIN) },
-            self.wait_in_lane(rank, tried, purpose, resumed, began),
+            self.wait_in_lane(rank, false, tried, purpose, resumed, began),
         ));
-        chosen.await.unwrap_or(Err(NoRoute::Busy.into()))
+        match chosen.await {
+            // The model has lost its last replica meanwhile, or had none when this joined the others.
+            Ok(Err(Refusal::NoRoute(refused))) if self.may_scale_away(&refused) => {
+                Box::pin(self.wait_for_replica(refused, rank, tried, purpose, resumed)).await
+            }
+            chosen => chosen.unwrap_or(Err(NoRoute::Busy.into())),
+        }
     }
 
-    async fn wait_in_lane(
+    /// With `is_cold`, it also waits for replicas, and that does not count towards the time for its first token.
+    pub(super) async fn wait_in_lane(
         &mut self,
         rank: Rank,
+        is_cold: bool,
         tried: &[NodeKey],
         purpose: Purpose,
         resumed: Option<&Resumed>,
         mut since: Instant,
     ) -> Result<Box<Attempt<'a>>, Refusal> {
         let (held, version) = (&self.edge.held, self.admitted.version);
-        let place =
-            held.enter(Lane { version, tenant: self.admitted.tenant.clone(), rank }).ok_or(NoRoute::Busy)?;
+        let place = held
+            .enter(Lane { version, tenant: self.admitted.tenant.clone(), rank }, is_cold)
+            .ok_or(NoRoute::Busy)?;
         self.decision.add(Event::Held);
+        let _waiting = self.admitted.counted.as_ref().map(Counted::waiting);
         let _first = place.turn.as_ref().expect("only dropping takes it").lock().await;
         loop {
             let freed = held.slot_freed.notified();
             if held.has_lane(|lane| lane.version == version && lane.rank > rank) {
                 tokio::time::sleep(HEAD_START).await;
             }
-            if rank != Rank::HigherClass {
+            if rank != Rank::HigherClass || is_cold {
                 self.round.postpone(std::mem::replace(&mut since, Instant::now()).elapsed());
             }
             match self.choose(tried, purpose, resumed) {
-                Err(Refusal::NoRoute(NoRoute::Busy)) => {
+                Err(Refusal::NoRoute(refused))
+                    if refused == NoRoute::Busy || is_cold && self.may_scale_away(&refused) =>
+                {
                     drop(tokio::time::timeout(ASK_AGAIN_AFTER, freed).await);
                 }
                 chosen => return chosen,
@@ -136,10 +163,10 @@ impl Held {
     }
 
     /// `None` if too many requests wait.
-    fn enter(&self, lane: Lane) -> Option<Place<'_>> {
+    fn enter(&self, lane: Lane, is_cold: bool) -> Option<Place<'_>> {
         let mut state = self.state.lock();
-        // Batch requests must not take the places of others.
-        let is_full = state.requests >= REQUESTS_MAX && lane.rank == Rank::NewBatch;
+        // Those that may wait for minutes must not take the places of others.
+        let is_full = state.requests >= REQUESTS_MAX && (is_cold || lane.rank == Rank::NewBatch);
         if is_full || state.lanes.get(&lane).is_some_and(|turn| Arc::strong_count(turn) > LANE_REQUESTS_MAX) {
             return None;
         }
@@ -181,7 +208,7 @@ mod tests {
         let (held, version) = (Held::default(), ModelVersion::from_digest([1; 32]));
         let fill = |tenant: usize, rank| -> Vec<Place<'_>> {
             let lane = Lane { version, tenant: format!("t{tenant}").parse().unwrap(), rank };
-            std::iter::from_fn(|| held.enter(lane.clone())).collect()
+            std::iter::from_fn(|| held.enter(lane.clone(), false)).collect()
         };
         let batch = [0, 1, 2, 3, 4].map(|tenant| fill(tenant, Rank::NewBatch));
         assert_eq!(batch.each_ref().map(Vec::len), [2048, 2048, 2048, 2048, 0]);

@@ -107,7 +107,7 @@ impl<'a> Attempts<'a> {
         round: Round,
         progress: &Progress,
     ) -> Result<Box<Answering<'a>>, Unsaved> {
-        self.round = round;
+        (self.round, self.missed) = (round, None);
         let kept = progress.kept().map_err(Unsaved::NotResumable)?;
         if progress.delivered().joins.count >= RESUMES_MAX {
             return Err(Unsaved::TooOften);

@@ -2,6 +2,7 @@
 //! record.
 
 use crate::Edge;
+use crate::demand::Counted;
 use crate::network::client::Client;
 use crate::quota::charge::ExpectedUse;
 use crate::quota::estimate::Size;
@@ -14,8 +15,9 @@ use crate::tenant_table::Caller;
 use openai::Endpoint;
 use openai::view::Shape;
 use routing::{Model, Prefix, RoutingTable, Waits};
+use std::time::Duration;
 use types::intent::{EnginePriority, NearAction, PromptCache, Resume};
-use types::{ModelName, ModelVersion, Price, Priority, RequestId, TenantName, UnixMs};
+use types::{ModelName, ModelVersion, Price, Priority, RegionName, RequestId, TenantName, UnixMs};
 
 /// The parameters of a request that the edge needs to know.
 pub(crate) struct Parameters<'a> {
@@ -80,6 +82,10 @@ pub(crate) struct Admitted {
     pub(crate) tenant: TenantName,
     /// The most tokens that the tenant's policy allows near a limit. Servers without an agent do not get it.
     pub(crate) max_tokens: Option<u32>,
+    /// How long it may wait for a replica; `None` unless its model is scaled.
+    pub(crate) hold: Option<Duration>,
+    /// Set once it is within its tenant's limits.
+    pub(crate) counted: Option<Counted>,
 }
 
 impl Admitted {
@@ -106,12 +112,15 @@ pub(crate) async fn admit(
     record: &mut Record<'_>,
 ) -> Result<Admitted, Refusal> {
     let Parameters { answers, max_tokens, size, .. } = parameters;
-    let mut admitted = prepare(edge, caller, parameters, record)?;
+    let table = edge.routing_table()?;
+    let regions = table.regions_for(caller.resolve(parameters.model), &caller.tenant, caller.regions());
+    let mut admitted = prepare(edge, &table, caller, regions.as_deref(), parameters, record)?;
     let tokens = edge.estimates.expected(admitted.version, size, max_tokens, answers);
     admitted.usual_prompt = tokens.usual_prompt;
     let model = admitted.model.as_str();
     let reservation = reserve(edge, caller, ExpectedUse { model, tokens, price: admitted.price }).await?;
     client.tell_limits(degrade(edge, caller, &mut admitted, &reservation));
+    admitted.counted = Some(edge.flows.count(&admitted.model, regions.as_deref(), admitted.priority));
     // With several answers, their lengths are known only as a sum.
     let is_unbounded = max_tokens.is_none() && answers <= 1;
     record.reserved(reservation, admitted.price, size, is_unbounded);
@@ -132,17 +141,20 @@ pub(crate) async fn admit(
 /// Collects what all attempts of the request have in common.
 fn prepare(
     edge: &Edge,
+    table: &RoutingTable,
     caller: &Caller,
+    regions: Option<&[RegionName]>,
     parameters: Parameters<'_>,
     record: &mut Record<'_>,
 ) -> Result<Admitted, Refusal> {
-    let table = edge.routing_table()?;
-    let (name, model) = model(&table, caller, parameters.model)?;
-    let version = routing::version(&mut edge.health(), model, caller.regions(), edge.clock.now());
+    let (name, model) = model(table, caller, parameters.model)?;
+    let version = routing::version(&mut edge.health(), model, regions, edge.clock.now());
     record.version_chosen(version);
     Ok(Admitted {
         endpoint: parameters.endpoint,
         is_aliased: name.as_str() != parameters.model,
+        hold: table.scaled.get(&name).map(|scaled| scaled.hold),
+        counted: None,
         model: name,
         version,
         price: table.prices.get(&version).copied(),
@@ -197,8 +209,9 @@ pub(crate) fn model(
     if !caller.may_use(resolved) {
         return Err(Refusal::ModelNotAllowed { model: shown(name) });
     }
+    let regions = table.regions_for(resolved, &caller.tenant, caller.regions());
     let model =
-        table.models.get_key_value(resolved).filter(|(_, model)| table.is_placed(model, caller.regions()));
+        table.models.get_key_value(resolved).filter(|(_, model)| table.is_placed(model, regions.as_deref()));
     model
         .map(|(name, model)| (name.clone(), *model))
         .ok_or_else(|| Refusal::UnknownModel { model: shown(name) })

@@ -69,6 +69,8 @@ pub(crate) enum Refusal {
     ServersLimited { retry_after: Option<Duration> },
     #[error(transparent)]
     NoRoute(#[from] NoRoute),
+    #[error("the model is starting; try again in {} s", retry_after.as_secs_f64().ceil().max(1.0))]
+    Starting { retry_after: Duration },
     /// The log has the edge's reasons. Clients do not get them, because they name regions; only what a server has `said`.
     #[error("no engine responded in {attempts} attempt(s); try again{}", last_error(said.as_deref()))]
     AttemptsFailed { attempts: u32, retry_after: Option<Duration>, said: Option<String> },
@@ -113,6 +115,7 @@ impl Refusal {
             Self::NotServed { .. } => (404, REQUEST, "unsupported_endpoint"),
             Self::NoRoute(NoRoute::Residency) => (403, REQUEST, "no_allowed_region"),
             Self::NoRoute(_) => (503, SERVER, "no_capacity"),
+            Self::Starting { .. } => (503, SERVER, "model_starting"),
             Self::AttemptsFailed { .. } => (503, SERVER, "upstream_failed"),
             Self::UsageLogFull => (503, SERVER, "usage_log_full"),
         };
@@ -131,6 +134,7 @@ impl Refusal {
                 guessed(wait)
             }
             Self::NoRoute(NoRoute::RateLimited { wait }) => *wait,
+            Self::Starting { retry_after } => Duration::from_secs(1).max(*retry_after),
             Self::OverLimit(over) => over.wait?,
             Self::ServersLimited { retry_after } => retry_after.unwrap_or(Duration::from_secs(1)),
             Self::NoRoute(NoRoute::Residency) => return None,

@@ -1,0 +1,111 @@
+//! Lets a request wait at the edge while its scaled model has no replica that is ready, or none with a free slot.
+//!
+//! It is rejected as soon as it is clear that the wait would be too long, with the time that is really left. The replica
+//! starts all the same.
+
+use super::attempt::{Attempt, NodeFailed};
+use super::hold::Rank;
+use super::resume::Resumed;
+use super::{Attempts, allowed};
+use crate::Edge;
+use crate::request::admit::Admitted;
+use crate::request::refusal::Refusal;
+use crate::waking::AGAIN_AFTER;
+use routing::round::Stage;
+use routing::{Choice, Health, NoRoute, NodeHealth, Purpose, Reason};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+use types::NodeKey;
+
+/// The replicas that a request has found gone. They come and go faster than probes notice.
+pub(super) struct Missed {
+    first_at: Instant,
+    recent: Vec<(NodeKey, Instant)>,
+}
+
+impl<'a> Attempts<'a> {
+    /// For as long as a request may wait, an attempt that finds no engine is part of that wait and not counted.
+    pub(super) fn note_miss(&mut self, failed: &NodeFailed) {
+        let (Some(hold), Some(node), Stage::NotReached) = (self.admitted.hold, &failed.node, failed.stage)
+        else {
+            return;
+        };
+        let now = Instant::now();
+        let missed =
+            self.missed.get_or_insert_with(|| Box::new(Missed { first_at: now, recent: Vec::new() }));
+        missed.recent.retain(|(_, at)| now < *at + PROBES_KNOW_IN);
+        if now < missed.first_at + hold {
+            missed.recent.push((node.clone(), now));
+            self.round.forgive();
+        }
+    }
+
+    /// One dead node is worth a try. After that, a replica that starts is the better hope.
+    pub(super) fn is_futile(&self, choice: &Choice, health: &Health, tried: &[NodeKey]) -> bool {
+        let is_down = || {
+            choice.reason == Reason::LastResort && health.node(&choice.node).is_some_and(NodeHealth::is_down)
+        };
+        let mut missed = self.missed.iter().flat_map(|missed| &missed.recent);
+        self.admitted.hold.is_some()
+            && !tried.is_empty()
+            && (is_down() || missed.any(|(node, at)| *node == choice.node && at.elapsed() < PROBES_KNOW_IN))
+    }
+
+    /// Whether the planner may end this refusal. A region without pods has no nodes at all.
+    pub(super) fn may_scale_away(&self, refused: &NoRoute) -> bool {
+        use NoRoute::{Drained, Draining, Full, NoNodes, NotReady, Residency};
+        self.admitted.hold.is_some()
+            && matches!(refused, Full | NotReady | Draining | Drained | NoNodes | Residency)
+    }
+
+    /// What a request that queues behind others waits for.
+    pub(super) fn refusal_now(&self) -> NoRoute {
+        let (edge, residency) = (self.edge, self.edge.tenants.residency(&self.admitted.tenant));
+        let serves = edge.routing_table().is_ok_and(|table| {
+            let regions = allowed(&table, self.admitted, &residency);
+            edge.health().is_served(self.admitted.version, regions.as_deref(), edge.clock.now())
+        });
+        if serves { NoRoute::Full } else { NoRoute::NotReady }
+    }
+
+    pub(super) async fn wait_for_replica(
+        &mut self,
+        refused: NoRoute,
+        rank: Rank,
+        tried: &[NodeKey],
+        purpose: Purpose,
+        resumed: Option<&Resumed>,
+    ) -> Result<Box<Attempt<'a>>, Refusal> {
+        let (edge, admitted, began) = (self.edge, self.admitted, Instant::now());
+        let hold = admitted.hold.unwrap_or_default();
+        // A client that is reading a response expects it to go on.
+        let until = self.missed.as_ref().map_or(began, |missed| missed.first_at)
+            + if purpose == Purpose::Resume { hold.min(admitted.waits.stall) } else { hold };
+        let _counted = edge.metrics.held_requests.guard();
+        let in_lane = self.wait_in_lane(rank, true, tried, purpose, resumed, began.into_std());
+        if refused == NoRoute::Full {
+            return timeout_at(until, in_lane).await.unwrap_or(Err(refused.into()));
+        }
+        tokio::select! {
+            biased;
+            chosen = in_lane => chosen,
+            retry_after = keep_waking(edge, admitted, until) => {
+                Err(retry_after.map_or(refused.into(), |retry_after| Refusal::Starting { retry_after }))
+            }
+        }
+    }
+}
+
+/// Returns when no replica will be ready by `until`: with the time that it still needs, unless none comes at all.
+async fn keep_waking(edge: &Edge, admitted: &Admitted, until: Instant) -> Option<Duration> {
+    loop {
+        let (table, residency) = (edge.routing_table().ok()?, edge.tenants.residency(&admitted.tenant));
+        let left = edge.wake(&admitted.model, allowed(&table, admitted, &residency).as_deref()).await?;
+        let Some(slack) = until.checked_duration_since(Instant::now() + left) else { return Some(left) };
+        drop(table);
+        sleep(AGAIN_AFTER.min(slack + left)).await;
+    }
+}
+
+/// Nodes that requests wait for are probed far more often than that.
+const PROBES_KNOW_IN: Duration = Duration::from_millis(250);

@@ -1,0 +1,119 @@
+//! Wakes a replica for requests that have none, and knows how long they would wait. [`routing::wake`] decides which.
+
+use crate::Edge;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use routing::wake::{Awaited, awaited};
+use routing::{RoutingTable, ScaledReplica};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use types::fleet::Waking;
+use types::{ModelName, NodeKey, NodeName, RegionName, header};
+
+#[derive(Default)]
+pub(crate) struct Wakes {
+    /// By model, and replica if that has an agent. One request at a time asks the agent, and the others use its answer.
+    starts: Mutex<HashMap<(ModelName, Option<NodeName>), Entry>>,
+    /// The nodes that requests wait for, and until when that is known.
+    awaited: Mutex<HashMap<NodeKey, Instant>>,
+    /// Notified when a node is added to them.
+    pub(crate) awaits_more: Notify,
+}
+
+struct Entry {
+    start: Arc<tokio::sync::Mutex<Start>>,
+    expires: Instant,
+}
+
+struct Start {
+    began: Instant,
+    is_quick: bool,
+    asked_at: Option<Instant>,
+}
+
+impl Wakes {
+    pub(crate) fn is_awaited(&self, node: &NodeKey) -> bool {
+        self.awaited.lock().get(node).is_some_and(|until| Instant::now() < *until)
+    }
+
+    fn wait_for(&self, nodes: Vec<NodeKey>, now: Instant) {
+        let mut awaited = self.awaited.lock();
+        awaited.retain(|_, until| now < *until);
+        let before = awaited.len();
+        awaited.extend(nodes.into_iter().map(|node| (node, now + 2 * AGAIN_AFTER)));
+        if awaited.len() > before {
+            self.awaits_more.notify_waiters();
+        }
+    }
+
+    /// It is remembered for as long as a start takes, so that a client that comes back is told the rest.
+    fn start(
+        &self,
+        key: (ModelName, Option<NodeName>),
+        usual: Duration,
+        now: Instant,
+    ) -> Arc<tokio::sync::Mutex<Start>> {
+        let mut starts = self.starts.lock();
+        starts.retain(|_, entry| now < entry.expires);
+        let entry = starts.entry(key).or_insert_with(|| Entry {
+            start: Arc::new(Start { began: now, is_quick: false, asked_at: None }.into()),
+            expires: now + usual,
+        });
+        entry.expires = entry.expires.max(now + 2 * AGAIN_AFTER);
+        entry.start.clone()
+    }
+}
+
+impl Edge {
+    /// Returns how long a replica will probably take, which is zero if that is not known, or `None` if none will come. To
+    /// be repeated after [`AGAIN_AFTER`] for as long as a request waits.
+    pub(crate) async fn wake(&self, model: &ModelName, regions: Option<&[RegionName]>) -> Option<Duration> {
+        let (table, now) = (self.routing_table.load_full()?, Instant::now());
+        let Awaited { replica, nodes, start: usual } =
+            awaited(&table, &self.health(), table.scaled.get(model)?, regions, &self.region)?;
+        let (replica, usual) =
+            (replica.filter(|replica| !replica.agents.is_empty()), usual.unwrap_or_default());
+        self.wakes.wait_for(nodes, now);
+        let start = self.wakes.start((model.clone(), replica.as_ref().map(|it| it.name.clone())), usual, now);
+        let mut start = start.lock().await;
+        if let Some(replica) = replica.filter(|_| start.asked_at.is_none_or(|at| at + AGAIN_AFTER <= now)) {
+            if let Some(Waking { elapsed_ms, is_quick }) = self.ask_agents(&table, &replica).await {
+                let began = Instant::now().checked_sub(Duration::from_millis(elapsed_ms));
+                (start.began, start.is_quick) = (began.unwrap_or(start.began), is_quick);
+            }
+            start.asked_at = Some(Instant::now());
+        }
+        Some(if start.is_quick { Duration::ZERO } else { usual.saturating_sub(start.began.elapsed()) })
+    }
+
+    /// Returns the answer of the one that gets the requests.
+    async fn ask_agents(&self, table: &RoutingTable, replica: &ScaledReplica) -> Option<Waking> {
+        let (path, headers) = (
+            format!("{}{}", header::WAKE_PATH, replica.name),
+            [(header::PROTOCOL, header::PROTOCOL_VERSION)],
+        );
+        let ask = async |agent: &NodeKey| {
+            let sent =
+                self.upstreams.send(table.nodes.get(agent)?, "POST", &path, &headers, Bytes::new(), ASK_MAX);
+            let mut answer = sent.await.ok()?;
+            let (status, body) = (answer.status(), answer.read_all(ANSWER_BYTES_MAX, ASK_MAX).await.ok()??);
+            self.upstreams.release(answer).await;
+            serde_json::from_slice(&body).ok().filter(|_| status == 200)
+        };
+        let mut asks = Vec::new();
+        for agent in &replica.agents {
+            asks.push(ask(agent));
+        }
+        tokio::time::timeout(ASK_MAX, join_all(asks)).await.ok()?.into_iter().next()?
+    }
+}
+
+/// The agent may have been restarted, or the planner may have chosen another replica.
+pub(crate) const AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// A handshake across the world.
+const ASK_MAX: Duration = Duration::from_secs(1);
+const ANSWER_BYTES_MAX: usize = 4 << 10;
