@@ -104,9 +104,18 @@ enum Command {
     /// Register models and their versions, and set prices
     #[command(subcommand)]
     Model(commands::model::Model),
-    /// Deploy model versions to regions
+    /// Deploy models to regions, and set how they scale
     #[command(subcommand)]
     Deployment(commands::deployment::Deployment),
+    /// Show used and free GPUs by region and type
+    Capacity(commands::ClusterOptions),
+    /// Show whether the other regions would carry a lost one's load
+    ///
+    /// Each residency class is judged alone. Exits with 1 unless all would be served.
+    Headroom(commands::fleet::Headroom),
+    /// Explain the number of replicas of each scaled model
+    #[command(subcommand)]
+    Plan(commands::fleet::Plan),
     /// List regions, drain and undrain them
     #[command(subcommand)]
     Region(commands::region::Region),
@@ -187,6 +196,12 @@ enum Command {
         /// Instead, check that the role runs and is ready
         #[arg(long)]
         ready: bool,
+    },
+    /// Run the self-test of one GPU; region agents and `doctor` do this in a child process
+    #[command(hide = true)]
+    GpuTest {
+        /// As `nvidia-smi -L` shows it
+        uuid: String,
     },
     /// Print a completion script for a shell
     ///
@@ -358,6 +373,10 @@ impl Cli {
             Command::Key(key) => key.run()?,
             Command::Model(model) => model.run()?,
             Command::Deployment(deployment) => deployment.run()?,
+            Command::Capacity(at) => commands::fleet::capacity(&at)?,
+            Command::Headroom(headroom) => return headroom.run(),
+            Command::Plan(plan) => plan.run()?,
+            Command::GpuTest { uuid } => gpu::self_test(&uuid)?,
             Command::Region(region) => region.run()?,
             Command::Cluster(cluster) => cluster.run()?,
             Command::Member(member) => member.run()?,

@@ -15,6 +15,7 @@ pub mod confirm;
 pub mod context;
 pub mod deployment;
 pub mod drain;
+pub mod fleet;
 pub mod get;
 pub mod hints;
 pub mod hosts;

@@ -1,5 +1,6 @@
-//! `rhumb doctor`: looks at this [`host`] and at the cluster, and names each fault with what to do about it.
+//! `rhumb doctor`: looks at this [`host`], its [`gpus`] and the cluster, and names each fault with what to do about it.
 
+mod gpus;
 mod host;
 
 use crate::commands::{ClusterOptions, context};
@@ -75,9 +76,13 @@ impl Diagnosis {
 
 #[tokio::main(flavor = "current_thread")]
 async fn cluster_findings(context: &Path) -> anyhow::Result<Vec<Finding>> {
-    let status = operator::status::read(&context::connect(context).await?).await;
+    let cluster = context::connect(context).await?;
+    let mut status = operator::status::read(&cluster).await;
     for error in &status.errors {
         say!("{error}");
+    }
+    if status.cluster.is_some() {
+        status.findings.extend(operator::fleet::gpu_findings(&cluster).await);
     }
     Ok(status.findings)
 }

@@ -37,11 +37,17 @@ enum Source {
 /// Independent arrivals, as from many clients.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Poisson {
-    /// Average number per second.
-    pub rate: f64,
+    pub rate: Rate,
     pub duration: Duration,
     pub prompt_tokens: Span,
     pub output_tokens: Span,
+}
+
+/// Average arrivals per second: `20`, or `1..50` for a rate that changes evenly from the start to the end.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Rate {
+    pub first: f64,
+    pub last: f64,
 }
 
 /// How to replay a trace.
@@ -157,7 +163,7 @@ impl Iterator for Schedule {
         let (at, prompt, output_tokens) = match source {
             Source::Poisson { wish, at } => {
                 // 1 - u is above 0, so its logarithm exists.
-                let wait = -(1.0 - rng.f64()).ln() / wish.rate;
+                let wait = wish.time_for(-(1.0 - rng.f64()).ln(), *at);
                 *at += Duration::from_secs_f64(wait.min(wish.duration.as_secs_f64()));
                 if *at >= wish.duration {
                     return None;
@@ -174,6 +180,38 @@ impl Iterator for Schedule {
         *number += 1;
         // Random, not in turn: only a random part of Poisson arrivals is again Poisson.
         Some(Arrival { at, target: rng.usize(..self.targets), prompt, output_tokens })
+    }
+}
+
+impl Poisson {
+    /// The seconds from `at` in which this many arrivals are expected. Infinite if a falling rate never brings them.
+    fn time_for(&self, arrivals: f64, at: Duration) -> f64 {
+        let slope = (self.rate.last - self.rate.first) / self.duration.as_secs_f64();
+        let now = self.rate.first + slope * at.as_secs_f64();
+        let then_squared = now * now + 2.0 * slope * arrivals;
+        if then_squared < 0.0 { f64::INFINITY } else { 2.0 * arrivals / (now + then_squared.sqrt()) }
+    }
+}
+
+impl FromStr for Rate {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (first, last) = text.split_once("..").unwrap_or((text, text));
+        let number = |text: &str| text.parse().ok().filter(|number| (0.0..=RATE_MAX).contains(number));
+        let rate = number(first).zip(number(last)).map(|(first, last)| Self { first, last });
+        rate.filter(|rate| rate.first + rate.last > 0.0).ok_or_else(|| {
+            format!("must be a number above 0 and at most {RATE_MAX} per second, or a ramp such as 1..50")
+        })
+    }
+}
+
+impl fmt::Display for Rate {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.first.total_cmp(&self.last).is_eq() {
+            true => write!(formatter, "{}", self.first),
+            false => write!(formatter, "{} to {}", self.first, self.last),
+        }
     }
 }
 
@@ -215,6 +253,8 @@ impl fmt::Display for Span {
 
 /// A week is the longest useful test; memory grows slowly with the length of a run.
 pub const LENGTH_MAX: Duration = Duration::from_secs(7 * 86_400);
+/// One process can send some tens of thousands per second.
+const RATE_MAX: f64 = 100_000.0;
 /// A million words are a body of 6 MB.
 pub const SPAN_MAX: u64 = 1_000_000;
 
@@ -224,7 +264,7 @@ mod tests {
     use crate::trace;
 
     const POISSON: Poisson = Poisson {
-        rate: 50.0,
+        rate: Rate { first: 50.0, last: 50.0 },
         duration: Duration::from_secs(400),
         prompt_tokens: Span { min: 16, max: 64 },
         output_tokens: Span { min: 32, max: 32 },
@@ -238,6 +278,17 @@ mod tests {
     fn the_same_seed_gives_the_same_arrivals() {
         assert_eq!(arrivals(7), arrivals(7));
         assert_ne!(arrivals(7), arrivals(8));
+    }
+
+    #[test]
+    fn a_ramp_has_a_quarter_of_its_arrivals_in_its_slower_half() {
+        for (ramp, share) in [("0..100", 0.25), ("100..0", 0.75)] {
+            let all =
+                Vec::from_iter(Schedule::poisson(Poisson { rate: ramp.parse().unwrap(), ..POISSON }, 1, 7));
+            let early = all.iter().filter(|arrival| arrival.at < POISSON.duration / 2).count();
+            assert!(all.len().abs_diff(20_000) < 500, "{ramp}: {}", all.len());
+            assert!((early as f64 / all.len() as f64 - share).abs() < 0.01, "{ramp}: {early}");
+        }
     }
 
     #[test]

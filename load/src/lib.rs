@@ -21,7 +21,7 @@ pub mod target;
 pub mod trace;
 
 use anyhow::Context;
-use arrivals::{Clipped, LENGTH_MAX, Playback, Poisson, SPAN_MAX, Schedule, Span};
+use arrivals::{Clipped, LENGTH_MAX, Playback, Poisson, Rate, SPAN_MAX, Schedule, Span};
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
 use disk::files;
@@ -66,10 +66,10 @@ use trace::Form;
 #[group(skip)]
 #[command(verbatim_doc_comment, after_long_help = EXAMPLES)]
 pub struct Load {
-    /// Average arrivals per second, over all regions together; the gaps are exponential (Poisson)
-    #[arg(long, value_name = "R", default_value = "10", value_parser = rate, allow_negative_numbers = true)]
+    /// Average arrivals per second, over all regions together; the gaps are exponential (Poisson). 1..50 is a ramp
+    #[arg(long, value_name = "R", default_value = "10", allow_negative_numbers = true)]
     #[arg(conflicts_with = "trace", help_heading = ARRIVALS)]
-    rate: f64,
+    rate: Rate,
     /// How long to send requests; the run ends when all have finished [default: 30s, or the whole trace]
     #[arg(long, value_name = "TIME", value_parser = duration_of_run, help_heading = ARRIVALS)]
     duration: Option<Duration>,
@@ -319,18 +319,9 @@ fn seconds(length: Duration) -> String {
     format!("{} s", length.as_millis() as f64 / 1000.0)
 }
 
-fn rate(text: &str) -> Result<f64, String> {
-    positive(text, RATE_MAX)
-        .ok_or_else(|| format!("must be a number above 0 and at most {RATE_MAX} per second"))
-}
-
 fn speed(text: &str) -> Result<f64, String> {
-    let speed = positive(text, SPEED_MAX).filter(|speed| *speed >= 1.0 / SPEED_MAX);
+    let speed = text.parse().ok().filter(|speed| (1.0 / SPEED_MAX..=SPEED_MAX).contains(speed));
     speed.ok_or_else(|| format!("must be a number from {} to {SPEED_MAX}", 1.0 / SPEED_MAX))
-}
-
-fn positive(text: &str, max: f64) -> Option<f64> {
-    text.parse().ok().filter(|number: &f64| *number > 0.0 && *number <= max)
 }
 
 fn duration_of_run(text: &str) -> Result<Duration, String> {
@@ -350,14 +341,13 @@ const REQUESTS: &str = "Requests";
 const EXAMPLES: &str = "\
 Examples:
   rhumb load --rate 20 --duration 1m --region us-east,eu-west
+  rhumb load --rate 1..50 --duration 2m
   rhumb load --trace azure_llm_2023_conv.csv --speed 2 --duration 5m
   rhumb load --trace mooncake_conversation.jsonl --block-tokens 16 --record requests.jsonl
   rhumb load --rate 500 --no-stream --output-tokens 1 --json
   RHUMB_KEY=… rhumb load --url https://api.example.com/v1 --model llama --prompt-tokens 512..2048";
 
 const DURATION_DEFAULT: Duration = Duration::from_secs(30);
-/// One process can send some tens of thousands per second.
-const RATE_MAX: f64 = 100_000.0;
 const SPEED_MAX: f64 = 10_000.0;
 const IN_FLIGHT_MAX: u64 = 1_000_000;
 /// Together three quarters of the built-in model's context, to leave room for the template and rounding.
@@ -402,7 +392,8 @@ mod tests {
 
     #[test]
     fn numbers_out_of_reach_are_wrong_usage() {
-        for bad in ["0", "-1", "1e9", "NaN", "inf", "", "ten"] {
+        let rate = |text: &str| text.parse::<Rate>().map(|rate| rate.last);
+        for bad in ["0", "-1", "1e9", "NaN", "inf", "", "ten", "0..0", "1.."] {
             assert!(rate(bad).is_err() && speed(bad).is_err(), "{bad}");
         }
         assert_eq!((rate("0.5"), rate("100000"), speed("0.0001")), (Ok(0.5), Ok(100_000.0), Ok(0.0001)));

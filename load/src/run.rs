@@ -132,7 +132,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/v1", listener.local_addr().unwrap());
         let wish = Poisson {
-            rate: 200.0,
+            rate: "200".parse().unwrap(),
             duration: Duration::from_millis(500),
             prompt_tokens: Span { min: 8, max: 8 },
             output_tokens: Span { min: 1, max: 1 },

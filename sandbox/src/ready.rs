@@ -204,7 +204,7 @@ pub async fn now(role: Role, host: &Host, key: &ApiKey) -> Result<(), String> {
                 }
             }
             expect_ok("/readyz", probe::get(host.admin(role), "/readyz").await)?;
-            replicas::serves(&report, report.wanted as usize)
+            replicas::serves(&report, report.required() as usize)
         }
         Role::ControlPlane => expect_ok("/readyz", probe::get(host.admin(role), "/readyz").await),
         Role::Edge => {

@@ -399,7 +399,7 @@ mod tests {
         let layout = Layout::new(0, "us-east,eu-west,ap-south".parse().unwrap());
         let newer = Seed::new(&layout, "c", (&key(), false), &newer, None);
         let current = done(current.clone(), &newer.plan(&current));
-        assert_eq!(deployment(&current).version, ModelVersion::from_digest([8; 32]));
+        assert_eq!(deployment(&current).version, Some(ModelVersion::from_digest([8; 32])));
     }
 
     #[test]

@@ -109,9 +109,13 @@ impl Probed {
         if let Some(known) = cluster.nodes.iter_mut().flatten().find(|node| node.name == own.name) {
             known.clone_from(&own);
         }
-        let is_in_use = |node: &&Node| cluster.server(&node.name).is_some_and(|server| !server.drained);
+        let is_in_use = |node: &&Node| match cluster.server(&node.name) {
+            Some(server) => !server.drained,
+            // A pod.
+            None => node.name != own.name && node.state == State::Serving,
+        };
         let nodes: Vec<Node> =
-            cluster.nodes.iter().flatten().filter(is_in_use).cloned().chain([own]).collect();
+            cluster.nodes.iter().flatten().filter(is_in_use).cloned().chain([own.clone()]).collect();
         let mut region = Region::new(self.host.region.clone(), &nodes);
         let (voters, edges) = (usize::from(self.is_voter_ready), usize::from(self.is_edge_ready));
         let wanted = Expected {
@@ -119,7 +123,8 @@ impl Probed {
             is_idle: self.agent.as_ref().is_some_and(Replicas::is_idle),
             voters: usize::from(self.host.voter.is_some()),
         };
-        let is_whole = edges > 0 && voters >= wanted.voters && region.replicas >= wanted.replicas;
+        let required = self.agent.as_ref().map_or(0, |agent| agent.required().into());
+        let is_whole = edges > 0 && voters >= wanted.voters && region.replicas >= required;
         region.state = match region.state {
             _ if edges == 0 && region.replicas == 0 => State::Down,
             state if state.is_fault() || !is_whole => State::Degraded,

@@ -24,7 +24,7 @@ pub fn template() -> String {
 const HEADINGS: &[(&str, &[&str])] = &[
     ("Sandbox", &["up", "down", "sandbox"]),
     ("Tenants and usage", &["tenant", "key", "usage"]),
-    ("Models and capacity", &["model", "deployment", "node", "region"]),
+    ("Models and capacity", &["model", "deployment", "node", "region", "capacity", "headroom", "plan"]),
     ("Resources as files", &["get", "apply"]),
     ("Diagnostics", &["status", "doctor", "logs", "route", "request", "load"]),
     ("Hosts", &["init", "invite", "join", "leave", "host", "upgrade"]),
@@ -44,7 +44,8 @@ mod tests {
     fn every_command_is_under_one_heading_and_fits_on_a_line() {
         let mut cli = Cli::command();
         let mut listed: Vec<&str> = HEADINGS.iter().flat_map(|(_, names)| *names).copied().collect();
-        let mut all: Vec<&str> = cli.get_subcommands().map(clap::Command::get_name).collect();
+        let mut all: Vec<&str> =
+            cli.get_subcommands().filter(|it| !it.is_hide_set()).map(clap::Command::get_name).collect();
         listed.sort_unstable();
         all.sort_unstable();
         assert_eq!(listed, all, "add the command to HEADINGS");

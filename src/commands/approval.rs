@@ -84,6 +84,8 @@ fn render(request: &ApprovalRequest) -> String {
 }
 
 fn kind(text: &str) -> Result<Kind, String> {
-    let known = Kind::ALL.into_iter().find(|kind| kind.as_str() == text);
-    known.ok_or_else(|| format!("the kinds are {}", Kind::ALL.map(Kind::as_str).join(", ")))
+    let known = Kind::of_operators().find(|kind| kind.as_str() == text);
+    known.ok_or_else(|| {
+        format!("the kinds are {}", Vec::from_iter(Kind::of_operators().map(Kind::as_str)).join(", "))
+    })
 }

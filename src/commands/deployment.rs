@@ -1,53 +1,72 @@
-//! `rhumb deployment`: which version of a model runs, and where.
+//! `rhumb deployment`: what runs a model, where, and how many replicas it may have.
 
+mod options;
+
+use crate::commands::ClusterOptions;
+use crate::commands::change::{self, Removed};
 use crate::commands::confirm::confirm;
-use crate::commands::{ClusterOptions, change};
-use anyhow::Context;
 use clap::{Args, Subcommand};
-use operator::deployment::{self, DeploymentChange, Planned, Row};
+use operator::deployment::{self, Control, Planned, Row};
+use operator::{Cluster, moment};
+use options::Options;
 use std::time::Duration;
 use terminal::table::table;
 use terminal::{duration, say};
-use types::intent::{Deployment as Intent, Placement};
-use types::{ModelName, ModelVersion, RegionName};
+use types::intent::{Deployment as Intent, Fixed, Placement, ResourceId, Scaling};
+use types::{ModelName, RegionName};
 
 #[derive(Debug, Subcommand)]
 pub enum Deployment {
     /// Create or change a deployment; options that are not given keep their value
-    Apply(Apply),
+    ///
+    /// `rhumb get deployment` and `rhumb apply` have more settings, such as Kubernetes and AWS.
+    #[command(after_long_help = EXAMPLES)]
+    Apply {
+        /// Model to deploy
+        #[arg(long, value_name = "NAME")]
+        model: ModelName,
+        /// Do not ask for confirmation if a region loses its last replica
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        at: ClusterOptions,
+        #[command(flatten)]
+        options: Box<Options>,
+    },
     /// List the deployments
     List {
         #[command(flatten)]
         at: ClusterOptions,
     },
+    /// Fix the number of replicas for a time, whatever the demand is
+    Scale {
+        #[command(flatten)]
+        target: Target,
+        /// In all regions together; the budget still applies
+        #[arg(allow_negative_numbers = true)]
+        replicas: u32,
+        /// Return to autoscaling after this time
+        #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = duration::parse_some)]
+        lasts: Duration,
+    },
+    /// Pause autoscaling: add and remove no replica
+    Pause(Target),
+    /// Resume autoscaling, after `pause` or `scale`
+    Resume(Target),
+    /// Drain and remove all replicas of a model
+    Remove {
+        #[command(flatten)]
+        target: Target,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 #[derive(Debug, Args)]
-pub struct Apply {
-    /// Model to deploy
-    #[arg(long, value_name = "NAME")]
+pub struct Target {
+    /// Name of the model
     model: ModelName,
-    /// Version of the model [default: the deployed one, or the only one]
-    #[arg(long, value_name = "sha256:HEX")]
-    version: Option<ModelVersion>,
-    /// Replicas per node in each region, such as us-east=2,eu-west=1; other regions run none
-    #[arg(long, value_name = "REGION=N", value_delimiter = ',', value_parser = placement)]
-    regions: Option<Vec<Placement>>,
-    /// Sequences that a replica runs concurrently
-    #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    slots: Option<u32>,
-    /// CPU threads per replica
-    #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    threads: Option<u32>,
-    /// KV cache per replica, in tokens
-    #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    kv_tokens: Option<u64>,
-    /// Minimum time of one decode step, such as 20ms; 0 for full speed
-    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
-    step_time: Option<Duration>,
-    /// Do not ask for confirmation if a region loses its last replica
-    #[arg(long)]
-    yes: bool,
     #[command(flatten)]
     at: ClusterOptions,
 }
@@ -56,71 +75,95 @@ impl Deployment {
     #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Apply(apply) => apply.run().await,
+            Self::Apply { model, yes, at, options } => {
+                let cluster = at.connect().await?;
+                write(&cluster, deployment::plan(&cluster, &model, &options.change()).await?, yes, &at).await
+            }
             Self::List { at } => {
                 let rows = deployment::list(&at.connect().await?).await?;
                 at.output.print(&rows, || render(&rows))
             }
+            Self::Scale { target, replicas, lasts } => {
+                target
+                    .control(Control::Fixed(Fixed { replicas, until_unix_ms: moment::from_now(lasts) }))
+                    .await
+            }
+            Self::Pause(target) => target.control(Control::Paused).await,
+            Self::Resume(target) => target.control(Control::Automatic).await,
+            Self::Remove { target, yes } => target.remove(yes).await,
         }
     }
 }
 
-impl Apply {
-    async fn run(self) -> anyhow::Result<()> {
-        let Self { model, version, regions: placements, slots, threads, kv_tokens, step_time, yes, at } =
-            self;
-        let step_time_ms = step_time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-        let wanted = DeploymentChange { version, placements, slots, threads, kv_tokens, step_time_ms };
-        let cluster = at.connect().await?;
-        let Planned { plan, mut row, emptied } = deployment::plan(&cluster, &model, &wanted).await?;
-        if plan.is_empty() {
-            say!("nothing to do: deployment/{model} is up to date");
-        } else {
-            say!("{plan}");
-            let regions = emptied.iter().map(RegionName::as_str).collect::<Vec<_>>().join(", ");
-            let question = format!("This removes all replicas of {model} in {regions}. Continue?");
-            if !emptied.is_empty() && !confirm(&question, yes)? {
-                return Ok(());
-            }
-            row.revision = change::write(&cluster, &plan).await?;
-            say!("applied at revision {}", row.revision);
-        }
-        at.output.print(&row, String::new)
+impl Target {
+    async fn control(self, control: Control) -> anyhow::Result<()> {
+        let cluster = self.at.connect().await?;
+        write(&cluster, deployment::plan_control(&cluster, &self.model, control).await?, true, &self.at).await
     }
+
+    async fn remove(self, yes: bool) -> anyhow::Result<()> {
+        let (Self { model, at }, cluster) = (&self, self.at.connect().await?);
+        let plan = deployment::plan_remove(&cluster, model).await?;
+        if !confirm(&format!("This removes all replicas of {model}. Continue?"), yes)? {
+            return Ok(());
+        }
+        let revision = change::write(&cluster, &plan).await?;
+        say!("removed deployment/{model} at revision {revision}; its replicas finish their requests");
+        at.output.print(
+            &Removed { id: ResourceId::Deployment(model.clone()), revision: Some(revision) },
+            String::new,
+        )
+    }
+}
+
+async fn write(cluster: &Cluster, planned: Planned, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
+    let Planned { plan, mut row, emptied } = planned;
+    let model = &row.deployment.model;
+    if plan.is_empty() {
+        say!("nothing to do: deployment/{model} is up to date");
+    } else {
+        say!("{plan}");
+        let regions = emptied.iter().map(RegionName::as_str).collect::<Vec<_>>().join(", ");
+        let question = format!("This removes all replicas of {model} in {regions}. Continue?");
+        if !emptied.is_empty() && !confirm(&question, yes)? {
+            return Ok(());
+        }
+        row.revision = change::write(cluster, &plan).await?;
+        let next =
+            row.deployment.scaling.map(|_| format!("; `rhumb plan explain {model}` shows its replicas"));
+        say!("applied at revision {}{}", row.revision, next.unwrap_or_default());
+    }
+    at.output.print(&row, String::new)
 }
 
 fn render(rows: &[Row]) -> String {
-    let head = ["MODEL", "REPLICAS PER NODE", "SLOTS", "STEP", "VERSION"];
+    let head = ["MODEL", "REPLICAS PER NODE", "SCALING", "ENGINE", "SLOTS", "STEP", "VERSION"];
     let cells = |row: &Row| {
-        let Intent { model, version, placements, engine } = &row.deployment;
-        let places: Vec<String> = placements
-            .iter()
-            .map(|placement| format!("{}={}", placement.region, placement.replicas_per_node))
-            .collect();
-        let step = format!("{}ms", engine.step_time_ms);
-        [model.to_string(), places.join(","), engine.slots.to_string(), step, version.to_string()]
+        let Intent { model, version, placements, engine, scaling, .. } = &row.deployment;
+        let place = |it: &Placement| format!("{}={}", it.region, it.replicas_per_node);
+        [
+            model.to_string(),
+            placements.iter().map(place).collect::<Vec<_>>().join(","),
+            scaling.map_or("-".to_owned(), render_scaling),
+            engine.kind.to_string(),
+            engine.slots.to_string(),
+            format!("{}ms", engine.step_time_ms),
+            version.map_or("-".to_owned(), |version| version.to_string()),
+        ]
     };
     table(head, rows.iter().map(cells))
 }
 
-fn placement(text: &str) -> anyhow::Result<Placement> {
-    const SHAPE: &str = "must be REGION=N, such as us-east=2";
-    let (region, replicas) = text.split_once('=').context(SHAPE)?;
-    Ok(Placement {
-        region: region.trim().parse()?,
-        replicas_per_node: replicas.trim().parse().context(SHAPE)?,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_placement_is_a_region_and_a_number() {
-        assert_eq!(placement("a=2").unwrap().replicas_per_node, 2);
-        for bad in ["a", "a=", "a=-1", "a=x", "A=1", "a=70000"] {
-            assert!(placement(bad).is_err(), "{bad}");
-        }
+fn render_scaling(scaling: Scaling) -> String {
+    match scaling.fixed {
+        _ if scaling.paused => "paused".to_owned(),
+        Some(fixed) => format!("{} until {}", fixed.replicas, moment::shown(fixed.until_unix_ms)),
+        None => format!("{} to {}", scaling.min, scaling.max),
     }
 }
+
+const EXAMPLES: &str = "\
+Examples:
+  rhumb deployment apply --model chat --regions us-east=2,eu-west=1
+  rhumb deployment apply --model qwen --engine vllm --gpus 2 --max 40 --regions us-east,eu-west \\
+    --price 5.20 --budget 150 -- /models/qwen3-32b --tensor-parallel-size 2";

@@ -67,6 +67,9 @@ fn next_steps(error: &Error) -> Vec<String> {
         Error::Conflict(Conflict::PolicyOfOthers { policy, .. } | Conflict::SharedPolicy { policy, .. }) => {
             &format!("`rhumb get policy/{policy}` prints it as a file; change it for all with `rhumb apply`")
         }
+        Error::Conflict(Conflict::NotScaled(model)) => {
+            &format!("`rhumb deployment apply --model {model} --max N` turns autoscaling on")
+        }
         Error::Conflict(Conflict::NodeName(_)) => "choose another `--name`",
         Error::Conflict(Conflict::NotPackaged(_)) => {
             "upgrade it manually, or name the other hosts with --host"
@@ -115,6 +118,10 @@ fn for_invalid(invalid: &Invalid) -> Option<String> {
             return Some(format!("choose one with `--version`:{listed}"));
         }
         Invalid::NoPlacements(_) => "choose where it runs with `--regions`",
+        Invalid::NoMaximum(_) => {
+            "add `--max N` for autoscaling, or give each region a number per node: `--regions us-east=2`"
+        }
+        Invalid::NotPlaced { .. } => "add the region to `--regions`, or leave it out of `--price`",
         Invalid::NotListed { .. } | Invalid::ModelsToOffer(_) | Invalid::ModelName(_) => {
             "name the models with `--model NAME`, or `--model NAME=SERVED` to offer one under another name"
         }

@@ -1,6 +1,6 @@
 //! What can be found out on a host itself, also while its roles reach no voter.
 
-use super::fault;
+use super::{fault, gpus};
 use crate::check;
 use crate::host::layout::{Configured, Layout};
 use crate::host::units;
@@ -42,6 +42,9 @@ fn of_role(layout: &Layout, role: Role) -> Vec<Finding> {
     // Whatever else is wrong follows from it.
     if found.iter().any(|finding| finding.is_fault) {
         return found;
+    }
+    if role == Role::RegionAgent {
+        found.extend(gpus::findings(configured.admin));
     }
     let checked = check::role(&path, role);
     let is_explained = !checked.problems.is_empty();

@@ -1,30 +1,16 @@
-//! Which version of a model runs, and where.
+//! What runs a model, where, and how many replicas it may have.
 
-use crate::error::{Invalid, Result};
-use crate::model::{deployed, versions};
-use crate::resources::{Resources, all};
+mod change;
+
+pub use change::{DeploymentChange, EngineChange, NeedsChange, RegionChange, ScalingChange};
+
+use crate::error::{Conflict, Result};
+use crate::model::deployed;
+use crate::resources::{Resources, all, require};
 use crate::{Cluster, Plan};
-use serde::{Deserialize, Serialize};
-use types::intent::{Deployment, EngineSettings, Placement, Resource, Revision, Stored};
-use types::{ModelName, ModelVersion, RegionName};
-
-/// An absent field keeps its value.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct DeploymentChange {
-    /// A new deployment needs it unless the model has only one.
-    pub version: Option<ModelVersion>,
-    /// Regions that are not listed run no replicas. A new deployment needs it.
-    pub placements: Option<Vec<Placement>>,
-    /// Sequences that a replica runs concurrently.
-    pub slots: Option<u32>,
-    /// CPU threads per replica.
-    pub threads: Option<u32>,
-    /// KV cache per replica, in tokens.
-    pub kv_tokens: Option<u64>,
-    /// Minimum time of one decode step; 0 for full speed.
-    pub step_time_ms: Option<u64>,
-}
+use serde::Serialize;
+use types::intent::{Deployment, Fixed, Model, Resource, ResourceId, Revision, Scaling, Stored};
+use types::{ModelName, RegionName};
 
 #[derive(Debug, Serialize)]
 pub struct Row {
@@ -43,6 +29,14 @@ pub struct Planned {
     pub emptied: Vec<RegionName>,
 }
 
+/// Who chooses the number of replicas of a scaled deployment.
+#[derive(Debug, Clone, Copy)]
+pub enum Control {
+    Automatic,
+    Paused,
+    Fixed(Fixed),
+}
+
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
     let row = |(deployment, stored): (&Deployment, &Stored)| Row {
         deployment: deployment.clone(),
@@ -53,44 +47,44 @@ pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
 
 /// Creates or changes the deployment of a model.
 pub async fn plan(cluster: &Cluster, model: &ModelName, change: &DeploymentChange) -> Result<Planned> {
-    change.plan(&cluster.read(&["deployment", "version"]).await?, model)
+    let known = cluster.read(&["deployment", "version", "model"]).await?;
+    Ok(Planned::new(&known, change.applied(&known, model)?))
 }
 
-impl DeploymentChange {
-    pub fn plan(&self, known: &Resources, model: &ModelName) -> Result<Planned> {
-        let kept = deployed(known, model);
-        let version =
-            self.version.or(kept.map(|kept| kept.version)).map_or_else(|| only_version(known, model), Ok)?;
-        let placements = self.placements.as_ref().or(kept.map(|kept| &kept.placements));
-        let placements = placements.ok_or_else(|| Invalid::NoPlacements(model.clone()))?.clone();
-        let engine = kept.map(|kept| kept.engine).unwrap_or_default();
-        let engine = EngineSettings {
-            slots: self.slots.unwrap_or(engine.slots),
-            threads: self.threads.unwrap_or(engine.threads),
-            kv_tokens: self.kv_tokens.or(engine.kv_tokens),
-            step_time_ms: self.step_time_ms.unwrap_or(engine.step_time_ms),
-        };
-        let deployment = Deployment { model: model.clone(), version, placements, engine };
-        let is_emptied = |region: &&RegionName| regions(&deployment).all(|stays| stays != *region);
-        let emptied = kept.into_iter().flat_map(regions).filter(is_emptied).cloned().collect();
+pub async fn plan_control(cluster: &Cluster, model: &ModelName, control: Control) -> Result<Planned> {
+    let known = cluster.read(&["deployment", "model"]).await?;
+    let (kept, _) = require::<Deployment>(&known, &ResourceId::Deployment(model.clone()))?;
+    let scaling = kept.scaling.ok_or_else(|| Conflict::NotScaled(model.clone()))?;
+    let (paused, fixed) = match control {
+        Control::Automatic => (false, None),
+        Control::Paused => (true, None),
+        Control::Fixed(fixed) => (false, Some(fixed)),
+    };
+    Ok(Planned::new(
+        &known,
+        Deployment { scaling: Some(Scaling { paused, fixed, ..scaling }), ..kept.clone() },
+    ))
+}
+
+/// The model and its versions stay.
+pub async fn plan_remove(cluster: &Cluster, model: &ModelName) -> Result<Plan> {
+    let known = cluster.read(&["deployment"]).await?;
+    let (_, stored) = require::<Deployment>(&known, &ResourceId::Deployment(model.clone()))?;
+    Ok(Plan::remove([stored]))
+}
+
+impl Planned {
+    fn new(known: &Resources, deployment: Deployment) -> Self {
+        let before = deployed(known, &deployment.model).into_iter().flat_map(Deployment::regions);
+        let emptied =
+            before.filter(|region| deployment.regions().all(|stays| stays != *region)).cloned().collect();
         let resource = Resource::Deployment(Box::new(deployment.clone()));
         let revision = known.get(&resource.id()).map(|stored| stored.revision).unwrap_or_default();
-        Ok(Planned { plan: Plan::put(known, [resource]), row: Row { deployment, revision }, emptied })
-    }
-}
-
-/// Those with replicas.
-fn regions(deployment: &Deployment) -> impl Iterator<Item = &RegionName> {
-    deployment.placements.iter().filter(|it| it.replicas_per_node > 0).map(|it| &it.region)
-}
-
-fn only_version(known: &Resources, model: &ModelName) -> Result<ModelVersion, Invalid> {
-    // Nodes cannot load a version that exists only on servers without an agent.
-    let loadable = versions(known, model).filter(|(version, _)| !version.source.is_empty());
-    let versions: Vec<ModelVersion> = loadable.map(|(version, _)| version.version).collect();
-    match versions[..] {
-        [version] => Ok(version),
-        _ => Err(Invalid::Version { model: model.clone(), versions }),
+        // The model of a stock engine has no files to register first.
+        let model = Resource::Model(Model::named(deployment.model.clone()));
+        let is_new = deployment.engine.kind.stock().is_some() && !known.contains_key(&model.id());
+        let plan = Plan::put(known, is_new.then_some(model).into_iter().chain([resource]));
+        Self { plan, row: Row { deployment, revision }, emptied }
     }
 }
 
@@ -101,13 +95,14 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     fn plan(text: &str, change: Value) -> Result<Planned> {
-        from_value::<DeploymentChange>(change).unwrap().plan(&known(text), &"m".parse().unwrap())
+        let (change, known) = (from_value::<DeploymentChange>(change).unwrap(), known(text));
+        Ok(Planned::new(&known, change.applied(&known, &"m".parse().unwrap())?))
     }
 
     fn placed(regions: &[(&str, u16)]) -> Value {
         let placement =
             |(region, replicas): &(&str, u16)| json!({"region": region, "replicas_per_node": replicas});
-        json!({"placements": regions.iter().map(placement).collect::<Value>()})
+        json!({"regions": regions.iter().map(placement).collect::<Value>()})
     }
 
     fn version(digit: &str) -> String {
@@ -123,7 +118,7 @@ mod tests {
             "7".repeat(64)
         );
         assert_eq!(
-            plan(&text, json!({"slots": 4})).unwrap().plan.to_string(),
+            plan(&text, json!({"engine": {"slots": 4}})).unwrap().plan.to_string(),
             "~ deployment/m  engine.slots: 3 -> 4"
         );
         let emptied = |regions: &[_]| json!(plan(&text, placed(regions)).unwrap().emptied);
@@ -140,5 +135,48 @@ mod tests {
         assert!(two.contains("has 2 versions"), "{two}");
         assert!(error("", placed(&[("a", 1)])).contains("has no version yet"));
         assert!(error(&version("7"), json!({})).contains("where it runs"));
+    }
+
+    #[test]
+    fn a_stock_engine_brings_its_model_and_a_region_keeps_what_only_files_can_set() {
+        let vllm = json!({
+            "engine": {"kind": "vllm", "args": ["/m"]},
+            "regions": [{"region": "a"}],
+            "scaling": {"max": 4},
+        });
+        let new = plan("", vllm.clone()).unwrap();
+        assert_eq!((new.plan.differences.len(), new.row.deployment.engine.slots), (2, 256));
+
+        let text = format!(
+            "[[model]]\nname = 'm'\n[[deployment]]\nmodel = 'm'\nversion = 'sha256:{}'\nengine = {{ step_time_ms = 20 }}\n\
+             scaling = {{ max = 9, warm = 1 }}\n\
+             placements = [{{ region = 'a', replicas_per_node = 1, energy = 30 }}, {{ region = 'b' }}]\n",
+            "7".repeat(64)
+        );
+        let Planned { row: Row { deployment, .. }, emptied, .. } = plan(&text, vllm).unwrap();
+        assert_eq!(
+            (deployment.version, deployment.engine.step_time_ms, json!(emptied)),
+            (None, 0, json!(["b"]))
+        );
+        assert_eq!(
+            json!(deployment.placements),
+            json!([{"region": "a", "replicas_per_node": 0, "energy": 30}])
+        );
+        assert_eq!(deployment.scaling, Some(Scaling { warm: 1, ..Scaling::up_to(4) }));
+    }
+
+    #[test]
+    fn what_would_run_nothing_or_be_ignored_is_rejected() {
+        for (change, problem) in [
+            (json!({"regions": [{"region": "a"}]}), "how many replicas"),
+            (json!({"regions": [{"region": "a"}], "scaling": {"min": 1}}), "how many replicas"),
+            (
+                json!({"regions": [{"region": "a"}], "scaling": {"max": 1}, "prices": {"b": "2"}}),
+                "does not run in b",
+            ),
+        ] {
+            let error = plan(&version("7"), change).unwrap_err().to_string();
+            assert!(error.contains(problem), "{error}");
+        }
     }
 }

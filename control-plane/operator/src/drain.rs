@@ -12,7 +12,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use types::intent::{Drain, DrainScope, Expect, Node, NodeKey, Operation, Resource, ResourceId, Revision};
+use types::intent::{
+    Deployment, Drain, DrainScope, Expect, Node, NodeKey, Operation, Pool, Resource, ResourceId, Revision,
+};
 use types::{RegionName, UnixMs};
 
 /// A drain.
@@ -88,13 +90,23 @@ pub async fn wait(
     mut progress: impl FnMut(Option<&Load>) + Send,
 ) -> Result<Load> {
     let (mut nodes, mut servers) = (Vec::new(), Vec::new());
-    for (node, _) in all::<Node>(&cluster.read(&["node"]).await?) {
-        let is_drained = match scope {
-            DrainScope::Region(region) => node.key.region == *region,
-            DrainScope::Node(key) => node.key == *key,
-        };
+    let is_drained = |node: &NodeKey| match scope {
+        DrainScope::Region(region) => node.region == *region,
+        DrainScope::Node(key) => node == key,
+    };
+    let known = cluster.read(&["node", "deployment"]).await?;
+    for (node, _) in all::<Node>(&known).filter(|(node, _)| is_drained(&node.key)) {
         let list = if node.server().is_some() { &mut servers } else { &mut nodes };
-        list.extend(is_drained.then(|| node.key.clone()));
+        list.push(node.key.clone());
+    }
+    // Voters that know no pools have no scaled deployments either.
+    if all::<Deployment>(&known).any(|(deployment, _)| deployment.scaling.is_some()) {
+        for (pool, _) in all::<Pool>(&cluster.read(&["pool"]).await?) {
+            let stock = pool.replicas.iter().filter(|replica| pool.server(replica).is_some());
+            let on_it =
+                stock.filter(|it| it.nodes.iter().chain([&it.name]).any(|name| is_drained(&pool.node(name))));
+            servers.extend(on_it.map(|replica| pool.node(&replica.name)));
+        }
     }
     let (sender, mut updates) = mpsc::channel(REPORTS_MAX);
     // A full queue already holds newer reports than these will be when they are read.

@@ -91,6 +91,10 @@ pub enum Invalid {
     Version { model: ModelName, versions: Vec<ModelVersion> },
     #[error("deployment/{0}: is new, so it must say where it runs")]
     NoPlacements(ModelName),
+    #[error("deployment/{0}: does not say how many replicas it may have")]
+    NoMaximum(ModelName),
+    #[error("deployment/{model}: does not run in {region}, so it has no price there")]
+    NotPlaced { model: ModelName, region: RegionName },
     #[error("the server has {listed}, not {model:?}")]
     NotListed { model: ServedName, listed: String },
     /// No models are named, and the server lists none or too many.
@@ -124,6 +128,8 @@ pub enum Conflict {
     /// A document would undo newer changes or removals; one sentence for each.
     #[error("{}", [&changed[..], &removed[..]].concat().join("; "))]
     Outdated { changed: Vec<String>, removed: Vec<String> },
+    #[error("deployment/{0}: is not scaled; it has the same number of replicas on each node")]
+    NotScaled(ModelName),
     #[error("another node in {0} has this name")]
     NodeName(RegionName),
     #[error("{0} does not run from the units of Rhumb's package")]

@@ -10,7 +10,7 @@
 //! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`usage`]
 //! - [`model`], [`price`], [`deployment`]; [`region`], [`node`], [`drain`]
 //! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`api_token`], [`audit`]
-//! - [`status`], with [`hosts`]; [`explain`]
+//! - [`status`], with [`hosts`]; [`explain`]; [`fleet`]
 //! - [`moment`]: the clock, and times as text
 
 pub mod access;
@@ -26,6 +26,7 @@ pub mod document;
 pub mod drain;
 pub mod error;
 pub mod explain;
+pub mod fleet;
 pub mod hosts;
 pub mod invitation;
 pub mod key;

@@ -36,16 +36,17 @@ pub async fn plan(
 fn choose_version(known: &Resources, model: &ModelName, named: Option<ModelVersion>) -> Result<Version> {
     require::<Model>(known, &ResourceId::Model(model.clone()))?;
     let versions: Vec<&Version> = versions(known, model).map(|(version, _)| version).collect();
-    // Servers without an agent have a version that was never added, since it has no files.
-    let is_served =
-        all::<Node>(known).filter_map(|(node, _)| node.server()).any(|it| it.models.contains(model));
+    // Stock engines have a version that was never added, since it has no files.
+    let is_served = deployed(known, model).is_some_and(|deployment| deployment.version.is_none())
+        || all::<Node>(known).filter_map(|(node, _)| node.server()).any(|it| it.models.contains(model));
     let of_servers = is_served.then(|| Version {
         version: ModelVersion::of_servers(model),
         model: model.clone(),
         source: String::new(),
         price: None,
     });
-    let in_use = deployed(known, model).map(|it| it.version).or(of_servers.as_ref().map(|it| it.version));
+    let in_use =
+        deployed(known, model).and_then(|it| it.version).or(of_servers.as_ref().map(|it| it.version));
     match (named.or(in_use), &versions[..]) {
         (Some(version), _) => {
             let found = versions.iter().copied().chain(&of_servers).find(|it| it.version == version);

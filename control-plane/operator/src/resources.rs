@@ -3,7 +3,7 @@
 use crate::error::{Error, Result};
 use std::collections::BTreeMap;
 use types::intent::{
-    Deployment, Drain, Fault, Key, Model, Node, Policy, Reason, Region, Resource, ResourceId, Revision,
+    Deployment, Drain, Fault, Key, Model, Node, Policy, Pool, Reason, Region, Resource, ResourceId, Revision,
     Stored, Tenant, Version,
 };
 
@@ -26,7 +26,7 @@ macro_rules! fields {
     )+};
 }
 
-fields!(Region, Node, Policy, Tenant, Key, Model, Version, Deployment, Drain);
+fields!(Region, Node, Policy, Tenant, Key, Model, Version, Deployment, Drain, Pool);
 
 /// All resources of one kind.
 pub fn all<T: Fields>(known: &Resources) -> impl Iterator<Item = (&T, &Stored)> {

@@ -1,7 +1,8 @@
-//! The status of a cluster. [`read`] gathers facts from the voters, `verdict` derives health from them, and `findings`
-//! says what to do.
+//! The status of a cluster. [`read`] gathers facts from the voters, `verdict` derives health from them, `planned` adds
+//! the planner's replicas, and `findings` says what to do.
 
 mod findings;
+mod planned;
 mod verdict;
 
 pub use findings::{Finding, clock_offset};
@@ -10,7 +11,9 @@ use crate::hosts::Hosts;
 use crate::{Cluster, moment};
 use schemars::JsonSchema;
 use serde::Serialize;
-use types::intent::{Drain, Kind};
+use std::time::Duration;
+use types::admin::fleet::ModelPlan;
+use types::intent::{Drain, Kind, Resource, Stored};
 use types::{NodeKey, RegionName, ServerStatus, UnixMs};
 use verdict::Facts;
 
@@ -40,6 +43,8 @@ pub struct Status {
     pub servers: Vec<Server>,
     /// Null if no voter responds.
     pub drains: Option<Vec<Drain>>,
+    /// The planner's last decision about each scaled model; empty without a leader.
+    pub plans: Vec<ModelPlan>,
     pub hosts: Hosts,
     /// The leader's background jobs; empty without a leader, or if it runs an older release.
     pub jobs: Vec<Job>,
@@ -177,7 +182,7 @@ async fn gather(operator: &client::Operator) -> Facts {
     let responding = asked.iter().filter_map(|voter| Some((voter.reply.as_ref().ok()?, voter)));
     if let Some((_, voter)) = responding.max_by_key(|(reply, _)| verdict::recency(reply)) {
         let (resources, reports, servers) = tokio::join!(
-            voter.resources(&[Kind::Region, Kind::Node, Kind::Drain]),
+            voter.resources(&[Kind::Region, Kind::Node, Kind::Drain, Kind::Deployment]),
             voter.reports(),
             client::operator::status::servers(&asked)
         );
@@ -185,6 +190,13 @@ async fn gather(operator: &client::Operator) -> Facts {
         facts.resources = resources.inspect_err(|status| failed("regions and nodes", status.message())).ok();
         facts.reports = reports.inspect_err(|status| failed("the load of nodes", status.message())).ok();
         facts.servers = servers;
+        let is_scaled =
+            |it: &Stored| matches!(&it.resource, Resource::Deployment(it) if it.scaling.is_some());
+        if facts.resources.iter().flatten().any(is_scaled) {
+            // The lack of a leader is a finding of its own.
+            let plans = tokio::time::timeout(PLANS_TIMEOUT, operator.plans()).await;
+            facts.plans = plans.ok().and_then(Result::ok).unwrap_or_default();
+        }
     }
     for asked in asked {
         facts.voters.push((asked.voter, asked.reply.map_err(|status| status.message().to_owned())));
@@ -204,3 +216,5 @@ impl State {
         matches!(self, Self::Degraded | Self::Down)
     }
 }
+
+const PLANS_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,7 +4,8 @@ use crate::commands::hosts;
 use operator::moment;
 use operator::status::{Job, Server, State, Status, Voter};
 use sandbox::status::Status as SandboxStatus;
-use terminal::table::table;
+use terminal::table::{printable, table};
+use types::admin::fleet::{ModelPlan, RegionPlan};
 use types::{Condition, ServerStatus, UnixMs};
 
 pub fn cluster(status: &Status, own_certificate_end: UnixMs) -> String {
@@ -40,6 +41,7 @@ pub fn cluster(status: &Status, own_certificate_end: UnixMs) -> String {
         section(["REGION", "STATE", "NODES", "REPLICAS", "QUEUED", "RUNNING"], regions),
         section(["NODE", "STATE", "REPLICAS", "QUEUED", "RUNNING"], nodes),
         servers(&status.servers),
+        scaled(&status.plans),
         section(["DRAINED", "UNTIL", "REASON"], drains),
         Some(summary(status).join("\n") + "\n"),
     ])
@@ -66,11 +68,16 @@ pub fn sandbox(SandboxStatus { cluster, regions }: &SandboxStatus) -> String {
         (_, None) => "does not respond. Requests continue, changes fail".to_owned(),
     };
     // Every region can be healthy and drained, so that no requests are served.
-    let serves = regions.iter().any(|it| matches!(it.region.state, State::Serving | State::Degraded));
+    let wakes = |state| state == State::Idle && !cluster.plans.is_empty();
+    let serves = regions
+        .iter()
+        .map(|it| it.region.state)
+        .any(|it| matches!(it, State::Serving | State::Degraded) || wakes(it));
     let note = if serves { "" } else { "No region accepts requests.\n" };
     paragraphs([
         section(["REGION", "STATE", "VOTERS", "EDGES", "NODES", "REPLICAS", "QUEUED", "RUNNING"], rows),
         servers(&cluster.servers),
+        scaled(&cluster.plans),
         jobs(cluster.jobs.iter().filter(|job| job.failures > 0)),
         Some(format!("The control plane {control_plane}.\n{note}")),
     ])
@@ -108,6 +115,16 @@ fn jobs<'a>(jobs: impl Iterator<Item = &'a Job>) -> Option<String> {
         [job.name.clone(), time(job.finished_unix_ms), time(job.running_since_unix_ms), result]
     });
     section(["JOB", "LAST RUN", "RUNNING SINCE", "RESULT"], rows)
+}
+
+fn scaled(plans: &[ModelPlan]) -> Option<String> {
+    let rows = plans.iter().map(|plan| {
+        let sum = |of: fn(&RegionPlan) -> u32| plan.regions.iter().map(of).sum::<u32>().to_string();
+        let problem = plan.regions.iter().flat_map(|region| &region.problems).next();
+        let why = printable(problem.or(plan.limit.as_ref()).unwrap_or(&plan.reason));
+        [plan.model.to_string(), plan.wanted.to_string(), sum(|it| it.serving), sum(|it| it.starting), why]
+    });
+    section(["SCALED MODEL", "WANTED", "SERVING", "STARTING", "REASON"], rows)
 }
 
 /// A table, and a line for each fault.
@@ -170,7 +187,7 @@ fn summary(status: &Status) -> Vec<String> {
     lines
 }
 
-fn paragraphs<const N: usize>(parts: [Option<String>; N]) -> String {
+pub fn paragraphs<const N: usize>(parts: [Option<String>; N]) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 

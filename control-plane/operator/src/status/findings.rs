@@ -1,6 +1,6 @@
 //! What is wrong with a cluster, and what to do about it. Pure.
 
-use super::{Job, Node, State, Status, Voter};
+use super::{Job, Node, State, Status, Voter, planned};
 use crate::hosts::{Hosts, Row};
 use crate::moment::shown;
 use schemars::JsonSchema;
@@ -62,6 +62,7 @@ pub(super) fn all(status: &Status, now: UnixMs) -> Vec<Finding> {
     found.extend(of_voters(status));
     let faulty = status.nodes.iter().flatten().filter(|node| node.state.is_fault());
     found.extend(faulty.map(|node| of_node(status, node)));
+    found.extend(status.plans.iter().flat_map(planned::findings));
     found.extend(status.jobs.iter().filter(|job| job.failures > 0).map(|Job { name, result, .. }| {
         Finding::warning(
             format!("the leader's job {name} failed: {result}"),

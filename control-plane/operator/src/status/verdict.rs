@@ -1,25 +1,28 @@
 //! Derives the status of a cluster from what its voters said. Pure.
 
-use super::{Job, Node, Region, Server, State, Status, Voter, findings};
+use super::{Job, Node, Region, Server, State, Status, Voter, findings, planned};
 use crate::hosts::Hosts;
 use client::VoterAddress;
 use proto::signal::NodeReport;
 use proto::v1::{JobStatus, MemberStatus, StatusReply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use types::admin::fleet::ModelPlan;
 use types::intent::{self, Drain, DrainScope, Resource, Stored};
 use types::{
-    ClusterVersion, Condition, LoadState, NodeKey, RegionName, ServerStatus, UnixMs, loss_of_voters,
+    ClusterVersion, Condition, LoadFrame, LoadState, ModelVersion, NodeKey, RegionName, ServerStatus, UnixMs,
+    loss_of_voters,
 };
 
 #[derive(Default)]
 pub(super) struct Facts {
     pub voters: Vec<Answer>,
-    /// Regions, nodes and drains; `None` if no voter could tell.
+    /// Regions, nodes, drains and deployments; `None` if no voter could tell.
     pub resources: Option<Vec<Stored>>,
     /// `None` if no voter could tell.
     pub reports: Option<Vec<NodeReport>>,
     pub servers: Vec<ServerStatus>,
+    pub plans: Vec<ModelPlan>,
     pub hosts: Hosts,
     pub errors: Vec<String>,
 }
@@ -48,6 +51,7 @@ impl Status {
             revision: newest.map(|reply| reply.revision),
             version: newest.map(|reply| reply.version.max(ClusterVersion::FIRST.number())),
             voters: listed,
+            plans: facts.plans,
             hosts: facts.hosts,
             jobs: voters.intent_leader.iter().flat_map(|leader| &leader.jobs).map(Job::new).collect(),
             errors: facts.errors,
@@ -66,11 +70,18 @@ impl Status {
 
     fn add_resources(&mut self, stored: Vec<Stored>, reports: Option<&[NodeReport]>, seen: &[ServerStatus]) {
         let (mut regions, mut intended, mut drains) = (Vec::new(), Vec::new(), Vec::<Drain>::new());
+        // Versions with only the planner's replicas in a region. It is no fault if these start or drain.
+        let mut scaled = BTreeSet::new();
         for stored in stored {
             match stored.resource {
                 Resource::Region(region) => regions.push(region.name),
                 Resource::Node(node) => intended.push(node),
                 Resource::Drain(drain) => drains.push(drain),
+                Resource::Deployment(deployment) => {
+                    let planned = deployment.placements.iter().filter(|it| it.replicas_per_node == 0);
+                    let planned = planned.filter(|_| deployment.scaling.is_some());
+                    scaled.extend(planned.map(|it| (it.region.clone(), deployment.served_version())));
+                }
                 _ => {}
             }
         }
@@ -78,11 +89,11 @@ impl Status {
         let scopes: BTreeSet<&DrainScope> = drains.iter().map(|drain| &drain.scope).collect();
         let seen: BTreeMap<_, _> = seen.iter().map(|server| (&server.node, server)).collect();
         let heard: Option<BTreeMap<_, _>> = reports.map(|all| all.iter().map(|it| (&it.node, it)).collect());
-        let mut nodes = Vec::new();
+        let mut nodes = BTreeMap::new();
         for node in intended {
             let drained = node.drain_scopes().any(|scope| scopes.contains(&scope));
             let found = match node.kind {
-                intent::NodeKind::Agent(_) => agent_node(node.key, heard.as_ref()),
+                intent::NodeKind::Agent(_) => agent_node(node.key, heard.as_ref(), &scaled),
                 intent::NodeKind::OpenAi(_) => {
                     let status = seen.get(&node.key).copied().cloned();
                     let status = status.unwrap_or_else(|| ServerStatus::unknown(node.key));
@@ -91,8 +102,13 @@ impl Status {
                     found
                 }
             };
-            nodes.push(if drained { Node { state: State::Drained, ..found } } else { found });
+            nodes.insert(
+                found.name.clone(),
+                if drained { Node { state: State::Drained, ..found } } else { found },
+            );
         }
+        planned::add_stock_engines(&mut nodes, &self.servers, &self.plans);
+        let nodes = Vec::from_iter(nodes.into_values());
         self.regions = Some(regions.into_iter().map(|name| Region::new(name, &nodes)).collect());
         (self.nodes, self.drains) = (Some(nodes), Some(drains));
     }
@@ -205,16 +221,22 @@ fn full_name(member: &MemberStatus) -> String {
     format!("{}/{}", member.region, member.name)
 }
 
-fn agent_node(name: NodeKey, heard: Option<&BTreeMap<&NodeKey, &NodeReport>>) -> Node {
+fn agent_node(
+    name: NodeKey,
+    heard: Option<&BTreeMap<&NodeKey, &NodeReport>>,
+    scaled: &BTreeSet<(RegionName, ModelVersion)>,
+) -> Node {
     let loads = heard.and_then(|heard| heard.get(&name)).map(|report| report.loads.as_slice());
+    let serves = |(_, load): &(_, LoadFrame)| load.state == LoadState::Serving;
+    let is_well = |it: &(ModelVersion, _)| serves(it) || scaled.contains(&(name.region.clone(), it.0));
     let state = match loads {
         None if heard.is_none() => State::Unknown,
         None => State::Down,
-        Some([]) => State::Idle,
-        Some(loads) if loads.iter().all(|(_, load)| load.state == LoadState::Serving) => State::Serving,
-        Some(_) => State::Degraded,
+        Some(loads) if !loads.iter().all(is_well) => State::Degraded,
+        Some(loads) if loads.iter().any(serves) => State::Serving,
+        Some(_) => State::Idle,
     };
-    let sum = |of: fn(&types::LoadFrame) -> u32| {
+    let sum = |of: fn(&LoadFrame) -> u32| {
         loads.unwrap_or_default().iter().map(|(_, load)| u64::from(of(load))).sum::<u64>()
     };
     let (replicas, queued, running) = (sum(|it| it.replicas), sum(|it| it.queued), sum(|it| it.running));
@@ -254,7 +276,6 @@ const SILENT_MAX: Duration = Duration::from_secs(10);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::LoadFrame;
     use types::intent::{Agent, NodeKind, Revision};
 
     const REGIONS: [&str; 3] = ["us-east", "eu-west", "ap-south"];

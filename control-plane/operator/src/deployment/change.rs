@@ -1,0 +1,179 @@
+//! A change to a deployment. An absent field keeps its value. Pure.
+
+use crate::error::Invalid;
+use crate::model::{deployed, versions};
+use crate::patch::{Patch, given};
+use crate::resources::Resources;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use types::intent::{Deployment, EngineKind, EngineSettings, Needs, Placement, Scaling};
+use types::{ModelName, ModelVersion, Money, RegionName};
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct DeploymentChange {
+    /// The built-in engine needs it in a new deployment, unless the model has only one.
+    pub version: Option<ModelVersion>,
+    /// Regions that are not listed run no replicas. A new deployment needs it.
+    pub regions: Option<Vec<RegionChange>>,
+    /// Of one replica for an hour, in all regions that `prices` leaves out.
+    pub price: Option<Money>,
+    pub prices: BTreeMap<RegionName, Money>,
+    pub engine: EngineChange,
+    pub needs: NeedsChange,
+    pub scaling: ScalingChange,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RegionChange {
+    pub region: RegionName,
+    /// Absent: the region has only the replicas of the planner.
+    pub replicas_per_node: Option<u16>,
+}
+
+/// See [`EngineSettings`]. Another `kind` starts from its own defaults.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EngineChange {
+    pub kind: Option<EngineKind>,
+    pub args: Option<Vec<String>>,
+    pub env: Option<BTreeMap<String, String>>,
+    pub sleep: Option<bool>,
+    pub slots: Option<u32>,
+    pub threads: Option<u32>,
+    pub kv_tokens: Option<u64>,
+    pub step_time_ms: Option<u64>,
+}
+
+/// See [`Needs`].
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NeedsChange {
+    pub gpus: Option<u16>,
+    pub gpu_type: Option<String>,
+    pub memory_gib: Option<u32>,
+    pub nodes: Option<u16>,
+    pub labels: Option<BTreeMap<String, String>>,
+}
+
+/// See [`Scaling`]. A deployment becomes scaled when it gets a `max`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ScalingChange {
+    pub min: Option<u32>,
+    pub max: Option<u32>,
+    #[serde(deserialize_with = "given")]
+    pub budget_per_hour: Patch<Money>,
+    pub scale_down_seconds: Option<u32>,
+    pub idle_seconds: Option<u32>,
+    pub hold_seconds: Option<u32>,
+    pub warm: Option<u32>,
+    pub headroom: Option<bool>,
+}
+
+impl DeploymentChange {
+    /// The deployment after the change. Voters check it.
+    pub(super) fn applied(&self, known: &Resources, model: &ModelName) -> Result<Deployment, Invalid> {
+        let kept = deployed(known, model);
+        let engine = self.engine.clone().applied(kept.map(|kept| kept.engine.clone()).unwrap_or_default());
+        let same_engine = kept.filter(|kept| kept.engine.kind == engine.kind);
+        let version = match self.version.or(same_engine.and_then(|kept| kept.version)) {
+            None if engine.kind == EngineKind::BuiltIn => Some(only_version(known, model)?),
+            version => version,
+        };
+        let scaling = kept.and_then(|kept| kept.scaling).or(self.scaling.max.map(Scaling::up_to));
+        let lacks_number = self.regions.iter().flatten().any(|it| it.replicas_per_node.is_none());
+        if scaling.is_none() && (lacks_number || self.scaling != ScalingChange::default()) {
+            return Err(Invalid::NoMaximum(model.clone()));
+        }
+        Ok(Deployment {
+            model: model.clone(),
+            version,
+            placements: self.placements(model, kept)?,
+            engine,
+            needs: self.needs.clone().applied(kept.map(|kept| kept.needs.clone()).unwrap_or_default()),
+            scaling: scaling.map(|scaling| self.scaling.applied(scaling)),
+        })
+    }
+
+    fn placements(&self, model: &ModelName, kept: Option<&Deployment>) -> Result<Vec<Placement>, Invalid> {
+        let placement = |RegionChange { region, replicas_per_node }: &RegionChange| {
+            let kept = kept.and_then(|kept| kept.placement(region)).cloned();
+            let kept = kept.unwrap_or_else(|| Placement::per_node(region.clone(), 0));
+            Placement { replicas_per_node: replicas_per_node.unwrap_or(0), ..kept }
+        };
+        let mut placements: Vec<Placement> = match &self.regions {
+            Some(regions) => regions.iter().map(placement).collect(),
+            None => kept.ok_or_else(|| Invalid::NoPlacements(model.clone()))?.placements.clone(),
+        };
+        if let Some(region) =
+            self.prices.keys().find(|priced| placements.iter().all(|it| it.region != **priced))
+        {
+            return Err(Invalid::NotPlaced { model: model.clone(), region: region.clone() });
+        }
+        for placement in &mut placements {
+            let given = self.prices.get(&placement.region).copied().or(self.price);
+            placement.price_per_hour = given.or(placement.price_per_hour);
+        }
+        Ok(placements)
+    }
+}
+
+impl EngineChange {
+    fn applied(self, kept: EngineSettings) -> EngineSettings {
+        let kept = self.kind.filter(|kind| *kind != kept.kind).map_or(kept, EngineSettings::new);
+        EngineSettings {
+            args: self.args.unwrap_or(kept.args),
+            env: self.env.unwrap_or(kept.env),
+            sleep: self.sleep.unwrap_or(kept.sleep),
+            slots: self.slots.unwrap_or(kept.slots),
+            threads: self.threads.unwrap_or(kept.threads),
+            kv_tokens: self.kv_tokens.or(kept.kv_tokens),
+            step_time_ms: self.step_time_ms.unwrap_or(kept.step_time_ms),
+            ..kept
+        }
+    }
+}
+
+impl NeedsChange {
+    fn applied(self, kept: Needs) -> Needs {
+        // What describes GPUs goes with them.
+        let kept =
+            if self.gpus == Some(0) { Needs { gpu_type: None, gpu_memory_gib: 0, ..kept } } else { kept };
+        Needs {
+            gpus: self.gpus.unwrap_or(kept.gpus),
+            gpu_type: self.gpu_type.or(kept.gpu_type),
+            memory_gib: self.memory_gib.unwrap_or(kept.memory_gib),
+            nodes: self.nodes.unwrap_or(kept.nodes),
+            labels: self.labels.unwrap_or(kept.labels),
+            ..kept
+        }
+    }
+}
+
+impl ScalingChange {
+    fn applied(&self, kept: Scaling) -> Scaling {
+        Scaling {
+            min: self.min.unwrap_or(kept.min),
+            max: self.max.unwrap_or(kept.max),
+            budget_per_hour: self.budget_per_hour.unwrap_or(kept.budget_per_hour),
+            scale_down_seconds: self.scale_down_seconds.unwrap_or(kept.scale_down_seconds),
+            idle_seconds: self.idle_seconds.or(kept.idle_seconds),
+            hold_seconds: self.hold_seconds.unwrap_or(kept.hold_seconds),
+            warm: self.warm.unwrap_or(kept.warm),
+            headroom: self.headroom.unwrap_or(kept.headroom),
+            ..kept
+        }
+    }
+}
+
+fn only_version(known: &Resources, model: &ModelName) -> Result<ModelVersion, Invalid> {
+    // Nodes cannot load a version that exists only on servers without an agent.
+    let loadable = versions(known, model).filter(|(version, _)| !version.source.is_empty());
+    let versions: Vec<ModelVersion> = loadable.map(|(version, _)| version.version).collect();
+    match versions[..] {
+        [version] => Ok(version),
+        _ => Err(Invalid::Version { model: model.clone(), versions }),
+    }
+}

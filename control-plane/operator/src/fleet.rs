@@ -1,0 +1,59 @@
+//! What the planner knows: GPUs, headroom, and the reasons for its numbers.
+
+use crate::Cluster;
+use crate::cluster::call;
+use crate::error::{Conflict, Result};
+use crate::resources::require;
+use crate::status::Finding;
+use types::admin::fleet::{Capacity, GpuFault, Headroom, ModelPlan};
+use types::intent::{Deployment, ResourceId};
+use types::{ModelName, RegionName};
+
+pub async fn capacity(cluster: &Cluster) -> Result<Capacity> {
+    call(cluster.operator().capacity()).await
+}
+
+/// Empty if the voters cannot tell, for example because they run an older release.
+pub async fn gpu_findings(cluster: &Cluster) -> Vec<Finding> {
+    let finding = |GpuFault { node, gpu, problem }| {
+        let which = gpu.map_or("the GPUs".to_owned(), |index| format!("GPU {index}"));
+        Finding::fault(
+            format!("{which} of {node}: {problem}"),
+            format!("`rhumb node drain {node} --wait` empties the host"),
+        )
+    };
+    capacity(cluster).await.unwrap_or_default().faults.into_iter().map(finding).collect()
+}
+
+/// One row for each model with requests, residency class and lost region.
+pub async fn headroom(
+    cluster: &Cluster,
+    model: Option<&ModelName>,
+    without: Option<&RegionName>,
+) -> Result<Vec<Headroom>> {
+    let named =
+        model.cloned().map(ResourceId::Model).into_iter().chain(without.cloned().map(ResourceId::Region));
+    let mut rows = call(cluster.operator().headroom()).await?;
+    rows.retain(|row| model.is_none_or(|it| row.model == *it) && without.is_none_or(|it| row.without == *it));
+    // A misspelled name must not look like a region that nothing depends on.
+    for id in named.filter(|_| rows.is_empty()) {
+        if cluster.read(&[&id.to_string()]).await?.is_empty() {
+            return Err(crate::Error::NotFound(id));
+        }
+    }
+    Ok(rows)
+}
+
+/// The last decision about each scaled model, or about one.
+pub async fn plans(cluster: &Cluster, model: Option<&ModelName>) -> Result<Vec<ModelPlan>> {
+    let mut plans = call(cluster.operator().plans()).await?;
+    let Some(model) = model else { return Ok(plans) };
+    plans.retain(|plan| plan.model == *model);
+    if plans.is_empty() {
+        let known = cluster.read(&["deployment"]).await?;
+        let (deployment, _) = require::<Deployment>(&known, &ResourceId::Deployment(model.clone()))?;
+        // Otherwise it was scaled less than a round ago.
+        deployment.scaling.ok_or_else(|| Conflict::NotScaled(model.clone()))?;
+    }
+    Ok(plans)
+}

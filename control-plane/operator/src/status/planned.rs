@@ -1,0 +1,48 @@
+//! What the planner adds to a status. Pure.
+
+use super::{Finding, Node, Server, State};
+use std::collections::BTreeMap;
+use types::NodeKey;
+use types::admin::fleet::ModelPlan;
+
+/// Agents report load only for the built-in engine. A stock engine counts at its agent, and a pod is a node of its own.
+/// `servers` are the nodes that operators have added, whose load edges report.
+pub(super) fn add_stock_engines(
+    nodes: &mut BTreeMap<NodeKey, Node>,
+    servers: &[Server],
+    plans: &[ModelPlan],
+) {
+    for region in plans.iter().filter(|plan| plan.engine.stock().is_some()).flat_map(|plan| &plan.regions) {
+        let key = |node| NodeKey { region: region.region.clone(), node };
+        for replica in region.replicas.iter().filter(|it| it.state == SERVING || it.running > 0) {
+            let host = replica.on.first().and_then(|on| on.parse().ok()).map(key);
+            if servers.iter().any(|server| Some(&server.status.node) == host.as_ref()) {
+                continue;
+            }
+            let name =
+                host.filter(|host| nodes.contains_key(host)).unwrap_or_else(|| key(replica.name.clone()));
+            let pod = Node { name: name.clone(), state: State::Idle, replicas: 0, queued: 0, running: 0 };
+            let node = nodes.entry(name).or_insert(pod);
+            node.replicas += u64::from(replica.state == SERVING);
+            node.queued += u64::from(replica.queued);
+            node.running += u64::from(replica.running);
+            if node.state == State::Idle {
+                node.state = State::Serving;
+            }
+        }
+    }
+}
+
+/// A limit that an operator has set is only a warning, unless the model cannot be served at all.
+pub(super) fn findings(plan: &ModelPlan) -> impl Iterator<Item = Finding> {
+    let (model, is_served) =
+        (&plan.model, plan.regions.iter().any(|it| it.serving + it.starting + it.unmanaged > 0));
+    let next = format!("`rhumb plan explain {model}` says more");
+    let limit = plan.limit.iter().map(move |limit| (!is_served, format!("{model}: {limit}")));
+    let problems = plan.regions.iter().flat_map(move |region| {
+        region.problems.iter().map(move |problem| (true, format!("{model} in {}: {problem}", region.region)))
+    });
+    limit.chain(problems).map(move |(is_fault, problem)| Finding { is_fault, problem, next: next.clone() })
+}
+
+const SERVING: &str = "serving";

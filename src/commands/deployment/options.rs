@@ -1,0 +1,192 @@
+//! The options of `rhumb deployment apply`.
+
+use anyhow::Context;
+use clap::Args;
+use operator::deployment::{DeploymentChange, EngineChange, NeedsChange, RegionChange, ScalingChange};
+use std::time::Duration;
+use terminal::duration;
+use types::intent::EngineKind;
+use types::{ModelVersion, Money, RegionName};
+
+#[derive(Debug, Args)]
+pub struct Options {
+    /// Where it runs, such as us-east,eu-west; us-east=2 keeps 2 built-in engines on each node there
+    #[arg(long, value_name = "REGION[=N]", value_delimiter = ',', value_parser = region)]
+    regions: Option<Vec<RegionChange>>,
+
+    /// built-in, vllm, sglang or llama.cpp [default: built-in]
+    #[arg(long, value_name = "ENGINE", help_heading = ENGINE)]
+    engine: Option<EngineKind>,
+    /// The engine's own arguments, without host and port
+    #[arg(last = true, value_name = "ARGS", help_heading = ENGINE)]
+    args: Option<Vec<String>>,
+    /// The engine's environment; can be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = pair, help_heading = ENGINE)]
+    env: Option<Vec<(String, String)>>,
+    /// Requests that a replica runs concurrently
+    #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = ENGINE)]
+    slots: Option<u32>,
+    /// Keep the weights of replicas on standby in host memory, with vLLM's sleep mode
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", help_heading = ENGINE)]
+    sleep: Option<bool>,
+
+    /// Version of the model [default: the deployed one, or the only one]
+    #[arg(long, value_name = "sha256:HEX", help_heading = BUILT_IN)]
+    version: Option<ModelVersion>,
+    /// CPU threads per replica
+    #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = BUILT_IN)]
+    threads: Option<u32>,
+    /// KV cache per replica, in tokens
+    #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = BUILT_IN)]
+    kv_tokens: Option<u64>,
+    /// Minimum time of one decode step, such as 20ms; 0 for full speed
+    #[arg(long, value_name = "TIME", value_parser = duration::parse, help_heading = BUILT_IN)]
+    step_time: Option<Duration>,
+
+    /// GPUs on each node of a replica
+    #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = NEEDS)]
+    gpus: Option<u16>,
+    /// A word of the GPU's name, such as H100
+    #[arg(long, value_name = "TYPE", help_heading = NEEDS)]
+    gpu_type: Option<String>,
+    /// Host memory
+    #[arg(long, value_name = "GIB", allow_negative_numbers = true, help_heading = NEEDS)]
+    memory_gib: Option<u32>,
+    /// Nodes that one replica spans
+    #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = NEEDS)]
+    nodes: Option<u16>,
+    /// A label that nodes must have; can be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = pair, help_heading = NEEDS)]
+    label: Option<Vec<(String, String)>>,
+
+    /// The most replicas, in all regions together; turns autoscaling on
+    #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = SCALING)]
+    max: Option<u32>,
+    /// The fewest; with 0, an idle model has none [default: 0]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = SCALING)]
+    min: Option<u32>,
+    /// Price of a replica for an hour, such as 5.20 or us-east=5.20,eu-west=6
+    #[arg(long, value_name = "[REGION=]AMOUNT", value_delimiter = ',', value_parser = price, help_heading = SCALING)]
+    price: Vec<(Option<RegionName>, Money)>,
+    /// The most that all replicas may cost in an hour
+    #[arg(long, value_name = "AMOUNT", allow_negative_numbers = true, help_heading = SCALING)]
+    budget: Option<Money>,
+    /// Remove the budget
+    #[arg(long, conflicts_with = "budget", help_heading = SCALING)]
+    no_budget: bool,
+    /// How long demand must stay lower before replicas are removed [default: 5m]
+    #[arg(long, value_name = "TIME", value_parser = seconds, help_heading = SCALING)]
+    scale_down: Option<u32>,
+    /// Time without requests before the last replica is removed [default: 15m, or ten start times]
+    #[arg(long, value_name = "TIME", value_parser = seconds, help_heading = SCALING)]
+    idle: Option<u32>,
+    /// How long a request may wait for a replica to start [default: 55s]
+    #[arg(long, value_name = "TIME", value_parser = seconds, help_heading = SCALING)]
+    hold: Option<u32>,
+    /// Replicas to keep on standby with their weights at hand
+    #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = SCALING)]
+    warm: Option<u32>,
+    /// Keep enough replicas to survive the loss of any one region
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", help_heading = SCALING)]
+    headroom: Option<bool>,
+}
+
+impl Options {
+    pub fn change(self) -> DeploymentChange {
+        let prices = self.price.iter().cloned();
+        DeploymentChange {
+            version: self.version,
+            regions: self.regions,
+            price: prices.clone().rfind(|(region, _)| region.is_none()).map(|(_, price)| price),
+            prices: prices.filter_map(|(region, price)| Some((region?, price))).collect(),
+            engine: EngineChange {
+                kind: self.engine,
+                args: self.args,
+                env: self.env.map(FromIterator::from_iter),
+                sleep: self.sleep,
+                slots: self.slots,
+                threads: self.threads,
+                kv_tokens: self.kv_tokens,
+                step_time_ms: self.step_time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+            },
+            needs: NeedsChange {
+                gpus: self.gpus,
+                gpu_type: self.gpu_type,
+                memory_gib: self.memory_gib,
+                nodes: self.nodes,
+                labels: self.label.map(FromIterator::from_iter),
+            },
+            scaling: ScalingChange {
+                min: self.min,
+                max: self.max,
+                budget_per_hour: (self.no_budget || self.budget.is_some()).then_some(self.budget),
+                scale_down_seconds: self.scale_down,
+                idle_seconds: self.idle,
+                hold_seconds: self.hold,
+                warm: self.warm,
+                headroom: self.headroom,
+            },
+        }
+    }
+}
+
+fn region(text: &str) -> anyhow::Result<RegionChange> {
+    let (region, replicas) =
+        text.split_once('=').map_or((text, None), |(region, count)| (region, Some(count)));
+    let replicas = replicas.map(|count| count.trim().parse()).transpose();
+    let replicas_per_node = replicas.context("must be REGION or REGION=N, such as us-east=2")?;
+    Ok(RegionChange { region: region.trim().parse()?, replicas_per_node })
+}
+
+fn price(text: &str) -> anyhow::Result<(Option<RegionName>, Money)> {
+    Ok(match text.split_once('=') {
+        Some((region, price)) => (Some(region.trim().parse()?), price.trim().parse()?),
+        None => (None, text.trim().parse()?),
+    })
+}
+
+fn pair(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or("must be NAME=VALUE")
+}
+
+fn seconds(text: &str) -> Result<u32, &'static str> {
+    let time = Some(duration::parse(text)?)
+        .filter(|time| time.subsec_nanos() == 0)
+        .ok_or("must be whole seconds")?;
+    Ok(u32::try_from(time.as_secs()).unwrap_or(u32::MAX))
+}
+
+const ENGINE: &str = "Engine";
+const BUILT_IN: &str = "Built-in engine";
+const NEEDS: &str = "What a replica needs";
+const SCALING: &str = "Autoscaling";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::parse;
+
+    #[test]
+    fn the_engines_arguments_stay_its_own_and_a_region_may_have_a_number_and_a_price() {
+        let words = "--regions a,b=2 --price 1.5,b=2 --headroom --no-budget --max 4 -- /m --max 9";
+        let DeploymentChange { regions, price, prices, engine, scaling, .. } =
+            parse::<Options>(words).unwrap().change();
+        let counts = Vec::from_iter(regions.into_iter().flatten().map(|it| it.replicas_per_node));
+        assert_eq!((counts, price, prices.len()), (vec![None, Some(2)], "1.5".parse().ok(), 1));
+        assert_eq!(engine.args.unwrap(), ["/m", "--max", "9"]);
+        assert_eq!(
+            (scaling.max, scaling.headroom, scaling.budget_per_hour),
+            (Some(4), Some(true), Some(None))
+        );
+        for bad in [
+            "--regions a=",
+            "--regions a=-1",
+            "--regions A=1",
+            "--regions a=70000",
+            "--idle 1500ms",
+            "--env A",
+        ] {
+            assert!(parse::<Options>(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! `rhumb capacity`, `rhumb headroom` and `rhumb plan explain`.
+
+mod render;
+
+use crate::commands::ClusterOptions;
+use clap::{Args, Subcommand};
+use operator::fleet;
+use std::process::ExitCode;
+use types::{ModelName, RegionName};
+
+#[derive(Debug, Args)]
+pub struct Headroom {
+    /// Only the loss of this region [default: of each]
+    #[arg(long, value_name = "REGION")]
+    without: Option<RegionName>,
+    /// Only this model
+    #[arg(long, value_name = "NAME")]
+    model: Option<ModelName>,
+    #[command(flatten)]
+    at: ClusterOptions,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Plan {
+    /// Show the replicas of each scaled model, with one reason for each number
+    Explain {
+        /// Only this model, with each of its replicas
+        model: Option<ModelName>,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+}
+
+#[tokio::main(flavor = "current_thread")]
+pub async fn capacity(at: &ClusterOptions) -> anyhow::Result<()> {
+    let capacity = fleet::capacity(&at.connect().await?).await?;
+    at.output.print(&capacity, || render::capacity(&capacity))
+}
+
+impl Headroom {
+    #[tokio::main(flavor = "current_thread")]
+    pub async fn run(self) -> anyhow::Result<ExitCode> {
+        let rows =
+            fleet::headroom(&self.at.connect().await?, self.model.as_ref(), self.without.as_ref()).await?;
+        self.at.output.print(&rows, || render::headroom(&rows))?;
+        Ok(if rows.iter().all(|row| row.is_enough == Some(true)) {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        })
+    }
+}
+
+impl Plan {
+    #[tokio::main(flavor = "current_thread")]
+    pub async fn run(self) -> anyhow::Result<()> {
+        let Self::Explain { model, at } = self;
+        let plans = fleet::plans(&at.connect().await?, model.as_ref()).await?;
+        at.output.print(&plans, || render::plans(&plans, model.is_some()))
+    }
+}

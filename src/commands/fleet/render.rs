@@ -1,0 +1,95 @@
+//! The text of capacity, headroom and plans. Reasons may quote engines and clouds, so they are made printable.
+
+use crate::commands::status::render::{cell, paragraphs, section};
+use terminal::table::printable;
+use types::RegionName;
+use types::admin::fleet::{Capacity, Headroom, ModelPlan};
+
+pub fn capacity(Capacity { rows, faults, silent_nodes }: &Capacity) -> String {
+    let head = ["REGION", "GPU", "NODES", "REPLICAS", "GPUS", "USED", "FREE", "FAULTY", "UNAVAILABLE"];
+    let rows = rows.iter().map(|row| {
+        let counts = [row.nodes, row.replicas, row.gpus, row.used, row.free, row.faulty, row.unavailable];
+        let [nodes, replicas, gpus, used, free, faulty, unavailable] = counts.map(|count| count.to_string());
+        let gpu_type = printable(row.gpu_type.as_deref().unwrap_or("none"));
+        [row.region.to_string(), gpu_type, nodes, replicas, gpus, used, free, faulty, unavailable]
+    });
+    let faults = faults.iter().map(|fault| {
+        [
+            fault.node.to_string(),
+            fault.gpu.map_or("all".to_owned(), |gpu| gpu.to_string()),
+            printable(&fault.problem),
+        ]
+    });
+    let silent = Vec::from_iter(silent_nodes.iter().map(ToString::to_string)).join(", ");
+    paragraphs([
+        section(head, rows).or(Some("No region agent reports.\n".to_owned())),
+        section(["NODE", "GPU", "FAULT"], faults),
+        (!silent.is_empty()).then(|| format!("These nodes do not report, and are not counted: {silent}.\n")),
+    ])
+}
+
+pub fn headroom(rows: &[Headroom]) -> String {
+    let cells = rows.iter().map(|row| {
+        let verdict = match row.is_enough {
+            Some(true) => "yes",
+            Some(false) if row.regions == [row.without.clone()] => {
+                "no: these requests may use no other region"
+            }
+            Some(false) => "no",
+            None => "unknown: reports are missing, or no request has been measured",
+        };
+        [
+            row.model.to_string(),
+            Vec::from_iter(row.regions.iter().map(RegionName::as_str)).join(","),
+            row.without.to_string(),
+            cell(row.load.map(|load| format!("{load:.2}")), ""),
+            row.replicas.to_string(),
+            verdict.to_owned(),
+        ]
+    });
+    section(["MODEL", "REQUESTS FOR", "WITHOUT", "REPLICAS NEEDED", "LEFT", "ENOUGH"], cells)
+        .unwrap_or_else(|| "No recent requests depend on that.\n".to_owned())
+}
+
+pub fn plans(plans: &[ModelPlan], with_replicas: bool) -> String {
+    if plans.is_empty() {
+        return "No model is scaled yet; `rhumb deployment apply --max N` turns autoscaling on.\n".to_owned();
+    }
+    Vec::from_iter(plans.iter().map(|it| plan(it, with_replicas))).join("\n")
+}
+
+fn plan(plan: &ModelPlan, with_replicas: bool) -> String {
+    let ModelPlan { model, wanted, reason, requests_per_second, waiting, slots, .. } = plan;
+    let mut summary = format!("{model}: {wanted} wanted: {}\n", printable(reason));
+    summary.extend(plan.limit.iter().map(|limit| format!("  limit:  {}\n", printable(limit))));
+    summary += &format!("  demand: {requests_per_second} requests/s, {waiting} waiting");
+    summary.extend(
+        plan.request_seconds.map(|time| format!("; a request takes {time} s, and a replica runs {slots}")),
+    );
+    summary.extend(plan.cost_per_hour.map(|cost| format!("\n  cost:   {cost} an hour")));
+    let head =
+        ["REGION", "WANTED", "SERVING", "STARTING", "DRAINING", "STANDBY", "OTHERS", "START", "REASON"];
+    let regions = plan.regions.iter().map(|it| {
+        let counts = [it.wanted, it.serving, it.starting, it.draining, it.standby, it.unmanaged];
+        let [wanted, serving, starting, draining, standby, others] = counts.map(|count| count.to_string());
+        let (start, reason) = (cell(it.start_seconds, " s"), printable(&it.reason));
+        [it.region.to_string(), wanted, serving, starting, draining, standby, others, start, reason]
+    });
+    let replicas = plan.regions.iter().filter(|_| with_replicas).flat_map(|region| {
+        region.replicas.iter().map(|it| {
+            let state = if it.is_outdated { format!("{}, outdated", it.state) } else { it.state.clone() };
+            let (name, on) = (format!("{}/{}", region.region, it.name), printable(&it.on.join(",")));
+            [name, state, on, it.queued.to_string(), it.running.to_string()]
+        })
+    });
+    let problems =
+        plan.regions.iter().flat_map(|it| it.problems.iter().map(move |problem| (&it.region, problem)));
+    let problems: String =
+        problems.map(|(region, problem)| format!("{region}: {}\n", printable(problem))).collect();
+    paragraphs([
+        Some(summary + "\n"),
+        section(head, regions),
+        section(["REPLICA", "STATE", "ON", "QUEUED", "RUNNING"], replicas),
+        Some(problems).filter(|problems| !problems.is_empty()),
+    ])
+}
