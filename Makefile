@@ -6,7 +6,7 @@ export PATH := $(HOME)/.cargo/bin:$(PATH)
 # `up` and `test` share a development build without the features that only some clusters need. `BUILD=` adds them.
 # Benchmarks use `cargo build --release`.
 BUILD := --no-default-features
-LEFT_OUT := limits in Redis, the export of usage records, and backups
+LEFT_OUT := limits in Redis, the export of usage records, backups, GPUs, Kubernetes and AWS
 # The first build takes 15 minutes of CPU time on a fast machine, and up to three times that on a slow one.
 BUILD_MINUTES = $$(( 15 / $$(nproc) + 1 )) to $$(( 45 / $$(nproc) + 3 ))
 # The default features, and the test that the generated gRPC code is up to date.
@@ -16,7 +16,7 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 RHUMB := $(TARGET)/debug/rhumb
 
 .DEFAULT_GOAL := help
-.PHONY: help up test check-all lint ruff deny test-long clients engines drills hosts edge-speed api upgrade packages program prepare
+.PHONY: help up test check-all lint ruff deny test-long clients engines fleets drills hosts edge-speed api upgrade packages program prepare
 # The suites measure time, so they do not run concurrently.
 .NOTPARALLEL:
 
@@ -28,7 +28,7 @@ up: prepare ## Build Rhumb and start a sandbox with three regions (MODEL=… for
 	cargo build --package rhumb $(BUILD)
 	$(RHUMB) up $(if $(MODEL),--model $(MODEL))
 
-test: prepare ## Run the tests, except those for Redis, the export of usage records, and backups
+test: prepare ## Run the tests, except those of the features that only some clusters need
 	@if command -v cargo-nextest >/dev/null; then \
 		echo cargo nextest run --workspace --tests $(BUILD); cargo nextest run --workspace --tests $(BUILD); \
 	else \
@@ -36,7 +36,7 @@ test: prepare ## Run the tests, except those for Redis, the export of usage reco
 	fi
 	@$(if $(findstring no-default,$(BUILD)),echo "Not tested: $(LEFT_OUT). To test them too: make test BUILD=")
 
-check-all: lint deny test-long clients engines drills edge-speed api upgrade hosts ## Run the following ten, which takes about an hour
+check-all: lint deny test-long clients engines fleets drills edge-speed api upgrade hosts ## Run the following eleven, which takes about an hour
 
 lint: prepare ruff ## Run rustfmt, clippy and ruff
 	cargo fmt --all --check
@@ -61,6 +61,11 @@ clients: program ## Run SDKs, frameworks and coding agents against sandboxes, in
 
 engines: program ## Kill and stop llama.cpp, Ollama and a mock of vLLM under load, and test each dialect
 	tests/engines/run --binary $(RHUMB)
+
+fleets: program ## Scale llama.cpp under agents and in Kubernetes, and break fake GPUs (needs root)
+	tests/fleets/run --binary $(RHUMB)
+	cargo build --workspace --example drive $(ALL)
+	control-plane/scalers/tests/platforms $(TARGET)/debug/examples/drive
 
 drills: program ## Run three and five voters under random faults, and check that they forget nothing
 	printf '%s\n' 3 5 | xargs --max-args 1 --max-procs 2 $(RHUMB)-drill --seconds 150 --voters

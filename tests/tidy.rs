@@ -27,7 +27,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("metering", "control-plane/metering", true, &["types"]),
     ("planner", "control-plane/planner", true, &["types"]),
     ("scalers", "control-plane/scalers", false, &["types"]),
-    ("gpu", "region-agent/gpu", false, &["types"]),
+    ("gpu", "region-agent/gpu", false, &[]),
     // Voters connect to each other and renew their certificates with the client, like edges and agents.
     ("raft", "control-plane/raft", false, &["types", "proto", "identity", "client", "state", "metering"]),
     (

@@ -14,6 +14,7 @@ import codecs
 import contextlib
 import functools
 import json
+import os
 import random
 import signal
 import time
@@ -117,7 +118,7 @@ class Imitation:
     def __init__(self) -> None:
         self.settings, self.requests, self.running, self.generated = Settings(), [], 0, 0
         self.queued, self.slots = 0, functools.cache(lambda count: asyncio.Semaphore(count or 10**6))
-        self.stopping = asyncio.Event()
+        self.stopping, self.can_sleep, self.is_asleep = asyncio.Event(), False, False
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError, asyncio.CancelledError), contextlib.closing(writer):
@@ -156,6 +157,12 @@ class Imitation:
                 values = {"num_requests_running": self.running + 2 * bool(settings.waiting),
                           "num_requests_waiting": settings.waiting + self.queued, "generation_tokens_total": self.generated}
                 return 200, "".join(f'vllm:{name}{{engine="0"}} {value}.0\n' for name, value in values.items())
+            case "/sleep?level=1" | "/wake_up" if os.environ.get("VLLM_SERVER_DEV_MODE") == "1":
+                self.is_asleep = self.can_sleep and path != "/wake_up"
+                return (200, "") if self.can_sleep else (500, "Sleep mode is not enabled.")
+            case "/v1/chat/completions" | "/v1/completions" if self.is_asleep:
+                # The real one dies of it.
+                os._exit(1)
             case "/detokenize" if max(request["tokens"]) < len(VOCABULARY):
                 return 200, {"prompt": decode(request["tokens"])}
             case "/v1/chat/completions" | "/v1/completions":
@@ -233,14 +240,39 @@ class Imitation:
         return None
 
 
+async def join_group(options: argparse.Namespace) -> list:
+    """Returns the connections to the other processes, when all have come. Like vLLM, it then ignores their loss."""
+    if options.node_rank == 0:
+        workers = asyncio.Queue()
+        await asyncio.start_server(lambda *both: workers.put_nowait(both), options.master_addr, options.master_port)
+        return [await workers.get() for _ in range(options.nnodes - 1)]
+    assert options.headless, "only rank 0 has an API"
+    while True:
+        with contextlib.suppress(OSError):
+            return [await asyncio.open_connection(options.master_addr, options.master_port)]
+        await asyncio.sleep(0.05)
+
+
 async def main() -> None:
     parser, imitation = argparse.ArgumentParser(), Imitation()
     parser.add_argument("command", choices=["serve"])
     parser.add_argument("--host", default="127.0.0.1")
     parser.add_argument("--port", type=int, required=True)
     parser.add_argument("--settings", type=json.loads, default={})
+    parser.add_argument("--load-seconds", type=float, default=0)
+    parser.add_argument("--served-model-name")
+    parser.add_argument("--enable-sleep-mode", action="store_true")
+    parser.add_argument("--headless", action="store_true")
+    parser.add_argument("--master-addr")
+    for name, default in [("--nnodes", 1), ("--node-rank", 0), ("--master-port", 29500)]:
+        parser.add_argument(name, type=int, default=default)
     options = parser.parse_args()
-    imitation.settings = Settings(**options.settings)
+    imitation.settings = Settings(**{"name": options.served_model_name or "m"} | options.settings)
+    imitation.can_sleep = options.enable_sleep_mode
+    await asyncio.sleep(options.load_seconds)
+    imitation.group = await join_group(options) if options.nnodes > 1 else []
+    if options.headless:
+        await asyncio.Event().wait()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, imitation.stopping.set)
     server = await asyncio.start_server(imitation.serve, options.host, options.port, backlog=1024)
     await imitation.stopping.wait()

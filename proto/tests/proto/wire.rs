@@ -198,6 +198,48 @@ fn resource() -> impl Strategy<Value = Resource> {
     ]
 }
 
+/// No field has its default, so one that a conversion forgets or mixes up shows.
+#[test]
+fn scaled_deployments_and_pools_round_trip() {
+    use serde_json::{from_value, json};
+    let engine = json!({
+        "kind": "sglang", "args": ["/m"], "env": {"A": "b"}, "sleep": true, "start_seconds": 1, "hang_seconds": 2, "slots": 3,
+    });
+    let needs = json!({
+        "gpus": 4, "gpu_type": "H100", "gpu_memory_gib": 5, "memory_gib": 6, "nodes": 7, "labels": {"c": "d"}, "files": ["/f"],
+    });
+    let scaling = json!({
+        "min": 8, "max": 9, "budget_per_hour": "10.5", "utilization_percent": 11, "scale_down_seconds": 12, "idle_seconds": 13,
+        "hold_seconds": 14, "drain_seconds": 15, "warm": 16, "headroom": true, "paused": true,
+        "weights": {"price": 17, "distance": 18, "energy": 19}, "fixed": {"replicas": 20, "until_unix_ms": 21},
+    });
+    for scaler in [
+        json!({"kind": "kubernetes", "context": "c", "namespace": "n", "deployment": "d", "leader_worker_set": "l", "port": 22,
+               "served_as": "s", "secret": "RHUMB_SECRET_A", "keda": true}),
+        json!({"kind": "aws", "region": "r", "group": "g"}),
+        json!({"kind": "keda"}),
+        json!({"kind": "webhook", "url": "https://u", "secret": "RHUMB_SECRET_B"}),
+    ] {
+        let placement = json!({
+            "region": "a", "min": 23, "max": 24, "price_per_hour": "0.25", "energy": 26, "tenants": ["t"], "scaler": scaler,
+        });
+        let deployment = json!({"model": "o/m", "placements": [placement], "engine": engine, "needs": needs, "scaling": scaling});
+        let replica = |state| json!({"name": "r", "state": state, "spec": 27, "nodes": ["n"], "external": {"id": "i", "url": "http://p/v1"}});
+        let pool = json!({
+            "pool": "a/o/m", "scaler": scaler, "wanted": 0, "is_blocked": true,
+            "learned": {"start_ms": 28, "request_ms": 29, "slots": 30},
+            "specs": [{"id": 27, "version": ModelVersion::from_digest([1; 32]), "source": "s", "engine": engine, "needs": needs}],
+            "replicas": (["active", "warming", "standby", "draining", "stopping"].map(replica)),
+        });
+        for resource in
+            [Resource::Deployment(from_value(deployment).unwrap()), Resource::Pool(from_value(pool).unwrap())]
+        {
+            let stored = Stored { resource, revision: Revision(1), created_unix_ms: UnixMs(2) };
+            assert_eq!(Stored::try_from(v1::Stored::from(&stored)), Ok(stored));
+        }
+    }
+}
+
 proptest! {
     #[test]
     fn resources_round_trip(resource in resource(), revision in any::<u64>(), at in any::<u64>()) {

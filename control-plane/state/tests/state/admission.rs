@@ -1,6 +1,7 @@
 //! What a cluster of an older version, or a client of an older release, must not write.
 
 use crate::world::{World, delete, key, openai_node, put, server, tenant};
+use serde_json::{Value, json};
 use state::{Command, admission};
 use types::ClusterVersion;
 use types::intent::{Change, ClientId, Dialect, Expect, OpenAiServer, Policy, Resource, Write};
@@ -15,6 +16,18 @@ fn pinned(dialect: Dialect, quirks: &[&str]) -> Change {
     let quirks = quirks.iter().map(ToString::to_string).collect();
     let server = OpenAiServer { dialect, quirks, ..server("us-east", &["house"]) };
     put(Expect::Anything, openai_node("us-east", server))
+}
+
+/// A deployment of vLLM, with these fields replaced.
+fn scaled(fields: Value) -> Change {
+    let mut deployment = json!({
+        "model": "house",
+        "engine": {"kind": "vllm", "args": ["/m"]},
+        "placements": [{"region": "us-east"}],
+        "scaling": {"max": 2},
+    });
+    deployment.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    put(Expect::Anything, Resource::Deployment(serde_json::from_value(deployment).unwrap()))
 }
 
 fn world_at(version: u32) -> World {
@@ -40,6 +53,7 @@ fn each_change_is_rejected_until_the_version_of_its_newest_field() {
         (any(Resource::Policy(policy)), "keep_responses_seconds", 4),
         (any(openai_node("us-east", with_key)), "dialect", 6),
         (pinned(Dialect::Auto, &["no-effort"]), "quirks", 6),
+        (scaled(json!({})), "scaling", 7),
     ] {
         for older in 1..since {
             let found = faults(&world_at(older), change.clone(), ClusterVersion::NEWEST);
@@ -78,4 +92,36 @@ fn quirks_must_be_known_and_consistent() {
     ] {
         assert!(faults(quirks).contains(says), "{}", faults(quirks));
     }
+}
+
+#[test]
+fn a_deployment_that_the_planner_could_not_follow_is_rejected() {
+    let (world, aws) = (world_at(7), json!({"kind": "aws", "region": "us-east-1", "group": "g"}));
+    let twins = json!([{"region": "us-east", "scaler": aws}, {"region": "eu-west", "scaler": aws}]);
+    for (fields, says) in [
+        (json!({"scaling": null}), "scaling: is missing, and a stock engine needs it"),
+        (json!({"scaling": {"min": 3, "max": 2}}), "scaling.min"),
+        (json!({"scaling": {"max": 2, "budget_per_hour": "9"}}), "price_per_hour: is missing"),
+        (json!({"scaling": {"max": 2, "headroom": true}}), "needs at least two regions"),
+        (json!({"placements": [{"region": "us-east", "min": 3}]}), "less than the `min` of all placements"),
+        (
+            json!({"placements": [{"region": "us-east", "replicas_per_node": 1}]}),
+            "is for the built-in engine",
+        ),
+        (json!({"placements": twins}), "deployment/house in eu-west"),
+        (
+            json!({"engine": {"kind": "llama.cpp", "args": ["-m", "/m"]}, "needs": {"nodes": 2}}),
+            "can span nodes",
+        ),
+        (
+            json!({"engine": {"kind": "vllm", "args": ["/m"], "env": {"CUDA_VISIBLE_DEVICES": "0"}}}),
+            "set `needs.gpus`",
+        ),
+        (json!({"engine": {"kind": "vllm", "args": ["/m", "--port", "1"]}}), "--port"),
+    ] {
+        let found = faults(&world, scaled(fields), ClusterVersion::NEWEST);
+        assert!(found.contains(says), "{says}: {found}");
+    }
+    let found = faults(&world, delete(Expect::Anything, "pool/us-east/house"), ClusterVersion::NEWEST);
+    assert!(found.contains("only the planner writes pools"), "{found}");
 }

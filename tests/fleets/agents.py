@@ -1,0 +1,228 @@
+"""Replicas that region agents start and stop."""
+
+import os
+import signal
+import statistics
+import time
+
+import engines
+import peers
+from cluster import Clients, Cluster, replicas
+
+ONE_TOKEN = {"max_tokens": 1}
+LONG = {"max_tokens": 400, "ignore_eos": True}
+
+
+def llama_cpp() -> dict:
+    args = list(map(str, engines.llama_cpp().args))
+    args[args.index("--parallel") + 1] = "2"
+    return {"kind": "llama.cpp", "args": args, "slots": 2}
+
+
+def up_and_down(cluster: Cluster, idle: dict) -> None:
+    """0, 3, 1 and 0 replicas, of which all but the last go while streams run."""
+    cluster.until(serving=0, starting=0, **idle)
+    with Clients(cluster, 6, LONG) as clients:
+        cluster.until(serving=3, seconds=120)
+        cluster.show("plan", "explain", "m")
+        clients.set(1)
+        cluster.until(serving=1, draining=0, seconds=240)
+    cluster.until(serving=0, draining=0, seconds=240, **idle)
+
+
+def llama_cpp_from_zero_to_three_and_back(cluster: Cluster) -> None:
+    cluster.start()
+    hosts = [cluster.agent(f"n{number}", gpus=2, zone=zone, engine="llama.cpp") for number, zone in enumerate("ab")]
+    cluster.deploy({"max": 3}, llama_cpp(), gpus=1)
+    up_and_down(cluster, {"standby": 1})
+    peers.eventually("no engine is left", lambda: not any(host.servers() for host in hosts))
+    assert all((host.gpus / "0/launches").exists() for host in hosts), "each GPU is tested"
+
+
+def wake_time(cluster: Cluster) -> None:
+    """Prints what Rhumb adds to the start of llama.cpp. Both are measured in turn, to the first token."""
+    cluster.start()
+    cluster.agent("n1", gpus=1, engine="llama.cpp")
+    cluster.deploy({"max": 1, "scale_down_seconds": 1, "idle_seconds": 1}, engine := llama_cpp(), gpus=1)
+
+    def seconds(first_token: object) -> float:
+        began = time.monotonic()
+        while not first_token():
+            time.sleep(0.005)
+        return time.monotonic() - began
+
+    def alone() -> float:
+        def responds() -> bool:
+            try:
+                return peers.status(address, "/v1/completions", {"prompt": "a"} | ONE_TOKEN) == 200
+            except OSError:
+                return False
+
+        address = f"127.0.0.1:{peers.free_port()}"
+        command = [*engines.llama_cpp().program, *engine["args"], "--port", address.split(":")[1]]
+        process = peers.Process(command, cluster.folder / "alone.txt")
+        try:
+            return seconds(responds)
+        finally:
+            process.end()
+
+    def woken() -> float:
+        cluster.until(serving=0, starting=0, draining=0, standby=1)
+        peers.eventually("the engine has ended", lambda: not cluster.hosts["n1"].servers())
+        began, answer = time.monotonic(), cluster.ask(body=ONE_TOKEN)
+        assert answer.is_done, answer
+        took = time.monotonic() - began
+        cluster.until(serving=1)
+        return took
+
+    peers.eventually("a first start has been seen", lambda: cluster.region().get("start_seconds"))
+    own, whole = zip(*[(alone(), woken()) for _ in range(7)])
+    added = [1000 * (one - other) for one, other in zip(whole, own)]
+    print(f"    llama.cpp alone {1000 * statistics.median(own):.0f} ms; Rhumb adds {statistics.median(added):.0f} ms, at most {max(added):.0f}")
+
+
+def wake_without_the_control_plane(cluster: Cluster) -> None:
+    cluster.start()
+    cluster.agent("n1")
+    cluster.deploy({"max": 2, "hold_seconds": 1}, {"args": ["--load-seconds", "3"]})
+    peers.eventually("a first start has been seen", lambda: cluster.region().get("start_seconds"))
+    cluster.until(serving=0, draining=0, standby=1)
+    peers.eventually("the engine has ended", lambda: not cluster.hosts["n1"].servers())
+    cluster.hosts["c1"].kill("control-plane")
+    early = cluster.ask()
+    assert (early.status, early.error) == (503, "model_starting") and 3 <= int(early.retry_after) <= 6, early
+    peers.eventually("it has started all the same", lambda: [one["state"] for one in cluster.hosts["n1"].servers().values()] == ["serving"])
+    peers.eventually("it serves", lambda: cluster.ask().is_done, 10)
+    cluster.hosts["c1"].start("control-plane")
+    cluster.until(serving=0, draining=0, standby=1)
+
+
+def xid_79_under_load(cluster: Cluster) -> None:
+    cluster.start()
+    host = cluster.agent("n1", gpus=4)
+    cluster.deploy({"min": 2, "max": 2}, gpus=1)
+    before = replicas(cluster.until(serving=2))
+    with Clients(cluster, 3, LONG) as clients:
+        peers.eventually("both have streams", lambda: all(one["running"] for one in host.servers().values()))
+        (host.gpus / "0/xid").write_text("79")
+        cluster.until_said("XID 79", "capacity")
+        peers.eventually("it is replaced", lambda: len(now := replicas(cluster.region())) == 2 and now != before)
+        cluster.show("capacity")
+    [row] = cluster.json("capacity")["rows"]
+    assert "GPU 0 of us-east/n1: XID 79" in cluster.attempt("doctor").stdout
+    assert clients.resumed and (row["used"], row["faulty"], row["free"]) == (2, 1, 1), row
+
+
+def a_host_without_cuda_gets_no_replica_and_doctor_says_why(cluster: Cluster) -> None:
+    cluster.start()
+    (cluster.folder / "n1/gpus").mkdir(parents=True)
+    (cluster.folder / "n1/gpus/no_uvm").touch()
+    host = cluster.agent("n1", gpus=1)
+    cluster.until_said("nvidia-modprobe", "capacity")
+    # As in a shell, where CUDA can load the module: the test of `doctor` has no reason to fail.
+    assert "nvidia-modprobe" in cluster.attempt("doctor", "--root", host.root).stdout
+    cluster.deploy({"min": 1, "max": 1}, gpus=1)
+    cluster.until_said("short of the minimum")
+    cluster.show("plan", "explain")
+    assert not host.servers()
+
+
+def a_hanging_nvml_stops_no_replica(cluster: Cluster) -> None:
+    cluster.start()
+    host = cluster.agent("n1", gpus=2)
+    cluster.deploy({"min": 1, "max": 1}, gpus=1)
+    before = replicas(cluster.until(serving=1))
+    with Clients(cluster, 1):
+        (host.gpus / "hang").touch()
+        cluster.until_said("NVML", "capacity")
+    assert replicas(cluster.region()) == before and cluster.json("capacity")["rows"][0]["free"] == 0
+
+
+def a_group_starts_and_dies_as_one(cluster: Cluster) -> None:
+    cluster.start()
+    hosts = {name: cluster.agent(name, gpus=1) for name in ["n1", "n2"]}
+    cluster.deploy({"min": 1, "max": 1}, gpus=1, nodes=2)
+    [(name, [_, worker])] = replicas(cluster.until(serving=1)).items()
+    assert cluster.ask().is_done
+    os.kill(hosts[worker].servers()[name]["pid"], signal.SIGKILL)
+    peers.eventually("another group serves", lambda: replicas(cluster.region()).keys() - {name}, 90)
+    assert cluster.ask().is_done and all(name not in host.servers() for host in hosts.values())
+    cluster.deploy({"max": 1}, gpus=1, nodes=2)
+    cluster.until(serving=0, draining=0, standby=1)
+    peers.eventually("both have ended", lambda: not any(host.servers() for host in hosts.values()))
+    assert cluster.ask().is_done
+
+
+def a_sleeping_replica_wakes_without_a_start(cluster: Cluster) -> None:
+    cluster.start()
+    host = cluster.agent("n1", gpus=1)
+    cluster.deploy({"max": 1, "warm": 1, "hold_seconds": 2}, {"args": ["--load-seconds", "4"], "sleep": True}, gpus=1)
+    peers.eventually("it sleeps", lambda: replicas(cluster.region(), "asleep"))
+    [before] = host.servers().values()
+    assert cluster.json("capacity")["rows"][0]["free"] == 1 and cluster.ask().is_done
+    assert [one["pid"] for one in host.servers().values()] == [before["pid"]]
+
+
+def new_flags_replace_replicas_and_bad_ones_do_not(cluster: Cluster) -> None:
+    cluster.start()
+    cluster.agent("n1", gpus=3)
+    cluster.deploy({"min": 2, "max": 3}, gpus=1)
+    before = replicas(cluster.until(serving=2))
+    with Clients(cluster, 2):
+        cluster.deploy({"min": 2, "max": 3}, {"args": ["--no-such-flag"]}, gpus=1)
+        cluster.until_said("failed: it exited with exit status: 2")
+        cluster.show("plan", "explain", "m")
+        assert replicas(cluster.region()) == before
+        cluster.deploy({"min": 2, "max": 3}, {"env": {"NEW": "1"}}, gpus=1)
+        peers.eventually("all are new", lambda: len(now := replicas(cluster.region())) >= 2 and not now.keys() & before.keys())
+
+
+def the_other_region_grows_when_one_is_lost(cluster: Cluster) -> None:
+    cluster.start()
+    near, _ = cluster.agent("n1"), cluster.agent("n2", "eu-west")
+    cluster.deploy({"max": 4, "scale_down_seconds": 60}, regions={"us-east": {}, "eu-west": {}})
+    bound = cluster.tenant("bound", "--regions", "us-east")
+    with Clients(cluster, 1):
+        cluster.until(serving=1)
+        assert cluster.ask(bound).is_done
+        cluster.until_said("may use no other region", "headroom")
+        cluster.show("headroom")
+        assert cluster.attempt("headroom", "--without", "us-east").returncode == 1
+        near.kill()
+        peers.eventually("eu-west serves", lambda: cluster.region("eu-west")["serving"])
+    assert cluster.ask(bound).status in (403, 503)
+
+
+def a_reserved_region_serves_only_its_tenant(cluster: Cluster) -> None:
+    cluster.start()
+    near, far = cluster.agent("n1"), cluster.agent("n2", "eu-west")
+    key = cluster.tenant("vip")
+    cluster.deploy({"max": 2}, regions={"us-east": {"min": 1, "tenants": ["vip"]}, "eu-west": {"min": 1}})
+    cluster.until(serving=1), cluster.until("eu-west", serving=1)
+    assert cluster.ask(body=ONE_TOKEN).is_done and cluster.ask(key, ONE_TOKEN).is_done
+    for host in near, far:
+        [server] = host.servers().values()
+        assert len(engines.control(server["addr"])) == 1, host.name
+
+
+def a_new_leader_continues_the_plan(cluster: Cluster) -> None:
+    cluster.start()
+    cluster.add_two_voters()
+    cluster.agent("n1")
+    cluster.deploy({"max": 3, "budget_per_hour": "5"}, {"args": ["--load-seconds", "3", "--settings", '{"step": 0.01, "slots": 2}']},
+                   regions={"us-east": {"price_per_hour": "2"}})
+    with Clients(cluster, 8):
+        peers.eventually("replicas start", lambda: cluster.region().get("starting"))
+        [leader] = [one["name"].split("/")[1] for one in cluster.status()["voters"] if one["leads_intent"]]
+        cluster.hosts[leader].kill("control-plane")
+        cluster.until_said("the budget is 5")
+        cluster.until(serving=2)
+        assert len(cluster.hosts["n1"].servers()) == 2
+
+
+CASES = [
+    llama_cpp_from_zero_to_three_and_back, wake_time, wake_without_the_control_plane, xid_79_under_load,
+    a_host_without_cuda_gets_no_replica_and_doctor_says_why, a_hanging_nvml_stops_no_replica, a_group_starts_and_dies_as_one,
+    a_sleeping_replica_wakes_without_a_start, new_flags_replace_replicas_and_bad_ones_do_not,
+    the_other_region_grows_when_one_is_lost, a_reserved_region_serves_only_its_tenant, a_new_leader_continues_the_plan,
+]
