@@ -104,7 +104,8 @@ impl Class {
                 ..Source::default()
             });
         }
-        let (growth, mut demand, mut need) = (self.forecast.growth(sizing.start), 0.0, 0.0);
+        let growth = (self.forecast.growth(sizing.start) / DEAD_BAND).max(1.0);
+        let (mut demand, mut need) = (0.0, 0.0);
         for (key, source) in &mut self.sources {
             demand += source.observe(requests.get(key).copied().unwrap_or_default(), sizing, elapsed);
             let own = source.need(growth, sizing);
@@ -163,7 +164,9 @@ impl Source {
         let margin = (MARGIN_SHARE * busy + MARGIN_DEVIATIONS * busy.sqrt()).min(MARGIN_SHARE_MAX * busy);
         // Replicas that are started for a backlog are of no use if it is gone before they serve.
         let catch_up = sizing.request_seconds / (sizing.start / 2).max(CATCH_UP).as_secs_f64();
-        busy + margin + self.waiting.get() * catch_up.max(CATCH_UP_MIN)
+        let backlog = self.waiting.get() * catch_up.max(CATCH_UP_MIN);
+        // A short queue that stays is no backlog. It shows that the margin is too small for these requests.
+        busy + margin + backlog.max(self.waiting.get().min(SHORT_QUEUE_SHARE * busy))
     }
 }
 
@@ -202,11 +205,13 @@ const MARGIN_DEVIATIONS: f64 = 2.3;
 const MARGIN_SHARE_MAX: f64 = 0.6;
 /// Chance rarely moves the quick mean this far. With 3, far more starts are undone.
 const JUMP_DEVIATIONS: f64 = 4.0;
+/// A smaller fall, or a smaller rise in yesterday's curve, is mostly noise, and the margin covers it.
 const DEAD_BAND: f64 = 1.03;
 const LOOK_AHEAD: Duration = Duration::from_secs(1800);
-const CATCH_UP: Duration = Duration::from_secs(15);
+const CATCH_UP: Duration = Duration::from_secs(12);
 /// Before the time of a request is known, those that wait still tell where the first replica belongs.
 const CATCH_UP_MIN: f64 = 0.001;
+const SHORT_QUEUE_SHARE: f64 = 0.03;
 const ESTABLISHED_WINDOW: Duration = Duration::from_secs(600);
 const ESTABLISHED_REQUESTS: f64 = 100.0;
 
