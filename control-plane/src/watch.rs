@@ -156,7 +156,7 @@ fn parse(cluster: &str, subscribe: v1::Subscribe) -> Result<Subscription, Status
     Ok(Subscription { interest: Interest { kinds, region, sees_keys: false }, resume })
 }
 
-/// Agents run on many hosts, so they may read only what their own region runs, and nothing about tenants.
+/// Agents run on many hosts, so they may read only what their own region runs, and no keys or policies of tenants.
 fn authorise(name: &Name, interest: &Interest) -> Result<(), Status> {
     if name.role != Role::RegionAgent {
         return Ok(());

@@ -32,7 +32,7 @@ use bytes::Bytes;
 use openai::ErrorObject;
 use openai::reply::ServerError;
 use resume::Resumed;
-use routing::round::{ATTEMPTS_MAX, GaveUp, RESTARTS_MAX, Round};
+use routing::round::{ATTEMPTS_MAX, GaveUp, RESTARTS_MAX, Round, Stage};
 use routing::{Family, NoRoute, Node, Outcome, Purpose, RouteRequest, RoutingTable, is_elsewhere, route};
 use std::borrow::Cow;
 use std::time::{Duration, Instant};
@@ -185,9 +185,9 @@ impl<'a> Attempts<'a> {
 
     /// Records a failure that the client has not noticed. Returns an error if there may be no further attempt.
     pub(crate) fn failed(&mut self, failed: NodeFailed) -> Result<(), Stop> {
-        self.note_miss(&failed);
+        let stage = if self.note_miss(&failed) { Stage::NotReached } else { failed.stage };
         let (edge, replica) = (self.edge, failed.replica.as_ref());
-        let outcome = self.round.failed(failed.stage, replica, &mut edge.budgets(), edge.clock.now());
+        let outcome = self.round.failed(stage, replica, &mut edge.budgets(), edge.clock.now());
         self.remember(failed);
         let Err(gave_up) = outcome else { return Ok(()) };
         if gave_up == GaveUp::Budget {

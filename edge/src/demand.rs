@@ -143,11 +143,14 @@ impl Edge {
         let is_large = unhosted().count() > SERVERS_MAX;
         let view = |(key, server): (&_, &Arc<crate::servers::Server>)| {
             let queued = server.facts().gauges.waiting;
-            let health = self.health();
+            let (health, now) = (self.health(), self.clock.now());
             let node = health.node(key)?;
+            let is_serving = node.serves_any(now);
+            let is_told = !is_serving && table.nodes.get(key).is_some_and(|node| node.is_planned);
             let view = ServerView {
                 node: key.clone(),
-                is_serving: node.serves_any(self.clock.now()),
+                is_serving,
+                problem: is_told.then(|| server.status(key, node, now).problem()).flatten(),
                 is_drained: table.is_drained(key),
                 in_flight: node.in_flight,
                 queued,

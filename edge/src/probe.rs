@@ -96,9 +96,16 @@ async fn probe(edge: Arc<Edge>, target: Arc<Target>, dead_turn: Arc<Mutex<()>>) 
         let answered = ask(&edge, edge.workers.by_turn(turn), &target, patience(took)).await;
         if answered.is_some() {
             (took, alive_at) = (asked.elapsed(), asked);
-        } else if alive_at.elapsed() > DEAD_AFTER && !edge.wakes.is_awaited(&target.key) {
-            let _turn = dead_turn.lock().await;
-            tokio::time::sleep(DEAD_TURN).await;
+        } else if alive_at.elapsed() > DEAD_AFTER {
+            let turn = async {
+                let _turn = dead_turn.lock().await;
+                tokio::time::sleep(DEAD_TURN).await;
+            };
+            // Replicas on standby take turns too.
+            tokio::select! {
+                () = turn => {}
+                () = until_awaited(&edge, &target.key) => {}
+            }
         }
         let serves = answered.is_some_and(|frames| frames.iter().any(|(_, frame)| frame.replicas > 0));
         pause(&edge, &target.key, asked, interval(&target.node.kind, serves, in_flight(&edge, &target)))
@@ -108,15 +115,19 @@ async fn probe(edge: Arc<Edge>, target: Arc<Target>, dead_turn: Arc<Mutex<()>>) 
 
 /// A node that requests wait for is probed again almost immediately.
 async fn pause(edge: &Edge, node: &NodeKey, asked: Instant, interval: Duration) {
+    if tokio::time::timeout_at(asked + interval, until_awaited(edge, node)).await.is_ok() {
+        edge.held.slot_freed.notify_waiters();
+        tokio::time::sleep_until(asked + INTERVAL_WHILE_AWAITED).await;
+    }
+}
+
+async fn until_awaited(edge: &Edge, node: &NodeKey) {
     loop {
         let awaits_more = edge.wakes.awaits_more.notified();
         if edge.wakes.is_awaited(node) {
-            edge.held.slot_freed.notify_waiters();
-            return tokio::time::sleep_until(asked + INTERVAL_WHILE_AWAITED).await;
-        }
-        if tokio::time::timeout_at(asked + interval, awaits_more).await.is_err() {
             return;
         }
+        awaits_more.await;
     }
 }
 

@@ -171,7 +171,7 @@ impl Server {
         Some(condition)
     }
 
-    fn status(&self, key: &NodeKey, health: &NodeHealth, now: Monotonic) -> ServerStatus {
+    pub(crate) fn status(&self, key: &NodeKey, health: &NodeHealth, now: Monotonic) -> ServerStatus {
         let facts = self.facts();
         let (state, detail) = match self.fault(&facts, health, now) {
             Some(Fault { condition, detail }) => (condition, detail),

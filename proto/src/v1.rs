@@ -434,6 +434,8 @@ pub struct Pool {
     pub specs: ::prost::alloc::vec::Vec<ReplicaSpec>,
     #[prost(message, repeated, tag = "9")]
     pub replicas: ::prost::alloc::vec::Vec<Replica>,
+    #[prost(string, repeated, tag = "10")]
+    pub tenants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaSpec {

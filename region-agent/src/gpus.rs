@@ -58,6 +58,12 @@ impl Gpus {
         self.0.hardware.get().map(gpu::Gpus::reading).unwrap_or_default()
     }
 
+    /// The worst of these GPUs.
+    pub(crate) fn fault(&self, uuids: &[String]) -> Option<Fault> {
+        let own = self.reading().gpus.into_iter().filter(|gpu| uuids.contains(&gpu.uuid));
+        own.filter_map(|gpu| gpu.fault).max_by_key(|fault| fault.is_lost)
+    }
+
     pub(crate) fn pin(&self, servers: &BTreeMap<NodeName, Supervision>) {
         let pinned = servers.iter().filter_map(|(name, supervision)| match supervision {
             Supervision::Launch(launch) => Some((launch.env.get(VISIBLE)?.clone(), name.clone())),
@@ -160,10 +166,8 @@ impl Claim {
         Devices { uuids: self.uuids.clone(), visible: (!all.is_empty()).then(|| names.join(",")) }
     }
 
-    /// The worst one.
     pub(crate) fn fault(&self) -> Option<Fault> {
-        let own = self.gpus.reading().gpus.into_iter().filter(|gpu| self.uuids.contains(&gpu.uuid));
-        own.filter_map(|gpu| gpu.fault).max_by_key(|fault| fault.is_lost)
+        self.gpus.fault(&self.uuids)
     }
 
     /// The engine has failed, perhaps because of them.

@@ -31,6 +31,9 @@ pub struct Processes {
     inherited: Mutex<Vec<Note>>,
     /// Another agent supervises them: the former one still, or the next one already.
     are_shared: AtomicBool,
+    /// Those of engines that were given up while shared. One that the next agent does not adopt, because it drains,
+    /// must live until this agent has finished its requests.
+    lifelines: Mutex<Vec<OwnedFd>>,
 }
 
 /// What an engine was started for. The next release reads this, so fields keep their names.
@@ -90,7 +93,8 @@ impl Processes {
                 _ => std::fs::remove_file(path)?,
             }
         }
-        Ok(Self { dir: Some(dir), inherited: Mutex::new(inherited), are_shared: AtomicBool::new(takes_over) })
+        let (inherited, are_shared) = (Mutex::new(inherited), AtomicBool::new(takes_over));
+        Ok(Self { dir: Some(dir), inherited, are_shared, lifelines: Mutex::default() })
     }
 
     pub(crate) fn set_shared(&self, are_shared: bool) {
@@ -215,7 +219,9 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if !self.all.are_shared.load(SeqCst) {
+        if self.all.are_shared.load(SeqCst) {
+            self.all.lifelines.lock().extend(self.lifeline.take());
+        } else {
             self.engine.signal(Signal::KILL);
             // If it stays, the next agent finds that its process has ended.
             let _ = self.note.as_ref().map(std::fs::remove_file);

@@ -29,9 +29,7 @@ use time::OffsetDateTime;
 use tokio_util::sync::CancellationToken;
 use types::access::join::port;
 use types::access::{Grant, Level, Token};
-use types::intent::{
-    Deployment, Key, Model, Placement, Rare, Resource, Tenant, Version, Zone,
-};
+use types::intent::{Deployment, Key, Model, Placement, Rare, Resource, Tenant, Version, Zone};
 use types::{ApiKey, DialMap, HostPort, ModelName, NodeKey, NodeName, RegionName, TenantName, ZoneName};
 
 #[derive(Debug, Args)]
@@ -251,11 +249,7 @@ impl Init {
         let (tenant, model): (TenantName, ModelName) = (DEMO.parse()?, built_in::NAME.parse()?);
         let (version, dir) =
             (built_in::version(), built_in::dir(&self.layout.state().join(built_in::MODELS)));
-        let placements = self
-            .regions
-            .iter()
-            .map(|region| Placement::per_node(region.clone(), 1))
-            .collect();
+        let placements = self.regions.iter().map(|region| Placement::per_node(region.clone(), 1)).collect();
         Ok([
             Resource::Tenant(Tenant::named(tenant.clone())),
             Resource::Key(Key {

@@ -4,6 +4,7 @@ import os
 import signal
 import statistics
 import time
+from pathlib import Path
 
 import engines
 import peers
@@ -113,6 +114,43 @@ def xid_79_under_load(cluster: Cluster) -> None:
     assert clients.resumed and (row["used"], row["faulty"], row["free"]) == (2, 1, 1), row
 
 
+def an_agent_replaces_a_lost_gpu_without_the_control_plane(cluster: Cluster) -> None:
+    cluster.start()
+    host = cluster.agent("n1", gpus=2)
+    cluster.deploy({"min": 1, "max": 1}, gpus=1)
+    cluster.until(serving=1)
+    [before] = host.servers().values()
+    with Clients(cluster, 1, LONG) as clients:
+        peers.eventually("it has a stream", lambda: any(one["running"] for one in host.servers().values()))
+        cluster.hosts["c1"].kill("control-plane")
+        (host.gpus / "0/xid").write_text("79")
+        engines.control(before["addr"], hangs=True)
+        peers.eventually("it serves again", lambda: clients.answers)
+    assert clients.resumed
+
+
+def an_upgrade_of_the_agent_keeps_replicas_and_their_streams(cluster: Cluster) -> None:
+    cluster.start()
+    host = cluster.agent("n1", gpus=2)
+    cluster.deploy({"min": 2, "max": 2}, gpus=1)
+    cluster.until(serving=2)
+    with Clients(cluster, 4, {"max_tokens": 900}) as clients:
+        peers.eventually("both have streams", lambda: all(one["running"] for one in host.servers().values()))
+        clients.set(0)
+        cluster.run("deployment", "scale", "m", 1)
+        [stays] = replicas(cluster.until(serving=1, draining=1))
+        pid, previous = host.servers()[stays]["pid"], host.processes["region-agent"]
+        host.processes["previous"] = previous
+        host.start("region-agent")
+        previous.child.wait(60)
+    assert not clients.resumed and [one["pid"] for one in host.servers().values()] == [pid]
+    peers.eventually("the other engine has ended", lambda: sum("imitation" in command(one) for one in previous.pids()) == 1)
+
+
+def command(pid: int) -> str:
+    return Path(f"/proc/{pid}/cmdline").read_text()
+
+
 def a_host_without_cuda_gets_no_replica_and_doctor_says_why(cluster: Cluster) -> None:
     cluster.start()
     (cluster.folder / "n1/gpus").mkdir(parents=True)
@@ -122,7 +160,7 @@ def a_host_without_cuda_gets_no_replica_and_doctor_says_why(cluster: Cluster) ->
     # As in a shell, where CUDA can load the module: the test of `doctor` has no reason to fail.
     assert "nvidia-modprobe" in cluster.attempt("doctor", "--root", host.root).stdout
     cluster.deploy({"min": 1, "max": 1}, gpus=1)
-    cluster.until_said("short of the minimum")
+    cluster.until_said("short of the minimum", "doctor")
     cluster.show("plan", "explain")
     assert not host.servers()
 
@@ -203,6 +241,10 @@ def a_reserved_region_serves_only_its_tenant(cluster: Cluster) -> None:
     for host in near, far:
         [server] = host.servers().values()
         assert len(engines.control(server["addr"])) == 1, host.name
+    # Its replica outlives the placement, and stays reserved.
+    [server] = near.servers().values()
+    cluster.deploy({"max": 2, "paused": True}, regions={"eu-west": {"min": 1}})
+    assert all(cluster.ask(body=ONE_TOKEN).is_done for _ in range(5)) and not engines.control(server["addr"])
 
 
 def a_new_leader_continues_the_plan(cluster: Cluster) -> None:
@@ -222,6 +264,7 @@ def a_new_leader_continues_the_plan(cluster: Cluster) -> None:
 
 CASES = [
     llama_cpp_from_zero_to_three_and_back, wake_time, wake_without_the_control_plane, xid_79_under_load,
+    an_agent_replaces_a_lost_gpu_without_the_control_plane, an_upgrade_of_the_agent_keeps_replicas_and_their_streams,
     a_host_without_cuda_gets_no_replica_and_doctor_says_why, a_hanging_nvml_stops_no_replica, a_group_starts_and_dies_as_one,
     a_sleeping_replica_wakes_without_a_start, new_flags_replace_replicas_and_bad_ones_do_not,
     the_other_region_grows_when_one_is_lost, a_reserved_region_serves_only_its_tenant, a_new_leader_continues_the_plan,

@@ -28,7 +28,8 @@ def pods_of_llama_cpp_from_zero_to_three_and_back(cluster: Cluster) -> None:
         assert not k8s.pods("m")
 
         cluster.run("deployment", "scale", "m", 1)
-        cluster.until(serving=1)
+        [pod] = replicas(cluster.until(serving=1))
+        assert pod in k8s.pods("m") and f"us-east/{pod}" in cluster.run("status")
         k8s.kubectl("scale", "deployment/m", "--replicas", 2)
         cluster.until_said("also sets the replicas")
         assert len(k8s.pods("m")) == 2, "Rhumb does not fight"
@@ -93,7 +94,7 @@ def a_webhook_is_signed_and_names_what_has_drained(cluster: Cluster) -> None:
     cluster.run("node", "remove", "us-east/mine", "--yes")
     # It says yes, and does nothing.
     cluster.run("deployment", "scale", "m", 1)
-    cluster.until_said("the webhook was asked for 1 replicas, and has 0")
+    cluster.until_said("the webhook has 0 of 1 replicas")
 
 
 def keda_reads_the_number(cluster: Cluster) -> None:

@@ -6,10 +6,10 @@ pub use change::{DeploymentChange, EngineChange, NeedsChange, RegionChange, Scal
 
 use crate::error::{Conflict, Result};
 use crate::model::deployed;
-use crate::resources::{Resources, all, require};
+use crate::resources::{Resources, all, find, require};
 use crate::{Cluster, Plan};
 use serde::Serialize;
-use types::intent::{Deployment, Fixed, Model, Resource, ResourceId, Revision, Scaling, Stored};
+use types::intent::{Deployment, Fixed, Model, Resource, ResourceId, Revision, Scaling, Stored, Version};
 use types::{ModelName, RegionName};
 
 #[derive(Debug, Serialize)]
@@ -83,9 +83,21 @@ impl Planned {
         // The model of a stock engine has no files to register first.
         let model = Resource::Model(Model::named(deployment.model.clone()));
         let is_new = deployment.engine.kind.stock().is_some() && !known.contains_key(&model.id());
-        let plan = Plan::put(known, is_new.then_some(model).into_iter().chain([resource]));
+        let wanted =
+            is_new.then_some(model).into_iter().chain(kept_price(known, &deployment)).chain([resource]);
+        let plan = Plan::put(known, wanted);
         Self { plan, row: Row { deployment, revision }, emptied }
     }
+}
+
+/// A stock engine is billed under another version. The change of engine must not make the model free.
+fn kept_price(known: &Resources, after: &Deployment) -> Option<Resource> {
+    let before = deployed(known, &after.model)?.version.filter(|_| after.version.is_none())?;
+    let price = find::<Version>(known, &ResourceId::Version(before))?.price?;
+    let (version, model) = (after.served_version(), after.model.clone());
+    let priced =
+        Resource::Version(Box::new(Version { version, model, source: String::new(), price: Some(price) }));
+    (!known.contains_key(&priced.id())).then_some(priced)
 }
 
 #[cfg(test)]
@@ -93,6 +105,7 @@ mod tests {
     use super::*;
     use crate::document::tests::known;
     use serde_json::{Value, from_value, json};
+    use types::intent::{Change, Operation};
 
     fn plan(text: &str, change: Value) -> Result<Planned> {
         let (change, known) = (from_value::<DeploymentChange>(change).unwrap(), known(text));
@@ -153,7 +166,13 @@ mod tests {
              placements = [{{ region = 'a', replicas_per_node = 1, energy = 30 }}, {{ region = 'b' }}]\n",
             "7".repeat(64)
         );
-        let Planned { row: Row { deployment, .. }, emptied, .. } = plan(&text, vllm).unwrap();
+        let priced = text + &version("7") + "price = { input = '1', cached_input = '1', output = '2.5' }";
+        let Planned { plan, row: Row { deployment, .. }, emptied } = plan(&priced, vllm).unwrap();
+        let price = |change: Change| match change.operation {
+            Operation::Put(Resource::Version(it)) if it.version == deployment.served_version() => it.price,
+            _ => None,
+        };
+        assert_eq!(plan.changes().into_iter().find_map(price).unwrap().output.to_string(), "2.5");
         assert_eq!(
             (deployment.version, deployment.engine.step_time_ms, json!(emptied)),
             (None, 0, json!(["b"]))

@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Duration;
 use types::admin::fleet::ModelPlan;
-use types::intent::{Drain, Kind, Resource, Stored};
+use types::intent::{Drain, Kind, Resource};
 use types::{NodeKey, RegionName, ServerStatus, UnixMs};
 use verdict::Facts;
 
@@ -182,7 +182,7 @@ async fn gather(operator: &client::Operator) -> Facts {
     let responding = asked.iter().filter_map(|voter| Some((voter.reply.as_ref().ok()?, voter)));
     if let Some((_, voter)) = responding.max_by_key(|(reply, _)| verdict::recency(reply)) {
         let (resources, reports, servers) = tokio::join!(
-            voter.resources(&[Kind::Region, Kind::Node, Kind::Drain, Kind::Deployment]),
+            voter.resources(&[Kind::Region, Kind::Node, Kind::Drain, Kind::Deployment, Kind::Pool]),
             voter.reports(),
             client::operator::status::servers(&asked)
         );
@@ -190,9 +190,7 @@ async fn gather(operator: &client::Operator) -> Facts {
         facts.resources = resources.inspect_err(|status| failed("regions and nodes", status.message())).ok();
         facts.reports = reports.inspect_err(|status| failed("the load of nodes", status.message())).ok();
         facts.servers = servers;
-        let is_scaled =
-            |it: &Stored| matches!(&it.resource, Resource::Deployment(it) if it.scaling.is_some());
-        if facts.resources.iter().flatten().any(is_scaled) {
+        if facts.resources.iter().flatten().any(|it| matches!(it.resource, Resource::Pool(_))) {
             // The lack of a leader is a finding of its own.
             let plans = tokio::time::timeout(PLANS_TIMEOUT, operator.plans()).await;
             facts.plans = plans.ok().and_then(Result::ok).unwrap_or_default();

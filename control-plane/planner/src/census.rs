@@ -304,7 +304,9 @@ impl Census<'_> {
             _ if member.is_woken => Health::Starting,
             // It has no agent that would say more.
             _ if past.has_served && member.replica.nodes.is_empty() && member.age > SILENCE_MAX => {
-                member.detail = self.problem(&member.replica).unwrap_or("no edge reaches it").to_owned();
+                let by_edges = Some(member.detail.as_str()).filter(|detail| !detail.is_empty());
+                member.detail =
+                    self.problem(&member.replica).or(by_edges).unwrap_or("no edge reaches it").to_owned();
                 if self.is_scaler_unreachable { Health::Lost } else { Health::Stalled }
             }
             _ => self.starting(member, seen.waits_for_gpus),

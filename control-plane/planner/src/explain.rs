@@ -33,7 +33,8 @@ fn region(round: &Reconciler<'_, '_>, at: usize) -> RegionPlan {
         region: draft.site.region.clone(),
         wanted: draft.target,
         reason: region_reason(round, at),
-        serving: draft.serving() + draft.count_of(&[Health::FaultyGpu]),
+        serving: if draft.is_opaque() { draft.site.assumed } else { draft.serving() }
+            + draft.count_of(&[Health::FaultyGpu]),
         starting: draft.starting(),
         draining: draft.count_of(&[Health::Draining, Health::Gone]),
         standby: draft.count_of(&[Health::Standby, Health::Asleep]),
@@ -54,6 +55,7 @@ fn replica(member: &Member) -> ReplicaPlan {
         },
         running: member.load.running,
         queued: member.load.queued,
+        detail: member.detail.clone(),
         is_outdated: member.is_outdated,
     }
 }
@@ -67,10 +69,31 @@ fn problems(round: &Reconciler<'_, '_>, draft: &Draft<'_>) -> Vec<String> {
     // A region that is not needed again would show its last setback for ever.
     let is_current = draft.memory.retry_in(round.facts.now).is_some() || draft.starting() > 0;
     let setback = draft.memory.setback.as_ref().filter(|_| is_current).map(|setback| setback.why.clone());
-    let mut problems: Vec<String> =
-        draft.problems.iter().cloned().chain(setback).chain(of_members).take(PROBLEMS_MAX).collect();
+    let mut problems: Vec<String> = draft
+        .problems
+        .iter()
+        .cloned()
+        .chain(of_scaler(draft))
+        .chain(setback)
+        .chain(of_members)
+        .take(PROBLEMS_MAX)
+        .collect();
     problems.dedup();
     problems
+}
+
+fn of_scaler(draft: &Draft<'_>) -> Option<String> {
+    let (scaler, region) = (draft.site.pool()?.scaler.as_ref()?, draft.site.region);
+    if draft.target < draft.scaler_min {
+        return Some(format!(
+            "{scaler} has a MinSize of {}, which keeps replicas that are not needed; set it to 0",
+            draft.scaler_min
+        ));
+    }
+    let lacks_node =
+        draft.is_opaque() && draft.model.servers.iter().all(|server| server.key.region != *region);
+    lacks_node
+        .then(|| "no node leads to the pods of KEDA; add their Service with `rhumb node add`".to_owned())
 }
 
 fn model_reason(round: &Reconciler<'_, '_>) -> String {
@@ -152,7 +175,8 @@ fn ceiling(draft: &Draft<'_>) -> Option<String> {
     if draft.site.placement.is_some_and(|placement| placement.max.is_some_and(|max| target >= max)) {
         return Some(format!("the `max` of its placement is {target}"));
     }
-    let by_scaler = (target >= draft.scaler_max).then(|| format!("its scaler allows no more than {target}"));
+    let by_scaler =
+        (target >= draft.scaler_max).then(|| format!("the MaxSize of its Auto Scaling group is {target}"));
     let by_nodes = draft.no_room.clone().filter(|_| draft.obstacle != Some(Obstacle::Nodes));
     draft.barrier.clone().or(by_nodes).or(by_scaler)
 }

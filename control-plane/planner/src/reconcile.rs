@@ -137,6 +137,15 @@ impl<'r, 'a> Reconciler<'r, 'a> {
         if draft.is_frozen && draft.site.report.is_none() {
             return draft.pool.is_blocked;
         }
+        // The next scaler starts one as soon as this one is empty.
+        let placement = self.model.deployment().and_then(|it| it.placement(draft.site.region));
+        if draft.site.placement.is_none()
+            && placement.is_some()
+            && !draft.is_frozen
+            && self.model.scaling().is_some()
+        {
+            return self.scaling.paused;
+        }
         let has = |at: usize| self.drafts[at].target + self.sites[at].unmanaged;
         let is_wanted_in_vain = self.allocation.sets.iter().any(|set| set.contains(at) && set.sum(has) == 0);
         draft.target == 0 && (is_wanted_in_vain || self.scaling.paused || self.scaling.max == 0)

@@ -46,13 +46,10 @@ impl Group {
         let seen = self.ledger.see(group.desired_capacity, goal.wanted, now);
         group.desired_capacity = seen.number;
         let is_short = group.instances.member.len() < seen.number as usize;
-        let mut rival =
+        let rival =
             seen.has_rival.then(|| "a scaling policy, a scheduled action or another client".to_owned());
         if let Some(wanted) = goal.wanted.filter(|_| !seen.has_rival) {
             self.carry_out(&mut group, wanted, goal, now).await?;
-            if wanted < group.min_size && group.desired_capacity == group.min_size {
-                rival = Some(format!("the group's minimum size of {}", group.min_size));
-            }
         }
         let no_capacity = if is_short { self.failed_launch(time).await? } else { None };
         let instances = group.instances.member;
@@ -60,6 +57,7 @@ impl Group {
             && instances.iter().all(|instance| !goal.stopping.contains(&instance.instance_id));
         let report = ScalerReport {
             replicas: Some(group.desired_capacity),
+            min: group.min_size,
             max: Some(group.max_size),
             units: instances
                 .into_iter()
@@ -76,7 +74,7 @@ impl Group {
     async fn describe(&mut self, now: Instant) -> Result<Description, Error> {
         let name = [("AutoScalingGroupNames.member.1", self.settings.group.as_str())];
         let group = responses::group(&self.api.call("DescribeAutoScalingGroups", &name).await?)?;
-        let mut group = group.ok_or_else(|| Error::NoGroup { region: self.settings.region.clone() })?;
+        let mut group = group.ok_or_else(|| Error::NoGroup(self.settings.clone()))?;
         if group.is_weighted() {
             return Err(Error::Unsupported("a group whose capacity is not a number of instances"));
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 use types::SecretName;
+use types::intent::scaler::Aws;
 
 /// It is shared, because a driver repeats its last error until it tries again.
 type Cause = Arc<dyn std::error::Error + Send + Sync>;
@@ -20,7 +21,7 @@ pub enum Error {
     #[error("{0} is not supported")]
     Unsupported(&'static str),
 
-    #[error("cannot load the voter's kubeconfig; set KUBECONFIG, or run the voters in the cluster")]
+    #[error("cannot load the voter's kubeconfig; check KUBECONFIG and the scaler's `context`")]
     Kubeconfig(#[source] Cause),
     #[error(
         "cannot get credentials for Kubernetes; check the token file or the `exec` command in the kubeconfig"
@@ -39,8 +40,8 @@ pub enum Error {
     AwsCredentials(#[source] Cause),
     #[error("AWS rejected {action} with {code}: {message}{}", aws_fix(.action, .code))]
     Aws { action: &'static str, code: String, message: String },
-    #[error("the group does not exist in {region}; create it, or correct the scaler's `group` and `region`")]
-    NoGroup { region: String },
+    #[error("{} has no group {}; create it, or correct the scaler's `group` and `region`", .0.region, .0.group)]
+    NoGroup(Aws),
 
     #[error("set {0} in the environment of voters to `whsec_` and at least 24 bytes in base64")]
     WebhookSecret(SecretName),
@@ -69,7 +70,9 @@ fn kubernetes_fix(status: u16) -> &'static str {
     match status {
         401 => "; renew the credentials in the voters' kubeconfig",
         403 => "; grant the voters the Role in packaging/kubernetes/rbac.yaml",
-        404 => "; create it, or correct the scaler's name and `namespace`",
+        404 => {
+            "; create it (a LeaderWorkerSet also needs its CRD), or correct the scaler's name and `namespace`"
+        }
         _ => "",
     }
 }

@@ -95,6 +95,7 @@ impl Workload {
         }
         Ok(ScalerReport {
             replicas: Some(replicas),
+            min: 0,
             max: None,
             units: pods.into_iter().map(|pod| pod.unit).collect(),
             removes_last: is_ordered,

@@ -2,6 +2,7 @@
 
 use super::{Fleet, ROUND_EVERY};
 use client::follow::chain;
+use planner::Intent;
 use scalers::{Driver, Wish};
 use std::collections::BTreeMap;
 use tokio::sync::watch;
@@ -31,9 +32,9 @@ struct Committed {
 
 impl Drivers {
     /// Drivers get only what is committed, so a leader that is deposed has promised nothing that the next does not know.
-    pub(super) fn follow(&mut self, fleet: &Fleet) {
+    pub(super) fn follow(&mut self, fleet: &Fleet, intent: &Intent) {
         while self.tasks.try_join_next().is_some() {}
-        let (intent, latest) = (fleet.intent(), fleet.latest());
+        let latest = fleet.latest();
         let mut before = std::mem::take(&mut self.running);
         for (pool, revision) in intent.pools() {
             let Some(scaler) = &pool.scaler else { continue };

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tracing::info;
 use types::access::{Action, Order};
-use types::intent::{Change, Operation, is_large_loss};
+use types::intent::{Change, Fault, Operation, Reason, is_large_loss};
 use types::{ModelName, NodeKey};
 
 pub(crate) struct Planning {
@@ -26,16 +26,29 @@ impl Planning {
         Self { fleet, cluster, writer, drivers, wanted }
     }
 
-    /// Returns the number of pools that were changed.
-    async fn write(&mut self, models: &[Vec<Change>]) -> Result<usize, JobError> {
+    /// Returns why the changes of these models were rejected.
+    async fn write(&mut self, models: &[Vec<Change>]) -> Result<Option<Fault>, JobError> {
         let changes = models.concat();
-        let (count, deleted) =
-            (changes.len(), changes.iter().filter(|it| matches!(it.operation, Operation::Delete(_))).count());
+        let deleted = changes.iter().filter(|it| matches!(it.operation, Operation::Delete(_))).count();
         // An agent sees only the pools of its region, and expects to be told of a large loss among as few as ten.
         let faults = self.writer.write(&self.cluster.raft, changes, is_large_loss(deleted, 10)).await?;
         // The previous leader has written in between, or an operator has. The next round sees that.
-        faults.first().inspect(|fault| info!(%fault, "plan not written; planning again"));
-        Ok(if faults.is_empty() { count } else { 0 })
+        let is_outdated =
+            |it: &Fault| matches!(it.reason, Reason::Stale { .. } | Reason::Exists | Reason::NotFound);
+        Ok(faults.into_iter().find(|fault| !is_outdated(fault)))
+    }
+
+    /// A model whose changes are rejected, or too large together with others, does not hold those up.
+    async fn write_all(&mut self, models: &[Vec<Change>]) -> Result<Option<Fault>, JobError> {
+        let mut rejected = None;
+        for some in models.chunks(MODELS_PER_WRITE) {
+            if self.write(some).await?.is_some() {
+                for one in some.chunks(1) {
+                    rejected = rejected.or(self.write(one).await?);
+                }
+            }
+        }
+        Ok(rejected)
     }
 
     /// Its certificates go with it. A voter is never removed this way.
@@ -84,11 +97,13 @@ impl Job for Planning {
         for host in round.gone_hosts {
             self.remove_host(host).await?;
         }
-        let mut changed = 0;
-        for models in round.changes.chunks(MODELS_PER_WRITE) {
-            changed += self.write(models).await?;
+        let rejected = self.write_all(&round.changes).await?;
+        let fleet = self.fleet.clone();
+        self.drivers.follow(&self.fleet, &*tokio::task::spawn_blocking(move || fleet.intent()).await?);
+        if let Some(fault) = rejected {
+            return Err(format!("cannot write the plan: {fault}").into());
         }
-        self.drivers.follow(&self.fleet);
+        let changed: usize = round.changes.iter().map(Vec::len).sum();
         Ok(Done::new(if changed > 0 { format!("pools changed: {changed}") } else { String::new() }))
     }
 

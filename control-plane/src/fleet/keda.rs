@@ -33,6 +33,11 @@ pub(crate) async fn serve(listener: TcpListener, raft: Raft<State>) {
 impl Keda {
     /// An error makes KEDA leave the number as it is.
     fn wanted(&self, key: &PoolKey) -> Result<u32, Status> {
+        if self.0.state().restored().is_some_and(|restore| !restore.is_confirmed) {
+            return Err(Status::unavailable(
+                "the number is from a backup; run `rhumb cluster confirm-restore`",
+            ));
+        }
         let stored = self.0.state().get(&ResourceId::Pool(key.clone())).cloned();
         match stored.as_ref().map(|stored| &stored.resource) {
             Some(Resource::Pool(pool)) if pool.scaler.is_some() => pool

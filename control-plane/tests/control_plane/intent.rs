@@ -188,9 +188,14 @@ fn malformed() -> Vec<Invalid> {
         ..Default::default()
     };
     let openai = |server| Wire::Node(v1::Node { openai: Some(server), ..node.clone() });
-    let deployment = v1::Deployment { model: text("m"), version: digest.clone(), engine, ..Default::default() };
+    let deployment =
+        v1::Deployment { model: text("m"), version: digest.clone(), engine, ..Default::default() };
     let placed = |region: &str, replicas_per_node| v1::Deployment {
-        placements: vec![v1::Placement { region: region.to_owned(), replicas_per_node, ..Default::default() }],
+        placements: vec![v1::Placement {
+            region: region.to_owned(),
+            replicas_per_node,
+            ..Default::default()
+        }],
         ..deployment.clone()
     };
     vec![

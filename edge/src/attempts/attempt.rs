@@ -69,6 +69,8 @@ pub(crate) struct NodeFailed {
     pub(crate) reason: String,
     /// How far the attempt got.
     pub(crate) stage: Stage,
+    /// No engine was there to take it.
+    pub(crate) is_gone: bool,
     pub(crate) replica: Option<ReplicaId>,
     outcome: Outcome,
     pub(crate) retry_after: Option<Duration>,
@@ -296,6 +298,7 @@ impl<'a> Attempt<'a> {
             let seconds = sent.header("retry-after").and_then(|seconds| seconds.parse().ok());
             return Err(Failed::node(NodeFailed {
                 replica,
+                is_gone: matches!(failure, Some(Failure::NoReplica | Failure::Draining)),
                 retry_after: seconds.map(Duration::from_secs),
                 ..NodeFailed::new(
                     reason,
@@ -369,6 +372,7 @@ impl NodeFailed {
         Self {
             reason,
             stage,
+            is_gone: stage == Stage::NotReached,
             replica: None,
             outcome,
             retry_after: None,

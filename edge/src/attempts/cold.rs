@@ -11,7 +11,6 @@ use crate::Edge;
 use crate::request::admit::Admitted;
 use crate::request::refusal::Refusal;
 use crate::waking::AGAIN_AFTER;
-use routing::round::Stage;
 use routing::{Choice, Health, NoRoute, NodeHealth, Purpose, Reason};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -20,24 +19,31 @@ use types::NodeKey;
 /// The replicas that a request has found gone. They come and go faster than probes notice.
 pub(super) struct Missed {
     first_at: Instant,
-    recent: Vec<(NodeKey, Instant)>,
+    /// Each until then.
+    avoided: Vec<(NodeKey, Instant)>,
 }
 
 impl<'a> Attempts<'a> {
-    /// For as long as a request may wait, an attempt that finds no engine is part of that wait and not counted.
-    pub(super) fn note_miss(&mut self, failed: &NodeFailed) {
-        let (Some(hold), Some(node), Stage::NotReached) = (self.admitted.hold, &failed.node, failed.stage)
-        else {
-            return;
+    /// For as long as a request may wait, an attempt that finds no engine is part of that wait. Returns true if so.
+    pub(super) fn note_miss(&mut self, failed: &NodeFailed) -> bool {
+        let avoid_for = match self.round.purpose() {
+            // A pod that is being deleted accepts requests only to abort them. A slot at another is worth the wait.
+            Purpose::Resume if !failed.is_gone => ENDS_IN,
+            _ if failed.is_gone => PROBES_KNOW_IN,
+            _ => return false,
         };
-        let now = Instant::now();
+        let (Some(hold), Some(node), now) = (self.admitted.hold, &failed.node, Instant::now()) else {
+            return false;
+        };
         let missed =
-            self.missed.get_or_insert_with(|| Box::new(Missed { first_at: now, recent: Vec::new() }));
-        missed.recent.retain(|(_, at)| now < *at + PROBES_KNOW_IN);
-        if now < missed.first_at + hold {
-            missed.recent.push((node.clone(), now));
+            self.missed.get_or_insert_with(|| Box::new(Missed { first_at: now, avoided: Vec::new() }));
+        let may_wait = now < missed.first_at + hold;
+        missed.avoided.retain(|(_, until)| now < *until);
+        missed.avoided.extend(may_wait.then(|| (node.clone(), now + avoid_for)));
+        if may_wait && failed.is_gone {
             self.round.forgive();
         }
+        may_wait && failed.is_gone
     }
 
     /// One dead node is worth a try. After that, a replica that starts is the better hope.
@@ -45,10 +51,10 @@ impl<'a> Attempts<'a> {
         let is_down = || {
             choice.reason == Reason::LastResort && health.node(&choice.node).is_some_and(NodeHealth::is_down)
         };
-        let mut missed = self.missed.iter().flat_map(|missed| &missed.recent);
+        let mut missed = self.missed.iter().flat_map(|missed| &missed.avoided);
         self.admitted.hold.is_some()
             && !tried.is_empty()
-            && (is_down() || missed.any(|(node, at)| *node == choice.node && at.elapsed() < PROBES_KNOW_IN))
+            && (is_down() || missed.any(|(node, until)| *node == choice.node && Instant::now() < *until))
     }
 
     /// Whether the planner may end this refusal. A region without pods has no nodes at all.
@@ -77,6 +83,12 @@ impl<'a> Attempts<'a> {
         resumed: Option<&Resumed>,
     ) -> Result<Box<Attempt<'a>>, Refusal> {
         let (edge, admitted, began) = (self.edge, self.admitted, Instant::now());
+        // Replicas serve, but none with the weights of this response. New ones will not have them either.
+        let is_hopeless =
+            || refused == NoRoute::NotReady && self.missed.is_none() && self.refusal_now() == NoRoute::Full;
+        if purpose == Purpose::Resume && is_hopeless() {
+            return Err(refused.into());
+        }
         let hold = admitted.hold.unwrap_or_default();
         // A client that is reading a response expects it to go on.
         let until = self.missed.as_ref().map_or(began, |missed| missed.first_at)
@@ -103,9 +115,15 @@ async fn keep_waking(edge: &Edge, admitted: &Admitted, until: Instant) -> Option
         let left = edge.wake(&admitted.model, allowed(&table, admitted, &residency).as_deref()).await?;
         let Some(slack) = until.checked_duration_since(Instant::now() + left) else { return Some(left) };
         drop(table);
+        let is_leaving = edge.leaving.is_cancelled();
         sleep(AGAIN_AFTER.min(slack + left)).await;
+        // This edge may learn of no new replica any more. The client's next try reaches another.
+        if is_leaving {
+            return Some(left);
+        }
     }
 }
 
 /// Nodes that requests wait for are probed far more often than that.
 const PROBES_KNOW_IN: Duration = Duration::from_millis(250);
+const ENDS_IN: Duration = Duration::from_secs(2);

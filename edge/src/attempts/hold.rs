@@ -31,7 +31,8 @@ pub(crate) struct Held {
 struct State {
     /// Each request of a lane has a reference to its lock, which is fair.
     lanes: HashMap<Lane, Arc<tokio::sync::Mutex<()>>>,
-    requests: usize,
+    /// Those that wait for other requests to end, and those that wait for a replica.
+    requests: [usize; 2],
     /// Of the batch requests at servers.
     preemptions: HashMap<BatchId, CancellationToken>,
 }
@@ -41,6 +42,8 @@ struct Lane {
     version: ModelVersion,
     tenant: TenantName,
     rank: Rank,
+    /// Only some servers can continue a response, so new requests must not wait behind one.
+    is_resume: bool,
 }
 
 /// Lower ranks let higher ones ask first.
@@ -56,6 +59,7 @@ pub(super) enum Rank {
 struct Place<'a> {
     held: &'a Held,
     lane: Lane,
+    is_cold: bool,
     turn: Option<Arc<tokio::sync::Mutex<()>>>,
 }
 
@@ -74,8 +78,10 @@ impl<'a> Attempts<'a> {
             (false, _) => Rank::HigherClass,
         };
         // New requests must not take each slot that those in a lane have waited for.
-        let has_own_lane =
-            || self.edge.held.has_lane(|it| it.version == version && it.tenant == self.admitted.tenant);
+        let has_own_lane = || {
+            let is_own = |it: &Lane| it.version == version && it.tenant == self.admitted.tenant;
+            self.edge.held.has_lane(|it| is_own(it) && it.rank >= rank && !it.is_resume)
+        };
         let refused = if is_batch && self.edge.held.has_lane(|lane| lane.version == version) {
             NoRoute::Busy
         } else if self.admitted.hold.is_some() && self.count == 0 && has_own_lane() {
@@ -120,9 +126,9 @@ impl<'a> Attempts<'a> {
         mut since: Instant,
     ) -> Result<Box<Attempt<'a>>, Refusal> {
         let (held, version) = (&self.edge.held, self.admitted.version);
-        let place = held
-            .enter(Lane { version, tenant: self.admitted.tenant.clone(), rank }, is_cold)
-            .ok_or(NoRoute::Busy)?;
+        let is_resume = is_cold && purpose == Purpose::Resume;
+        let lane = Lane { version, tenant: self.admitted.tenant.clone(), rank, is_resume };
+        let place = held.enter(lane, is_cold).ok_or(NoRoute::Busy)?;
         self.decision.add(Event::Held);
         let _waiting = self.admitted.counted.as_ref().map(Counted::waiting);
         let _first = place.turn.as_ref().expect("only dropping takes it").lock().await;
@@ -166,13 +172,14 @@ impl Held {
     fn enter(&self, lane: Lane, is_cold: bool) -> Option<Place<'_>> {
         let mut state = self.state.lock();
         // Those that may wait for minutes must not take the places of others.
-        let is_full = state.requests >= REQUESTS_MAX && (is_cold || lane.rank == Rank::NewBatch);
+        let is_full =
+            state.requests[usize::from(is_cold)] >= REQUESTS_MAX && (is_cold || lane.rank == Rank::NewBatch);
         if is_full || state.lanes.get(&lane).is_some_and(|turn| Arc::strong_count(turn) > LANE_REQUESTS_MAX) {
             return None;
         }
-        state.requests += 1;
+        state.requests[usize::from(is_cold)] += 1;
         let turn = Some(state.lanes.entry(lane.clone()).or_default().clone());
-        Some(Place { held: self, lane, turn })
+        Some(Place { held: self, lane, is_cold, turn })
     }
 
     fn has_lane(&self, is_meant: impl Fn(&Lane) -> bool) -> bool {
@@ -183,7 +190,7 @@ impl Held {
 impl Drop for Place<'_> {
     fn drop(&mut self) {
         let mut state = self.held.state.lock();
-        state.requests -= 1;
+        state.requests[usize::from(self.is_cold)] -= 1;
         if self.turn.take().is_some_and(|turn| Arc::strong_count(&turn) == 2) {
             state.lanes.remove(&self.lane);
         }
@@ -207,13 +214,14 @@ mod tests {
     fn lanes_are_bounded_and_vanish_with_their_requests() {
         let (held, version) = (Held::default(), ModelVersion::from_digest([1; 32]));
         let fill = |tenant: usize, rank| -> Vec<Place<'_>> {
-            let lane = Lane { version, tenant: format!("t{tenant}").parse().unwrap(), rank };
+            let lane =
+                Lane { version, tenant: format!("t{tenant}").parse().unwrap(), rank, is_resume: false };
             std::iter::from_fn(|| held.enter(lane.clone(), false)).collect()
         };
         let batch = [0, 1, 2, 3, 4].map(|tenant| fill(tenant, Rank::NewBatch));
         assert_eq!(batch.each_ref().map(Vec::len), [2048, 2048, 2048, 2048, 0]);
         assert_eq!(fill(0, Rank::HigherClass).len(), LANE_REQUESTS_MAX);
         drop(batch);
-        assert!(!held.has_lane(|_| true) && held.state.lock().requests == 0);
+        assert!(!held.has_lane(|_| true) && held.state.lock().requests == [0, 0]);
     }
 }

@@ -44,7 +44,7 @@ impl TryFrom<v1::Deployment> for Deployment {
 }
 
 impl From<&Pool> for v1::Pool {
-    fn from(Pool { key, scaler, wanted, is_blocked, learned, specs, replicas }: &Pool) -> Self {
+    fn from(Pool { key, scaler, wanted, tenants, is_blocked, learned, specs, replicas }: &Pool) -> Self {
         let spec = |ReplicaSpec { id, version, source, engine, needs }: &_| v1::ReplicaSpec {
             id: *id,
             version: version.to_string(),
@@ -64,6 +64,7 @@ impl From<&Pool> for v1::Pool {
             key: key.to_string(),
             scaler: scaler.as_ref().map(scaler_wire),
             wanted: *wanted,
+            tenants: texts(tenants),
             blocked: *is_blocked,
             start_ms: learned.start_ms,
             request_ms: learned.request_ms,
@@ -101,6 +102,7 @@ impl TryFrom<v1::Pool> for Pool {
             key: parse("pool", &wire.key)?,
             scaler: wire.scaler.map(scaler).transpose()?,
             wanted: wire.wanted,
+            tenants: parse_all("tenants", &wire.tenants)?,
             is_blocked: wire.blocked,
             learned: Learned { start_ms: wire.start_ms, request_ms: wire.request_ms, slots: wire.slots },
             specs: each("specs", wire.specs, spec)?,

@@ -226,7 +226,7 @@ fn scaled_deployments_and_pools_round_trip() {
         let deployment = json!({"model": "o/m", "placements": [placement], "engine": engine, "needs": needs, "scaling": scaling});
         let replica = |state| json!({"name": "r", "state": state, "spec": 27, "nodes": ["n"], "external": {"id": "i", "url": "http://p/v1"}});
         let pool = json!({
-            "pool": "a/o/m", "scaler": scaler, "wanted": 0, "is_blocked": true,
+            "pool": "a/o/m", "scaler": scaler, "wanted": 0, "tenants": ["t"], "is_blocked": true,
             "learned": {"start_ms": 28, "request_ms": 29, "slots": 30},
             "specs": [{"id": 27, "version": ModelVersion::from_digest([1; 32]), "source": "s", "engine": engine, "needs": needs}],
             "replicas": (["active", "warming", "standby", "draining", "stopping"].map(replica)),

@@ -140,6 +140,9 @@ pub struct ServerView {
     pub in_flight: u32,
     /// By the server's metrics.
     pub queued: Option<u32>,
+    /// Why it does not serve, with what to do about it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
 }
 
 /// The response of an agent to an edge that wakes a replica.
@@ -157,7 +160,8 @@ pub struct Waking {
 pub struct ScalerReport {
     /// The number of replicas that it is set to.
     pub replicas: Option<u32>,
-    /// The most that it accepts.
+    /// The fewest and the most that it accepts.
+    pub min: u32,
     pub max: Option<u32>,
     /// Without those that are already terminating.
     pub units: Vec<Unit>,

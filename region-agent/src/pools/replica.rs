@@ -108,7 +108,7 @@ impl Replica {
                 Ok(gpus) => return gpus,
                 Err(why) => self.set_starting(&why),
             }
-            tokio::time::sleep(CLAIM_EVERY).await;
+            tokio::time::sleep(GPUS_EVERY).await;
         }
     }
 
@@ -120,8 +120,12 @@ impl Replica {
         let supervisor =
             Supervisor { node, config, processes, server: server.clone(), drain: stop.clone(), once };
         self.set_starting("");
+        let uuids = gpus.devices().uuids;
         let obey = async {
-            self.obey(&server, &mut gpus).await;
+            tokio::select! {
+                () = self.obey(&server, &mut gpus) => {}
+                () = self.until_dead(&server, &uuids) => {}
+            }
             stop.cancel();
             pending().await
         };
@@ -135,6 +139,16 @@ impl Replica {
         }
         gpus.distrust();
         Some(server.state().clone())
+    }
+
+    /// Returns when a GPU is lost and the engine has stopped computing. It then starts again on others, also without a
+    /// planner. NVML's word alone is not enough: a false alarm must not end all engines.
+    async fn until_dead(&self, server: &Server, gpus: &[String]) {
+        let is_lost = || self.host.node.gpus.fault(gpus).is_some_and(|fault| fault.is_lost);
+        while server.state().missed_probes < MISSED_PROBES_MAX || !is_lost() {
+            tokio::time::sleep(GPUS_EVERY).await;
+        }
+        warn!(replica = %self.name, "GPU lost; killing engine");
     }
 
     /// Returns when the engine is to end.
@@ -232,7 +246,8 @@ impl Replica {
 }
 
 /// Another replica may be about to give its GPUs back.
-const CLAIM_EVERY: Duration = Duration::from_millis(250);
+const GPUS_EVERY: Duration = Duration::from_millis(250);
+const MISSED_PROBES_MAX: u32 = 2;
 const FAILURES_MAX: u32 = 3;
 const SERVED_WELL: Duration = Duration::from_secs(60);
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), max: Duration::from_secs(30) };

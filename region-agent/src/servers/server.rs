@@ -36,6 +36,9 @@ pub(crate) struct State {
     pub(crate) start: Option<Duration>,
     #[serde(skip)]
     pub(crate) ready_at: Option<Instant>,
+    /// Probes in a row that found it not computing.
+    #[serde(skip)]
+    pub(crate) missed_probes: u32,
     /// At the last probe. Its metrics and the agent's own count must be of the same moment.
     #[serde(skip)]
     load: Option<Occupancy>,
@@ -61,6 +64,7 @@ impl Servers {
             starts: 0,
             start: None,
             ready_at: None,
+            missed_probes: 0,
             load: None,
         };
         let server =

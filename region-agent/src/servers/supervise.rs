@@ -166,6 +166,8 @@ impl Supervisor {
             let event = watchdog.judge(gauges, has_requests);
             sleep_until(next).await;
             if let Some(event) = event {
+                let missed = &mut self.server.state().missed_probes;
+                *missed = if event == Event::ProbeMissed { *missed + 1 } else { 0 };
                 return event;
             }
         }

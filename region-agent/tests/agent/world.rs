@@ -43,7 +43,7 @@ impl World {
         ca.issue(&agent);
         let ([ingress, admin, unused], [engines_listen]) = (free_addresses(), free_addresses());
         let file = File {
-            labels: BTreeMap::new(),
+            labels: Default::default(),
             region: "us-east".parse().unwrap(),
             zone: "a".parse().unwrap(),
             node: "n1".parse().unwrap(),

@@ -14,7 +14,7 @@ pub struct Options {
     #[arg(long, value_name = "REGION[=N]", value_delimiter = ',', value_parser = region)]
     regions: Option<Vec<RegionChange>>,
 
-    /// built-in, vllm, sglang or llama.cpp [default: built-in]
+    /// built-in, vllm, sglang or llama.cpp; another one starts from its own defaults [default: built-in]
     #[arg(long, value_name = "ENGINE", help_heading = ENGINE)]
     engine: Option<EngineKind>,
     /// The engine's own arguments, without host and port

@@ -72,14 +72,16 @@ fn plan(plan: &ModelPlan, with_replicas: bool) -> String {
     let regions = plan.regions.iter().map(|it| {
         let counts = [it.wanted, it.serving, it.starting, it.draining, it.standby, it.unmanaged];
         let [wanted, serving, starting, draining, standby, others] = counts.map(|count| count.to_string());
-        let (start, reason) = (cell(it.start_seconds, " s"), printable(&it.reason));
+        let is_below = it.problems.iter().any(|problem| it.reason.starts_with(problem));
+        let (start, reason) =
+            (cell(it.start_seconds, " s"), printable(if is_below { "see below" } else { &it.reason }));
         [it.region.to_string(), wanted, serving, starting, draining, standby, others, start, reason]
     });
     let replicas = plan.regions.iter().filter(|_| with_replicas).flat_map(|region| {
         region.replicas.iter().map(|it| {
             let state = if it.is_outdated { format!("{}, outdated", it.state) } else { it.state.clone() };
             let (name, on) = (format!("{}/{}", region.region, it.name), printable(&it.on.join(",")));
-            [name, state, on, it.queued.to_string(), it.running.to_string()]
+            [name, state, on, it.queued.to_string(), it.running.to_string(), printable(&it.detail)]
         })
     });
     let problems =
@@ -89,7 +91,7 @@ fn plan(plan: &ModelPlan, with_replicas: bool) -> String {
     paragraphs([
         Some(summary + "\n"),
         section(head, regions),
-        section(["REPLICA", "STATE", "ON", "QUEUED", "RUNNING"], replicas),
+        section(["REPLICA", "STATE", "ON", "QUEUED", "RUNNING", "DETAIL"], replicas),
         Some(problems).filter(|problems| !problems.is_empty()),
     ])
 }

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 use types::intent::{
-    Agent, Deployment, Incarnation, Model, Node, NodeKind, Placement, Position, Resource,
-    Revision, Stored, Version,
+    Agent, Deployment, Incarnation, Model, Node, NodeKind, Placement, Position, Resource, Revision, Stored,
+    Version,
 };
 use types::{ModelVersion, UnixMs};
 
@@ -45,5 +45,9 @@ pub fn version(model: &str, number: u32, source: &str) -> Resource {
 /// One replica on each node of these regions.
 pub fn deployment(model: &str, number: u32, regions: &[&str]) -> Resource {
     let place = |region: &&str| Placement::per_node(region.parse().unwrap(), 1);
-    Resource::Deployment(Box::new(Deployment::new(model.parse().unwrap(), digest(number), regions.iter().map(place).collect())))
+    Resource::Deployment(Box::new(Deployment::new(
+        model.parse().unwrap(),
+        digest(number),
+        regions.iter().map(place).collect(),
+    )))
 }

@@ -10,7 +10,7 @@ use types::{ModelName, NodeKey, RegionName};
 pub(crate) struct Reports<'a> {
     pub(super) facts: Facts<'a>,
     are_edges_complete: bool,
-    by_edges: BTreeMap<&'a NodeKey, EdgeViews>,
+    by_edges: BTreeMap<&'a NodeKey, EdgeViews<'a>>,
     per_node: BTreeMap<(&'a ModelName, &'a RegionName), Vec<Sighting>>,
 }
 
@@ -29,21 +29,23 @@ pub(super) struct Sighting {
 
 /// A server without an agent, as all edges together see it.
 #[derive(Debug, Clone, Copy, Default)]
-struct EdgeViews {
+struct EdgeViews<'a> {
     is_serving: bool,
     gets_requests: bool,
     in_flight: u32,
     queued: u32,
+    problem: Option<&'a str>,
 }
 
 impl<'a> Reports<'a> {
     pub(crate) fn new(facts: &Facts<'a>, are_edges_complete: bool) -> Self {
-        let mut by_edges: BTreeMap<_, EdgeViews> = BTreeMap::new();
+        let mut by_edges: BTreeMap<_, EdgeViews<'_>> = BTreeMap::new();
         for view in facts.edges.values().flat_map(|edge| &edge.servers) {
             let all = by_edges.entry(&view.node).or_default();
             all.is_serving |= view.is_serving;
             all.gets_requests |= !view.is_drained;
             all.in_flight = all.in_flight.saturating_add(view.in_flight).min(REQUESTS_MAX);
+            all.problem = all.problem.or(view.problem.as_deref());
             all.queued = all.queued.max(view.queued.unwrap_or(0));
         }
         let mut per_node: BTreeMap<_, Vec<Sighting>> = BTreeMap::new();
@@ -152,12 +154,18 @@ impl From<&ReplicaReport> for Sighting {
     }
 }
 
-impl From<EdgeViews> for Sighting {
-    fn from(views: EdgeViews) -> Self {
+impl From<EdgeViews<'_>> for Sighting {
+    fn from(views: EdgeViews<'_>) -> Self {
         // Metrics may be garbage, or count the requests of other clients. The edges know their own.
         let queued = views.queued.min(views.in_flight);
         let phase = if views.is_serving { Phase::Serving } else { Phase::Starting };
-        Self { phase, load: Occupancy { running: views.in_flight - queued, queued }, ..Self::default() }
+        let detail = views.problem.filter(|_| !views.is_serving).unwrap_or_default().to_owned();
+        Self {
+            phase,
+            detail,
+            load: Occupancy { running: views.in_flight - queued, queued },
+            ..Self::default()
+        }
     }
 }
 

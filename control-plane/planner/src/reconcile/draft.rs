@@ -14,7 +14,7 @@ use types::{ModelName, Money, Monotonic, NodeName};
 
 pub(crate) struct Draft<'a> {
     pub(crate) site: &'a Site<'a>,
-    pub(super) model: &'a Model,
+    pub(crate) model: &'a Model,
     pub(super) now: Monotonic,
     pub(crate) memory: SiteMemory,
     /// Without its replicas, which are in `members`.
@@ -25,6 +25,7 @@ pub(crate) struct Draft<'a> {
     /// The most replicas that operators allow here, and that the scaler does.
     pub(crate) max: u32,
     pub(crate) scaler_max: u32,
+    pub(crate) scaler_min: u32,
     /// Its number in the allocation.
     pub(crate) target: u32,
     /// Why no replica may be tried here.
@@ -52,12 +53,13 @@ impl<'a> Draft<'a> {
         memory: SiteMemory,
     ) -> Self {
         let mut pool = Pool::new(PoolKey { region: site.region.clone(), model: name.clone() }, None);
-        if let Some(Pool { scaler, wanted, is_blocked, learned, specs, .. }) = site.pool() {
+        if let Some(Pool { scaler, wanted, tenants, is_blocked, learned, specs, .. }) = site.pool() {
             (pool.wanted, pool.is_blocked, pool.learned) = (*wanted, *is_blocked, *learned);
-            (pool.scaler, pool.specs) = (scaler.clone(), specs.clone());
+            (pool.scaler, pool.tenants, pool.specs) = (scaler.clone(), tenants.clone(), specs.clone());
         }
         if let Some(placement) = site.placement {
             pool.scaler.clone_from(&placement.scaler);
+            pool.tenants.clone_from(&placement.tenants);
         }
         let (spec, mut members) = (current_spec(&mut pool.specs, model), site.members.clone());
         if let Some(spec) = spec {
@@ -81,6 +83,7 @@ impl<'a> Draft<'a> {
             price: price(model, site).unwrap_or_default().0,
             max,
             scaler_max: u32::MAX,
+            scaler_min: 0,
             target: 0,
             barrier: barrier.map(str::to_owned),
             no_room: None,
@@ -152,7 +155,7 @@ impl<'a> Draft<'a> {
     }
 
     /// KEDA does not tell what it has.
-    pub(super) fn is_opaque(&self) -> bool {
+    pub(crate) fn is_opaque(&self) -> bool {
         matches!(self.pool.scaler, Some(Scaler::Keda(_)))
     }
 

@@ -31,7 +31,8 @@ impl Draft<'_> {
                 return Vec::new();
             }
         };
-        (self.removes_last, self.scaler_max) = (report.removes_last, report.max.unwrap_or(u32::MAX));
+        self.removes_last = report.removes_last;
+        (self.scaler_min, self.scaler_max) = (report.min, report.max.unwrap_or(u32::MAX));
         let gone_hosts = self.list_units(&scaler, report);
         if let Some(rival) = &report.rival {
             // Its number is taken over once the other writer has stopped.
@@ -86,9 +87,10 @@ impl Draft<'_> {
     fn adopt(&mut self, scaler: &Scaler, id: &str) -> Member {
         let (own, generated) = (id.parse::<NodeName>().ok(), replica_name(&self.pool.key.model, id));
         let (name, nodes) = match scaler {
-            Scaler::Webhook(_) => (own.unwrap_or(generated), Vec::new()),
+            Scaler::Kubernetes(_) | Scaler::Keda(_) | Scaler::Webhook(_) => {
+                (own.unwrap_or(generated), Vec::new())
+            }
             Scaler::Aws(_) => (generated, Vec::from_iter(own)),
-            Scaler::Kubernetes(_) | Scaler::Keda(_) => (generated, Vec::new()),
         };
         let past = ReplicaMemory::new(self.memory.asked_at.pop_front(), self.now);
         self.memory.replicas.insert(name.clone(), past);
@@ -146,7 +148,7 @@ impl Draft<'_> {
             Some(why) if waited > EDGES_FOLLOW_IN => format!("{scaler} has no capacity: {why}"),
             _ if waited > patience => {
                 let (wanted, seconds) = (has + self.unborn(), waited.as_secs());
-                format!("{scaler} was asked for {wanted} replicas, and has {has} after {seconds} s")
+                format!("{scaler} has {has} of {wanted} replicas after {seconds} s")
             }
             _ => return,
         };

@@ -162,6 +162,8 @@ impl Draft<'_> {
     /// Returns false if its scaler cannot do that now.
     fn remove(&mut self, victim: Victim) -> bool {
         match victim {
+            // It would be paid for, and serve nothing.
+            _ if self.scaler_min > 0 && self.staying() <= self.scaler_min => false,
             Victim::Member(index) => self.drain(index),
             Victim::Any if self.is_frozen => false,
             Victim::Any => {

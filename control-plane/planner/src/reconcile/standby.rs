@@ -7,6 +7,7 @@ use crate::census::{Health, Member};
 use crate::headroom::allowed;
 use crate::regions::RegionSet;
 use std::cmp::Reverse;
+use std::time::Duration;
 use types::intent::ReplicaState;
 
 /// The standbys that are still to be found.
@@ -84,6 +85,12 @@ impl Reconciler<'_, '_> {
         let (member, region) = (&self.drafts[at].members[index], self.sites[at].region);
         let Some(spec) = self.model.spec.as_ref().filter(|_| !member.is_outdated) else { return false };
         match member.health {
+            // It should be asleep, but its agent was restarted, or sleep mode has failed.
+            Health::Standby
+                if spec.engine.sleep && member.age > WARM_AGAIN_AFTER && member.load.running == 0 =>
+            {
+                !self.rooms.will_fit(region, &member.replica, spec)
+            }
             Health::Standby | Health::Asleep => {
                 self.rooms.will_fit(region, &member.replica, spec)
                     || self.drafts[at].barrier.is_some()
@@ -127,8 +134,12 @@ impl Reconciler<'_, '_> {
         self.drafts[at].problems.extend(found.lack.map(|why| format!("no standby can be added: {why}")));
         let Some(nodes) = found.places.pop().filter(|_| self.grant(at, wishes)) else { return false };
         // The first start shows that the settings work, how long it takes, and may download the weights.
-        let warms = self.scaling.warm > 0 || self.memory.sizing.start.is_zero();
+        let sleeps = self.model.spec.as_ref().is_some_and(|spec| spec.engine.sleep);
+        let warms = sleeps || self.scaling.warm > 0 || self.memory.sizing.start.is_zero();
         self.add(at, nodes, if warms { ReplicaState::Warming } else { ReplicaState::Standby });
         true
     }
 }
+
+/// If sleep mode keeps failing, this is how often that costs a start.
+const WARM_AGAIN_AFTER: Duration = Duration::from_secs(300);

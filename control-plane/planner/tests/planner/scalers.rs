@@ -77,7 +77,7 @@ fn a_scaler_that_adds_nothing_is_named_and_remembered_while_another_region_grows
         (PODS, false, "Insufficient nvidia.com/gpu"),
         (AWS, false, "Auto Scaling group gpus has no capacity: InsufficientInstanceCapacity"),
         (PODS, true, "replicas, and has 1 after 91 s"),
-        (WEBHOOK, true, "the webhook was asked for"),
+        (WEBHOOK, true, "the webhook has 0 of"),
     ] {
         let mut world = with_scaler(scaler, 1);
         world.run(400);
@@ -97,7 +97,7 @@ fn the_maximum_of_a_scaler_and_a_unit_that_it_does_not_remove_are_named() {
     let mut world = with_scaler(AWS, 3);
     world.cloud("us").max = Some(2);
     world.run(400);
-    let why = "eu: the `max` of its placement is 0; us: its scaler allows no more than 2";
+    let why = "eu: the `max` of its placement is 0; us: the MaxSize of its Auto Scaling group is 2";
     assert_eq!(world.limit(), format!("1 short of the minimum: {why}"));
     world.cloud("us").is_idle = true;
     world.edit(|deployment| deployment.scaling = Some(types::intent::Scaling::up_to(1)));
@@ -177,4 +177,14 @@ fn a_scaler_is_emptied_before_it_is_changed_or_forgotten() {
     world.delete("deployment/chat");
     world.always(500, |world| world.has("pool/us/chat"));
     world.until(200, |world| !world.has("pool/us/chat"));
+}
+
+#[test]
+fn instances_that_the_minimum_of_a_group_keeps_go_on_serving() {
+    let mut world = with_scaler(AWS, 2);
+    world.cloud("us").min = 2;
+    world.until(400, |world| world.serving() == 2);
+    world.edit(|deployment| deployment.scaling.as_mut().unwrap().min = 1);
+    world.always(900, |world| world.states("us") == [Active, Active]);
+    assert!(has_problem(&world, "has a MinSize of 2"), "{}", world.explain());
 }

@@ -75,6 +75,10 @@ fn a_warm_pool_sleeps_is_used_first_and_is_filled_again_under_load() {
     let asleep = |world: &World| world.phases().iter().filter(|phase| **phase == Phase::Asleep).count();
     world.until(40, |world| asleep(world) == 2);
     world.rests(400);
+    world.agents_in("us").for_each(|agent| agent.crash_engines());
+    world.until(10, |world| asleep(world) == 0);
+    world.until(400, |world| asleep(world) == 2);
+    world.rests(400);
     world.load("us", 3);
     let wanted = world.until(120, |world| world.plan().wanted > 1);
     assert!(world.until(120, |world| world.serving() > 1) <= 2, "after {wanted} s");

@@ -108,7 +108,7 @@ async fn the_limits_of_the_group_are_kept() {
             .start(TOKEN)
             .await;
     let report = leader.sync(0, Some(0), &["i-a"]).await.unwrap();
-    assert_eq!((report.rival.as_deref(), ids(&report)), (Some("the group's minimum size of 1"), vec!["i-a"]));
+    assert_eq!((report.min, ids(&report)), (1, vec!["i-a"]));
     assert_eq!(leader.sync(0, Some(9), &["i-a"]).await.unwrap().rival, None);
     assert_eq!(mock.lock().writes, ["5", "i-a false"]);
 }

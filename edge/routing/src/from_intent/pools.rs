@@ -30,13 +30,17 @@ pub(super) fn add(
     let mut hosted = Vec::new();
     for pool in pools {
         let replicas = add_replicas(table, pool, &mut hosted);
-        let scaled = table.scaled.get_mut(&pool.key.model).and_then(|it| it.pools.get_mut(&pool.key.region));
-        let Some(scaled) = scaled else {
-            // Its reservation is no longer known, and other tenants must not get it while it drains.
-            let is_reserved =
-                table.scaled.get(&pool.key.model).is_none_or(|model| !model.reserved.is_empty());
-            for ScaledReplica { name, .. } in replicas.iter().filter(|_| is_reserved) {
+        let Some(model) = table.scaled.get_mut(&pool.key.model) else {
+            // Without its deployment nothing knows of the reservation, so nobody gets it any more.
+            for ScaledReplica { name, .. } in replicas.iter().filter(|_| !pool.tenants.is_empty()) {
                 table.nodes.entry(pool.node(name)).and_modify(|node| node.drained = true);
+            }
+            continue;
+        };
+        let Some(scaled) = model.pools.get_mut(&pool.key.region) else {
+            // Its placement is gone, and it serves until others do.
+            if !pool.tenants.is_empty() {
+                model.reserved.insert(pool.key.region.clone(), pool.tenants.clone());
             }
             continue;
         };

@@ -233,7 +233,10 @@ pub(super) fn uneditable(error: stock::adapt::Uneditable) -> Failed {
 
 /// A server that cannot continue this answer, and has done no work for it.
 fn unsuitable(reason: String) -> Failed {
-    Failed::node(NodeFailed::new(reason, Stage::NotReached, Outcome::Unknown))
+    Failed::node(NodeFailed {
+        is_gone: false,
+        ..NodeFailed::new(reason, Stage::NotReached, Outcome::Unknown)
+    })
 }
 
 /// Servers do not report how long a step takes, and many pause their streams for each new prompt. With this, a stream

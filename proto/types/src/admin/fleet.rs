@@ -109,6 +109,8 @@ pub struct ReplicaPlan {
     pub on: Vec<String>,
     pub running: u32,
     pub queued: u32,
+    /// Why it does not serve; may be empty.
+    pub detail: String,
     /// It was started with earlier settings, and is to be replaced.
     pub is_outdated: bool,
 }

@@ -7,7 +7,7 @@ use super::node::{Location, OpenAiServer};
 use super::resource_id::{NodeKey, PoolKey};
 use super::scaler::Scaler;
 use super::{Dialect, Rare};
-use crate::{BaseUrl, Engine, ModelName, ModelVersion, NodeName};
+use crate::{BaseUrl, Engine, ModelName, ModelVersion, NodeName, TenantName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -26,6 +26,9 @@ pub struct Pool {
     /// The number of replicas that the scaler is asked for. Absent until the planner has seen those that it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wanted: Option<u32>,
+    /// Those of its placement, so that it stays reserved while it outlives that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tenants: Vec<TenantName>,
     /// No replica can be added now, so edges let no request wait for one.
     #[serde(default)]
     pub is_blocked: bool,
@@ -123,8 +126,8 @@ pub struct BadReplicaState;
 
 impl Pool {
     pub fn new(key: PoolKey, scaler: Option<Scaler>) -> Self {
-        let (learned, specs, replicas) = Default::default();
-        Self { key, scaler, wanted: None, is_blocked: false, learned, specs, replicas }
+        let (tenants, learned, specs, replicas) = Default::default();
+        Self { key, scaler, wanted: None, tenants, is_blocked: false, learned, specs, replicas }
     }
 
     pub fn spec(&self, replica: &Replica) -> Option<&ReplicaSpec> {

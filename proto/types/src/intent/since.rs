@@ -196,6 +196,7 @@ impl Since {
             key: _,
             scaler,
             wanted: _,
+            tenants: _,
             is_blocked: _,
             learned: Learned { start_ms: _, request_ms: _, slots: _ },
             specs,

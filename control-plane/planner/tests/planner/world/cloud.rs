@@ -10,6 +10,7 @@ pub struct Cloud {
     /// The number that it is set to.
     pub replicas: u32,
     pub machines: Vec<Machine>,
+    pub min: u32,
     pub max: Option<u32>,
     /// More machines than this get no GPU.
     pub capacity: Option<usize>,
@@ -68,6 +69,7 @@ impl Cloud {
             Scaler::Webhook(_) => ScalerReport { replicas: pool.wanted.and(replicas), ..Default::default() },
             _ => ScalerReport {
                 replicas,
+                min: self.min,
                 max: self.max,
                 units: self.machines.iter().map(unit).collect(),
                 removes_last: self.removes_last(),

@@ -149,6 +149,7 @@ impl Traffic {
             node: server.key.clone(),
             is_serving: server.phase == Phase::Serving,
             is_drained: server.is_drained,
+            problem: None,
             in_flight: self
                 .in_flight(Some(&server.key))
                 .filter(|at| self.streams[*at].origin == *region)
