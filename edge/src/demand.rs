@@ -146,10 +146,12 @@ impl Edge {
             let (health, now) = (self.health(), self.clock.now());
             let node = health.node(key)?;
             let is_serving = node.serves_any(now);
-            let is_told = !is_serving && table.nodes.get(key).is_some_and(|node| node.is_planned);
+            let is_told =
+                (!is_serving || node.hangs()) && table.nodes.get(key).is_some_and(|node| node.is_planned);
             let view = ServerView {
                 node: key.clone(),
                 is_serving,
+                hangs: node.hangs(),
                 problem: is_told.then(|| server.status(key, node, now).problem()).flatten(),
                 is_drained: table.is_drained(key),
                 in_flight: node.in_flight,

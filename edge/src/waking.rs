@@ -32,6 +32,7 @@ struct Entry {
 struct Start {
     began: Instant,
     is_quick: bool,
+    waits_for_gpus: bool,
     asked_at: Option<Instant>,
 }
 
@@ -60,7 +61,9 @@ impl Wakes {
         let mut starts = self.starts.lock();
         starts.retain(|_, entry| now < entry.expires);
         let entry = starts.entry(key).or_insert_with(|| Entry {
-            start: Arc::new(Start { began: now, is_quick: false, asked_at: None }.into()),
+            start: Arc::new(
+                Start { began: now, is_quick: false, waits_for_gpus: false, asked_at: None }.into(),
+            ),
             expires: now + usual,
         });
         entry.expires = entry.expires.max(now + 2 * AGAIN_AFTER);
@@ -77,15 +80,22 @@ impl Edge {
             awaited(&table, &self.health(), table.scaled.get(model)?, regions, &self.region)?;
         let (replica, usual) =
             (replica.filter(|replica| !replica.agents.is_empty()), usual.unwrap_or_default());
+        let is_only_one = nodes.len() == 1;
         self.wakes.wait_for(nodes, now);
         let start = self.wakes.start((model.clone(), replica.as_ref().map(|it| it.name.clone())), usual, now);
         let mut start = start.lock().await;
         if let Some(replica) = replica.filter(|_| start.asked_at.is_none_or(|at| at + AGAIN_AFTER <= now)) {
-            if let Some(Waking { elapsed_ms, is_quick }) = self.ask_agents(&table, &replica).await {
+            if let Some(Waking { elapsed_ms, waits_for_gpus, is_quick }) =
+                self.ask_agents(&table, &replica).await
+            {
                 let began = Instant::now().checked_sub(Duration::from_millis(elapsed_ms));
                 (start.began, start.is_quick) = (began.unwrap_or(start.began), is_quick);
+                start.waits_for_gpus = waits_for_gpus;
             }
             start.asked_at = Some(Instant::now());
+        }
+        if is_only_one && start.waits_for_gpus && start.began.elapsed() > ROOM_FOUND_IN {
+            return None;
         }
         Some(if start.is_quick { Duration::ZERO } else { usual.saturating_sub(start.began.elapsed()) })
     }
@@ -114,6 +124,8 @@ impl Edge {
 
 /// The agent may have been restarted, or the planner may have chosen another replica.
 pub(crate) const AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// By then the planner has chosen another node, or a replica that was ending has freed its GPUs.
+const ROOM_FOUND_IN: Duration = Duration::from_secs(10);
 /// A handshake across the world.
 const ASK_MAX: Duration = Duration::from_secs(1);
 const ANSWER_BYTES_MAX: usize = 4 << 10;

@@ -44,6 +44,9 @@ pub(crate) struct Status {
     /// Of a stock engine, apart from whether it serves: its [`Server`](crate::servers::server::Server) knows that.
     pub(crate) phase: Phase,
     pub(crate) detail: String,
+    waits_for_gpus: bool,
+    /// The last that its deployment has said, which may be gone when it drains.
+    drain: Option<Duration>,
     /// When it was last told to run, and whether it was asleep then.
     began: (Instant, bool),
 }
@@ -67,7 +70,11 @@ impl Planned {
             self.woken.notify_one();
         }
         let (since, is_quick) = status.began;
-        Some(Waking { elapsed_ms: since.elapsed().as_millis() as u64, is_quick })
+        Some(Waking {
+            elapsed_ms: since.elapsed().as_millis() as u64,
+            waits_for_gpus: status.waits_for_gpus,
+            is_quick,
+        })
     }
 
     pub(crate) fn statuses(&self) -> BTreeMap<NodeName, Status> {
@@ -76,8 +83,12 @@ impl Planned {
 
     fn set(&self, name: &NodeName, phase: Phase, detail: impl Into<String>) {
         if let Some(status) = self.statuses.lock().get_mut(name) {
-            (status.phase, status.detail) = (phase, detail.into());
+            (status.phase, status.detail, status.waits_for_gpus) = (phase, detail.into(), false);
         }
+    }
+
+    fn lacks_gpus(&self, name: &NodeName) {
+        self.statuses.lock().entry(name.clone()).and_modify(|status| status.waits_for_gpus = true);
     }
 
     fn follow(&self, desired: &Desired) -> BTreeMap<NodeName, Status> {
@@ -85,10 +96,21 @@ impl Planned {
         statuses.retain(|name, _| desired.planned.contains_key(name));
         for (name, assignment) in &desired.planned {
             let (state, detail) = (ReplicaState::Standby, String::new());
-            let new = Status { state, is_woken: false, phase: Phase::Stopped, detail, began: (now, false) };
+            let new = Status {
+                state,
+                is_woken: false,
+                phase: Phase::Stopped,
+                detail,
+                waits_for_gpus: false,
+                drain: None,
+                began: (now, false),
+            };
             let status = statuses.entry(name.clone()).or_insert(new);
             if !status.runs() {
                 status.began = (now, status.phase != Phase::Stopped);
+            }
+            if let Work::Stock(stock) = &assignment.work {
+                status.drain = desired.drains.get(&stock.model).copied().or(status.drain);
             }
             status.state = assignment.state;
             status.is_woken &= status.state == ReplicaState::Standby;
@@ -153,7 +175,7 @@ fn give_orders(
     let mut new = Vec::new();
     for ((name, assignment), status) in desired.planned.iter().zip(statuses.values()) {
         let Work::Stock(stock) = &assignment.work else { continue };
-        let drain = assignment.drain_seconds.map_or(host.config.drain, |it| Duration::from_secs(it.into()));
+        let drain = status.drain.unwrap_or(host.config.drain);
         let order = match status.state {
             _ if status.runs() => Order::Run,
             ReplicaState::Standby => Order::Rest { drain },

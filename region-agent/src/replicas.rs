@@ -49,6 +49,8 @@ pub struct Options {
 struct Supervised {
     spec: ReplicaSpec,
     drain: CancellationToken,
+    /// The last that its deployment has said, which may be gone when it drains.
+    drain_max: watch::Sender<Duration>,
     supervisor: task::Id,
 }
 
@@ -86,7 +88,10 @@ impl Replicas {
                 Ok(()) = status.changed() => {}
             }
         }
-        self.supervised.values().for_each(|replica| replica.drain.cancel());
+        for replica in self.supervised.values() {
+            replica.drain_max.send_replace(self.options.drain);
+            replica.drain.cancel();
+        }
         while let Some(ended) = self.supervisors.join_next_with_id().await {
             self.remove(ended);
         }
@@ -110,6 +115,11 @@ impl Replicas {
     }
 
     fn apply(&mut self, desired: &Desired) {
+        for Supervised { spec, drain_max, .. } in self.supervised.values() {
+            if let Some(time) = desired.drains.get(&spec.served_name) {
+                drain_max.send_replace(*time);
+            }
+        }
         let Plan { start, drain, waiting } = placement::plan(desired, &self.current(), self.options.ports);
         for number in drain {
             if let Some(replica) = self.supervised.get(&number) {
@@ -148,6 +158,7 @@ impl Replicas {
         self.status.send_modify(|status| {
             status.by_number.insert(number, ReplicaStatus::new(address, spec.clone(), starts));
         });
+        let drain_max = watch::Sender::new(self.options.drain);
         let supervisor = Supervisor {
             node: self.options.node.clone(),
             launcher: self.options.launcher.clone(),
@@ -155,12 +166,12 @@ impl Replicas {
             address,
             spec: spec.clone(),
             starts,
-            drain_max: self.options.drain,
+            drain_max: drain_max.subscribe(),
             status: self.status.clone(),
         };
         let drain = CancellationToken::new();
         let supervisor = self.supervisors.spawn(supervisor.run(drain.clone())).id();
-        self.supervised.insert(number, Supervised { spec, drain, supervisor });
+        self.supervised.insert(number, Supervised { spec, drain, drain_max, supervisor });
     }
 
     fn remove(&mut self, ended: Result<(task::Id, ()), JoinError>) {

@@ -179,7 +179,7 @@ impl Tail {
 }
 
 fn is_engine_log(name: &str) -> bool {
-    name.starts_with("engine-") && name.ends_with(".log")
+    (name.starts_with("engine-") || name.starts_with("replica-")) && name.ends_with(".log")
 }
 
 fn name(path: &Path) -> String {

@@ -108,7 +108,7 @@ impl Target {
             return Ok(());
         }
         let revision = change::write(&cluster, &plan).await?;
-        say!("removed deployment/{model} at revision {revision}; its replicas finish their requests");
+        say!("removed deployment/{model} at revision {revision}; its replicas drain");
         at.output.print(
             &Removed { id: ResourceId::Deployment(model.clone()), revision: Some(revision) },
             String::new,

@@ -215,6 +215,17 @@ def new_flags_replace_replicas_and_bad_ones_do_not(cluster: Cluster) -> None:
         peers.eventually("all are new", lambda: len(now := replicas(cluster.region())) >= 2 and not now.keys() & before.keys())
 
 
+def a_standby_whose_gpu_is_taken_keeps_no_request_waiting(cluster: Cluster) -> None:
+    cluster.start()
+    cluster.agent("n1", gpus=1)
+    cluster.deploy({"max": 1}, gpus=1)
+    cluster.until(serving=0, starting=0, standby=1)
+    cluster.run("deployment", "apply", "--model", "other", "--engine", "vllm", "--gpus", 1, "--regions", "us-east",
+                "--min", 1, "--max", 1, "--", "--load-seconds", 0)
+    cluster.until_said("its standby could not start: no node has a GPU free", "doctor")
+    assert cluster.ask().error == "no_capacity"
+
+
 def the_other_region_grows_when_one_is_lost(cluster: Cluster) -> None:
     cluster.start()
     near, _ = cluster.agent("n1"), cluster.agent("n2", "eu-west")
@@ -267,5 +278,6 @@ CASES = [
     an_agent_replaces_a_lost_gpu_without_the_control_plane, an_upgrade_of_the_agent_keeps_replicas_and_their_streams,
     a_host_without_cuda_gets_no_replica_and_doctor_says_why, a_hanging_nvml_stops_no_replica, a_group_starts_and_dies_as_one,
     a_sleeping_replica_wakes_without_a_start, new_flags_replace_replicas_and_bad_ones_do_not,
-    the_other_region_grows_when_one_is_lost, a_reserved_region_serves_only_its_tenant, a_new_leader_continues_the_plan,
+    a_standby_whose_gpu_is_taken_keeps_no_request_waiting, the_other_region_grows_when_one_is_lost,
+    a_reserved_region_serves_only_its_tenant, a_new_leader_continues_the_plan,
 ]

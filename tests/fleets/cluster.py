@@ -112,8 +112,9 @@ class Cluster(contextlib.ExitStack):
         self.run("apply", "-f", file, "--yes")
 
     def attempt(self, *arguments: object) -> subprocess.CompletedProcess:
-        context = [] if arguments[0] == "join" else ["--context", self.folder / "context.toml"]
-        return subprocess.run([self.binary, *map(str, [*arguments, *context])], capture_output=True, text=True, check=False)
+        context, end = ["--context", self.folder / "context.toml"] * (arguments[0] != "join"), [*arguments, "--"].index("--")
+        command = [self.binary, *arguments[:end], *context, *arguments[end:]]
+        return subprocess.run(list(map(str, command)), capture_output=True, text=True, check=False)
 
     def run(self, *arguments: object) -> str:
         done = self.attempt(*arguments)
@@ -131,7 +132,7 @@ class Cluster(contextlib.ExitStack):
 
     def region(self, name: str = "us-east") -> dict:
         """The plan for `m` there."""
-        regions = [region for plan in self.json("plan", "explain") for region in plan["regions"]]
+        regions = [region for plan in self.json("plan", "explain") if plan["model"] == "m" for region in plan["regions"]]
         return next((region for region in regions if region["region"] == name), {"replicas": [], "problems": []})
 
     def until(self, region: str = "us-east", seconds: int = 60, **counts: int) -> dict:

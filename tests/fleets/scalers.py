@@ -4,6 +4,7 @@ import base64
 import hmac
 import json
 import queue
+import re
 import subprocess
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -32,7 +33,17 @@ def pods_of_llama_cpp_from_zero_to_three_and_back(cluster: Cluster) -> None:
         assert pod in k8s.pods("m") and f"us-east/{pod}" in cluster.run("status")
         k8s.kubectl("scale", "deployment/m", "--replicas", 2)
         cluster.until_said("also sets the replicas")
-        assert len(k8s.pods("m")) == 2, "Rhumb does not fight"
+        cluster.until(serving=2)
+        assert "kubectl" in cluster.run("plan", "explain"), "Rhumb does not fight, and names the other writer"
+
+        # A wrong port is named, and costs no pod.
+        k8s.deployment("other", ["/busybox", "httpd", "-f", "-p", "8000"], replicas=1)
+        wrong = {"scaler": scaler | {"deployment": "other", "port": 8001}}
+        cluster.deploy({"min": 3, "max": 3}, engine | {"args": [], "start_seconds": 1},
+                       {"us-east": {"scaler": scaler}, "eu-west": wrong})
+        cluster.until_said("refused")
+        peers.eventually("it has stalled for a while", lambda: re.search(r"does not serve after \d\d s", cluster.run("plan", "explain")))
+        assert len(k8s.pods("other")) == 1
 
 
 def a_terminated_instance_leaves_no_host(cluster: Cluster) -> None:

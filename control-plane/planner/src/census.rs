@@ -43,6 +43,9 @@ pub(crate) struct Member {
     /// Its node or region is drained, or its agent is stopping.
     pub(crate) is_displaced: bool,
     pub(crate) is_woken: bool,
+    pub(crate) has_served: bool,
+    /// Its scaler says why it does not start.
+    pub(crate) is_held_up: bool,
     /// How long it has been like this.
     pub(crate) age: Duration,
 }
@@ -221,8 +224,20 @@ impl<'a> Site<'a> {
 
 impl Member {
     pub(crate) fn new(replica: Replica, health: Health) -> Self {
-        let (detail, load, age) = Default::default();
-        Self { replica, health, detail, load, is_outdated: false, is_displaced: false, is_woken: false, age }
+        let (detail, load, age, is_outdated, is_displaced, is_woken, has_served, is_held_up) =
+            Default::default();
+        Self {
+            replica,
+            health,
+            detail,
+            load,
+            is_outdated,
+            is_displaced,
+            is_woken,
+            has_served,
+            is_held_up,
+            age,
+        }
     }
 
     pub(crate) fn set(&mut self, state: ReplicaState, health: Health) {
@@ -273,6 +288,7 @@ impl Census<'_> {
             replica.nodes.is_empty() || pool.spec(replica).is_some_and(|it| self.model.is_current(it));
         member.is_outdated = !has_settings || !self.has_placement;
         member.age = past.unchanged_for(self.facts.now);
+        (member.has_served, member.is_held_up) = (past.has_served, self.problem(replica).is_some());
         let absent = replica.nodes.iter().find(|node| !intent.agents.contains_key(&pool.node(node)));
         member.health = match (absent, seen) {
             (Some(_), _) if replica.external.is_none() || replica.state.is_leaving() => Health::Gone,

@@ -150,7 +150,7 @@ impl Model {
 pub(crate) fn in_region<T>(
     all: &BTreeMap<NodeKey, T>,
     region: RegionName,
-) -> impl Iterator<Item = (&NodeKey, &T)> {
+) -> impl Iterator<Item = (&NodeKey, &T)> + Clone {
     let first = NodeKey { region: region.clone(), node: "a".parse().expect("no name sorts before it") };
     all.range(first..).take_while(move |(key, _)| key.region == region)
 }

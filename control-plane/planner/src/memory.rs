@@ -128,8 +128,9 @@ impl Memory {
         if std::mem::replace(&mut self.revision, revision) == revision {
             return;
         }
-        self.sites.values_mut().for_each(|site| site.setback = None);
+        self.sites.values_mut().for_each(SiteMemory::retry_now);
         if std::mem::replace(&mut self.spec, model.spec.clone()) != model.spec {
+            self.sites.values_mut().for_each(|site| site.setback = None);
             self.rates.forget_slots();
         }
     }

@@ -17,6 +17,8 @@ pub(crate) struct Rates {
     running_before: Option<u32>,
     /// Requests that the estimate rests on, up to the number that makes it count.
     evidence: f64,
+    /// It has an earlier leader's estimate, which is better than one from a few requests.
+    has_inherited: bool,
     request_seconds: Option<f64>,
     slots: Option<f64>,
     saturated_for: Duration,
@@ -30,7 +32,12 @@ impl Rates {
     /// Continues from what an earlier leader has learned.
     pub(crate) fn new(stored: Learned) -> Self {
         let request_seconds = stored.request_ms.map(|ms| f64::from(ms) / 1000.0);
-        Self { request_seconds, slots: stored.slots.map(f64::from), ..Self::default() }
+        Self {
+            request_seconds,
+            has_inherited: request_seconds.is_some(),
+            slots: stored.slots.map(f64::from),
+            ..Self::default()
+        }
     }
 
     pub(crate) fn learn(&mut self, sites: &[Site<'_>], served_per_second: f64, elapsed: Duration) {
@@ -48,8 +55,8 @@ impl Rates {
             self.started.add(started, elapsed, WINDOW);
             self.evidence = (self.evidence + started * elapsed.as_secs_f64()).min(EVIDENCE_MIN);
         }
-        let counts = self.request_seconds.is_none() || self.evidence >= EVIDENCE_MIN;
-        if counts && self.started.get() > 0.0 {
+        let counts = !self.has_inherited || self.evidence >= EVIDENCE_MIN;
+        if counts && self.started.get() > 0.0 && self.busy.get() > 0.0 {
             self.request_seconds = Some((self.busy.get() / self.started.get()).min(REQUEST_SECONDS_MAX));
         }
     }

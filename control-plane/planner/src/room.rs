@@ -6,9 +6,9 @@ use crate::census::Member;
 use crate::facts::{Facts, in_region};
 use crate::memory::SiteMemory;
 use host::{Guest, Host, Misfit};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::intent::{Needs, Replica, ReplicaSpec, ReplicaState};
-use types::{NodeName, RegionName, ZoneName};
+use types::{NodeName, RegionName};
 
 /// What is left on the nodes of each region, as this round hands it out. Most rounds look at few regions.
 pub(crate) struct Rooms<'a> {
@@ -25,14 +25,15 @@ pub(crate) struct Found {
 }
 
 #[derive(Default)]
-struct Zone<'a> {
+struct Zone {
     /// Those of the pool.
     processes: u32,
-    candidates: Vec<Candidate<'a>>,
+    candidates: Vec<Candidate>,
 }
 
-struct Candidate<'a> {
-    name: &'a NodeName,
+struct Candidate {
+    /// Its index among the hosts.
+    host: usize,
     has_failed: bool,
     is_cold: bool,
     /// Those of the pool.
@@ -54,20 +55,29 @@ impl<'a> Rooms<'a> {
         memory: &SiteMemory,
         count: u32,
     ) -> Found {
-        let (mut zones, misfit) = survey(self.hosts(region), members, spec, memory);
-        let (mut places, size) = (Vec::new(), usize::from(spec.needs.nodes.max(1)));
-        while places.len() < count as usize {
+        let (hosts, count, size) =
+            (&*self.hosts(region), count as usize, usize::from(spec.needs.nodes.max(1)));
+        let (mut zones, mut places) = (survey(hosts, members, &spec.needs, memory), Vec::new());
+        zones
+            .iter_mut()
+            .for_each(|zone| zone.shortlist(count * size, |at| hosts[at].room(spec, |_| false).ok()));
+        while places.len() < count {
             let roomy = zones.iter_mut().filter(|zone| zone.candidates.len() >= size);
             let Some(zone) = roomy.min_by_key(|zone| (zone.has_failed(size), zone.processes)) else { break };
             // Full nodes leave whole ones for larger replicas. But the first replicas must not share their fate.
-            places.push(zone.take(size, spec.needs.gpus > 0 && zone.processes >= SPREAD_PROCESSES));
+            let taken = zone.take(size, spec.needs.gpus > 0 && zone.processes >= SPREAD_PROCESSES);
+            places.push(taken.into_iter().map(|at| hosts[at].name.clone()).collect());
         }
-        let why = match places.len() {
-            _ if zones.iter().any(|zone| !zone.candidates.is_empty()) => Misfit::Group,
-            0 => misfit,
-            _ => self.hosts(region).iter().filter_map(|host| host.limit(spec)).max().unwrap_or(misfit),
-        };
-        Found { lack: (places.len() < count as usize).then(|| why.describe(spec)), places }
+        let is_scattered = zones.iter().any(|zone| !zone.candidates.is_empty());
+        Found { lack: (places.len() < count).then(|| lack(hosts, spec, is_scattered)), places }
+    }
+
+    /// Much quicker than [`Self::find`]. False if only that can tell.
+    pub(crate) fn has_plenty(&mut self, region: &RegionName, spec: &ReplicaSpec, count: u32) -> bool {
+        let roomy = self.hosts(region).iter().filter(|host| host.room_at_most(&spec.needs) > 0);
+        let mut rooms = roomy.filter_map(|host| host.room(spec, |_| false).ok());
+        spec.needs.nodes <= 1
+            && rooms.try_fold(count, |left, room| left.checked_sub(room).filter(|left| *left > 0)).is_none()
     }
 
     pub(crate) fn take(&mut self, region: &RegionName, replica: &Replica, needs: &Needs) {
@@ -106,8 +116,9 @@ impl<'a> Rooms<'a> {
         let facts = self.facts;
         self.regions.entry(region.clone()).or_insert_with(|| {
             let agents = in_region(&facts.intent.agents, region.clone());
-            let mut hosts: Vec<Host<'a>> =
-                agents.filter_map(|(key, zone)| Host::new(key, zone, &facts)).collect();
+            let zones = Vec::from_iter(BTreeSet::from_iter(agents.clone().map(|(_, zone)| zone)));
+            let host = |(key, zone)| Host::new(key, zones.binary_search(&zone).ok()?, &facts);
+            let mut hosts: Vec<Host<'a>> = agents.filter_map(host).collect();
             for (pool, _) in facts.intent.models.values().filter_map(|model| model.pools.get(region)) {
                 for (replica, spec) in pool.replicas.iter().filter_map(|it| Some((it, pool.spec(it)?))) {
                     admit(&mut hosts, replica, &spec.needs);
@@ -118,34 +129,41 @@ impl<'a> Rooms<'a> {
     }
 }
 
-/// The nodes with room in each zone, and the most telling reason why the others have none.
-fn survey<'a, 's>(
-    hosts: &[Host<'a>],
-    members: &[Member],
-    spec: &'s ReplicaSpec,
-    memory: &SiteMemory,
-) -> (Vec<Zone<'a>>, Misfit<'s>) {
-    let mut by_node: BTreeMap<&NodeName, u32> = BTreeMap::new();
-    for member in members.iter().filter(|member| !member.replica.state.is_leaving() && !member.is_outdated) {
-        member.replica.nodes.iter().for_each(|node| *by_node.entry(node).or_default() += 1);
+/// The nodes of each zone that may have room. It runs over thousands for each pool that grows, so it compares no names.
+fn survey(hosts: &[Host<'_>], members: &[Member], needs: &Needs, memory: &SiteMemory) -> Vec<Zone> {
+    let candidate = |(at, host): (usize, &Host<'_>)| Candidate {
+        host: at,
+        has_failed: false,
+        is_cold: true,
+        processes: 0,
+        room: host.room_at_most(needs),
+    };
+    let (mut all, find) =
+        (Vec::from_iter(hosts.iter().enumerate().map(candidate)), |node| position(hosts, node));
+    let staying = members.iter().filter(|member| !member.replica.state.is_leaving() && !member.is_outdated);
+    staying.flat_map(|member| &member.replica.nodes).filter_map(find).for_each(|at| all[at].processes += 1);
+    memory.failed_nodes.iter().filter_map(find).for_each(|at| all[at].has_failed = true);
+    memory.warm_nodes.iter().filter_map(find).for_each(|at| all[at].is_cold = false);
+    let mut zones: Vec<Zone> = Vec::new();
+    for (candidate, host) in all.into_iter().zip(hosts) {
+        zones.resize_with(zones.len().max(host.zone + 1), Zone::default);
+        zones[host.zone].processes += candidate.processes;
+        zones[host.zone].candidates.extend(Some(candidate).filter(|candidate| candidate.room > 0));
     }
-    let (mut zones, mut misfit) = (BTreeMap::<&ZoneName, Zone<'a>>::new(), Misfit::NoAgent);
+    zones
+}
+
+/// The most telling reason why no more replicas fit.
+fn lack(hosts: &[Host<'_>], spec: &ReplicaSpec, is_scattered: bool) -> String {
+    let mut why = if is_scattered { Misfit::Group } else { Misfit::NoAgent };
     for host in hosts {
-        let (zone, processes) =
-            (zones.entry(host.zone).or_default(), by_node.get(host.name).copied().unwrap_or(0));
-        zone.processes += processes;
-        match host.room(spec, |_| false) {
-            Ok(room) => zone.candidates.push(Candidate {
-                name: host.name,
-                has_failed: memory.failed_nodes.contains(host.name),
-                is_cold: !memory.warm_nodes.contains(host.name),
-                processes,
-                room,
-            }),
-            Err(why) => misfit = misfit.max(why),
+        if why >= Misfit::Gpus {
+            break;
         }
+        why = why.max(host.limit(spec));
     }
-    (zones.into_values().collect(), misfit)
+    let has_faults = why == Misfit::Gpus && hosts.iter().any(|host| host.has_faulty_gpu);
+    why.describe(spec) + if has_faults { "; `rhumb capacity` shows those with a fault" } else { "" }
 }
 
 fn admit(hosts: &mut [Host<'_>], replica: &Replica, needs: &Needs) {
@@ -160,23 +178,39 @@ fn position(hosts: &[Host<'_>], name: &NodeName) -> Option<usize> {
     hosts.binary_search_by(|host| host.name.cmp(name)).ok()
 }
 
-impl Zone<'_> {
+impl Zone {
+    /// Keeps the nodes of the pool and the best `count` others, of those that really have room.
+    fn shortlist(&mut self, count: usize, room: impl Fn(usize) -> Option<u32>) {
+        let order = |it: &Candidate| (it.processes == 0, it.has_failed, it.room, it.is_cold, it.host);
+        let wanted = count + self.candidates.iter().filter(|it| it.processes > 0).count();
+        let mut rest = std::mem::take(&mut self.candidates);
+        // Usually the first few suit. If not, the batches grow.
+        let mut batch = wanted;
+        while self.candidates.len() < wanted && !rest.is_empty() {
+            batch = batch.min(rest.len());
+            rest.select_nth_unstable_by_key(batch - 1, order);
+            let checked = rest.drain(..batch).filter_map(|it| Some(Candidate { room: room(it.host)?, ..it }));
+            self.candidates.extend(checked);
+            batch *= 4;
+        }
+    }
+
     /// Whether a replica of `size` nodes would need one on which another has failed.
     fn has_failed(&self, size: usize) -> bool {
         self.candidates.iter().filter(|candidate| !candidate.has_failed).nth(size - 1).is_none()
     }
 
     /// Takes room on the best `size` nodes.
-    fn take(&mut self, size: usize, packs: bool) -> Vec<NodeName> {
+    fn take(&mut self, size: usize, packs: bool) -> Vec<usize> {
         self.candidates.select_nth_unstable_by_key(size - 1, |it| {
-            (it.has_failed, if packs { 0 } else { it.processes }, it.room, it.is_cold, it.name)
+            (it.has_failed, if packs { 0 } else { it.processes }, it.room, it.is_cold, it.host)
         });
         self.processes += size as u32;
         let mut nodes = Vec::new();
         for at in (0..size).rev() {
             let candidate = &mut self.candidates[at];
             (candidate.processes, candidate.room) = (candidate.processes + 1, candidate.room - 1);
-            nodes.push(candidate.name.clone());
+            nodes.push(candidate.host);
             if candidate.room == 0 {
                 self.candidates.swap_remove(at);
             }

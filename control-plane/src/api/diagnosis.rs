@@ -9,10 +9,10 @@ use operator::status::Status;
 use operator::{api_token, explain, fleet};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use types::RegionName;
 use types::admin::fleet::{Capacity, Headroom, ModelPlan};
 use types::admin::request::RequestTrace;
 use types::admin::route::{Route, RouteQuery};
+use types::{ModelName, RegionName};
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Edge {
@@ -25,6 +25,13 @@ pub(super) struct Request {
     /// The `id` of a response, or its header `x-request-id`.
     #[schemars(pattern("^[A-Za-z0-9_-]+$"))]
     id: String,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct OfModel {
+    /// Absent: all.
+    model: Option<ModelName>,
 }
 
 pub(super) async fn status(caller: Caller<Diagnose>) -> Result<Json<Status>> {
@@ -50,12 +57,18 @@ pub(super) async fn capacity(caller: Caller<Diagnose>) -> Result<Json<Capacity>>
     Ok(Json(fleet::capacity(&caller.cluster()).await?))
 }
 
-pub(super) async fn headroom(caller: Caller<Diagnose>) -> Result<Json<Vec<Headroom>>> {
-    Ok(Json(fleet::headroom(&caller.cluster(), None, None).await?))
+pub(super) async fn headroom(
+    caller: Caller<Diagnose>,
+    Query(only): Query<OfModel>,
+) -> Result<Json<Vec<Headroom>>> {
+    Ok(Json(fleet::headroom(&caller.cluster(), only.model.as_ref(), None).await?))
 }
 
-pub(super) async fn plan(caller: Caller<Diagnose>) -> Result<Json<Vec<ModelPlan>>> {
-    Ok(Json(fleet::plans(&caller.cluster(), None).await?))
+pub(super) async fn plan(
+    caller: Caller<Diagnose>,
+    Query(only): Query<OfModel>,
+) -> Result<Json<Vec<ModelPlan>>> {
+    Ok(Json(fleet::plans(&caller.cluster(), only.model.as_ref()).await?))
 }
 
 pub(super) async fn token(caller: Caller<ReadTenants>) -> Result<Json<api_token::Row>> {

@@ -70,7 +70,7 @@ impl Health {
             if node.kind.as_ref() != Some(&entry.kind) {
                 node.is_new = node.kind.is_none() && !is_first;
                 node.kind = Some(entry.kind.clone());
-                node.is_pending = entry.is_planned;
+                (node.is_planned, node.is_pending) = (entry.is_planned, entry.is_planned);
                 node.address_changed();
             }
             node.drained = table.is_drained(key);

@@ -48,6 +48,8 @@ pub struct NodeHealth {
     pub(crate) is_new: bool,
     /// It is a replica of the planner, and has not served yet.
     pub(crate) is_pending: bool,
+    /// Its `slots` are those of its engine, and not a limit for each edge.
+    pub(crate) is_planned: bool,
     probes_missed: u32,
     /// Successful probes in a row since it was down; `None` if it is not recovering.
     probes_good: Option<u32>,
@@ -113,6 +115,7 @@ impl NodeHealth {
             slow_since: None,
             is_new: false,
             is_pending: false,
+            is_planned: false,
             probes_missed: 0,
             probes_good: None,
             was_up: false,
@@ -180,7 +183,7 @@ impl NodeHealth {
             outstanding: u64::from(self.in_flight) + u64::from(others),
             queued_tokens: self.in_flight_prefill_tokens.saturating_sub(self.in_flight_cached_tokens),
             // Requests of others do not count against the limit for this edge.
-            slots: slots.map_or(received.slots + u64::from(others), u64::from),
+            slots: slots.map_or(received.slots + if self.is_planned { 0 } else { others.into() }, u64::from),
             kv_free_tokens,
             ..received
         }

@@ -4,7 +4,7 @@ use crate::Edge;
 use crate::decision_log::predicted;
 use crate::servers::Server;
 use openai::ErrorObject;
-use routing::{Explanation, Purpose, RegionSeen, RouteRequest, explain};
+use routing::{Explanation, NoRoute, Purpose, RegionSeen, RouteRequest, explain};
 use stock::dialect::Lesson;
 use types::admin::route::{Candidate, Choice, Learned, Pinned, Route, RouteQuery, RouteRegion, Veto};
 use types::intent::Dialect;
@@ -55,6 +55,7 @@ pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, Canno
         };
         (version, explain(&table, &mut health, &edge.region, request, now, fastrand::u64(..)))
     };
+    let is_scaled = edge.routing_table().is_ok_and(|table| table.scaled.contains_key(query.model.as_str()));
     let Explanation { outcome, is_panic, regions, candidates, vetoes } = explanation;
     let page = Route {
         from: edge.region.clone(),
@@ -63,7 +64,12 @@ pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, Canno
         tenant: query.tenant.clone(),
         priority: priority.as_str().into(),
         prompt_tokens,
-        refusal: outcome.as_ref().err().map(ToString::to_string),
+        refusal: outcome.as_ref().err().map(|refused| match refused {
+            NoRoute::NotReady | NoRoute::Full if is_scaled => {
+                format!("{refused}; a request would wait for a replica")
+            }
+            _ => refused.to_string(),
+        }),
         choice: outcome.ok().map(chosen),
         panic: is_panic,
         regions: regions.into_iter().map(seen).collect(),

@@ -134,6 +134,9 @@ pub struct Flow {
 pub struct ServerView {
     pub node: NodeKey,
     pub is_serving: bool,
+    /// It responds to probes, but generates nothing.
+    #[serde(default)]
+    pub hangs: bool,
     /// The edge sends it no new requests.
     pub is_drained: bool,
     /// The edge's own requests there.
@@ -151,6 +154,8 @@ pub struct ServerView {
 pub struct Waking {
     /// How long it has been starting.
     pub elapsed_ms: u64,
+    /// Other replicas have them.
+    pub waits_for_gpus: bool,
     /// It was only asleep, so it needs far less than a start.
     pub is_quick: bool,
 }

@@ -12,8 +12,6 @@ use types::{Engine, ModelName, ModelVersion, NodeName};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assignment {
     pub state: ReplicaState,
-    /// `None` if its deployment is gone.
-    pub drain_seconds: Option<u32>,
     pub work: Work,
 }
 

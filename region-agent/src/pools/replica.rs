@@ -108,6 +108,7 @@ impl Replica {
                 Ok(gpus) => return gpus,
                 Err(why) => self.set_starting(&why),
             }
+            self.host.node.planned.lacks_gpus(&self.name);
             tokio::time::sleep(GPUS_EVERY).await;
         }
     }

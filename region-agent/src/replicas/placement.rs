@@ -43,6 +43,8 @@ pub struct Desired {
     pub planned: BTreeMap<NodeName, Assignment>,
     /// The paths that the planner would need here for the deployments of this region.
     pub files: BTreeSet<String>,
+    /// How long the replicas of each scaled model may drain.
+    pub drains: BTreeMap<ModelName, Duration>,
 }
 
 /// The replicas of one model.
@@ -135,18 +137,16 @@ pub fn desired<'a>(
                 count,
             });
         }
-        if deployment.scaling.is_some() {
+        if let Some(scaling) = deployment.scaling {
+            desired.drains.insert(model.clone(), Duration::from_secs(scaling.drain_seconds.into()));
             let spec = intent::ReplicaSpec::new(0, deployment, source.unwrap_or_default());
             desired.files.extend(spec.files().map(str::to_owned));
         }
     }
     for pool in pools.into_iter().filter(|_| is_known) {
-        let drain_seconds = deployments.get(&pool.key.model).and_then(|it| Some(it.scaling?.drain_seconds));
         for replica in &pool.replicas {
             let Some(work) = assignment::work(pool, replica, &node.node, &addresses) else { continue };
-            desired
-                .planned
-                .insert(replica.name.clone(), Assignment { state: replica.state, drain_seconds, work });
+            desired.planned.insert(replica.name.clone(), Assignment { state: replica.state, work });
         }
     }
     Ok(desired)

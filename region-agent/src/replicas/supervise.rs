@@ -31,7 +31,7 @@ pub struct Supervisor {
     /// How often replicas with this number were started before. Each start has another id.
     pub starts: u32,
     /// How long requests may finish when the replica drains.
-    pub drain_max: Duration,
+    pub drain_max: watch::Receiver<Duration>,
     /// Has an entry for this number while the supervisor runs.
     pub status: watch::Sender<NodeStatus>,
 }
@@ -43,7 +43,7 @@ struct Running {
     /// How long it took to become ready.
     start: Option<Duration>,
     /// `None` unless the replica drains.
-    drain_deadline: Option<Instant>,
+    draining_since: Option<Instant>,
 }
 
 struct Probes {
@@ -63,7 +63,7 @@ impl Supervisor {
         loop {
             let event = tokio::select! {
                 () = drain.cancelled(), if !is_draining => Event::Drain,
-                event = next_event(running.as_mut(), life.stage()) => event,
+                event = next_event(running.as_mut(), life.stage(), self.drain_max.clone()) => event,
                 () = clock.sleep_until(life.wakes_at()) => Event::Woke,
             };
             is_draining |= event == Event::Drain;
@@ -94,7 +94,7 @@ impl Supervisor {
             (Action::Withdraw, Some(running)) => {
                 info!(replica = %running.engine.replica, "engine draining");
                 self.node.slots.suspend(&running.engine);
-                running.drain_deadline = Some(Instant::now() + self.drain_max);
+                running.draining_since = Some(Instant::now());
             }
             (Action::Kill(reason), Some(running)) => {
                 warn!(replica = %running.engine.replica, ?reason, "killing engine");
@@ -136,7 +136,7 @@ impl Supervisor {
                 info!(%replica, pid = process.id(), %address, model = %spec.served_name, "engine started");
                 let engine = Engine::new(replica, spec.version, *address, spec.slots);
                 let probes = Probes { next: Instant::now(), is_missed: false };
-                Some(Running { process, engine, probes, start: None, drain_deadline: None })
+                Some(Running { process, engine, probes, start: None, draining_since: None })
             }
             Err(error) => {
                 error!(%replica, error = &error as &dyn std::error::Error, "cannot start engine");
@@ -174,8 +174,12 @@ impl Supervisor {
     }
 }
 
-async fn next_event(running: Option<&mut Running>, stage: Stage) -> Event {
-    let Some(Running { process, engine, probes, drain_deadline, .. }) = running else {
+async fn next_event(
+    running: Option<&mut Running>,
+    stage: Stage,
+    drain_max: watch::Receiver<Duration>,
+) -> Event {
+    let Some(Running { process, engine, probes, draining_since, .. }) = running else {
         return match stage {
             Stage::Gone => std::future::pending().await,
             // The process could not be started.
@@ -187,14 +191,20 @@ async fn next_event(running: Option<&mut Running>, stage: Stage) -> Event {
         biased;
         _ = process.wait() => Event::Exited,
         event = probe_engine(engine, stage, probes) => event,
-        () = drained(engine, *drain_deadline) => Event::Stop,
+        () = drained(engine, *draining_since, drain_max) => Event::Stop,
     }
 }
 
 /// Waits until a draining engine has finished its requests, or its time is over.
-async fn drained(engine: &Engine, deadline: Option<Instant>) {
-    let Some(deadline) = deadline else { return std::future::pending().await };
-    let _ = tokio::time::timeout_at(deadline, engine.wait_idle()).await;
+async fn drained(engine: &Engine, since: Option<Instant>, mut most: watch::Receiver<Duration>) {
+    let Some(since) = since else { return std::future::pending().await };
+    loop {
+        let deadline = since + *most.borrow_and_update();
+        tokio::select! {
+            _ = tokio::time::timeout_at(deadline, engine.wait_idle()) => return,
+            Ok(()) = most.changed() => {}
+        }
+    }
 }
 
 /// Probes the engine when it is time. Can be dropped and called again at any point.

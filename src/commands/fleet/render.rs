@@ -48,7 +48,7 @@ pub fn headroom(rows: &[Headroom]) -> String {
         ]
     });
     section(["MODEL", "REQUESTS FOR", "WITHOUT", "REPLICAS NEEDED", "LEFT", "ENOUGH"], cells)
-        .unwrap_or_else(|| "No recent requests depend on that.\n".to_owned())
+        .unwrap_or_else(|| "There is nothing to judge: no model has had requests there lately.\n".to_owned())
 }
 
 pub fn plans(plans: &[ModelPlan], with_replicas: bool) -> String {

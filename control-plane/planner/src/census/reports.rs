@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use types::fleet::{Occupancy, Phase, ReplicaReport};
 use types::intent::{Pool, Replica};
-use types::{ModelName, NodeKey, RegionName};
+use types::{ModelName, NodeKey, NodeName, RegionName};
 
 pub(crate) struct Reports<'a> {
     pub(super) facts: Facts<'a>,
@@ -31,6 +31,8 @@ pub(super) struct Sighting {
 #[derive(Debug, Clone, Copy, Default)]
 struct EdgeViews<'a> {
     is_serving: bool,
+    /// Only edges that send it requests can tell.
+    hangs: bool,
     gets_requests: bool,
     in_flight: u32,
     queued: u32,
@@ -43,6 +45,7 @@ impl<'a> Reports<'a> {
         for view in facts.edges.values().flat_map(|edge| &edge.servers) {
             let all = by_edges.entry(&view.node).or_default();
             all.is_serving |= view.is_serving;
+            all.hangs |= view.hangs;
             all.gets_requests |= !view.is_drained;
             all.in_flight = all.in_flight.saturating_add(view.in_flight).min(REQUESTS_MAX);
             all.problem = all.problem.or(view.problem.as_deref());
@@ -79,9 +82,11 @@ impl<'a> Reports<'a> {
     pub(super) fn replica(&self, model: &Model, pool: &Pool, replica: &Replica) -> Option<Sighting> {
         let key = pool.node(&replica.name);
         let needs_gpus = pool.spec(replica).is_some_and(|spec| spec.needs.gpus > 0);
-        let mut processes = replica.nodes.iter().map(|node| self.process(&pool.node(node), &key, needs_gpus));
-        match processes.next() {
-            Some(leader) => processes.try_fold(leader?, |group, worker| Some(group.with_worker(worker?))),
+        let process = |node| self.process(&pool.node(node), &key, needs_gpus);
+        match replica.nodes.split_first() {
+            Some((leader, workers)) => workers
+                .iter()
+                .try_fold(process(leader)?, |group, node| Some(group.with_worker(process(node)?, node))),
             None => self.external(model, &key, replica),
         }
     }
@@ -120,10 +125,10 @@ impl<'a> Reports<'a> {
 
 impl Sighting {
     /// A group is as well as the worst of its processes, and has stopped when all have.
-    fn with_worker(mut self, worker: Self) -> Self {
+    fn with_worker(mut self, worker: Self, node: &NodeName) -> Self {
         let is_troubled = worker.phase == Phase::Failed || worker.has_faulty_gpu || worker.waits_for_gpus;
         if is_troubled && self.phase != Phase::Failed {
-            self.detail = worker.detail;
+            self.detail = format!("at its worker on {node}, {}", worker.detail);
         }
         self.phase = match (self.phase, worker.phase) {
             (_, Phase::Failed) => Phase::Failed,
@@ -158,8 +163,9 @@ impl From<EdgeViews<'_>> for Sighting {
     fn from(views: EdgeViews<'_>) -> Self {
         // Metrics may be garbage, or count the requests of other clients. The edges know their own.
         let queued = views.queued.min(views.in_flight);
-        let phase = if views.is_serving { Phase::Serving } else { Phase::Starting };
-        let detail = views.problem.filter(|_| !views.is_serving).unwrap_or_default().to_owned();
+        let is_serving = views.is_serving && !views.hangs;
+        let phase = if is_serving { Phase::Serving } else { Phase::Starting };
+        let detail = views.problem.filter(|_| !is_serving).unwrap_or_default().to_owned();
         Self {
             phase,
             detail,

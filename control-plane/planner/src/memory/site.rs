@@ -90,6 +90,13 @@ impl SiteMemory {
         }
     }
 
+    /// The setback itself stays, so that no replica that serves is given up for settings that have failed.
+    pub(crate) fn retry_now(&mut self) {
+        if let Some(setback) = &mut self.setback {
+            (setback.retry_at, setback.in_a_row) = (Monotonic::default(), 0);
+        }
+    }
+
     /// `None` if a replica may be tried now.
     pub(crate) fn retry_in(&self, now: Monotonic) -> Option<Duration> {
         self.setback.as_ref().map(|setback| setback.retry_at.since(now)).filter(|left| !left.is_zero())

@@ -37,6 +37,8 @@ pub(crate) struct Draft<'a> {
     pub(crate) problems: Vec<String>,
     /// Its scaler cannot be told anything now.
     pub(super) is_frozen: bool,
+    /// The number that another writer has replaced.
+    pub(super) disputed: Option<u32>,
     pub(super) removes_last: bool,
     /// The members that were healthy when this round began to drain them.
     pub(super) retired: Vec<usize>,
@@ -90,6 +92,7 @@ impl<'a> Draft<'a> {
             obstacle: None,
             problems: Vec::new(),
             is_frozen: false,
+            disputed: None,
             removes_last: false,
             retired: Vec::new(),
             spec: spec.unwrap_or_default(),
@@ -185,7 +188,8 @@ impl<'a> Draft<'a> {
         }
         let replicas: Vec<Replica> = self.members.drain(..).map(|member| member.replica).collect();
         self.pool.specs.retain(|spec| replicas.iter().any(|replica| replica.spec == spec.id));
-        let pool = Pool { is_blocked, learned: self.learned(rates), replicas, ..self.pool.clone() };
+        let wanted = self.pool.wanted.or(self.disputed);
+        let pool = Pool { wanted, is_blocked, learned: self.learned(rates), replicas, ..self.pool.clone() };
         let is_changed = self.site.pool() != Some(&pool);
         is_changed.then(|| Change { expect, operation: Operation::Put(Resource::Pool(Box::new(pool))) })
     }

@@ -5,7 +5,7 @@ use crate::census::{Health, Member};
 use crate::memory::Memory;
 use std::time::Duration;
 use types::Backoff;
-use types::intent::ReplicaState;
+use types::intent::{ReplicaState, Scaler};
 
 impl Draft<'_> {
     /// Completes what earlier rounds and edges have begun. That happens even during a pause.
@@ -28,14 +28,24 @@ impl Draft<'_> {
     }
 
     pub(super) fn remove_failed(&mut self) {
-        let timeout = self.model.start_timeout();
+        let (timeout, patience) = (self.model.start_timeout(), self.memory.start_patience(self.model));
+        let has_pods = matches!(self.pool.scaler, Some(Scaler::Kubernetes(_)));
         let has_failed = |member: &Member| match member.health {
+            // It has died or hangs, and has had the time to start again.
+            Health::Stalled if self.is_odd_one(member) => member.age > patience,
+            // Probably `port`, `secret` or the network is wrong. Another pod would be no better, and others may use it.
+            Health::Stalled if has_pods && !member.is_held_up => member.is_outdated,
             Health::Stalled => member.age > timeout || member.is_outdated,
             health => health == Health::Failed,
         };
         for index in self.indexes(has_failed).into_iter().rev() {
             self.give_up(index);
         }
+    }
+
+    /// Whether a pod or a server is at fault itself, since it has served or others like it do.
+    fn is_odd_one(&self, member: &Member) -> bool {
+        member.replica.nodes.is_empty() && !member.is_held_up && (member.has_served || self.serving() > 0)
     }
 
     /// The brake: a false alarm for all GPUs must not empty a pool. Replacements start at once, and a replica goes
@@ -58,7 +68,7 @@ impl Draft<'_> {
     pub(super) fn hold_off(&mut self) {
         let stalled: Vec<&Member> = self.members.iter().filter(|it| it.health == Health::Stalled).collect();
         stalled.iter().for_each(|member| self.memory.failed_on(&member.replica.nodes));
-        let stall = stalled.first().filter(|first| {
+        let stall = stalled.iter().find(|member| !self.is_odd_one(member)).filter(|first| {
             self.pool.scaler.is_some()
                 || stalled.iter().any(|other| other.replica.nodes != first.replica.nodes)
         });
@@ -84,7 +94,8 @@ impl Draft<'_> {
         let member = self.members[index].clone();
         let is_drained = self.drain(index);
         if is_drained && !member.is_outdated {
-            let lacks_capacity = member.health == Health::Stalled && self.pool.scaler.is_some();
+            let lacks_capacity =
+                member.health == Health::Stalled && self.pool.scaler.is_some() && !self.is_odd_one(&member);
             self.memory.set_back(
                 member.trouble(),
                 if lacks_capacity { NO_CAPACITY } else { FAILED },

@@ -35,8 +35,8 @@ impl Draft<'_> {
         (self.scaler_min, self.scaler_max) = (report.min, report.max.unwrap_or(u32::MAX));
         let gone_hosts = self.list_units(&scaler, report);
         if let Some(rival) = &report.rival {
-            // Its number is taken over once the other writer has stopped.
-            self.pool.wanted = None;
+            // This round counts only what exists. But the driver sees the dispute only while our number stands.
+            self.disputed = self.pool.wanted.take();
             self.freeze(format!(
                 "{rival} also sets the replicas of {scaler}, so Rhumb does not; remove one of them"
             ));

@@ -92,9 +92,14 @@ impl Reconciler<'_, '_> {
                 !self.rooms.will_fit(region, &member.replica, spec)
             }
             Health::Standby | Health::Asleep => {
-                self.rooms.will_fit(region, &member.replica, spec)
-                    || self.drafts[at].barrier.is_some()
-                    || self.find_nodes(at, 1).places.is_empty()
+                if self.rooms.will_fit(region, &member.replica, spec) || self.drafts[at].barrier.is_some() {
+                    return true;
+                }
+                let lack = self.find_nodes(at, 1).lack;
+                self.drafts[at]
+                    .problems
+                    .extend(lack.iter().map(|why| format!("its standby could not start: {why}")));
+                lack.is_some()
             }
             Health::Lost | Health::Displaced | Health::FaultyGpu => false,
             _ => true,

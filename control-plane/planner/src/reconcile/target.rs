@@ -59,6 +59,14 @@ impl Reconciler<'_, '_> {
             |member: &Member| member.replica.state == ReplicaState::Warming && is_ready_to_use(member);
         let has = draft.capacity() + draft.count(is_warming);
         let missing = draft.target.checked_sub(has).filter(|missing| *missing > 0)?;
+        if self
+            .model
+            .spec
+            .as_ref()
+            .is_some_and(|spec| self.rooms.has_plenty(draft.site.region, spec, missing))
+        {
+            return None;
+        }
         let found = self.find_nodes(at, missing);
         self.drafts[at].no_room = Some(found.lack?);
         Some(has + found.places.len() as u32)

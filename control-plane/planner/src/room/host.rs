@@ -3,11 +3,15 @@
 use crate::facts::Facts;
 use types::fleet::{GpuReport, Inventory, Phase};
 use types::intent::{Needs, Replica, ReplicaSpec, ReplicaState};
-use types::{NodeKey, NodeName, ZoneName};
+use types::{NodeKey, NodeName};
 
 pub(super) struct Host<'a> {
     pub(super) name: &'a NodeName,
-    pub(super) zone: &'a ZoneName,
+    /// Its index among those of the region.
+    pub(super) zone: usize,
+    pub(super) has_faulty_gpu: bool,
+    /// Of any type, less those that are promised.
+    free_gpus: i64,
     inventory: &'a Inventory,
     is_drained: bool,
     /// An instance of an Auto Scaling group, which goes when its own replica does.
@@ -42,10 +46,22 @@ pub(super) enum Misfit<'a> {
 
 impl<'a> Host<'a> {
     /// `None` if it does not report.
-    pub(super) fn new(key: &'a NodeKey, zone: &'a ZoneName, facts: &Facts<'a>) -> Option<Self> {
+    pub(super) fn new(key: &'a NodeKey, zone: usize, facts: &Facts<'a>) -> Option<Self> {
         let inventory = facts.nodes.get(key)?;
         let is_drained = inventory.is_draining || facts.intent.is_drained(key);
-        Some(Self { name: &key.node, zone, inventory, is_drained, is_dedicated: false, guests: Vec::new() })
+        let gpus = || inventory.gpus.iter();
+        Some(Self {
+            name: &key.node,
+            zone,
+            has_faulty_gpu: gpus().any(|gpu| gpu.fault.is_some()),
+            free_gpus: gpus()
+                .filter(|gpu| gpu.fault.is_none() && !gpu.is_foreign && gpu.user.is_none())
+                .count() as i64,
+            inventory,
+            is_drained,
+            is_dedicated: false,
+            guests: Vec::new(),
+        })
     }
 
     pub(super) fn admit(&mut self, replica: &Replica, needs: &Needs) {
@@ -57,13 +73,22 @@ impl<'a> Host<'a> {
         // One that sleeps or drains keeps its memory.
         let has_process = report.is_some_and(|report| report.phase != Phase::Stopped);
         self.is_dedicated |= replica.external.is_some();
-        self.guests.retain(|guest| guest.name != *name);
+        let promised_gpus = if is_to_run && !has_gpus { needs.gpus.into() } else { 0 };
+        let before: u32 =
+            self.guests.extract_if(.., |guest| guest.name == *name).map(|guest| guest.promised_gpus).sum();
+        self.free_gpus += i64::from(before) - i64::from(promised_gpus);
         self.guests.push(Guest {
             name: name.clone(),
             state: *state,
-            promised_gpus: if is_to_run && !has_gpus { needs.gpus.into() } else { 0 },
+            promised_gpus,
             memory_gib: if is_to_run || has_process { needs.memory_gib } else { 0 },
         });
+    }
+
+    /// Without a look at what it has, beyond the number of GPUs.
+    pub(super) fn room_at_most(&self, needs: &Needs) -> u32 {
+        let ports = REPLICAS_MAX.saturating_sub(self.guests.len() as u32);
+        u32::try_from(self.free_gpus).unwrap_or(0).checked_div(needs.gpus.into()).unwrap_or(ports)
     }
 
     /// How many replicas fit without some of its guests; at least one.
@@ -77,9 +102,9 @@ impl<'a> Host<'a> {
         if room > 0 { Ok(room) } else { Err(limit) }
     }
 
-    /// What it will run out of, if it suits at all.
-    pub(super) fn limit(&self, spec: &ReplicaSpec) -> Option<Misfit<'static>> {
-        self.suits(spec).ok().map(|()| self.scarcest(&spec.needs, |_| false).1)
+    /// Why it does not suit, or else what it will run out of.
+    pub(super) fn limit<'s>(&self, spec: &'s ReplicaSpec) -> Misfit<'s> {
+        self.suits(spec).err().unwrap_or_else(|| self.scarcest(&spec.needs, |_| false).1)
     }
 
     fn suits<'s>(&self, spec: &'s ReplicaSpec) -> Result<(), Misfit<'s>> {

@@ -144,6 +144,13 @@ impl Check<'_> {
             "scaling.max",
             "is less than the `min` of all placements together",
         );
+        let cheapest = placements.iter().filter_map(|placement| placement.price_per_hour).min();
+        let is_too_low = scaling.budget_per_hour.zip(cheapest).is_some_and(|(budget, price)| budget < price);
+        self.reject(
+            is_too_low,
+            "scaling.budget_per_hour",
+            "is less than the price of one replica; `max = 0` stops all",
+        );
         let has_agents = placements.iter().any(|placement| placement.scaler.is_none());
         self.reject(scaling.warm > 0 && !has_agents, "scaling.warm", "needs a placement without a `scaler`");
         self.reject(

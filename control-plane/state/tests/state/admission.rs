@@ -108,6 +108,10 @@ fn a_deployment_that_the_planner_could_not_follow_is_rejected() {
             json!({"placements": [{"region": "us-east", "replicas_per_node": 1}]}),
             "is for the built-in engine",
         ),
+        (
+            json!({"scaling": {"max": 2, "budget_per_hour": "4"}, "placements": [{"region": "us-east", "price_per_hour": "5"}]}),
+            "one replica",
+        ),
         (json!({"placements": twins}), "deployment/house in eu-west"),
         (
             json!({"engine": {"kind": "llama.cpp", "args": ["-m", "/m"]}, "needs": {"nodes": 2}}),

@@ -34,6 +34,11 @@ pub struct Machine {
 }
 
 impl Cloud {
+    /// Its oldest machine stops serving, and the platform does not notice.
+    pub fn freeze_one(&mut self) {
+        self.machines[0].began = Some(u64::from(u32::MAX));
+    }
+
     /// With machines that have run for a while.
     pub fn preset(&mut self, replicas: u32) {
         self.replicas = replicas;

@@ -150,6 +150,7 @@ impl Traffic {
             is_serving: server.phase == Phase::Serving,
             is_drained: server.is_drained,
             problem: None,
+            hangs: false,
             in_flight: self
                 .in_flight(Some(&server.key))
                 .filter(|at| self.streams[*at].origin == *region)
