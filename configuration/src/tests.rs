@@ -118,6 +118,7 @@ fn agents() -> [::region_agent::File; 2] {
     let most = ::region_agent::File {
         handover: Some("/run/rhumb/region-agent.sock".into()),
         program: Some("/usr/bin/rhumb".into()),
+        labels: [("fabric".to_owned(), "infiniband".to_owned())].into(),
         ..file(dial_map())
     };
     [file(DialMap::default()), most]
@@ -129,6 +130,7 @@ fn control_planes() -> [::control_plane::File; 2] {
         control_plane::file(site(dial_map), "c1".parse().unwrap(), 4, at("[::]:7001"), voters)
     };
     let mut most = ::control_plane::File { authority: Some("/a".into()), ..file(dial_map()) };
+    most.keda_listen = Some(at("[::]:7002"));
     most.backup = Some(::control_plane::BackupFile {
         to: "s3://backups/a".to_owned(),
         every: "1d".to_owned(),
@@ -180,7 +182,7 @@ fn each_optional_setting_can_be_uncommented() {
             switched_on(&control_planes[at], &control_plane::settings()),
         ]
     };
-    assert_eq!(off(0), [12, 3, 6]);
+    assert_eq!(off(0), [12, 4, 7]);
     assert_eq!(off(1), [0, 0, 0]);
 }
 

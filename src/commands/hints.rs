@@ -68,7 +68,7 @@ fn next_steps(error: &Error) -> Vec<String> {
             &format!("`rhumb get policy/{policy}` prints it as a file; change it for all with `rhumb apply`")
         }
         Error::Conflict(Conflict::NotScaled(model)) => {
-            &format!("`rhumb deployment apply --model {model} --max N` turns autoscaling on")
+            &format!("`rhumb deployment apply --model {model} --max 10` turns autoscaling on")
         }
         Error::Conflict(Conflict::NodeName(_)) => "choose another `--name`",
         Error::Conflict(Conflict::NotPackaged(_)) => {

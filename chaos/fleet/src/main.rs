@@ -10,6 +10,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use types::intent::Scaling;
 
+/// As in `rhumb`, because rounds are timed.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[derive(serde::Deserialize)]
 #[serde(rename_all = "lowercase", deny_unknown_fields)]
 enum Command {

@@ -44,6 +44,8 @@ pub(crate) struct Member {
     pub(crate) is_displaced: bool,
     pub(crate) is_woken: bool,
     pub(crate) has_served: bool,
+    /// No edge finds it serving. Only for one without an agent.
+    pub(crate) is_down: bool,
     /// Its scaler says why it does not start.
     pub(crate) is_held_up: bool,
     /// How long it has been like this.
@@ -224,7 +226,7 @@ impl<'a> Site<'a> {
 
 impl Member {
     pub(crate) fn new(replica: Replica, health: Health) -> Self {
-        let (detail, load, age, is_outdated, is_displaced, is_woken, has_served, is_held_up) =
+        let (detail, load, age, is_outdated, is_displaced, is_woken, has_served, is_down, is_held_up) =
             Default::default();
         Self {
             replica,
@@ -235,6 +237,7 @@ impl Member {
             is_displaced,
             is_woken,
             has_served,
+            is_down,
             is_held_up,
             age,
         }
@@ -306,7 +309,7 @@ impl Census<'_> {
         let state = member.replica.state;
         member.is_displaced |= seen.is_displaced;
         member.is_woken = seen.is_woken && state == ReplicaState::Standby;
-        (member.load, member.detail) = (seen.load, seen.detail);
+        (member.load, member.is_down, member.detail) = (seen.load, seen.is_down, seen.detail);
         let rests = state == ReplicaState::Standby && !member.is_woken;
         match seen.phase {
             Phase::Stopped | Phase::Failed if state.is_leaving() => Health::Gone,

@@ -46,6 +46,8 @@ struct Source {
     steady: Mean,
     quick: Mean,
     waiting: Mean,
+    /// The short queue of a longer time, to which a surge adds little.
+    usual_queue: Mean,
     before: Option<Requests>,
     peak: Peak,
 }
@@ -101,6 +103,7 @@ impl Class {
             self.sources.entry(key.clone()).or_insert(Source {
                 steady: blank,
                 quick: blank,
+                usual_queue: Mean::of_zeros(),
                 ..Source::default()
             });
         }
@@ -153,6 +156,8 @@ impl Source {
         self.steady.add(demand, elapsed, sizing.scale_down * 2 / 5);
         self.quick.add(demand, elapsed, sizing.scale_down / 30);
         self.waiting.add(waiting, elapsed, sizing.scale_down / 30);
+        let short_queue = waiting.min(SHORT_QUEUE_SHARE * self.steady.get().max(0.0)).min(USUAL_QUEUE_MAX);
+        self.usual_queue.add(short_queue, elapsed, sizing.scale_down * 12);
         demand
     }
 
@@ -161,7 +166,12 @@ impl Source {
         let [steady, quick] = [self.steady, self.quick].map(|mean| mean.get().max(0.0));
         let has_jumped = (quick - steady).abs() > JUMP_DEVIATIONS * steady.sqrt();
         let busy = if has_jumped { quick } else { steady } * growth;
-        let margin = (MARGIN_SHARE * busy + MARGIN_DEVIATIONS * busy.sqrt()).min(MARGIN_SHARE_MAX * busy);
+        let slowness = (sizing.start.as_secs_f64() / SLOW_START.as_secs_f64()).min(1.0);
+        let for_chance = (MARGIN_DEVIATIONS + SLOW_START_DEVIATIONS * slowness) * busy.sqrt();
+        // Requests that come in bursts keep waiting a little, and need more than chance would.
+        let spare =
+            (for_chance + SLOTS_PER_USUAL_WAITER * self.usual_queue.get()).min(DEVIATIONS_MAX * busy.sqrt());
+        let margin = (MARGIN_SHARE * busy + spare).min(MARGIN_SHARE_MAX * busy);
         // Replicas that are started for a backlog are of no use if it is gone before they serve.
         let catch_up = sizing.request_seconds / (sizing.start / 2).max(CATCH_UP).as_secs_f64();
         let backlog = self.waiting.get() * catch_up.max(CATCH_UP_MIN);
@@ -198,9 +208,16 @@ fn by_source(samples: &[&Sample<'_>], queued: f64) -> BTreeMap<(RegionName, Prio
     sources
 }
 
-/// Together they fill 75 % of the slots for 100 busy ones, and 85 % for 1,000, where routing begins to spill.
+/// Together they fill 80 % of the slots for 100 busy ones, and 87 % for 1,000.
 const MARGIN_SHARE: f64 = 0.1;
-const MARGIN_DEVIATIONS: f64 = 2.3;
+const MARGIN_DEVIATIONS: f64 = 1.45;
+/// More with slow starts, since a shortage then lasts longer.
+const SLOW_START_DEVIATIONS: f64 = 0.3;
+const SLOW_START: Duration = Duration::from_secs(600);
+const SLOTS_PER_USUAL_WAITER: f64 = 25.0;
+/// Enough for the largest margin of any fleet, and forgotten within hours if a report was garbage.
+const USUAL_QUEUE_MAX: f64 = 10.0;
+const DEVIATIONS_MAX: f64 = 2.35;
 /// A few requests must not get a replica each.
 const MARGIN_SHARE_MAX: f64 = 0.6;
 /// Chance rarely moves the quick mean this far. With 3, far more starts are undone.
@@ -263,16 +280,17 @@ mod tests {
 
     #[test]
     fn rejected_requests_need_as_much_as_those_that_run() {
-        assert_eq!([World::new().run(1_800, 100, 0), World::new().run(1_800, 40, 6)], [133.0; 2]);
+        let needs = [World::new().run(1_800, 100, 0), World::new().run(1_800, 40, 6)];
+        assert!(needs.iter().all(|need| (124.0..=125.0).contains(need)), "{needs:?}");
     }
 
     #[test]
     fn a_surge_is_followed_within_seconds_and_given_up_after_the_delay() {
         let mut world = World::new();
         world.run(1_800, 100, 0);
-        assert!(world.run(25, 250, 0) > 290.0);
+        assert!(world.run(25, 250, 0) > 275.0);
         world.run(575, 250, 0);
-        assert!(world.run(295, 100, 0) > 300.0);
+        assert!(world.run(295, 100, 0) > 290.0);
         assert!(world.run(60, 100, 0) < 200.0);
     }
 
@@ -285,6 +303,6 @@ mod tests {
             world.run(600, 100, 0);
             need
         });
-        assert!(first_day < 140.0 && second_day > 250.0, "{first_day} {second_day}");
+        assert!(first_day < 140.0 && second_day > 235.0, "{first_day} {second_day}");
     }
 }

@@ -44,9 +44,13 @@ async fn a_failure_before_the_first_event_is_invisible() {
         Act::Corrupt(0),
         Act::Lie,
     ] {
-        world.near.will([act.clone()]);
-        world.far.will([]);
-        let got = world.ask(STREAM).await;
+        // On a busy host the near node may miss probes, and then is not asked for a moment.
+        let got = kit::eventually("the near node is asked", async || {
+            world.near.will([act.clone()]);
+            world.far.will([]);
+            Some(world.ask(STREAM).await).filter(|_| !world.near.seen().is_empty())
+        })
+        .await;
         assert_eq!(got.status, 200, "{act:?}: {}", got.body);
         assert!(got.body.ends_with("data: [DONE]\n\n"), "{act:?}: {}", got.body);
         assert!(!got.body.contains("id:") && !got.body.contains(": x"), "{act:?}: {}", got.body);

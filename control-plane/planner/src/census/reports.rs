@@ -22,6 +22,8 @@ pub(super) struct Sighting {
     pub(super) has_faulty_gpu: bool,
     pub(super) waits_for_gpus: bool,
     pub(super) is_woken: bool,
+    /// Of a server without an agent, also while it drains.
+    pub(super) is_down: bool,
     /// Its node is drained, or its agent is stopping.
     pub(super) is_displaced: bool,
     pub(super) start: Option<Duration>,
@@ -169,6 +171,7 @@ impl From<EdgeViews<'_>> for Sighting {
         Self {
             phase,
             detail,
+            is_down: !is_serving,
             load: Occupancy { running: views.in_flight - queued, queued },
             ..Self::default()
         }

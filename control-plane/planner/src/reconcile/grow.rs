@@ -75,7 +75,7 @@ impl Reconciler<'_, '_> {
                 }
                 // Only edges have stopped using it.
                 (ReplicaState::Draining, Health::Draining | Health::Gone) => {
-                    member.replica.nodes.is_empty() && draft.barrier.is_none()
+                    member.replica.nodes.is_empty() && !member.is_down && draft.barrier.is_none()
                 }
                 _ => false,
             };

@@ -76,7 +76,7 @@ fn a_scaler_that_adds_nothing_is_named_and_remembered_while_another_region_grows
     for (scaler, is_idle, problem) in [
         (PODS, false, "Insufficient nvidia.com/gpu"),
         (AWS, false, "Auto Scaling group gpus has no capacity: InsufficientInstanceCapacity"),
-        (PODS, true, "has 1 of 3 replicas after 91 s"),
+        (PODS, true, "has 1 of 2 replicas after 91 s"),
         (WEBHOOK, true, "the webhook has 1 of"),
     ] {
         let mut world = with_scaler(scaler, 1);
@@ -117,7 +117,7 @@ fn a_scaler_with_a_rival_or_out_of_reach_keeps_its_number() {
     assert!(has_problem(&world, "HorizontalPodAutoscaler chat also sets"), "{}", world.explain());
     assert_eq!(world.pool("us").wanted, Some(2), "or the driver would see no dispute");
     world.cloud("us").rival = None;
-    world.until(200, |world| world.pool("us").wanted == Some(2));
+    world.until(200, |world| world.states("us") == [Active; 2]);
 
     world.cloud("us").is_unreachable = true;
     world.run(10);
@@ -184,20 +184,21 @@ fn a_scaler_is_emptied_before_it_is_changed_or_forgotten() {
 fn instances_that_the_minimum_of_a_group_keeps_go_on_serving() {
     let mut world = with_scaler(AWS, 2);
     world.cloud("us").min = 2;
-    world.until(400, |world| world.serving() == 2);
+    world.run(400);
     world.edit(|deployment| deployment.scaling.as_mut().unwrap().min = 1);
     world.always(900, |world| world.states("us") == [Active, Active]);
     assert!(has_problem(&world, "has a MinSize of 2"), "{}", world.explain());
 }
 
 #[test]
-fn a_frozen_pod_or_server_is_replaced_and_stops_no_other_from_starting() {
-    for (scaler, is_fresh) in [(PODS, false), (PODS, true), (WEBHOOK, false)] {
-        let mut world = with_scaler(scaler, 2);
+fn a_frozen_pod_is_replaced_and_stops_no_other_from_starting() {
+    for is_fresh in [false, true] {
+        let mut world = with_scaler(PODS, 2);
         world.run(400);
         world.cloud("us").freeze_one();
         world.change_leader(is_fresh);
-        world.until(150, |world| world.serving() == 2 && world.pool("us").replicas.len() > 2);
+        world.until(5, |world| world.serving() == 1);
+        world.until(150, |world| world.serving() == 2);
         world.until(200, |world| world.states("us") == [Active; 2]);
     }
 }

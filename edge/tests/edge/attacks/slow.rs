@@ -190,7 +190,13 @@ async fn a_client_that_cancels_every_answer_is_disconnected() {
         if talk.send(&ask.concat()).await.is_err() {
             break;
         }
-        let heard = talk.hear(Duration::from_millis(5)).await;
+        // Resets that overtake their answers would reach the protocol's limit first.
+        let mut heard = talk.hear(Duration::from_millis(5)).await;
+        while !heard.closed && heard.statuses.iter().all(|(answered, _)| *answered != stream) {
+            let goaway = heard.goaway;
+            heard = talk.hear(Duration::from_millis(5)).await;
+            heard.goaway = heard.goaway.or(goaway);
+        }
         if heard.closed {
             assert_eq!(heard.goaway, Some(u32::from(h2::Reason::ENHANCE_YOUR_CALM)));
             eprintln!("sent away after {number} streams");
