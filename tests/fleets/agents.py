@@ -143,7 +143,8 @@ def an_upgrade_of_the_agent_keeps_replicas_and_their_streams(cluster: Cluster) -
         host.processes["previous"] = previous
         host.start("region-agent")
         previous.child.wait(60)
-    assert not clients.resumed and [one["pid"] for one in host.servers().values()] == [pid]
+    assert not clients.resumed
+    peers.eventually("the same engine serves", lambda: [one["pid"] for one in host.servers().values()] == [pid])
     peers.eventually("the other engine has ended", lambda: sum("imitation" in command(one) for one in previous.pids()) == 1)
 
 
@@ -264,6 +265,7 @@ def a_new_leader_continues_the_plan(cluster: Cluster) -> None:
     cluster.agent("n1")
     cluster.deploy({"max": 3, "budget_per_hour": "5"}, {"args": ["--load-seconds", "3", "--settings", '{"step": 0.01, "slots": 2}']},
                    regions={"us-east": {"price_per_hour": "2"}})
+    cluster.until(serving=0, starting=0, standby=1)
     with Clients(cluster, 8):
         peers.eventually("replicas start", lambda: cluster.region().get("starting"))
         [leader] = [one["name"].split("/")[1] for one in cluster.status()["voters"] if one["leads_intent"]]

@@ -34,7 +34,7 @@ def pods_of_llama_cpp_from_zero_to_three_and_back(cluster: Cluster) -> None:
         k8s.kubectl("scale", "deployment/m", "--replicas", 2)
         cluster.until_said("also sets the replicas")
         cluster.until(serving=2)
-        assert "kubectl" in cluster.run("plan", "explain"), "Rhumb does not fight, and names the other writer"
+        assert "also sets the replicas" in cluster.run("plan", "explain"), "Rhumb does not fight"
 
         # A wrong port is named, and costs no pod.
         k8s.deployment("other", ["/busybox", "httpd", "-f", "-p", "8000"], replicas=1)

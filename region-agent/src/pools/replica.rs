@@ -109,7 +109,7 @@ impl Replica {
                 Err(why) => self.set_starting(&why),
             }
             self.host.node.planned.lacks_gpus(&self.name);
-            tokio::time::sleep(GPUS_EVERY).await;
+            tokio::time::sleep(CHECK_EVERY).await;
         }
     }
 
@@ -147,7 +147,7 @@ impl Replica {
     async fn until_dead(&self, server: &Server, gpus: &[String]) {
         let is_lost = || self.host.node.gpus.fault(gpus).is_some_and(|fault| fault.is_lost);
         while server.state().missed_probes < MISSED_PROBES_MAX || !is_lost() {
-            tokio::time::sleep(GPUS_EVERY).await;
+            tokio::time::sleep(CHECK_EVERY).await;
         }
         warn!(replica = %self.name, "GPU lost; killing engine");
     }
@@ -156,6 +156,10 @@ impl Replica {
     async fn obey(&self, server: &Server, gpus: &mut Claim) {
         loop {
             let order = self.until(|order| order != Order::Run).await;
+            // An engine that was just adopted may be serving, although no probe has shown that yet.
+            if matches!(*server.state(), State { is_shared: true, condition: Condition::Loading, .. }) {
+                tokio::time::sleep(FIRST_PROBE_IN).await;
+            }
             let State { condition: Condition::Serving, address: Some(address), .. } = *server.state() else {
                 return;
             };
@@ -199,8 +203,14 @@ impl Replica {
             self.until(|_| false).await;
             tokio::time::sleep(usual).await;
         };
+        let finished = async {
+            server.in_flight.wait().await;
+            while server.state().is_shared {
+                tokio::time::sleep(CHECK_EVERY).await;
+            }
+        };
         tokio::select! {
-            _ = timeout(most, server.in_flight.wait()) => {}
+            _ = timeout(most, finished) => {}
             () = agent_stops => {}
         }
     }
@@ -246,8 +256,8 @@ impl Replica {
     }
 }
 
-/// Another replica may be about to give its GPUs back.
-const GPUS_EVERY: Duration = Duration::from_millis(250);
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+const FIRST_PROBE_IN: Duration = Duration::from_secs(2);
 const MISSED_PROBES_MAX: u32 = 2;
 const FAILURES_MAX: u32 = 3;
 const SERVED_WELL: Duration = Duration::from_secs(60);

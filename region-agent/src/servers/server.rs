@@ -39,6 +39,9 @@ pub(crate) struct State {
     /// Probes in a row that found it not computing.
     #[serde(skip)]
     pub(crate) missed_probes: u32,
+    /// It may still have requests of the previous agent, which only its metrics show.
+    #[serde(skip)]
+    pub(crate) is_shared: bool,
     /// At the last probe. Its metrics and the agent's own count must be of the same moment.
     #[serde(skip)]
     load: Option<Occupancy>,
@@ -65,6 +68,7 @@ impl Servers {
             start: None,
             ready_at: None,
             missed_probes: 0,
+            is_shared: false,
             load: None,
         };
         let server =

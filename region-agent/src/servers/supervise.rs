@@ -160,9 +160,11 @@ impl Supervisor {
             let has_requests = !self.server.in_flight.is_empty();
             // Reading its metrics would wake llama.cpp, or keep it awake.
             let rests = launch.engine == Engine::LlamaCpp && watchdog.is_unused() && !has_requests;
+            let rests = rests && !(self.once.is_some() && self.server.state().is_shared);
             let page = get(address, if rests { MODELS } else { "/metrics" }).await.ok();
             let gauges = page.map(|page| Gauges::parse(launch.engine, page.body()));
             self.server.measure(gauges.and_then(|gauges| gauges.waiting));
+            self.server.state().is_shared &= gauges.is_none_or(|gauges| gauges.running.unwrap_or(0) > 0);
             let event = watchdog.judge(gauges, has_requests);
             sleep_until(next).await;
             if let Some(event) = event {
@@ -203,7 +205,7 @@ impl Supervisor {
         self.node.metrics.engine_starts.inc();
         let mut state = server.state();
         (state.address, state.pid) = (Some(process.address), process.id());
-        state.starts += 1;
+        (state.starts, state.is_shared) = (state.starts + 1, process.age().is_none());
         // After a failure the reason stays, so that an engine which fails at each start does not seem to load forever.
         if state.condition == Condition::Loading {
             state.detail = format!("its agent has started it; log: {}", self.log().display());
