@@ -78,7 +78,7 @@ async fn drive(mut driver: Driver, mut committed: watch::Receiver<Committed>, fl
         let report = driver.sync(&wish).await.map_err(|error| chain(&error));
         match (&report, std::mem::replace(&mut has_failed, report.is_err())) {
             (Err(error), false) => {
-                warn!(pool = %pool.key, error, "scaler failed; its replicas stay as they are")
+                warn!(pool = %pool.key, error, "scaler failed; its replicas stay as they are");
             }
             (Ok(_), true) => info!(pool = %pool.key, "scaler works again"),
             _ => {}

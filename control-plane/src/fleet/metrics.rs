@@ -29,7 +29,7 @@ impl Fleet {
                 .or_insert(ratio);
         }
         worst.iter().for_each(|((model, regions), ratio)| {
-            ratios.with_label_values(&[model, regions.as_str()]).set(*ratio)
+            ratios.with_label_values(&[model, regions.as_str()]).set(*ratio);
         });
 
         let replicas = gauges(

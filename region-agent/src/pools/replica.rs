@@ -128,7 +128,7 @@ impl Replica {
                 () = self.until_dead(&server, &uuids) => {}
             }
             stop.cancel();
-            pending().await
+            pending::<()>().await;
         };
         tokio::select! {
             () = supervisor.run(Supervision::Launch(self.stock.launch.clone())) => {}

@@ -75,7 +75,9 @@ fn a_warm_pool_sleeps_is_used_first_and_is_filled_again_under_load() {
     let asleep = |world: &World| world.phases().iter().filter(|phase| **phase == Phase::Asleep).count();
     world.until(40, |world| asleep(world) == 2);
     world.rests(400);
-    world.agents_in("us").for_each(|agent| agent.crash_engines());
+    for agent in world.agents_in("us") {
+        agent.crash_engines();
+    }
     world.until(10, |world| asleep(world) == 0);
     world.until(400, |world| asleep(world) == 2);
     world.rests(400);
