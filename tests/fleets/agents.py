@@ -44,7 +44,7 @@ def wake_time(cluster: Cluster) -> None:
     """Prints what Rhumb adds to the start of llama.cpp. Both are measured in turn, to the first token."""
     cluster.start()
     cluster.agent("n1", gpus=1, engine="llama.cpp")
-    cluster.deploy({"max": 1, "scale_down_seconds": 1, "idle_seconds": 1}, engine := llama_cpp(), gpus=1)
+    cluster.deploy({"max": 1, "scale_down_seconds": 1, "idle_seconds": 4}, engine := llama_cpp(), gpus=1)
 
     def seconds(first_token: object) -> float:
         began = time.monotonic()
