@@ -14,7 +14,7 @@ use std::fmt;
 /// | 4 | ee5804a | servers under an agent; `keep_responses_seconds` of policies; more names for tenants and policies; prices with six decimal places |
 /// | 5 | 6778a75 | invitations, levels of operators, approvals, revoked certificates, changes of the authority, the audit log |
 /// | 6 | 0c4cdc7 | `dialect` and `quirks` of servers; API tokens, and receipts of their creates |
-/// | 7 | 334e1a5 | deployments of any engine, with `needs` and `scaling`; pools |
+/// | 7 | 0fe9383 | deployments of any engine, with `needs` and `scaling`; pools |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
