@@ -156,7 +156,9 @@ fn garbage_in_reports_stays_within_the_limits_and_is_forgotten() {
     }
     world.agents_in("us").for_each(|agent| agent.tamper = None);
     world.traffic.edge("us").tamper = None;
-    world.until(4 * 3_600, |world| world.serving() == before);
+    // Coming from above, the dead band may keep one more.
+    world.until(4 * 3_600, |world| world.serving() <= before + 1);
+    assert!(before + 1 < 6, "or this would hold at the maximum");
     assert!(world.pool("us").learned.start_ms <= Some(1_800_000));
 }
 
