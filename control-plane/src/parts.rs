@@ -61,11 +61,12 @@ mod tests {
     use types::intent::{Resource, Revision, Version};
 
     fn versions(count: u8, source_bytes: usize) -> Vec<Arc<Stored>> {
-        let version = |number: u8| Version {
-            version: format!("sha256:{}", format!("{number:02x}").repeat(32)).parse().unwrap(),
-            model: "m".parse().unwrap(),
-            source: "x".repeat(source_bytes),
-            price: None,
+        let version = |number: u8| {
+            Version::new(
+                format!("sha256:{}", format!("{number:02x}").repeat(32)).parse().unwrap(),
+                "m".parse().unwrap(),
+                "x".repeat(source_bytes),
+            )
         };
         let stored = |number| Stored {
             resource: Resource::Version(Box::new(version(number))),

@@ -174,7 +174,10 @@ fn authorise(name: &Name, interest: &Interest) -> Result<(), Status> {
         | Kind::Version
         | Kind::Deployment
         | Kind::Drain
-        | Kind::Pool => false,
+        | Kind::Pool
+        | Kind::Split
+        | Kind::Rollout
+        | Kind::Freeze => false,
     };
     match interest.kinds.iter().find(is_private) {
         Some(kind) => Err(Status::permission_denied(format!("kinds: an agent may not subscribe to {kind}"))),

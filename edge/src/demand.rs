@@ -99,6 +99,7 @@ impl Flow {
         }
         fleet::Flow {
             model: model.clone(),
+            version: None,
             regions: self.regions.clone(),
             priority: self.priority,
             arrived,
@@ -160,7 +161,13 @@ impl Edge {
             (!is_large || key.region == self.region || view.in_flight > 0).then_some(view)
         };
         let (flows, servers) = (self.flows.report(uptime), unhosted().filter_map(view).collect());
-        Some(Demand { boot: self.flows.boot, uptime_ms: uptime.as_millis() as u64, flows, servers })
+        Some(Demand {
+            boot: self.flows.boot,
+            uptime_ms: uptime.as_millis() as u64,
+            flows,
+            servers,
+            evidence: Vec::new(),
+        })
     }
 }
 

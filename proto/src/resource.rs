@@ -2,6 +2,7 @@
 
 mod deployment;
 mod node;
+mod version;
 
 use crate::bad::{BadMessage, parse, parse_all, required};
 use crate::v1;
@@ -9,10 +10,10 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::str::FromStr;
 use types::intent::{
-    Drain, Key, Limits, Model, NearAction, NearLimit, OnStale, Policy, Region, Resource, Resume, Revision,
-    Stored, Tenant, Version, Zone,
+    Drain, Freeze, Key, Limits, Model, NearAction, NearLimit, OnStale, Policy, Region, Resource, Resume,
+    Revision, Stored, Tenant, Zone,
 };
-use types::{KeyHash, ModelName, Money, PerMillion, Price, Priority, UnixMs};
+use types::{KeyHash, ModelName, Money, Priority, UnixMs};
 
 impl From<&Resource> for v1::Resource {
     fn from(resource: &Resource) -> Self {
@@ -53,6 +54,7 @@ impl From<&Resource> for v1::Resource {
                 prompt_cache: choice_wire(policy.prompt_cache),
                 aliases: aliases_wire(&policy.aliases),
                 keep_responses_seconds: policy.keep_responses_seconds,
+                fallbacks: policy.fallbacks,
             }),
             Resource::Tenant(tenant) => Wire::Tenant(v1::Tenant {
                 name: tenant.name.to_string(),
@@ -79,20 +81,15 @@ impl From<&Resource> for v1::Resource {
                 name: model.name.to_string(),
                 first_token_seconds: model.first_token_seconds,
                 stall_seconds: model.stall_seconds,
+                fallbacks: texts(&model.fallbacks),
+                long_context: text(&model.long_context),
             }),
-            Resource::Version(version) => Wire::Version(v1::Version {
-                version: version.version.to_string(),
-                model: version.model.to_string(),
-                source: version.source.clone(),
-                price: version.price.map(|price| v1::Price {
-                    input_nanos_per_token: price.input.nanos(),
-                    input_picos: price.input.picos_beyond(),
-                    cached_input_nanos_per_token: price.cached_input.nanos(),
-                    cached_input_picos: price.cached_input.picos_beyond(),
-                    output_nanos_per_token: price.output.nanos(),
-                    output_picos: price.output.picos_beyond(),
-                }),
-            }),
+            Resource::Version(version) => Wire::Version((&**version).into()),
+            Resource::Split(split) => Wire::Split((&**split).into()),
+            Resource::Rollout(rollout) => Wire::Rollout((&**rollout).into()),
+            Resource::Freeze(Freeze { reason, until_unix_ms }) => {
+                Wire::Freeze(v1::Freeze { reason: reason.clone(), until_unix_ms: until_unix_ms.0 })
+            }
             Resource::Deployment(deployment) => Wire::Deployment((&**deployment).into()),
             Resource::Pool(pool) => Wire::Pool((&**pool).into()),
             Resource::Drain(drain) => Wire::Drain(v1::Drain {
@@ -155,6 +152,7 @@ impl TryFrom<v1::Resource> for Resource {
                 prompt_cache: choice("prompt_cache", policy.prompt_cache)?,
                 aliases: aliases("aliases", &policy.aliases)?.into(),
                 keep_responses_seconds: policy.keep_responses_seconds,
+                fallbacks: policy.fallbacks,
             })),
             Wire::Tenant(tenant) => Ok(Self::Tenant(Tenant {
                 name: parse("name", &tenant.name)?,
@@ -174,20 +172,15 @@ impl TryFrom<v1::Resource> for Resource {
                 name: parse("name", &model.name)?,
                 first_token_seconds: model.first_token_seconds,
                 stall_seconds: model.stall_seconds,
+                fallbacks: parse_all("fallbacks", &model.fallbacks)?.into(),
+                long_context: optional("long_context", model.long_context)?,
             })),
-            Wire::Version(version) => Ok(Self::Version(Box::new(Version {
-                version: parse("version", &version.version)?,
-                model: parse("model", &version.model)?,
-                source: version.source,
-                price: version.price.map(|price| Price {
-                    input: PerMillion::of_parts(price.input_nanos_per_token, price.input_picos),
-                    cached_input: PerMillion::of_parts(
-                        price.cached_input_nanos_per_token,
-                        price.cached_input_picos,
-                    ),
-                    output: PerMillion::of_parts(price.output_nanos_per_token, price.output_picos),
-                }),
-            }))),
+            Wire::Version(version) => Ok(Self::Version(Box::new(version.try_into()?))),
+            Wire::Split(split) => Ok(Self::Split(Box::new(split.try_into()?))),
+            Wire::Rollout(rollout) => Ok(Self::Rollout(Box::new(rollout.try_into()?))),
+            Wire::Freeze(v1::Freeze { reason, until_unix_ms }) => {
+                Ok(Self::Freeze(Freeze { reason, until_unix_ms: UnixMs(until_unix_ms) }))
+            }
             Wire::Deployment(deployment) => Ok(Self::Deployment(Box::new(deployment.try_into()?))),
             Wire::Pool(pool) => Ok(Self::Pool(Box::new(pool.try_into()?))),
             Wire::Drain(drain) => Ok(Self::Drain(Drain {
@@ -313,4 +306,31 @@ fn hash(bytes: &[u8]) -> Result<KeyHash, BadMessage> {
 
 fn names<T: ToString>(names: &[T]) -> v1::Names {
     v1::Names { names: names.iter().map(ToString::to_string).collect() }
+}
+
+fn each<W, T>(
+    field: &str,
+    wire: Vec<W>,
+    convert: impl Fn(W) -> Result<T, BadMessage>,
+) -> Result<Vec<T>, BadMessage> {
+    let one = |(at, wire)| convert(wire).map_err(|bad| bad.within(&format!("{field}[{at}]")));
+    wire.into_iter().enumerate().map(one).collect()
+}
+
+fn optional<T: FromStr<Err: Display>>(field: &str, wire: Option<String>) -> Result<Option<T>, BadMessage> {
+    wire.map(|text| parse(field, &text)).transpose()
+}
+
+fn short<T: TryFrom<u32>>(field: &str, number: u32) -> Result<T, BadMessage> {
+    let most = (1u64 << (8 * size_of::<T>())) - 1;
+    let too_large = |_| BadMessage::malformed(field, format!("{number} is not between 0 and {most}"));
+    number.try_into().map_err(too_large)
+}
+
+fn text(value: &Option<impl ToString>) -> Option<String> {
+    value.as_ref().map(ToString::to_string)
+}
+
+fn texts(values: &[impl ToString]) -> Vec<String> {
+    values.iter().map(ToString::to_string).collect()
 }

@@ -58,6 +58,9 @@ pub struct OpenAiServer {
     pub dialect: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "9")]
     pub quirks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Cluster version 8 or later.
+    #[prost(string, optional, tag = "10")]
+    pub version: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A server on the host of a region agent.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -150,6 +153,9 @@ pub struct Policy {
     /// From version 4 of the cluster on. Absent: responses are not kept.
     #[prost(uint32, optional, tag = "10")]
     pub keep_responses_seconds: ::core::option::Option<u32>,
+    /// Cluster version 8 or later.
+    #[prost(bool, tag = "11")]
+    pub fallbacks: bool,
 }
 /// An absent field means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -215,8 +221,13 @@ pub struct Model {
     pub first_token_seconds: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "3")]
     pub stall_seconds: ::core::option::Option<u32>,
+    /// Cluster version 8 or later, like long_context.
+    #[prost(string, repeated, tag = "4")]
+    pub fallbacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "5")]
+    pub long_context: ::core::option::Option<::prost::alloc::string::String>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Version {
     #[prost(string, tag = "1")]
     pub version: ::prost::alloc::string::String,
@@ -227,6 +238,41 @@ pub struct Version {
     /// Absent: free of charge.
     #[prost(message, optional, tag = "4")]
     pub price: ::core::option::Option<Price>,
+    /// Cluster version 8 or later, like the fields below.
+    #[prost(string, optional, tag = "5")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "6")]
+    pub origin: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "7")]
+    pub prefetch: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "8")]
+    pub engine: ::core::option::Option<VersionEngine>,
+    #[prost(message, repeated, tag = "9")]
+    pub files: ::prost::alloc::vec::Vec<ModelFile>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VersionEngine {
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub release: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub args: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "4")]
+    pub env: ::prost::alloc::vec::Vec<Alias>,
+    #[prost(uint32, optional, tag = "5")]
+    pub gpus: ::core::option::Option<u32>,
+    #[prost(string, optional, tag = "6")]
+    pub target: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ModelFile {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    #[prost(string, tag = "3")]
+    pub digest: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Price {
@@ -342,6 +388,9 @@ pub struct EngineSettings {
     pub start_seconds: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "10")]
     pub hang_seconds: ::core::option::Option<u32>,
+    /// Cluster version 8 or later.
+    #[prost(string, optional, tag = "11")]
+    pub release: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Needs {
@@ -415,7 +464,7 @@ pub struct Deployment {
 /// Cluster version 7 or later.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Pool {
-    /// "<region>/<model>".
+    /// "<region>/<model>". From cluster version 8 on it may end in "~<track>".
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
@@ -436,6 +485,9 @@ pub struct Pool {
     pub replicas: ::prost::alloc::vec::Vec<Replica>,
     #[prost(string, repeated, tag = "10")]
     pub tenants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Cluster version 8 or later.
+    #[prost(string, optional, tag = "11")]
+    pub version: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaSpec {
@@ -475,9 +527,100 @@ pub struct Drain {
     #[prost(uint64, optional, tag = "3")]
     pub until_unix_ms: ::core::option::Option<u64>,
 }
+/// Cluster version 8 or later, like Rollout and Freeze.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Split {
+    #[prost(string, tag = "1")]
+    pub model: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub shares: ::prost::alloc::vec::Vec<Share>,
+    #[prost(bool, tag = "3")]
+    pub by_tenant: bool,
+    #[prost(message, optional, tag = "4")]
+    pub shadow: ::core::option::Option<Share>,
+    /// From a tenant to its version.
+    #[prost(message, repeated, tag = "5")]
+    pub pins: ::prost::alloc::vec::Vec<Alias>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Share {
+    /// A version in a split, a region in a rollout.
+    #[prost(string, tag = "1")]
+    pub of: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub percent: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Rollout {
+    #[prost(string, tag = "1")]
+    pub model: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub from: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub to: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "4")]
+    pub regions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "5")]
+    pub started_unix_ms: u64,
+    #[prost(string, tag = "6")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "7")]
+    pub stage: u32,
+    #[prost(message, repeated, tag = "8")]
+    pub percents: ::prost::alloc::vec::Vec<Share>,
+    #[prost(uint32, repeated, tag = "9")]
+    pub steps: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint32, tag = "10")]
+    pub step_seconds: u32,
+    #[prost(uint32, tag = "11")]
+    pub start_seconds: u32,
+    #[prost(uint32, tag = "12")]
+    pub tolerance_per_million: u32,
+    #[prost(uint32, tag = "13")]
+    pub slowdown_percent: u32,
+    /// From a prompt to the text that is expected.
+    #[prost(message, repeated, tag = "14")]
+    pub golden: ::prost::alloc::vec::Vec<Alias>,
+    #[prost(message, repeated, tag = "15")]
+    pub timeline: ::prost::alloc::vec::Vec<Milestone>,
+    #[prost(message, repeated, tag = "16")]
+    pub evidence: ::prost::alloc::vec::Vec<Finding>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Milestone {
+    #[prost(uint64, tag = "1")]
+    pub unix_ms: u64,
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Finding {
+    #[prost(string, tag = "1")]
+    pub measure: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub new_bad: u64,
+    #[prost(uint64, tag = "3")]
+    pub new_attempts: u64,
+    #[prost(uint64, tag = "4")]
+    pub old_bad: u64,
+    #[prost(uint64, tag = "5")]
+    pub old_attempts: u64,
+    #[prost(string, tag = "6")]
+    pub verdict: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Freeze {
+    #[prost(string, tag = "1")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub until_unix_ms: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Resource {
-    #[prost(oneof = "resource::Resource", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "resource::Resource",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+    )]
     pub resource: ::core::option::Option<resource::Resource>,
 }
 /// Nested message and enum types in `Resource`.
@@ -506,6 +649,12 @@ pub mod resource {
         Drain(super::Drain),
         #[prost(message, tag = "11")]
         Pool(super::Pool),
+        #[prost(message, tag = "12")]
+        Split(super::Split),
+        #[prost(message, tag = "13")]
+        Rollout(super::Rollout),
+        #[prost(message, tag = "14")]
+        Freeze(super::Freeze),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -159,6 +159,7 @@ fn of_server(name: &NodeName, server: Option<&Server>, planned: Option<&Status>)
     ReplicaReport {
         name: Some(name.clone()),
         model: None,
+        version: None,
         phase,
         load: server.map(Server::load).unwrap_or_default(),
         is_woken: planned.is_some_and(|status| status.is_woken),

@@ -84,12 +84,11 @@ impl Seed {
                 limits: Rare::default(),
             },
             key_is_new,
-            version: Version {
-                version: served.version,
-                model: served.name.clone(),
-                source: format!("file://{}", served.dir.display()),
-                price: None,
-            },
+            version: Version::new(
+                served.version,
+                served.name.clone(),
+                format!("file://{}", served.dir.display()),
+            ),
             replaces: served.replaces.clone(),
             kv_tokens: served.kv_tokens,
             step_time_ms,
@@ -405,12 +404,8 @@ mod tests {
     #[test]
     fn a_version_that_an_operator_chose_is_not_replaced() {
         let mut current = founded();
-        let other = Version {
-            version: ModelVersion::from_digest([9; 32]),
-            model: model(),
-            source: "file:///opt/finetuned".to_owned(),
-            price: None,
-        };
+        let other =
+            Version::new(ModelVersion::from_digest([9; 32]), model(), "file:///opt/finetuned".to_owned());
         let kept = Deployment { version: Some(other.version), ..deployment(&current).clone() };
         insert(&mut current, Resource::Version(Box::new(other)));
         insert(&mut current, Resource::Deployment(Box::new(kept)));

@@ -96,7 +96,7 @@ fn for_unknown(unknown: &Unknown) -> Option<String> {
         Unknown::Usage { .. } => {
             "`rhumb tenant list` lists tenants; `rhumb usage --by tenant --from DAY` lists those with usage"
         }
-        Unknown::Version { model, .. } => {
+        Unknown::Version { model, .. } | Unknown::VersionName { model, .. } => {
             return Some(format!("`rhumb model show {model}` shows its versions"));
         }
         Unknown::Member(_) => "`rhumb member list` shows all members",

@@ -111,6 +111,9 @@ pub struct PolicyOptions {
     /// [default: 0]
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     keep_responses: Option<u32>,
+    /// Whether a model's fallbacks may respond in its place, at their own prices [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    fallbacks: Option<bool>,
 }
 
 /// `None` for `off`.
@@ -221,6 +224,7 @@ impl From<PolicyOptions> for TenantChange {
             engine_priority: options.engine_priority,
             prompt_cache: options.prompt_cache,
             keep_responses_seconds: options.keep_responses.map(Some),
+            fallbacks: options.fallbacks,
             ..Self::default()
         }
     }
@@ -296,6 +300,7 @@ fn render(row: &Row) -> String {
         line("engine priority", &row.engine_priority),
         line("prompt cache", &row.prompt_cache),
         line("keeps responses", &or_none(row.keep_responses_seconds.map(|seconds| format!("{seconds} s")))),
+        line("fallbacks", &if row.fallbacks { "yes" } else { "no" }),
         line("created", &moment::shown(row.created_unix_ms)),
         line("revision", &row.revision),
     ]

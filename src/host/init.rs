@@ -261,12 +261,11 @@ impl Init {
                 limits: Rare::default(),
             }),
             Resource::Model(Model::named(model.clone())),
-            Resource::Version(Box::new(Version {
+            Resource::Version(Box::new(Version::new(
                 version,
-                model: model.clone(),
-                source: format!("file://{}", dir.display()),
-                price: None,
-            })),
+                model.clone(),
+                format!("file://{}", dir.display()),
+            ))),
             Resource::Deployment(Box::new(Deployment::new(model, version, placements))),
         ])
     }

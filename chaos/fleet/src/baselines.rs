@@ -95,7 +95,7 @@ impl Foresight {
 /// Writes the pools for these numbers. As with the planner, starts are cancelled first, and then the emptiest drain.
 pub(crate) fn resize(store: &mut Store, agents: &Agents, deployment: &Deployment, targets: Targets) {
     for ((region, ..), target) in REGIONS.into_iter().zip(targets) {
-        let key = PoolKey { region: name(region), model: deployment.model.clone() };
+        let key = PoolKey { region: name(region), model: deployment.model.clone(), track: 0 };
         let stored = store.pools().find(|pool| pool.key == key);
         let seen = |replica: &Replica| stored.and_then(|pool| agents.replicas.get(&pool.node(&replica.name)));
         let mut replicas = stored.map(|pool| pool.replicas.clone()).unwrap_or_default();
@@ -121,7 +121,7 @@ pub(crate) fn resize(store: &mut Store, agents: &Agents, deployment: &Deployment
             replicas.push(Replica { name, state: ReplicaState::Active, spec: 0, nodes, external: None });
         }
         if stored.is_none_or(|pool| pool.replicas != replicas) {
-            let specs = vec![ReplicaSpec::new(0, deployment, "")];
+            let specs = vec![ReplicaSpec::new(0, deployment, None)];
             store.put(Resource::Pool(Box::new(Pool { specs, replicas, ..Pool::new(key, None) })));
         }
     }

@@ -25,7 +25,17 @@ impl Edge {
             key: name(&format!("{}/edge", REGIONS[region].0)),
             health: Health::new(region as u64),
             held: VecDeque::new(),
-            flow: Flow { model, regions: None, priority, arrived, served, open, held, idle_ms },
+            flow: Flow {
+                model,
+                version: None,
+                regions: None,
+                priority,
+                arrived,
+                served,
+                open,
+                held,
+                idle_ms,
+            },
             open_at_ms: 0,
         }
     }
@@ -66,6 +76,6 @@ impl Edge {
         let (held, idle_ms) = (self.held.len() as u32, (now_ms - self.open_at_ms).into());
         let flows =
             Vec::from_iter((self.flow.arrived > 0).then(|| Flow { held, idle_ms, ..self.flow.clone() }));
-        Demand { boot: 1, uptime_ms: now_ms.into(), flows, servers: Vec::new() }
+        Demand { boot: 1, uptime_ms: now_ms.into(), flows, ..Demand::default() }
     }
 }

@@ -45,7 +45,7 @@ pub fn time(nodes: u32, models: u32, replicas_per_model: u32, rounds: u32) -> Ve
             Flow { arrived, served: arrived, open, ..Edge::new(0, model).flow }
         };
         let flows = models.iter().map(flow).collect();
-        let demand = Arc::new(Demand { boot: 1, uptime_ms: now_ms.into(), flows, servers: Vec::new() });
+        let demand = Arc::new(Demand { boot: 1, uptime_ms: now_ms.into(), flows, ..Demand::default() });
         let edges =
             &(0..REGIONS.len()).map(|at| (Edge::new(at, &name("model")).key, demand.clone())).collect();
         let (nodes, scalers) = (agents.report(), &BTreeMap::new());

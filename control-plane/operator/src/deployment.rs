@@ -95,8 +95,10 @@ fn kept_price(known: &Resources, after: &Deployment) -> Option<Resource> {
     let before = deployed(known, &after.model)?.version.filter(|_| after.version.is_none())?;
     let price = find::<Version>(known, &ResourceId::Version(before))?.price?;
     let (version, model) = (after.served_version(), after.model.clone());
-    let priced =
-        Resource::Version(Box::new(Version { version, model, source: String::new(), price: Some(price) }));
+    let priced = Resource::Version(Box::new(Version {
+        price: Some(price),
+        ..Version::new(version, model, String::new())
+    }));
     (!known.contains_key(&priced.id())).then_some(priced)
 }
 

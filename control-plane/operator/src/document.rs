@@ -99,6 +99,9 @@ pub fn write<'a>(
             Resource::Deployment(deployment) => entry("deployment", deployment),
             Resource::Drain(drain) => entry("drain", drain),
             Resource::Pool(pool) => entry("pool", pool),
+            Resource::Split(split) => entry("split", split),
+            Resource::Rollout(rollout) => entry("rollout", rollout),
+            Resource::Freeze(freeze) => entry("freeze", freeze),
         }?;
         text.push('\n');
         text += &one;
@@ -147,6 +150,9 @@ fn resource(kind: Kind, table: Spanned<DeValue<'_>>) -> Result<Resource, toml::d
         Kind::Deployment => Deserialize::deserialize(table).map(Resource::Deployment),
         Kind::Drain => Deserialize::deserialize(table).map(Resource::Drain),
         Kind::Pool => Deserialize::deserialize(table).map(Resource::Pool),
+        Kind::Split => Deserialize::deserialize(table).map(Resource::Split),
+        Kind::Rollout => Deserialize::deserialize(table).map(Resource::Rollout),
+        Kind::Freeze => Deserialize::deserialize(table).map(Resource::Freeze),
     }
 }
 

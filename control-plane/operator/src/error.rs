@@ -56,6 +56,8 @@ pub enum Unknown {
     Usage { tenant: TenantName, from: String, to: String },
     #[error("model/{model}: has no version {version}")]
     Version { model: ModelName, version: ModelVersion },
+    #[error("model/{model}: has no version {text:?}; it has {}", if known.is_empty() { "none".to_owned() } else { known.join(", ") })]
+    VersionName { model: ModelName, text: String, known: Vec<String> },
     #[error("{0} is no member of the control plane")]
     Member(NodeKey),
     #[error("the cluster has no host {0}")]

@@ -44,6 +44,7 @@ pub mod status;
 pub mod tenant;
 pub mod upgrade;
 pub mod usage;
+pub mod version;
 
 pub use cluster::Cluster;
 pub use error::{Error, Result};

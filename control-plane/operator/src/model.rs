@@ -98,8 +98,9 @@ pub async fn get(cluster: &Cluster, name: &ModelName) -> Result<Row> {
 pub async fn plan_add(cluster: &Cluster, new: &NewVersion, timeouts: Timeouts) -> Result<Plan> {
     let NewVersion { model, version, source } = new.clone();
     let known = cluster.read(&["model", &format!("version/{version}")]).await?;
-    let price = find::<Version>(&known, &ResourceId::Version(version)).and_then(|kept| kept.price);
-    let version = Resource::Version(Box::new(Version { version, model, source, price }));
+    let kept = find::<Version>(&known, &ResourceId::Version(version)).cloned();
+    let kept = kept.unwrap_or_else(|| Version::new(version, model.clone(), String::new()));
+    let version = Resource::Version(Box::new(Version { model, source, ..kept }));
     Ok(Plan::put(&known, [Resource::Model(timeouts.apply_to(&known, &new.model)), version]))
 }
 

@@ -39,12 +39,8 @@ fn choose_version(known: &Resources, model: &ModelName, named: Option<ModelVersi
     // Stock engines have a version that was never added, since it has no files.
     let is_served = deployed(known, model).is_some_and(|deployment| deployment.version.is_none())
         || all::<Node>(known).filter_map(|(node, _)| node.server()).any(|it| it.models.contains(model));
-    let of_servers = is_served.then(|| Version {
-        version: ModelVersion::of_servers(model),
-        model: model.clone(),
-        source: String::new(),
-        price: None,
-    });
+    let of_servers =
+        is_served.then(|| Version::new(ModelVersion::of_servers(model), model.clone(), String::new()));
     let in_use =
         deployed(known, model).and_then(|it| it.version).or(of_servers.as_ref().map(|it| it.version));
     match (named.or(in_use), &versions[..]) {

@@ -3,8 +3,8 @@
 use crate::error::{Error, Result};
 use std::collections::BTreeMap;
 use types::intent::{
-    Deployment, Drain, Fault, Key, Model, Node, Policy, Pool, Reason, Region, Resource, ResourceId, Revision,
-    Stored, Tenant, Version,
+    Deployment, Drain, Fault, Freeze, Key, Model, Node, Policy, Pool, Reason, Region, Resource, ResourceId,
+    Revision, Rollout, Split, Stored, Tenant, Version,
 };
 
 /// Stored resources by id, ordered by kind.
@@ -26,7 +26,7 @@ macro_rules! fields {
     )+};
 }
 
-fields!(Region, Node, Policy, Tenant, Key, Model, Version, Deployment, Drain, Pool);
+fields!(Region, Node, Policy, Tenant, Key, Model, Version, Deployment, Drain, Pool, Split, Rollout, Freeze);
 
 /// All resources of one kind.
 pub fn all<T: Fields>(known: &Resources) -> impl Iterator<Item = (&T, &Stored)> {

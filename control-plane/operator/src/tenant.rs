@@ -65,6 +65,9 @@ pub struct TenantChange {
     /// How long responses of `/v1/responses` are stored; null or 0 erases them and stores none.
     #[serde(deserialize_with = "given")]
     pub keep_responses_seconds: Patch<u32>,
+    /// Whether a model's fallbacks may respond in its place, at their own prices.
+    #[serde(deserialize_with = "or_default")]
+    pub fallbacks: Option<bool>,
 }
 
 /// A tenant, with its policy and the defaults filled in.
@@ -92,6 +95,8 @@ pub struct Row {
     pub prompt_cache: PromptCache,
     /// How long responses of `/v1/responses` are stored; null if none are.
     pub keep_responses_seconds: Option<u32>,
+    /// Whether a model's fallbacks may respond in its place, at their own prices.
+    pub fallbacks: bool,
     /// For all regions, models and keys together.
     pub limits: Limits,
     /// Additional limits for single models.
@@ -198,6 +203,7 @@ impl TenantChange {
             engine_priority: self.engine_priority.unwrap_or(policy.engine_priority),
             prompt_cache: self.prompt_cache.unwrap_or(policy.prompt_cache),
             keep_responses_seconds: keep_responses_seconds.filter(|seconds| *seconds > 0),
+            fallbacks: self.fallbacks.unwrap_or(policy.fallbacks),
         }
     }
 }
@@ -221,6 +227,7 @@ impl Row {
             engine_priority: policy.engine_priority,
             prompt_cache: policy.prompt_cache,
             keep_responses_seconds: policy.keep_responses_seconds,
+            fallbacks: policy.fallbacks,
             limits: *tenant.limits,
             model_limits: BTreeMap::clone(&tenant.model_limits),
             created_unix_ms: stored.created_unix_ms,

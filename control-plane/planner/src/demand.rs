@@ -248,7 +248,8 @@ mod tests {
         fn new() -> Self {
             let (arrived, served, open, held, idle_ms) = Default::default();
             let (model, priority) = ("chat".parse().unwrap(), Priority::Standard);
-            let flow = Flow { model, regions: None, priority, arrived, served, open, held, idle_ms };
+            let flow =
+                Flow { model, version: None, regions: None, priority, arrived, served, open, held, idle_ms };
             Self { class: Class::new(false), flow, second: 0 }
         }
 

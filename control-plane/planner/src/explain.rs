@@ -14,6 +14,7 @@ pub(crate) fn plan(round: &Reconciler<'_, '_>) -> ModelPlan {
     let shortfall = round.allocation.shortfall.map(|it| shortfall(round, it));
     ModelPlan {
         model: round.name.clone(),
+        version: None,
         engine: round.model.deployment().map(|deployment| deployment.engine.kind).unwrap_or_default(),
         wanted: drafts.iter().map(|draft| draft.target).sum(),
         reason: model_reason(round),

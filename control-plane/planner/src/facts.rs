@@ -58,7 +58,7 @@ impl Intent {
 
     pub fn new<'a>(revision: Revision, resources: impl IntoIterator<Item = &'a Stored>) -> Self {
         let mut intent = Self { revision, ..Self::default() };
-        let mut sources: BTreeMap<ModelVersion, &str> = BTreeMap::new();
+        let mut sources: BTreeMap<ModelVersion, &types::intent::Version> = BTreeMap::new();
         for Stored { resource, revision, .. } in resources {
             match resource {
                 Resource::Region(region) => drop(intent.places.insert(region.name.clone(), region.place())),
@@ -73,21 +73,22 @@ impl Intent {
                     }
                 },
                 Resource::Policy(policy) => intent.residencies.extend(policy.regions.clone()),
-                Resource::Version(version) => drop(sources.insert(version.version, &version.source)),
+                Resource::Version(version) => drop(sources.insert(version.version, version)),
                 Resource::Deployment(deployment) => {
                     intent.model(&deployment.model).deployment = Some(((**deployment).clone(), *revision));
                 }
                 Resource::Drain(drain) => drop(intent.drains.insert(drain.scope.clone())),
                 Resource::Pool(pool) => {
-                    let PoolKey { region, model } = &pool.key;
+                    let PoolKey { region, model, .. } = &pool.key;
                     intent.model(model).pools.insert(region.clone(), ((**pool).clone(), *revision));
                 }
                 Resource::Zone(_) | Resource::Tenant(_) | Resource::Key(_) | Resource::Model(_) => {}
+                Resource::Split(_) | Resource::Rollout(_) | Resource::Freeze(_) => {}
             }
         }
         for model in intent.models.values_mut() {
             let source = |deployment: &Deployment| sources.get(&deployment.served_version()).copied();
-            model.spec = model.deployment().map(|it| ReplicaSpec::new(0, it, source(it).unwrap_or_default()));
+            model.spec = model.deployment().map(|it| ReplicaSpec::new(0, it, source(it)));
         }
         intent
     }

@@ -61,14 +61,12 @@ pub(crate) fn resources() -> Vec<Resource> {
         }),
         Resource::Model(Model::named("llama".parse().unwrap())),
         Resource::Version(Box::new(Version {
-            version,
-            model: "llama".parse().unwrap(),
-            source: "file:///models/llama".to_owned(),
             price: Some(types::Price {
                 input: types::PerMillion::of_nanos(150),
                 cached_input: types::PerMillion::of_nanos(75),
                 output: types::PerMillion::of_nanos(600),
             }),
+            ..Version::new(version, "llama".parse().unwrap(), "file:///models/llama".to_owned())
         })),
         Resource::Deployment(Box::new(Deployment {
             engine: EngineSettings {

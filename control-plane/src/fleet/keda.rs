@@ -111,7 +111,11 @@ fn pool_of(object: &ScaledObjectRef) -> Result<PoolKey, Status> {
     let field = |name| object.scaler_metadata.get(name).map_or("", String::as_str);
     let bad =
         |bad| Status::invalid_argument(format!("the trigger's metadata needs `model` and `region`: {bad}"));
-    Ok(PoolKey { region: field("region").parse().map_err(bad)?, model: field("model").parse().map_err(bad)? })
+    Ok(PoolKey {
+        region: field("region").parse().map_err(bad)?,
+        model: field("model").parse().map_err(bad)?,
+        track: 0,
+    })
 }
 
 const METRIC: &str = "rhumb-replicas";

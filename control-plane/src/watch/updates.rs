@@ -262,12 +262,7 @@ mod tests {
             let model: types::ModelName = format!("m{number}").parse().unwrap();
             resources.push(Resource::Model(Model::named(model.clone())));
             let source = "file:///m".to_owned();
-            resources.push(Resource::Version(Box::new(Version {
-                version: version(number),
-                model,
-                source,
-                price: None,
-            })));
+            resources.push(Resource::Version(Box::new(Version::new(version(number), model, source))));
             resources.push(deployment(number, "us-east"));
         }
         let _ = write(&mut state, 5, resources);

@@ -1,14 +1,17 @@
 //! Rules for new writes alone. A voter checks them when it receives a write from an operator, before the write enters
 //! the log. So they may change with any release, unlike those in [`check`](crate::check), which also judge old logs.
 
+mod after;
 mod scaling;
+mod versions;
 
 use crate::check::{FAULTS_MAX, Faults};
 use crate::state::State;
+use after::After;
 use std::collections::BTreeMap;
 use types::ClusterVersion;
 use types::intent::dialect::check_quirks;
-use types::intent::{Deployment, Fault, Kind, Node, NodeKey, Operation, Reason, Resource, ResourceId, Write};
+use types::intent::{Fault, Kind, Node, NodeKey, Operation, Reason, Resource, ResourceId, Write};
 
 /// `client` is the newest version that the writer supports.
 pub fn check(state: &State, write: &Write, client: ClusterVersion) -> Vec<Fault> {
@@ -26,16 +29,17 @@ pub fn check(state: &State, write: &Write, client: ClusterVersion) -> Vec<Fault>
         Some(malformed(&resource.id(), field, text))
     };
     let too_new = write.changes.iter().filter_map(|change| change.operation.too_new_for(state.version()));
-    let deployments: Vec<&Deployment> = puts.clone().filter_map(as_deployment).collect();
-    let mut scaled = Faults::default();
-    for deployment in &deployments {
-        let subject = ResourceId::Deployment(deployment.model.clone()).to_string();
-        scaling::check(&mut scaled, &subject, deployment, state, &deployments);
+    let (after, mut others) = (After::new(state, write), Faults::default());
+    for (id, resource) in &after.written {
+        if let Some(Resource::Deployment(deployment)) = resource {
+            scaling::check(&mut others, &id.to_string(), deployment, &after);
+        }
+        versions::check(&mut others, &after, id);
     }
     let pools = write.changes.iter().map(|change| change.operation.id()).filter(|id| id.kind() == Kind::Pool);
     let pools =
         pools.map(|id| malformed(&id, "", "only the planner writes pools; change the deployment".to_owned()));
-    too_new.chain(puts.filter_map(fault)).chain(scaled.0).chain(pools).take(FAULTS_MAX).collect()
+    too_new.chain(puts.filter_map(fault)).chain(others.0).chain(pools).take(FAULTS_MAX).collect()
 }
 
 fn malformed(id: &ResourceId, field: &str, text: String) -> Fault {
@@ -73,13 +77,6 @@ fn host_is_no_agent(
     host.server().map(|_| ("agent", format!("node/{key} is a server, not a region agent")))
 }
 
-fn as_deployment(resource: &Resource) -> Option<&Deployment> {
-    match resource {
-        Resource::Deployment(deployment) => Some(deployment),
-        _ => None,
-    }
-}
-
 fn as_node(resource: &Resource) -> Option<&Node> {
     match resource {
         Resource::Node(node) => Some(node),
@@ -92,6 +89,7 @@ fn free_text(resource: &Resource) -> Option<(&'static str, &str)> {
     match resource {
         Resource::Drain(drain) => Some(("reason", &drain.reason)),
         Resource::Version(version) => Some(("source", &version.source)),
+        Resource::Freeze(freeze) => Some(("reason", &freeze.reason)),
         Resource::Region(_)
         | Resource::Zone(_)
         | Resource::Node(_)
@@ -100,6 +98,8 @@ fn free_text(resource: &Resource) -> Option<(&'static str, &str)> {
         | Resource::Key(_)
         | Resource::Model(_)
         | Resource::Deployment(_)
+        | Resource::Split(_)
+        | Resource::Rollout(_)
         | Resource::Pool(_) => None,
     }
 }

@@ -150,8 +150,12 @@ fn fields(faults: &mut Faults, resource: &Resource) {
         Resource::Deployment(deployment) => deployment_fields(faults, &subject, deployment),
         Resource::Drain(drain) => drain_fields(faults, &subject, drain),
         Resource::Model(model) => model_fields(faults, &subject, model),
-        // Only the planner writes pools.
-        Resource::Zone(_) | Resource::Pool(_) => {}
+        // Only the planner writes pools. The rules for the kinds after them are in `admission`.
+        Resource::Zone(_)
+        | Resource::Pool(_)
+        | Resource::Split(_)
+        | Resource::Rollout(_)
+        | Resource::Freeze(_) => {}
     }
 }
 
@@ -275,7 +279,8 @@ fn version_fields(faults: &mut Faults, subject: &str, version: &Version) {
         limits::price_fields(faults, subject, price);
     }
     if version.source.is_empty() {
-        if version.version != ModelVersion::of_servers(&version.model) {
+        let is_described = version.name.is_some() || version.origin.is_some() || version.engine.is_some();
+        if !is_described && version.version != ModelVersion::of_servers(&version.model) {
             faults.add(subject, "source", Reason::Missing);
         }
         return;
@@ -289,7 +294,7 @@ fn version_fields(faults: &mut Faults, subject: &str, version: &Version) {
 }
 
 fn model_fields(faults: &mut Faults, subject: &str, model: &Model) {
-    let Model { name: _, first_token_seconds, stall_seconds } = model;
+    let Model { first_token_seconds, stall_seconds, .. } = model;
     for (field, seconds) in [("first_token_seconds", first_token_seconds), ("stall_seconds", stall_seconds)] {
         if let Some(seconds) = seconds {
             faults.range(subject, field, (*seconds).into(), 1, TIME_OUT_SECONDS_MAX);
@@ -445,7 +450,8 @@ fn count_max(kind: Kind) -> usize {
         Kind::Policy => 100_000,
         Kind::Tenant => 1_000_000,
         Kind::Key => 10_000_000,
-        Kind::Model | Kind::Deployment => 10_000,
+        Kind::Model | Kind::Deployment | Kind::Split | Kind::Rollout => 10_000,
+        Kind::Freeze => 1,
         Kind::Version | Kind::Pool => 100_000,
         Kind::Drain => 50_256,
     }

@@ -15,12 +15,32 @@ pub struct Reference {
 pub fn of(resource: &Resource) -> Vec<Reference> {
     let one = |field: &str, to| vec![Reference { field: field.to_owned(), to }];
     match resource {
-        Resource::Region(_) | Resource::Model(_) | Resource::Pool(_) => Vec::new(),
+        Resource::Region(_) | Resource::Pool(_) | Resource::Freeze(_) => Vec::new(),
+        Resource::Model(model) => {
+            let fallbacks = model.fallbacks.iter().map(|it| ("fallbacks", it));
+            let others = fallbacks.chain(model.long_context.iter().map(|it| ("long_context", it)));
+            others.flat_map(|(field, other)| one(field, ResourceId::Model(other.clone()))).collect()
+        }
+        Resource::Split(split) => {
+            let versions = split.versions().flat_map(|it| one("version", ResourceId::Version(it)));
+            let tenants = split.pins.keys().flat_map(|it| one("pins", ResourceId::Tenant(it.clone())));
+            versions.chain(tenants).chain(one("model", ResourceId::Model(split.model.clone()))).collect()
+        }
+        Resource::Rollout(rollout) if rollout.is_active() => {
+            let regions =
+                rollout.regions.iter().flat_map(|it| one("regions", ResourceId::Region(it.clone())));
+            regions.chain(one("to", ResourceId::Version(rollout.to))).collect()
+        }
+        // It is only a record.
+        Resource::Rollout(_) => Vec::new(),
         Resource::Zone(zone) => one("region", ResourceId::Region(zone.region.clone())),
         Resource::Node(node) => {
             let mut references = one("zone", ResourceId::Zone(node.key.region.clone(), node.zone.clone()));
             references.extend(node.host().into_iter().flat_map(|host| one("agent", ResourceId::Node(host))));
             if let NodeKind::OpenAi(server) = &node.kind {
+                references.extend(
+                    server.version.into_iter().flat_map(|it| one("version", ResourceId::Version(it))),
+                );
                 references.extend(server.models.iter().enumerate().map(|(at, model)| Reference {
                     field: format!("models[{at}]"),
                     to: ResourceId::Model(model.clone()),
@@ -52,7 +72,11 @@ pub fn of(resource: &Resource) -> Vec<Reference> {
         }
         // The models of a key only restrict it, so they need not exist yet.
         Resource::Key(key) => one("tenant", ResourceId::Tenant(key.tenant.clone())),
-        Resource::Version(version) => one("model", ResourceId::Model(version.model.clone())),
+        Resource::Version(version) => {
+            let regions =
+                version.prefetch.iter().flat_map(|it| one("prefetch", ResourceId::Region(it.clone())));
+            one("model", ResourceId::Model(version.model.clone())).into_iter().chain(regions).collect()
+        }
         Resource::Deployment(deployment) => {
             let mut references = one("model", ResourceId::Model(deployment.model.clone()));
             references.extend(

@@ -73,6 +73,7 @@ impl<'a> Builder<'a> {
             Resource::Pool(pool) => self.pools.push(pool),
             // These belong to the tenant table.
             Resource::Policy(_) | Resource::Tenant(_) | Resource::Key(_) => {}
+            Resource::Split(_) | Resource::Rollout(_) | Resource::Freeze(_) => {}
         }
     }
 
@@ -236,12 +237,7 @@ mod tests {
     }
 
     fn version_of(byte: u8, model: &str) -> Resource {
-        Resource::Version(Box::new(Version {
-            version: version(byte),
-            model: model.parse().unwrap(),
-            source: String::new(),
-            price: None,
-        }))
+        Resource::Version(Box::new(Version::new(version(byte), model.parse().unwrap(), String::new())))
     }
 
     fn deployment(model: &str, byte: u8, replicas_per_node: u16) -> Resource {

@@ -31,12 +31,11 @@ async fn begun(world: &World) -> hyper::body::Incoming {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_outcome_is_counted_once_with_the_tokens_of_the_client() {
     let (world, voter) = World::live().await;
-    let mut priced = Version {
-        version: crate::intent::VERSION.parse().unwrap(),
-        model: "m".parse().unwrap(),
-        source: "file:///models".to_owned(),
-        price: None,
-    };
+    let mut priced = Version::new(
+        crate::intent::VERSION.parse().unwrap(),
+        "m".parse().unwrap(),
+        "file:///models".to_owned(),
+    );
     let ask = |acts: Vec<Act>, tenant: &'static str, options: &'static str| {
         world.near.will(acts);
         world.far.will([]);

@@ -1,10 +1,8 @@
 //! Converts deployments, and the pools that the planner makes of them.
 
-use super::{aliases, aliases_wire, choice, choice_wire};
+use super::{aliases, aliases_wire, choice, choice_wire, each, optional, short, text, texts};
 use crate::bad::{BadMessage, parse, parse_all, required};
 use crate::v1;
-use std::fmt::Display;
-use std::str::FromStr;
 use types::intent::scaler::{Aws, Keda, Kubernetes, Webhook};
 use types::intent::{
     Deployment, EngineSettings, External, Fixed, Learned, Needs, Placement, Pool, Replica, ReplicaSpec,
@@ -44,7 +42,9 @@ impl TryFrom<v1::Deployment> for Deployment {
 }
 
 impl From<&Pool> for v1::Pool {
-    fn from(Pool { key, scaler, wanted, tenants, is_blocked, learned, specs, replicas }: &Pool) -> Self {
+    fn from(
+        Pool { key, version, scaler, wanted, tenants, is_blocked, learned, specs, replicas }: &Pool,
+    ) -> Self {
         let spec = |ReplicaSpec { id, version, source, engine, needs }: &_| v1::ReplicaSpec {
             id: *id,
             version: version.to_string(),
@@ -62,6 +62,7 @@ impl From<&Pool> for v1::Pool {
         };
         Self {
             key: key.to_string(),
+            version: text(version),
             scaler: scaler.as_ref().map(scaler_wire),
             wanted: *wanted,
             tenants: texts(tenants),
@@ -100,6 +101,7 @@ impl TryFrom<v1::Pool> for Pool {
         };
         Ok(Self {
             key: parse("pool", &wire.key)?,
+            version: optional("version", wire.version)?,
             scaler: wire.scaler.map(scaler).transpose()?,
             wanted: wire.wanted,
             tenants: parse_all("tenants", &wire.tenants)?,
@@ -144,6 +146,7 @@ fn engine_wire(engine: &EngineSettings) -> v1::EngineSettings {
         kv_tokens: engine.kv_tokens,
         step_time_ms: engine.step_time_ms,
         kind: choice_wire(engine.kind),
+        release: text(&engine.release),
         args: engine.args.clone(),
         env: aliases_wire(&engine.env),
         sleep: engine.sleep,
@@ -156,6 +159,7 @@ fn engine(wire: Option<v1::EngineSettings>) -> Result<EngineSettings, BadMessage
     let wire = required("engine", wire)?;
     Ok(EngineSettings {
         kind: choice("engine.kind", wire.kind)?,
+        release: optional("engine.release", wire.release)?,
         args: wire.args,
         env: aliases("engine.env", &wire.env)?,
         sleep: wire.sleep,
@@ -279,30 +283,4 @@ fn scaler(wire: v1::Scaler) -> Result<Scaler, BadMessage> {
             Scaler::Webhook(Webhook { url, secret: parse("scaler.secret", &secret)? })
         }
     })
-}
-
-fn each<W, T>(
-    field: &str,
-    wire: Vec<W>,
-    convert: impl Fn(W) -> Result<T, BadMessage>,
-) -> Result<Vec<T>, BadMessage> {
-    let one = |(at, wire)| convert(wire).map_err(|bad| bad.within(&format!("{field}[{at}]")));
-    wire.into_iter().enumerate().map(one).collect()
-}
-
-fn optional<T: FromStr<Err: Display>>(field: &str, wire: Option<String>) -> Result<Option<T>, BadMessage> {
-    wire.map(|text| parse(field, &text)).transpose()
-}
-
-fn short(field: &str, number: u32) -> Result<u16, BadMessage> {
-    let too_large = |_| BadMessage::malformed(field, format!("{number} is not between 0 and {}", u16::MAX));
-    number.try_into().map_err(too_large)
-}
-
-fn text(value: &Option<impl ToString>) -> Option<String> {
-    value.as_ref().map(ToString::to_string)
-}
-
-fn texts(values: &[impl ToString]) -> Vec<String> {
-    values.iter().map(ToString::to_string).collect()
 }

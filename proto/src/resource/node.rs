@@ -1,6 +1,6 @@
 //! Converts nodes.
 
-use super::{aliases, aliases_wire, choice, choice_wire};
+use super::{aliases, aliases_wire, choice, choice_wire, optional, text};
 use crate::bad::{BadMessage, parse, parse_all, required};
 use crate::v1;
 use std::sync::Arc;
@@ -33,6 +33,7 @@ impl From<&Node> for v1::Node {
                     hosted: server.hosted().map(hosted_wire),
                     dialect: choice_wire(server.dialect),
                     quirks: server.quirks.clone(),
+                    version: text(&server.version),
                 });
             }
         }
@@ -75,6 +76,7 @@ fn server(wire: v1::OpenAiServer) -> Result<OpenAiServer, BadMessage> {
         },
         dialect: choice("dialect", wire.dialect)?,
         quirks: wire.quirks,
+        version: optional("version", wire.version)?,
     })
 }
 

@@ -132,6 +132,7 @@ fn resource() -> impl Strategy<Value = Resource> {
                     aliases,
                 )| {
                     Resource::Policy(Policy {
+                        fallbacks: near_limit.is_some(),
                         keep_responses_seconds: near_limit.map(|near| near.from_percent.into()),
                         name,
                         regions,
@@ -170,12 +171,12 @@ fn resource() -> impl Strategy<Value = Resource> {
             }),
         (name(), any::<Option<u32>>(), any::<Option<u32>>()).prop_map(
             |(name, first_token_seconds, stall_seconds)| {
-                Resource::Model(Model { name, first_token_seconds, stall_seconds })
+                Resource::Model(Model { first_token_seconds, stall_seconds, ..Model::named(name) })
             }
         ),
         (version(), name(), any::<String>(), prop::option::of(price())).prop_map(
             |(version, model, source, price)| {
-                Resource::Version(Box::new(Version { version, model, source, price }))
+                Resource::Version(Box::new(Version { price, ..Version::new(version, model, source) }))
             }
         ),
         (name(), version(), prop::collection::vec(placement, 0..3), engine).prop_map(

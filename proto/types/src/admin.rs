@@ -6,6 +6,7 @@
 pub mod fleet;
 pub mod replicas;
 pub mod request;
+pub mod rollouts;
 pub mod route;
 
 /// A word from a set that may grow. The writer's constants are not copied, since edges record some for each request.

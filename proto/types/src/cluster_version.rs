@@ -15,6 +15,7 @@ use std::fmt;
 /// | 5 | 6778a75 | invitations, levels of operators, approvals, revoked certificates, changes of the authority, the audit log |
 /// | 6 | 0c4cdc7 | `dialect` and `quirks` of servers; API tokens, and receipts of their creates |
 /// | 7 | 0fe9383 | deployments of any engine, with `needs` and `scaling`; pools |
+/// | 8 | | names, files and engines of versions; rollouts, splits and freezes; fallback models |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -44,8 +45,10 @@ impl ClusterVersion {
     pub const ISSUES_API_TOKENS: Self = Self(6);
     /// The planner scales deployments.
     pub const SCALES: Self = Self(7);
+    /// A model can run several versions.
+    pub const ROLLS_OUT: Self = Self(8);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(7);
+    pub const NEWEST: Self = Self(8);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

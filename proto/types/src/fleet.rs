@@ -4,7 +4,8 @@
 //! The first two travel as JSON. Unknown fields are skipped and missing ones take their default, so that releases can
 //! differ.
 
-use crate::{BaseUrl, Engine, ModelName, NodeKey, NodeName, Priority, RegionName};
+use crate::evidence::Batch;
+use crate::{BaseUrl, Engine, ModelName, ModelVersion, NodeKey, NodeName, Priority, RegionName};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Inventory {
     /// The stock engines in its `commands`.
     pub engines: BTreeSet<Engine>,
+    /// The further entries, `KIND@RELEASE`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub releases: BTreeSet<String>,
     pub labels: BTreeMap<String, String>,
     pub memory_gib: u32,
     /// Of the paths that deployments in its region need, those that exist.
@@ -52,6 +56,9 @@ pub struct ReplicaReport {
     /// Only for those of `replicas_per_node`, which have no name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub model: Option<ModelName>,
+    /// Likewise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<ModelVersion>,
     pub phase: Phase,
     #[serde(flatten)]
     pub load: Occupancy,
@@ -76,6 +83,8 @@ pub enum Phase {
     Stopped,
     /// It keeps failing to start, or a process of its group has exited.
     Failed,
+    /// It waits for its files, and they are arriving.
+    Fetching,
     #[default]
     #[serde(other)]
     Starting,
@@ -87,6 +96,7 @@ crate::text_enum! { Phase {
     Asleep: "asleep",
     Stopped: "stopped",
     Failed: "failed",
+    Fetching: "fetching",
     Starting: "starting",
 } }
 
@@ -109,12 +119,18 @@ pub struct Demand {
     pub flows: Vec<Flow>,
     /// Servers that no agent reports.
     pub servers: Vec<ServerView>,
+    /// Only during rollouts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub evidence: Vec<Batch>,
 }
 
 /// The requests for one model that may go to the same regions. Those over a tenant's limits do not count.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flow {
     pub model: ModelName,
+    /// `None` for the deployed one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<ModelVersion>,
     /// By residency and reservations, in order; `None` for all.
     pub regions: Option<Vec<RegionName>>,
     pub priority: Priority,

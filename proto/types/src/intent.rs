@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`resource`], [`node`], [`hosted`], [`dialect`] | the kinds of resources and their fields |
 //! | [`deployment`], [`scaling`], [`scaler`] | what runs a model, how many replicas, and who starts them |
+//! | [`version`], [`rollout`], [`split`] | the versions of a model, and which traffic each gets |
 //! | [`pool`] | the replicas that the planner has decided on |
 //! | [`resource_id`] | how a resource is named, for example `tenant/acme` |
 //! | [`limits`], [`treatment`] | limits, and the choices of a policy |
@@ -25,10 +26,13 @@ pub mod resource;
 pub mod resource_id;
 pub mod restore;
 pub mod revision;
+pub mod rollout;
 pub mod scaler;
 pub mod scaling;
 pub mod since;
+pub mod split;
 pub mod treatment;
+pub mod version;
 pub mod write;
 
 pub use deployment::{Deployment, EngineKind, EngineSettings, Needs, Placement};
@@ -39,13 +43,16 @@ pub use node::{Agent, Location, Node, NodeKind, OpenAiServer};
 pub use pool::{External, Learned, Pool, Replica, ReplicaSpec, ReplicaState};
 pub use rare::Rare;
 pub use removal::Removal;
-pub use resource::{Drain, Key, Model, Policy, Region, Resource, Resume, Stored, Tenant, Version, Zone};
+pub use resource::{Drain, Freeze, Key, Model, Policy, Region, Resource, Resume, Stored, Tenant, Zone};
 pub use resource_id::{BadResourceId, DrainScope, Kind, NodeKey, PoolKey, ResourceId};
 pub use restore::Restore;
 pub use revision::{Incarnation, Position, Revision};
+pub use rollout::{Finding, Golden, Milestone, Rollout, RolloutSettings, RolloutState};
 pub use scaler::Scaler;
 pub use scaling::{Fixed, Scaling, Weights};
+pub use split::{Share, Split, Traffic};
 pub use treatment::{BadNearLimit, BadOnStale, EnginePriority, NearAction, NearLimit, OnStale, PromptCache};
+pub use version::{ModelFile, Version, VersionEngine};
 pub use write::{
     CHANGES_MAX, Change, ClientId, Event, Expect, Fault, Operation, Reason, Write, is_large_loss,
 };

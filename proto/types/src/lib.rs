@@ -8,6 +8,7 @@
 //! | [`access`] | who belongs to a cluster, and who may do what |
 //! | [`engine`], [`server_key`], [`server_status`] | servers of other makers |
 //! | [`fleet`] | what agents, edges and scalers report to the planner |
+//! | [`evidence`] | what edges report about a rollout |
 //! | [`admin`] | what the admin endpoints of edges and region agents return |
 //! | [`limit_id`] | how a limit is named outside of its resource |
 //! | [`header`], [`event`], [`resume`], [`load`], [`failure`] | the protocol between edges and region agents |
@@ -26,6 +27,7 @@ pub mod cluster_version;
 pub mod dial_map;
 pub mod engine;
 pub mod event;
+pub mod evidence;
 pub mod failure;
 pub mod fleet;
 pub mod header;
@@ -65,7 +67,8 @@ pub use load::{LoadFrame, LoadState};
 pub use majority::loss_of_voters;
 pub use money::{BadAmount, Money, PerMillion, Price};
 pub use name::{
-    BadName, ModelName, NodeName, PolicyName, RegionName, SecretName, ServedName, TenantName, ZoneName,
+    BadName, EngineRelease, ModelName, NodeName, PolicyName, RegionName, SecretName, ServedName, TenantName,
+    VersionName, ZoneName,
 };
 pub use resume::{BadResume, ResumeLine};
 pub use server_key::{BadServerKey, ServerKey};

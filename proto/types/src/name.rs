@@ -75,6 +75,10 @@ names! {
     TenantName, "tenant", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// The name that clients request. A deployment maps it to a model version.
     ModelName, "model", "[A-Za-z0-9][A-Za-z0-9._:/-]{0,127}", is_model;
+    /// What people call a version of a model.
+    VersionName, "version", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
+    /// One of several programs that a node has for an engine, such as `0.12` of vLLM.
+    EngineRelease, "release", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// What a server without an agent calls a model, such as the path of its weights.
     ServedName, "served", "[^[:cntrl:]]{1,512}", is_served;
     /// An environment variable of an edge. The prefix ensures that no other variable can be sent to a server.

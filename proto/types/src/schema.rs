@@ -31,10 +31,10 @@ text_schemas! {
     Money, r"[0-9]{1,10}(\.[0-9]{1,9})?", "An amount of money, such as `250.00`.";
     PerMillion, r"[0-9]{1,13}(\.[0-9]{1,6})?", "The price of a million tokens, such as `0.15`.";
     NodeKey, "[a-z][a-z0-9-]{0,31}/[a-z][a-z0-9-]{0,31}", "`REGION/NODE`";
-    PoolKey, "[a-z][a-z0-9-]{0,31}/[A-Za-z0-9][A-Za-z0-9._:/-]{0,127}", "`REGION/MODEL`";
+    PoolKey, "[a-z][a-z0-9-]{0,31}/[A-Za-z0-9][A-Za-z0-9._:/-]{0,127}(~[0-9]{1,3})?", "`REGION/MODEL`, and `~N` for a further version";
     EdgeId, "[a-z][a-z0-9-]{0,31}/[a-z][a-z0-9-]{0,31}", "`REGION/EDGE`";
     DrainScope, "[a-z][a-z0-9-]{0,31}(/[a-z][a-z0-9-]{0,31})?", "`REGION` or `REGION/NODE`";
-    ResourceId, "[a-z]+/[A-Za-z0-9._:/-]+", "`KIND/NAME`, such as `tenant/acme` or `node/us-east/n1`.";
+    ResourceId, "[a-z]+/[A-Za-z0-9._:/~-]+", "`KIND/NAME`, such as `tenant/acme` or `node/us-east/n1`.";
     Holder, "[a-z-]+/[a-z0-9/-]+", "`operator/NAME` or `ROLE/REGION/HOST`";
     BaseUrl, "https?://.+", "The base URL of an OpenAI-compatible server, such as `http://10.0.0.7:8000/v1`.";
     HostPort, ".+:[0-9]{1,5}", "`HOST:PORT`";

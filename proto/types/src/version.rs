@@ -25,6 +25,11 @@ impl ModelVersion {
         &self.0
     }
 
+    /// The first digits, by which people tell versions apart.
+    pub fn short(&self) -> String {
+        crate::access::Digest(self.0).short()
+    }
+
     /// The version of a model that is served only by servers without a region agent. Their manifest is unknown, so this
     /// is derived from the model's name. No real manifest has this digest.
     pub fn of_servers(model: &ModelName) -> Self {

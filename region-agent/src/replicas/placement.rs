@@ -139,7 +139,7 @@ pub fn desired<'a>(
         }
         if let Some(scaling) = deployment.scaling {
             desired.drains.insert(model.clone(), Duration::from_secs(scaling.drain_seconds.into()));
-            let spec = intent::ReplicaSpec::new(0, deployment, source.unwrap_or_default());
+            let spec = intent::ReplicaSpec::new(0, deployment, versions.get(&version).copied());
             desired.files.extend(spec.files().map(str::to_owned));
         }
     }
@@ -352,12 +352,7 @@ mod tests {
                     server_name: "n1".to_owned(),
                 }),
             })),
-            Resource::Version(Box::new(Version {
-                version,
-                model: model.clone(),
-                source: source.to_owned(),
-                price: None,
-            })),
+            Resource::Version(Box::new(Version::new(version, model.clone(), source.to_owned()))),
             Resource::Deployment(Box::new(Deployment {
                 engine: EngineSettings { step_time_ms: 20, ..EngineSettings::default() },
                 ..Deployment::new(model, version, vec![placement])

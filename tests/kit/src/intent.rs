@@ -39,7 +39,7 @@ pub fn digest(number: u32) -> ModelVersion {
 
 pub fn version(model: &str, number: u32, source: &str) -> Resource {
     let (model, source) = (model.parse().unwrap(), source.to_owned());
-    Resource::Version(Box::new(Version { version: digest(number), model, source, price: None }))
+    Resource::Version(Box::new(Version::new(digest(number), model, source)))
 }
 
 /// One replica on each node of these regions.

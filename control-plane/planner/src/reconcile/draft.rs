@@ -54,7 +54,8 @@ impl<'a> Draft<'a> {
         site: &'a Site<'a>,
         memory: SiteMemory,
     ) -> Self {
-        let mut pool = Pool::new(PoolKey { region: site.region.clone(), model: name.clone() }, None);
+        let mut pool =
+            Pool::new(PoolKey { region: site.region.clone(), model: name.clone(), track: 0 }, None);
         if let Some(Pool { scaler, wanted, tenants, is_blocked, learned, specs, .. }) = site.pool() {
             (pool.wanted, pool.is_blocked, pool.learned) = (*wanted, *is_blocked, *learned);
             (pool.scaler, pool.tenants, pool.specs) = (scaler.clone(), tenants.clone(), specs.clone());

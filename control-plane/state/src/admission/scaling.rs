@@ -1,11 +1,9 @@
 //! Checks the fields of a deployment that the planner reads.
 
+use super::After;
 use crate::check::{Faults, hosted};
-use crate::state::State;
 use types::intent::scaler::{Aws, Kubernetes, Webhook};
-use types::intent::{
-    Deployment, EngineKind, Kind, Needs, Placement, Reason, ReplicaSpec, Resource, Scaler, Scaling,
-};
+use types::intent::{Deployment, EngineKind, Needs, Placement, Reason, ReplicaSpec, Scaler, Scaling};
 use types::{Money, base_url};
 
 /// The faults of one deployment.
@@ -13,27 +11,20 @@ struct Check<'a> {
     faults: &'a mut Faults,
     subject: &'a str,
     deployment: &'a Deployment,
+    /// Its version brings the weights.
+    has_files: bool,
 }
 
-/// `written` are all deployments of the same write.
-pub(super) fn check(
-    faults: &mut Faults,
-    subject: &str,
-    deployment: &Deployment,
-    state: &State,
-    written: &[&Deployment],
-) {
-    let mut check = Check { faults, subject, deployment };
+pub(super) fn check(faults: &mut Faults, subject: &str, deployment: &Deployment, after: &After<'_>) {
+    let version = deployment.version.and_then(|version| after.version(version));
+    let has_files =
+        version.is_some_and(|it| it.engine.is_some() && (it.origin.is_some() || !it.source.is_empty()));
+    let mut check = Check { faults, subject, deployment, has_files };
     check.engine();
     check.needs(&deployment.needs);
     let Some(scaling) = &deployment.scaling else { return check.without_scaling() };
     check.scaling(scaling);
-    let stored = state.of_kind(Kind::Deployment).filter_map(|stored| match &stored.resource {
-        Resource::Deployment(stored) => Some(&**stored),
-        _ => None,
-    });
-    let kept = stored.filter(|stored| written.iter().all(|written| written.model != stored.model));
-    let all: Vec<&Deployment> = kept.chain(written.iter().copied()).collect();
+    let all: Vec<&Deployment> = after.deployments().collect();
     for (at, placement) in deployment.placements.iter().enumerate().take(Scaling::REGIONS_MAX) {
         check.placement(&format!("placements[{at}]"), placement, scaling, &all);
     }
@@ -66,8 +57,8 @@ impl Check<'_> {
     fn engine(&mut self) {
         let Deployment { model, engine, placements, .. } = self.deployment;
         self.reject(engine.sleep && engine.kind != EngineKind::Vllm, "engine.sleep", "only vLLM can sleep");
-        let Some(launch) = ReplicaSpec::new(0, self.deployment, "").launch(model) else {
-            let has_flags = !engine.args.is_empty() || !engine.env.is_empty();
+        let Some(launch) = ReplicaSpec::new(0, self.deployment, None).launch(model) else {
+            let has_flags = !engine.args.is_empty() || !engine.env.is_empty() || engine.release.is_some();
             self.reject(has_flags, "engine.kind", "is missing; the built-in engine has no `args` or `env`");
             let has_timeouts = engine.start_seconds.or(engine.hang_seconds).is_some();
             return self.reject(has_timeouts, "engine", "the timeouts of the built-in engine are fixed");
@@ -78,7 +69,7 @@ impl Check<'_> {
         self.reject(is_tuned, "engine", text);
         let has_agents = placements.iter().any(|it| matches!(it.scaler, None | Some(Scaler::Aws(_))));
         self.reject(
-            has_agents && engine.args.is_empty(),
+            has_agents && engine.args.is_empty() && !self.has_files,
             "engine.args",
             "must at least name the model's weights",
         );

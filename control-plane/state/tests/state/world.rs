@@ -129,12 +129,11 @@ pub fn model(name: &str) -> Resource {
 }
 
 pub fn version(number: u8, model: &str) -> Resource {
-    Resource::Version(Box::new(Version {
-        version: types::ModelVersion::from_digest([number; 32]),
-        model: model.parse().unwrap(),
-        source: "file:///models/house".to_owned(),
-        price: None,
-    }))
+    Resource::Version(Box::new(Version::new(
+        types::ModelVersion::from_digest([number; 32]),
+        model.parse().unwrap(),
+        "file:///models/house".to_owned(),
+    )))
 }
 
 pub fn deployment(model: &str, version: u8) -> Resource {

@@ -1,7 +1,7 @@
 //! What the planner tells operators: `rhumb capacity`, `rhumb headroom` and `rhumb plan explain`.
 
 use crate::intent::EngineKind;
-use crate::{ModelName, Money, NodeKey, NodeName, RegionName};
+use crate::{ModelName, ModelVersion, Money, NodeKey, NodeName, RegionName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +60,9 @@ pub struct Headroom {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ModelPlan {
     pub model: ModelName,
+    /// Only while the model runs more than one. Each then has a plan of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<ModelVersion>,
     pub engine: EngineKind,
     pub wanted: u32,
     /// Why that number.

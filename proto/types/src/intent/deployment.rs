@@ -5,7 +5,8 @@ use super::is_default;
 use super::node::OpenAiServer;
 use super::scaler::Scaler;
 use super::scaling::Scaling;
-use crate::{Engine, ModelName, ModelVersion, Money, RegionName, TenantName};
+use super::version::Version;
+use crate::{Engine, EngineRelease, ModelName, ModelVersion, Money, RegionName, TenantName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use std::collections::BTreeMap;
 #[serde(deny_unknown_fields)]
 pub struct Deployment {
     pub model: ModelName,
-    /// Only the built-in engine needs one. Other engines get their weights from `engine.args`.
+    /// Without one, a stock engine gets its weights from `engine.args`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<ModelVersion>,
     /// At most one per region.
@@ -63,6 +64,8 @@ pub struct Placement {
 pub struct EngineSettings {
     #[serde(skip_serializing_if = "is_default")]
     pub kind: EngineKind,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release: Option<EngineRelease>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub args: Vec<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -85,6 +88,8 @@ pub struct EngineSettings {
 #[serde(deny_unknown_fields, default)]
 struct EngineFields {
     kind: EngineKind,
+    /// Nodes run the entry `KIND@RELEASE` of their `commands`. Absent: the entry `KIND`.
+    release: Option<EngineRelease>,
     /// The engine's own arguments, without host and port. Not for the built-in engine.
     args: Vec<String>,
     /// Added to the engine's environment.
@@ -167,6 +172,25 @@ impl Deployment {
         self.version.unwrap_or_else(|| ModelVersion::of_servers(&self.model))
     }
 
+    /// The deployment for another version, with the engine, GPUs and targets that this brings.
+    #[must_use]
+    pub fn with_version(&self, version: &Version) -> Self {
+        let is_known = version.version != ModelVersion::of_servers(&self.model);
+        let mut changed = Self { version: is_known.then_some(version.version), ..self.clone() };
+        // Without scaling, only the built-in engine and the servers of operators run.
+        let Some(own) = version.engine.clone().filter(|_| self.scaling.is_some()) else { return changed };
+        let engine = &mut changed.engine;
+        if engine.kind.stock() != Some(own.kind) {
+            *engine = EngineSettings::new(own.kind.into());
+        }
+        (engine.release, engine.args, engine.env) = (own.release, own.args, own.env);
+        changed.needs.gpus = own.gpus.unwrap_or(self.needs.gpus);
+        if let Some(target) = &own.target {
+            changed.placements.iter_mut().flat_map(|it| &mut it.scaler).for_each(|it| it.aim_at(target));
+        }
+        changed
+    }
+
     pub fn placement(&self, region: &RegionName) -> Option<&Placement> {
         self.placements.iter().find(|placement| placement.region == *region)
     }
@@ -211,6 +235,11 @@ impl EngineSettings {
         })
     }
 
+    /// The entry that a node needs in its `commands`, unless that is just the engine's name.
+    pub fn program(&self) -> Option<String> {
+        self.release.as_ref().map(|release| format!("{}@{release}", self.kind))
+    }
+
     /// The flags by which a stock engine is told what to call its model. Agents add the first, unless one is there.
     pub fn name_flags(&self) -> &'static [&'static str] {
         match self.kind {
@@ -235,11 +264,32 @@ impl Default for EngineSettings {
 impl From<EngineFields> for EngineSettings {
     fn from(fields: EngineFields) -> Self {
         let EngineFields {
-            kind, args, env, sleep, start_seconds, hang_seconds, kv_tokens, step_time_ms, ..
+            kind,
+            release,
+            args,
+            env,
+            sleep,
+            start_seconds,
+            hang_seconds,
+            kv_tokens,
+            step_time_ms,
+            ..
         } = fields;
         let slots = fields.slots.unwrap_or(if kind == EngineKind::BuiltIn { 8 } else { OpenAiServer::SLOTS });
         let threads = fields.threads.unwrap_or(1);
-        Self { kind, args, env, sleep, start_seconds, hang_seconds, slots, threads, kv_tokens, step_time_ms }
+        Self {
+            kind,
+            release,
+            args,
+            env,
+            sleep,
+            start_seconds,
+            hang_seconds,
+            slots,
+            threads,
+            kv_tokens,
+            step_time_ms,
+        }
     }
 }
 
@@ -250,6 +300,16 @@ impl EngineKind {
             Self::Vllm => Some(Engine::Vllm),
             Self::Sglang => Some(Engine::Sglang),
             Self::LlamaCpp => Some(Engine::LlamaCpp),
+        }
+    }
+}
+
+impl From<Engine> for EngineKind {
+    fn from(engine: Engine) -> Self {
+        match engine {
+            Engine::Vllm => Self::Vllm,
+            Engine::Sglang => Self::Sglang,
+            Engine::LlamaCpp => Self::LlamaCpp,
         }
     }
 }

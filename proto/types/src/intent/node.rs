@@ -9,6 +9,7 @@ use super::resource_id::{DrainScope, NodeKey};
 use crate::base_url::BaseUrl;
 use crate::name::{ModelName, SecretName, ServedName, ZoneName};
 use crate::server_key::ServerKey;
+use crate::version::ModelVersion;
 use fields::NodeFields;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -58,6 +59,8 @@ pub struct OpenAiServer {
     pub dialect: Dialect,
     /// Changes that edges make to requests without waiting for the server to reject one.
     pub quirks: Vec<String>,
+    /// The version that it has of one of its models. Without it, it counts as the deployed version of each.
+    pub version: Option<ModelVersion>,
 }
 
 /// Where a server is.
@@ -74,8 +77,8 @@ impl OpenAiServer {
 
     pub fn new(base_url: BaseUrl, models: Vec<ModelName>) -> Self {
         let (location, served_as) = (Location::Url(base_url), Rare::default());
-        let (dialect, quirks) = (Dialect::Auto, Vec::new());
-        Self { location, models, served_as, slots: Self::SLOTS, secret: None, key: None, dialect, quirks }
+        let (secret, key, dialect, quirks, version) = Default::default();
+        Self { location, models, served_as, slots: Self::SLOTS, secret, key, dialect, quirks, version }
     }
 
     pub fn base_url(&self) -> Option<&BaseUrl> {

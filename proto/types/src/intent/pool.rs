@@ -6,7 +6,7 @@ use super::hosted::{Hosted, Launch, Supervision};
 use super::node::{Location, OpenAiServer};
 use super::resource_id::{NodeKey, PoolKey};
 use super::scaler::Scaler;
-use super::{Dialect, Rare};
+use super::{Dialect, Rare, Version};
 use crate::{BaseUrl, Engine, ModelName, ModelVersion, NodeName, TenantName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,9 @@ use std::sync::Arc;
 pub struct Pool {
     #[serde(rename = "pool")]
     pub key: PoolKey,
+    /// The version that it is for. Absent while the model has no other pools: the deployed one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<ModelVersion>,
     /// Absent: the region's agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scaler: Option<Scaler>,
@@ -63,7 +66,7 @@ pub struct ReplicaSpec {
     /// Unique in its pool.
     pub id: u32,
     pub version: ModelVersion,
-    /// That of the version, for the built-in engine; otherwise empty.
+    /// The directory that a node must have. Empty if nodes fetch the files, or `engine.args` name them.
     pub source: String,
     pub engine: EngineSettings,
     pub needs: Needs,
@@ -127,7 +130,17 @@ pub struct BadReplicaState;
 impl Pool {
     pub fn new(key: PoolKey, scaler: Option<Scaler>) -> Self {
         let (tenants, learned, specs, replicas) = Default::default();
-        Self { key, scaler, wanted: None, tenants, is_blocked: false, learned, specs, replicas }
+        Self {
+            key,
+            version: None,
+            scaler,
+            wanted: None,
+            tenants,
+            is_blocked: false,
+            learned,
+            specs,
+            replicas,
+        }
     }
 
     pub fn spec(&self, replica: &Replica) -> Option<&ReplicaSpec> {
@@ -162,15 +175,18 @@ impl Pool {
             key: None,
             dialect: Dialect::Auto,
             quirks: Vec::new(),
+            version: Some(spec.version),
         })
     }
 }
 
 impl ReplicaSpec {
-    /// `source` is that of the deployment's version.
-    pub fn new(id: u32, deployment: &Deployment, source: &str) -> Self {
+    /// `version` is that of the deployment.
+    pub fn new(id: u32, deployment: &Deployment, version: Option<&Version>) -> Self {
         let Deployment { engine, needs, .. } = deployment;
-        let source = if engine.kind.stock().is_none() { source.to_owned() } else { String::new() };
+        let is_read =
+            |it: &&Version| it.origin.is_none() && (engine.kind.stock().is_none() || it.engine.is_some());
+        let source = version.filter(is_read).map(|version| version.source.clone()).unwrap_or_default();
         Self {
             id,
             version: deployment.served_version(),

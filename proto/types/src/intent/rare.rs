@@ -53,6 +53,13 @@ where
     const NOTHING: &'static Self = &None;
 }
 
+impl<T> Nothing for Vec<T>
+where
+    T: PartialEq + 'static,
+{
+    const NOTHING: &'static Self = &Self::new();
+}
+
 impl<K, V> Nothing for BTreeMap<K, V>
 where
     K: PartialEq + 'static,

@@ -8,15 +8,16 @@ use super::pool::Pool;
 use super::rare::Rare;
 use super::resource_id::{DrainScope, Kind, ResourceId};
 use super::revision::Revision;
+use super::rollout::Rollout;
+use super::split::Split;
 use super::treatment::{EnginePriority, NearLimit, OnStale, PromptCache};
+use super::version::Version;
 use crate::api_key::KeyHash;
 use crate::id::KeyId;
-use crate::money::Price;
 use crate::name::{ModelName, PolicyName, RegionName, TenantName, ZoneName};
 use crate::server_key::ServerKey;
 use crate::time::UnixMs;
 use crate::units::{Place, Priority};
-use crate::version::ModelVersion;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -72,6 +73,9 @@ pub struct Policy {
     /// How long later requests can refer to a response of the Responses API. Absent: none is kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_responses_seconds: Option<u32>,
+    /// A model's `fallbacks` and `long_context` may respond in its place, at their own prices.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub fallbacks: bool,
 }
 
 /// How a stream may continue after its engine failed.
@@ -134,20 +138,12 @@ pub struct Model {
     /// another node for the rest long before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stall_seconds: Option<u32>,
-}
-
-/// An immutable version of a model. Only its price can change.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Version {
-    pub version: ModelVersion,
-    pub model: ModelName,
-    /// Directory with the manifest and weights on each node, as `file:///path`. Empty only for a model that
-    /// servers without an agent serve.
-    pub source: String,
-    /// Absent: free of charge.
+    /// Models to try in this order when it has no capacity, for tenants whose policy allows that.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub fallbacks: Rare<Vec<ModelName>>,
+    /// The model for their prompts that exceed its context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub price: Option<Price>,
+    pub long_context: Option<ModelName>,
 }
 
 /// Stops new requests to a region or node; running ones finish.
@@ -161,6 +157,16 @@ pub struct Drain {
     /// When the drain ends by itself. Absent: when an operator ends it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until_unix_ms: Option<UnixMs>,
+}
+
+/// Stops rollouts and scale-down in the whole cluster. Rollbacks still happen.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Freeze {
+    /// For people. May be empty.
+    #[serde(default)]
+    pub reason: String,
+    pub until_unix_ms: UnixMs,
 }
 
 /// Any resource. Large variants are boxed where there are few of them: there may be a million tenants and keys, which
@@ -179,6 +185,9 @@ pub enum Resource {
     Deployment(Box<Deployment>),
     Drain(Drain),
     Pool(Box<Pool>),
+    Split(Box<Split>),
+    Rollout(Box<Rollout>),
+    Freeze(Freeze),
 }
 
 /// A resource with the metadata that the control plane adds.
@@ -224,6 +233,7 @@ impl Policy {
             prompt_cache: PromptCache::default(),
             aliases: Rare::default(),
             keep_responses_seconds: None,
+            fallbacks: false,
         }
     }
 
@@ -247,7 +257,13 @@ impl Model {
     pub const STALL_SECONDS: u32 = 30;
 
     pub fn named(name: ModelName) -> Self {
-        Self { name, first_token_seconds: None, stall_seconds: None }
+        Self {
+            name,
+            first_token_seconds: None,
+            stall_seconds: None,
+            fallbacks: Rare::default(),
+            long_context: None,
+        }
     }
 }
 
@@ -275,6 +291,9 @@ impl Resource {
             Self::Deployment(deployment) => ResourceId::Deployment(deployment.model.clone()),
             Self::Drain(drain) => ResourceId::Drain(drain.scope.clone()),
             Self::Pool(pool) => ResourceId::Pool(pool.key.clone()),
+            Self::Split(split) => ResourceId::Split(split.model.clone()),
+            Self::Rollout(rollout) => ResourceId::Rollout(rollout.model.clone()),
+            Self::Freeze(_) => ResourceId::Freeze,
         }
     }
 
@@ -291,6 +310,9 @@ impl Resource {
             Self::Deployment(_) => Kind::Deployment,
             Self::Drain(_) => Kind::Drain,
             Self::Pool(_) => Kind::Pool,
+            Self::Split(_) => Kind::Split,
+            Self::Rollout(_) => Kind::Rollout,
+            Self::Freeze(_) => Kind::Freeze,
         }
     }
 }

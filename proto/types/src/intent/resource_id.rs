@@ -25,6 +25,9 @@ pub enum Kind {
     Deployment,
     Drain,
     Pool,
+    Split,
+    Rollout,
+    Freeze,
 }
 
 /// Names one resource.
@@ -43,14 +46,20 @@ pub enum ResourceId {
     Deployment(ModelName),
     Drain(DrainScope),
     Pool(PoolKey),
+    Split(ModelName),
+    Rollout(ModelName),
+    /// There is only `freeze/cluster`.
+    Freeze,
 }
 
-/// The replicas of one model in one region: `<region>/<model>`.
+/// The replicas of one model in one region: `<region>/<model>`, with `~<track>` unless that is 0.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PoolKey {
     pub region: RegionName,
     pub model: ModelName,
+    /// Versions that run side by side each have one. A version keeps its number when it is promoted.
+    pub track: u8,
 }
 
 /// Node names are unique within a region only.
@@ -89,12 +98,15 @@ crate::text_enum! { Kind {
     Deployment: "deployment",
     Drain: "drain",
     Pool: "pool",
+    Split: "split",
+    Rollout: "rollout",
+    Freeze: "freeze",
 } }
 
 impl Kind {
-    /// The kinds that operators write.
+    /// The kinds that belong into the files of operators. The leader changes the others.
     pub fn of_operators() -> impl Iterator<Item = Self> {
-        Self::ALL.into_iter().filter(|kind| *kind != Self::Pool)
+        Self::ALL.into_iter().filter(|kind| !matches!(kind, Self::Pool | Self::Rollout))
     }
 
     /// The kind in `<kind>` or `<kind>/<name>`, if this release knows it.
@@ -118,6 +130,9 @@ impl ResourceId {
             Self::Deployment(_) => Kind::Deployment,
             Self::Drain(_) => Kind::Drain,
             Self::Pool(_) => Kind::Pool,
+            Self::Split(_) => Kind::Split,
+            Self::Rollout(_) => Kind::Rollout,
+            Self::Freeze => Kind::Freeze,
         }
     }
 }
@@ -132,10 +147,13 @@ impl fmt::Display for ResourceId {
             Self::Policy(name) => name.fmt(f),
             Self::Tenant(name) => name.fmt(f),
             Self::Key(id) => id.fmt(f),
-            Self::Model(name) | Self::Deployment(name) => name.fmt(f),
+            Self::Model(name) | Self::Deployment(name) | Self::Split(name) | Self::Rollout(name) => {
+                name.fmt(f)
+            }
             Self::Version(version) => version.fmt(f),
             Self::Drain(scope) => scope.fmt(f),
             Self::Pool(key) => key.fmt(f),
+            Self::Freeze => f.write_str(WHOLE_CLUSTER),
         }
     }
 }
@@ -165,6 +183,9 @@ impl FromStr for ResourceId {
             Kind::Deployment => parse(name).map(Self::Deployment),
             Kind::Drain => parse(name).map(Self::Drain),
             Kind::Pool => parse(name).map(Self::Pool),
+            Kind::Split => parse(name).map(Self::Split),
+            Kind::Rollout => parse(name).map(Self::Rollout),
+            Kind::Freeze => (name == WHOLE_CLUSTER).then_some(Self::Freeze).ok_or(()),
         };
         id.map_err(bad)
     }
@@ -190,7 +211,8 @@ impl FromStr for NodeKey {
 
 impl fmt::Display for PoolKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.region, self.model)
+        write!(f, "{}/{}", self.region, self.model)?;
+        if self.track > 0 { write!(f, "~{}", self.track) } else { Ok(()) }
     }
 }
 
@@ -200,7 +222,12 @@ impl FromStr for PoolKey {
     fn from_str(text: &str) -> Result<Self, BadResourceId> {
         let parse = || {
             let (region, model) = text.split_once('/')?;
-            Some(Self { region: region.parse().ok()?, model: model.parse().ok()? })
+            let (model, track) = model.split_once('~').unwrap_or((model, "0"));
+            Some(Self {
+                region: region.parse().ok()?,
+                model: model.parse().ok()?,
+                track: track.parse().ok()?,
+            })
         };
         parse().ok_or_else(|| bad(text, "<region>/<model>"))
     }
@@ -241,6 +268,7 @@ fn bad(text: &str, shape: &'static str) -> BadResourceId {
     BadResourceId { text: text.chars().take(TEXT_SHOWN_MAX).collect(), shape }
 }
 
+const WHOLE_CLUSTER: &str = "cluster";
 /// Error messages quote at most this much of the input.
 const TEXT_SHOWN_MAX: usize = 160;
 
@@ -264,6 +292,10 @@ mod tests {
             "drain/us-east",
             "drain/us-east/n1",
             "pool/us-east/meta/llama:8b",
+            "pool/us-east/meta/llama:8b~2",
+            "split/meta/llama:8b",
+            "rollout/meta/llama:8b",
+            "freeze/cluster",
         ];
         for text in texts {
             let id: ResourceId = text.parse().unwrap();

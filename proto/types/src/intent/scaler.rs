@@ -77,6 +77,17 @@ impl Scaler {
             _ => self == other,
         }
     }
+
+    /// Makes it control another workload or group. The other scalers name none.
+    pub(super) fn aim_at(&mut self, target: &str) {
+        match self {
+            Self::Kubernetes(
+                Kubernetes { deployment: Some(name), .. } | Kubernetes { leader_worker_set: Some(name), .. },
+            )
+            | Self::Aws(Aws { group: name, .. }) => target.clone_into(name),
+            Self::Kubernetes(_) | Self::Keda(_) | Self::Webhook(_) => {}
+        }
+    }
 }
 
 impl fmt::Display for Scaler {

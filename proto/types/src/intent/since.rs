@@ -9,10 +9,11 @@
 use super::scaler::{Aws, Keda, Kubernetes, Webhook};
 use super::{
     Agent, Deployment, Dialect, Drain, DrainScope, EngineKind, EnginePriority, EngineSettings, External,
-    Fault, Fixed, Hosted, Key, Kind, Launch, Learned, Limits, Location, Model, NearAction, NearLimit, Needs,
-    Node, NodeKey, NodeKind, OnStale, OpenAiServer, Operation, Placement, Policy, Pool, PromptCache, Reason,
-    Region, Replica, ReplicaSpec, ReplicaState, Resource, ResourceId, Resume, Scaler, Scaling, Supervision,
-    Tenant, Version, Weights, Zone,
+    Fault, Finding, Fixed, Freeze, Golden, Hosted, Key, Kind, Launch, Learned, Limits, Location, Milestone,
+    Model, ModelFile, NearAction, NearLimit, Needs, Node, NodeKey, NodeKind, OnStale, OpenAiServer,
+    Operation, Placement, Policy, Pool, PoolKey, PromptCache, Reason, Region, Replica, ReplicaSpec,
+    ReplicaState, Resource, ResourceId, Resume, Rollout, RolloutSettings, RolloutState, Scaler, Scaling,
+    Share, Split, Supervision, Tenant, Version, VersionEngine, Weights, Zone,
 };
 use crate::name::is_label;
 use crate::{ClusterVersion, Engine, Price, Priority};
@@ -48,11 +49,20 @@ impl Since {
     }
 
     fn node(self, Node { key: NodeKey { region: _, node: _ }, zone: _, kind }: &Node) -> Self {
-        let OpenAiServer { location, models: _, served_as, slots: _, secret: _, key, dialect, quirks } =
-            match kind {
-                NodeKind::Agent(Agent { ingress: _, server_name: _ }) => return self,
-                NodeKind::OpenAi(server) => server,
-            };
+        let OpenAiServer {
+            location,
+            models: _,
+            served_as,
+            slots: _,
+            secret: _,
+            key,
+            dialect,
+            quirks,
+            version,
+        } = match kind {
+            NodeKind::Agent(Agent { ingress: _, server_name: _ }) => return self,
+            NodeKind::OpenAi(server) => server,
+        };
         let is_hosted = match location {
             Location::Url(_) => false,
             Location::Hosted(hosted) => {
@@ -80,6 +90,7 @@ impl Since {
             .or(is_hosted, "kind", ClusterVersion::HOSTS_SERVERS)
             .or(is_pinned, "dialect", ClusterVersion::PINS_DIALECTS)
             .or(!quirks.is_empty(), "quirks", ClusterVersion::PINS_DIALECTS)
+            .or(version.is_some(), "version", ClusterVersion::ROLLS_OUT)
     }
 
     fn policy(self, policy: &Policy) -> Self {
@@ -100,11 +111,76 @@ impl Since {
             prompt_cache: cache @ (PromptCache::Tenant | PromptCache::Shared),
             aliases,
             keep_responses_seconds,
+            fallbacks,
         } = policy;
         self.or(!aliases.is_empty(), "aliases", ClusterVersion::ADAPTS_REQUESTS)
             .or(*priority != EnginePriority::Omit, "engine_priority", ClusterVersion::ADAPTS_REQUESTS)
             .or(*cache != PromptCache::Tenant, "prompt_cache", ClusterVersion::ADAPTS_REQUESTS)
             .or(keep_responses_seconds.is_some(), "keep_responses_seconds", ClusterVersion::KEEPS_RESPONSES)
+            .or(*fallbacks, "fallbacks", ClusterVersion::ROLLS_OUT)
+    }
+
+    fn version(self, version: &Version) -> Self {
+        let Version { version: _, model: _, name, source: _, origin, prefetch, price, engine, files } =
+            version;
+        let price @ Price { input: _, cached_input: _, output: _ } = price.unwrap_or_default();
+        let (None
+        | Some(VersionEngine {
+            kind: Engine::Vllm | Engine::LlamaCpp | Engine::Sglang,
+            release: _,
+            args: _,
+            env: _,
+            gpus: _,
+            target: _,
+        })) = engine;
+        let has_files = files.values().any(|ModelFile { bytes: _, digest: _ }| true);
+        self.or(price.has_picos(), "price", ClusterVersion::TAKES_USUAL_VALUES)
+            .or(name.is_some(), "name", ClusterVersion::ROLLS_OUT)
+            .or(origin.is_some(), "origin", ClusterVersion::ROLLS_OUT)
+            .or(!prefetch.is_empty(), "prefetch", ClusterVersion::ROLLS_OUT)
+            .or(engine.is_some(), "engine", ClusterVersion::ROLLS_OUT)
+            .or(has_files, "files", ClusterVersion::ROLLS_OUT)
+    }
+
+    fn split(self, Split { model: _, shares, by_tenant: _, shadow, pins: _ }: &Split) -> Self {
+        shares.iter().chain(shadow).fold(self, |since, Share { version: _, percent: _ }| since)
+    }
+
+    fn rollout(self, rollout: &Rollout) -> Self {
+        let Rollout {
+            model: _,
+            from: _,
+            to: _,
+            regions: _,
+            started_unix_ms: _,
+            state:
+                RolloutState::Running
+                | RolloutState::Paused
+                | RolloutState::Promoted
+                | RolloutState::RolledBack
+                | RolloutState::Aborted,
+            stage: _,
+            percents: _,
+            settings:
+                RolloutSettings {
+                    steps: _,
+                    step_seconds: _,
+                    start_seconds: _,
+                    tolerance_per_million: _,
+                    slowdown_percent: _,
+                    golden,
+                },
+            timeline,
+            evidence,
+        } = rollout;
+        let finding = |since: Self, finding: &Finding| {
+            let Finding { measure: _, new_bad: _, new_attempts: _, old_bad: _, old_attempts: _, verdict: _ } =
+                finding;
+            since
+        };
+        let since = golden.iter().fold(self, |since, Golden { prompt: _, expect: _ }| since);
+        let since = timeline.iter().fold(since, |since, Milestone { unix_ms: _, text: _ }| since);
+        evidence.iter().fold(since, finding)
     }
 
     fn deployment(self, deployment: &Deployment) -> Self {
@@ -135,6 +211,7 @@ impl Since {
     fn engine(self, engine: &EngineSettings) -> Self {
         let EngineSettings {
             kind: kind @ (EngineKind::BuiltIn | EngineKind::Vllm | EngineKind::Sglang | EngineKind::LlamaCpp),
+            release,
             args,
             env,
             sleep,
@@ -151,6 +228,7 @@ impl Since {
             .or(*sleep, "engine.sleep", ClusterVersion::SCALES)
             .or(start_seconds.is_some(), "engine.start_seconds", ClusterVersion::SCALES)
             .or(hang_seconds.is_some(), "engine.hang_seconds", ClusterVersion::SCALES)
+            .or(release.is_some(), "engine.release", ClusterVersion::ROLLS_OUT)
     }
 
     fn needs(self, needs: &Needs) -> Self {
@@ -194,6 +272,7 @@ impl Since {
     fn pool(self, pool: &Pool) -> Self {
         let Pool {
             key: _,
+            version,
             scaler,
             wanted: _,
             tenants: _,
@@ -220,7 +299,8 @@ impl Since {
             } = replica;
             since
         };
-        replicas.iter().fold(specs.iter().fold(scaler.iter().fold(self, Self::scaler), spec), replica)
+        let since = self.or(version.is_some(), "version", ClusterVersion::ROLLS_OUT);
+        replicas.iter().fold(specs.iter().fold(scaler.iter().fold(since, Self::scaler), spec), replica)
     }
 }
 
@@ -238,6 +318,7 @@ impl Kind {
             | Self::Deployment
             | Self::Drain => ClusterVersion::FIRST,
             Self::Pool => ClusterVersion::SCALES,
+            Self::Split | Self::Rollout | Self::Freeze => ClusterVersion::ROLLS_OUT,
         }
     }
 }
@@ -248,6 +329,9 @@ impl ResourceId {
         match self {
             Self::Policy(name) => since.name("name", name.as_str()),
             Self::Tenant(name) => since.name("name", name.as_str()),
+            Self::Pool(PoolKey { region: _, model: _, track }) => {
+                since.or(*track > 0, "pool", ClusterVersion::ROLLS_OUT)
+            }
             Self::Region(_)
             | Self::Zone(_, _)
             | Self::Node(_)
@@ -255,7 +339,9 @@ impl ResourceId {
             | Self::Model(_)
             | Self::Version(_)
             | Self::Deployment(_)
-            | Self::Pool(_)
+            | Self::Split(_)
+            | Self::Rollout(_)
+            | Self::Freeze
             | Self::Drain(DrainScope::Region(_) | DrainScope::Node(_)) => since,
         }
     }
@@ -267,8 +353,21 @@ impl Resource {
         match self {
             Self::Region(Region { name: _, latitude_e6: _, longitude_e6: _ })
             | Self::Zone(Zone { region: _, name: _ })
-            | Self::Model(Model { name: _, first_token_seconds: _, stall_seconds: _ })
+            | Self::Freeze(Freeze { reason: _, until_unix_ms: _ })
             | Self::Drain(Drain { scope: _, reason: _, until_unix_ms: _ }) => since,
+            Self::Model(Model {
+                name: _,
+                first_token_seconds: _,
+                stall_seconds: _,
+                fallbacks,
+                long_context,
+            }) => since.or(!fallbacks.is_empty(), "fallbacks", ClusterVersion::ROLLS_OUT).or(
+                long_context.is_some(),
+                "long_context",
+                ClusterVersion::ROLLS_OUT,
+            ),
+            Self::Split(split) => since.split(split),
+            Self::Rollout(rollout) => since.rollout(rollout),
             Self::Node(node) => since.node(node),
             Self::Policy(policy) => since.policy(policy),
             Self::Tenant(Tenant { name: _, policy, limits, model_limits }) => {
@@ -278,11 +377,7 @@ impl Resource {
             Self::Key(Key { id: _, tenant, hash: _, expires_unix_ms: _, models: _, limits }) => {
                 since.name("tenant", tenant.as_str()).limits(limits)
             }
-            Self::Version(version) => {
-                let Version { version: _, model: _, source: _, price } = &**version;
-                let price @ Price { input: _, cached_input: _, output: _ } = price.unwrap_or_default();
-                since.or(price.has_picos(), "price", ClusterVersion::TAKES_USUAL_VALUES)
-            }
+            Self::Version(version) => since.version(version),
             Self::Deployment(deployment) => since.deployment(deployment),
             Self::Pool(pool) => since.pool(pool),
         }

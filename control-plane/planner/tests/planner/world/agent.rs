@@ -109,6 +109,7 @@ impl Agent {
             ReplicaReport {
                 name: (!is_per_node).then(|| name.clone()),
                 model: is_per_node.then(|| process.model.clone()),
+                version: None,
                 phase: process.phase,
                 load: traffic.load(&NodeKey { region: key.region.clone(), node: name.clone() }),
                 is_woken: process.is_woken,

@@ -81,8 +81,17 @@ impl World {
             Some(stream) => stream.per_second = per_second,
             None if per_second == 0 => {}
             None => {
-                let flow =
-                    Flow { model, regions, priority, arrived: 0, served: 0, open: 0, held: 0, idle_ms: 0 };
+                let flow = Flow {
+                    model,
+                    version: None,
+                    regions,
+                    priority,
+                    arrived: 0,
+                    served: 0,
+                    open: 0,
+                    held: 0,
+                    idle_ms: 0,
+                };
                 self.traffic.streams.push(Stream { origin, per_second, flow, held: Vec::new() });
             }
         }
@@ -158,6 +167,7 @@ impl Traffic {
             queued: Some(self.load(&server.key).queued),
         };
         Demand {
+            evidence: Vec::new(),
             boot: 1,
             uptime_ms: second * 1_000,
             flows: self.streams.iter().filter(|it| it.origin == *region).map(|it| it.flow.clone()).collect(),

@@ -2,7 +2,9 @@
 
 use super::{Agent, Location, Node, NodeKind, OpenAiServer};
 use crate::intent::{Dialect, Hosted, Launch, NodeKey, Supervision};
-use crate::{BaseUrl, Engine, ModelName, NodeName, SecretName, ServedName, ServerKey, ZoneName};
+use crate::{
+    BaseUrl, Engine, ModelName, ModelVersion, NodeName, SecretName, ServedName, ServerKey, ZoneName,
+};
 use schemars::JsonSchema;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, MapAccess, Visitor};
@@ -51,6 +53,9 @@ pub(super) struct NodeFields {
     dialect: Option<Dialect>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     quirks: Option<Vec<String>>,
+    /// The version that it serves. Absent: the deployed one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    version: Option<ModelVersion>,
 }
 
 /// An entry of `models`: `"chat"`, or `{ name = "chat", served_as = "/data/qwen" }`.
@@ -137,6 +142,7 @@ impl TryFrom<NodeFields> for Node {
             key: fields.key,
             dialect: fields.dialect.unwrap_or_default(),
             quirks: fields.quirks.unwrap_or_default(),
+            version: fields.version,
         };
         Ok(Self { key: fields.node, zone: fields.zone, kind: NodeKind::OpenAi(server) })
     }
@@ -163,6 +169,7 @@ impl NodeFields {
             ("key", self.key.is_some(), !is_agent),
             ("dialect", self.dialect.is_some(), !is_agent),
             ("quirks", self.quirks.is_some(), !is_agent),
+            ("version", self.version.is_some(), !is_agent),
         ];
         fields.into_iter().find(|(_, is_set, belongs)| *is_set && !belongs).map(|(field, ..)| field)
     }
@@ -232,6 +239,7 @@ impl From<Node> for NodeFields {
             key: None,
             dialect: None,
             quirks: None,
+            version: None,
         };
         match kind {
             NodeKind::Agent(Agent { ingress, server_name }) => {
@@ -247,7 +255,9 @@ impl From<Node> for NodeFields {
                 key,
                 dialect,
                 quirks,
+                version,
             }) => {
+                fields.version = version;
                 let field = |name| match served_as.get(&name).cloned() {
                     Some(served_as) => ModelField::Renamed(Renamed { name, served_as }),
                     None => ModelField::Name(name),

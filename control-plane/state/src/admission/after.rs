@@ -1,0 +1,85 @@
+//! The resources as they would be after a write.
+
+use crate::state::State;
+use std::collections::BTreeMap;
+use types::intent::{
+    Deployment, Kind, OpenAiServer, Operation, Resource, ResourceId, Rollout, Split, Version, Write,
+};
+use types::{ModelName, ModelVersion};
+
+pub(super) struct After<'a> {
+    pub(super) state: &'a State,
+    /// `None` for those that it deletes.
+    pub(super) written: BTreeMap<ResourceId, Option<&'a Resource>>,
+}
+
+macro_rules! of_kind {
+    ($kind:ident, $resource:expr) => {
+        match $resource {
+            Some(Resource::$kind(it)) => Some(&**it),
+            _ => None,
+        }
+    };
+}
+
+impl<'a> After<'a> {
+    pub(super) fn new(state: &'a State, write: &'a Write) -> Self {
+        let entry = |operation: &'a Operation| match operation {
+            Operation::Put(resource) => (resource.id(), Some(resource)),
+            Operation::Delete(id) => (id.clone(), None),
+        };
+        Self { state, written: write.changes.iter().map(|change| entry(&change.operation)).collect() }
+    }
+
+    pub(super) fn get(&self, id: &ResourceId) -> Option<&'a Resource> {
+        self.written.get(id).copied().unwrap_or_else(|| self.stored(id))
+    }
+
+    pub(super) fn version(&self, version: ModelVersion) -> Option<&'a Version> {
+        of_kind!(Version, self.get(&ResourceId::Version(version)))
+    }
+
+    pub(super) fn deployment(&self, model: &ModelName) -> Option<&'a Deployment> {
+        of_kind!(Deployment, self.get(&ResourceId::Deployment(model.clone())))
+    }
+
+    pub(super) fn deployed_version(&self, model: &ModelName) -> ModelVersion {
+        self.deployment(model).map_or_else(|| ModelVersion::of_servers(model), Deployment::served_version)
+    }
+
+    pub(super) fn split(&self, model: &ModelName) -> Option<&'a Split> {
+        of_kind!(Split, self.get(&ResourceId::Split(model.clone())))
+    }
+
+    pub(super) fn rollout(&self, model: &ModelName) -> Option<&'a Rollout> {
+        of_kind!(Rollout, self.get(&ResourceId::Rollout(model.clone())))
+    }
+
+    pub(super) fn rollout_before(&self, model: &ModelName) -> Option<&'a Rollout> {
+        of_kind!(Rollout, self.stored(&ResourceId::Rollout(model.clone())))
+    }
+
+    pub(super) fn deployments(&self) -> impl Iterator<Item = &'a Deployment> {
+        self.all(Kind::Deployment).filter_map(|resource| of_kind!(Deployment, Some(resource)))
+    }
+
+    pub(super) fn versions_of(&self, model: &ModelName) -> impl Iterator<Item = &'a Version> {
+        let versions = self.all(Kind::Version).filter_map(|resource| of_kind!(Version, Some(resource)));
+        versions.filter(move |version| version.model == *model)
+    }
+
+    pub(super) fn servers_of(&self, model: &ModelName) -> impl Iterator<Item = &'a OpenAiServer> {
+        let servers = self.all(Kind::Node).filter_map(|resource| of_kind!(Node, Some(resource))?.server());
+        servers.filter(move |server| server.models.contains(model))
+    }
+
+    fn stored(&self, id: &ResourceId) -> Option<&'a Resource> {
+        self.state.get(id).map(|stored| &stored.resource)
+    }
+
+    fn all(&self, kind: Kind) -> impl Iterator<Item = &'a Resource> {
+        let stored = self.state.of_kind(kind).map(|stored| &stored.resource);
+        let written = self.written.values().flatten().copied().filter(move |it| it.kind() == kind);
+        stored.filter(|it| !self.written.contains_key(&it.id())).chain(written)
+    }
+}

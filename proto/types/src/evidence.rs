@@ -1,0 +1,91 @@
+//! What edges see of the two versions of a rollout. It travels with their [`Demand`](crate::fleet::Demand).
+
+use crate::{ModelName, NodeKey, RegionName, UnixMs};
+use serde::{Deserialize, Serialize};
+
+/// About one second at one edge. Each report repeats the last few, so that a voter misses none and counts none twice.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Batch {
+    pub sequence: u64,
+    pub trials: Vec<Trial>,
+}
+
+/// The requests of one rollout that belong to one region.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trial {
+    pub model: ModelName,
+    pub started_unix_ms: UnixMs,
+    pub region: RegionName,
+    /// The chance with which each of them was drawn for the new version.
+    pub percent: u8,
+    pub rows: Vec<Row>,
+    pub faults: Vec<Fault>,
+}
+
+/// The attempts that have ended at one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Row {
+    pub node: NodeKey,
+    pub arm: Arm,
+    /// In the order of [`Measure::ALL`].
+    pub counts: Vec<Count>,
+    /// A connection to it was refused or has broken.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_lost: bool,
+}
+
+/// The attempts to which a measure applies, and the bad ones among them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Count(pub u32, pub u32);
+
+/// One bad attempt, by a measure that is not about time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fault {
+    /// Its index in the rows of the trial.
+    pub row: u32,
+    /// Its index in [`Measure::ALL`].
+    pub measure: u8,
+    /// A hash that is the same at all edges.
+    pub conversation: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Arm {
+    Old,
+    New,
+}
+
+/// A way in which an attempt can be bad. New ones go last, because reports name them by their position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Measure {
+    /// An error or a timeout, before the first token or after it.
+    Failed,
+    /// A status of 4xx.
+    Rejected,
+    Empty,
+    /// It has ended for its length, before the client's limit.
+    Cut,
+    FirstToken,
+    /// The longest time between two tokens.
+    Gap,
+    /// It has missed a golden prompt that the other version has not.
+    Golden,
+}
+
+crate::text_enum! { Measure {
+    Failed: "failed",
+    Rejected: "rejected",
+    Empty: "empty",
+    Cut: "cut",
+    FirstToken: "first-token",
+    Gap: "gap",
+    Golden: "golden",
+} }
+
+impl Measure {
+    pub fn is_timed(self) -> bool {
+        matches!(self, Self::FirstToken | Self::Gap)
+    }
+}
