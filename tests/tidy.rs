@@ -16,6 +16,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("routing", "edge/routing", true, &["types"]),
     ("stock", "edge/stock", true, &["types", "openai"]),
     ("quota", "quota", true, &["types"]),
+    ("rollout", "rollout", true, &["types"]),
     ("disk", "disk", false, &[]),
     ("outbound", "outbound", false, &[]),
     ("daemon", "daemon", false, &[]),
@@ -37,14 +38,17 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         // Backups go to the same object stores as usage records. The admin API calls what the command line calls.
         &[
             "types", "proto", "identity", "client", "operator", "quota", "state", "metering", "raft",
-            "usage", "daemon", "planner", "scalers",
+            "usage", "daemon", "planner", "scalers", "rollout",
         ],
     ),
     (
         "edge",
         "edge",
         false,
-        &["types", "openai", "proto", "identity", "routing", "stock", "quota", "client", "usage", "daemon"],
+        &[
+            "types", "openai", "proto", "identity", "routing", "stock", "quota", "client", "usage", "daemon",
+            "rollout",
+        ],
     ),
     // It reads the metrics of stock engines as edges do, to restart those that hang.
     (

@@ -1,0 +1,285 @@
+//! Weighs the evidence of one rollout. The tests assume that bad events are independent, and attempts are not:
+//!
+//! | What fails together | How it counts |
+//! |---|---|
+//! | the turns and retries of a conversation | once. Conversations are drawn at random, so that is exact |
+//! | all requests at a replica that dies | once in ten seconds |
+//! | all requests at a replica that is slow for a while | as one event, or a fraction of one, in ten seconds |
+//!
+//! A test that has seen hours of good news needs as much bad news. So further ones start at each step and every 15
+//! minutes. They share [`ALPHA`] with those of all other regions and measures.
+
+use crate::statistics::{Rate, Worse, is_tolerable};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+use types::evidence::{Arm, Count, Measure, Trial};
+use types::intent::{Finding, Rollout};
+use types::{Monotonic, NodeKey, RegionName};
+
+#[derive(Debug)]
+pub(crate) struct Judge {
+    stage: u32,
+    regions: BTreeMap<RegionName, Region>,
+    /// How many tests each measure has started.
+    tests: [u32; MEASURES],
+    /// Faults wait here until it is known whether their replica has died.
+    held: VecDeque<Held>,
+    losses: BTreeMap<Replica, Loss>,
+    conversations: Recent,
+    window_since: Monotonic,
+    /// The first measure by which the new version was proven to be worse, and where.
+    pub(crate) worse: Option<(Measure, RegionName)>,
+    /// Since when the new version could have started in the current region.
+    pub(crate) starting_since: Monotonic,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Region {
+    percent: u8,
+    /// Since when it has that.
+    pub(crate) since: Monotonic,
+    /// Of this step, for the old version and the new one.
+    rates: [[Rate; 2]; MEASURES],
+    /// The newest first, with the time at which each began.
+    tests: [VecDeque<(Monotonic, Worse)>; MEASURES],
+    /// First tokens and gaps of the current ten seconds.
+    window: BTreeMap<(Measure, Replica), Rate>,
+}
+
+type Replica = (NodeKey, Arm);
+
+#[derive(Debug)]
+struct Held {
+    at: Monotonic,
+    region: RegionName,
+    share: f64,
+    replica: Replica,
+    measure: Measure,
+    conversation: u64,
+}
+
+#[derive(Debug)]
+struct Loss {
+    last: Monotonic,
+    counted: Option<Monotonic>,
+}
+
+/// The conversations that have been counted, in two generations.
+#[derive(Debug, Default)]
+struct Recent([BTreeSet<(Measure, u64)>; 2]);
+
+impl Judge {
+    pub(crate) fn new(now: Monotonic) -> Self {
+        let (stage, regions, tests, held, losses, conversations, worse) = Default::default();
+        Self {
+            stage,
+            regions,
+            tests,
+            held,
+            losses,
+            conversations,
+            window_since: now,
+            worse,
+            starting_since: now,
+        }
+    }
+
+    /// Begins to count again where a step has begun.
+    pub(crate) fn follow(&mut self, rollout: &Rollout, now: Monotonic) {
+        let is_new_stage = std::mem::replace(&mut self.stage, rollout.stage) != rollout.stage;
+        if is_new_stage {
+            self.starting_since = now;
+        }
+        for name in &rollout.regions {
+            let region =
+                self.regions.entry(name.clone()).or_insert(Region { since: now, ..Region::default() });
+            let golden = region.rates[Measure::Golden as usize];
+            if region.percent != rollout.percent(name) {
+                (region.percent, region.since, region.rates) =
+                    (rollout.percent(name), now, Default::default());
+            }
+            let is_tested_again = is_new_stage && rollout.step().is_some_and(|(current, _)| current == name);
+            region.rates[Measure::Golden as usize] =
+                if is_tested_again { Default::default() } else { golden };
+        }
+    }
+
+    pub(crate) fn add(&mut self, trial: &Trial, now: Monotonic) {
+        let Some(region) = self.regions.get_mut(&trial.region) else { return };
+        for row in &trial.rows {
+            let replica = (row.node.clone(), row.arm);
+            if row.is_lost {
+                self.losses.entry(replica.clone()).or_insert(Loss { last: now, counted: None }).last = now;
+            }
+            for (measure, Count(attempts, bad)) in Measure::ALL.into_iter().zip(row.counts.iter().copied()) {
+                let add = |rate: &mut Rate| {
+                    *rate = Rate {
+                        attempts: rate.attempts + u64::from(attempts),
+                        bad: rate.bad + u64::from(bad),
+                    };
+                };
+                if trial.percent == region.percent || measure == Measure::Golden {
+                    add(&mut region.rates[measure as usize][row.arm as usize]);
+                }
+                if measure.is_timed() && attempts > 0 {
+                    add(region.window.entry((measure, replica.clone())).or_default());
+                }
+            }
+        }
+        let held = trial.faults.iter().filter_map(|fault| {
+            let (row, measure) =
+                (trial.rows.get(fault.row as usize)?, *Measure::ALL.get(usize::from(fault.measure))?);
+            Some(Held {
+                at: now,
+                region: trial.region.clone(),
+                share: f64::from(trial.percent.clamp(1, 99)) / 100.0,
+                replica: (row.node.clone(), row.arm),
+                measure,
+                conversation: fault.conversation,
+            })
+        });
+        self.held.extend(held.take(HELD_MAX.saturating_sub(self.held.len())));
+    }
+
+    /// Feeds the tests with what is due.
+    pub(crate) fn weigh(&mut self, now: Monotonic) {
+        while let Some(fault) = self.held.pop_front_if(|fault| now.since(fault.at) >= LOSS_KNOWN_IN) {
+            if self.is_independent(&fault, now) {
+                let new = f64::from(fault.replica.1 == Arm::New);
+                self.test(&fault.region, fault.measure, (fault.share, new, 1.0 - new), now);
+            }
+        }
+        self.losses.retain(|_, loss| now.since(loss.last) < WINDOW + LOSS_KNOWN_IN);
+        if now.since(self.window_since) >= WINDOW {
+            self.window_since = now;
+            for name in Vec::from_iter(self.regions.keys().cloned()) {
+                self.close_window(&name, now);
+            }
+        }
+    }
+
+    pub(crate) fn region(&self, name: &RegionName) -> Option<&Region> {
+        self.regions.get(name)
+    }
+
+    /// One row for each measure that has attempts.
+    pub(crate) fn findings(&self, rollout: &Rollout, name: &RegionName) -> Vec<Finding> {
+        let Some(region) = self.regions.get(name) else { return Vec::new() };
+        let finding = |measure: Measure| {
+            let [old, new] = region.rates[measure as usize];
+            let verdict = match self.worse == Some((measure, name.clone())) {
+                true => "worse",
+                false if region.has_passed(measure, rollout) => "passed",
+                false => "not enough yet",
+            };
+            (old.attempts + new.attempts > 0).then(|| Finding {
+                measure: measure.to_string(),
+                new_bad: new.bad,
+                new_attempts: new.attempts,
+                old_bad: old.bad,
+                old_attempts: old.attempts,
+                verdict: verdict.to_owned(),
+            })
+        };
+        Measure::ALL.into_iter().filter_map(finding).collect()
+    }
+
+    fn is_independent(&mut self, fault: &Held, now: Monotonic) -> bool {
+        let loss = self.losses.get_mut(&fault.replica).filter(|_| fault.measure == Measure::Failed);
+        if let Some(loss) = loss {
+            if loss.counted.is_some_and(|at| now.since(at) < WINDOW) {
+                return false;
+            }
+            loss.counted = Some(now);
+        }
+        self.conversations.insert((fault.measure, fault.conversation))
+    }
+
+    /// Each replica counts the same, however many attempts it had.
+    fn close_window(&mut self, name: &RegionName, now: Monotonic) {
+        let window = self.regions.get_mut(name).map(|it| std::mem::take(&mut it.window)).unwrap_or_default();
+        for measure in Measure::ALL.into_iter().filter(|measure| measure.is_timed()) {
+            let [(old_replicas, old), (new_replicas, new)] = [Arm::Old, Arm::New].map(|arm| {
+                let own = window.iter().filter(|((of, replica), _)| *of == measure && replica.1 == arm);
+                own.fold((0.0, 0.0), |(replicas, bad), (_, rate)| (replicas + 1.0, bad + rate.share()))
+            });
+            if old_replicas > 0.0 && new_replicas > 0.0 && old + new > 0.0 {
+                self.test(name, measure, (new_replicas / (old_replicas + new_replicas), new, old), now);
+            }
+        }
+    }
+
+    fn test(
+        &mut self,
+        name: &RegionName,
+        measure: Measure,
+        (share, new, old): (f64, f64, f64),
+        now: Monotonic,
+    ) {
+        let Some(region) = self.regions.get_mut(name) else { return };
+        let (tests, started) = (&mut region.tests[measure as usize], &mut self.tests[measure as usize]);
+        if tests.front().is_none_or(|(began, _)| *began < region.since || now.since(*began) >= TEST_EVERY) {
+            *started += 1;
+            // The sum of 1/(k(k+1)) is 1.
+            let alpha = alpha_of(measure) / (f64::from(*started) * f64::from(*started + 1));
+            tests.push_front((now, Worse::new(alpha)));
+            tests.truncate(TESTS_MAX);
+        }
+        tests.iter_mut().for_each(|(_, test)| test.add(share, new, old));
+        if tests.iter().any(|(_, test)| test.is_proven()) {
+            self.worse.get_or_insert((measure, name.clone()));
+        }
+    }
+}
+
+impl Region {
+    /// Of both versions, in this step.
+    pub(crate) fn attempts(&self) -> [u64; 2] {
+        self.rates[Measure::Failed as usize].map(|rate| rate.attempts)
+    }
+
+    pub(crate) fn has_passed(&self, measure: Measure, rollout: &Rollout) -> bool {
+        let (settings, [old, new]) = (&rollout.settings, self.rates[measure as usize]);
+        if measure == Measure::Golden {
+            // Engines are not quite deterministic, so a prompt may be missed in one round of ten.
+            let rounds = new.attempts / settings.golden.len().max(1) as u64;
+            return rounds > 0 && new.bad <= old.bad + rounds / 10;
+        }
+        // As a share of all attempts, so that a measure which applies to few does not hold the step up.
+        let [all_old, all_new] = self.attempts();
+        let of_all = |rate: Rate, all: u64| Rate { attempts: rate.attempts.max(all), ..rate };
+        is_tolerable(
+            of_all(new, all_new),
+            of_all(old, all_old),
+            f64::from(settings.tolerance_per_million) / 1e6,
+        )
+    }
+}
+
+impl Recent {
+    /// Returns true if it is new.
+    fn insert(&mut self, entry: (Measure, u64)) -> bool {
+        let [newer, older] = &mut self.0;
+        if newer.len() >= CONVERSATIONS_MAX {
+            *older = std::mem::take(newer);
+        }
+        newer.insert(entry) && !older.contains(&entry)
+    }
+}
+
+/// Errors get half, because they do most harm and are seen soonest.
+fn alpha_of(measure: Measure) -> f64 {
+    ALPHA / 2.0 / if measure == Measure::Failed { 1.0 } else { (MEASURES - 1) as f64 }
+}
+
+/// The chance that a version which is as good as the old one is rolled back, however long its rollout takes.
+const ALPHA: f64 = 0.001;
+const MEASURES: usize = Measure::ALL.len();
+const TEST_EVERY: Duration = Duration::from_secs(900);
+/// Four hours of them.
+const TESTS_MAX: usize = 16;
+const WINDOW: Duration = Duration::from_secs(10);
+/// A dying engine may send errors for a moment before it closes its port.
+const LOSS_KNOWN_IN: Duration = Duration::from_secs(2);
+const HELD_MAX: usize = 100_000;
+const CONVERSATIONS_MAX: usize = 50_000;

@@ -1,0 +1,93 @@
+//! How often the judge is wrong, and how soon it is right. With `RHUMB_LONG=1 … --no-capture`, these print the table in
+//! docs/rollouts.md.
+
+#![allow(clippy::print_stdout, reason = "the figures are a result")]
+
+use crate::world::World;
+use rollout::tally::End;
+use types::intent::RolloutState;
+
+fn runs(short: u64, long: u64) -> u64 {
+    if std::env::var_os("RHUMB_LONG").is_some() { long } else { short }
+}
+
+/// The attempts of the new version until each rollback, in order. Each must name `why`.
+fn until_rollback(name: &str, runs: u64, why: &str, spoil: impl Fn(&mut World)) -> Vec<u64> {
+    let run = |seed| {
+        let mut world = World::new(seed);
+        spoil(&mut world);
+        let state = world.run(3_600);
+        assert!(
+            state == RolloutState::RolledBack && world.last_event().contains(why),
+            "{name}, seed {seed}: {:#?}",
+            world.rollout
+        );
+        assert_eq!(world.rollout.percents.len(), 1, "{name}, seed {seed}: it has reached a second region");
+        world.attempts
+    };
+    let mut attempts: Vec<u64> = (0..runs).map(run).collect();
+    attempts.sort_unstable();
+    let at = |percent: usize| attempts[(attempts.len() * percent).div_ceil(100) - 1];
+    println!(
+        "{name}: {runs} of {runs} rolled back; attempts: median {}, 90th percentile {}, most {}",
+        at(50),
+        at(90),
+        at(100)
+    );
+    attempts
+}
+
+#[test]
+fn a_version_that_fails_a_tenth_of_its_attempts_is_rolled_back_within_a_hundred() {
+    let attempts =
+        until_rollback("10 % fail", 100, "more attempts fail in us", |it| it.versions[1].bad.0 = 0.1);
+    assert!(attempts[89] <= 100, "{attempts:?}");
+}
+
+#[test]
+fn each_kind_of_regression_is_rolled_back_in_the_first_region() {
+    let runs = runs(3, 100);
+    until_rollback("all fail", runs, "fail", |it| it.versions[1].bad.0 = 1.0);
+    until_rollback("2 % fail", runs, "fail", |it| it.versions[1].bad.0 = 0.02);
+    until_rollback("10 % crash it", runs, "fail", |it| it.versions[1].bad = (0.1, End::Lost));
+    until_rollback("10 % rejected", runs, "rejected", |it| it.versions[1].bad = (0.1, End::Rejected));
+    until_rollback("10 % empty", runs, "empty", |it| it.versions[1].bad = (0.1, End::Empty));
+    until_rollback("10 % cut", runs, "cut short", |it| it.versions[1].bad = (0.1, End::Cut));
+    until_rollback("first token 5 times as late", runs, "first tokens", |it| {
+        it.versions[1].first_token_ms *= 5.0
+    });
+    until_rollback("10 % fail, beside a tenant that always does", runs, "fail", |it| {
+        (it.versions[1].bad.0, it.hopeless) = (0.1, 0.3);
+    });
+}
+
+#[test]
+fn healthy_versions_are_promoted_in_an_hour() {
+    let kinds: [(&str, fn(&mut World)); 4] = [
+        ("0.1 % of both fail", |_| {}),
+        ("3 % of both fail", |it| it.versions.iter_mut().for_each(|version| version.bad.0 = 0.03)),
+        ("a tenant and 1 % of conversations always fail", |it| (it.hopeless, it.poisoned) = (0.2, 0.01)),
+        ("each replica dies and stalls once in three hours", |it| it.mishaps = 1.0 / 10_800.0),
+    ];
+    let (runs, mut rolled_back) = (runs(1, 1_000), 0);
+    for (name, arrange) in kinds {
+        let (mut seconds, mut wrong) = (Vec::new(), Vec::new());
+        for seed in 0..runs {
+            let mut world = World::new(seed);
+            arrange(&mut world);
+            match world.run(6 * 3_600) {
+                RolloutState::Promoted => seconds.push(world.second),
+                RolloutState::RolledBack => wrong.push(format!("seed {seed}: {}", world.last_event())),
+                _ => panic!("{name}, seed {seed}: waits for {}\n{:#?}", world.waits_for(), world.standing),
+            }
+        }
+        seconds.sort_unstable();
+        let minutes = [seconds.get(seconds.len() / 2), seconds.last()].map(|it| it.map_or(0, |it| it / 60));
+        println!(
+            "{name}: {} of {runs} rolled back {wrong:?}; median and most minutes {minutes:?}",
+            wrong.len()
+        );
+        rolled_back = rolled_back.max(wrong.len() as u64);
+    }
+    assert!(rolled_back <= runs / 1_000);
+}
