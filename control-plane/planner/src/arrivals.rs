@@ -1,7 +1,7 @@
 //! Turns the counters of edges into rates. Demand is counted there, because agents see only what reached them: a full
 //! region, or one without replicas, would look calm.
 
-use crate::facts::Facts;
+use crate::facts::{Facts, Model};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +33,7 @@ pub(crate) struct ModelArrivals<'a> {
 }
 
 /// One flow at one edge.
+#[derive(Clone, Copy)]
 pub(crate) struct Sample<'a> {
     pub(crate) origin: &'a RegionName,
     pub(crate) flow: &'a Flow,
@@ -71,9 +72,9 @@ impl Meter {
 }
 
 impl Arrivals<'_> {
-    pub(crate) fn of(&self, model: &ModelName) -> ModelArrivals<'_> {
-        let samples = self.by_model.get(model).map_or(&[][..], Vec::as_slice);
-        ModelArrivals { samples, is_complete: self.is_complete }
+    pub(crate) fn of(&self, name: &ModelName, model: &Model) -> Vec<Sample<'_>> {
+        let samples = self.by_model.get(name).into_iter().flatten();
+        samples.filter(|sample| model.has(sample.flow.version)).copied().collect()
     }
 }
 
@@ -82,7 +83,7 @@ fn rates(before: Option<&Demand>, now: &Demand) -> Option<Vec<(f64, f64)>> {
     if before.is_none() && now.uptime_ms > JUST_STARTED_MS {
         return None;
     }
-    let key = |flow: &Flow| (flow.model.clone(), flow.regions.clone(), flow.priority);
+    let key = |flow: &Flow| (flow.model.clone(), flow.version, flow.regions.clone(), flow.priority);
     let earlier: BTreeMap<_, _> =
         before.iter().flat_map(|it| &it.flows).map(|flow| (key(flow), flow)).collect();
     let elapsed_ms = now.uptime_ms.saturating_sub(before.map_or(0, |before| before.uptime_ms));

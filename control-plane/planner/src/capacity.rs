@@ -32,7 +32,8 @@ pub fn capacity(facts: &Facts<'_>) -> Capacity {
                 faulty: 0,
                 unavailable: 0,
             });
-            let runs = |phase| matches!(phase, Phase::Starting | Phase::Serving | Phase::Draining);
+            let runs =
+                |phase| matches!(phase, Phase::Fetching | Phase::Starting | Phase::Serving | Phase::Draining);
             row.nodes += 1;
             row.replicas +=
                 node.replicas.iter().filter(|replica| at == 0 && runs(replica.phase)).count() as u32;

@@ -23,11 +23,22 @@ pub(crate) struct Site<'a> {
     pub(crate) members: Vec<Member>,
     /// Replicas that serve, and that the planner does not control.
     pub(crate) unmanaged: u32,
+    pub(crate) waiting_others: WaitingOthers,
     /// The replicas that are taken to serve behind an operator's node, because KEDA does not tell.
     pub(crate) assumed: u32,
     /// Of each replica that serves, and the sum over all.
     pub(crate) engines: Vec<Occupancy>,
     pub(crate) load: Occupancy,
+}
+
+/// Replicas that the planner does not control, and that do not serve.
+#[derive(Default)]
+pub(crate) struct WaitingOthers {
+    pub(crate) starting: u32,
+    pub(crate) is_fetching: bool,
+    /// Starts in a row that have failed.
+    pub(crate) failures: u32,
+    pub(crate) detail: Option<String>,
 }
 
 /// A replica of a pool, and what is known of it.
@@ -48,6 +59,7 @@ pub(crate) struct Member {
     pub(crate) is_down: bool,
     /// Its scaler says why it does not start.
     pub(crate) is_held_up: bool,
+    pub(crate) is_fetching: bool,
     /// How long it has been like this.
     pub(crate) age: Duration,
 }
@@ -155,6 +167,7 @@ impl<'a> Site<'a> {
             report: stored.and_then(|(pool, _)| facts.scalers.get(&pool.key)),
             members: Vec::new(),
             unmanaged: 0,
+            waiting_others: WaitingOthers::default(),
             assumed: 0,
             engines: Vec::new(),
             load: Occupancy::default(),
@@ -203,7 +216,8 @@ impl<'a> Site<'a> {
         let behind_keda =
             pool.filter(|_| matches!(scaler, Some(Scaler::Keda(_)))).map(|it| it.wanted.unwrap_or(1));
         let servers = model.servers.iter().filter(|server| server.key.region == *region && !is_webhook);
-        for seen in servers.filter_map(|server| reports.server(server)).chain(reports.per_node(name, region))
+        for seen in
+            servers.filter_map(|server| reports.server(server)).chain(reports.per_node(name, model, region))
         {
             self.add_load(&seen, behind_keda.is_none_or(|replicas| replicas == 1));
             if seen.phase == Phase::Serving && !seen.is_displaced {
@@ -212,6 +226,7 @@ impl<'a> Site<'a> {
                     None => self.unmanaged += 1,
                 }
             }
+            self.waiting_others.add(seen);
         }
     }
 
@@ -220,6 +235,19 @@ impl<'a> Site<'a> {
         self.load.queued += seen.load.queued;
         if seen.phase == Phase::Serving && is_one_engine {
             self.engines.push(seen.load);
+        }
+    }
+}
+
+impl WaitingOthers {
+    fn add(&mut self, Sighting { phase, detail, .. }: Sighting) {
+        self.starting += u32::from(matches!(phase, Phase::Starting | Phase::Fetching));
+        self.is_fetching |= phase == Phase::Fetching;
+        if phase == Phase::Failed {
+            self.failures = STARTS_UNTIL_FAILED;
+        }
+        if !detail.is_empty() && (phase == Phase::Failed || self.detail.is_none()) {
+            self.detail = Some(detail);
         }
     }
 }
@@ -239,6 +267,7 @@ impl Member {
             has_served,
             is_down,
             is_held_up,
+            is_fetching: false,
             age,
         }
     }
@@ -320,6 +349,11 @@ impl Census<'_> {
             _ if rests => Health::Standby,
             Phase::Serving if seen.has_faulty_gpu => Health::FaultyGpu,
             Phase::Serving => Health::Serving,
+            // Its agent says when the files stop arriving.
+            Phase::Fetching => {
+                member.is_fetching = true;
+                Health::Starting
+            }
             _ if member.is_woken => Health::Starting,
             // It has no agent that would say more.
             _ if past.has_served && member.replica.nodes.is_empty() && member.age > SILENCE_MAX => {
@@ -356,5 +390,7 @@ impl Census<'_> {
 
 /// Beyond the five seconds for which a report counts. An agent finds another voter in that time.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// An agent tries this often before it reports a failure.
+const STARTS_UNTIL_FAILED: u32 = 3;
 /// For a start that is known to be held up. A GPU that is being released or tested is free by then.
 const PROBLEM_PATIENCE: Duration = Duration::from_secs(30);

@@ -13,8 +13,8 @@ pub(crate) fn plan(round: &Reconciler<'_, '_>) -> ModelPlan {
     let is_shown = |at: &usize| round.sites[*at].placement.is_some() || round.sites[*at].stored.is_some();
     let shortfall = round.allocation.shortfall.map(|it| shortfall(round, it));
     ModelPlan {
-        model: round.name.clone(),
-        version: None,
+        model: round.track.model.clone(),
+        version: (!round.model.is_alone).then_some(round.model.version),
         engine: round.model.deployment().map(|deployment| deployment.engine.kind).unwrap_or_default(),
         wanted: drafts.iter().map(|draft| draft.target).sum(),
         reason: model_reason(round),
@@ -110,6 +110,7 @@ fn model_reason(round: &Reconciler<'_, '_>) -> String {
         None if round.need > 0.0 => "servers that the planner does not control carry the load".to_owned(),
         None if !round.memory.is_complete => "no requests are known, but reports are missing".to_owned(),
         None => "no recent requests".to_owned(),
+        Some(Cause::RegionMin) if !round.model.is_deployed => FOR_ROLLOUT.to_owned(),
         Some(Cause::RegionMin) => "the `min` of its placements".to_owned(),
         Some(cause) => general(round, cause),
     }
@@ -125,6 +126,7 @@ fn region_reason(round: &Reconciler<'_, '_>, at: usize) -> String {
             "other regions are preferred, or have the replicas".to_owned()
         }
         None => model_reason(round),
+        Some(Cause::RegionMin) if !round.model.is_deployed => FOR_ROLLOUT.to_owned(),
         Some(Cause::RegionMin) => "the `min` of its placement".to_owned(),
         Some(Cause::Demand(set)) if set != RegionSet::all(round.sites.len()) => {
             format!("for requests that must stay in {}", names(round, set))
@@ -145,6 +147,7 @@ fn region_reason(round: &Reconciler<'_, '_>, at: usize) -> String {
 /// Why the demand does not count at all.
 fn overriding(round: &Reconciler<'_, '_>) -> Option<String> {
     match round.model.scaling() {
+        None if !round.model.is_deployed => Some("this version gets no more requests".to_owned()),
         None => Some("the model is no longer scaled".to_owned()),
         Some(scaling) => scaling.paused.then(|| "scaling is paused".to_owned()),
     }
@@ -166,6 +169,10 @@ fn general(round: &Reconciler<'_, '_>, cause: Cause) -> String {
         (_, Floor::Min) => format!("the deployment's `min` is {}", scaling.min),
         (_, Floor::NotIdle) => format!("the model has not been idle for {idle} s yet"),
         (_, Floor::Unknown) => "reports of edges or agents are missing, so nothing is removed".to_owned(),
+        (_, Floor::Held) if round.facts.is_frozen() => {
+            "the cluster is frozen, so nothing is removed".to_owned()
+        }
+        (_, Floor::Held) => "nothing is removed during a rollout or a freeze, or just after one".to_owned(),
         (_, Floor::Young) => "the demand has not been watched for long enough to remove a replica".to_owned(),
     }
 }
@@ -212,13 +219,16 @@ fn wait(round: &Reconciler<'_, '_>, draft: &Draft<'_>) -> Option<String> {
 /// `None` unless it is a limit of the whole model.
 fn named(round: &Reconciler<'_, '_>, limit: Limit) -> Option<String> {
     let lost: u32 = round.drafts.iter().map(|draft| draft.count_of(&[Health::Lost])).sum();
-    let budget = round.scaling.budget_per_hour.unwrap_or_default();
+    let budget = round.model.scaling().and_then(|it| it.budget_per_hour).unwrap_or_default();
     Some(match limit {
         Limit::Max if round.scaling.fixed.is_some() => "the number is fixed".to_owned(),
         Limit::Max => format!("`max` is {}", round.scaling.max),
         Limit::Budget if lost > 0 => format!(
             "the budget is {budget} an hour, and counts lost replicas ({lost}) until their nodes are drained"
         ),
+        Limit::Budget if !round.model.is_alone => {
+            format!("the budget is {budget} an hour for all versions together")
+        }
         Limit::Budget => format!("the budget is {budget} an hour"),
         Limit::Regions => return None,
     })
@@ -233,5 +243,6 @@ fn rounded(value: f64) -> f64 {
     (value * 100.0).round() / 100.0 + 0.0
 }
 
+const FOR_ROLLOUT: &str = "the rollout needs them for its share of the traffic";
 const NEED_SHOWN_MIN: f64 = 0.05;
 const PROBLEMS_MAX: usize = 10;

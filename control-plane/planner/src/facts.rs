@@ -1,5 +1,6 @@
 //! What a round is decided from.
 
+use crate::tracks::{Parts, Track};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ pub struct Facts<'a> {
     /// Or why a scaler cannot be reached.
     pub scalers: &'a BTreeMap<PoolKey, Result<ScalerReport, String>>,
     pub now: Monotonic,
-    /// Only for the end of a fixed number. Everything else is measured with `now`, so clocks may step.
+    /// Only for the end of a fixed number or a freeze. Everything else is measured with `now`, so clocks may step.
     pub wall: UnixMs,
 }
 
@@ -28,15 +29,24 @@ pub struct Intent {
     pub(crate) revision: Revision,
     pub(crate) places: BTreeMap<RegionName, Place>,
     pub(crate) agents: BTreeMap<NodeKey, ZoneName>,
-    pub(crate) models: BTreeMap<ModelName, Model>,
+    pub(crate) models: BTreeMap<Track, Model>,
     /// The sets of regions that policies allow.
     pub(crate) residencies: BTreeSet<Vec<RegionName>>,
     drains: BTreeSet<DrainScope>,
+    frozen_until: Option<UnixMs>,
 }
 
-/// All that runs one model.
-#[derive(Debug, Default)]
+/// All that runs one version of a model.
+#[derive(Debug)]
 pub(crate) struct Model {
+    pub(crate) version: ModelVersion,
+    /// The model's name stands for this version.
+    pub(crate) is_deployed: bool,
+    /// The model has no other track.
+    pub(crate) is_alone: bool,
+    pub(crate) is_in_rollout: bool,
+    /// Of its stored pools, in nanos per hour.
+    pub(crate) cost: u64,
     pub(crate) deployment: Option<(Deployment, Revision)>,
     /// What new replicas are started with. Each pool gives it an id.
     pub(crate) spec: Option<ReplicaSpec>,
@@ -45,7 +55,7 @@ pub(crate) struct Model {
     pub(crate) servers: Vec<Server>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Server {
     pub(crate) key: NodeKey,
     pub(crate) agent: Option<NodeKey>,
@@ -53,12 +63,22 @@ pub(crate) struct Server {
 }
 
 impl Intent {
-    pub const KINDS: [Kind; 7] =
-        [Kind::Region, Kind::Node, Kind::Policy, Kind::Version, Kind::Deployment, Kind::Drain, Kind::Pool];
+    pub const KINDS: [Kind; 10] = [
+        Kind::Region,
+        Kind::Node,
+        Kind::Policy,
+        Kind::Version,
+        Kind::Deployment,
+        Kind::Drain,
+        Kind::Pool,
+        Kind::Split,
+        Kind::Rollout,
+        Kind::Freeze,
+    ];
 
     pub fn new<'a>(revision: Revision, resources: impl IntoIterator<Item = &'a Stored>) -> Self {
         let mut intent = Self { revision, ..Self::default() };
-        let mut sources: BTreeMap<ModelVersion, &types::intent::Version> = BTreeMap::new();
+        let (mut versions, mut parts) = (BTreeMap::new(), BTreeMap::<&ModelName, Parts<'_>>::new());
         for Stored { resource, revision, .. } in resources {
             match resource {
                 Resource::Region(region) => drop(intent.places.insert(region.name.clone(), region.place())),
@@ -66,30 +86,29 @@ impl Intent {
                     NodeKind::Agent(_) => drop(intent.agents.insert(node.key.clone(), node.zone.clone())),
                     NodeKind::OpenAi(server) => {
                         for model in &server.models {
-                            let server =
+                            let own =
                                 Server { key: node.key.clone(), agent: node.host(), slots: server.slots };
-                            intent.model(model).servers.push(server);
+                            parts.entry(model).or_default().servers.push((own, server.version));
                         }
                     }
                 },
                 Resource::Policy(policy) => intent.residencies.extend(policy.regions.clone()),
-                Resource::Version(version) => drop(sources.insert(version.version, version)),
-                Resource::Deployment(deployment) => {
-                    intent.model(&deployment.model).deployment = Some(((**deployment).clone(), *revision));
+                Resource::Version(version) => drop(versions.insert(version.version, &**version)),
+                Resource::Deployment(it) => {
+                    parts.entry(&it.model).or_default().deployment = Some((it, *revision))
+                }
+                Resource::Rollout(it) => parts.entry(&it.model).or_default().rollout = Some((it, *revision)),
+                Resource::Split(it) => parts.entry(&it.model).or_default().split = Some(it),
+                Resource::Pool(pool) => {
+                    let pools = &mut parts.entry(&pool.key.model).or_default().pools;
+                    pools.entry(pool.key.track).or_default().push((pool, *revision));
                 }
                 Resource::Drain(drain) => drop(intent.drains.insert(drain.scope.clone())),
-                Resource::Pool(pool) => {
-                    let PoolKey { region, model, .. } = &pool.key;
-                    intent.model(model).pools.insert(region.clone(), ((**pool).clone(), *revision));
-                }
+                Resource::Freeze(freeze) => intent.frozen_until = Some(freeze.until_unix_ms),
                 Resource::Zone(_) | Resource::Tenant(_) | Resource::Key(_) | Resource::Model(_) => {}
-                Resource::Split(_) | Resource::Rollout(_) | Resource::Freeze(_) => {}
             }
         }
-        for model in intent.models.values_mut() {
-            let source = |deployment: &Deployment| sources.get(&deployment.served_version()).copied();
-            model.spec = model.deployment().map(|it| ReplicaSpec::new(0, it, source(it)));
-        }
+        intent.models = parts.into_iter().flat_map(|(name, parts)| parts.divide(name, &versions)).collect();
         intent
     }
 
@@ -110,13 +129,34 @@ impl Intent {
         !self.drains.is_empty()
             && (self.drains.contains(&DrainScope::Node(node.clone())) || self.is_region_drained(&node.region))
     }
+}
 
-    fn model(&mut self, name: &ModelName) -> &mut Model {
-        self.models.entry(name.clone()).or_default()
+impl Facts<'_> {
+    pub fn is_frozen(&self) -> bool {
+        self.intent.frozen_until.is_some_and(|until| self.wall < until)
     }
 }
 
 impl Model {
+    pub(crate) fn new(version: ModelVersion) -> Self {
+        let (is_deployed, is_alone, is_in_rollout, cost, deployment, spec, pools, servers) =
+            Default::default();
+        Self { version, is_deployed, is_alone, is_in_rollout, cost, deployment, spec, pools, servers }
+    }
+
+    /// Whether a report is about this track. Only the deployed version may go unnamed.
+    pub(crate) fn has(&self, version: Option<ModelVersion>) -> bool {
+        match version {
+            Some(version) => version == self.version && (self.is_deployed || !self.is_left_over()),
+            None => self.is_deployed,
+        }
+    }
+
+    /// It only has to drain its pools.
+    fn is_left_over(&self) -> bool {
+        self.deployment.is_none() && self.servers.is_empty()
+    }
+
     pub(crate) fn deployment(&self) -> Option<&Deployment> {
         self.deployment.as_ref().map(|(deployment, _)| deployment)
     }

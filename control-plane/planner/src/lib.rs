@@ -6,6 +6,7 @@
 //! | Module | Step |
 //! |---|---|
 //! | [`facts`] | the intent, and what agents, edges and scalers report |
+//! | [`tracks`] | one for each version that runs; the following steps treat it as a model |
 //! | [`census`] | the state of each replica, and the queues at the engines |
 //! | [`arrivals`] | requests per second at the edges, by residency class |
 //! | [`memory`] | what is kept between rounds, such as the regions that had no capacity |
@@ -13,7 +14,7 @@
 //! | [`demand`], [`forecast`] | the replicas that each class needs by the time a new one would serve |
 //! | [`allocate`], [`regions`] | a number for each region, within the limits |
 //! | [`reconcile`] | the replicas to start, drain and put on standby; [`room`] finds their nodes |
-//! | [`explain`], [`headroom`], [`capacity`] | what operators see |
+//! | [`explain`], [`headroom`], [`capacity`], [`supply`] | what operators and rollouts see |
 //!
 //! All decisions are in the pools, and each change expects the revision that it was made from. So a round can be lost or
 //! repeated, and the next leader continues it. What the planner remembers only improves its estimates: without that, it
@@ -35,24 +36,28 @@ mod rates;
 mod reconcile;
 mod regions;
 mod room;
+mod supply;
+mod tracks;
 
 pub use capacity::capacity;
 pub use facts::{Facts, Intent};
 
-use arrivals::Meter;
+use arrivals::{Meter, ModelArrivals};
 use census::{Reports, Site};
 use memory::Memory;
 use reconcile::Reconciler;
 use room::Rooms;
 use std::collections::BTreeMap;
+use tracks::Track;
+use types::NodeKey;
 use types::admin::fleet::{Headroom, ModelPlan};
+use types::admin::rollouts::Supply;
 use types::intent::{Change, Deployment, Expect, Operation, Resource, Scaling};
-use types::{ModelName, NodeKey};
 
 #[derive(Debug, Default)]
 pub struct Planner {
     meter: Meter,
-    models: BTreeMap<ModelName, Memory>,
+    models: BTreeMap<Track, Memory>,
 }
 
 /// The result of one round.
@@ -65,6 +70,7 @@ pub struct Round {
     pub plans: Vec<ModelPlan>,
     /// For all models, scaled or not.
     pub headroom: Vec<Headroom>,
+    pub supply: Vec<Supply>,
 }
 
 impl Planner {
@@ -73,22 +79,41 @@ impl Planner {
         let (mut round, mut rooms) = (Round::default(), Rooms::new(facts));
         let arrivals = self.meter.read(facts);
         let reports = Reports::new(facts, arrivals.is_complete);
-        self.models.retain(|model, _| facts.intent.models.contains_key(model));
-        for (name, model) in &facts.intent.models {
-            let memory = self.models.entry(name.clone()).or_insert_with(|| Memory::new(model, facts.now));
-            let sites = Site::all(name, model, &reports, memory);
-            memory.observe(model, &sites, arrivals.of(name), facts.now);
-            round.headroom.extend(headroom::of(name, &sites, memory));
-            if model.scaling().is_none() && model.pools.is_empty() {
-                continue;
+        self.models.retain(|track, _| facts.intent.models.contains_key(track));
+        let all = Vec::from_iter(&facts.intent.models);
+        for tracks in all.chunk_by(|(one, _), (other, _)| one.model == other.model) {
+            // The versions of a model share its budget.
+            let mut spent = tracks.iter().map(|(_, model)| model.cost).fold(0, u64::saturating_add);
+            let mut changes = Vec::new();
+            for &(track, model) in tracks {
+                let memory =
+                    self.models.entry(track.clone()).or_insert_with(|| Memory::new(model, facts.now));
+                let (name, samples) = (&track.model, arrivals.of(&track.model, model));
+                let sites = Site::all(name, model, &reports, memory);
+                memory.observe(
+                    model,
+                    &sites,
+                    ModelArrivals { samples: &samples, is_complete: arrivals.is_complete },
+                    facts.now,
+                );
+                if model.is_deployed {
+                    round.headroom.extend(headroom::of(name, &sites, memory));
+                }
+                let mut plan = None;
+                if model.scaling().is_some() || !model.pools.is_empty() {
+                    let elsewhere = spent.saturating_sub(model.cost);
+                    let outcome =
+                        Reconciler::new(track, model, facts, &sites, memory, &mut rooms).run(elsewhere);
+                    spent =
+                        spent.max(elsewhere.saturating_add(outcome.plan.cost_per_hour.unwrap_or_default().0));
+                    changes.extend(outcome.changes.into_iter().chain(end_of_fixed(model, facts)));
+                    round.gone_hosts.extend(outcome.gone_hosts);
+                    plan = Some(outcome.plan);
+                }
+                round.supply.extend(supply::of(name, model, &sites, (memory, plan.as_ref()), facts));
+                round.plans.extend(plan);
             }
-            let mut outcome = Reconciler::new(name, model, facts, &sites, memory, &mut rooms).run();
-            outcome.changes.extend(end_of_fixed(model, facts));
-            if !outcome.changes.is_empty() {
-                round.changes.push(outcome.changes);
-            }
-            round.gone_hosts.extend(outcome.gone_hosts);
-            round.plans.push(outcome.plan);
+            round.changes.extend(Some(changes).filter(|changes| !changes.is_empty()));
         }
         round
     }

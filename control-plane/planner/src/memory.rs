@@ -34,6 +34,8 @@ pub(crate) struct Memory {
     pub(crate) known_since: Monotonic,
     /// When an edge last woke a replica. Its report of the request may come later than the agent's.
     pub(crate) woken_at: Option<Monotonic>,
+    /// When a rollout or a freeze last kept its replicas. The demand after that may differ.
+    pub(crate) held_at: Option<Monotonic>,
     pub(crate) shrunk_at: Option<Monotonic>,
     /// When a replica last had to make room for another, and how many served before.
     pub(crate) made_room: Option<(Monotonic, u32)>,
@@ -61,6 +63,7 @@ impl Memory {
             is_complete: false,
             known_since: now,
             woken_at: None,
+            held_at: None,
             shrunk_at: None,
             made_room: None,
             last_wanted: 0,

@@ -21,12 +21,13 @@ use crate::explain;
 use crate::facts::{Facts, Model};
 use crate::memory::Memory;
 use crate::room::Rooms;
+use crate::tracks::Track;
 use types::admin::fleet::ModelPlan;
 use types::intent::{Change, Scaling};
-use types::{ModelName, NodeKey};
+use types::{Money, NodeKey};
 
 pub(crate) struct Reconciler<'r, 'a> {
-    pub(crate) name: &'r ModelName,
+    pub(crate) track: &'r Track,
     pub(crate) model: &'r Model,
     pub(crate) facts: &'r Facts<'r>,
     pub(crate) sites: &'r [Site<'r>],
@@ -59,7 +60,7 @@ pub(crate) struct Tally {
 
 impl<'r, 'a> Reconciler<'r, 'a> {
     pub(crate) fn new(
-        name: &'r ModelName,
+        track: &'r Track,
         model: &'r Model,
         facts: &'r Facts<'r>,
         sites: &'r [Site<'r>],
@@ -72,14 +73,20 @@ impl<'r, 'a> Reconciler<'r, 'a> {
             (scaling.min, scaling.max) = (fixed.replicas, fixed.replicas);
         }
         let draft = |site: &'r Site<'r>| {
-            Draft::new(name, model, facts, site, memory.sites.remove(site.region).unwrap_or_default())
+            Draft::new(track, model, facts, site, memory.sites.remove(site.region).unwrap_or_default())
         };
         let drafts = sites.iter().map(draft).collect();
         let (need, floor, allocation) = Default::default();
-        Self { name, model, facts, sites, memory, rooms, scaling, drafts, need, floor, allocation }
+        Self { track, model, facts, sites, memory, rooms, scaling, drafts, need, floor, allocation }
     }
 
-    pub(crate) fn run(mut self) -> Outcome {
+    /// `spent` is what the model's other versions take of its budget.
+    pub(crate) fn run(mut self, spent: u64) -> Outcome {
+        self.scaling.budget_per_hour =
+            self.scaling.budget_per_hour.map(|all| Money(all.0.saturating_sub(spent)));
+        if self.is_held() {
+            self.memory.held_at = Some(self.facts.now);
+        }
         let mut gone_hosts = Vec::new();
         for draft in &mut self.drafts {
             gone_hosts.extend(draft.follow_scaler(&self.scaling));
@@ -115,8 +122,15 @@ impl<'r, 'a> Reconciler<'r, 'a> {
         self.drafts.iter_mut().for_each(Draft::cancel_starts);
         self.remove_useless();
         self.shrink();
-        self.make_room();
+        if !self.is_held() {
+            self.make_room();
+        }
         self.keep_standbys();
+    }
+
+    /// Whether replicas stay although the demand falls. A rollback needs all of the old ones.
+    pub(crate) fn is_held(&self) -> bool {
+        self.model.is_in_rollout || self.facts.is_frozen()
     }
 
     fn finish(mut self) -> Vec<Change> {

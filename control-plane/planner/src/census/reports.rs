@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use types::fleet::{Occupancy, Phase, ReplicaReport};
 use types::intent::{Pool, Replica};
-use types::{ModelName, NodeKey, NodeName, RegionName};
+use types::{ModelName, ModelVersion, NodeKey, NodeName, RegionName};
 
 pub(crate) struct Reports<'a> {
     pub(super) facts: Facts<'a>,
     are_edges_complete: bool,
     by_edges: BTreeMap<&'a NodeKey, EdgeViews<'a>>,
-    per_node: BTreeMap<(&'a ModelName, &'a RegionName), Vec<Sighting>>,
+    per_node: BTreeMap<(&'a ModelName, &'a RegionName), Vec<(Option<ModelVersion>, Sighting)>>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -53,21 +53,22 @@ impl<'a> Reports<'a> {
             all.problem = all.problem.or(view.problem.as_deref());
             all.queued = all.queued.max(view.queued.unwrap_or(0));
         }
-        let mut per_node: BTreeMap<_, Vec<Sighting>> = BTreeMap::new();
+        let mut per_node: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (node, inventory) in facts.nodes {
             for report in &inventory.replicas {
                 let Some(model) = &report.model else { continue };
                 let is_displaced = inventory.is_draining || facts.intent.is_drained(node);
                 let seen = Sighting { is_displaced, ..report.into() };
-                per_node.entry((model, &node.region)).or_default().push(seen);
+                per_node.entry((model, &node.region)).or_default().push((report.version, seen));
             }
         }
         Self { facts: *facts, are_edges_complete, by_edges, per_node }
     }
 
     /// The replicas of `replicas_per_node`.
-    pub(super) fn per_node(&self, model: &ModelName, region: &RegionName) -> Vec<Sighting> {
-        self.per_node.get(&(model, region)).cloned().unwrap_or_default()
+    pub(super) fn per_node(&self, name: &ModelName, model: &Model, region: &RegionName) -> Vec<Sighting> {
+        let all = self.per_node.get(&(name, region)).into_iter().flatten();
+        all.filter(|(version, _)| model.has(*version)).map(|(_, seen)| seen.clone()).collect()
     }
 
     /// A node that an operator has added.

@@ -110,7 +110,7 @@ impl SiteMemory {
         size
     }
 
-    fn setbacks(&self) -> u32 {
+    pub(crate) fn setbacks(&self) -> u32 {
         self.setback.as_ref().map_or(0, |setback| setback.in_a_row)
     }
 }
@@ -123,7 +123,8 @@ impl ReplicaMemory {
 
     /// Returns true if it has just finished a start.
     pub(crate) fn follow(&mut self, state: ReplicaState, phase: Option<Phase>, now: Monotonic) -> bool {
-        let was_starting = !self.has_served || matches!(self.phase, Some(Phase::Starting | Phase::Stopped));
+        let was_starting = !self.has_served
+            || matches!(self.phase, Some(Phase::Fetching | Phase::Starting | Phase::Stopped));
         if self.state != state {
             (self.state, self.state_since) = (state, now);
         }

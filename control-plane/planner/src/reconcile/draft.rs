@@ -5,12 +5,13 @@ use crate::census::{Health, Member, Site};
 use crate::facts::{Facts, Model};
 use crate::memory::SiteMemory;
 use crate::rates::Rates;
+use crate::tracks::{Track, price_in};
 use types::access::Digest;
 use types::intent::{
     Change, Expect, Learned, Operation, Pool, PoolKey, Replica, ReplicaSpec, ReplicaState, Resource,
     ResourceId, Scaler,
 };
-use types::{ModelName, Money, Monotonic, NodeName};
+use types::{ModelName, Monotonic, NodeName};
 
 pub(crate) struct Draft<'a> {
     pub(crate) site: &'a Site<'a>,
@@ -48,14 +49,14 @@ pub(crate) struct Draft<'a> {
 
 impl<'a> Draft<'a> {
     pub(super) fn new(
-        name: &ModelName,
+        track: &Track,
         model: &'a Model,
         facts: &Facts<'_>,
         site: &'a Site<'a>,
         memory: SiteMemory,
     ) -> Self {
-        let mut pool =
-            Pool::new(PoolKey { region: site.region.clone(), model: name.clone(), track: 0 }, None);
+        let key = PoolKey { region: site.region.clone(), model: track.model.clone(), track: track.number };
+        let mut pool = Pool { version: (!model.is_alone).then_some(model.version), ..Pool::new(key, None) };
         if let Some(Pool { scaler, wanted, tenants, is_blocked, learned, specs, .. }) = site.pool() {
             (pool.wanted, pool.is_blocked, pool.learned) = (*wanted, *is_blocked, *learned);
             (pool.scaler, pool.tenants, pool.specs) = (scaler.clone(), tenants.clone(), specs.clone());
@@ -83,7 +84,7 @@ impl<'a> Draft<'a> {
             memory,
             pool,
             members,
-            price: price(model, site).unwrap_or_default().0,
+            price: model.deployment().and_then(|it| price_in(it, site.region)).unwrap_or_default().0,
             max,
             scaler_max: u32::MAX,
             scaler_min: 0,
@@ -226,15 +227,6 @@ fn current_spec(specs: &mut Vec<ReplicaSpec>, model: &Model) -> Option<u32> {
     let id = specs.iter().map(|spec| spec.id + 1).max().unwrap_or(0);
     specs.push(ReplicaSpec { id, ..model.spec.clone()? });
     Some(id)
-}
-
-/// The price in a region that was taken out is no longer known, so its replicas count as the dearest.
-fn price(model: &Model, site: &Site<'_>) -> Option<Money> {
-    let deployment = model.deployment()?;
-    match deployment.placement(site.region) {
-        Some(placement) => placement.price_per_hour,
-        None => deployment.placements.iter().filter_map(|placement| placement.price_per_hour).max(),
-    }
 }
 
 /// Each write makes every edge build its routing table again, so only a clear change is stored.

@@ -104,7 +104,7 @@ impl Reconciler<'_, '_> {
         }
         // No member is removed after one was added, so their number does not repeat within a revision.
         let unique = format!("{} {} {}", draft.pool.key, self.facts.intent.revision, draft.members.len());
-        let member = draft.new_member(replica_name(self.name, &unique), state, nodes);
+        let member = draft.new_member(replica_name(&self.track.model, &unique), state, nodes);
         if state != ReplicaState::Standby {
             self.rooms.take(draft.site.region, &member.replica, &spec.needs);
         }

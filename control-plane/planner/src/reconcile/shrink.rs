@@ -40,6 +40,9 @@ impl Reconciler<'_, '_> {
     /// How many replicas may go because the demand has fallen. Few do at a time, so that a wrong estimate shows before
     /// much is gone.
     fn allowance(&self, serving: u32) -> u32 {
+        if self.is_held() && (self.scaling.fixed.is_none() || self.model.is_in_rollout) {
+            return 0;
+        }
         if self.scaling.fixed.is_some() || self.drafts.iter().all(|draft| draft.target == 0) {
             return u32::MAX;
         }

@@ -18,6 +18,8 @@ pub(crate) enum Floor {
     NotIdle,
     /// Reports are missing.
     Unknown,
+    /// A rollout or a freeze is in effect, or has just ended.
+    Held,
     /// The planner has not watched for `scale_down_seconds` yet, or an edge has just woken a replica.
     Young,
 }
@@ -116,6 +118,12 @@ impl Reconciler<'_, '_> {
         let is_alone = self.sites.iter().all(|site| site.unmanaged == 0);
         if !self.memory.is_complete {
             (Floor::Unknown, current.max(self.memory.last_wanted))
+        } else if self
+            .memory
+            .held_at
+            .is_some_and(|at| self.facts.now.since(at) < self.memory.sizing.scale_down)
+        {
+            (Floor::Held, current)
         } else if !self.is_sure() {
             (Floor::Young, current)
         } else if self.memory.idle < self.idle_time() && is_alone {

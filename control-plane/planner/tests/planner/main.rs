@@ -9,5 +9,6 @@ mod replacing;
 mod reports;
 mod scalers;
 mod sizing;
+mod versions;
 mod world;
 mod zero;

@@ -53,7 +53,8 @@ fn check_numbers(world: &World, grown: &Pool) {
     let budget = deployment.scaling.unwrap().budget_per_hour;
     assert!(budget.is_none_or(|budget| cost <= budget.0), "over the budget\n{}", world.explain());
     assert!(
-        pools().map(alive).sum::<u32>() <= max(deployment, UnixMs(world.wall_ms)),
+        pools().filter(|pool| pool.key.track == grown.key.track).map(alive).sum::<u32>()
+            <= max(deployment, UnixMs(world.wall_ms)),
         "over max\n{}",
         world.explain()
     );

@@ -1,0 +1,188 @@
+//! Divides a model into tracks, one for each version that runs. Each is then planned like a model of its own.
+//!
+//! A version keeps its track when it is promoted, so its replicas stay. A version that is deployed without a rollout
+//! takes over the track of the previous one, whose replicas are then replaced one by one.
+
+use crate::facts::{Model, Server};
+use std::collections::{BTreeMap, BTreeSet};
+use types::intent::{
+    Deployment, Placement, Pool, ReplicaSpec, ReplicaState, Revision, Rollout, RolloutState, Scaling, Split,
+    Traffic, Version,
+};
+use types::{ModelName, ModelVersion, Money, RegionName};
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Track {
+    pub(crate) model: ModelName,
+    pub(crate) number: u8,
+}
+
+/// The resources of one model.
+#[derive(Default)]
+pub(crate) struct Parts<'a> {
+    pub(crate) deployment: Option<(&'a Deployment, Revision)>,
+    pub(crate) rollout: Option<(&'a Rollout, Revision)>,
+    pub(crate) split: Option<&'a Split>,
+    pub(crate) pools: BTreeMap<u8, Vec<(&'a Pool, Revision)>>,
+    /// With the version that each states.
+    pub(crate) servers: Vec<(Server, Option<ModelVersion>)>,
+}
+
+impl Parts<'_> {
+    pub(crate) fn divide(
+        self,
+        name: &ModelName,
+        versions: &BTreeMap<ModelVersion, &Version>,
+    ) -> impl Iterator<Item = (Track, Model)> {
+        let deployed = self.deployment.map_or(ModelVersion::of_servers(name), |(it, _)| it.served_version());
+        let traffic = Traffic { rollout: self.rollout.map(|(rollout, _)| rollout), split: self.split };
+        let others = traffic.others(deployed);
+        let is_own = |version: &ModelVersion| versions.get(version).is_some_and(|it| it.model == *name);
+        let version_of = |stated: Option<ModelVersion>| stated.filter(is_own).unwrap_or(deployed);
+        let stated = self.servers.iter().map(|(_, stated)| version_of(*stated));
+        let main = self.main(deployed, &others);
+        let numbers = self.numbers((main, deployed), others.iter().copied().chain(stated));
+        let mut tracks = BTreeMap::new();
+        for (number, version) in &numbers {
+            let mut model = Model::new(*version);
+            let pools = self.pools.get(number).into_iter().flatten();
+            model.pools =
+                pools.map(|(pool, at)| (pool.key.region.clone(), (Pool::clone(pool), *at))).collect();
+            model.is_alone = numbers.len() == 1;
+            model.is_in_rollout = traffic.rollout.is_some_and(Rollout::is_active);
+            tracks.insert(*number, model);
+        }
+        // A track that is left over may have the version of one that is in use.
+        let number_of = |version| {
+            let own = numbers.iter().filter(|(_, it)| **it == version).map(|(number, _)| *number);
+            own.max_by_key(|number| version == deployed && *number == main)
+        };
+        for (server, stated) in &self.servers {
+            let track = number_of(version_of(*stated)).and_then(|number| tracks.get_mut(&number));
+            track.into_iter().for_each(|track| track.servers.push(server.clone()));
+        }
+        let sizes = tracks.get(&main).map(sizes).unwrap_or_default();
+        for (number, model) in &mut tracks {
+            let version = versions.get(&model.version).copied();
+            model.is_deployed = *number == main;
+            model.deployment = match (self.deployment, version) {
+                (Some((deployment, revision)), _) if model.is_deployed => {
+                    Some((deployment.clone(), revision))
+                }
+                (Some((deployment, revision)), Some(version))
+                    if others.contains(&model.version) && number_of(model.version) == Some(*number) =>
+                {
+                    let revision = self.rollout.map_or(revision, |(_, other)| other.max(revision));
+                    Some((beside(deployment, version, traffic, &sizes), revision))
+                }
+                _ => None,
+            };
+            model.spec = model.deployment().map(|deployment| ReplicaSpec::new(0, deployment, version));
+            model.cost = self.deployment.map_or(0, |(deployment, _)| cost(model, deployment));
+        }
+        tracks.into_iter().map(|(number, model)| (Track { model: name.clone(), number }, model))
+    }
+
+    /// The version of each track.
+    fn numbers(
+        &self,
+        (main, deployed): (u8, ModelVersion),
+        others: impl Iterator<Item = ModelVersion>,
+    ) -> BTreeMap<u8, ModelVersion> {
+        let stamped = self.pools.keys().map(|number| (*number, self.stamp(*number).unwrap_or(deployed)));
+        let mut numbers: BTreeMap<u8, ModelVersion> = stamped.collect();
+        numbers.insert(main, deployed);
+        for version in others {
+            if !numbers.values().any(|it| *it == version) {
+                numbers
+                    .extend((0..=u8::MAX).find(|it| !numbers.contains_key(it)).map(|free| (free, version)));
+            }
+        }
+        numbers
+    }
+
+    /// The track of the deployed version.
+    fn main(&self, deployed: ModelVersion, others: &BTreeSet<ModelVersion>) -> u8 {
+        let failed = self.rollout.filter(|(it, _)| it.state != RolloutState::Promoted).map(|(it, _)| it.to);
+        let is_free =
+            |stamp: ModelVersion| stamp == deployed || !others.contains(&stamp) && Some(stamp) != failed;
+        let rank = |number: &u8| {
+            let replicas = self.pools[number].iter().flat_map(|(pool, _)| &pool.replicas);
+            let staying = replicas.filter(|replica| !replica.state.is_leaving()).count();
+            let is_exact = self.stamp(*number).is_none_or(|stamp| stamp == deployed);
+            (is_exact && staying > 0, staying, is_exact)
+        };
+        let free = self.pools.keys().copied().filter(|number| self.stamp(*number).is_none_or(is_free));
+        free.max_by_key(rank).or_else(|| (0..=u8::MAX).find(|it| !self.pools.contains_key(it))).unwrap_or(0)
+    }
+
+    fn stamp(&self, number: u8) -> Option<ModelVersion> {
+        self.pools.get(&number)?.iter().find_map(|(pool, _)| pool.version)
+    }
+}
+
+/// The deployment of a version that runs beside the deployed one, which has `sizes`.
+fn beside(
+    deployment: &Deployment,
+    version: &Version,
+    traffic: Traffic<'_>,
+    sizes: &BTreeMap<RegionName, u32>,
+) -> Deployment {
+    let mut own = deployment.with_version(version);
+    let rollout = traffic.rollout.filter(|rollout| rollout.to == version.version);
+    let is_split = traffic.split.is_some_and(|split| split.versions().any(|it| it == version.version));
+    // Replicas come before the traffic, so the demand cannot tell how many a rollout needs.
+    let place = |placement: Placement| {
+        let percent = u32::from(rollout.map_or(0, |rollout| rollout.reserve(&placement.region)));
+        let is_current =
+            rollout.and_then(Rollout::step).is_some_and(|(region, _)| *region == placement.region);
+        let least = u32::from(is_current && percent > 0 && placement.replicas_per_node == 0);
+        let min = (sizes.get(&placement.region).unwrap_or(&0) * percent).div_ceil(100).max(least);
+        (is_split || percent > 0)
+            .then(|| Placement { min: min.min(placement.max.unwrap_or(min)), ..placement })
+    };
+    own.placements = own.placements.into_iter().filter_map(place).collect();
+    own.scaling = own.scaling.filter(|_| !own.placements.is_empty()).map(|scaling| Scaling {
+        min: scaling.min.min(is_split.into()),
+        max: scaling.fixed.map_or(scaling.max, |fixed| fixed.replicas.max(scaling.max)),
+        warm: 0,
+        headroom: false,
+        fixed: None,
+        ..scaling
+    });
+    own
+}
+
+/// The replicas and servers in each region.
+fn sizes(model: &Model) -> BTreeMap<RegionName, u32> {
+    let pools = model.pools.values().map(|(pool, _)| pool);
+    let replicas = pools.flat_map(|pool| {
+        // Those of a webhook are among the servers.
+        let is_counted = |name| model.servers.iter().any(|server| server.key == pool.node(name));
+        let active =
+            pool.replicas.iter().filter(move |it| it.state == ReplicaState::Active && !is_counted(&it.name));
+        active.map(|_| &pool.key.region)
+    });
+    let mut sizes = BTreeMap::new();
+    for region in replicas.chain(model.servers.iter().map(|server| &server.key.region)) {
+        *sizes.entry(region.clone()).or_default() += 1;
+    }
+    sizes
+}
+
+/// The price in a region that was taken out is no longer known, so its replicas count as the dearest.
+pub(crate) fn price_in(deployment: &Deployment, region: &RegionName) -> Option<Money> {
+    match deployment.placement(region) {
+        Some(placement) => placement.price_per_hour,
+        None => deployment.placements.iter().filter_map(|placement| placement.price_per_hour).max(),
+    }
+}
+
+/// In nanos per hour.
+fn cost(model: &Model, deployment: &Deployment) -> u64 {
+    let of_pool = |(pool, _): &(Pool, Revision)| {
+        let size = pool.wanted.unwrap_or(0).max(pool.replicas.len() as u32);
+        price_in(deployment, &pool.key.region).unwrap_or_default().0.saturating_mul(size.into())
+    };
+    model.pools.values().map(of_pool).fold(0, u64::saturating_add)
+}

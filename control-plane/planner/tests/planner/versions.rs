@@ -1,0 +1,115 @@
+//! Versions that run side by side, and a freeze.
+
+use crate::world::World;
+use types::ModelVersion;
+use types::intent::{EngineKind, ReplicaState};
+
+const NEW: ModelVersion = ModelVersion::from_digest([2; 32]);
+
+/// Four replicas in `us` and two in `eu`, at 1 an hour each.
+fn world(scaling: &str) -> World {
+    let mut world = World::with_nodes(&["us", "eu"], 2, 8);
+    let placements =
+        "{ region = 'us', min = 4, price_per_hour = '1' }, { region = 'eu', min = 2, price_per_hour = '1' }";
+    world.deploy(&format!("placements = [{placements}]\nscaling = {{ max = 16{scaling} }}"));
+    world.put(
+        "version",
+        &format!("version = '{NEW}'\nmodel = 'chat'\nengine = {{ kind = 'vllm', args = ['org/new'] }}"),
+    );
+    world.run(400);
+    world
+}
+
+/// Its steps are 25 and 50.
+fn roll(world: &mut World, state: &str, stage: u32) {
+    let from = ModelVersion::of_servers(&"chat".parse().unwrap());
+    let fields = format!(
+        "from = '{from}'\nto = '{NEW}'\nstate = '{state}'\nstage = {stage}\nsettings.steps = [25, 50]"
+    );
+    world.put("rollout", &format!("model = 'chat'\nregions = ['us', 'eu']\nstarted_unix_ms = 1\n{fields}"));
+}
+
+fn deploy_new(world: &mut World) {
+    world.edit(|it| (it.version, it.engine.args) = (Some(NEW), vec!["org/new".to_owned()]));
+}
+
+/// Of the old version and the new one.
+fn serving(world: &World) -> [u32; 2] {
+    let of = |is_new| {
+        world.round.supply.iter().filter(|it| (it.version == NEW) == is_new).map(|it| it.serving).sum()
+    };
+    [of(false), of(true)]
+}
+
+#[test]
+fn a_new_version_grows_beside_the_old_one_and_keeps_its_replicas_when_it_is_promoted() {
+    let mut world = world("");
+    for (stage, new) in [(0, 1), (1, 2), (4, 6)] {
+        roll(&mut world, "running", stage);
+        world.always(60, |world| serving(world)[0] == 6);
+        assert_eq!(serving(&world), [6, new], "{}", world.explain());
+    }
+    let starts = world.starts();
+    roll(&mut world, "promoted", 4);
+    deploy_new(&mut world);
+    world.change_leader(false);
+    world.always(600, |world| serving(world)[1] == 6);
+    assert_eq!((serving(&world), world.starts(), world.has("pool/us/chat")), ([0, 6], starts, false));
+
+    // A change without a rollout replaces them where they are.
+    world.edit(|it| (it.version, it.engine.kind) = (None, EngineKind::Vllm));
+    world.always(200, |world| world.serving() >= 6);
+    assert_eq!(
+        (world.starts(), world.has("pool/us/chat~1"), world.has("pool/us/chat")),
+        (starts + 6, true, false)
+    );
+}
+
+#[test]
+fn a_rollback_drains_only_the_new_version() {
+    let mut world = world("");
+    roll(&mut world, "running", 4);
+    world.until(60, |world| serving(world) == [6, 6]);
+    roll(&mut world, "rolled-back", 4);
+    world.run(3);
+    // It is drained, and must not take the place of the replicas that serve.
+    deploy_new(&mut world);
+    world.always(200, |world| world.serving() >= 6);
+    assert!(
+        !world.has("pool/us/chat~1") && world.states("us") == [ReplicaState::Active; 4],
+        "{}",
+        world.explain()
+    );
+}
+
+#[test]
+fn both_versions_share_the_budget() {
+    let mut world = world(", budget_per_hour = '7'");
+    roll(&mut world, "running", 1);
+    world.run(300);
+    let problem = world.round.supply.iter().find(|it| it.version == NEW).unwrap().problem.clone().unwrap();
+    assert!(
+        serving(&world) == [6, 1] && problem.contains("7 an hour for all versions"),
+        "{}",
+        world.explain()
+    );
+}
+
+#[test]
+fn nothing_is_removed_during_a_rollout_or_a_freeze() {
+    for is_freeze in [false, true] {
+        let mut world = world("");
+        world.load("us", 8);
+        world.run(900);
+        let before = serving(&world)[0];
+        match is_freeze {
+            true => world.put("freeze", &format!("until_unix_ms = {}", world.wall_ms + 3_000_000)),
+            false => roll(&mut world, "paused", 0),
+        }
+        world.load("us", 0);
+        world.always(3_000, |world| serving(world)[0] >= before);
+        roll(&mut world, "aborted", 0);
+        assert!(before > 6);
+        world.until(2_000, |world| serving(world) == [6, 0]);
+    }
+}
