@@ -192,7 +192,8 @@ pub fn render_dialects(pinned: &[Pinned], lessons: &[Learned]) -> String {
 fn render_request(request: &RequestTrace) -> String {
     let RequestTrace { id, tenant, edge, steps, steps_left_out, .. } = request;
     let mut text = format!("request {id} of tenant {tenant}, reported by edge {edge}\n");
-    text.extend(request.version.as_ref().map(|version| format!("version {version}\n")));
+    let name = request.version_name.as_ref().map(|name| format!("{name}, ")).unwrap_or_default();
+    text.extend(request.version.as_ref().map(|version| format!("version {name}{version}\n")));
     text.push('\n');
     text += &table(["TIME", "EVENT", "DETAILS"], steps.iter().map(render_step));
     if *steps_left_out > 0 {

@@ -15,11 +15,12 @@ use crate::request::receive::{self, Target};
 use crate::request::refusal::{self, Refusal};
 use crate::request::stop::Stop;
 use crate::request::translate;
-use crate::request::{cors, models, prefix};
+use crate::request::{cors, course, models, prefix};
 use crate::request_record::Record;
 use crate::response::keep_alive::KeepAlive;
 use crate::response::pass_through::relay_pass_through;
 use crate::response::relay::relay;
+use crate::rollouts::shadow;
 use crate::tenant_table::Caller;
 use openai::messages::Purpose;
 use openai::view::Shape;
@@ -107,19 +108,29 @@ impl Edge {
             is_translated: matches!(target, Target::Respond | Target::Message),
             has_policy_fields: view.has_policy_fields,
             prefix: prefix::keys(&caller.tenant, session, &view.outline, &body),
+            first_turn: prefix::first_turn(&view.outline, &body),
             is_passed_through: false,
             traceparent,
         };
-        let admitted = admit(self, client, &caller, parameters, record).await?;
+        let mut admitted = admit(self, client, &caller, parameters, record).await?;
         drop(view);
-        let mut attempts = Attempts::new(self, &admitted, &decision, body);
-        let keep_alive = match admitted.stream {
-            true => KeepAlive::of_stream(self.keep_alive, record.request_id()),
-            false => KeepAlive::of_whole(record.request_id()),
-        };
-        let relayed = relay(client, &mut attempts, keep_alive, record).await;
+        if let Some(version) = admitted.course.as_ref().and_then(|course| course.shadow) {
+            shadow::send(self, &admitted, version, body.clone());
+        }
+        loop {
+            // Otherwise the attempts free it as soon as no resume needs it.
+            let sent = if admitted.has_alternatives() { body.clone() } else { std::mem::take(&mut body) };
+            let keep_alive = match admitted.stream {
+                true => KeepAlive::of_stream(self.keep_alive, record.request_id()),
+                false => KeepAlive::of_whole(record.request_id()),
+            };
+            let relayed =
+                relay(client, &mut Attempts::new(self, &admitted, &decision, sent), keep_alive, record).await;
+            let Err(stop) = relayed else { break };
+            Box::pin(course::change(self, &caller, &mut admitted, stop, record)).await?;
+        }
         drop(held);
-        relayed
+        Ok(())
     }
 
     /// Passes a request through. The edge only reads its model, and the usage in its answer.
@@ -151,14 +162,19 @@ impl Edge {
             is_translated: false,
             has_policy_fields: true,
             prefix: routing::Prefix::default(),
+            first_turn: &[],
             is_passed_through: true,
             traceparent: traceparent_of(client),
         };
-        let admitted = admit(self, client, caller, parameters, record).await?;
+        let mut admitted = admit(self, client, caller, parameters, record).await?;
         let request = PassThroughRequest { path, content_type, model };
-        let relayed = relay_pass_through(self, client, &admitted, &request, decision, body, record).await;
+        while let Err(stop) =
+            relay_pass_through(self, client, &admitted, &request, decision, body.clone(), record).await
+        {
+            course::change(self, caller, &mut admitted, stop, record).await?;
+        }
         drop(held);
-        relayed
+        Ok(())
     }
 }
 

@@ -27,6 +27,7 @@ use crate::demand::Counted;
 use crate::request::admit::Admitted;
 use crate::request::refusal::{self, Refusal};
 use crate::request::stop::Stop;
+use crate::rollouts::Observed;
 use crate::tenant_table::Residency;
 use bytes::Bytes;
 use openai::ErrorObject;
@@ -71,14 +72,18 @@ struct Rejected {
 
 impl<'a> Attempts<'a> {
     pub(crate) fn new(edge: &'a Edge, admitted: &'a Admitted, decision: &'a Decision, body: Bytes) -> Self {
-        let now = edge.clock.now();
+        let (now, mut waits) = (edge.clock.now(), admitted.waits);
+        if admitted.is_tentative() {
+            // Its stand-in needs time too.
+            waits.first_token /= 2;
+        }
         edge.budgets().request_sent(admitted.prompt_tokens, now);
         Self {
             edge,
             admitted,
             decision,
             body,
-            round: Round::first(admitted.prompt_tokens, admitted.waits, now),
+            round: Round::first(admitted.prompt_tokens, waits, now),
             count: 0,
             last: None,
             rejected: Vec::new(),
@@ -174,6 +179,9 @@ impl<'a> Attempts<'a> {
 
     /// What the client gets after the last attempt.
     async fn give_up(&mut self, stop: Stop, path: &'static str) -> Stop {
+        if self.admitted.is_tentative() {
+            return stop;
+        }
         match self.fault_of_request(path).await {
             Some(error) => Stop::Engine {
                 status: refusal::rejected_with(&error),
@@ -189,7 +197,9 @@ impl<'a> Attempts<'a> {
         let (edge, replica) = (self.edge, failed.replica.as_ref());
         let outcome = self.round.failed(stage, replica, &mut edge.budgets(), edge.clock.now());
         self.remember(failed);
-        let Err(gave_up) = outcome else { return Ok(()) };
+        let Err(gave_up) = outcome else {
+            return if self.admitted.is_tentative() { Err(self.exhausted().into()) } else { Ok(()) };
+        };
         if gave_up == GaveUp::Budget {
             edge.metrics.budget_refused.with_label_values(&["retry"]).inc();
             self.decision.add(Event::Refused { why: "the retry budget is spent".to_owned() });
@@ -210,7 +220,11 @@ impl<'a> Attempts<'a> {
     /// Starts a whole answer over that could not be completed or resumed. The client pays once, for the answer that it
     /// gets. Returns an error if there may be no further attempt.
     pub(crate) fn restart(&mut self, may_restart: bool) -> Result<(), Stop> {
-        if !may_restart || self.restarts >= RESTARTS_MAX || !self.pay_for_retry() {
+        if !may_restart
+            || self.admitted.is_tentative()
+            || self.restarts >= RESTARTS_MAX
+            || !self.pay_for_retry()
+        {
             return Err(self.exhausted().into());
         }
         self.restarts += 1;
@@ -289,7 +303,7 @@ impl<'a> Attempts<'a> {
     ) -> Result<Box<Attempt<'a>>, Refusal> {
         let (edge, admitted, now) = (self.edge, self.admitted, self.edge.clock.now());
         let residency = edge.tenants.residency(&admitted.tenant);
-        let (lease, choice) = {
+        let (mut lease, choice) = {
             // The table only changes under this lock, so both belong together.
             let mut health = edge.health();
             let table = edge.routing_table()?;
@@ -318,6 +332,10 @@ impl<'a> Attempts<'a> {
             let entry = table.nodes.get(&choice.node).ok_or(NoRoute::NoNodes)?.clone();
             (Lease::take(edge, &mut health, &choice, entry), choice)
         };
+        if self.count == 0 {
+            // Only this one was drawn at random.
+            lease.observed = Observed::of(admitted, &choice, lease.server.is_some());
+        }
         self.round.sent(choice.node.clone());
         self.count += 1;
         self.decision.add(Event::Sent {
@@ -356,7 +374,10 @@ impl<'a> Attempts<'a> {
 
     /// Returns a check that tells whether another healthy node could take the next attempt of this round.
     pub(crate) fn is_elsewhere(&self) -> impl Fn() -> bool + use<'a> {
-        self.is_elsewhere_than(self.round.tried().to_vec(), self.round.purpose(), self.round.family())
+        let has_stand_in = self.admitted.is_tentative() && self.round.purpose() != Purpose::Resume;
+        let is_elsewhere =
+            self.is_elsewhere_than(self.round.tried().to_vec(), self.round.purpose(), self.round.family());
+        move || has_stand_in || is_elsewhere()
     }
 
     /// The same for an attempt that avoids the `tried` nodes, the last of which is the one in question.
@@ -384,7 +405,10 @@ fn allowed<'a>(
     admitted: &Admitted,
     residency: &'a Residency,
 ) -> Option<Cow<'a, [RegionName]>> {
-    table.regions_for(admitted.model.as_str(), &admitted.tenant, residency.regions())
+    match admitted.course.as_ref().and_then(|course| course.regions.clone()) {
+        Some(own) => Some(own.into()),
+        None => table.regions_for(admitted.model.as_str(), &admitted.tenant, residency.regions()),
+    }
 }
 
 /// Everything but the regions is as it was when the request was admitted.

@@ -12,7 +12,7 @@ use std::time::Instant;
 pub(crate) use types::admin::request::{Ending, Event};
 use types::admin::request::{RequestTrace, Step};
 use types::admin::route::Predicted;
-use types::{ModelVersion, RequestId, TenantName, UnixMs};
+use types::{ModelVersion, RequestId, TenantName, UnixMs, VersionName};
 
 /// The latest requests of one edge. Requests without a valid key are left out: strangers must not push others out.
 #[derive(Debug, Default)]
@@ -36,6 +36,7 @@ pub(crate) struct Decision {
 #[derive(Debug, Default)]
 struct Progress {
     version: Option<ModelVersion>,
+    version_name: Option<VersionName>,
     steps: Vec<Step>,
     steps_left_out: u32,
     ended: Option<Ending>,
@@ -70,6 +71,12 @@ impl DecisionLog {
 }
 
 impl Decision {
+    /// For a request that no client can ask about.
+    pub(crate) fn unlisted(id: RequestId, tenant: TenantName) -> Self {
+        let (progress, steps) = Default::default();
+        Self { id, began: Instant::now(), began_unix_ms: UnixMs(0), tenant, progress, steps }
+    }
+
     pub(crate) fn add(&self, event: Event) {
         let at_us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
         let mut progress = self.progress.lock();
@@ -81,8 +88,9 @@ impl Decision {
         }
     }
 
-    pub(crate) fn version_chosen(&self, version: ModelVersion) {
-        self.progress.lock().version = Some(version);
+    pub(crate) fn version_chosen(&self, version: ModelVersion, name: Option<VersionName>) {
+        let mut progress = self.progress.lock();
+        (progress.version, progress.version_name) = (Some(version), name);
     }
 
     pub(crate) fn ended(&self, ending: Ending) {
@@ -96,6 +104,7 @@ impl Decision {
             edge: edge.to_owned(),
             tenant: self.tenant.clone(),
             version: progress.version.map(|version| version.to_string()),
+            version_name: progress.version_name.clone(),
             began_unix_ms: self.began_unix_ms,
             steps: progress.steps.clone(),
             steps_left_out: progress.steps_left_out,

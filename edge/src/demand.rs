@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use types::fleet::{self, Demand, ServerView};
-use types::{ModelName, Priority, RegionName};
+use types::{ModelName, ModelVersion, Priority, RegionName};
 
 pub(crate) struct Flows {
     boot: u64,
@@ -25,6 +25,8 @@ pub(crate) struct Waiting(Arc<Flow>);
 
 #[derive(Default)]
 struct Flow {
+    /// `None` for the deployed one.
+    version: Option<ModelVersion>,
     /// In order.
     regions: Option<Vec<RegionName>>,
     priority: Priority,
@@ -44,10 +46,13 @@ impl Flows {
     pub(crate) fn count(
         &self,
         model: &ModelName,
+        version: Option<ModelVersion>,
         regions: Option<&[RegionName]>,
         priority: Priority,
     ) -> Counted {
-        let find = |flows: &[Arc<Flow>]| flows.iter().find(|flow| flow.is(regions, priority)).cloned();
+        let find = |flows: &[Arc<Flow>]| {
+            flows.iter().find(|flow| flow.version == version && flow.is(regions, priority)).cloned()
+        };
         let known = self.by_model.read().get(model).and_then(|flows| find(flows));
         let flow = known.unwrap_or_else(|| {
             let mut by_model = self.by_model.write();
@@ -55,7 +60,7 @@ impl Flows {
             find(flows).unwrap_or_else(|| {
                 let mut regions = regions.map(<[_]>::to_vec);
                 regions.iter_mut().for_each(|regions| regions.sort_unstable());
-                let flow = Arc::new(Flow { regions, priority, ..Flow::default() });
+                let flow = Arc::new(Flow { version, regions, priority, ..Flow::default() });
                 flows.extend((flows.len() < FLOWS_MAX).then(|| flow.clone()));
                 flow
             })
@@ -99,7 +104,7 @@ impl Flow {
         }
         fleet::Flow {
             model: model.clone(),
-            version: None,
+            version: self.version,
             regions: self.regions.clone(),
             priority: self.priority,
             arrived,
@@ -138,7 +143,7 @@ impl Drop for Waiting {
 
 impl Edge {
     /// `None` without a routing table, when it would seem that there is no demand.
-    pub(crate) fn demand(&self) -> Option<Demand> {
+    pub(crate) fn demand(self: &Arc<Self>) -> Option<Demand> {
         let (table, servers, uptime) = (self.routing_table.load_full()?, self.servers.all(), self.uptime());
         let unhosted = || servers.iter().filter(|(_, server)| server.config.base_url().is_some());
         let is_large = unhosted().count() > SERVERS_MAX;
@@ -166,7 +171,7 @@ impl Edge {
             uptime_ms: uptime.as_millis() as u64,
             flows,
             servers,
-            evidence: Vec::new(),
+            evidence: self.evidence(&table),
         })
     }
 }

@@ -16,6 +16,7 @@ use crate::quota::estimate::Estimates;
 use crate::quota::store::Store;
 use crate::random;
 use crate::request::refusal::Refusal;
+use crate::rollouts::Rollouts;
 use crate::servers::Servers;
 use crate::tenant_table::TenantTable;
 use crate::usage_log::Recorder;
@@ -50,6 +51,7 @@ pub(crate) struct Edge {
     pub(crate) held: Held,
     pub(crate) flows: Flows,
     pub(crate) wakes: Wakes,
+    pub(crate) rollouts: Rollouts,
     pub(crate) resume_buffer: Arc<ResumeBuffer>,
     pub(crate) kept_responses: KeptResponses,
     pub(crate) decisions: DecisionLog,
@@ -90,6 +92,7 @@ impl Edge {
             held: Held::default(),
             flows: Flows::new(random::seed()),
             wakes: Wakes::default(),
+            rollouts: Rollouts::default(),
             resume_buffer: ResumeBuffer::new(RESUME_BYTES_MAX),
             kept_responses,
             decisions: DecisionLog::default(),

@@ -36,6 +36,7 @@ mod random;
 mod request;
 mod request_record;
 mod response;
+mod rollouts;
 mod servers;
 mod shutdown;
 mod start;

@@ -28,6 +28,9 @@ pub(crate) struct Metrics {
     pub(crate) preempted: IntCounter,
     pub(crate) suspicions: IntCounterVec,
     pub(crate) hedges: IntCounterVec,
+    pub(crate) fallbacks: IntCounterVec,
+    pub(crate) rollout_attempts: IntCounterVec,
+    pub(crate) shadow_requests: IntCounterVec,
     pub(crate) budget_refused: IntCounterVec,
     pub(crate) client_retries: IntCounter,
     pub(crate) quota_tenants: IntGauge,
@@ -130,9 +133,10 @@ impl Metrics {
             |name: &str, help: &str| register_int_counter_with_registry!(name, help, registry).expect(UNIQUE);
         let gauge =
             |name: &str, help: &str| register_int_gauge_with_registry!(name, help, registry).expect(UNIQUE);
-        let counters = |name: &str, help: &str, label: &str| {
-            register_int_counter_vec_with_registry!(name, help, &[label], registry).expect(UNIQUE)
+        let counters_by = |name: &str, help: &str, labels: &[&str]| {
+            register_int_counter_vec_with_registry!(name, help, labels, registry).expect(UNIQUE)
         };
+        let counters = |name: &str, help: &str, label: &str| counters_by(name, help, &[label]);
         let gauges = |name: &str, help: &str, label: &str| {
             register_int_gauge_vec_with_registry!(name, help, &[label], registry).expect(UNIQUE)
         };
@@ -206,6 +210,21 @@ impl Metrics {
                 "rhumb_edge_silent_streams_total",
                 "Streams that were silent for too long, by whether they recovered or were abandoned.",
                 "outcome",
+            ),
+            fallbacks: counters(
+                "rhumb_edge_fallbacks_total",
+                "Requests that were turned to another version or model, by reason.",
+                "reason",
+            ),
+            rollout_attempts: counters_by(
+                "rhumb_edge_rollout_attempts_total",
+                "First attempts of requests that take part in a rollout, by version (old or new) and outcome.",
+                &["model", "version", "outcome"],
+            ),
+            shadow_requests: counters_by(
+                "rhumb_edge_shadow_requests_total",
+                "Copies of requests for a shadow version, by outcome.",
+                &["model", "outcome"],
             ),
             hedges: counters(
                 "rhumb_edge_hedges_total",

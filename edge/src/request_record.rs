@@ -2,15 +2,19 @@
 //! record, updates the metrics, completes the entry in the decision log and writes the access log.
 
 use crate::Edge;
-use crate::decision_log::{Decision, Ending};
+use crate::decision_log::{Decision, Ending, Event};
 use crate::quota::estimate::Size;
 use crate::quota::reserve::{Reservation, Used};
+use crate::request::admit::Admitted;
+use crate::request::refusal::Refusal;
 use crate::response::progress::{Delivered, Exactness};
 use crate::usage_log::OpenRecord;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use types::{ModelVersion, Monotonic, NodeKey, Price, RegionName, RequestId, TenantName, UnixMs};
-use usage::{Closed, Outcome, Served};
+use types::{
+    ModelVersion, Money, Monotonic, NodeKey, Price, RegionName, RequestId, TenantName, UnixMs, VersionName,
+};
+use usage::{Closed, Opened, Outcome, Served};
 
 /// The record of one request. Dropping it does all of this, so that no early return can skip a part.
 pub(crate) struct Record<'a> {
@@ -35,7 +39,8 @@ pub(crate) struct Record<'a> {
     status: Option<u16>,
     ended: Ended,
     reserved: Option<Reserved>,
-    /// Set once the request is admitted.
+    /// From its admission until its usage record is opened.
+    unopened: Option<Box<Opened>>,
     usage: Option<OpenRecord>,
     served_by: Option<RegionName>,
     all_failed: bool,
@@ -89,6 +94,7 @@ impl<'a> Record<'a> {
             status: None,
             ended: Ended::ClientGone,
             reserved: None,
+            unopened: None,
             usage: None,
             served_by: None,
             all_failed: false,
@@ -110,10 +116,10 @@ impl<'a> Record<'a> {
         self.client_retries = client_retries;
     }
 
-    pub(crate) fn version_chosen(&mut self, version: ModelVersion) {
+    pub(crate) fn version_chosen(&mut self, version: ModelVersion, name: Option<&VersionName>) {
         self.version = Some(version);
         if let Some(decision) = &self.decision {
-            decision.version_chosen(version);
+            decision.version_chosen(version, name.cloned());
         }
     }
 
@@ -128,9 +134,45 @@ impl<'a> Record<'a> {
         self.reserved = Some(Reserved { reservation, price, size, is_unbounded });
     }
 
-    /// Notes the open usage record of the request.
-    pub(crate) fn usage_opened(&mut self, usage: OpenRecord) {
-        self.usage = Some(usage);
+    /// Gives all of the reserved quota back.
+    pub(crate) fn release(&mut self) {
+        if let Some(Reserved { reservation, .. }) = self.reserved.take() {
+            reservation.settle(Used { requests: 0, tokens: 0, cost: Money::default() });
+        }
+    }
+
+    /// Opens the usage record, unless its model and version may still change.
+    pub(crate) fn admitted(&mut self, opened: Opened, is_final: bool) -> Result<(), Refusal> {
+        match is_final {
+            true => self.usage = Some(self.edge.usage_recorder.begin(opened)?),
+            false => self.unopened = Some(Box::new(opened)),
+        }
+        Ok(())
+    }
+
+    /// Whether its model and version may still change.
+    pub(crate) fn may_turn(&self) -> bool {
+        self.unopened.is_some()
+    }
+
+    /// Notes that another version or model is tried, and will be billed.
+    pub(crate) fn turned_to(&mut self, admitted: &Admitted, name: Option<&VersionName>, event: Event) {
+        self.version_chosen(admitted.version, name);
+        self.decision.iter().for_each(|decision| decision.add(event.clone()));
+        self.reserved.iter_mut().for_each(|reserved| reserved.price = admitted.price);
+        if let Some(opened) = &mut self.unopened {
+            (opened.model, opened.version, opened.price) =
+                (admitted.model.clone(), admitted.version, admitted.price);
+        }
+    }
+
+    /// Opens the usage record, unless that has been done.
+    pub(crate) fn open_usage(&mut self) -> Result<(), Refusal> {
+        if let Some(opened) = self.unopened.take() {
+            self.admitted(*opened, true)?;
+            self.usage.iter().for_each(|usage| usage.served(self.served()));
+        }
+        Ok(())
     }
 
     /// Notes the region that answers, or that resumes an answer.
@@ -222,6 +264,8 @@ impl Record<'_> {
 impl Record<'_> {
     /// Closes the usage record.
     fn close(&mut self) {
+        // If the log is full, nothing has been delivered that it would miss.
+        let _ = self.open_usage();
         let Some(usage) = self.usage.take() else { return };
         let outcome = match self.ended {
             _ if std::thread::panicking() => Outcome::Failed,

@@ -298,6 +298,10 @@ impl Caller {
         self.policy().map_or(PromptCache::default(), |policy| policy.prompt_cache)
     }
 
+    pub(crate) fn takes_fallbacks(&self) -> bool {
+        self.policy().is_some_and(|policy| policy.fallbacks)
+    }
+
     /// `None` unless the tenant keeps responses.
     pub(crate) fn owner_of_responses(&self) -> Option<Owner> {
         self.policy()?.keep_responses_seconds.map(|_| self.row.owner())

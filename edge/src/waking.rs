@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use types::fleet::Waking;
-use types::{ModelName, NodeKey, NodeName, RegionName, header};
+use types::{ModelName, ModelVersion, NodeKey, NodeName, RegionName, header};
 
 #[derive(Default)]
 pub(crate) struct Wakes {
@@ -74,10 +74,20 @@ impl Wakes {
 impl Edge {
     /// Returns how long a replica will probably take, which is zero if that is not known, or `None` if none will come. To
     /// be repeated after [`AGAIN_AFTER`] for as long as a request waits.
-    pub(crate) async fn wake(&self, model: &ModelName, regions: Option<&[RegionName]>) -> Option<Duration> {
+    pub(crate) async fn wake(
+        &self,
+        model: &ModelName,
+        version: ModelVersion,
+        regions: Option<&[RegionName]>,
+    ) -> Option<Duration> {
         let (table, now) = (self.routing_table.load_full()?, Instant::now());
-        let Awaited { replica, nodes, start: usual } =
-            awaited(&table, &self.health(), table.scaled.get(model)?, regions, &self.region)?;
+        let Awaited { replica, nodes, start: usual } = awaited(
+            &table,
+            &self.health(),
+            table.scaled.get(model)?.pools_of(version),
+            regions,
+            &self.region,
+        )?;
         let (replica, usual) =
             (replica.filter(|replica| !replica.agents.is_empty()), usual.unwrap_or_default());
         let is_only_one = nodes.len() == 1;

@@ -2,16 +2,17 @@
 
 mod pools;
 
+use crate::traffic::Traffic;
 use crate::{Model, Node, Region, RoutingTable, Via};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use types::intent::{
-    self, Deployment, Drain, DrainScope, Kind, NodeKind, Pool, Resource, ResourceId, Stored,
+    self, Deployment, Drain, DrainScope, Kind, NodeKind, Pool, Resource, ResourceId, RolloutState, Stored,
 };
 use types::{ModelName, ModelVersion, NodeKey, RegionName, UnixMs};
 
 /// The kinds of resources that the table is built from.
-pub const KINDS: [Kind; 8] = [
+pub const KINDS: [Kind; 10] = [
     Kind::Region,
     Kind::Zone,
     Kind::Node,
@@ -20,6 +21,8 @@ pub const KINDS: [Kind; 8] = [
     Kind::Deployment,
     Kind::Drain,
     Kind::Pool,
+    Kind::Split,
+    Kind::Rollout,
 ];
 
 /// Returns the table for an edge in the region `here`, or all problems of the snapshot.
@@ -62,19 +65,35 @@ impl<'a> Builder<'a> {
             }
             Resource::Zone(_) => drop(self.zones.insert(stored.resource.id())),
             Resource::Model(model) => {
+                if !model.fallbacks.is_empty() || model.long_context.is_some() {
+                    let traffic = self.traffic(&model.name);
+                    (traffic.fallbacks, traffic.long_context) =
+                        (model.fallbacks.to_vec(), model.long_context.clone());
+                }
                 self.models.insert(stored.resource.id(), (model, stored.created_unix_ms));
             }
             Resource::Version(version) => {
                 self.table.prices.extend(version.price.map(|price| (version.version, price)));
+                self.table.names.extend(version.name.clone().map(|name| (version.version, name)));
                 self.versions.insert(stored.resource.id(), &stored.resource);
             }
             Resource::Deployment(deployment) => self.deployments.push(deployment),
             Resource::Drain(drain) => self.drains.push(drain),
             Resource::Pool(pool) => self.pools.push(pool),
-            // These belong to the tenant table.
-            Resource::Policy(_) | Resource::Tenant(_) | Resource::Key(_) => {}
-            Resource::Split(_) | Resource::Rollout(_) | Resource::Freeze(_) => {}
+            Resource::Split(split) => self.traffic(&split.model).split = Some((**split).clone()),
+            Resource::Rollout(rollout) if rollout.is_active() => {
+                self.traffic(&rollout.model).rollout = Some(Arc::new((**rollout).clone()));
+            }
+            Resource::Rollout(rollout) => {
+                self.table.promoted.extend((rollout.state == RolloutState::Promoted).then_some(rollout.to));
+            }
+            // These belong to the tenant table, or concern only the leader.
+            Resource::Policy(_) | Resource::Tenant(_) | Resource::Key(_) | Resource::Freeze(_) => {}
         }
+    }
+
+    fn traffic(&mut self, model: &ModelName) -> &mut Traffic {
+        self.table.traffic.entry(model.clone()).or_default()
     }
 
     /// Returns the table, and a problem for each reference to a resource that does not exist.
@@ -134,13 +153,18 @@ impl<'a> Builder<'a> {
                 deployment.regions().map(|it| (deployment.served_version(), it.clone())).peekable();
             if placed.peek().is_some() {
                 let (version, waits) = (deployment.served_version(), model.into());
-                let row = Model { version, former: None, created, waits };
+                let row = Model { version, former: pools::former(deployment, &self.pools), created, waits };
                 self.table.models.insert(deployment.model.clone(), row);
                 self.table.placed.extend(placed);
             }
         }
         for (key, node) in &self.table.nodes {
             let NodeKind::OpenAi(server) = &node.kind else { continue };
+            if let Some(Resource::Version(it)) =
+                server.version.and_then(|it| self.versions.get(&ResourceId::Version(it)))
+            {
+                self.table.stated.insert(it.version, it.model.clone());
+            }
             for name in &server.models {
                 let Some((model, created)) = self.models.get(&ResourceId::Model(name.clone())).copied()
                 else {

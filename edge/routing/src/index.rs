@@ -68,11 +68,12 @@ impl Index {
         for region in &mut self.regions {
             region.rtt_us = names.iter().map(|from| geography::rtt_us(table, from, &region.name)).collect();
         }
-        let stands = |version| {
-            let mut models = table.models.values();
-            models.any(|model| model.version == version || model.former == Some(version))
-        };
-        let kept = std::mem::take(&mut self.versions).into_iter().filter(|(version, _)| stands(*version));
+        let others =
+            table.traffic.iter().filter_map(|(name, it)| Some(it.others(table.models.get(name)?.version)));
+        let deployed = table.models.values().flat_map(|model| [Some(model.version), model.former]).flatten();
+        let in_use: BTreeSet<ModelVersion> = deployed.chain(others.flatten()).collect();
+        let kept =
+            std::mem::take(&mut self.versions).into_iter().filter(|(version, _)| in_use.contains(version));
         for (version, pools) in kept.collect::<Vec<_>>() {
             let mut known: BTreeMap<RegionName, Pool> = before.iter().cloned().zip(pools).collect();
             let pools = self.regions.iter().map(|region| {

@@ -8,7 +8,7 @@
 //! - [`table`]: the routing table, the snapshot of regions, nodes and models that decisions are based on.
 //!   [`from_intent`] builds it.
 //! - [`mod@request`]: the input of a decision, and its result.
-//! - [`mod@version`]: which version of a model a request gets.
+//! - [`traffic`] and [`mod@version`]: which version of a model a request gets.
 //! - [`mod@route`]: chooses the node for one attempt; [`mod@region`] chooses the region and [`pick`] the node in it, by
 //!   the time that [`predict`] expects. [`mod@explain`] shows what a decision is based on.
 //! - [`health`]: everything that is known about the nodes; [`node`] is one node, [`signals`] the load of one model
@@ -52,6 +52,7 @@ mod shift;
 mod signals;
 mod slow_start;
 pub mod table;
+pub mod traffic;
 pub mod version;
 pub mod wake;
 mod window;

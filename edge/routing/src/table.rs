@@ -2,14 +2,16 @@
 //!
 //! It is always replaced as a whole, so that one decision sees one consistent state.
 
+use crate::traffic::Traffic;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use types::base_url::is_host_name;
-use types::intent::{self, Agent, NodeKind, ReplicaState};
+use types::intent::{self, Agent, NodeKind, OpenAiServer, ReplicaState};
 use types::{
-    ModelName, ModelVersion, NodeKey, NodeName, Place, Price, RegionName, TenantName, UnixMs, ZoneName,
+    ModelName, ModelVersion, NodeKey, NodeName, Place, Price, RegionName, TenantName, UnixMs, VersionName,
+    ZoneName,
 };
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -22,6 +24,13 @@ pub struct RoutingTable {
     pub placed: BTreeSet<(ModelVersion, RegionName)>,
     /// Prices of the versions that have one.
     pub prices: BTreeMap<ModelVersion, Price>,
+    pub names: BTreeMap<ModelVersion, VersionName>,
+    /// The model of each version that a server states.
+    pub stated: BTreeMap<ModelVersion, ModelName>,
+    /// Models with further versions or fallbacks.
+    pub traffic: BTreeMap<ModelName, Traffic>,
+    /// Versions that a rollout has deployed. Their predecessors get no more requests.
+    pub promoted: BTreeSet<ModelVersion>,
     /// Models whose replicas the planner adds and removes.
     pub scaled: BTreeMap<ModelName, ScaledModel>,
     /// Of `placed`, those where the planner wants no replica now. That is no outage.
@@ -33,6 +42,8 @@ pub struct ScaledModel {
     /// How long a request may wait for a replica.
     pub hold: Duration,
     pub pools: BTreeMap<RegionName, ScaledPool>,
+    /// Those of the versions that run beside the deployed one.
+    pub others: BTreeMap<ModelVersion, BTreeMap<RegionName, ScaledPool>>,
     /// The regions that only these tenants may use.
     pub reserved: BTreeMap<RegionName, Vec<TenantName>>,
 }
@@ -82,6 +93,12 @@ pub struct Via {
     pub agent: Agent,
     /// The name by which the agent knows the server.
     pub server: NodeName,
+}
+
+impl ScaledModel {
+    pub fn pools_of(&self, version: ModelVersion) -> &BTreeMap<RegionName, ScaledPool> {
+        self.others.get(&version).unwrap_or(&self.pools)
+    }
 }
 
 impl Node {
@@ -178,8 +195,26 @@ impl RoutingTable {
     /// The versions that the table assigns to a server without an agent; `None` if the node reports them itself.
     pub(crate) fn served_by(&self, key: &NodeKey) -> Option<Vec<ModelVersion>> {
         let Some(NodeKind::OpenAi(server)) = self.nodes.get(key).map(|node| &node.kind) else { return None };
-        let models = server.models.iter().filter_map(|name| self.models.get(name));
-        Some(models.flat_map(|model| [Some(model.version), model.former]).flatten().collect())
+        Some(server.models.iter().flat_map(|name| self.versions_at(server, name)).collect())
+    }
+
+    /// The versions as which a server counts for one of its models.
+    pub fn versions_at(
+        &self,
+        server: &OpenAiServer,
+        name: &ModelName,
+    ) -> impl Iterator<Item = ModelVersion> + use<> {
+        let stated =
+            server.version.filter(|it| server.models.len() == 1 || self.stated.get(it) == Some(name));
+        let deployed = self.models.get(name).filter(|_| stated.is_none());
+        [stated, deployed.map(|model| model.version), deployed.and_then(|model| model.former)]
+            .into_iter()
+            .flatten()
+    }
+
+    /// The name of a version, or else its digest.
+    pub fn label(&self, version: ModelVersion) -> String {
+        self.names.get(&version).map_or_else(|| version.to_string(), ToString::to_string)
     }
 
     /// All errors in the table for an edge in the region `here`.

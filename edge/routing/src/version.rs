@@ -34,9 +34,13 @@ impl RoutingTable {
         for (name, model) in &mut self.models {
             let Some(before) = before.models.get(name) else { continue };
             model.former = match before.version == model.version {
-                true => before.former,
+                _ if self.promoted.contains(&model.version) => None,
+                true => before.former.or(model.former),
                 false => Some(before.version),
             };
+            // One that still runs for a split gets only its share.
+            let mut others = self.traffic.get(name).into_iter().flat_map(|it| it.others(model.version));
+            model.former.take_if(|former| others.any(|other| other == *former));
         }
         self
     }

@@ -6,7 +6,8 @@
 use crate::geography;
 use crate::health::Health;
 use crate::node::NodeHealth;
-use crate::table::{RoutingTable, ScaledModel, ScaledReplica};
+use crate::table::{RoutingTable, ScaledPool, ScaledReplica};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use types::intent::ReplicaState;
 use types::{NodeKey, RegionName};
@@ -26,7 +27,7 @@ pub struct Awaited {
 pub fn awaited(
     table: &RoutingTable,
     health: &Health,
-    model: &ScaledModel,
+    pools: &BTreeMap<RegionName, ScaledPool>,
     regions: Option<&[RegionName]>,
     here: &RegionName,
 ) -> Option<Awaited> {
@@ -34,7 +35,7 @@ pub fn awaited(
         regions.is_none_or(|regions| regions.contains(region))
             && table.regions.get(region).is_some_and(|region| !region.drained)
     };
-    let mut pools: Vec<_> = model.pools.iter().filter(|(region, _)| is_allowed(region)).collect();
+    let mut pools: Vec<_> = pools.iter().filter(|(region, _)| is_allowed(region)).collect();
     pools.sort_by_key(|(region, _)| geography::rtt_us(table, here, region));
     let is_usable = |replica: &&ScaledReplica| {
         let is_up = |agent: &NodeKey| !health.node(agent).is_some_and(NodeHealth::is_down);
@@ -120,7 +121,7 @@ mod tests {
             let found = awaited(
                 &table,
                 &Health::new(0),
-                &table.scaled["m"],
+                &table.scaled["m"].pools,
                 regions.as_deref(),
                 &"near".parse().unwrap(),
             );

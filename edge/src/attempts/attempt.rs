@@ -14,6 +14,7 @@ use crate::response::progress::{Exactness, NotResumable, Origin};
 use crate::response::stream::{Stream, StreamError};
 use bytes::Bytes;
 use openai::reply::ServerError;
+use rollout::tally::End;
 use routing::round::{ATTEMPT_TIME_MIN, Stage};
 use routing::{Outcome, Pause, Purpose};
 use std::sync::Arc;
@@ -71,6 +72,8 @@ pub(crate) struct NodeFailed {
     pub(crate) stage: Stage,
     /// No engine was there to take it.
     pub(crate) is_gone: bool,
+    /// The engine itself has reported an error, so it is alive.
+    is_reported: bool,
     pub(crate) replica: Option<ReplicaId>,
     outcome: Outcome,
     pub(crate) retry_after: Option<Duration>,
@@ -192,6 +195,7 @@ impl<'a> Attempt<'a> {
                     attempt: self.number,
                     why: format!("the engine rejected the request with status {status}"),
                 });
+                self.lease.judge(End::Rejected);
                 self.lease.end(Outcome::Served);
                 Err(Failed::Request { status, body })
             }
@@ -205,6 +209,7 @@ impl<'a> Attempt<'a> {
                     edge.health().pause_requested(&self.lease.node, pause, now);
                 }
                 let node = Some(self.lease.node.clone());
+                failed.end().into_iter().for_each(|end| self.lease.judge(end));
                 self.lease.end(failed.outcome);
                 Err(Failed::node(NodeFailed { node, ..*failed }))
             }
@@ -373,6 +378,7 @@ impl NodeFailed {
             reason,
             stage,
             is_gone: stage == Stage::NotReached,
+            is_reported: false,
             replica: None,
             outcome,
             retry_after: None,
@@ -385,7 +391,8 @@ impl NodeFailed {
 
     /// A stream that broke after its head.
     pub(crate) fn broken(error: &StreamError, replica: Option<ReplicaId>) -> Self {
-        Self { replica, ..Self::new(error.to_string(), Stage::Head, error.outcome()) }
+        let is_reported = error.end() == Some(End::Failed);
+        Self { replica, is_reported, ..Self::new(error.to_string(), Stage::Head, error.outcome()) }
     }
 
     /// A node that stopped answering probes. If a replica began to answer, the node has worked on the request.
@@ -394,6 +401,15 @@ impl NodeFailed {
         let stage = if begun.is_some() { Stage::Head } else { Stage::NotReached };
         // Failed probes keep requests away while the node is down. A circuit breaker would do so for longer.
         Self { replica: begun, ..Self::new(reason, stage, Outcome::Unknown) }
+    }
+
+    /// What it shows about the version; nothing if the node only had no capacity.
+    fn end(&self) -> Option<End> {
+        match self.rejection {
+            Some(Rejection::NoPath | Rejection::NoModel | Rejection::Unsupported) => Some(End::Rejected),
+            _ if self.is_spill_over() => None,
+            _ => Some(if self.is_reported { End::Failed } else { End::Lost }),
+        }
     }
 
     /// Whether the node is healthy and only had no capacity for the request.

@@ -89,7 +89,9 @@ impl<'a> Attempts<'a> {
         if purpose == Purpose::Resume && is_hopeless() {
             return Err(refused.into());
         }
-        let hold = admitted.hold.unwrap_or_default();
+        let is_impatient =
+            purpose != Purpose::Resume && admitted.course.as_ref().is_some_and(|it| it.is_impatient());
+        let hold = admitted.hold.filter(|_| !is_impatient).unwrap_or_default();
         // A client that is reading a response expects it to go on.
         let until = self.missed.as_ref().map_or(began, |missed| missed.first_at)
             + if purpose == Purpose::Resume { hold.min(admitted.waits.stall) } else { hold };
@@ -112,7 +114,9 @@ impl<'a> Attempts<'a> {
 async fn keep_waking(edge: &Edge, admitted: &Admitted, until: Instant) -> Option<Duration> {
     loop {
         let (table, residency) = (edge.routing_table().ok()?, edge.tenants.residency(&admitted.tenant));
-        let left = edge.wake(&admitted.model, allowed(&table, admitted, &residency).as_deref()).await?;
+        let left = edge
+            .wake(&admitted.model, admitted.version, allowed(&table, admitted, &residency).as_deref())
+            .await?;
         let Some(slack) = until.checked_duration_since(Instant::now() + left) else { return Some(left) };
         drop(table);
         let is_leaving = edge.leaving.is_cancelled();

@@ -3,7 +3,9 @@
 
 use crate::Edge;
 use crate::network::upstream::Upstream;
+use crate::rollouts::Observed;
 use crate::servers::Server;
+use rollout::tally::End;
 use routing::{Choice, InFlight, Node, Outcome, Yields};
 use std::sync::Arc;
 use std::time::Instant;
@@ -27,6 +29,8 @@ pub(crate) struct Lease<'a> {
     preemption: Option<CancellationToken>,
     /// Whether routing knows if the stream can be preempted.
     is_assessed: bool,
+    /// Set if the attempt is evidence in a rollout.
+    pub(crate) observed: Option<Box<Observed>>,
 }
 
 impl<'a> Lease<'a> {
@@ -40,7 +44,18 @@ impl<'a> Lease<'a> {
             edge.held.preempt(health.preempt(&node, now));
         }
         let (sent, held) = (Instant::now(), Some(held));
-        Self { edge, node, entry, server, version, sent, held, preemption: None, is_assessed: false }
+        Self {
+            edge,
+            node,
+            entry,
+            server,
+            version,
+            sent,
+            held,
+            preemption: None,
+            is_assessed: false,
+            observed: None,
+        }
     }
 
     /// Lets routing preempt a batch request at a known engine. Returns what tells of that.
@@ -86,6 +101,9 @@ impl<'a> Lease<'a> {
 
     /// Records that the node has delivered a first event.
     pub(super) fn begun(&mut self) {
+        if let Some(Observed { attempt, rtt, .. }) = self.observed.as_deref_mut() {
+            (attempt.first_token, attempt.has_begun) = (self.sent.elapsed().saturating_sub(*rtt), true);
+        }
         if let Some(server) = &self.server {
             let mut facts = server.facts();
             facts.request_fault = None;
@@ -105,6 +123,13 @@ impl<'a> Lease<'a> {
         self.edge.upstreams.release(upstream).await;
     }
 
+    /// Says what the attempt shows about its version. Only the first call has an effect.
+    pub(crate) fn judge(&mut self, end: End) {
+        if let Some(observed) = &mut self.observed {
+            observed.attempt.end.get_or_insert(end);
+        }
+    }
+
     pub(crate) fn end(mut self, outcome: Outcome) {
         self.give_back(outcome);
     }
@@ -112,6 +137,14 @@ impl<'a> Lease<'a> {
     /// Returns the lease. Only the first call has an effect.
     pub(crate) fn give_back(&mut self, outcome: Outcome) {
         self.stop_yielding();
+        if let Some(mut observed) = self.observed.take() {
+            let Observed { attempt, rtt, .. } = &mut *observed;
+            attempt.end = attempt.end.or((outcome == Outcome::Failed).then_some(End::Lost));
+            if !attempt.has_begun {
+                attempt.first_token = self.sent.elapsed().saturating_sub(*rtt);
+            }
+            observed.report(self.edge, &self.node);
+        }
         if let Some(held) = self.held.take() {
             let now = self.edge.clock.now();
             self.edge.health().end(&self.node, held, outcome, now);

@@ -40,8 +40,7 @@ impl ServerProbe<'_> {
         let (mut frames, mut weights) = (Vec::new(), Vec::new());
         for (name, served) in server.config.models.iter().zip(server.served_names()) {
             let is_offered = !run.listing.lacks(served) || server.may_find_adapters(&run);
-            let Some(model) = table.models.get(name).filter(|_| is_offered) else { continue };
-            for version in [model.version].into_iter().chain(model.former) {
+            for version in table.versions_at(&server.config, name).filter(|_| is_offered) {
                 frames.push((version, frame));
                 weights.extend(run.listing.weights(served).map(|weights| (version, weights)));
             }

@@ -20,7 +20,7 @@ struct Estimate {
 }
 
 /// The size of a request's body in bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Size {
     text: usize,
     /// Audio and images.

@@ -9,6 +9,8 @@ use crate::quota::estimate::Size;
 use crate::quota::headers::RateLimits;
 use crate::quota::reserve::{Reservation, reserve};
 use crate::random;
+use crate::request::course::Course;
+use crate::request::prefix;
 use crate::request::refusal::Refusal;
 use crate::request_record::Record;
 use crate::tenant_table::Caller;
@@ -36,6 +38,8 @@ pub(crate) struct Parameters<'a> {
     /// Whether the body may have `priority` or `cache_salt`.
     pub(crate) has_policy_fields: bool,
     pub(crate) prefix: Prefix,
+    /// Empty if it belongs to no conversation.
+    pub(crate) first_turn: &'a [u8],
     /// Whether the edge passes the request and its answer through without parsing them.
     pub(crate) is_passed_through: bool,
     /// The client's own header, for servers that trace requests.
@@ -86,9 +90,91 @@ pub(crate) struct Admitted {
     pub(crate) hold: Option<Duration>,
     /// Set once it is within its tenant's limits.
     pub(crate) counted: Option<Counted>,
+    /// `None` unless its model has several versions, or fallbacks.
+    pub(crate) course: Option<Box<Course>>,
 }
 
 impl Admitted {
+    /// A chat that the edge itself asks, and that has no tenant. Its limit is only a bound, as in a translation.
+    pub(crate) fn own(
+        edge: &Edge,
+        model: ModelName,
+        version: ModelVersion,
+        body: &[u8],
+        course: Course,
+    ) -> Self {
+        let prompt_tokens = Size::of_json(body).tokens();
+        Self {
+            endpoint: Endpoint::Chat,
+            model,
+            is_aliased: false,
+            version,
+            price: None,
+            waits: Waits::default(),
+            priority: Priority::default(),
+            resume: Resume::Off,
+            engine_priority: EnginePriority::default(),
+            prompt_cache: PromptCache::default(),
+            has_policy_fields: false,
+            shape: Shape::default(),
+            is_translated: true,
+            prompt_tokens,
+            usual_prompt: prompt_tokens,
+            prefix: Prefix::default(),
+            stream: false,
+            include_usage: false,
+            answers: 1,
+            is_passed_through: false,
+            seed: 0,
+            id: RequestId::from_random(random::bytes()),
+            traceparent: None,
+            created: edge.clock.wall(),
+            tenant: "rhumb-golden".parse().expect("it is a name"),
+            max_tokens: None,
+            hold: None,
+            counted: None,
+            course: Some(Box::new(course)),
+        }
+    }
+
+    /// Without its place in the demand, and its course.
+    pub(crate) fn copy(&self) -> Self {
+        let (model, prefix, tenant) = (self.model.clone(), self.prefix.clone(), self.tenant.clone());
+        Self { model, prefix, tenant, traceparent: None, counted: None, course: None, ..*self }
+    }
+
+    pub(crate) fn has_alternatives(&self) -> bool {
+        self.course.as_ref().is_some_and(|course| course.has_alternatives())
+    }
+
+    pub(crate) fn is_tentative(&self) -> bool {
+        self.course.as_ref().is_some_and(|course| course.is_tentative)
+    }
+
+    /// Makes it a request for the deployed version of another model.
+    pub(crate) fn aim_at(
+        &mut self,
+        edge: &Edge,
+        table: &RoutingTable,
+        caller: &Caller,
+        name: ModelName,
+        model: Model,
+    ) {
+        let regions = table.regions_for(name.as_str(), &caller.tenant, caller.regions());
+        self.version = routing::version(&mut edge.health(), model, regions.as_deref(), edge.clock.now());
+        (self.hold, self.waits, self.model) =
+            (table.scaled.get(&name).map(|scaled| scaled.hold), model.waits, name);
+    }
+
+    /// Counts it as demand for its version.
+    pub(crate) fn count(&mut self, edge: &Edge, table: &RoutingTable, residency: Option<&[RegionName]>) {
+        let regions = table.regions_for(self.model.as_str(), &self.tenant, residency);
+        let is_deployed = |model: &Model| model.version == self.version || model.former == Some(self.version);
+        let is_other = self.course.is_some() && !table.models.get(&self.model).is_some_and(is_deployed);
+        let version = is_other.then_some(self.version);
+        self.counted = Some(edge.flows.count(&self.model, version, regions.as_deref(), self.priority));
+    }
+
     /// Applies the tenant's policy for requests near a limit.
     fn degrade(&mut self, action: NearAction) {
         match action {
@@ -113,18 +199,25 @@ pub(crate) async fn admit(
 ) -> Result<Admitted, Refusal> {
     let Parameters { answers, max_tokens, size, .. } = parameters;
     let table = edge.routing_table()?;
-    let regions = table.regions_for(caller.resolve(parameters.model), &caller.tenant, caller.regions());
-    let mut admitted = prepare(edge, &table, caller, regions.as_deref(), parameters, record)?;
+    let first_turn = parameters.first_turn;
+    let mut admitted = prepare(edge, &table, caller, parameters, record)?;
+    if table.traffic.contains_key(&admitted.model) {
+        let conversation = prefix::conversation(&caller.tenant, &admitted.prefix, first_turn);
+        let mut course = Box::new(Course { conversation, size, max_tokens, ..Course::default() });
+        course.allow_fallbacks(&table, caller, &admitted.model);
+        course.draw(edge, &table, caller, &mut admitted);
+    }
+    record.version_chosen(admitted.version, table.names.get(&admitted.version));
     let tokens = edge.estimates.expected(admitted.version, size, max_tokens, answers);
     admitted.usual_prompt = tokens.usual_prompt;
     let model = admitted.model.as_str();
     let reservation = reserve(edge, caller, ExpectedUse { model, tokens, price: admitted.price }).await?;
     client.tell_limits(degrade(edge, caller, &mut admitted, &reservation));
-    admitted.counted = Some(edge.flows.count(&admitted.model, regions.as_deref(), admitted.priority));
+    admitted.count(edge, &table, caller.regions());
     // With several answers, their lengths are known only as a sum.
     let is_unbounded = max_tokens.is_none() && answers <= 1;
     record.reserved(reservation, admitted.price, size, is_unbounded);
-    let usage = edge.usage_recorder.begin(usage::Opened {
+    let opened = usage::Opened {
         id: record.id,
         tenant: caller.tenant.clone(),
         key: caller.key_id(),
@@ -133,8 +226,8 @@ pub(crate) async fn admit(
         class: admitted.priority,
         started_unix_ms: record.started,
         price: admitted.price,
-    })?;
-    record.usage_opened(usage);
+    };
+    record.admitted(opened, !admitted.has_alternatives())?;
     Ok(admitted)
 }
 
@@ -143,18 +236,18 @@ fn prepare(
     edge: &Edge,
     table: &RoutingTable,
     caller: &Caller,
-    regions: Option<&[RegionName]>,
     parameters: Parameters<'_>,
-    record: &mut Record<'_>,
+    record: &Record<'_>,
 ) -> Result<Admitted, Refusal> {
     let (name, model) = model(table, caller, parameters.model)?;
-    let version = routing::version(&mut edge.health(), model, regions, edge.clock.now());
-    record.version_chosen(version);
+    let regions = table.regions_for(name.as_str(), &caller.tenant, caller.regions());
+    let version = routing::version(&mut edge.health(), model, regions.as_deref(), edge.clock.now());
     Ok(Admitted {
         endpoint: parameters.endpoint,
         is_aliased: name.as_str() != parameters.model,
         hold: table.scaled.get(&name).map(|scaled| scaled.hold),
         counted: None,
+        course: None,
         model: name,
         version,
         price: table.prices.get(&version).copied(),
@@ -209,12 +302,19 @@ pub(crate) fn model(
     if !caller.may_use(resolved) {
         return Err(Refusal::ModelNotAllowed { model: shown(name) });
     }
-    let regions = table.regions_for(resolved, &caller.tenant, caller.regions());
+    placed(table, caller, resolved).ok_or_else(|| Refusal::UnknownModel { model: shown(name) })
+}
+
+/// The same by a model's own name.
+pub(crate) fn model_named(table: &RoutingTable, caller: &Caller, name: &str) -> Option<(ModelName, Model)> {
+    placed(table, caller, name).filter(|_| caller.may_use(name))
+}
+
+fn placed(table: &RoutingTable, caller: &Caller, name: &str) -> Option<(ModelName, Model)> {
+    let regions = table.regions_for(name, &caller.tenant, caller.regions());
     let model =
-        table.models.get_key_value(resolved).filter(|(_, model)| table.is_placed(model, regions.as_deref()));
-    model
-        .map(|(name, model)| (name.clone(), *model))
-        .ok_or_else(|| Refusal::UnknownModel { model: shown(name) })
+        table.models.get_key_value(name).filter(|(_, model)| table.is_placed(model, regions.as_deref()));
+    model.map(|(name, model)| (name.clone(), *model))
 }
 
 /// Shortens a model's name for error messages.

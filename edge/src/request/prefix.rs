@@ -32,8 +32,7 @@ pub(crate) fn keys(tenant: &TenantName, session: Option<u64>, outline: &Outline,
     if session.is_none() && prompt.is_empty() {
         return Prefix::default();
     }
-    let salt = blake3::hash(tenant.as_str().as_bytes());
-    let salt = SipHasher13::new_with_key(salt.as_bytes().first_chunk().expect("a hash has 32 bytes"));
+    let salt = salt_of(tenant);
     let within = |end: &usize| end.saturating_sub(outline.prompt.start).min(prompt.len());
     let opening = outline.turn_ends.first().map_or(prompt.len(), within);
     let turns = outline.turn_ends.iter().chain(&outline.latest_ends).map(within).chain([prompt.len()]);
@@ -57,6 +56,26 @@ pub(crate) fn keys(tenant: &TenantName, session: Option<u64>, outline: &Outline,
         has_history: !outline.turn_ends.is_empty(),
         cuts,
     }
+}
+
+/// The start of the prompt that all turns of its conversation have in common.
+pub(crate) fn first_turn<'a>(outline: &Outline, body: &'a [u8]) -> &'a [u8] {
+    body.get(outline.prompt.start..outline.turn_ends.first().copied().unwrap_or(outline.prompt.end))
+        .unwrap_or_default()
+}
+
+/// The key by which a conversation stays on one version. Unlike those of a [`Prefix`], short prompts have it too.
+pub(crate) fn conversation(tenant: &TenantName, prefix: &Prefix, first_turn: &[u8]) -> u64 {
+    match (prefix.session, first_turn) {
+        (Some(session), _) => session,
+        (None, []) => fastrand::u64(..),
+        (None, turn) => salt_of(tenant).hash(&Checksum::default().of(turn).to_le_bytes()),
+    }
+}
+
+fn salt_of(tenant: &TenantName) -> SipHasher13 {
+    let salt = blake3::hash(tenant.as_str().as_bytes());
+    SipHasher13::new_with_key(salt.as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }
 
 /// Checksums of growing starts of one prompt. A CRC is ten times as fast as a hash. It is enough, because the salt is

@@ -16,6 +16,7 @@ use crate::response::progress::{NotResumable, Progress};
 use crate::response::stream::StreamError;
 use openai::reply::{Cause, ServerError};
 use openai::{BrokenAnswer, ErrorObject};
+use rollout::tally::End;
 use routing::{Outcome, Purpose};
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -110,7 +111,11 @@ impl<'a, 'b> Delivery<'a, 'b> {
         };
         match next {
             Next::Events => {
-                self.patience.event_after(self.waiting_since.elapsed());
+                let gap = self.waiting_since.elapsed();
+                self.patience.event_after(gap);
+                if let Some(observed) = &mut self.answering.lease.observed {
+                    observed.attempt.longest_gap = observed.attempt.longest_gap.max(Some(gap));
+                }
                 self.take_over()
             }
             Next::Broke(_) | Next::Stalled if self.progress.has_finished() => {
@@ -119,6 +124,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
             }
             Next::Broke(broke) => {
                 if let StreamError::Server(error) = &broke {
+                    self.answering.lease.judge(End::Failed);
                     self.attempts.suspect(&mut self.answering.lease, error);
                 }
                 broken(self.attempts.decision, &mut self.answering.lease, &self.progress, &broke);
@@ -142,7 +148,10 @@ impl<'a, 'b> Delivery<'a, 'b> {
                     Err(unsaved) => Box::pin(self.unsaved(broke, unsaved)).await,
                 }
             }
-            Next::Resumed(answering) => self.join(answering, Outcome::Unknown),
+            Next::Resumed(answering) => {
+                self.answering.lease.judge(End::Lost);
+                self.join(answering, Outcome::Unknown)
+            }
             Next::Unsaved(broke, unsaved) => Box::pin(self.unsaved(broke, unsaved)).await,
             Next::Stalled => {
                 self.attempts.decision.add(Event::Lost { why: "the stream stalled".to_owned() });
@@ -153,7 +162,8 @@ impl<'a, 'b> Delivery<'a, 'b> {
 
     /// Ends the request at the node, and returns the complete answer.
     pub(crate) async fn served(self) -> Progress {
-        let Answering { lease, stream, .. } = *self.answering;
+        let Answering { mut lease, stream, .. } = *self.answering;
+        lease.observed.iter_mut().for_each(|observed| observed.completed(&self.progress));
         if stream.is_done() {
             let load = stream.last_load();
             lease.served(stream.into_upstream(), load).await;
@@ -310,6 +320,7 @@ fn broken(decision: &Decision, lease: &mut Lease<'_>, progress: &Progress, broke
     let position = progress.completion_tokens();
     tracing::debug!(node = %lease.node, position, %broke, "stream broke");
     decision.add(Event::Broke { position, why: broke.to_string() });
+    broke.end().into_iter().for_each(|end| lease.judge(end));
     lease.give_back(broke.outcome());
 }
 

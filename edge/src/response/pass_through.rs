@@ -8,8 +8,8 @@ use crate::attempts::attempt::pass_through::{
 use crate::decision_log::Decision;
 use crate::network::client::Client;
 use crate::request::admit::Admitted;
-use crate::request::receive;
 use crate::request::stop::Stop;
+use crate::request::{course, receive};
 use crate::request_record::{Ended, Record};
 use crate::response::delivery::cut_off;
 use crate::response::keep_alive::KeepAlive;
@@ -17,6 +17,7 @@ use crate::response::progress::Delivered;
 use bytes::Bytes;
 use openai::reply::{Billed, Meter, Reader, UsageSearch};
 use openai::sse::Event;
+use rollout::tally::End;
 use routing::Outcome;
 use std::pin::pin;
 use stock::response::with_prompt_tokens;
@@ -36,7 +37,7 @@ pub(crate) async fn relay_pass_through(
     let mut keep_alive = KeepAlive::of_whole(record.request_id());
     let begun = keep_alive.during(client, Box::pin(attempts.begin_pass_through(request))).await?;
     record.attempted(attempts.count(), attempts.node());
-    let PassThroughAnswer { lease, mut upstream, first } = begun?;
+    let PassThroughAnswer { mut lease, mut upstream, first } = begun?;
     let First { mut part, mut has_ended } = first;
     let (status, content_type) = (upstream.status(), upstream.header("content-type").map(str::to_owned));
     let mut length = upstream.header("content-length").and_then(|length| length.parse().ok());
@@ -63,6 +64,9 @@ pub(crate) async fn relay_pass_through(
         }
     }
 
+    if admitted.course.is_some() {
+        course::settle(edge, client, admitted, record).await?;
+    }
     match is_refusal {
         true => record.refused(status),
         false => record.served_by(&lease.node.region),
@@ -97,6 +101,7 @@ pub(crate) async fn relay_pass_through(
     if !is_refusal {
         record.delivered(delivered(&meter), Ended::Complete);
     }
+    lease.judge(if is_refusal { End::Rejected } else { End::Good });
     lease.served(upstream, None).await;
     Ok(())
 }

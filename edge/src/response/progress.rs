@@ -7,6 +7,7 @@ use openai::chunk::{CHAT_CHUNK, TEXT_COMPLETION};
 use openai::sse::{self, DONE};
 use openai::{Assembler, BrokenAnswer, ChatChunk, CompletionChunk, Endpoint, Usage};
 use serde::Deserialize;
+use serde_json::Value;
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -293,6 +294,13 @@ impl Progress {
     /// Whether the last token has arrived, so that the edge can complete the answer without an engine.
     pub(crate) fn has_finished(&self) -> bool {
         self.finishes_alone && self.finish.is_some()
+    }
+
+    /// Whether it has ended for its length.
+    pub(crate) fn has_run_out(&self) -> bool {
+        let last = if let Form::Json(json) = &self.form { Some(json) } else { self.finish.as_ref() };
+        let last: Value = last.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default();
+        last["choices"][0]["finish_reason"] == "length"
     }
 
     /// Whether nothing more follows.

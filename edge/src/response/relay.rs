@@ -3,6 +3,7 @@
 use crate::attempts::Attempts;
 use crate::attempts::attempt::Answering;
 use crate::network::client::Client;
+use crate::request::course;
 use crate::request::refusal::Refusal;
 use crate::request::stop::Stop;
 use crate::request_record::{Ended, Record};
@@ -63,6 +64,9 @@ async fn relay_events<'a>(
     answering: Box<Answering<'a>>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
+    if attempts.admitted.course.is_some() {
+        Box::pin(course::settle(attempts.edge, client, attempts.admitted, record)).await?;
+    }
     client.begin_events(record.request_id()).await?;
     let mut delivery = match Delivery::begin(attempts, answering) {
         Ok(delivery) => delivery,
@@ -141,6 +145,9 @@ async fn relay_whole<'a>(
         Ok(json) => json,
         Err(unfit) => return Ok(Err(unfit.into())),
     };
+    if attempts.admitted.course.is_some() {
+        Box::pin(course::settle(attempts.edge, client, attempts.admitted, record)).await?;
+    }
     let json = client.translated(json.into()).await.map_err(|error| {
         tracing::warn!(request = record.request_id(), "cannot translate the response for the client's API");
         let said = matches!(error, BrokenAnswer::UnknownEnd(_)).then(|| error.to_string());

@@ -7,6 +7,7 @@ use crate::servers::{Pausing, Server};
 use memchr::memmem::Finder;
 use openai::reply::{Cause, Incomplete, Meter, Reader, ServerError};
 use openai::sse::{self, DONE, Event};
+use rollout::tally::End;
 use routing::Outcome;
 use std::sync::{Arc, LazyLock};
 use stock::response::Broken;
@@ -92,6 +93,15 @@ impl StreamError {
     /// Whether a healthy node preempted the answer for a request of a higher class.
     pub(crate) fn is_preemption(&self) -> bool {
         matches!(self, Self::Reported(Failure::Preempted))
+    }
+
+    /// What the error shows about the version.
+    pub(crate) fn end(&self) -> Option<End> {
+        match self {
+            Self::Reported(failure) if !failure.is_fault() => None,
+            Self::Upstream(_) | Self::Reported(_) => Some(End::Lost),
+            _ => Some(End::Failed),
+        }
     }
 
     /// What the error means for the health of the node.

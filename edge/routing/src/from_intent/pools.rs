@@ -3,7 +3,7 @@
 use crate::{Node, RoutingTable, ScaledModel, ScaledPool, ScaledReplica};
 use std::time::Duration;
 use types::intent::{Deployment, NodeKind, Pool, ReplicaState};
-use types::{NodeKey, ZoneName};
+use types::{ModelVersion, NodeKey, ZoneName};
 
 /// Returns the new nodes that agents host, each with its agent. What a pool names may no longer exist.
 pub(super) fn add(
@@ -37,6 +37,14 @@ pub(super) fn add(
             }
             continue;
         };
+        let deployment = deployments.iter().find(|deployment| deployment.model == pool.key.model);
+        let start = pool.learned.start_ms.map(|ms| Duration::from_millis(ms.into()));
+        let is_other = |version: &ModelVersion| deployment.is_some_and(|it| it.served_version() != *version);
+        if let Some(version) = pool.version.filter(is_other) {
+            let scaled = ScaledPool { is_blocked: pool.is_blocked, start, replicas };
+            model.others.entry(version).or_default().insert(pool.key.region.clone(), scaled);
+            continue;
+        }
         let Some(scaled) = model.pools.get_mut(&pool.key.region) else {
             // Its placement is gone, and it serves until others do.
             if !pool.tenants.is_empty() {
@@ -45,13 +53,26 @@ pub(super) fn add(
             continue;
         };
         if replicas.iter().any(|replica| replica.state == ReplicaState::Active) {
-            let deployment = deployments.iter().find(|deployment| deployment.model == pool.key.model);
             deployment.map(|it| table.idle.remove(&(it.served_version(), pool.key.region.clone())));
         }
-        let start = pool.learned.start_ms.map(|ms| Duration::from_millis(ms.into()));
         *scaled = ScaledPool { is_blocked: pool.is_blocked, start, replicas };
     }
     hosted
+}
+
+/// The version of the replicas that are being replaced, for an edge that has not seen the deployment change.
+pub(super) fn former(deployment: &Deployment, pools: &[&Pool]) -> Option<ModelVersion> {
+    let deployed = deployment.served_version();
+    let own = pools
+        .iter()
+        .filter(|it| it.key.model == deployment.model && it.version.is_none_or(|it| it == deployed));
+    let active = own.flat_map(|pool| {
+        pool.replicas
+            .iter()
+            .filter(|replica| replica.state == ReplicaState::Active)
+            .filter_map(|it| pool.spec(it))
+    });
+    active.map(|spec| spec.version).find(|version| *version != deployed)
 }
 
 /// Returns those that stay.

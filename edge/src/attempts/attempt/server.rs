@@ -204,6 +204,7 @@ impl Attempt<'_> {
         let outcome = if suspect.is_some() { Outcome::Unknown } else { outcome_of(&error) };
         Failed::node(NodeFailed {
             retry_after,
+            is_reported: true,
             rejection: is_unable.or(Rejection::of(error.status, condition)),
             said: error
                 .reason()

@@ -2,7 +2,7 @@
 
 use super::Word;
 use super::route::Predicted;
-use crate::{NodeKey, TenantName, UnixMs};
+use crate::{ModelName, NodeKey, TenantName, UnixMs, VersionName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +15,9 @@ pub struct RequestTrace {
     pub tenant: TenantName,
     /// The model version; null if none was chosen.
     pub version: Option<String>,
+    /// Its name, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version_name: Option<VersionName>,
     pub began_unix_ms: UnixMs,
     /// The first 64 steps.
     pub steps: Vec<Step>,
@@ -37,6 +40,8 @@ pub struct Step {
 pub enum Event {
     /// The request waits for a free slot at a server.
     Held,
+    /// Another version or model is tried: `other-version`, `fallback` or `long-context`.
+    Turned { model: ModelName, version: String, why: Word },
     /// An attempt was sent.
     Sent { attempt: u32, node: NodeKey, purpose: Word, reason: Word, predicted: Predicted },
     /// The first event of the attempt arrived.

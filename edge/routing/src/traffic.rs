@@ -1,0 +1,111 @@
+//! Divides the requests of a model between its versions: pins first, then shares, then the rollout.
+//!
+//! A draw depends only on the conversation. So all edges agree without any state, and a conversation that has come to
+//! the new version stays there while the percentage rises.
+
+use crate::hash::{mix, of_bytes};
+use crate::health::Health;
+use std::sync::Arc;
+use types::intent::{self, Rollout, Split};
+use types::{ModelName, ModelVersion, Monotonic, RegionName, TenantName};
+
+/// All that may send a request for a model elsewhere than to its deployed version.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// Only an active one.
+    pub rollout: Option<Arc<Rollout>>,
+    pub split: Option<Split>,
+    pub fallbacks: Vec<ModelName>,
+    pub long_context: Option<ModelName>,
+}
+
+/// A request, as far as the draw looks at it.
+#[derive(Debug, Clone, Copy)]
+pub struct Drawer<'a> {
+    pub tenant: &'a TenantName,
+    /// A hash that is the same for all its turns, at all edges.
+    pub conversation: u64,
+    /// Those that the tenant may use; `None` for all.
+    pub regions: Option<&'a [RegionName]>,
+    pub here: &'a RegionName,
+}
+
+/// Why a request gets a version.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Drawn {
+    Deployed,
+    Pinned(ModelVersion),
+    Share(ModelVersion),
+    /// By the percentage of this region.
+    Rollout {
+        region: RegionName,
+        percent: u8,
+        is_new: bool,
+    },
+}
+
+impl Traffic {
+    /// The versions that may get requests, apart from the deployed one.
+    pub fn others(&self, deployed: ModelVersion) -> impl Iterator<Item = ModelVersion> + use<> {
+        intent::Traffic { rollout: self.rollout.as_deref(), split: self.split.as_ref() }
+            .others(deployed)
+            .into_iter()
+    }
+
+    pub fn draw(&self, health: &mut Health, request: Drawer<'_>, now: Monotonic) -> Drawn {
+        if let Some(drawn) = self.split.as_ref().and_then(|split| by_split(split, request)) {
+            return drawn;
+        }
+        let Some(rollout) = &self.rollout else { return Drawn::Deployed };
+        let Some(region) = home(health, rollout, request, now) else { return Drawn::Deployed };
+        match rollout.percent(&region) {
+            0 => Drawn::Deployed,
+            // Each rollout begins with other conversations.
+            percent => {
+                let is_new = percentile(request.conversation, rollout.started_unix_ms.0) < percent;
+                Drawn::Rollout { region, percent, is_new }
+            }
+        }
+    }
+
+    /// The version that gets a copy. Whole conversations are copied, so that it sees realistic hits in its cache.
+    pub fn shadow(&self, request: Drawer<'_>) -> Option<ModelVersion> {
+        let shadow = self.split.as_ref()?.shadow?;
+        (percentile(request.conversation, SHADOW_SALT) < shadow.percent).then_some(shadow.version)
+    }
+}
+
+fn by_split(split: &Split, request: Drawer<'_>) -> Option<Drawn> {
+    if let Some(version) = split.pins.get(request.tenant) {
+        return Some(Drawn::Pinned(*version));
+    }
+    let of_tenant = || of_bytes(&[request.tenant.as_str().as_bytes()]);
+    let mut left = percentile(if split.by_tenant { of_tenant() } else { request.conversation }, SHARE_SALT);
+    for share in &split.shares {
+        let Some(rest) = left.checked_sub(share.percent) else { return Some(Drawn::Share(share.version)) };
+        left = rest;
+    }
+    None
+}
+
+/// The nearest region that may serve the request and has either version. When one is lost, its requests take part in the
+/// step of the next.
+fn home(health: &mut Health, rollout: &Rollout, request: Drawer<'_>, now: Monotonic) -> Option<RegionName> {
+    health.catch_up(rollout.from, now);
+    health.catch_up(rollout.to, now);
+    let (index, here) = (&health.index, health.index.region(request.here)?);
+    let pools = index.pools(rollout.from).iter().zip(index.pools(rollout.to));
+    let serving = index.regions.iter().zip(pools).filter(|(_, (old, new))| old.is_ready() || new.is_ready());
+    let allowed = serving
+        .map(|(region, _)| region)
+        .filter(|it| request.regions.is_none_or(|all| all.contains(&it.name)));
+    allowed.min_by_key(|it| (it.name != *request.here, it.rtt_us.get(here))).map(|region| region.name.clone())
+}
+
+/// From 0 to 99.
+fn percentile(hash: u64, salt: u64) -> u8 {
+    (mix(hash, salt) % 100) as u8
+}
+
+const SHARE_SALT: u64 = 1;
+const SHADOW_SALT: u64 = 2;

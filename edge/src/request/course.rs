@@ -1,0 +1,200 @@
+//! Chooses the version of a request whose model has several, and what else may respond if that does not.
+//!
+//! A request changes its version or its model only while its client has received nothing. It keeps its id, and has one
+//! usage record, for what has responded.
+
+use crate::Edge;
+use crate::decision_log::Event;
+use crate::network::client::Client;
+use crate::quota::charge::ExpectedUse;
+use crate::quota::estimate::Size;
+use crate::quota::reserve::reserve;
+use crate::request::admit::{self, Admitted};
+use crate::request::refusal::Refusal;
+use crate::request::stop::Stop;
+use crate::request_record::Record;
+use crate::tenant_table::Caller;
+use bytes::Bytes;
+use openai::ErrorObject;
+use rollout::tally::Draw;
+use routing::traffic::{Drawer, Drawn};
+use routing::{NoRoute, RoutingTable};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use types::evidence::Arm;
+use types::intent::Rollout;
+use types::{ModelName, ModelVersion, RegionName};
+
+#[derive(Default)]
+pub(crate) struct Course {
+    pub(crate) conversation: u64,
+    pub(crate) size: Size,
+    /// The client's own limit.
+    pub(crate) max_tokens: Option<u64>,
+    /// Its first attempt is evidence in this rollout.
+    pub(crate) trial: Option<(Arc<Rollout>, Draw)>,
+    pub(crate) shadow: Option<ModelVersion>,
+    /// Another version of the same model.
+    pub(crate) stand_in: Option<ModelVersion>,
+    /// Its version is on trial and gets one attempt. After any error, the deployed one takes over.
+    pub(crate) is_tentative: bool,
+    /// The models that are left to try.
+    pub(crate) fallbacks: VecDeque<ModelName>,
+    pub(crate) long_context: Option<ModelName>,
+    /// For a request of the edge itself, in place of a tenant's residency.
+    pub(crate) regions: Option<Vec<RegionName>>,
+}
+
+impl Course {
+    /// Draws the version of `admitted`, which has the deployed one so far.
+    pub(crate) fn draw(
+        mut self: Box<Self>,
+        edge: &Edge,
+        table: &RoutingTable,
+        caller: &Caller,
+        admitted: &mut Admitted,
+    ) {
+        (self.trial, self.shadow, self.stand_in, self.is_tentative) = Default::default();
+        if let Some(traffic) = table.traffic.get(&admitted.model) {
+            let regions = table.regions_for(admitted.model.as_str(), &caller.tenant, caller.regions());
+            let (conversation, deployed) = (self.conversation, admitted.version);
+            let request = Drawer {
+                tenant: &caller.tenant,
+                conversation,
+                regions: regions.as_deref(),
+                here: &edge.region,
+            };
+            let drawn = traffic.draw(&mut edge.health(), request, edge.clock.now());
+            (admitted.version, self.stand_in) = match (drawn, &traffic.rollout) {
+                (Drawn::Pinned(version), _) => (version, None),
+                (Drawn::Share(version), _) if version != deployed => (version, Some(deployed)),
+                (Drawn::Rollout { region, percent, is_new }, Some(rollout)) => {
+                    let arm = if is_new { Arm::New } else { Arm::Old };
+                    self.trial = Some((rollout.clone(), Draw { region, percent, arm, conversation }));
+                    if is_new { (rollout.to, Some(deployed)) } else { (deployed, Some(rollout.to)) }
+                }
+                _ => (deployed, None),
+            };
+            self.is_tentative = self.stand_in == Some(deployed);
+            self.shadow = traffic.shadow(request).filter(|version| *version != admitted.version);
+        }
+        admitted.price = table.prices.get(&admitted.version).copied();
+        admitted.course = Some(self);
+    }
+
+    /// Notes the other models that the tenant may get for this one.
+    pub(crate) fn allow_fallbacks(&mut self, table: &RoutingTable, caller: &Caller, model: &ModelName) {
+        let Some(traffic) = table.traffic.get(model).filter(|_| caller.takes_fallbacks()) else { return };
+        let is_usable = |name: &&ModelName| admit::model_named(table, caller, name.as_str()).is_some();
+        self.fallbacks = traffic.fallbacks.iter().filter(is_usable).cloned().collect();
+        self.long_context = traffic.long_context.as_ref().filter(is_usable).cloned();
+        // It waits for a replica of its own model only if no other has capacity either.
+        if !self.fallbacks.is_empty() && table.scaled.contains_key(model) {
+            self.fallbacks.push_back(model.clone());
+        }
+    }
+
+    pub(crate) fn has_alternatives(&self) -> bool {
+        self.stand_in.is_some() || !self.fallbacks.is_empty() || self.long_context.is_some()
+    }
+
+    /// Whether something else is tried rather than a wait for a replica.
+    pub(crate) fn is_impatient(&self) -> bool {
+        self.is_tentative || !self.fallbacks.is_empty()
+    }
+}
+
+/// Turns the request to its next alternative after `stop`, or returns that.
+pub(crate) async fn change(
+    edge: &Edge,
+    caller: &Caller,
+    admitted: &mut Admitted,
+    stop: Stop,
+    record: &mut Record<'_>,
+) -> Result<(), Stop> {
+    let course = admitted.course.take().filter(|_| record.may_turn());
+    let (Some(mut course), Ok(table)) = (course, edge.routing_table()) else { return Err(stop) };
+    let (lacks_capacity, is_too_long) = match &stop {
+        Stop::Refused(refusal) => (is_lack_of_capacity(refusal), false),
+        Stop::Engine { body, .. } => (false, ErrorObject::of_engine(body).is_context_exceeded()),
+        Stop::ClientGone => return Err(stop),
+    };
+    let (stand_in, was_tentative) = (course.stand_in.take(), std::mem::take(&mut course.is_tentative));
+    if let Some(version) = stand_in.filter(|_| lacks_capacity || was_tentative) {
+        // The new version stands in only if it can right now; the old one may just need a moment.
+        (course.trial, course.is_tentative) = (None, !was_tentative);
+        (admitted.version, admitted.price) = (version, table.prices.get(&version).copied());
+        admitted.course = Some(course);
+        changed(edge, &table, caller, admitted, "other-version", record);
+        return Ok(());
+    }
+    let why = if is_too_long { "long-context" } else { "fallback" };
+    loop {
+        let next = match (is_too_long, lacks_capacity) {
+            (true, _) => course.long_context.take().inspect(|_| course.fallbacks.clear()),
+            (_, true) => course.fallbacks.pop_front(),
+            _ => None,
+        };
+        let Some(next) = next else { return Err(stop) };
+        let Some((name, model)) = admit::model_named(&table, caller, next.as_str()) else { continue };
+        admitted.aim_at(edge, &table, caller, name, model);
+        admitted.is_aliased = true;
+        let (size, max_tokens) = (course.size, course.max_tokens);
+        course.draw(edge, &table, caller, admitted);
+        // The other model has its own limits and its own price.
+        record.release();
+        let tokens = edge.estimates.expected(admitted.version, size, max_tokens, admitted.answers);
+        let expected = ExpectedUse { model: admitted.model.as_str(), tokens, price: admitted.price };
+        if let Ok(reservation) = reserve(edge, caller, expected).await {
+            admitted.usual_prompt = tokens.usual_prompt;
+            record.reserved(reservation, admitted.price, size, max_tokens.is_none() && admitted.answers <= 1);
+            changed(edge, &table, caller, admitted, why, record);
+            return Ok(());
+        }
+        course = admitted.course.take().unwrap_or_default();
+    }
+}
+
+/// Fixes model and version, because the response is about to begin, and tells them to the client.
+pub(crate) async fn settle(
+    edge: &Edge,
+    client: &mut Client,
+    admitted: &Admitted,
+    record: &mut Record<'_>,
+) -> Result<(), Stop> {
+    record.open_usage()?;
+    let version = edge.routing_table()?.label(admitted.version);
+    for (name, value) in [("rhumb-model", admitted.model.as_str()), ("rhumb-version", &version)] {
+        match client.has_begun() {
+            true => client.write(Bytes::from(format!(": {name} {value}\n\n")), false).await?,
+            false => client.add_header(name, value),
+        }
+    }
+    Ok(())
+}
+
+fn changed(
+    edge: &Edge,
+    table: &RoutingTable,
+    caller: &Caller,
+    admitted: &mut Admitted,
+    why: &'static str,
+    record: &mut Record<'_>,
+) {
+    edge.metrics.fallbacks.with_label_values(&[why]).inc();
+    admitted.count(edge, table, caller.regions());
+    let (model, version) = (admitted.model.clone(), table.label(admitted.version));
+    record.turned_to(
+        admitted,
+        table.names.get(&admitted.version),
+        Event::Turned { model, version, why: why.into() },
+    );
+}
+
+fn is_lack_of_capacity(refusal: &Refusal) -> bool {
+    use Refusal::{AttemptsFailed, ServersLimited, Starting};
+    match refusal {
+        Refusal::NoRoute(refused) => *refused != NoRoute::Residency,
+        refusal => matches!(refusal, Starting { .. } | ServersLimited { .. } | AttemptsFailed { .. }),
+    }
+}

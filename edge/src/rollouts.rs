@@ -1,0 +1,113 @@
+//! The edge's part in rollouts: it reports how attempts went, asks [`golden`] prompts, and sends [`shadow`] requests.
+
+mod golden;
+pub(crate) mod shadow;
+
+use crate::Edge;
+use crate::attempts::Attempts;
+use crate::decision_log::Decision;
+use crate::request::admit::Admitted;
+use crate::request::stop::Stop;
+use crate::response::delivery::Delivery;
+use crate::response::progress::Progress;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rollout::tally::{Attempt, Draw, End, Tally};
+use routing::RoutingTable;
+use std::sync::Arc;
+use std::time::Duration;
+use types::evidence::{Arm, Batch};
+use types::intent::Rollout;
+use types::{NodeKey, TenantName};
+
+#[derive(Default)]
+pub(crate) struct Rollouts {
+    tally: Mutex<Tally>,
+    golden: golden::Schedule,
+    shadows: shadow::Room,
+}
+
+/// An attempt that is evidence, until it ends.
+pub(crate) struct Observed {
+    rollout: Arc<Rollout>,
+    draw: Draw,
+    tenant: TenantName,
+    pub(crate) rtt: Duration,
+    /// The client's own limit.
+    max_tokens: Option<u64>,
+    pub(crate) attempt: Attempt,
+}
+
+impl Observed {
+    /// `None` unless the request takes part in a rollout.
+    pub(crate) fn of(admitted: &Admitted, choice: &routing::Choice, is_server: bool) -> Option<Box<Self>> {
+        let course = admitted.course.as_ref()?;
+        let (rollout, draw) = course.trial.clone()?;
+        let tokens = choice.cost.prefill_tokens.saturating_sub(choice.cost.cached_tokens);
+        let is_whole = admitted.is_passed_through || is_server && !admitted.stream;
+        Some(Box::new(Self {
+            rollout,
+            draw,
+            tenant: admitted.tenant.clone(),
+            rtt: Duration::from_micros(choice.predicted.rtt_us),
+            max_tokens: admitted.max_tokens.map(u64::from).into_iter().chain(course.max_tokens).min(),
+            attempt: Attempt { tokens, is_whole, ..Attempt::default() },
+        }))
+    }
+
+    pub(crate) fn completed(&mut self, progress: &Progress) {
+        let (delivered, limit) = (progress.delivered(), self.max_tokens.unwrap_or(u64::MAX));
+        if self.attempt.is_whole {
+            (self.attempt.tokens, self.attempt.longest_gap) = (delivered.completion_tokens, None);
+        }
+        // Some engines count the token that ends a response.
+        let is_below_limit = delivered.completion_tokens.saturating_add(1) < limit;
+        self.attempt.end = Some(match delivered.completion_tokens {
+            0 | 1 if is_below_limit => End::Empty,
+            _ if is_below_limit && !delivered.is_answer_estimated && progress.has_run_out() => End::Cut,
+            _ => End::Good,
+        });
+    }
+
+    pub(crate) fn report(&self, edge: &Edge, node: &NodeKey) {
+        let Self { rollout, draw, tenant, attempt, .. } = self;
+        let outcome = match attempt.end {
+            None => "given-up",
+            Some(End::Good) => "good",
+            Some(End::Failed | End::Lost) => "failed",
+            Some(End::Rejected) => "rejected",
+            Some(End::Empty) => "empty",
+            Some(End::Cut) => "cut",
+        };
+        let version = if draw.arm == Arm::New { "new" } else { "old" };
+        edge.metrics.rollout_attempts.with_label_values(&[rollout.model.as_str(), version, outcome]).inc();
+        edge.rollouts.tally.lock().attempt(rollout, draw, tenant, node, attempt);
+    }
+}
+
+impl Edge {
+    /// For each report to the voters. Without them nobody would read golden responses, so this also asks for those.
+    pub(crate) fn evidence(self: &Arc<Self>, table: &RoutingTable) -> Vec<Batch> {
+        self.rollouts.golden.ask_due(self, table);
+        self.rollouts.tally.lock().report(|model, started| {
+            let rollout = table.traffic.get(model).and_then(|traffic| traffic.rollout.as_ref());
+            rollout.is_some_and(|rollout| rollout.started_unix_ms == started)
+        })
+    }
+
+    /// Runs a request that has no client, no limits and no usage record. `None` if its response breaks off.
+    async fn complete_unseen(&self, admitted: &Admitted, body: Bytes) -> Result<Option<Progress>, Stop> {
+        let decision = Decision::unlisted(admitted.id, admitted.tenant.clone());
+        let mut attempts = Attempts::new(self, admitted, &decision, body);
+        let answering = attempts.begin().await?;
+        let Ok(mut delivery) = Delivery::begin(&mut attempts, answering) else { return Ok(None) };
+        while !delivery.progress().is_complete() {
+            drop(delivery.progress().take_events());
+            if delivery.advance().await.is_err() {
+                delivery.failed();
+                return Ok(None);
+            }
+        }
+        Ok(Some(delivery.served().await))
+    }
+}
