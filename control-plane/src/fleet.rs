@@ -1,4 +1,4 @@
-//! Runs the [`planner`] at a voter.
+//! Runs the [`planner`] and the judge of [`rollout`]s at a voter.
 //!
 //! Agents and edges report to the nearest voter's [`service`], and voters share their [`board`]s. Each voter plans once
 //! a second, so that it knows the demand of the last day when it comes to lead. Only the leader's [`job`] writes the
@@ -15,15 +15,18 @@ use board::Boards;
 use parking_lot::Mutex;
 use planner::{Facts, Intent, Planner, Round};
 use raft::Raft;
+use rollout::{Rollouts, Subject};
 use state::State;
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinError;
 use types::Monotonic;
 use types::admin::fleet::{Headroom, ModelPlan};
+use types::admin::rollouts::{Standing, Supply};
 use types::fleet::ScalerReport;
-use types::intent::{PoolKey, Stored};
+use types::intent::{Change, Kind, PoolKey, Resource, ResourceId, Stored};
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -36,6 +39,7 @@ struct Shared {
     scalers: Mutex<BTreeMap<PoolKey, Result<ScalerReport, String>>>,
     intent: Mutex<Arc<Intent>>,
     planner: Mutex<Planner>,
+    rollouts: Mutex<Rollouts>,
     latest: Mutex<Arc<Latest>>,
     epoch: Instant,
 }
@@ -45,13 +49,24 @@ struct Shared {
 struct Latest {
     plans: Vec<ModelPlan>,
     headroom: Vec<Headroom>,
+    supply: Vec<Supply>,
+    rollouts: Vec<Standing>,
     took: Duration,
 }
 
 impl Fleet {
     pub(crate) fn new(raft: Raft<State>, boards: Arc<Boards>) -> Self {
-        let (scalers, intent, planner, latest) = Default::default();
-        Self(Arc::new(Shared { raft, boards, scalers, intent, planner, latest, epoch: Instant::now() }))
+        let (scalers, intent, planner, rollouts, latest) = Default::default();
+        Self(Arc::new(Shared {
+            raft,
+            boards,
+            scalers,
+            intent,
+            planner,
+            rollouts,
+            latest,
+            epoch: Instant::now(),
+        }))
     }
 
     /// Plans, without acting, whenever another voter leads or none does.
@@ -69,13 +84,49 @@ impl Fleet {
         self.0.raft.standing().borrow().is_leader
     }
 
-    /// Returns what is to be done. The rest goes to [`Latest`].
-    async fn round(&self) -> Result<Round, JoinError> {
-        let (began, fleet) = (Instant::now(), self.clone());
-        let mut round = self.with_facts(move |facts| fleet.0.planner.lock().round(facts)).await?;
-        let (plans, headroom) = (std::mem::take(&mut round.plans), std::mem::take(&mut round.headroom));
-        *self.0.latest.lock() = Arc::new(Latest { plans, headroom, took: began.elapsed() });
-        Ok(round)
+    /// Returns what the planner and each rollout are to do. The rest goes to [`Latest`].
+    async fn round(&self) -> Result<(Round, Vec<Vec<Change>>), JoinError> {
+        // Read first, so that the planner knows each of them.
+        let (began, fleet, active) = (Instant::now(), self.clone(), self.active_rollouts());
+        let decide = move |facts: &Facts<'_>| {
+            let round = fleet.0.planner.lock().round(facts);
+            let Facts { edges, now, wall, .. } = *facts;
+            let (active, supply, is_frozen) = (&active, &round.supply, facts.is_frozen());
+            let judged = fleet.0.rollouts.lock().round(&rollout::Facts {
+                active,
+                edges,
+                supply,
+                is_frozen,
+                now,
+                wall,
+            });
+            (round, judged)
+        };
+        let (mut round, judged) = self.with_facts(decide).await?;
+        let (plans, headroom, supply) =
+            (take(&mut round.plans), take(&mut round.headroom), take(&mut round.supply));
+        let latest = Latest { plans, headroom, supply, rollouts: judged.standings, took: began.elapsed() };
+        *self.0.latest.lock() = Arc::new(latest);
+        Ok((round, judged.changes))
+    }
+
+    fn active_rollouts(&self) -> Vec<Subject> {
+        let state = self.0.raft.state();
+        let subject = |stored: &Arc<Stored>| {
+            let Resource::Rollout(rollout) = &stored.resource else { return None };
+            let version = state.get(&ResourceId::Version(rollout.to)).filter(|_| rollout.is_active())?;
+            let Resource::Version(version) = &version.resource else { return None };
+            let deployment =
+                match state.get(&ResourceId::Deployment(rollout.model.clone())).map(AsRef::as_ref) {
+                    Some(Stored { resource: Resource::Deployment(it), revision, .. }) => {
+                        Some(((**it).clone(), *revision))
+                    }
+                    _ => None,
+                };
+            let (rollout, version) = ((**rollout).clone(), (**version).clone());
+            Some(Subject { rollout, revision: stored.revision, version, deployment })
+        };
+        state.of_kind(Kind::Rollout).filter_map(subject).collect()
     }
 
     /// Off the runtime's threads: with thousands of nodes it takes long enough to delay Raft's heartbeats.

@@ -15,7 +15,7 @@ use tracing::warn;
 use types::ClusterVersion;
 use types::access::api_token::BadBearer;
 use types::access::{Act, Action, Bearer, Digest, Holder, Level};
-use types::intent::{Change, ClientId, Operation, Reason, Resource, Write};
+use types::intent::{Change, ClientId, Kind, Operation, Reason, Resource, RolloutState, Write};
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -159,9 +159,8 @@ impl Guard {
 
     /// The same for changes of resources.
     pub(crate) async fn approve_write(&self, caller: &Name, changes: &[Change]) -> Result<(), Status> {
-        let is_guarded = changes
-            .iter()
-            .any(|change| self.raft.state().access().needs_approval(change.operation.id().kind()));
+        let mut kinds = changes.iter().flat_map(|change| guarded_as(&change.operation));
+        let is_guarded = kinds.any(|kind| self.raft.state().access().needs_approval(kind));
         if !is_guarded {
             return Ok(());
         }
@@ -211,6 +210,17 @@ impl Guard {
             Status::failed_precondition(format!("a second operator must run `rhumb approval give {id}`"));
         status.metadata_mut().insert(proto::APPROVAL, id.parse().expect("digits are valid metadata"));
         Err(status)
+    }
+}
+
+/// Rollouts and splits deploy a version too. But a way back must not wait for a second operator.
+fn guarded_as(operation: &Operation) -> Vec<Kind> {
+    match (operation, operation.id().kind()) {
+        (Operation::Put(Resource::Rollout(rollout)), _) if rollout.state == RolloutState::Aborted => {
+            Vec::new()
+        }
+        (_, kind @ (Kind::Rollout | Kind::Split)) => vec![kind, Kind::Deployment],
+        (_, kind) => vec![kind],
     }
 }
 

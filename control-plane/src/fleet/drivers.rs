@@ -41,7 +41,7 @@ impl Drivers {
             let plans = latest
                 .plans
                 .iter()
-                .filter(|plan| plan.model == pool.key.model)
+                .filter(|plan| plan.model == pool.key.model && plan.version == pool.version)
                 .flat_map(|plan| &plan.regions);
             let reason = plans
                 .filter(|plan| plan.region == pool.key.region)

@@ -1,4 +1,4 @@
-//! The leader's job: plans, writes the pools, and passes them to their scalers.
+//! The leader's job: plans, writes the pools and the steps of rollouts, and passes the pools to their scalers.
 
 use super::drivers::Drivers;
 use super::{Fleet, ROUND_EVERY};
@@ -6,10 +6,10 @@ use crate::cluster::Cluster;
 use crate::jobs::{Done, Job, JobError, Writer};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tracing::info;
+use tracing::{info, warn};
 use types::access::{Action, Order};
-use types::intent::{Change, Fault, Operation, Reason, is_large_loss};
-use types::{ModelName, NodeKey};
+use types::intent::{Change, Fault, Operation, Reason, Resource, RolloutState, is_large_loss};
+use types::{ModelName, ModelVersion, NodeKey};
 
 pub(crate) struct Planning {
     fleet: Fleet,
@@ -17,7 +17,7 @@ pub(crate) struct Planning {
     writer: Writer,
     drivers: Drivers,
     /// The numbers that were last logged.
-    wanted: BTreeMap<ModelName, u32>,
+    wanted: BTreeMap<(ModelName, Option<ModelVersion>), u32>,
 }
 
 impl Planning {
@@ -51,6 +51,19 @@ impl Planning {
         Ok(rejected)
     }
 
+    async fn take_step(&mut self, changes: Vec<Change>) -> Result<Option<Fault>, JobError> {
+        for change in &changes {
+            if let Operation::Put(Resource::Rollout(rollout)) = &change.operation {
+                let (model, step) = (&rollout.model, rollout.timeline.last().map(|it| it.text.as_str()));
+                match rollout.state {
+                    RolloutState::RolledBack => warn!(%model, step, "rolling back"),
+                    _ => info!(%model, step, "rollout advances"),
+                }
+            }
+        }
+        self.write(&[changes]).await
+    }
+
     /// Its certificates go with it. A voter is never removed this way.
     async fn remove_host(&self, host: NodeKey) -> Result<(), JobError> {
         let Cluster { raft, guard, .. } = &self.cluster;
@@ -67,10 +80,11 @@ impl Planning {
     fn log_numbers(&mut self) {
         let before = std::mem::take(&mut self.wanted);
         for plan in &self.fleet.latest().plans {
-            if before.get(&plan.model) != Some(&plan.wanted) {
-                info!(model = %plan.model, replicas = plan.wanted, reason = plan.reason, limit = plan.limit, "planned replicas changed");
+            let key = (plan.model.clone(), plan.version);
+            if before.get(&key) != Some(&plan.wanted) {
+                info!(model = %plan.model, version = plan.version.map(|it| it.short()), replicas = plan.wanted, reason = plan.reason, limit = plan.limit, "planned replicas changed");
             }
-            self.wanted.insert(plan.model.clone(), plan.wanted);
+            self.wanted.insert(key, plan.wanted);
         }
     }
 }
@@ -87,7 +101,7 @@ impl Job for Planning {
     const PERIOD: Duration = ROUND_EVERY;
 
     async fn run(&mut self) -> Result<Done, JobError> {
-        let round = self.fleet.round().await?;
+        let (round, steps) = self.fleet.round().await?;
         // Agents and edges would not follow.
         if self.cluster.raft.state().restored().is_some_and(|restore| !restore.is_confirmed) {
             return Ok(Done::new("waiting for `rhumb cluster confirm-restore`".to_owned()));
@@ -97,7 +111,10 @@ impl Job for Planning {
         for host in round.gone_hosts {
             self.remove_host(host).await?;
         }
-        let rejected = self.write_all(&round.changes).await?;
+        let mut rejected = self.write_all(&round.changes).await?;
+        for changes in steps {
+            rejected = rejected.or(self.take_step(changes).await?);
+        }
         let fleet = self.fleet.clone();
         self.drivers.follow(&self.fleet, &*tokio::task::spawn_blocking(move || fleet.intent()).await?);
         if let Some(fault) = rejected {

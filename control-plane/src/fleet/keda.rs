@@ -38,7 +38,10 @@ impl Keda {
                 "the number is from a backup; run `rhumb cluster confirm-restore`",
             ));
         }
-        let stored = self.0.state().get(&ResourceId::Pool(key.clone())).cloned();
+        // An earlier rollout may have left the model on any track.
+        let on_track =
+            |track| self.0.state().get(&ResourceId::Pool(PoolKey { track, ..key.clone() })).cloned();
+        let stored = (0..=u8::MAX).find_map(on_track);
         match stored.as_ref().map(|stored| &stored.resource) {
             Some(Resource::Pool(pool)) if pool.scaler.is_some() => pool
                 .wanted

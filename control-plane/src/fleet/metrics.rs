@@ -4,6 +4,7 @@ use super::Fleet;
 use prometheus::{GaugeVec, Opts, Registry, TextEncoder};
 use std::collections::BTreeMap;
 use types::admin::fleet::RegionPlan;
+use types::intent::{Kind, Resource, RolloutState};
 use types::{Money, RegionName};
 
 impl Fleet {
@@ -46,14 +47,16 @@ impl Fleet {
             gauges("planner_cost_per_hour", "Price of all replicas, in the cluster's currency.", &["model"])?;
         for plan in latest.plans.iter().filter(|_| self.is_leader()) {
             let model = plan.model.as_str();
-            limited.with_label_values(&[model]).set(plan.limit.is_some().into());
-            waiting.with_label_values(&[model]).set(plan.waiting.into());
+            // Each version of a model has a plan.
+            let is_limited = limited.with_label_values(&[model]);
+            is_limited.set(is_limited.get().max(plan.limit.is_some().into()));
+            waiting.with_label_values(&[model]).add(plan.waiting.into());
             plan.cost_per_hour
-                .inspect(|money| cost.with_label_values(&[model]).set(money.0 as f64 / Money::UNIT.0 as f64));
+                .inspect(|money| cost.with_label_values(&[model]).add(money.0 as f64 / Money::UNIT.0 as f64));
             for site @ RegionPlan { region, wanted, serving, starting, draining, standby, .. } in
                 &plan.regions
             {
-                problems.with_label_values(&[model, region.as_str()]).set(site.problems.len() as f64);
+                problems.with_label_values(&[model, region.as_str()]).add(site.problems.len() as f64);
                 let states = [
                     ("wanted", wanted),
                     ("serving", serving),
@@ -62,10 +65,30 @@ impl Fleet {
                     ("standby", standby),
                 ];
                 for (state, count) in states {
-                    replicas.with_label_values(&[model, region.as_str(), state]).set((*count).into());
+                    replicas.with_label_values(&[model, region.as_str(), state]).add((*count).into());
                 }
             }
         }
+        let help = "1 for the state of each model's latest rollout.";
+        let states = gauges("rollout_state", help, &["model", "state"])?;
+        let help = "The new version's share of a region's conversations.";
+        let shares = gauges("rollout_ratio", help, &["model", "region"])?;
+        let state = self.0.raft.state();
+        for stored in state.of_kind(Kind::Rollout).filter(|_| self.is_leader()) {
+            let Resource::Rollout(rollout) = &stored.resource else { continue };
+            let model = rollout.model.as_str();
+            for one in RolloutState::ALL {
+                states.with_label_values(&[model, one.as_str()]).set((one == rollout.state).into());
+            }
+            for region in rollout.regions.iter().filter(|_| rollout.is_active()) {
+                shares
+                    .with_label_values(&[model, region.as_str()])
+                    .set(f64::from(rollout.percent(region)) / 100.0);
+            }
+        }
+        let frozen = gauges("frozen", "1 while rollouts and scale-down are frozen.", &[])?;
+        frozen.with_label_values::<&str>(&[]).set(state.count(Kind::Freeze) as f64);
+        drop(state);
         TextEncoder::new().encode_to_string(&registry.gather())
     }
 }

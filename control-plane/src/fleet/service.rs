@@ -31,7 +31,9 @@ impl v1::fleet_server::Fleet for Fleet {
         request: Request<v1::ShowFleetRequest>,
     ) -> Result<Response<v1::ShowFleetReply>, Status> {
         let json = match request.get_ref().what.as_str() {
-            "capacity" | "headroom" | "plan" if self.0.epoch.elapsed() < HEARD_ALL_IN => {
+            "capacity" | "headroom" | "plan" | "supply" | "rollouts"
+                if self.0.epoch.elapsed() < HEARD_ALL_IN =>
+            {
                 return Err(Status::unavailable(
                     "this voter has just started, and has not heard all hosts yet",
                 ));
@@ -43,8 +45,16 @@ impl v1::fleet_server::Fleet for Fleet {
             "headroom" => json::text(&self.latest().headroom),
             // The others have no reports of scalers.
             "plan" if self.is_leader() => json::text(&self.latest().plans),
-            "plan" => return Err(Status::unavailable("only the leader plans, and none has responded")),
-            _ => return Err(Status::unimplemented("what: must be capacity, headroom or plan")),
+            "supply" => json::text(&self.latest().supply),
+            "rollouts" if self.is_leader() => json::text(&self.latest().rollouts),
+            "plan" | "rollouts" => {
+                return Err(Status::unavailable("only the leader plans, and none has responded"));
+            }
+            _ => {
+                return Err(Status::unimplemented(
+                    "what: must be capacity, headroom, plan, supply or rollouts",
+                ));
+            }
         };
         Ok(Response::new(v1::ShowFleetReply { json: json.into() }))
     }

@@ -5,15 +5,18 @@ use crate::state::State;
 use types::intent::{Change, DrainScope, Expect, Kind, Operation, Resource, ResourceId};
 use types::{NodeKey, UnixMs};
 
-/// Deletes drains that have expired.
+/// Deletes the drains and the freeze that have expired.
 pub fn lift_drains(state: &State, now: UnixMs) -> Vec<Change> {
-    let ended = state.of_kind(Kind::Drain).filter_map(|stored| match &stored.resource {
-        Resource::Drain(drain) if drain.until_unix_ms.is_some_and(|until| until <= now) => Some(Change {
-            // A drain that was extended in the meantime stays.
-            expect: Expect::Revision(stored.revision),
-            operation: Operation::Delete(stored.resource.id()),
-        }),
-        _ => None,
+    let ended = state.of_kind(Kind::Drain).chain(state.of_kind(Kind::Freeze)).filter_map(|stored| {
+        let until = match &stored.resource {
+            Resource::Drain(drain) => drain.until_unix_ms?,
+            Resource::Freeze(freeze) => freeze.until_unix_ms,
+            _ => return None,
+        };
+        // One that was extended in the meantime stays.
+        let (expect, operation) =
+            (Expect::Revision(stored.revision), Operation::Delete(stored.resource.id()));
+        (until <= now).then_some(Change { expect, operation })
     });
     ended.take(LIFTED_AT_ONCE_MAX).collect()
 }

@@ -5,6 +5,7 @@ use proto::v1;
 use proto::v1::fleet_client::FleetClient;
 use serde::de::DeserializeOwned;
 use types::admin::fleet::{Capacity, Headroom, ModelPlan};
+use types::admin::rollouts::{Standing, Supply};
 
 impl Operator {
     pub async fn capacity(&self) -> Result<Capacity, OperatorError> {
@@ -18,6 +19,15 @@ impl Operator {
     /// Needs a leader.
     pub async fn plans(&self) -> Result<Vec<ModelPlan>, OperatorError> {
         self.show_fleet("plan").await
+    }
+
+    pub async fn supply(&self) -> Result<Vec<Supply>, OperatorError> {
+        self.show_fleet("supply").await
+    }
+
+    /// Needs a leader.
+    pub async fn standings(&self) -> Result<Vec<Standing>, OperatorError> {
+        self.show_fleet("rollouts").await
     }
 
     async fn show_fleet<T: DeserializeOwned>(&self, what: &str) -> Result<T, OperatorError> {

@@ -195,6 +195,9 @@ impl Check<'_> {
             self.range("golden.expect (bytes)", golden.expect.len(), 0, TEXT_BYTES_MAX as u64);
         }
         self.other_version("to", model, *to);
+        if self.after.split(model).is_some_and(|split| split.versions().any(|version| version == *from)) {
+            self.other_version("from, which its split keeps", model, *from);
+        }
     }
 
     /// A version that is to run beside the deployed one.
@@ -204,8 +207,19 @@ impl Check<'_> {
         if version.model != *model {
             return self.reject(true, field, &format!("{label} is a version of {}", version.model));
         }
-        let deployment = self.after.deployment(model).filter(|it| it.served_version() != version.version);
-        let Some(deployment) = deployment.filter(|it| it.regions().next().is_some()) else { return };
+        let Some(deployment) = self.after.deployment(model).filter(|it| it.regions().next().is_some()) else {
+            return;
+        };
+        let new =
+            self.after.rollout(model).filter(|it| it.is_active()).and_then(|it| self.after.version(it.to));
+        // A tenant may be pinned to the version that the rollout replaces.
+        let promoted = new
+            .filter(|_| deployment.served_version() == version.version)
+            .map(|new| deployment.with_version(new));
+        let deployment = promoted.as_ref().unwrap_or(deployment);
+        if deployment.served_version() == version.version {
+            return;
+        }
         let own = deployment.with_version(version);
         let has_agents = own.placements.iter().any(|it| matches!(it.scaler, None | Some(Scaler::Aws(_))));
         let lacks_engine = own.engine.kind != EngineKind::BuiltIn && has_agents && version.engine.is_none();

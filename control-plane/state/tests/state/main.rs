@@ -7,5 +7,6 @@ mod api_tokens;
 mod faults;
 mod invariants;
 mod limits;
+mod versions;
 mod world;
 mod writes;
