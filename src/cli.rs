@@ -107,6 +107,18 @@ enum Command {
     /// Deploy models to regions, and set how they scale
     #[command(subcommand)]
     Deployment(commands::deployment::Deployment),
+    /// Ship a new version region by region, judged on evidence
+    #[command(subcommand)]
+    Rollout(commands::rollout::Rollout),
+    /// Keep traffic on other versions: A/B tests, pins, shadows
+    #[command(subcommand)]
+    Split(commands::split::Split),
+    /// Stop rollouts and scale-down during an incident
+    ///
+    /// Rollbacks and scale-up still happen.
+    Freeze(commands::freeze::Freeze),
+    /// End a freeze before it expires
+    Unfreeze(commands::ClusterOptions),
     /// Show used and free GPUs by region and type
     Capacity(commands::ClusterOptions),
     /// Show whether the other regions would carry a lost one's load
@@ -373,6 +385,10 @@ impl Cli {
             Command::Key(key) => key.run()?,
             Command::Model(model) => model.run()?,
             Command::Deployment(deployment) => deployment.run()?,
+            Command::Rollout(rollout) => return rollout.run(),
+            Command::Split(split) => split.run()?,
+            Command::Freeze(freeze) => freeze.run()?,
+            Command::Unfreeze(at) => commands::freeze::lift(&at)?,
             Command::Capacity(at) => commands::fleet::capacity(&at)?,
             Command::Headroom(headroom) => return headroom.run(),
             Command::Plan(plan) => plan.run()?,

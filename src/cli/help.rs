@@ -25,6 +25,7 @@ const HEADINGS: &[(&str, &[&str])] = &[
     ("Sandbox", &["up", "down", "sandbox"]),
     ("Tenants and usage", &["tenant", "key", "usage"]),
     ("Models and capacity", &["model", "deployment", "node", "region", "capacity", "headroom", "plan"]),
+    ("Versions", &["rollout", "split", "freeze", "unfreeze"]),
     ("Resources as files", &["get", "apply"]),
     ("Diagnostics", &["status", "doctor", "logs", "route", "request", "load"]),
     ("Hosts", &["init", "invite", "join", "leave", "host", "upgrade"]),

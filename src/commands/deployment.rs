@@ -6,7 +6,8 @@ use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Removed};
 use crate::commands::confirm::confirm;
 use clap::{Args, Subcommand};
-use operator::deployment::{self, Control, Planned, Row};
+use operator::deployment::{self, Control, DeploymentChange, Planned, Row};
+use operator::rollout::NewRollout;
 use operator::{Cluster, moment};
 use options::Options;
 use std::time::Duration;
@@ -28,6 +29,9 @@ pub enum Deployment {
         /// Do not ask for confirmation if a region loses its last replica
         #[arg(long)]
         yes: bool,
+        /// Move to `--version` as `rhumb rollout start` does, and not everywhere together
+        #[arg(long, requires = "version")]
+        rollout: bool,
         #[command(flatten)]
         at: ClusterOptions,
         #[command(flatten)]
@@ -75,9 +79,22 @@ impl Deployment {
     #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Apply { model, yes, at, options } => {
-                let cluster = at.connect().await?;
-                write(&cluster, deployment::plan(&cluster, &model, &options.change()).await?, yes, &at).await
+            Self::Apply { model, yes, rollout, at, mut options } => {
+                let (cluster, named) = (at.connect().await?, options.version.take());
+                let version =
+                    operator::version::resolve(&cluster, &model, named.as_deref().filter(|_| !rollout))
+                        .await?;
+                let change = DeploymentChange { version, ..options.change() };
+                let planned = deployment::plan(&cluster, &model, &change).await?;
+                let Some(version) = named.filter(|_| rollout) else {
+                    return write(&cluster, planned, yes, &at).await;
+                };
+                anyhow::ensure!(
+                    planned.plan.is_empty(),
+                    "a rollout changes only the version; apply the other options first"
+                );
+                let new = NewRollout { model, version, regions: Vec::new(), settings: Default::default() };
+                super::rollout::start(&new, false, &at).await.map(drop)
             }
             Self::List { at } => {
                 let rows = deployment::list(&at.connect().await?).await?;

@@ -9,7 +9,7 @@ use outbound::probe::ProbeError;
 use std::collections::BTreeSet;
 use terminal::failure::{Problems, WrongUsage};
 use types::ModelName;
-use types::intent::{Fault, Reason};
+use types::intent::{Fault, Reason, ResourceId};
 
 /// Other errors stay as they are.
 pub fn explain(error: anyhow::Error) -> anyhow::Error {
@@ -50,6 +50,7 @@ fn next_steps(error: &Error) -> Vec<String> {
                 .map(|it| format!("the change may have been made; check with `{it}` before you try again"));
             return [STATUS.to_owned()].into_iter().chain(check).collect();
         }
+        Error::NotFound(ResourceId::Rollout(_)) => "`rhumb rollout list` shows the models that have had one",
         Error::NotFound(id) => &format!("`rhumb get {}` lists what exists", id.kind()),
         Error::AwaitsApproval { id } => &format!("a second operator must run `rhumb approval give {id}`"),
         Error::Conflict(Conflict::Outdated { changed, removed }) => {
@@ -70,6 +71,16 @@ fn next_steps(error: &Error) -> Vec<String> {
         Error::Conflict(Conflict::NotScaled(model)) => {
             &format!("`rhumb deployment apply --model {model} --max 10` turns autoscaling on")
         }
+        Error::Conflict(Conflict::InRollout { model, .. }) => &format!(
+            "wait for it with `rhumb rollout status {model} --wait`, or end it with `rhumb rollout abort {model}`"
+        ),
+        Error::Conflict(Conflict::RolloutEnded { model, .. }) => {
+            &format!("`rhumb rollout status {model}` shows how; start a new one to change the version")
+        }
+        Error::Conflict(Conflict::NotRunning { model, .. }) => {
+            &format!("`rhumb model show {model}` shows where it runs; its first version needs no rollout")
+        }
+        Error::Conflict(Conflict::Frozen(_)) => "`rhumb unfreeze` ends the freeze",
         Error::Conflict(Conflict::NodeName(_)) => "choose another `--name`",
         Error::Conflict(Conflict::NotPackaged(_)) => {
             "upgrade it manually, or name the other hosts with --host"
@@ -125,6 +136,7 @@ fn for_invalid(invalid: &Invalid) -> Option<String> {
         Invalid::NotListed { .. } | Invalid::ModelsToOffer(_) | Invalid::ModelName(_) => {
             "name the models with `--model NAME`, or `--model NAME=SERVED` to offer one under another name"
         }
+        Invalid::ModelOfVersion(_) => "name that one with `--model`",
         Invalid::NoRegion | Invalid::NoZone(_) => {
             "name it with `--region`; `rhumb get zone` lists regions and zones"
         }

@@ -3,7 +3,7 @@
 use crate::commands::{ClusterOptions, change};
 use clap::Args;
 use terminal::say;
-use types::{ModelName, ModelVersion, PerMillion, Price as Intent};
+use types::{ModelName, PerMillion, Price as Intent};
 
 #[derive(Debug, Args)]
 pub struct Price {
@@ -21,9 +21,9 @@ pub struct Price {
     /// Make the model free
     #[arg(long, conflicts_with_all = ["input", "cached_input", "output"])]
     no_price: bool,
-    /// Version of the model [default: the deployed one, or the only one]
-    #[arg(long, value_name = "sha256:HEX")]
-    version: Option<ModelVersion>,
+    /// Name or digest of the version [default: the deployed one, or the only one]
+    #[arg(long)]
+    version: Option<String>,
     #[command(flatten)]
     at: ClusterOptions,
 }
@@ -31,8 +31,8 @@ pub struct Price {
 impl Price {
     pub async fn run(self) -> anyhow::Result<()> {
         let cluster = self.at.connect().await?;
-        let (plan, mut priced) =
-            operator::price::plan(&cluster, &self.name, self.version, self.price()).await?;
+        let version = operator::version::resolve(&cluster, &self.name, self.version.as_deref()).await?;
+        let (plan, mut priced) = operator::price::plan(&cluster, &self.name, version, self.price()).await?;
         if plan.is_empty() {
             say!("nothing to do: version/{} is up to date", priced.version);
         } else {

@@ -152,7 +152,10 @@ fn render(report: &Report, by: &[Dimension]) -> String {
     let numbers = ["REQUESTS", "PROMPT", "CACHED", "COMPLETION", "COST"].map(str::to_owned);
     let head = heads.chain(numbers).collect();
     let rows = report.by.iter().map(|row| {
-        let values = row.group.iter().map(|(_, value)| value.clone());
+        let values = row.group.iter().map(|(by, value)| match &row.version_name {
+            Some(name) if *by == Dimension::Version => name.clone(),
+            _ => value.clone(),
+        });
         values.chain(cells(&row.amounts)).collect()
     });
     let mut totals = vec![String::new(); by.len()];
@@ -218,7 +221,8 @@ mod tests {
         };
         let by = parse::<Usage>("--by region,model").unwrap().show.by;
         let group = by.iter().copied().zip(["eu-west", "large"].map(str::to_owned)).collect();
-        let (totals, rows) = (sums.into(), vec![operator::usage::Row { group, amounts: sums.into() }]);
+        let (totals, rows) =
+            (sums.into(), vec![operator::usage::Row { version_name: None, group, amounts: sums.into() }]);
         let report =
             Report { totals, by: rows, from: String::new(), to: String::new(), revision: 1, notes: vec![] };
         assert_eq!(

@@ -7,7 +7,7 @@ pub use change::{DeploymentChange, EngineChange, NeedsChange, RegionChange, Scal
 use crate::error::{Conflict, Result};
 use crate::model::deployed;
 use crate::resources::{Resources, all, find, require};
-use crate::{Cluster, Plan};
+use crate::{Cluster, Plan, version};
 use serde::Serialize;
 use types::intent::{Deployment, Fixed, Model, Resource, ResourceId, Revision, Scaling, Stored, Version};
 use types::{ModelName, RegionName};
@@ -92,6 +92,10 @@ impl Planned {
 
 /// A stock engine is billed under another version. The change of engine must not make the model free.
 fn kept_price(known: &Resources, after: &Deployment) -> Option<Resource> {
+    let named = after.version.and_then(|it| find::<Version>(known, &ResourceId::Version(it)));
+    if let Some(named) = named.filter(|version| version.engine.is_some()) {
+        return Some(version::priced_like_deployed(known, named));
+    }
     let before = deployed(known, &after.model)?.version.filter(|_| after.version.is_none())?;
     let price = find::<Version>(known, &ResourceId::Version(before))?.price?;
     let (version, model) = (after.served_version(), after.model.clone());

@@ -1,9 +1,10 @@
 //! How calls fail. An API can map each variant of [`Error`] to one status, and the command line adds what to do next.
 
+use crate::moment;
 use client::OperatorError;
 use client::operator::members::IssueError;
 use tonic::Code;
-use types::intent::{Fault, Kind, ResourceId};
+use types::intent::{Fault, Freeze, Kind, ResourceId, RolloutState};
 use types::{BadName, ModelName, ModelVersion, NodeKey, PolicyName, RegionName, ServedName, TenantName};
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -104,6 +105,8 @@ pub enum Invalid {
     ModelsToOffer(usize),
     #[error(transparent)]
     ModelName(#[from] BadName),
+    #[error("the server has {0} models, and a version belongs to one")]
+    ModelOfVersion(usize),
     #[error("the server's region is not known")]
     NoRegion,
     #[error("region {0} does not exist, or has no zone")]
@@ -132,6 +135,14 @@ pub enum Conflict {
     Outdated { changed: Vec<String>, removed: Vec<String> },
     #[error("deployment/{0}: is not scaled; it has the same number of replicas on each node")]
     NotScaled(ModelName),
+    #[error("rollout/{model}: the rollout to {to} is in progress")]
+    InRollout { model: ModelName, to: String },
+    #[error("rollout/{model}: has ended as {state}")]
+    RolloutEnded { model: ModelName, state: RolloutState },
+    #[error("model/{model}: {}", region.as_ref().map_or("runs nowhere".to_owned(), |it| format!("does not run in {it}")))]
+    NotRunning { model: ModelName, region: Option<RegionName> },
+    #[error("rollouts are frozen until {}{}{}", moment::shown(.0.until_unix_ms), if .0.reason.is_empty() { "" } else { ": " }, .0.reason)]
+    Frozen(Freeze),
     #[error("another node in {0} has this name")]
     NodeName(RegionName),
     #[error("{0} does not run from the units of Rhumb's package")]

@@ -4,6 +4,7 @@
 mod findings;
 mod planned;
 mod verdict;
+mod versions;
 
 pub use findings::{Finding, clock_offset};
 
@@ -181,11 +182,8 @@ async fn gather(operator: &client::Operator) -> Facts {
     let mut facts = Facts::default();
     let responding = asked.iter().filter_map(|voter| Some((voter.reply.as_ref().ok()?, voter)));
     if let Some((_, voter)) = responding.max_by_key(|(reply, _)| verdict::recency(reply)) {
-        let (resources, reports, servers) = tokio::join!(
-            voter.resources(&[Kind::Region, Kind::Node, Kind::Drain, Kind::Deployment, Kind::Pool]),
-            voter.reports(),
-            client::operator::status::servers(&asked)
-        );
+        let (resources, reports, servers) =
+            tokio::join!(voter.resources(&KINDS), voter.reports(), client::operator::status::servers(&asked));
         let mut failed = |what, why: &str| facts.errors.push(format!("cannot read {what}: {why}"));
         facts.resources = resources.inspect_err(|status| failed("regions and nodes", status.message())).ok();
         facts.reports = reports.inspect_err(|status| failed("the load of nodes", status.message())).ok();
@@ -215,4 +213,15 @@ impl State {
     }
 }
 
+const KINDS: [Kind; 9] = [
+    Kind::Region,
+    Kind::Node,
+    Kind::Drain,
+    Kind::Deployment,
+    Kind::Pool,
+    Kind::Version,
+    Kind::Split,
+    Kind::Rollout,
+    Kind::Freeze,
+];
 const PLANS_TIMEOUT: Duration = Duration::from_secs(2);

@@ -3,11 +3,12 @@
 use crate::cluster::{Cluster, call};
 use crate::error::{Invalid, Result, Unknown};
 use crate::moment::{self, HOURS_A_DAY, Hour};
+use crate::resources::find;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
-use types::intent::ResourceId;
+use types::intent::{ResourceId, Version};
 use types::roll_up::{Dimension, Sums};
 use types::usage::{Group, Question, Usage};
 use types::{KeyId, ModelName, Money, RegionName, TenantName};
@@ -57,6 +58,9 @@ pub struct Row {
     #[serde(flatten, serialize_with = "as_fields")]
     #[schemars(with = "BTreeMap<String, String>")]
     pub group: Vec<(Dimension, String)>,
+    /// If the rows are by version, and this one has a name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version_name: Option<String>,
     #[serde(flatten)]
     pub amounts: Amounts,
 }
@@ -80,6 +84,18 @@ pub async fn report(cluster: &Cluster, query: &Query) -> Result<Report> {
     let hours = period(query.from, query.to, Hour::now())?;
     let usage = call(cluster.operator().usage(&query.question(hours.clone()))).await?;
     let mut report = query.report(&usage, hours);
+    if query.by.contains(&Dimension::Version) {
+        let known = cluster.read(&["version"]).await?;
+        for row in &mut report.by {
+            let version = row
+                .group
+                .iter()
+                .find(|(by, _)| *by == Dimension::Version)
+                .and_then(|(_, it)| it.parse().ok());
+            let version = version.and_then(|version| find::<Version>(&known, &ResourceId::Version(version)));
+            row.version_name = version.and_then(|version| version.name.as_ref()).map(ToString::to_string);
+        }
+    }
     let Some(tenant) = query.tenant.clone() else { return Ok(report) };
     let id = ResourceId::Tenant(tenant.clone());
     if cluster.read(&[&id.to_string()]).await?.is_empty() {
@@ -155,7 +171,10 @@ impl Query {
             from: moment::hour(hours.start),
             to: moment::hour(hours.end),
             revision: usage.revision,
-            by: rows.into_iter().map(|(group, sums)| Row { group, amounts: sums.into() }).collect(),
+            by: rows
+                .into_iter()
+                .map(|(group, sums)| Row { version_name: None, group, amounts: sums.into() })
+                .collect(),
             notes: notes(&hours, &self.by, usage),
         }
     }

@@ -1,9 +1,10 @@
 //! Finds versions by what people call them.
 
+use crate::Cluster;
 use crate::error::{Result, Unknown};
 use crate::model::{deployed, versions};
 use crate::resources::{self, Resources};
-use types::intent::{Deployment, ResourceId, Version};
+use types::intent::{Deployment, Resource, ResourceId, Version};
 use types::{ModelName, ModelVersion};
 
 /// `text` is its name, its digest, or enough of the start of that to tell it from the others.
@@ -17,6 +18,26 @@ pub fn find<'a>(known: &'a Resources, model: &ModelName, text: &str) -> Result<&
         let (model, text) = (model.clone(), text.chars().take(SHOWN_MAX).collect());
         Unknown::VersionName { model, text, known: all().map(Version::label).collect() }.into()
     })
+}
+
+/// The same without the resources at hand. A whole digest is not looked up.
+pub async fn resolve(
+    cluster: &Cluster,
+    model: &ModelName,
+    text: Option<&str>,
+) -> Result<Option<ModelVersion>> {
+    let Some(text) = text else { return Ok(None) };
+    match text.parse() {
+        Ok(version) => Ok(Some(version)),
+        Err(_) => Ok(Some(find(&cluster.read(&["version"]).await?, model, text)?.version)),
+    }
+}
+
+/// A version that is to get traffic, so that it does not make its model free.
+pub(crate) fn priced_like_deployed(known: &Resources, version: &Version) -> Resource {
+    let deployed = resources::find::<Version>(known, &ResourceId::Version(current(known, &version.model)));
+    let price = version.price.or(deployed.and_then(|deployed| deployed.price));
+    Resource::Version(Box::new(Version { price, ..version.clone() }))
 }
 
 /// For people.

@@ -6,7 +6,7 @@ use operator::deployment::{DeploymentChange, EngineChange, NeedsChange, RegionCh
 use std::time::Duration;
 use terminal::duration;
 use types::intent::EngineKind;
-use types::{ModelVersion, Money, RegionName};
+use types::{Money, RegionName};
 
 #[derive(Debug, Args)]
 pub struct Options {
@@ -30,9 +30,9 @@ pub struct Options {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", help_heading = ENGINE)]
     sleep: Option<bool>,
 
-    /// Version of the model [default: the deployed one, or the only one]
-    #[arg(long, value_name = "sha256:HEX", help_heading = BUILT_IN)]
-    version: Option<ModelVersion>,
+    /// Name or digest of the version [default: the deployed one, or the only one]
+    #[arg(long, help_heading = BUILT_IN)]
+    pub(super) version: Option<String>,
     /// CPU threads per replica
     #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = BUILT_IN)]
     threads: Option<u32>,
@@ -95,7 +95,7 @@ impl Options {
     pub fn change(self) -> DeploymentChange {
         let prices = self.price.iter().cloned();
         DeploymentChange {
-            version: self.version,
+            version: None,
             regions: self.regions,
             price: prices.clone().rfind(|(region, _)| region.is_none()).map(|(_, price)| price),
             prices: prices.filter_map(|(region, price)| Some((region?, price))).collect(),

@@ -47,6 +47,9 @@ pub struct Add {
     /// replaces the node's quirks; `none` removes them
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     quirk: Option<Vec<String>>,
+    /// The version that it serves, for rollouts; a new name is registered [default: the deployed one]
+    #[arg(long, value_name = "NAME")]
+    version: Option<String>,
     /// CA by which this command verifies an https:// server [default: this host's and the cluster's, like an edge]
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
@@ -72,9 +75,9 @@ impl Add {
         let trust = self.cacert.as_deref().map_or(Trust::SystemAnd(&cluster_ca), Trust::Only);
         let inspector = Inspector { key: key.as_ref(), trust };
         let (url, list) = inspector.inspect(&self.url).await?;
-        let Self { region, zone, name, model: models, slots, dialect, quirk, .. } = self;
+        let Self { region, zone, name, model: models, slots, dialect, quirk, version, .. } = self;
         let quirks = quirk.map(|names| if names == ["none"] { Vec::new() } else { names });
-        let new = NewServer { url, region, home, zone, name, models, key, slots, dialect, quirks };
+        let new = NewServer { url, region, home, zone, name, models, key, slots, dialect, quirks, version };
         let (plan, server) = new.plan(&cluster, &list).await?;
         let revision = change::approved(|| cluster.commit(&plan)).await?;
         let Server { node, base_url, engine, models, is_new } = &server;

@@ -3,10 +3,10 @@
 use crate::error::Invalid;
 use crate::model::{deployed, versions};
 use crate::patch::{Patch, given};
-use crate::resources::Resources;
+use crate::resources::{Resources, find};
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use types::intent::{Deployment, EngineKind, EngineSettings, Needs, Placement, Scaling};
+use types::intent::{Deployment, EngineKind, EngineSettings, Needs, Placement, ResourceId, Scaling, Version};
 use types::{ModelName, ModelVersion, Money, RegionName};
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -76,10 +76,11 @@ impl DeploymentChange {
     /// The deployment after the change. Voters check it.
     pub(super) fn applied(&self, known: &Resources, model: &ModelName) -> Result<Deployment, Invalid> {
         let kept = deployed(known, model);
-        let engine = self.engine.clone().applied(kept.map(|kept| kept.engine.clone()).unwrap_or_default());
-        let same_engine = kept.filter(|kept| kept.engine.kind == engine.kind);
+        let kept_engine = kept.map(|kept| kept.engine.clone()).unwrap_or_default();
+        let kind = self.engine.kind.unwrap_or(kept_engine.kind);
+        let same_engine = kept.filter(|kept| kept.engine.kind == kind);
         let version = match self.version.or(same_engine.and_then(|kept| kept.version)) {
-            None if engine.kind == EngineKind::BuiltIn => Some(only_version(known, model)?),
+            None if kind == EngineKind::BuiltIn => Some(only_version(known, model)?),
             version => version,
         };
         let scaling = kept.and_then(|kept| kept.scaling).or(self.scaling.max.map(Scaling::up_to));
@@ -87,14 +88,28 @@ impl DeploymentChange {
         if scaling.is_none() && (lacks_number || self.scaling != ScalingChange::default()) {
             return Err(Invalid::NoMaximum(model.clone()));
         }
-        Ok(Deployment {
+        let mut deployment = Deployment {
             model: model.clone(),
             version,
             placements: self.placements(model, kept)?,
-            engine,
-            needs: self.needs.clone().applied(kept.map(|kept| kept.needs.clone()).unwrap_or_default()),
+            engine: kept_engine,
+            needs: kept.map(|kept| kept.needs.clone()).unwrap_or_default(),
             scaling: scaling.map(|scaling| self.scaling.applied(scaling)),
-        })
+        };
+        let described = |version| find::<Version>(known, &ResourceId::Version(version));
+        if let Some(new) = version.and_then(described) {
+            // The engine of the previous version goes with it.
+            if new.engine.is_none()
+                && kept.and_then(|it| described(it.version?)).is_some_and(|it| it.engine.is_some())
+            {
+                deployment.engine = EngineSettings::default();
+            }
+            deployment = deployment.with_version(new);
+        }
+        // After the version's, so that voters reject flags which differ from those.
+        deployment.engine = self.engine.clone().applied(deployment.engine);
+        deployment.needs = self.needs.clone().applied(deployment.needs);
+        Ok(deployment)
     }
 
     fn placements(&self, model: &ModelName, kept: Option<&Deployment>) -> Result<Vec<Placement>, Invalid> {
@@ -170,7 +185,8 @@ impl ScalingChange {
 
 fn only_version(known: &Resources, model: &ModelName) -> Result<ModelVersion, Invalid> {
     // Nodes cannot load a version that exists only on servers without an agent.
-    let loadable = versions(known, model).filter(|(version, _)| !version.source.is_empty());
+    let loadable = versions(known, model)
+        .filter(|(it, _)| !it.source.is_empty() || it.origin.is_some() || it.engine.is_some());
     let versions: Vec<ModelVersion> = loadable.map(|(version, _)| version.version).collect();
     match versions[..] {
         [version] => Ok(version),

@@ -1,13 +1,16 @@
 //! Makes a running server a node, with the models that it lists.
 
 use crate::error::{Conflict, Invalid, Result};
+use crate::model::deployed;
 use crate::resources::{Resources, all};
-use crate::{Cluster, Plan};
+use crate::{Cluster, Plan, rollout, version};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use stock::Listing;
-use types::intent::{Dialect, Model, Node, NodeKey, NodeKind, OpenAiServer, Resource, ResourceId};
+use types::intent::{
+    Deployment, Dialect, Model, Node, NodeKey, NodeKind, OpenAiServer, Resource, ResourceId, Version,
+};
 use types::{BadName, BaseUrl, Engine, ModelName, NodeName, RegionName, ServedName, ServerKey, ZoneName};
 
 /// If a node has this URL already, it is changed, and keeps what is not given.
@@ -31,6 +34,8 @@ pub struct NewServer {
     pub dialect: Option<Dialect>,
     /// They replace those that the node has.
     pub quirks: Option<Vec<String>>,
+    /// The version that it serves. A new name is registered as one.
+    pub version: Option<String>,
 }
 
 /// A model of the server, and the name that clients request it by.
@@ -57,19 +62,25 @@ pub struct Server {
 impl NewServer {
     /// `list` is the server's response to `GET /models`.
     pub async fn plan(&self, cluster: &Cluster, list: &[u8]) -> Result<(Plan, Server)> {
-        let known = cluster.read(&["zone", "node", "model"]).await?;
+        let known = cluster.read(&["zone", "node", "model", "version", "deployment"]).await?;
         let before = all::<Node>(&known).map(|(node, _)| node).find(|node| self.means(node));
         let stored = before.and_then(Node::server);
         let dialect = self.dialect.or(stored.map(|server| server.dialect)).unwrap_or_default();
         let listing = Listing::parse(list, dialect).unwrap_or_default();
         let models = self.offers(&listing, stored)?;
-        let server = OpenAiServer { dialect, ..self.server(&models, stored) };
+        let mut server = OpenAiServer { dialect, ..self.server(&models, stored) };
         let (node, zone) = match before {
             Some(before) => (before.key.clone(), self.zone.clone().unwrap_or_else(|| before.zone.clone())),
             None => self.place(&known, listing.engine)?,
         };
         let new_models = server.models.iter().map(|name| Resource::Model(Model::named(name.clone())));
         let mut wanted: Vec<_> = new_models.filter(|model| !known.contains_key(&model.id())).collect();
+        if let Some(text) = &self.version {
+            let version = self.version(&known, &server.models, text)?;
+            server.version = Some(version.version);
+            wanted.extend(first_deployment(&known, &node, &version));
+            wanted.push(version::priced_like_deployed(&known, &version));
+        }
         wanted.push(Resource::Node(Box::new(Node {
             key: node.clone(),
             zone,
@@ -77,6 +88,17 @@ impl NewServer {
         })));
         let (base_url, engine) = (self.url.clone(), listing.engine.map(Engine::as_str));
         Ok((Plan::put(&known, wanted), Server { node, base_url, engine, models, is_new: before.is_none() }))
+    }
+
+    fn version(&self, known: &Resources, models: &[ModelName], text: &str) -> Result<Version> {
+        let (([Offer { name: model, .. }], _) | (_, [model])) = (&self.models[..], models) else {
+            return Err(Invalid::ModelOfVersion(models.len()).into());
+        };
+        version::find(known, model, text).cloned().or_else(|unknown| {
+            let name = text.parse().map_err(|_| unknown)?;
+            let version = Version::new(Version::digest_of_name(model, &name), model.clone(), String::new());
+            Ok(Version { name: Some(name), ..version })
+        })
     }
 
     /// Whether this node, which exists already, is meant.
@@ -161,6 +183,19 @@ impl NewServer {
         };
         Ok((node.ok_or_else(|| Conflict::NodeName(region.clone()))?, zone.clone()))
     }
+}
+
+/// Makes the version the deployed one if the model has no other.
+fn first_deployment(
+    known: &Resources,
+    node: &NodeKey,
+    Version { model, version, .. }: &Version,
+) -> Option<Resource> {
+    let is_deployed = |stated: Option<_>| stated.is_none_or(|it| it == version::current(known, model));
+    let has_other = rollout::servers(known, model)
+        .any(|(other, server)| other.key != *node && is_deployed(server.version));
+    let deployment = Deployment::new(model.clone(), *version, Vec::new());
+    (!has_other && deployed(known, model).is_none()).then(|| Resource::Deployment(Box::new(deployment)))
 }
 
 impl Offer {

@@ -1,6 +1,6 @@
 //! Derives the status of a cluster from what its voters said. Pure.
 
-use super::{Job, Node, Region, Server, State, Status, Voter, findings, planned};
+use super::{Job, Node, Region, Server, State, Status, Voter, findings, planned, versions};
 use crate::hosts::Hosts;
 use client::VoterAddress;
 use proto::signal::NodeReport;
@@ -57,6 +57,8 @@ impl Status {
             errors: facts.errors,
             ..Self::default()
         };
+        let known = facts.resources.iter().flatten().map(|stored| (stored.resource.id(), stored.clone()));
+        let of_versions = versions::findings(&known.collect(), now);
         if let Some(resources) = facts.resources {
             status.add_resources(resources, facts.reports.as_deref(), &facts.servers);
         }
@@ -65,6 +67,7 @@ impl Status {
             && voters.usage_leader.is_some()
             && status.regions.as_ref().is_some_and(|all| !all.iter().any(|region| region.state.is_fault()));
         status.findings = findings::all(&status, now);
+        status.findings.extend(of_versions);
         status
     }
 

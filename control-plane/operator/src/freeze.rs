@@ -1,0 +1,13 @@
+//! Stops rollouts and scale-down for a time.
+
+use crate::{Cluster, Plan, Result};
+use types::intent::{Expect, Freeze, Operation, Resource, ResourceId};
+
+/// It replaces the one that there is.
+pub fn plan_begin(freeze: Freeze) -> Plan {
+    Plan::single(Expect::Anything, Operation::Put(Resource::Freeze(freeze)))
+}
+
+pub async fn plan_lift(cluster: &Cluster) -> Result<Plan> {
+    Ok(Plan::remove(cluster.read(&["freeze"]).await?.get(&ResourceId::Freeze)))
+}
