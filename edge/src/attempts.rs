@@ -198,7 +198,7 @@ impl<'a> Attempts<'a> {
         let outcome = self.round.failed(stage, replica, &mut edge.budgets(), edge.clock.now());
         self.remember(failed);
         let Err(gave_up) = outcome else {
-            return if self.admitted.is_tentative() { Err(self.exhausted().into()) } else { Ok(()) };
+            return if self.has_stand_in() { Err(self.exhausted().into()) } else { Ok(()) };
         };
         if gave_up == GaveUp::Budget {
             edge.metrics.budget_refused.with_label_values(&["retry"]).inc();
@@ -230,6 +230,11 @@ impl<'a> Attempts<'a> {
         self.restarts += 1;
         self.round.restart(self.admitted.prompt_tokens, self.edge.clock.now());
         Ok(())
+    }
+
+    /// Whether another version takes over if this attempt fails. None can continue a response.
+    fn has_stand_in(&self) -> bool {
+        self.admitted.is_tentative() && self.round.purpose() != Purpose::Resume
     }
 
     fn pay_for_retry(&self) -> bool {
@@ -374,7 +379,7 @@ impl<'a> Attempts<'a> {
 
     /// Returns a check that tells whether another healthy node could take the next attempt of this round.
     pub(crate) fn is_elsewhere(&self) -> impl Fn() -> bool + use<'a> {
-        let has_stand_in = self.admitted.is_tentative() && self.round.purpose() != Purpose::Resume;
+        let has_stand_in = self.has_stand_in();
         let is_elsewhere =
             self.is_elsewhere_than(self.round.tried().to_vec(), self.round.purpose(), self.round.family());
         move || has_stand_in || is_elsewhere()

@@ -29,10 +29,16 @@ pub enum Model {
         #[command(flatten)]
         at: ClusterOptions,
     },
-    /// Change the timeouts of a model
+    /// Change the timeouts and the fallbacks of a model
     Set {
         /// Name of the model in the API
         name: ModelName,
+        /// Models to try in this order when it has no capacity, for tenants with `--fallbacks`; `none` removes them
+        #[arg(long, value_name = "MODEL,…", value_delimiter = ',')]
+        fallbacks: Option<Vec<ModelName>>,
+        /// Model for their prompts that exceed its context; `none` removes it
+        #[arg(long, value_name = "MODEL")]
+        long_context: Option<ModelName>,
         #[command(flatten)]
         timeouts: TimeoutOptions,
         #[command(flatten)]
@@ -47,7 +53,7 @@ pub enum Model {
         #[command(flatten)]
         at: ClusterOptions,
     },
-    /// Show a model's versions and prices
+    /// Show a model's versions, where they run, and their prices
     Show {
         /// Name of the model in the API
         name: ModelName,
@@ -72,9 +78,14 @@ impl Model {
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Add { name, source, timeouts, at } => add(name, &source, timeouts.into(), &at).await,
-            Self::Set { name, timeouts, at } => {
+            Self::Set { name, fallbacks, long_context, timeouts, at } => {
                 let cluster = context::connect(&at.file()?).await?;
-                let plan = model::plan_change(&cluster, &name, timeouts.into()).await?;
+                let is_some = |name: &ModelName| name.as_str() != "none";
+                let others = model::Alternatives {
+                    fallbacks: fallbacks.map(|names| names.into_iter().filter(is_some).collect()),
+                    long_context: long_context.map(|name| Some(name).filter(is_some)),
+                };
+                let plan = model::plan_change(&cluster, &name, timeouts.into(), others).await?;
                 change::set(&cluster, &plan, format!("model/{name}")).await?;
                 Ok(())
             }
@@ -127,12 +138,41 @@ fn render_list(rows: &[Row]) -> String {
 }
 
 fn render(model: &Row) -> String {
-    let head = ["VERSION", "DEPLOYED", "ADDED", "INPUT / CACHED / OUTPUT PER MILLION", "SOURCE"];
+    let head = [
+        "NAME",
+        "VERSION",
+        "DEPLOYED",
+        "SERVING",
+        "ENGINE",
+        "ADDED",
+        "INPUT / CACHED / OUTPUT PER MILLION",
+        "SOURCE",
+    ];
     let cells = |row: &VersionRow| {
         let deployed = if model.deployed == Some(row.version) { "yes" } else { "" };
-        let added = moment::shown(row.created_unix_ms);
-        let price = price::render(row.price.as_ref());
-        [row.version.to_string(), deployed.to_owned(), added, price, row.source.clone()]
+        let serving = row.serving.iter().flatten().map(|(region, replicas)| format!("{region}={replicas}"));
+        let engine = row.engine.as_ref().map(|it| match &it.release {
+            Some(release) => format!("{}@{release}", it.kind),
+            None => it.kind.to_string(),
+        });
+        [
+            row.name.as_ref().map_or("-".to_owned(), ToString::to_string),
+            row.version.to_string(),
+            deployed.to_owned(),
+            Vec::from_iter(serving).join(","),
+            engine.unwrap_or_else(|| "-".to_owned()),
+            moment::shown(row.created_unix_ms),
+            price::render(row.price.as_ref()),
+            row.origin.as_ref().filter(|_| row.source.is_empty()).unwrap_or(&row.source).clone(),
+        ]
     };
-    table(head, model.versions.iter().map(cells))
+    let mut text = table(head, model.versions.iter().map(cells));
+    if !model.fallbacks.is_empty() {
+        text += &format!(
+            "fallbacks: {}\n",
+            Vec::from_iter(model.fallbacks.iter().map(ModelName::as_str)).join(", ")
+        );
+    }
+    text.extend(model.long_context.iter().map(|other| format!("long context: {other}\n")));
+    text
 }

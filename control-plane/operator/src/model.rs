@@ -27,6 +27,13 @@ pub struct NewVersion {
     pub source: String,
 }
 
+/// The models that may respond in place of one. An absent field keeps its value.
+#[derive(Debug, Clone, Default)]
+pub struct Alternatives {
+    pub fallbacks: Option<Vec<ModelName>>,
+    pub long_context: Option<Option<ModelName>>,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Row {
     pub name: ModelName,
@@ -35,6 +42,8 @@ pub struct Row {
     pub versions: Vec<VersionRow>,
     pub first_token_seconds: u32,
     pub stall_seconds: u32,
+    pub fallbacks: Vec<ModelName>,
+    pub long_context: Option<ModelName>,
     pub created_unix_ms: UnixMs,
     pub revision: Revision,
 }
@@ -42,7 +51,14 @@ pub struct Row {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct VersionRow {
     pub version: ModelVersion,
+    pub name: Option<types::VersionName>,
     pub source: String,
+    pub origin: Option<String>,
+    /// Null for the built-in engine, and for servers that operators start.
+    pub engine: Option<types::intent::VersionEngine>,
+    /// The replicas and servers that serve it, by region. Only for a single model, and absent if no voter can tell.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serving: Option<std::collections::BTreeMap<types::RegionName, u32>>,
     /// Null if it is free.
     pub price: Option<Price>,
     pub created_unix_ms: UnixMs,
@@ -65,7 +81,11 @@ impl Row {
     fn new(known: &Resources, (model, stored): (&Model, &Stored)) -> Self {
         let row = |(version, stored): (&Version, &Stored)| VersionRow {
             version: version.version,
+            name: version.name.clone(),
             source: version.source.clone(),
+            origin: version.origin.clone(),
+            engine: version.engine.clone(),
+            serving: None,
             price: version.price,
             created_unix_ms: stored.created_unix_ms,
             revision: stored.revision,
@@ -78,6 +98,8 @@ impl Row {
             versions,
             first_token_seconds: model.first_token_seconds.unwrap_or(Model::FIRST_TOKEN_SECONDS),
             stall_seconds: model.stall_seconds.unwrap_or(Model::STALL_SECONDS),
+            fallbacks: model.fallbacks.to_vec(),
+            long_context: model.long_context.clone(),
             created_unix_ms: stored.created_unix_ms,
             revision: stored.revision,
         }
@@ -91,7 +113,14 @@ pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
 
 pub async fn get(cluster: &Cluster, name: &ModelName) -> Result<Row> {
     let known = cluster.read(KINDS).await?;
-    Ok(Row::new(&known, require(&known, &ResourceId::Model(name.clone()))?))
+    let mut row = Row::new(&known, require(&known, &ResourceId::Model(name.clone()))?);
+    // Voters of an earlier release do not know.
+    let supply = crate::cluster::call(cluster.operator().supply()).await.ok();
+    for version in &mut row.versions {
+        let own = supply.iter().flatten().filter(|it| it.version == version.version && it.serving > 0);
+        version.serving = supply.is_some().then(|| own.map(|it| (it.region.clone(), it.serving)).collect());
+    }
+    Ok(row)
 }
 
 /// Also adds the model if it is new. A version that exists keeps its price.
@@ -104,10 +133,18 @@ pub async fn plan_add(cluster: &Cluster, new: &NewVersion, timeouts: Timeouts) -
     Ok(Plan::put(&known, [Resource::Model(timeouts.apply_to(&known, &new.model)), version]))
 }
 
-pub async fn plan_change(cluster: &Cluster, name: &ModelName, timeouts: Timeouts) -> Result<Plan> {
+pub async fn plan_change(
+    cluster: &Cluster,
+    name: &ModelName,
+    timeouts: Timeouts,
+    others: Alternatives,
+) -> Result<Plan> {
     let known = cluster.read(&["model"]).await?;
     require::<Model>(&known, &ResourceId::Model(name.clone()))?;
-    Ok(Plan::put(&known, [Resource::Model(timeouts.apply_to(&known, name))]))
+    let kept = timeouts.apply_to(&known, name);
+    let fallbacks = others.fallbacks.map_or(kept.fallbacks, Into::into);
+    let model = Model { fallbacks, long_context: others.long_context.unwrap_or(kept.long_context), ..kept };
+    Ok(Plan::put(&known, [Resource::Model(model)]))
 }
 
 pub(crate) fn versions<'a>(

@@ -90,7 +90,7 @@ pub(crate) struct Admitted {
     pub(crate) hold: Option<Duration>,
     /// Set once it is within its tenant's limits.
     pub(crate) counted: Option<Counted>,
-    /// `None` unless its model has several versions, or fallbacks.
+    /// `None` unless its model has fallbacks, or versions that are named or several.
     pub(crate) course: Option<Box<Course>>,
 }
 
@@ -206,6 +206,9 @@ pub(crate) async fn admit(
         let mut course = Box::new(Course { conversation, size, max_tokens, ..Course::default() });
         course.allow_fallbacks(&table, caller, &admitted.model);
         course.draw(edge, &table, caller, &mut admitted);
+    } else if table.names.contains_key(&admitted.version) {
+        // Only so that the client is told the name.
+        admitted.course = Some(Box::default());
     }
     record.version_chosen(admitted.version, table.names.get(&admitted.version));
     let tokens = edge.estimates.expected(admitted.version, size, max_tokens, answers);
