@@ -72,18 +72,14 @@ struct Rejected {
 
 impl<'a> Attempts<'a> {
     pub(crate) fn new(edge: &'a Edge, admitted: &'a Admitted, decision: &'a Decision, body: Bytes) -> Self {
-        let (now, mut waits) = (edge.clock.now(), admitted.waits);
-        if admitted.is_tentative() {
-            // Its stand-in needs time too.
-            waits.first_token /= 2;
-        }
+        let now = edge.clock.now();
         edge.budgets().request_sent(admitted.prompt_tokens, now);
         Self {
             edge,
             admitted,
             decision,
             body,
-            round: Round::first(admitted.prompt_tokens, waits, now),
+            round: Round::first(admitted.prompt_tokens, admitted.waits, now),
             count: 0,
             last: None,
             rejected: Vec::new(),

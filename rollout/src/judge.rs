@@ -44,6 +44,8 @@ pub(crate) struct Region {
     tests: [VecDeque<(Monotonic, Worse)>; MEASURES],
     /// First tokens and gaps of the current ten seconds.
     window: BTreeMap<(Measure, Replica), Rate>,
+    /// When each last had an attempt.
+    replicas: BTreeMap<Replica, Monotonic>,
 }
 
 type Replica = (NodeKey, Arm);
@@ -121,6 +123,9 @@ impl Judge {
                 if trial.percent == region.percent || measure == Measure::Golden {
                     add(&mut region.rates[measure as usize][row.arm as usize]);
                 }
+                if measure == Measure::Failed && attempts > 0 {
+                    region.replicas.insert(replica.clone(), now);
+                }
                 if measure.is_timed() && attempts > 0 {
                     add(region.window.entry((measure, replica.clone())).or_default());
                 }
@@ -144,9 +149,9 @@ impl Judge {
     /// Feeds the tests with what is due.
     pub(crate) fn weigh(&mut self, now: Monotonic) {
         while let Some(fault) = self.held.pop_front_if(|fault| now.since(fault.at) >= LOSS_KNOWN_IN) {
-            if self.is_independent(&fault, now) {
+            if let Some(share) = self.share_of(&fault, now) {
                 let new = f64::from(fault.replica.1 == Arm::New);
-                self.test(&fault.region, fault.measure, (fault.share, new, 1.0 - new), now);
+                self.test(&fault.region, fault.measure, (share, new, 1.0 - new), now);
             }
         }
         self.losses.retain(|_, loss| now.since(loss.last) < WINDOW + LOSS_KNOWN_IN);
@@ -184,26 +189,34 @@ impl Judge {
         Measure::ALL.into_iter().filter_map(finding).collect()
     }
 
-    fn is_independent(&mut self, fault: &Held, now: Monotonic) -> bool {
-        let loss = self.losses.get_mut(&fault.replica).filter(|_| fault.measure == Measure::Failed);
-        if let Some(loss) = loss {
+    /// The chance that such a fault is the new version's; `None` if it is part of one that has been counted.
+    fn share_of(&mut self, fault: &Held, now: Monotonic) -> Option<f64> {
+        let mut share = fault.share;
+        if let Some(loss) = self.losses.get_mut(&fault.replica).filter(|_| fault.measure == Measure::Failed) {
             if loss.counted.is_some_and(|at| now.since(at) < WINDOW) {
-                return false;
+                return None;
             }
             loss.counted = Some(now);
+            // Trouble that hits all replicas counts once at each, however little traffic that has.
+            let replicas = &self.regions.get(&fault.region)?.replicas;
+            let new = replicas.keys().filter(|(_, arm)| *arm == Arm::New).count();
+            share = share.max(new as f64 / replicas.len().max(1) as f64);
         }
-        self.conversations.insert((fault.measure, fault.conversation))
+        self.conversations.insert((fault.measure, fault.conversation)).then_some(share)
     }
 
     /// Each replica counts the same, however many attempts it had.
     fn close_window(&mut self, name: &RegionName, now: Monotonic) {
-        let window = self.regions.get_mut(name).map(|it| std::mem::take(&mut it.window)).unwrap_or_default();
+        let Some(region) = self.regions.get_mut(name) else { return };
+        region.replicas.retain(|_, last| now.since(*last) < 6 * WINDOW);
+        let window = std::mem::take(&mut region.window);
         for measure in Measure::ALL.into_iter().filter(|measure| measure.is_timed()) {
             let [(old_replicas, old), (new_replicas, new)] = [Arm::Old, Arm::New].map(|arm| {
                 let own = window.iter().filter(|((of, replica), _)| *of == measure && replica.1 == arm);
                 own.fold((0.0, 0.0), |(replicas, bad), (_, rate)| (replicas + 1.0, bad + rate.share()))
             });
-            if old_replicas > 0.0 && new_replicas > 0.0 && old + new > 0.0 {
+            if old_replicas > 0.0 && new_replicas > 0.0 {
+                let old = f64::max(old, old_replicas * SLOW_SHARE_MIN);
                 self.test(name, measure, (new_replicas / (old_replicas + new_replicas), new, old), now);
             }
         }
@@ -247,12 +260,12 @@ impl Region {
         }
         // As a share of all attempts, so that a measure which applies to few does not hold the step up.
         let [all_old, all_new] = self.attempts();
-        let of_all = |rate: Rate, all: u64| Rate { attempts: rate.attempts.max(all), ..rate };
-        is_tolerable(
-            of_all(new, all_new),
-            of_all(old, all_old),
-            f64::from(settings.tolerance_per_million) / 1e6,
-        )
+        let (new, old) = (
+            Rate { attempts: new.attempts.max(all_new), ..new },
+            Rate { attempts: old.attempts.max(all_old), ..old },
+        );
+        let old = if measure.is_timed() { old.share().max(SLOW_SHARE_MIN) } else { old.share() };
+        is_tolerable(new, old, f64::from(settings.tolerance_per_million) / 1e6)
     }
 }
 
@@ -274,6 +287,9 @@ fn alpha_of(measure: Measure) -> f64 {
 
 /// The chance that a version which is as good as the old one is rolled back, however long its rollout takes.
 const ALPHA: f64 = 0.001;
+/// The old version keeps its replicas while it loses traffic, and so gets faster. Under its usual load, it could have had
+/// this many attempts beyond its 95th percentile.
+const SLOW_SHARE_MIN: f64 = 0.05;
 const MEASURES: usize = Measure::ALL.len();
 const TEST_EVERY: Duration = Duration::from_secs(900);
 /// Four hours of them.

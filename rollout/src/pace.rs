@@ -18,6 +18,10 @@ impl Pace {
             .map(|usual| time > usual.saturating_mul(slowdown_percent.saturating_add(100)) / 100 + UNNOTICED)
     }
 
+    pub(crate) fn is_full(&self) -> bool {
+        self.added >= TIMES_MAX
+    }
+
     pub(crate) fn add(&mut self, time: Duration) {
         self.times.truncate(TIMES_MAX - 1);
         self.times.push_front(time);

@@ -42,9 +42,9 @@ impl Rate {
 
 /// Whether it is shown that the new rate is below one and a half times the old one, plus `tolerance`. Without that
 /// addition, two versions that never fail could not be told to be alike.
-pub(crate) fn is_tolerable(new: Rate, old: Rate, tolerance: f64) -> bool {
+pub(crate) fn is_tolerable(new: Rate, old: f64, tolerance: f64) -> bool {
     // A version that mends a broken one has to do so for most requests.
-    let old = old.share().min(0.3);
+    let old = old.min(0.3);
     let limit = 1.5 * old + tolerance;
     let (bad, good) = (new.bad as f64, new.attempts.saturating_sub(new.bad) as f64);
     let logs = [0.0, 0.25, 0.5, 0.75].map(|towards_limit| {
@@ -71,7 +71,7 @@ mod tests {
     fn passing_takes_attempts_and_no_excess_of_bad_ones() {
         let passes = |new: (u64, u64), old: (u64, u64)| {
             let rate = |(bad, attempts)| Rate { attempts, bad };
-            is_tolerable(rate(new), rate(old), 0.01)
+            is_tolerable(rate(new), rate(old).share(), 0.01)
         };
         assert!(
             !passes((0, 0), (0, 10_000)) && !passes((0, 300), (0, 10_000)) && passes((0, 400), (0, 10_000))

@@ -110,7 +110,8 @@ impl Tally {
             if let Some(is_slow) = is_slow.filter(|is_slow| *is_slow || attempt.has_begun) {
                 sheet.count(row, measure, is_slow, None);
             }
-            if draw.arm == Arm::Old && attempt.has_begun {
+            // Later the old version has too little to do to show what is usual.
+            if draw.arm == Arm::Old && attempt.has_begun && (draw.percent <= 25 || !pace.is_full()) {
                 pace.add(time);
             }
         }

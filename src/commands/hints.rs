@@ -80,6 +80,12 @@ fn next_steps(error: &Error) -> Vec<String> {
         Error::Conflict(Conflict::NotRunning { model, .. }) => {
             &format!("`rhumb model show {model}` shows where it runs; its first version needs no rollout")
         }
+        Error::Conflict(Conflict::ScalingPaused(model)) => {
+            &format!("`rhumb deployment resume {model}` resumes it")
+        }
+        Error::Conflict(Conflict::StatesOther { .. }) => {
+            "add the server as one node for each model, with `--name`"
+        }
         Error::Conflict(Conflict::Frozen(_)) => "`rhumb unfreeze` ends the freeze",
         Error::Conflict(Conflict::NodeName(_)) => "choose another `--name`",
         Error::Conflict(Conflict::NotPackaged(_)) => {

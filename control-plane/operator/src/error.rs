@@ -143,6 +143,10 @@ pub enum Conflict {
     NotRunning { model: ModelName, region: Option<RegionName> },
     #[error("rollouts are frozen until {}{}{}", moment::shown(.0.until_unix_ms), if .0.reason.is_empty() { "" } else { ": " }, .0.reason)]
     Frozen(Freeze),
+    #[error("deployment/{0}: its scaling is paused, so the new version would get no replica")]
+    ScalingPaused(ModelName),
+    #[error("node/{node}: states a version of another model, so it cannot state one of {model} too")]
+    StatesOther { node: NodeKey, model: ModelName },
     #[error("another node in {0} has this name")]
     NodeName(RegionName),
     #[error("{0} does not run from the units of Rhumb's package")]

@@ -5,6 +5,7 @@ use crate::error::{Conflict, Error, Result};
 use crate::model::deployed;
 use crate::resources::{Resources, all, find, require};
 use crate::{Cluster, Plan, version};
+use schemars::JsonSchema;
 use serde::Serialize;
 use types::intent::{
     Deployment, Freeze, Model, Node, NodeKind, OpenAiServer, Resource, ResourceId, Rollout, RolloutSettings,
@@ -36,7 +37,9 @@ pub enum Order {
     },
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+/// The latest rollout of a model.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "RolloutStatus")]
 pub struct Row {
     /// While it is active, with the evidence of the current step.
     #[serde(flatten)]
@@ -75,6 +78,17 @@ impl NewRollout {
             return Ok(Plan::default());
         }
         check_freeze(known, now)?;
+        if deployed(known, model).and_then(|it| it.scaling).is_some_and(|scaling| scaling.paused) {
+            return Err(Conflict::ScalingPaused(model.clone()).into());
+        }
+        let is_foreign = |stated| {
+            find::<Version>(known, &ResourceId::Version(stated)).is_some_and(|it| it.model != *model)
+        };
+        if let Some((node, _)) =
+            servers(known, model).find(|(_, server)| server.version.is_some_and(is_foreign))
+        {
+            return Err(Conflict::StatesOther { node: node.key.clone(), model: model.clone() }.into());
+        }
         let mut rollout = Rollout {
             model: model.clone(),
             from,

@@ -82,8 +82,10 @@ impl<'r, 'a> Reconciler<'r, 'a> {
 
     /// `spent` is what the model's other versions take of its budget.
     pub(crate) fn run(mut self, spent: u64) -> Outcome {
-        self.scaling.budget_per_hour =
-            self.scaling.budget_per_hour.map(|all| Money(all.0.saturating_sub(spent)));
+        // If the budget is lowered, the deployed version is the last to give way.
+        let kept = if self.model.is_deployed { self.model.cost } else { 0 };
+        let own = |all: Money| Money(all.0.saturating_sub(spent).max(kept.min(all.0)));
+        self.scaling.budget_per_hour = self.scaling.budget_per_hour.map(own);
         if self.is_held() {
             self.memory.held_at = Some(self.facts.now);
         }
@@ -122,9 +124,7 @@ impl<'r, 'a> Reconciler<'r, 'a> {
         self.drafts.iter_mut().for_each(Draft::cancel_starts);
         self.remove_useless();
         self.shrink();
-        if !self.is_held() {
-            self.make_room();
-        }
+        self.make_room();
         self.keep_standbys();
     }
 

@@ -106,11 +106,16 @@ impl Parts<'_> {
         let failed = self.rollout.filter(|(it, _)| it.state != RolloutState::Promoted).map(|(it, _)| it.to);
         let is_free =
             |stamp: ModelVersion| stamp == deployed || !others.contains(&stamp) && Some(stamp) != failed;
-        let rank = |number: &u8| {
+        let staying = |number: &u8| {
             let replicas = self.pools[number].iter().flat_map(|(pool, _)| &pool.replicas);
-            let staying = replicas.filter(|replica| !replica.state.is_leaving()).count();
+            replicas.filter(|replica| !replica.state.is_leaving()).count()
+        };
+        // The largest is taken over, because the others drain. After a promotion both are about as large.
+        let is_promoted =
+            self.rollout.is_some_and(|(it, _)| it.state == RolloutState::Promoted && it.to == deployed);
+        let rank = |number: &u8| {
             let is_exact = self.stamp(*number).is_none_or(|stamp| stamp == deployed);
-            (is_exact && staying > 0, staying, is_exact)
+            (staying(number) * if is_exact && is_promoted { 3 } else { 1 }, is_exact)
         };
         let free = self.pools.keys().copied().filter(|number| self.stamp(*number).is_none_or(is_free));
         free.max_by_key(rank).or_else(|| (0..=u8::MAX).find(|it| !self.pools.contains_key(it))).unwrap_or(0)

@@ -153,7 +153,13 @@ impl<'a> Builder<'a> {
                 deployment.regions().map(|it| (deployment.served_version(), it.clone())).peekable();
             if placed.peek().is_some() {
                 let (version, waits) = (deployment.served_version(), model.into());
-                let row = Model { version, former: pools::former(deployment, &self.pools), created, waits };
+                let row = Model {
+                    version,
+                    former: pools::former(deployment, &self.pools),
+                    is_former_kept: false,
+                    created,
+                    waits,
+                };
                 self.table.models.insert(deployment.model.clone(), row);
                 self.table.placed.extend(placed);
             }
@@ -175,6 +181,7 @@ impl<'a> Builder<'a> {
                 let model = self.table.models.entry(name.clone()).or_insert_with(|| Model {
                     version: deployed.get(name).copied().unwrap_or_else(|| ModelVersion::of_servers(name)),
                     former: None,
+                    is_former_kept: false,
                     created,
                     waits: model.into(),
                 });
@@ -313,7 +320,8 @@ mod tests {
         assert_eq!(table.regions["eu-west"].place.latitude, 1.5);
         assert_eq!([table.regions["eu-west"].drained, table.regions["us-east"].drained], [true, false]);
         let waits = Waits { first_token: Duration::from_secs(5), stall: Duration::from_secs(30) };
-        let placed = Model { version: version(1), former: None, created: UnixMs(7_000), waits };
+        let placed =
+            Model { version: version(1), former: None, is_former_kept: false, created: UnixMs(7_000), waits };
         assert_eq!(table.models.into_iter().collect::<Vec<_>>(), [("placed".parse().unwrap(), placed)]);
         assert_eq!(table.placed.into_iter().collect::<Vec<_>>(), [(version(1), "us-east".parse().unwrap())]);
         assert!(table.nodes.contains_key(&"us-east/n1".parse::<NodeKey>().unwrap()));

@@ -113,6 +113,8 @@ pub struct Model {
     pub version: ModelVersion,
     /// The version before that, as far as this process knows.
     pub former: Option<ModelVersion>,
+    /// A split keeps that one running, so it does not become the smaller of the two.
+    pub is_former_kept: bool,
     /// When the model was first registered.
     pub created: UnixMs,
     pub waits: Waits,

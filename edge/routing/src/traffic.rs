@@ -109,3 +109,70 @@ fn percentile(hash: u64, salt: u64) -> u8 {
 
 const SHARE_SALT: u64 = 1;
 const SHADOW_SALT: u64 = 2;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{from_value, json};
+    use std::time::Duration;
+    use types::intent::{Revision, Stored};
+    use types::{LoadFrame, LoadState, UnixMs};
+
+    const OLD: ModelVersion = ModelVersion::from_digest([1; 32]);
+    const NEW: ModelVersion = ModelVersion::from_digest([2; 32]);
+
+    /// The conversations of 10,000 that an edge in `near` gives to the new version, which has 80 % in `far`.
+    fn drawn_new(near_percent: u8, serving: &[&str], residency: Option<&str>) -> Vec<u64> {
+        let rollout = json!({
+            "model": "m", "from": OLD, "to": NEW, "regions": ["far", "near"], "started_unix_ms": 7, "state": "running",
+            "percents": {"near": near_percent, "far": 80},
+        });
+        let mut resources = vec![json!({ "rollout": rollout })];
+        for (region, longitude_e6) in [("far", 90_000_000), ("near", 0)] {
+            resources.extend([
+                json!({"region": {"name": region, "latitude_e6": 0, "longitude_e6": longitude_e6}}),
+                json!({"zone": {"region": region, "name": "a"}}),
+                json!({"node": {"node": format!("{region}/n"), "zone": "a", "ingress": "[::1]:1", "server_name": "n"}}),
+            ]);
+        }
+        let store = |json| Stored {
+            resource: from_value(json).unwrap(),
+            revision: Revision(1),
+            created_unix_ms: UnixMs(1),
+        };
+        let (here, now) = ("near".parse().unwrap(), Monotonic::default());
+        let table = crate::from_intent::build(Vec::from_iter(resources.into_iter().map(store)).iter(), &here)
+            .unwrap();
+        let mut health = Health::default();
+        health.follow(&table);
+        let frame = LoadFrame { state: LoadState::Serving, replicas: 1, ..LoadFrame::default() };
+        for region in serving {
+            health.probe_answered(
+                &format!("{region}/n").parse().unwrap(),
+                &[(OLD, frame)],
+                Duration::ZERO,
+                now,
+            );
+        }
+        let (tenant, regions) = ("t".parse().unwrap(), residency.map(|region| [region.parse().unwrap()]));
+        let is_new = |conversation: &u64| {
+            let (conversation, regions) = (*conversation, regions.as_ref().map(|it| &it[..]));
+            let request = Drawer { tenant: &tenant, conversation, regions, here: &here };
+            matches!(table.traffic["m"].draw(&mut health, request, now), Drawn::Rollout { is_new: true, .. })
+        };
+        (0..10_000).filter(is_new).collect()
+    }
+
+    #[test]
+    fn the_nearest_allowed_region_that_serves_sets_the_percentage_and_no_conversation_moves_back() {
+        let both = ["near", "far"];
+        let percent = |drawn: Vec<u64>| (drawn.len() + 250) / 500 * 5;
+        assert_eq!(percent(drawn_new(5, &both, None)), 5);
+        assert_eq!(drawn_new(0, &both, None), [0; 0]);
+        assert_eq!(percent(drawn_new(5, &both, Some("far"))), 80);
+        assert_eq!(percent(drawn_new(5, &["far"], None)), 80);
+        assert_eq!(drawn_new(5, &["far"], Some("near")), [0; 0]);
+        let later = drawn_new(25, &both, None);
+        assert!(drawn_new(5, &both, None).iter().all(|conversation| later.contains(conversation)));
+    }
+}

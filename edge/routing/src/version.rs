@@ -24,7 +24,8 @@ pub fn version(
             there.filter(|(region, _)| regions.is_none_or(|regions| regions.contains(&region.name)));
         allowed.map(|(_, pool)| pool.sums.ready).sum::<u64>()
     };
-    if serving(former) > serving(model.version) { former } else { model.version }
+    let (old, new) = (serving(former), serving(model.version));
+    if old > new && (new == 0 || !model.is_former_kept) { former } else { model.version }
 }
 
 impl RoutingTable {
@@ -32,15 +33,15 @@ impl RoutingTable {
     #[must_use]
     pub fn succeeding(mut self, before: &Self) -> Self {
         for (name, model) in &mut self.models {
+            let rollout = before.traffic.get(name).and_then(|traffic| traffic.rollout.as_ref());
+            let is_promoted = rollout.is_some() && self.promoted.contains(&model.version);
             let Some(before) = before.models.get(name) else { continue };
             model.former = match before.version == model.version {
-                _ if self.promoted.contains(&model.version) => None,
                 true => before.former.or(model.former),
-                false => Some(before.version),
+                false => Some(before.version).filter(|_| !is_promoted),
             };
-            // One that still runs for a split gets only its share.
             let mut others = self.traffic.get(name).into_iter().flat_map(|it| it.others(model.version));
-            model.former.take_if(|former| others.any(|other| other == *former));
+            model.is_former_kept = others.any(|other| Some(other) == model.former);
         }
         self
     }
@@ -75,8 +76,13 @@ mod tests {
             );
             table.nodes.insert(NodeKey { region, node: "n1".parse().unwrap() }, node);
         }
-        let model =
-            Model { version: digest(version), former: None, created: UnixMs(0), waits: Waits::default() };
+        let model = Model {
+            version: digest(version),
+            former: None,
+            is_former_kept: false,
+            created: UnixMs(0),
+            waits: Waits::default(),
+        };
         table.models = BTreeMap::from([("m".parse().unwrap(), model)]);
         table
     }

@@ -41,6 +41,8 @@ pub(crate) struct Course {
     /// The models that are left to try.
     pub(crate) fallbacks: VecDeque<ModelName>,
     pub(crate) long_context: Option<ModelName>,
+    /// The model that the client has asked for and why it did not respond, once a fallback is tried.
+    pub(crate) asked: Option<(ModelName, Refusal)>,
     /// For a request of the edge itself, in place of a tenant's residency.
     pub(crate) regions: Option<Vec<RegionName>>,
 }
@@ -128,14 +130,22 @@ pub(crate) async fn change(
         changed(edge, &table, caller, admitted, "other-version", record);
         return Ok(());
     }
-    let why = if is_too_long { "long-context" } else { "fallback" };
+    // A fallback may lack what the request needs, so its rejection is not the client's fault.
+    let is_fallback = course.asked.as_ref().is_some_and(|(model, _)| *model != admitted.model);
+    if let (Stop::Refused(refusal), None) = (&stop, &course.asked) {
+        course.asked = Some((admitted.model.clone(), refusal.clone()));
+    }
+    let why = if is_too_long && !is_fallback { "long-context" } else { "fallback" };
     loop {
-        let next = match (is_too_long, lacks_capacity) {
-            (true, _) => course.long_context.take().inspect(|_| course.fallbacks.clear()),
-            (_, true) => course.fallbacks.pop_front(),
-            _ => None,
+        let next = match is_too_long {
+            _ if lacks_capacity || is_fallback => course.fallbacks.pop_front(),
+            true => course.long_context.take().inspect(|_| course.fallbacks.clear()),
+            false => None,
         };
-        let Some(next) = next else { return Err(stop) };
+        let Some(next) = next else {
+            let first = course.asked.filter(|_| is_fallback && is_too_long);
+            return Err(first.map_or(stop, |(_, refusal)| refusal.into()));
+        };
         let Some((name, model)) = admit::model_named(&table, caller, next.as_str()) else { continue };
         admitted.aim_at(edge, &table, caller, name, model);
         admitted.is_aliased = true;

@@ -56,8 +56,8 @@ async fn round(edge: &Edge, rollout: &Rollout) -> Option<Duration> {
     let mut missed = Vec::new();
     for golden in if own.is_empty() { &hello[..] } else { own } {
         let new = is_missed(edge, rollout, rollout.to, vec![region.clone()], golden).await?;
-        // An old version that is down must not keep its successor out.
-        let old = is_missed(edge, rollout, rollout.from, everywhere.clone(), golden).await.unwrap_or(false);
+        // An old version that is down must not keep its successor out, nor count as better.
+        let old = is_missed(edge, rollout, rollout.from, everywhere.clone(), golden).await.unwrap_or(new);
         missed.push([old, new]);
     }
     edge.rollouts.tally.lock().golden(rollout, region, &missed, fastrand::u64(..));

@@ -204,7 +204,7 @@ fn resource() -> impl Strategy<Value = Resource> {
 fn scaled_deployments_and_pools_round_trip() {
     use serde_json::{from_value, json};
     let engine = json!({
-        "kind": "sglang", "args": ["/m"], "env": {"A": "b"}, "sleep": true, "start_seconds": 1, "hang_seconds": 2, "slots": 3,
+        "kind": "sglang", "release": "0.5", "args": ["/m"], "env": {"A": "b"}, "sleep": true, "start_seconds": 1, "hang_seconds": 2, "slots": 3,
     });
     let needs = json!({
         "gpus": 4, "gpu_type": "H100", "gpu_memory_gib": 5, "memory_gib": 6, "nodes": 7, "labels": {"c": "d"}, "files": ["/f"],
@@ -227,7 +227,7 @@ fn scaled_deployments_and_pools_round_trip() {
         let deployment = json!({"model": "o/m", "placements": [placement], "engine": engine, "needs": needs, "scaling": scaling});
         let replica = |state| json!({"name": "r", "state": state, "spec": 27, "nodes": ["n"], "external": {"id": "i", "url": "http://p/v1"}});
         let pool = json!({
-            "pool": "a/o/m", "scaler": scaler, "wanted": 0, "tenants": ["t"], "is_blocked": true,
+            "pool": "a/o/m~2", "version": ModelVersion::from_digest([2; 32]), "scaler": scaler, "wanted": 0, "tenants": ["t"], "is_blocked": true,
             "learned": {"start_ms": 28, "request_ms": 29, "slots": 30},
             "specs": [{"id": 27, "version": ModelVersion::from_digest([1; 32]), "source": "s", "engine": engine, "needs": needs}],
             "replicas": (["active", "warming", "standby", "draining", "stopping"].map(replica)),
@@ -238,6 +238,38 @@ fn scaled_deployments_and_pools_round_trip() {
             let stored = Stored { resource, revision: Revision(1), created_unix_ms: UnixMs(2) };
             assert_eq!(Stored::try_from(v1::Stored::from(&stored)), Ok(stored));
         }
+    }
+}
+
+#[test]
+fn versions_and_their_traffic_round_trip() {
+    use serde_json::{from_value, json};
+    let [one, two] = [1, 2].map(|byte| ModelVersion::from_digest([byte; 32]));
+    let engine = json!({"kind": "vllm", "release": "0.12", "args": ["-a"], "env": {"A": "b"}, "gpus": 3, "target": "t"});
+    let settings = json!({
+        "steps": [4, 5], "step_seconds": 6, "start_seconds": 7, "tolerance_per_million": 8, "slowdown_percent": 9,
+        "golden": [{"prompt": "p", "expect": "e"}],
+    });
+    let finding = json!({"measure": "m", "new_bad": 10, "new_attempts": 11, "old_bad": 12, "old_attempts": 13, "verdict": "v"});
+    for resource in [
+        json!({"version": {
+            "version": one, "model": "m", "name": "n", "source": "s", "origin": "o", "prefetch": ["r"], "engine": engine,
+            "files": {"a/b": {"bytes": 14, "digest": two}},
+        }}),
+        json!({"rollout": {
+            "model": "m", "from": one, "to": two, "regions": ["r"], "started_unix_ms": 15, "state": "rolled-back", "stage": 16,
+            "percents": {"r": 17}, "settings": settings, "timeline": [{"unix_ms": 18, "text": "t"}], "evidence": [finding],
+        }}),
+        json!({"split": {
+            "model": "m", "shares": [{"version": one, "percent": 19}], "by_tenant": true,
+            "shadow": {"version": two, "percent": 20}, "pins": {"t": one},
+        }}),
+        json!({"freeze": {"reason": "r", "until_unix_ms": 21}}),
+        json!({"model": {"name": "m", "fallbacks": ["b", "a"], "long_context": "c"}}),
+        json!({"node": {"node": "r/n", "zone": "z", "kind": "openai", "base_url": "http://a/v1", "models": ["m"], "version": one}}),
+    ] {
+        let resource: Resource = from_value(resource).unwrap();
+        assert_eq!(Resource::try_from(v1::Resource::from(&resource)), Ok(resource));
     }
 }
 

@@ -63,10 +63,11 @@ fn each_kind_of_regression_is_rolled_back_in_the_first_region() {
 
 #[test]
 fn healthy_versions_are_promoted_in_an_hour() {
-    let kinds: [(&str, fn(&mut World)); 4] = [
+    let kinds: [(&str, fn(&mut World)); 5] = [
         ("0.1 % of both fail", |_| {}),
         ("3 % of both fail", |it| it.versions.iter_mut().for_each(|version| version.bad.0 = 0.03)),
         ("a tenant and 1 % of conversations always fail", |it| (it.hopeless, it.poisoned) = (0.2, 0.01)),
+        ("5 % of all connections break", |it| it.resets = 0.05),
         ("each replica dies and stalls once in three hours", |it| it.mishaps = 1.0 / 10_800.0),
     ];
     let (runs, mut rolled_back) = (runs(1, 1_000), 0);

@@ -31,6 +31,8 @@ pub struct World {
     pub poisoned: f64,
     /// The chance in each second that a replica dies with 50 requests, and that it is slow for 15 s.
     pub mishaps: f64,
+    /// The chance that a connection breaks, whatever it leads to.
+    pub resets: f64,
     pub lost: Option<&'static str>,
     pub is_frozen: bool,
     pub standing: Option<Standing>,
@@ -82,6 +84,7 @@ impl World {
             hopeless: 0.0,
             poisoned: 0.0,
             mishaps: 0.0,
+            resets: 0.0,
             lost: None,
             is_frozen: false,
             standing: None,
@@ -199,6 +202,7 @@ impl World {
             let (behaviour, is_hopeless) = (self.versions[arm as usize], self.rng.f64() < self.hopeless);
             let end = match self.rng.f64() < behaviour.bad.0 {
                 _ if is_poisoned || is_hopeless => End::Failed,
+                _ if self.rng.f64() < self.resets => End::Lost,
                 true => behaviour.bad.1,
                 false => End::Good,
             };
@@ -231,8 +235,12 @@ impl World {
 
     fn attempt(&mut self, (at, replica): (usize, usize), draw: Draw, end: End, is_hopeless: bool) {
         let node = self.replica(at, draw.arm, replica).clone();
-        let slowdown =
-            if self.slow_until.get(&node).is_some_and(|until| self.second < *until) { 10.0 } else { 1.0 };
+        let is_slow = self.slow_until.get(&node).is_some_and(|until| self.second < *until);
+        // An idle replica is three times as fast as one under the usual load.
+        let percent = if draw.arm == Arm::New { draw.percent } else { 100 - draw.percent };
+        let load =
+            f64::from(percent) / 100.0 * REPLICAS as f64 / self.replica_count(&draw.region, draw.arm) as f64;
+        let slowdown = (1.0 + 2.0 * load) / 3.0 * if is_slow { 10.0 } else { 1.0 };
         let mut time =
             |mean_ms: f64| Duration::from_secs_f64(-mean_ms * slowdown * (1.0 - self.rng.f64()).ln() / 1e3);
         let (first_token, gap) = (time(self.versions[draw.arm as usize].first_token_ms), time(100.0));

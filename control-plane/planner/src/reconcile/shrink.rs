@@ -80,7 +80,8 @@ impl Reconciler<'_, '_> {
 
     fn victim_in_the_way(&mut self, at: usize) -> Option<Victim> {
         let (draft, spec) = (&self.drafts[at], self.model.spec.as_ref()?);
-        let is_unwanted = |victim: &Victim| draft.is_outdated(*victim) || draft.up_to_date() > draft.target;
+        let has_surplus = draft.up_to_date() > draft.target && !self.is_held();
+        let is_unwanted = |victim: &Victim| draft.is_outdated(*victim) || has_surplus;
         let mut victims = draft.victims().into_iter().filter(is_unwanted);
         if self.holds_up(at) {
             // Standbys go first.

@@ -113,3 +113,27 @@ fn nothing_is_removed_during_a_rollout_or_a_freeze() {
         world.until(2_000, |world| serving(world) == [6, 0]);
     }
 }
+
+#[test]
+fn a_lower_budget_takes_the_replicas_of_the_new_version_first() {
+    let mut world = world(", budget_per_hour = '12'");
+    roll(&mut world, "running", 4);
+    world.until(60, |world| serving(world) == [6, 6]);
+    world.edit(|it| it.scaling.as_mut().unwrap().budget_per_hour = "7".parse().ok());
+    world.always(200, |world| serving(world)[0] == 6);
+    assert_eq!(serving(&world), [6, 1]);
+}
+
+#[test]
+fn the_winner_of_a_split_replaces_the_old_replicas_one_by_one_even_in_a_freeze() {
+    let mut world = world(", min = 1");
+    world.edit(|it| it.scaling.as_mut().unwrap().max = 6);
+    world.put("split", &format!("model = 'chat'\nshares = [{{ version = '{NEW}', percent = 10 }}]"));
+    world.until(60, |world| serving(world) == [6, 1]);
+    world.put("freeze", &format!("until_unix_ms = {}", world.wall_ms + 3_000_000));
+    deploy_new(&mut world);
+    world.always(400, |world| world.serving() >= 5);
+    let specs =
+        ["us", "eu"].map(|region| Vec::from_iter(world.pool(region).specs.iter().map(|spec| spec.version)));
+    assert_eq!(specs, [[NEW], [NEW]], "{}", world.explain());
+}

@@ -3,7 +3,7 @@
 use crate::state::State;
 use std::collections::BTreeMap;
 use types::intent::{
-    Deployment, Kind, OpenAiServer, Operation, Resource, ResourceId, Rollout, Split, Version, Write,
+    Deployment, Kind, OpenAiServer, Operation, Pool, Resource, ResourceId, Rollout, Split, Version, Write,
 };
 use types::{ModelName, ModelVersion};
 
@@ -61,6 +61,10 @@ impl<'a> After<'a> {
 
     pub(super) fn deployments(&self) -> impl Iterator<Item = &'a Deployment> {
         self.all(Kind::Deployment).filter_map(|resource| of_kind!(Deployment, Some(resource)))
+    }
+
+    pub(super) fn pools(&self) -> impl Iterator<Item = &'a Pool> {
+        self.all(Kind::Pool).filter_map(|resource| of_kind!(Pool, Some(resource)))
     }
 
     pub(super) fn versions_of(&self, model: &ModelName) -> impl Iterator<Item = &'a Version> {

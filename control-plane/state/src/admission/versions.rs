@@ -5,7 +5,7 @@ use crate::check::{Faults, hosted};
 use std::collections::BTreeSet;
 use types::intent::{
     Deployment, EngineKind, Launch, Model, Node, Reason, Resource, ResourceId, Rollout, RolloutState, Scaler,
-    Split, Version, VersionEngine,
+    Split, Traffic, Version, VersionEngine,
 };
 use types::{ModelName, ModelVersion};
 
@@ -129,6 +129,13 @@ impl Check<'_> {
             let text = "differs from that of its version; add a version with these flags, and deploy that";
             self.reject(deployment.with_version(version) != *deployment, "engine", text);
             self.runs("version", deployment, version);
+            if let Some(Resource::Deployment(before)) = self.before.filter(|_| version.engine.is_some()) {
+                let targets =
+                    |it: &Deployment| Vec::from_iter(it.placements.iter().map(|it| it.scaler.clone()));
+                let text =
+                    "has another target, and the old one would be emptied first; use `rhumb rollout start`";
+                self.reject(targets(&before.with_version(version)) != targets(before), "version", text);
+            }
         }
         let others = after.split(model).into_iter().flat_map(Split::versions).chain(rollout.map(|it| it.to));
         for version in others.collect::<BTreeSet<_>>() {
@@ -224,20 +231,34 @@ impl Check<'_> {
         let has_agents = own.placements.iter().any(|it| matches!(it.scaler, None | Some(Scaler::Aws(_))));
         let lacks_engine = own.engine.kind != EngineKind::BuiltIn && has_agents && version.engine.is_none();
         self.reject(lacks_engine, field, &format!("{label} names no engine; add it with `--engine`"));
-        let scalers = own.placements.iter().zip(&deployment.placements);
-        for (own, deployed) in scalers.filter_map(|(own, it)| own.scaler.as_ref().zip(it.scaler.as_ref())) {
-            let is_keda = matches!(own, Scaler::Keda(_)) || matches!(own, Scaler::Kubernetes(it) if it.keda);
-            self.reject(is_keda, field, "KEDA can scale only one version of a model");
-            let is_shared = !is_keda && !matches!(own, Scaler::Webhook(_)) && own.has_target_of(deployed);
-            self.reject(
-                is_shared,
-                field,
-                &format!("{label} needs its own `--target`: {own} runs the deployed version"),
-            );
-        }
+        self.targets(field, deployment, version, &own);
         self.runs(field, &own, version);
         // Otherwise its promotion would store a deployment that no operator could.
         scaling::check(self.faults, &format!("{} with {label}", self.subject), &own, self.after);
+    }
+
+    /// Two versions cannot share a workload or a group: each would set its size, and take its pods for its own.
+    fn targets(&mut self, field: &str, deployment: &Deployment, version: &Version, own: &Deployment) {
+        let (after, model) = (self.after, &version.model);
+        let traffic = Traffic { rollout: after.rollout(model), split: after.split(model) };
+        let running =
+            traffic.others(deployment.served_version()).into_iter().filter(|it| *it != version.version);
+        let running = running.take(OTHER_VERSIONS_MAX as usize).filter_map(|it| after.version(it));
+        let running = running.map(|it| deployment.with_version(it)).chain([deployment.clone()]);
+        let draining = after
+            .pools()
+            .filter(|it| it.key.model == *model && it.version.is_some_and(|it| it != version.version));
+        let placed = running.flat_map(|it| it.placements).filter_map(|placement| placement.scaler);
+        let taken: Vec<Scaler> = placed.chain(draining.filter_map(|pool| pool.scaler.clone())).collect();
+        for own in own.placements.iter().filter_map(|placement| placement.scaler.as_ref()) {
+            let is_keda = matches!(own, Scaler::Keda(_)) || matches!(own, Scaler::Kubernetes(it) if it.keda);
+            self.reject(is_keda, field, "KEDA can scale only one version of a model");
+            let is_shared = !is_keda
+                && !matches!(own, Scaler::Webhook(_))
+                && taken.iter().any(|it| it.has_target_of(own));
+            let text = format!("{} needs its own `--target`: {own} runs another version", version.label());
+            self.reject(is_shared, field, &text);
+        }
     }
 
     fn runs(&mut self, field: &str, deployment: &Deployment, version: &Version) {

@@ -101,7 +101,13 @@ impl World {
     }
 
     fn add_model(&mut self) {
-        let model = Model { version: VERSION, former: None, created: UnixMs(0), waits: Waits::default() };
+        let model = Model {
+            version: VERSION,
+            former: None,
+            is_former_kept: false,
+            created: UnixMs(0),
+            waits: Waits::default(),
+        };
         self.table.models.insert("m".parse().unwrap(), model);
     }
 
