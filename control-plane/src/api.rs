@@ -152,6 +152,7 @@ fn routes() -> ApiRouter<Arc<Api>> {
             get_with "/v1/explain/requests/{id}" diagnosis::request, "explainRequest", "Explain where a request went";
             get_with "/v1/capacity" diagnosis::capacity, "getCapacity", "Get the used and free GPUs of each region";
             get_with "/v1/headroom" diagnosis::headroom, "getHeadroom", "Get whether the loss of a region would be survived";
+            get_with "/v1/rollouts" diagnosis::rollouts, "listRollouts", "Get the latest rollout of each model, with its evidence";
             get_with "/v1/explain/plan" diagnosis::plan, "explainPlan", "Explain the number of replicas of each scaled model";
             get_with "/v1/token" diagnosis::token, "getToken", "Get the permissions and expiry of the token in use";
         }

@@ -1,12 +1,12 @@
-//! The health of the cluster, its capacity, and why edges and the planner decide as they do. All but the plan also
-//! work without a majority.
+//! The health of the cluster, its capacity, and why edges and the planner decide as they do. All but the plan and
+//! rollouts also work without a majority.
 
 use super::caller::{Caller, Diagnose, ReadTenants};
 use super::error::Result;
 use super::input::{Path, Query};
 use axum::Json;
 use operator::status::Status;
-use operator::{api_token, explain, fleet};
+use operator::{api_token, explain, fleet, rollout};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use types::admin::fleet::{Capacity, Headroom, ModelPlan};
@@ -69,6 +69,10 @@ pub(super) async fn plan(
     Query(only): Query<OfModel>,
 ) -> Result<Json<Vec<ModelPlan>>> {
     Ok(Json(fleet::plans(&caller.cluster(), only.model.as_ref()).await?))
+}
+
+pub(super) async fn rollouts(caller: Caller<Diagnose>) -> Result<Json<Vec<rollout::Row>>> {
+    Ok(Json(rollout::list(&caller.cluster()).await?))
 }
 
 pub(super) async fn token(caller: Caller<ReadTenants>) -> Result<Json<api_token::Row>> {
