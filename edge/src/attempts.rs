@@ -178,7 +178,9 @@ impl<'a> Attempts<'a> {
         if self.admitted.is_tentative() {
             return stop;
         }
-        match self.fault_of_request(path).await {
+        // Another model may well take it.
+        let has_fallbacks = self.admitted.course.as_ref().is_some_and(|course| !course.fallbacks.is_empty());
+        match self.fault_of_request(path).await.filter(|_| !has_fallbacks) {
             Some(error) => Stop::Engine {
                 status: refusal::rejected_with(&error),
                 body: refusal::of_request(&error).into(),

@@ -9,11 +9,12 @@ use crate::decision_log::Decision;
 use crate::request::admit::Admitted;
 use crate::request::stop::Stop;
 use crate::response::delivery::Delivery;
-use crate::response::progress::Progress;
+use crate::response::progress::{Progress, data_of};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rollout::tally::{Attempt, Draw, End, Tally};
 use routing::RoutingTable;
+use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use types::evidence::{Arm, Batch};
@@ -35,6 +36,7 @@ pub(crate) struct Observed {
     pub(crate) rtt: Duration,
     /// The client's own limit.
     max_tokens: Option<u64>,
+    has_content: bool,
     pub(crate) attempt: Attempt,
 }
 
@@ -51,8 +53,18 @@ impl Observed {
             tenant: admitted.tenant.clone(),
             rtt: Duration::from_micros(choice.predicted.rtt_us),
             max_tokens: admitted.max_tokens.map(u64::from).into_iter().chain(course.max_tokens).min(),
+            has_content: false,
             attempt: Attempt { tokens, is_whole, ..Attempt::default() },
         }))
+    }
+
+    pub(crate) fn patience(&self, edge: &Edge) -> Option<Duration> {
+        edge.rollouts.tally.lock().patience(&self.rollout)
+    }
+
+    /// `events` may be a whole response. Only those up to the first content are parsed.
+    pub(crate) fn read(&mut self, events: &[u8]) {
+        self.has_content = self.has_content || data_of(events).chain([events]).any(has_content);
     }
 
     pub(crate) fn completed(&mut self, progress: &Progress) {
@@ -64,6 +76,7 @@ impl Observed {
         let is_below_limit = delivered.completion_tokens.saturating_add(1) < limit;
         self.attempt.end = Some(match delivered.completion_tokens {
             0 | 1 if is_below_limit => End::Empty,
+            2.. if !self.has_content => End::Empty,
             _ if is_below_limit && !delivered.is_answer_estimated && progress.has_run_out() => End::Cut,
             _ => End::Good,
         });
@@ -78,6 +91,7 @@ impl Observed {
             Some(End::Rejected) => "rejected",
             Some(End::Empty) => "empty",
             Some(End::Cut) => "cut",
+            Some(End::NoRoom) => "no-room",
         };
         let version = if draw.arm == Arm::New { "new" } else { "old" };
         edge.metrics.rollout_attempts.with_label_values(&[rollout.model.as_str(), version, outcome]).inc();
@@ -109,5 +123,41 @@ impl Edge {
             }
         }
         Ok(Some(delivery.served().await))
+    }
+}
+
+/// Whether a chunk or a response has more than white space: text, reasoning or the call of a tool.
+fn has_content(json: &[u8]) -> bool {
+    let is_filled = |value: &Value| match value {
+        Value::String(text) => !text.trim().is_empty(),
+        Value::Array(list) => !list.is_empty(),
+        other => other.is_object(),
+    };
+    let has_fields = |message: &Value| {
+        message.as_object().into_iter().flatten().any(|(name, value)| name != "role" && is_filled(value))
+    };
+    let response: Value = serde_json::from_slice(json).unwrap_or_default();
+    let mut choices = response["choices"].as_array().into_iter().flatten();
+    choices.any(|it| is_filled(&it["text"]) || has_fields(&it["delta"]) || has_fields(&it["message"]))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_role_and_white_space_are_no_content() {
+        for (choice, expected) in [
+            (r#"{"delta":{"role":"assistant","content":"","tool_calls":[],"refusal":null}}"#, false),
+            (r#"{"message":{"role":"assistant","content":"\n\n"}}"#, false),
+            (r#"{"text":" ","finish_reason":"stop"}"#, false),
+            (r#"{"text":"a"}"#, true),
+            (r#"{"delta":{"reasoning_content":"Hm"}}"#, true),
+            (r#"{"message":{"content":null,"tool_calls":[{"id":"1"}]}}"#, true),
+        ] {
+            assert_eq!(
+                super::has_content(format!(r#"{{"choices":[{choice}]}}"#).as_bytes()),
+                expected,
+                "{choice}"
+            );
+        }
     }
 }

@@ -38,11 +38,13 @@ pub(crate) struct Region {
     percent: u8,
     /// Since when it has that.
     pub(crate) since: Monotonic,
+    /// One of its edges has reported since it was last drained.
+    pub(crate) has_edges: bool,
     /// Of this step, for the old version and the new one.
     rates: [[Rate; 2]; MEASURES],
     /// The newest first, with the time at which each began.
     tests: [VecDeque<(Monotonic, Worse)>; MEASURES],
-    /// First tokens and gaps of the current ten seconds.
+    /// The measures that depend on the load, in the current ten seconds.
     window: BTreeMap<(Measure, Replica), Rate>,
     /// When each last had an attempt.
     replicas: BTreeMap<Replica, Monotonic>,
@@ -126,7 +128,7 @@ impl Judge {
                 if measure == Measure::Failed && attempts > 0 {
                     region.replicas.insert(replica.clone(), now);
                 }
-                if measure.is_timed() && attempts > 0 {
+                if measure.share_under_load().is_some() && attempts > 0 {
                     add(region.window.entry((measure, replica.clone())).or_default());
                 }
             }
@@ -167,6 +169,10 @@ impl Judge {
         self.regions.get(name)
     }
 
+    pub(crate) fn region_mut(&mut self, name: &RegionName) -> Option<&mut Region> {
+        self.regions.get_mut(name)
+    }
+
     /// One row for each measure that has attempts.
     pub(crate) fn findings(&self, rollout: &Rollout, name: &RegionName) -> Vec<Finding> {
         let Some(region) = self.regions.get(name) else { return Vec::new() };
@@ -175,9 +181,11 @@ impl Judge {
             let verdict = match self.worse == Some((measure, name.clone())) {
                 true => "worse",
                 false if region.has_passed(measure, rollout) => "passed",
+                false if region.looks_worse(measure) => "looks worse",
                 false => "not enough yet",
             };
-            (old.attempts + new.attempts > 0).then(|| Finding {
+            let is_awaited = measure == Measure::FirstToken && region.attempts() != [0, 0];
+            (is_awaited || old.attempts + new.attempts > 0).then(|| Finding {
                 measure: measure.to_string(),
                 new_bad: new.bad,
                 new_attempts: new.attempts,
@@ -210,13 +218,13 @@ impl Judge {
         let Some(region) = self.regions.get_mut(name) else { return };
         region.replicas.retain(|_, last| now.since(*last) < 6 * WINDOW);
         let window = std::mem::take(&mut region.window);
-        for measure in Measure::ALL.into_iter().filter(|measure| measure.is_timed()) {
+        for (measure, usual) in Measure::ALL.into_iter().filter_map(|it| Some((it, it.share_under_load()?))) {
             let [(old_replicas, old), (new_replicas, new)] = [Arm::Old, Arm::New].map(|arm| {
                 let own = window.iter().filter(|((of, replica), _)| *of == measure && replica.1 == arm);
                 own.fold((0.0, 0.0), |(replicas, bad), (_, rate)| (replicas + 1.0, bad + rate.share()))
             });
             if old_replicas > 0.0 && new_replicas > 0.0 {
-                let old = f64::max(old, old_replicas * SLOW_SHARE_MIN);
+                let old = f64::max(old, old_replicas * usual);
                 self.test(name, measure, (new_replicas / (old_replicas + new_replicas), new, old), now);
             }
         }
@@ -256,16 +264,37 @@ impl Region {
         if measure == Measure::Golden {
             // Engines are not quite deterministic, so a prompt may be missed in one round of ten.
             let rounds = new.attempts / settings.golden.len().max(1) as u64;
-            return rounds > 0 && new.bad <= old.bad + rounds / 10;
+            return rounds > 0 && new.bad <= old.bad + rounds / 10 && !self.misses_all_golden(rollout);
         }
-        // As a share of all attempts, so that a measure which applies to few does not hold the step up.
-        let [all_old, all_new] = self.attempts();
-        let (new, old) = (
-            Rate { attempts: new.attempts.max(all_new), ..new },
-            Rate { attempts: old.attempts.max(all_old), ..old },
-        );
-        let old = if measure.is_timed() { old.share().max(SLOW_SHARE_MIN) } else { old.share() };
+        let (new, old) = self.compared(measure);
         is_tolerable(new, old, f64::from(settings.tolerance_per_million) / 1e6)
+    }
+
+    /// Then they test nothing, even if the old version misses them too.
+    pub(crate) fn misses_all_golden(&self, rollout: &Rollout) -> bool {
+        let [_, new] = self.rates[Measure::Golden as usize];
+        !rollout.settings.golden.is_empty() && new.bad > 0 && new.bad == new.attempts
+    }
+
+    /// Only for people: it is no proof.
+    pub(crate) fn looks_worse(&self, measure: Measure) -> bool {
+        let (new, old) = self.compared(measure);
+        new.bad >= 5 && new.share() > 2.0 * old
+    }
+
+    /// The attempts of the new version, and the share of bad ones that they are held against.
+    fn compared(&self, measure: Measure) -> (Rate, f64) {
+        let ([old, new], [all_old, all_new]) = (self.rates[measure as usize], self.attempts());
+        let unbegun =
+            [Measure::Failed, Measure::Rejected, Measure::NoRoom].map(|it| self.rates[it as usize][0].bad);
+        // A measure that applies to few attempts must not hold the step up. First tokens apply to all, once the old
+        // version has shown what is usual; a broken one cannot.
+        let is_for_all = measure == Measure::FirstToken && 2 * unbegun.iter().sum::<u64>() <= all_old;
+        let of = |rate: Rate, all: u64| Rate {
+            attempts: rate.attempts.max(if is_for_all { 0 } else { all }),
+            ..rate
+        };
+        (of(new, all_new), of(old, all_old).share().max(measure.share_under_load().unwrap_or(0.0)))
     }
 }
 
@@ -287,9 +316,6 @@ fn alpha_of(measure: Measure) -> f64 {
 
 /// The chance that a version which is as good as the old one is rolled back, however long its rollout takes.
 const ALPHA: f64 = 0.001;
-/// The old version keeps its replicas while it loses traffic, and so gets faster. Under its usual load, it could have had
-/// this many attempts beyond its 95th percentile.
-const SLOW_SHARE_MIN: f64 = 0.05;
 const MEASURES: usize = Measure::ALL.len();
 const TEST_EVERY: Duration = Duration::from_secs(900);
 /// Four hours of them.

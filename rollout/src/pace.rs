@@ -14,8 +14,11 @@ pub(crate) struct Pace {
 impl Pace {
     /// `None` until enough is known.
     pub(crate) fn is_slow(&self, time: Duration, slowdown_percent: u32) -> Option<bool> {
-        self.usual_max
-            .map(|usual| time > usual.saturating_mul(slowdown_percent.saturating_add(100)) / 100 + UNNOTICED)
+        self.usual_max.map(|usual| time > beyond(usual, slowdown_percent))
+    }
+
+    pub(crate) fn beyond_all(&self, slowdown_percent: u32) -> Option<Duration> {
+        self.times.iter().max().map(|longest| beyond(*longest, slowdown_percent))
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -31,6 +34,10 @@ impl Pace {
             self.usual_max = Some(*times.select_nth_unstable(self.times.len() * 95 / 100).1);
         }
     }
+}
+
+fn beyond(time: Duration, slowdown_percent: u32) -> Duration {
+    time.saturating_mul(slowdown_percent.saturating_add(100)) / 100 + UNNOTICED
 }
 
 const TIMES_MAX: usize = 200;

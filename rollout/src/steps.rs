@@ -64,9 +64,8 @@ impl Turn<'_> {
             RolloutState::Paused => Some(format!("`rhumb rollout resume {}`", rollout.model)),
             _ => self.facts.is_frozen.then(|| "the freeze to end".to_owned()),
         };
-        let lost = || rollout.regions.iter().find(|region| self.is_lost(region));
-        let lost = || lost().map(|it| format!("{it} to come back or to be drained: no version serves there"));
-        if let Some(what) = halt.or_else(lost) {
+        let lost = Vec::from_iter(rollout.regions.iter().filter_map(|region| self.loss(region)));
+        if let Some(what) = halt.or(lost.into_iter().next()) {
             self.judge.starting_since = now;
             return Next::Wait(what);
         }
@@ -93,19 +92,25 @@ impl Turn<'_> {
         }
         let Some(seen) = self.judge.region(region).filter(|it| it.has_passed(Measure::Golden, rollout))
         else {
-            return Next::Wait(format!("{} to pass the golden prompts in {region}", self.label));
+            let is_futile = self.judge.region(region).is_some_and(|it| it.misses_all_golden(rollout));
+            let hint =
+                if is_futile { ": it misses all; if `expect` is wrong, abort and start again" } else { "" };
+            return Next::Wait(format!("{} to pass the golden prompts in {region}{hint}", self.label));
         };
         if !is_open {
             return Next::Open;
         }
         let step = Duration::from_secs(rollout.settings.step_seconds.into());
         let left = step.saturating_sub(self.facts.now.since(seen.since));
-        let has_passed = Measure::ALL.into_iter().all(|measure| seen.has_passed(measure, rollout));
+        let open = Vec::from_iter(Measure::ALL.into_iter().filter(|it| !seen.has_passed(*it, rollout)));
         match seen.attempts() {
             [0, 0] if left.is_zero() && has_passed_elsewhere => Next::Pass("it has no traffic".to_owned()),
             [0, 0] => Next::Wait(format!("evidence: not enough yet, because {region} has had no traffic")),
-            [_, new] if !has_passed => {
-                Next::Wait(format!("evidence: not enough yet after {new} attempts in {region}"))
+            [_, new] if !open.is_empty() => {
+                let worse = open.into_iter().find(|it| seen.looks_worse(*it));
+                let worse = worse.map(|it| format!("; {}, but the proof takes minutes", complaint(it)));
+                let worse = worse.unwrap_or_default();
+                Next::Wait(format!("evidence: not enough yet after {new} attempts in {region}{worse}"))
             }
             _ if !left.is_zero() => Next::Wait(format!("the step to last another {} s", left.as_secs() + 1)),
             [old, new] => Next::Pass(format!("{new} attempts, against {old}")),
@@ -165,9 +170,18 @@ impl Turn<'_> {
     }
 
     /// The others carry its traffic then, which is no time for a change.
-    fn is_lost(&self, region: &RegionName) -> bool {
-        !self.is_idle(region)
-            && self.serving(self.rollout.from, region) + self.serving(self.rollout.to, region) == 0
+    fn loss(&mut self, region: &RegionName) -> Option<String> {
+        let (is_idle, reports) =
+            (self.is_idle(region), self.facts.edges.keys().any(|it| it.region == *region));
+        let serving = self.serving(self.rollout.from, region) + self.serving(self.rollout.to, region);
+        let seen = self.judge.region_mut(region)?;
+        seen.has_edges = !is_idle && (seen.has_edges || reports);
+        let why = match serving {
+            0 if !is_idle => "no version serves there",
+            _ if seen.has_edges && !reports => "its edges do not report",
+            _ => return None,
+        };
+        Some(format!("{region} to come back or to be drained: {why}"))
     }
 }
 
@@ -220,6 +234,7 @@ fn complaint(measure: Measure) -> &'static str {
         Measure::Cut => "more responses are cut short",
         Measure::FirstToken => "more first tokens are slow",
         Measure::Gap => "more responses stall",
+        Measure::NoRoom => "more requests are turned away",
         Measure::Golden => "golden prompts are missed",
     }
 }

@@ -49,6 +49,7 @@ pub enum End {
     Rejected,
     Empty,
     Cut,
+    NoRoom,
 }
 
 /// One rollout at this edge.
@@ -58,6 +59,8 @@ struct Open {
     sheets: BTreeMap<(RegionName, u8), Sheet>,
     /// By region, measure, whether the response came as a whole, and the bits of its tokens.
     paces: BTreeMap<(RegionName, Measure, bool, u32), Pace>,
+    /// The old version's times to the first token, whatever the request.
+    waits: Pace,
     /// Errors of the old version since a tenant's last success.
     streaks: BTreeMap<TenantName, u8>,
 }
@@ -82,7 +85,10 @@ impl Tally {
         if open.is_hopeless(tenant, draw.arm, attempt.end) {
             return;
         }
-        let Open { sheets, paces, .. } = open;
+        let Open { sheets, paces, waits, .. } = open;
+        if draw.arm == Arm::Old && attempt.has_begun {
+            waits.add(attempt.first_token);
+        }
         let sheet = sheets.entry((draw.region.clone(), draw.percent)).or_default();
         let Some(row) = sheet.row(node, draw.arm) else { return };
         if let Some(end) = attempt.end {
@@ -95,6 +101,7 @@ impl Tally {
             for (measure, is_bad) in faults {
                 sheet.count(row, measure, is_bad, Some(draw.conversation));
             }
+            sheet.count(row, Measure::NoRoom, end == End::NoRoom, None);
             sheet.rows[row as usize].is_lost |= end == End::Lost;
         }
         // A wait that was given up shows only that the first token would have come later.
@@ -115,6 +122,11 @@ impl Tally {
                 pace.add(time);
             }
         }
+    }
+
+    /// How long a request may wait for its first token before that is beyond all that the old version has needed lately.
+    pub fn patience(&mut self, rollout: &Rollout) -> Option<Duration> {
+        self.open(rollout).waits.beyond_all(rollout.settings.slowdown_percent)
     }
 
     /// `missed` says for each prompt whether the old version has missed it, and whether the new one has. `seed` is random.

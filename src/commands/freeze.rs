@@ -10,8 +10,8 @@ use types::intent::{self, ResourceId};
 
 #[derive(Debug, Args)]
 pub struct Freeze {
-    /// End the freeze automatically after this time
-    #[arg(long = "for", value_name = "TIME", default_value = "4h", value_parser = duration::parse_some)]
+    /// End the freeze automatically after this time, at most 90d
+    #[arg(long = "for", value_name = "TIME", default_value = "4h", value_parser = lasts)]
     lasts: Duration,
     /// Reason, for others who see the freeze
     #[arg(long, value_name = "TEXT", default_value = "")]
@@ -44,3 +44,10 @@ pub async fn lift(at: &ClusterOptions) -> anyhow::Result<()> {
     }
     at.output.print(&Removed { id: ResourceId::Freeze, revision }, String::new)
 }
+
+/// A freeze that is forgotten would keep every replica forever.
+fn lasts(text: &str) -> Result<Duration, &'static str> {
+    Some(duration::parse_some(text)?).filter(|lasts| *lasts <= LASTS_MAX).ok_or("must be at most 90d")
+}
+
+const LASTS_MAX: Duration = Duration::from_secs(90 * 86_400);

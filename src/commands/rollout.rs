@@ -46,7 +46,7 @@ pub enum Rollout {
     Pause(Target),
     /// Continue after `pause`
     Resume(Target),
-    /// Pass the current step without waiting for its evidence
+    /// Pass the current step without waiting for its evidence, and end a pause
     Promote {
         #[command(flatten)]
         target: Target,
@@ -78,7 +78,7 @@ pub struct Options {
     #[arg(long, value_name = "REGION,…", value_delimiter = ',')]
     regions: Vec<RegionName>,
     /// Percentages for each region; all go to 100 together at the end [default: 5,25,50,95]
-    #[arg(long, value_name = "PERCENT,…", value_delimiter = ',', value_parser = super::split::percent)]
+    #[arg(long, value_name = "PERCENT,…", value_delimiter = ',', value_parser = step)]
     steps: Option<Vec<u8>>,
     /// Least time at each step [default: 5m]
     #[arg(long, value_name = "TIME", value_parser = duration::parse_some)]
@@ -241,6 +241,11 @@ fn read_golden(path: &Path) -> anyhow::Result<Vec<Golden>> {
     let read =
         || anyhow::Ok(toml::from_str::<File>(&disk::files::read_text(path, GOLDEN_BYTES_MAX)?)?.golden);
     read().with_context(|| format!("cannot read the golden prompts in {}", path.display()))
+}
+
+/// A last 100 is what happens anyway.
+fn step(text: &str) -> Result<u8, &'static str> {
+    super::split::percent(text).map_err(|_| "must be rising percentages from 1 to 99")
 }
 
 fn per_million(text: &str) -> Result<u32, &'static str> {

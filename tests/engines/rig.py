@@ -27,6 +27,10 @@ class Answer:
     resumed: str | None = None
     longest_pause: float = 0
     retry_after: str | None = None
+    id: str | None = None
+    # Only if the model has named versions, or fallbacks.
+    model: str | None = None
+    version: str | None = None
 
     def joined(self) -> dict:
         """All that a client makes of the chunks, without what differs between any two answers."""
@@ -62,6 +66,7 @@ def ask(address: str, body: dict, key: str = "none", on_chunk: Callable[[], obje
         connection.request("POST", path, json.dumps(body), headers)
         response = connection.getresponse()
         answer, last = Answer(response.status, retry_after=response.getheader("retry-after")), None
+        answer.id, answer.model, answer.version = map(response.getheader, ["x-request-id", "rhumb-model", "rhumb-version"])
         for line in filter(None, (line.decode().strip() for line in response)):
             if line.startswith(": rhumb-resume "):
                 answer.resumed = line.split()[-1]
@@ -75,6 +80,7 @@ def ask(address: str, body: dict, key: str = "none", on_chunk: Callable[[], obje
                 now = time.monotonic()
                 answer.longest_pause, last = max(answer.longest_pause, now - (last or now)), now
                 answer.chunks.append(chunk)
+                answer.is_done = not body.get("stream")
                 on_chunk()
         return answer
 

@@ -57,6 +57,7 @@ class Cluster(contextlib.ExitStack):
     def __init__(self, binary: Path, folder: Path) -> None:
         super().__init__()
         self.binary, self.folder, self.hosts, self.env = binary, folder, {}, {}
+        self.at = ["--context", folder / "context.toml"]
         self.subnet = f"127.{random.randrange(64, 250)}.{random.randrange(256)}"
         self.callback(lambda: [host.kill() for host in self.hosts.values()])
 
@@ -70,6 +71,13 @@ class Cluster(contextlib.ExitStack):
         host.start("control-plane")
         host.start("edge")
         self.key = self.tenant("all")
+
+    def start_sandbox(self, programs: Path, *options: str) -> None:
+        """In place of `start`. Its agents find their engines in `programs`."""
+        path = {"PATH": f"{programs}:{os.environ['PATH']}"}
+        sandbox = peers.Sandbox(self.folder / "sandbox", *options, environment=path, binary=self.binary)
+        self.callback(sandbox.end)
+        self.at, self.edge, self.key = ["--data", sandbox.data], sandbox.edge, sandbox.facts["api_key"]
 
     def add_two_voters(self) -> None:
         for name in "c2", "c3":
@@ -112,7 +120,7 @@ class Cluster(contextlib.ExitStack):
         self.run("apply", "-f", file, "--yes")
 
     def attempt(self, *arguments: object) -> subprocess.CompletedProcess:
-        context, end = ["--context", self.folder / "context.toml"] * (arguments[0] != "join"), [*arguments, "--"].index("--")
+        context, end = self.at * (arguments[0] != "join"), [*arguments, "--"].index("--")
         command = [self.binary, *arguments[:end], *context, *arguments[end:]]
         return subprocess.run(list(map(str, command)), capture_output=True, text=True, check=False)
 
@@ -155,9 +163,12 @@ class Cluster(contextlib.ExitStack):
 
 
 class Clients:
-    """A context manager. Each client sends one stream after the other, and all must be whole and the same."""
+    """A context manager. Each client sends one stream after the other, and all must be whole.
 
-    def __init__(self, cluster: Cluster, count: int, body: dict = STREAM, key: str | None = None) -> None:
+    With one `body` they must also be the same. A function makes a new one each time.
+    """
+
+    def __init__(self, cluster: Cluster, count: int, body: dict | Callable[[], dict] = STREAM, key: str | None = None) -> None:
         self.cluster, self.body, self.key, self.answers, self.count, self.threads = cluster, body, key, [], 0, []
         self.set(count)
 
@@ -170,7 +181,7 @@ class Clients:
     def send(self, number: int) -> None:
         while number < self.count:
             try:
-                self.answers.append(self.cluster.ask(self.key, self.body))
+                self.answers.append(self.cluster.ask(self.key, self.body() if callable(self.body) else self.body))
             except Exception as error:
                 self.answers.append(Answer(0, error=repr(error)))
             if not self.answers[-1].is_done:
@@ -186,7 +197,7 @@ class Clients:
         for thread in self.threads:
             thread.join()
         failed = [(one.status, one.error) for one in self.answers if one.status != 200]
-        whole = {one.joined()["content"] for one in self.answers if one.is_done}
+        whole = {callable(self.body) or one.joined()["content"] for one in self.answers if one.is_done}
         broken = [one.error for one in self.answers if one.status == 200 and (one.error or not one.is_done)]
         self.resumed = sum(one.resumed is not None for one in self.answers)
         print(f"    {len(self.answers)} streams: {len(failed)} failed, {len(broken)} broken, {self.resumed} resumed")

@@ -105,6 +105,8 @@ pub enum Invalid {
     ModelsToOffer(usize),
     #[error(transparent)]
     ModelName(#[from] BadName),
+    #[error(transparent)]
+    VersionName(BadName),
     #[error("the server has {0} models, and a version belongs to one")]
     ModelOfVersion(usize),
     #[error("the server's region is not known")]

@@ -74,6 +74,8 @@ pub(crate) struct NodeFailed {
     pub(crate) is_gone: bool,
     /// The engine itself has reported an error, so it is alive.
     is_reported: bool,
+    /// Its time was over.
+    is_late: bool,
     pub(crate) replica: Option<ReplicaId>,
     outcome: Outcome,
     pub(crate) retry_after: Option<Duration>,
@@ -164,8 +166,19 @@ impl<'a> Attempt<'a> {
         self.admitted.shape.may_pause && is_first && self.lease.server.is_some()
     }
 
+    /// A whole response has no timeout that would let the deployed version take over.
+    async fn until_hung(&self) -> Failed {
+        while !self.lease.is_hung() {
+            tokio::time::sleep(HUNG_CHECK).await;
+        }
+        Failed::node(NodeFailed::new("the server hangs".to_owned(), Stage::Head, Outcome::Unknown))
+    }
+
     /// Waits until such a server is late and known to be stuck.
     async fn until_stalled(&self) -> Failed {
+        if self.is_silent_to_the_end() && self.admitted.is_tentative() {
+            return Box::pin(self.until_hung()).await;
+        }
         if !self.may_pause() {
             return std::future::pending().await;
         }
@@ -379,6 +392,7 @@ impl NodeFailed {
             stage,
             is_gone: stage == Stage::NotReached,
             is_reported: false,
+            is_late: false,
             replica: None,
             outcome,
             retry_after: None,
@@ -403,11 +417,11 @@ impl NodeFailed {
         Self { replica: begun, ..Self::new(reason, stage, Outcome::Unknown) }
     }
 
-    /// What it shows about the version; nothing if the node only had no capacity.
+    /// What it shows about the version. A short timeout counts by the time that it took.
     fn end(&self) -> Option<End> {
         match self.rejection {
             Some(Rejection::NoPath | Rejection::NoModel | Rejection::Unsupported) => Some(End::Rejected),
-            _ if self.is_spill_over() => None,
+            _ if self.is_spill_over() => Some(End::NoRoom).filter(|_| !self.is_late),
             _ => Some(if self.is_reported { End::Failed } else { End::Lost }),
         }
     }
@@ -462,7 +476,8 @@ impl From<UpstreamError> for Failed {
             UpstreamError::Unavailable { .. } => Outcome::Unknown,
             _ => Outcome::Failed,
         };
-        Self::node(NodeFailed::new(client::follow::chain(&error), stage, outcome))
+        let is_late = matches!(error, UpstreamError::Stalled(_));
+        Self::node(NodeFailed { is_late, ..NodeFailed::new(client::follow::chain(&error), stage, outcome) })
     }
 }
 
@@ -484,6 +499,8 @@ pub(crate) fn purpose_as_str(purpose: Purpose) -> &'static str {
 /// A little less than the timeout of OpenAI's SDKs. Otherwise the client would always leave first, and the node's
 /// failure would not be recorded.
 const WHOLE_ANSWER_MAX: Duration = Duration::from_secs(590);
+/// As often as servers are observed.
+const HUNG_CHECK: Duration = Duration::from_secs(1);
 /// Longer than any context. Larger counts are wrong and would distort all sums.
 const PROMPT_TOKENS_MAX: u64 = 1_000_000_000;
 /// An engine's refusal is one error object.

@@ -8,7 +8,7 @@ use crate::servers::Server;
 use rollout::tally::End;
 use routing::{Choice, InFlight, Node, Outcome, Yields};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use types::{LoadFrame, ModelVersion, NodeKey, Priority};
 
@@ -130,6 +130,13 @@ impl<'a> Lease<'a> {
         }
     }
 
+    /// Whether its server hangs. Without metrics that is only a suspicion, so the wait must be unusually long too.
+    pub(super) fn is_hung(&self) -> bool {
+        let seen = self.edge.health().node(&self.node).map(|it| (it.trial_time().is_some(), it.is_stuck()));
+        let patience = || self.observed.as_ref().and_then(|it| it.patience(self.edge)).unwrap_or(PATIENCE);
+        seen.is_some_and(|(hangs, is_shown)| hangs && (is_shown || self.sent.elapsed() > patience()))
+    }
+
     pub(crate) fn end(mut self, outcome: Outcome) {
         self.give_back(outcome);
     }
@@ -137,9 +144,12 @@ impl<'a> Lease<'a> {
     /// Returns the lease. Only the first call has an effect.
     pub(crate) fn give_back(&mut self, outcome: Outcome) {
         self.stop_yielding();
+        let is_waiting =
+            self.observed.as_ref().is_some_and(|it| !it.attempt.has_begun && it.attempt.end.is_none());
+        let is_lost = outcome == Outcome::Failed || is_waiting && self.is_hung();
         if let Some(mut observed) = self.observed.take() {
             let Observed { attempt, rtt, .. } = &mut *observed;
-            attempt.end = attempt.end.or((outcome == Outcome::Failed).then_some(End::Lost));
+            attempt.end = attempt.end.or(is_lost.then_some(End::Lost));
             if !attempt.has_begun {
                 attempt.first_token = self.sent.elapsed().saturating_sub(*rtt);
             }
@@ -160,3 +170,6 @@ impl Drop for Lease<'_> {
         self.give_back(Outcome::Unknown);
     }
 }
+
+/// If no other version shows what is usual.
+const PATIENCE: Duration = Duration::from_secs(60);

@@ -43,6 +43,8 @@ pub(crate) struct Course {
     pub(crate) long_context: Option<ModelName>,
     /// The model that the client has asked for and why it did not respond, once a fallback is tried.
     pub(crate) asked: Option<(ModelName, Refusal)>,
+    /// Another model has been tried.
+    pub(crate) has_turned: bool,
     /// For a request of the edge itself, in place of a tenant's residency.
     pub(crate) regions: Option<Vec<RegionName>>,
 }
@@ -148,7 +150,7 @@ pub(crate) async fn change(
         };
         let Some((name, model)) = admit::model_named(&table, caller, next.as_str()) else { continue };
         admitted.aim_at(edge, &table, caller, name, model);
-        admitted.is_aliased = true;
+        (admitted.is_aliased, course.has_turned) = (true, true);
         let (size, max_tokens) = (course.size, course.max_tokens);
         course.draw(edge, &table, caller, admitted);
         // The other model has its own limits and its own price.

@@ -304,6 +304,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
 
     fn take_over(&mut self) -> Result<(), Lost> {
         let batch = self.answering.stream.take(self.progress.transcript_mut());
+        self.answering.lease.observed.iter_mut().for_each(|observed| observed.read(&batch.events));
         let no_more = self.progress.take(batch)?;
         if let Some(reason) = no_more {
             not_resumable(self.attempts, reason);

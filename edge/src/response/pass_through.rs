@@ -20,7 +20,7 @@ use openai::sse::Event;
 use rollout::tally::End;
 use routing::Outcome;
 use std::pin::pin;
-use stock::response::with_prompt_tokens;
+use stock::response::{with_model, with_prompt_tokens};
 
 /// Relays a pass-through answer to the client.
 pub(crate) async fn relay_pass_through(
@@ -64,6 +64,12 @@ pub(crate) async fn relay_pass_through(
         }
     }
 
+    let is_empty = lease.observed.is_some() && has_ended && has_no_results(&part);
+    if admitted.course.as_ref().is_some_and(|course| course.has_turned) && is_json && has_ended {
+        let model = admitted.model.to_string();
+        part = receive::read(&part, move |json| with_model(json, model)).await.map_or(part, Bytes::from);
+        length = Some(part.len() as u64);
+    }
     if admitted.course.is_some() {
         course::settle(edge, client, admitted, record).await?;
     }
@@ -101,7 +107,11 @@ pub(crate) async fn relay_pass_through(
     if !is_refusal {
         record.delivered(delivered(&meter), Ended::Complete);
     }
-    lease.judge(if is_refusal { End::Rejected } else { End::Good });
+    lease.judge(match is_refusal {
+        true => End::Rejected,
+        false if is_empty => End::Empty,
+        false => End::Good,
+    });
     lease.served(upstream, None).await;
     Ok(())
 }
@@ -109,6 +119,12 @@ pub(crate) async fn relay_pass_through(
 fn is_error(json: &[u8]) -> bool {
     let event = Event { stray: Some(json).filter(|json| json.len() <= ERROR_BYTES_MAX), ..Event::default() };
     Reader::check(&event).is_err()
+}
+
+fn has_no_results(body: &[u8]) -> bool {
+    let json: serde_json::Value =
+        serde_json::from_slice(if body.len() <= ERROR_BYTES_MAX { body } else { &[] }).unwrap_or_default();
+    body.is_empty() || ["data", "results"].iter().any(|name| json[name].as_array().is_some_and(Vec::is_empty))
 }
 
 fn delivered(meter: &Meter) -> Delivered {

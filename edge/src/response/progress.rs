@@ -375,7 +375,7 @@ types::text_enum! { NotResumable {
 } }
 
 /// The data of events. The edge wrote them itself, so the data of each is one line.
-fn data_of(events: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn data_of(events: &[u8]) -> impl Iterator<Item = &[u8]> {
     let lines = events.split(|byte| *byte == b'\n');
     lines.filter_map(|line| line.strip_prefix(b"data: "))
 }

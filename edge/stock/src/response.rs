@@ -168,6 +168,11 @@ pub fn with_prompt_tokens(json: &[u8], tokens: u64) -> Option<Vec<u8>> {
     })
 }
 
+/// The same with this in `model`, if it has that field.
+pub fn with_model(json: &[u8], model: String) -> Option<Vec<u8>> {
+    edited(json, |response| rename(response, &Shown { model: Some(model), usage: false, prefill: None }))
+}
+
 fn edited(json: &[u8], edit: impl FnOnce(&mut Object<'_>)) -> Option<Vec<u8>> {
     let mut object = serde_json::from_slice(json).ok()?;
     edit(&mut object);

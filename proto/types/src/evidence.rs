@@ -39,7 +39,7 @@ pub struct Row {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Count(pub u32, pub u32);
 
-/// One bad attempt, by a measure that is not about time.
+/// One bad attempt, by a measure that does not depend on the load.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
     /// Its index in the rows of the trial.
@@ -70,6 +70,8 @@ pub enum Measure {
     FirstToken,
     /// The longest time between two tokens.
     Gap,
+    /// The replica has turned it away, as with 429 or 503.
+    NoRoom,
     /// It has missed a golden prompt that the other version has not.
     Golden,
 }
@@ -81,11 +83,18 @@ crate::text_enum! { Measure {
     Cut: "cut",
     FirstToken: "first-token",
     Gap: "gap",
+    NoRoom: "no-room",
     Golden: "golden",
 } }
 
 impl Measure {
-    pub fn is_timed(self) -> bool {
-        matches!(self, Self::FirstToken | Self::Gap)
+    /// For measures that depend on the load: the share of bad attempts that the old version could have had under its
+    /// usual one. It keeps its replicas while it loses traffic, so what it shows is too good.
+    pub fn share_under_load(self) -> Option<f64> {
+        match self {
+            Self::FirstToken | Self::Gap => Some(0.05),
+            Self::NoRoom => Some(0.25),
+            _ => None,
+        }
     }
 }

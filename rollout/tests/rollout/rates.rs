@@ -53,6 +53,7 @@ fn each_kind_of_regression_is_rolled_back_in_the_first_region() {
     until_rollback("10 % rejected", runs, "rejected", |it| it.versions[1].bad = (0.1, End::Rejected));
     until_rollback("10 % empty", runs, "empty", |it| it.versions[1].bad = (0.1, End::Empty));
     until_rollback("10 % cut", runs, "cut short", |it| it.versions[1].bad = (0.1, End::Cut));
+    until_rollback("all turned away", runs, "turned away", |it| it.versions[1].bad = (1.0, End::NoRoom));
     until_rollback("first token 5 times as late", runs, "first tokens", |it| {
         it.versions[1].first_token_ms *= 5.0
     });
@@ -63,7 +64,8 @@ fn each_kind_of_regression_is_rolled_back_in_the_first_region() {
 
 #[test]
 fn healthy_versions_are_promoted_in_an_hour() {
-    let kinds: [(&str, fn(&mut World)); 5] = [
+    type Arrange = fn(&mut World);
+    let kinds: [(&str, Arrange); 5] = [
         ("0.1 % of both fail", |_| {}),
         ("3 % of both fail", |it| it.versions.iter_mut().for_each(|version| version.bad.0 = 0.03)),
         ("a tenant and 1 % of conversations always fail", |it| (it.hopeless, it.poisoned) = (0.2, 0.01)),

@@ -1,6 +1,7 @@
 //! What moves a rollout on, and what holds it.
 
 use crate::world::World;
+use types::intent::Golden;
 use types::intent::RolloutState::{Paused, Promoted, RolledBack, Running};
 
 /// Two short steps in each region.
@@ -56,7 +57,31 @@ fn a_missed_golden_prompt_costs_no_request() {
 
     let mut world = self::world();
     world.versions.iter_mut().for_each(|version| version.misses_golden = true);
-    assert_eq!(world.run(1_000), Promoted);
+    assert_eq!(world.run(1_000), Promoted, "a model that does not chat misses the greeting");
+
+    world = self::world();
+    world.versions.iter_mut().for_each(|version| version.misses_golden = true);
+    world.rollout.settings.golden = vec![Golden { prompt: "2 + 2?".into(), expect: "fuor".into() }];
+    assert_eq!((world.run(1_000), world.attempts), (Running, 0));
+    assert!(world.waits_for().contains("if `expect` is wrong"), "{}", world.waits_for());
+}
+
+#[test]
+fn a_slow_version_does_not_pass_before_its_times_can_be_judged() {
+    let mut world = world();
+    let settings = &mut world.rollout.settings;
+    (settings.steps, settings.step_seconds, settings.tolerance_per_million) = (vec![50], 1, 200_000);
+    (world.load, world.versions[1].first_token_ms) = ([2; 3], 30_000.0);
+    assert_eq!((world.run(120), world.rollout.stage), (Running, 0));
+    assert!(world.waits_for().contains("more first tokens are slow, but"), "{}", world.waits_for());
+    assert_eq!(world.run(1_000), RolledBack);
+}
+
+#[test]
+fn a_version_that_mends_a_broken_one_needs_no_times_of_that() {
+    let mut world = world();
+    world.versions[0].bad.0 = 1.0;
+    assert_eq!(world.run(3_600), Promoted, "{}", world.waits_for());
 }
 
 #[test]
@@ -73,7 +98,9 @@ fn a_version_that_never_starts_is_rolled_back() {
 
 #[test]
 fn a_pause_a_freeze_and_a_lost_region_hold_it_but_not_its_rollback() {
-    let holds: [(&str, fn(&mut World, bool)); 4] = [
+    type Hold = fn(&mut World, bool);
+    let holds: [(&str, Hold); 5] = [
+        ("its edges do not report", |it, holds| it.dark = holds.then_some("eu")),
         ("resume", |it, holds| it.rollout.state = if holds { Paused } else { Running }),
         ("freeze", |it, holds| it.is_frozen = holds),
         ("us to come back", |it, holds| it.lost = holds.then_some("us")),

@@ -34,6 +34,8 @@ pub struct World {
     /// The chance that a connection breaks, whatever it leads to.
     pub resets: f64,
     pub lost: Option<&'static str>,
+    /// A region whose edges have died.
+    pub dark: Option<&'static str>,
     pub is_frozen: bool,
     pub standing: Option<Standing>,
     /// Of the new version.
@@ -86,6 +88,7 @@ impl World {
             mishaps: 0.0,
             resets: 0.0,
             lost: None,
+            dark: None,
             is_frozen: false,
             standing: None,
             attempts: 0,
@@ -130,14 +133,19 @@ impl World {
         for (at, region) in REGIONS.into_iter().enumerate() {
             let (name, is_lost): (RegionName, _) = (region.parse().unwrap(), self.lost == Some(region));
             supply.extend([Arm::Old, Arm::New].map(|arm| self.supply(&name, arm, is_lost)));
-            if !is_lost {
+            if !is_lost && self.dark != Some(region) {
                 self.serve(at, &name);
             }
         }
         let report = |(key, tally): &mut (NodeKey, Tally)| {
             (key.clone(), Arc::new(Demand { evidence: tally.report(|_, _| true), ..Demand::default() }))
         };
-        let edges = self.edges.iter_mut().map(report).collect();
+        let edges = self
+            .edges
+            .iter_mut()
+            .filter(|(key, _)| self.dark != Some(key.region.as_str()))
+            .map(report)
+            .collect();
         let new = Version::new(self.rollout.to, self.rollout.model.clone(), String::new());
         let active = [Subject {
             rollout: self.rollout.clone(),
@@ -244,7 +252,7 @@ impl World {
         let mut time =
             |mean_ms: f64| Duration::from_secs_f64(-mean_ms * slowdown * (1.0 - self.rng.f64()).ln() / 1e3);
         let (first_token, gap) = (time(self.versions[draw.arm as usize].first_token_ms), time(100.0));
-        let has_begun = !matches!(end, End::Failed | End::Lost | End::Rejected);
+        let has_begun = !matches!(end, End::Failed | End::Lost | End::Rejected | End::NoRoom);
         let attempt = Attempt {
             end: Some(end),
             first_token,

@@ -95,7 +95,10 @@ impl NewServer {
             return Err(Invalid::ModelOfVersion(models.len()).into());
         };
         version::find(known, model, text).cloned().or_else(|unknown| {
-            let name = text.parse().map_err(|_| unknown)?;
+            let is_digest = text.starts_with("sha256:");
+            let name = text
+                .parse()
+                .map_err(|bad| if is_digest { unknown } else { Invalid::VersionName(bad).into() })?;
             let version = Version::new(Version::digest_of_name(model, &name), model.clone(), String::new());
             Ok(Version { name: Some(name), ..version })
         })

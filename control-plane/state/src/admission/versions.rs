@@ -148,6 +148,8 @@ impl Check<'_> {
         self.range("versions", versions.len(), 0, OTHER_VERSIONS_MAX);
         self.range("shares", split.shares.len(), 0, OTHER_VERSIONS_MAX);
         self.range("pins", split.pins.len(), 0, PINS_MAX);
+        let shared = BTreeSet::from_iter(split.shares.iter().map(|share| share.version));
+        self.reject(shared.len() < split.shares.len(), "shares", "name a version twice");
         let sum: usize = split.shares.iter().map(|share| usize::from(share.percent)).sum();
         self.reject(sum > 100, "shares", &format!("add up to {sum} %"));
         for share in split.shares.iter().chain(&split.shadow) {

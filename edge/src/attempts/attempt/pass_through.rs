@@ -89,6 +89,7 @@ impl<'a> Attempt<'a> {
             biased;
             opened = self.send_pass_through(request) => opened,
             () = edge.until_lost(&self.lease.node, is_elsewhere) => Err(Failed::node(NodeFailed::silent(None))),
+            hung = self.until_hung(), if self.admitted.is_tentative() => Err(hung),
         };
         let (lease, (upstream, first)) = self.opened(opened)?;
         Ok(PassThroughAnswer { lease, upstream, first })
@@ -158,7 +159,7 @@ impl<'a> Attempt<'a> {
                 ..NodeFailed::new(format!("{} returned {status}", self.lease.node.region), stage, outcome)
             }));
         }
-        if matches!(status, 404 | 405) {
+        if matches!(status, 404 | 405) || status >= 400 && self.admitted.has_alternatives() {
             let body = sent.read_all(REFUSAL_BYTES_MAX, REFUSAL_DEADLINE).await?;
             let body = body.ok_or_else(|| Failed::too_long(None))?;
             return Err(Failed::Request { status, body });
