@@ -15,7 +15,7 @@ use std::fmt;
 /// | 5 | 6778a75 | invitations, levels of operators, approvals, revoked certificates, changes of the authority, the audit log |
 /// | 6 | 0c4cdc7 | `dialect` and `quirks` of servers; API tokens, and receipts of their creates |
 /// | 7 | 0fe9383 | deployments of any engine, with `needs` and `scaling`; pools |
-/// | 8 | | names, files and engines of versions; rollouts, splits and freezes; fallback models |
+/// | 8 | 48f7a08 | names, files and engines of versions; rollouts, splits and freezes; fallback models |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 

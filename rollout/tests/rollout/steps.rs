@@ -72,9 +72,12 @@ fn a_slow_version_does_not_pass_before_its_times_can_be_judged() {
     let settings = &mut world.rollout.settings;
     (settings.steps, settings.step_seconds, settings.tolerance_per_million) = (vec![50], 1, 200_000);
     (world.load, world.versions[1].first_token_ms) = ([2; 3], 30_000.0);
-    assert_eq!((world.run(120), world.rollout.stage), (Running, 0));
-    assert!(world.waits_for().contains("more first tokens are slow, but"), "{}", world.waits_for());
-    assert_eq!(world.run(1_000), RolledBack);
+    let mut is_announced = false;
+    while world.run(1) == Running {
+        assert!(world.second < 1_000 && world.rollout.stage == 0, "{}", world.last_event());
+        is_announced |= world.waits_for().contains("more first tokens are slow, but");
+    }
+    assert!(is_announced && world.rollout.state == RolledBack);
 }
 
 #[test]
