@@ -24,7 +24,15 @@ pub fn interest(config: &Config, cluster: &str) -> Interest {
         name: "deployments",
         cluster: cluster.to_owned(),
         // Without drains, which only edges act on: replicas of a drained node stay, and get no new requests.
-        kinds: vec![Kind::Node, Kind::Model, Kind::Version, Kind::Deployment, Kind::Pool],
+        kinds: vec![
+            Kind::Node,
+            Kind::Model,
+            Kind::Version,
+            Kind::Deployment,
+            Kind::Pool,
+            Kind::Rollout,
+            Kind::Split,
+        ],
         region: Some(config.region.clone()),
         keep: config.data.join("deployments"),
     }

@@ -105,10 +105,12 @@ impl Reporter {
         };
         let mut reports = Vec::new();
         for set in &desired.replicas {
-            let model = Some(set.spec.served_name.clone());
-            reports.extend(
-                (0..set.count).map(|_| ReplicaReport { model: model.clone(), ..report(&set.spec, true) }),
-            );
+            let (model, version) = (Some(set.spec.served_name.clone()), Some(set.spec.version));
+            reports.extend((0..set.count).map(|_| ReplicaReport {
+                model: model.clone(),
+                version,
+                ..report(&set.spec, true)
+            }));
         }
         for runs in [true, false] {
             for (name, status) in statuses.iter().filter(|(_, status)| status.runs() == runs) {

@@ -13,9 +13,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 use types::intent::{
     self, Deployment, EngineSettings, NodeKey, NodeKind, OpenAiServer, ReplicaState, Resource, Supervision,
-    Version,
+    Traffic, Version,
 };
-use types::{ModelName, ModelVersion, NodeName};
+use types::{ModelName, ModelVersion, NodeName, RegionName};
 
 /// The settings of a replica.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -35,7 +35,8 @@ pub struct ReplicaSpec {
 pub struct Desired {
     /// Whether the intent names this node. If not, nothing runs on it, whatever is deployed in its region.
     pub is_known: bool,
-    /// One for each model, and another while the planner replaces its replicas.
+    /// One for each model, and more during a rollout or a split, or while the planner replaces its replicas. The
+    /// deployed versions come first, so that they get ports first.
     pub replicas: Vec<ReplicaSet>,
     /// The stock engines that this node hosts, by the names of their own nodes.
     pub servers: BTreeMap<NodeName, Supervision>,
@@ -47,7 +48,7 @@ pub struct Desired {
     pub drains: BTreeMap<ModelName, Duration>,
 }
 
-/// The replicas of one model.
+/// Replicas with the same settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaSet {
     pub spec: ReplicaSpec,
@@ -103,8 +104,11 @@ pub fn desired<'a>(
     let mut versions: BTreeMap<ModelVersion, &Version> = BTreeMap::new();
     let mut deployments: BTreeMap<&ModelName, &Deployment> = BTreeMap::new();
     let (mut pools, mut addresses) = (Vec::new(), BTreeMap::new());
+    let mut traffic: BTreeMap<&ModelName, Traffic<'_>> = BTreeMap::new();
     for resource in resources {
         match resource {
+            Resource::Rollout(rollout) => traffic.entry(&rollout.model).or_default().rollout = Some(rollout),
+            Resource::Split(split) => traffic.entry(&split.model).or_default().split = Some(split),
             Resource::Pool(pool) if pool.key.region == node.region => pools.push(pool),
             Resource::Node(known) if known.host().as_ref() == Some(node) => {
                 let hosted = known.server().and_then(OpenAiServer::hosted);
@@ -143,6 +147,10 @@ pub fn desired<'a>(
             desired.files.extend(spec.files().map(str::to_owned));
         }
     }
+    for (model, traffic) in traffic.into_iter().filter(|_| is_known) {
+        let Some(deployment) = deployments.get(model) else { continue };
+        desired.replicas.extend(others(deployment, traffic, &versions, &node.region));
+    }
     for pool in pools.into_iter().filter(|_| is_known) {
         for replica in &pool.replicas {
             let Some(work) = assignment::work(pool, replica, &node.node, &addresses) else { continue };
@@ -150,6 +158,25 @@ pub fn desired<'a>(
         }
     }
     Ok(desired)
+}
+
+/// The replicas of other versions than the deployed one, in proportion to their traffic. A version that the built-in
+/// engine cannot run gets none, and must not keep the node from following the rest of the intent.
+fn others(
+    deployment: &Deployment,
+    traffic: Traffic<'_>,
+    versions: &BTreeMap<ModelVersion, &Version>,
+    region: &RegionName,
+) -> Vec<ReplicaSet> {
+    let per_node = deployment.placement(region).map_or(0, |placement| placement.replicas_per_node);
+    let set = |version: ModelVersion| {
+        let count = (u32::from(per_node) * u32::from(traffic.reserve(version, region))).div_ceil(100);
+        let count = u16::try_from(count).ok().filter(|count| *count > 0)?;
+        let source = &versions.get(&version).filter(|it| it.engine.is_none())?.source;
+        let spec = ReplicaSpec::new(&deployment.model, version, source, &deployment.engine).ok()?;
+        Some(ReplicaSet { spec, count })
+    };
+    traffic.others(deployment.served_version()).into_iter().filter_map(set).collect()
 }
 
 impl ReplicaSpec {
@@ -200,6 +227,8 @@ impl Desired {
 pub fn plan(desired: &Desired, current: &BTreeMap<u16, Current>, ports: u16) -> Plan {
     let mut plan = Plan::default();
     let mut free = (0..ports).filter(|number| !current.contains_key(number));
+    // For each model, the replicas that do not serve yet. As many old replicas serve on until these do.
+    let mut bridged: BTreeMap<&ModelName, usize> = BTreeMap::new();
     for ReplicaSet { spec, count } in &desired.replicas {
         let same = numbers(current, |it| it.spec == *spec && it.progress != Progress::Draining);
         let (kept, surplus) = same.split_at(same.len().min(usize::from(*count)));
@@ -213,12 +242,12 @@ pub fn plan(desired: &Desired, current: &BTreeMap<u16, Current>, ports: u16) -> 
             plan.waiting.push(ReplicaSet { spec: spec.clone(), count: waiting });
         }
         let starting = kept.iter().filter(|number| current[number].progress == Progress::Starting).count();
-        // As many old replicas serve on until these do.
-        let bridged = starting + started.len();
+        *bridged.entry(&spec.served_name).or_default() += starting + started.len();
         plan.start.extend(started.into_iter().map(|number| (number, spec.clone())));
-
+    }
+    for (model, bridged) in bridged {
         let is_old = |it: &Current| {
-            it.spec.served_name == spec.served_name && desired.replicas.iter().all(|set| set.spec != it.spec)
+            it.spec.served_name == *model && desired.replicas.iter().all(|set| set.spec != it.spec)
         };
         let serving = numbers(current, |it| is_old(it) && it.progress == Progress::Serving);
         plan.drain.extend(&serving[serving.len().min(bridged)..]);
@@ -242,7 +271,7 @@ const FILE: &str = "file://";
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use types::intent::{Agent, EngineSettings, Node, NodeKind, Placement};
+    use types::intent::{Agent, EngineSettings, Node, NodeKind, Placement, Share, Split};
 
     const PORTS: u16 = 4;
 
@@ -368,6 +397,32 @@ mod tests {
         assert_eq!(set.spec.model_dir, PathBuf::from("/models/tiny"));
         assert_eq!(set.spec.served_name.as_str(), "tiny");
         assert_eq!(set.spec.step_time, Duration::from_millis(20));
+    }
+
+    #[test]
+    fn other_versions_run_beside_the_deployed_one_and_stay_when_they_are_promoted() {
+        let (model, new): (ModelName, _) = ("tiny".parse().unwrap(), ModelVersion::from_digest([8; 32]));
+        let mut resources = resources("us-east", 3, "file:///old");
+        resources.push(Resource::Version(Box::new(Version::new(new, model.clone(), "file:///new".into()))));
+        let of = |resources: &[Resource], percent| {
+            let split = Split { shares: vec![Share { version: new, percent }], ..Split::new(model.clone()) };
+            super::desired(resources.iter().chain([&Resource::Split(split.into())]), &node()).unwrap()
+        };
+        let counts = |percent| Vec::from_iter(of(&resources, percent).replicas.iter().map(|set| set.count));
+        assert_eq!([0, 5, 34, 100].map(counts), [vec![3], vec![3, 1], vec![3, 2], vec![3, 3]]);
+
+        let started = plan(&of(&resources, 100), &BTreeMap::new(), 6).start;
+        let serving = started.into_iter().map(|(number, spec)| (number, Current { spec, progress: Serving }));
+        let Resource::Deployment(deployment) = &mut resources[2] else { panic!() };
+        deployment.version = Some(new);
+        let promoted = plan(&of(&resources, 100), &serving.collect(), 6);
+        assert_eq!(promoted, Plan { drain: vec![0, 1, 2], ..Plan::default() });
+    }
+
+    #[test]
+    fn another_version_that_serves_does_not_end_the_old_replicas_early() {
+        let running = current(&[(0, 0, 0, Serving), (1, 0, 2, Serving), (2, 0, 1, Starting)]);
+        assert_eq!(planned(&want(&[(0, 1, 1), (0, 2, 1)]), &running), (vec![], vec![], 0));
     }
 
     #[test]
