@@ -4,12 +4,9 @@ use crate::destination::Destination;
 use crate::export::file::FileName;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::client::{HttpClient, HttpConnector};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{BackoffConfig, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
-use outbound::Proxies;
+use object_store::{BackoffConfig, ObjectStore, ObjectStoreExt, RetryConfig};
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -60,36 +57,10 @@ pub fn open(destination: &Destination) -> Result<Connected, StoreError> {
             Ok((Arc::new(folder.with_fsync(true)), Path::default()))
         }
         Destination::S3 { bucket, prefix } => {
-            let s3 = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(RETRY);
-            let connector = Connector::new(&s3);
-            let connector =
-                connector.map_err(|source| failed(object_store::Error::Generic { store: "S3", source }))?;
-            let s3 = s3.with_http_connector(connector).build();
+            let s3 = outbound::buckets::s3(bucket).and_then(|s3| s3.with_retry(RETRY).build());
             let prefix = Path::parse(prefix).map_err(|error| failed(error.into()))?;
             Ok((Arc::new(s3.map_err(failed)?), prefix))
         }
-    }
-}
-
-/// One client for the store and for its credentials.
-#[derive(Debug)]
-struct Connector(HttpClient);
-
-impl Connector {
-    fn new(s3: &AmazonS3Builder) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
-        let mut proxies = Proxies::from_env();
-        // These hand out credentials in plain text, to the host that asks.
-        let local = [AmazonS3ConfigKey::MetadataEndpoint, AmazonS3ConfigKey::ContainerCredentialsFullUri];
-        local.iter().filter_map(|key| s3.get_config_value(key)).for_each(|url| proxies.bypass(&url));
-        let client = outbound::client(&proxies)?.connect_timeout(CONNECT_MAX);
-        let client = client.pool_idle_timeout(IDLE_MAX).pool_max_idle_per_host(IDLE_CONNECTIONS_MAX);
-        Ok(Self(HttpClient::new(client.build()?)))
-    }
-}
-
-impl HttpConnector for Connector {
-    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(self.0.clone())
     }
 }
 
@@ -179,11 +150,6 @@ const RETRY: RetryConfig = RetryConfig {
     max_retries: 2,
     retry_timeout: Duration::from_secs(20),
 };
-const CONNECT_MAX: Duration = Duration::from_secs(5);
-/// S3 closes idle connections after a longer time.
-const IDLE_MAX: Duration = Duration::from_secs(15);
-/// One file is sent at a time.
-const IDLE_CONNECTIONS_MAX: usize = 2;
 /// Enough for some megabytes over a slow connection.
 const STEP_MAX: Duration = Duration::from_secs(60);
 /// Our files have a few megabytes, or fifty with the longest names.

@@ -1,0 +1,44 @@
+//! Connects `object_store` through [`client`](crate::client), so that it uses the same proxies and CAs.
+
+use crate::Proxies;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::client::{HttpClient, HttpConnector};
+use object_store::{ClientOptions, Error, Result};
+use std::time::Duration;
+
+/// One client for the store and for its credentials.
+#[derive(Debug)]
+pub struct Connector(HttpClient);
+
+/// With the settings and credentials of the environment.
+pub fn s3(bucket: &str) -> Result<AmazonS3Builder> {
+    let s3 = AmazonS3Builder::from_env().with_bucket_name(bucket);
+    let local = [AmazonS3ConfigKey::MetadataEndpoint, AmazonS3ConfigKey::ContainerCredentialsFullUri];
+    let connector = Connector::new("S3", local.iter().filter_map(|key| s3.get_config_value(key)))?;
+    Ok(s3.with_http_connector(connector))
+}
+
+impl Connector {
+    /// The URLs in `local` hand out credentials in plain text, to the host that asks. So they bypass proxies.
+    pub fn new(store: &'static str, local: impl IntoIterator<Item = String>) -> Result<Self> {
+        let mut proxies = Proxies::from_env();
+        local.into_iter().for_each(|url| proxies.bypass(&url));
+        let client =
+            crate::client(&proxies).map_err(|error| Error::Generic { store, source: error.into() })?;
+        let client = client.connect_timeout(CONNECT_MAX).pool_idle_timeout(IDLE_MAX);
+        let client = client.pool_max_idle_per_host(IDLE_CONNECTIONS_MAX).build();
+        Ok(Self(HttpClient::new(client.map_err(|error| Error::Generic { store, source: error.into() })?)))
+    }
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, _: &ClientOptions) -> Result<HttpClient> {
+        Ok(self.0.clone())
+    }
+}
+
+const CONNECT_MAX: Duration = Duration::from_secs(5);
+/// S3 closes idle connections after a longer time.
+const IDLE_MAX: Duration = Duration::from_secs(15);
+/// One for each part of a file that is fetched in parallel.
+const IDLE_CONNECTIONS_MAX: usize = 4;
