@@ -36,9 +36,10 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "control-plane",
         false,
         // Backups go to the same object stores as usage records. The admin API calls what the command line calls.
+        // Uploads are kept as agents keep their files.
         &[
             "types", "proto", "identity", "client", "operator", "quota", "state", "metering", "raft",
-            "usage", "daemon", "planner", "scalers", "rollout",
+            "usage", "daemon", "planner", "scalers", "rollout", "weights",
         ],
     ),
     (
@@ -55,10 +56,12 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "region-agent",
         "region-agent",
         false,
-        &["types", "openai", "proto", "identity", "client", "stock", "daemon", "gpu"],
+        &["types", "openai", "proto", "identity", "client", "stock", "daemon", "gpu", "weights"],
     ),
     ("engine", "engine", false, &["types", "openai"]),
-    ("models", "models", false, &["types", "engine", "terminal"]),
+    ("weights", "weights", false, &["types"]),
+    // It asks the hub as agents do.
+    ("models", "models", false, &["types", "engine", "terminal", "weights"]),
     ("usage", "usage", false, &["types"]),
     // Its simulator tries the routing that edges run, not a copy.
     ("chaos", "chaos", false, &["types", "routing"]),
@@ -124,6 +127,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "gpu",
             "engine",
             "models",
+            "weights",
             // `rhumb usage reconcile` reads what edges export.
             "usage",
             "chaos",

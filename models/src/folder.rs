@@ -3,7 +3,6 @@
 //! Equal files give an equal manifest on every host, whatever the folder's name and other content. So `manifest.json`
 //! need not be written: it can always be computed again.
 
-use crate::digests::Digests;
 use engine::manifest::{self, Manifest, ReadError, VerifyError};
 use engine::model::config::{self, ConfigError, GENERATION};
 use engine::model::weights::{Weights, WeightsError};
@@ -11,6 +10,8 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use types::intent::ModelFile;
+use weights::Digests;
 
 /// Why the engine cannot run the model in a folder.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +50,7 @@ pub fn manifest(folder: &Path, digests: &Digests) -> Result<Manifest, FolderErro
     let manifest = manifest::read(folder)?;
     for (name, expected) in &manifest.files {
         let path = folder.join(name);
-        match digests.of(&path) {
+        match digests.of(&path).map(|digest| digest.to_string()) {
             Ok(found) if found == *expected => {}
             Ok(found) => return Err(VerifyError::Digest { path, expected: expected.clone(), found }.into()),
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -59,6 +60,27 @@ pub fn manifest(folder: &Path, digests: &Digests) -> Result<Manifest, FolderErro
         }
     }
     Ok(manifest)
+}
+
+/// All files that an engine needs to arrive at this manifest in another folder.
+pub fn listed(folder: &Path, manifest: &Manifest) -> io::Result<BTreeMap<String, ModelFile>> {
+    let describing = match (folder.join(manifest::FILE_NAME).exists(), manifest.files.contains_key(WEIGHTS)) {
+        (true, _) => Some(manifest::FILE_NAME),
+        (false, is_whole) => (!is_whole).then_some(INDEX),
+    };
+    let describing =
+        describing.map(|name| io::Result::Ok((name.to_owned(), manifest::digest(&folder.join(name))?)));
+    let file = |(name, digest): (String, String)| {
+        let (bytes, digest) =
+            (folder.join(&name).metadata()?.len(), digest.parse().map_err(io::Error::other)?);
+        Ok((name, ModelFile { bytes, digest }))
+    };
+    manifest.files.clone().into_iter().chain(describing.transpose()?).map(file).collect()
+}
+
+/// Whether a file of this name can be part of a model.
+pub fn may_belong(name: &str) -> bool {
+    manifest::is_plain(name) && [".json", ".jinja", ".safetensors"].iter().any(|kind| name.ends_with(kind))
 }
 
 /// False for computed manifests: the files only give the name of the architecture.
@@ -77,7 +99,7 @@ fn described(folder: &Path, digests: &Digests) -> Result<Manifest, FolderError> 
     let digest = |name: String| {
         let path = folder.join(&name);
         match digests.of(&path) {
-            Ok(digest) => Ok((name, digest)),
+            Ok(digest) => Ok((name, digest.to_string())),
             Err(source) => Err(FolderError::Unreadable { path, source }),
         }
     };
@@ -190,7 +212,8 @@ mod tests {
         assert!(matches!(of(here.path()), Err(FolderError::NoWeights { .. })));
         let index = format!(r#"{{"metadata":{{}},"weight_map":{{"a":"{part}","b":"{part}"}}}}"#);
         std::fs::write(here.path().join(INDEX), index).unwrap();
-        assert!(of(here.path()).unwrap().files.contains_key(part));
+        let listed = listed(here.path(), &of(here.path()).unwrap()).unwrap();
+        assert!(listed.contains_key(part) && listed.contains_key(INDEX));
         std::fs::remove_file(here.path().join(part)).unwrap();
         assert!(matches!(of(here.path()), Err(FolderError::Verify(VerifyError::Missing { .. }))));
     }

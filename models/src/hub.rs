@@ -1,6 +1,6 @@
 //! Downloads a model from Hugging Face into the cache that its Python clients use too.
 //!
-//! In reading order: [`cache`] the files on disk; [`error`] what can fail; [`http`] one request; [`download`] one file.
+//! In reading order: [`cache`] the files on disk; [`error`] what can fail; [`download`] one file.
 //!
 //! The revision is first resolved to a commit, and every file is requested from that commit. Commits that are in the
 //! cache need no network.
@@ -8,22 +8,20 @@
 mod cache;
 mod download;
 mod error;
-mod http;
 #[cfg(test)]
 mod tests;
 
-pub use error::HubError;
+pub use error::DownloadError;
 
+use crate::Progress;
 use crate::folder::{self, CONFIG, INDEX, NEEDED, OPTIONAL, WEIGHTS};
-use crate::settings::Settings;
-use crate::source::{HubModel, is_commit};
-use crate::{Progress, digests::Digests};
 use cache::Cache;
-use download::{FileAt, is_sha256};
+use download::is_sha256;
 use engine::manifest::Manifest;
 use engine::model::config;
-use http::Http;
 use std::path::{Path, PathBuf};
+use weights::Digests;
+use weights::hub::{FileAt, Http, HubError, HubModel, Settings, is_commit};
 
 /// The download of one model at one commit.
 struct Fetch<'a> {
@@ -39,7 +37,7 @@ pub async fn fetch(
     model: &HubModel,
     settings: &Settings,
     on_progress: &mut dyn FnMut(Progress),
-) -> Result<(PathBuf, HubModel), HubError> {
+) -> Result<(PathBuf, HubModel), DownloadError> {
     let cache = Cache::of(&settings.cache, model.name());
     let revision = model.revision().unwrap_or(MAIN);
     let kept = cache.commit(revision);
@@ -52,23 +50,22 @@ pub async fn fetch(
     let wanted = kept.as_deref().filter(|_| !is_branch).unwrap_or(revision);
     match download(model, wanted, &cache, settings, on_progress).await {
         Ok(commit) => Ok(found(&commit)),
-        Err(error) => match &kept {
+        Err(DownloadError::Hub(error)) if error.is_unreachable() => match &kept {
             // Other clients may have left out files that they do not need.
-            Some(commit) if error.is_unreachable() && folder::files(&cache.snapshot(commit)).is_ok() => {
-                Ok(found(commit))
-            }
-            _ => Err(error),
+            Some(commit) if folder::files(&cache.snapshot(commit)).is_ok() => Ok(found(commit)),
+            _ => Err(error.into()),
         },
+        Err(error) => Err(error),
     }
 }
 
 /// Compares the digests in the cache's file names with the content, which other clients do not do.
-pub fn agree(folder: &Path, manifest: &Manifest) -> Result<(), HubError> {
+pub fn agree(folder: &Path, manifest: &Manifest) -> Result<(), DownloadError> {
     for (name, found) in &manifest.files {
         let Ok(content) = std::fs::read_link(folder.join(name)) else { continue };
         let announced = content.file_name().and_then(|name| name.to_str()).filter(|name| is_sha256(name));
         if announced.is_some_and(|announced| *found != format!("sha256:{announced}")) {
-            return Err(HubError::Damaged { path: folder.join(content) });
+            return Err(DownloadError::Damaged { path: folder.join(content) });
         }
     }
     Ok(())
@@ -87,14 +84,14 @@ async fn download(
     cache: &Cache,
     settings: &Settings,
     on_progress: &mut dyn FnMut(Progress),
-) -> Result<String, HubError> {
+) -> Result<String, DownloadError> {
     if settings.is_offline {
-        return Err(HubError::Offline { model: model.clone() });
+        return Err(HubError::Offline { model: model.clone() }.into());
     }
     let http = Http::new(settings)?;
     let commit = match is_commit(revision) {
         true => revision.to_owned(),
-        false => http.commit(model, revision).await?,
+        false => http.commit(model, revision, CONFIG).await?,
     };
     cache.prepare(revision, &commit)?;
     let fetch = Fetch { http, cache, digests: settings.digests(), model, commit };
@@ -104,7 +101,7 @@ async fn download(
         }
         if name == CONFIG {
             config::parse(&fetch.read(CONFIG)?)
-                .map_err(|source| HubError::Unsupported { model: model.clone(), source })?;
+                .map_err(|source| DownloadError::Unsupported { model: model.clone(), source })?;
         }
     }
     for name in OPTIONAL {
@@ -118,7 +115,7 @@ async fn download(
 
 impl Fetch<'_> {
     /// False if the model does not have the file.
-    async fn small(&self, name: &str, on_progress: &mut dyn FnMut(Progress)) -> Result<bool, HubError> {
+    async fn small(&self, name: &str, on_progress: &mut dyn FnMut(Progress)) -> Result<bool, DownloadError> {
         if self.cache.has(&self.commit, name) {
             return Ok(true);
         }
@@ -133,7 +130,7 @@ impl Fetch<'_> {
     }
 
     /// The hub's description of a file at this commit; none if it does not exist.
-    async fn look_up(&self, name: &str) -> Result<Option<FileAt>, HubError> {
+    async fn look_up(&self, name: &str) -> Result<Option<FileAt>, DownloadError> {
         if self.cache.is_absent(&self.commit, name) {
             return Ok(None);
         }
@@ -145,7 +142,7 @@ impl Fetch<'_> {
     }
 
     /// Files with weights that are not in the cache yet.
-    async fn weights(&self, on_progress: &mut dyn FnMut(Progress)) -> Result<Vec<FileAt>, HubError> {
+    async fn weights(&self, on_progress: &mut dyn FnMut(Progress)) -> Result<Vec<FileAt>, DownloadError> {
         if self.cache.has(&self.commit, WEIGHTS) {
             return Ok(Vec::new());
         }
@@ -156,7 +153,7 @@ impl Fetch<'_> {
             return Err(self.missing(WEIGHTS));
         }
         let parts = folder::parts(&self.read(INDEX)?)
-            .map_err(|problem| HubError::Index { model: self.model.clone(), problem })?;
+            .map_err(|problem| DownloadError::Index { model: self.model.clone(), problem })?;
         let mut files = Vec::new();
         for part in parts.iter().filter(|part| !self.cache.has(&self.commit, part)) {
             files.push(self.look_up(part).await?.ok_or_else(|| self.missing(part))?);
@@ -164,7 +161,11 @@ impl Fetch<'_> {
         Ok(files)
     }
 
-    async fn all(&self, files: &[FileAt], on_progress: &mut dyn FnMut(Progress)) -> Result<(), HubError> {
+    async fn all(
+        &self,
+        files: &[FileAt],
+        on_progress: &mut dyn FnMut(Progress),
+    ) -> Result<(), DownloadError> {
         let total = files.iter().map(|file| file.size).sum();
         let mut before = 0;
         for file in files {
@@ -180,13 +181,13 @@ impl Fetch<'_> {
         Ok(())
     }
 
-    fn read(&self, name: &str) -> Result<Vec<u8>, HubError> {
+    fn read(&self, name: &str) -> Result<Vec<u8>, DownloadError> {
         let path = self.cache.snapshot(&self.commit).join(name);
-        std::fs::read(&path).map_err(|source| HubError::Storage { path, source })
+        std::fs::read(&path).map_err(|source| DownloadError::Storage { path, source })
     }
 
-    fn missing(&self, name: &str) -> HubError {
-        HubError::NoFile { model: self.model.clone(), name: name.to_owned() }
+    fn missing(&self, name: &str) -> DownloadError {
+        HubError::NoFile { model: self.model.clone(), name: name.to_owned() }.into()
     }
 }
 

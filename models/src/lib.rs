@@ -1,25 +1,23 @@
 //! Finds the model that a user names, and downloads it if needed, so that an engine can run it.
 //!
 //! In reading order: [`source`] parses a folder or a name on Hugging Face; [`hub`] downloads a name into the cache;
-//! [`folder`] makes the manifest of a folder, with [`digests`] that are saved; [`settings`] come from the environment.
-//! [`download`] shows the progress. One small model is [`built_in`].
+//! [`folder`] makes the manifest of a folder; [`download`] shows the progress.
+//! One small model is [`built_in`].
 
 pub mod built_in;
-pub mod digests;
 pub mod download;
 pub mod folder;
 pub mod hub;
-pub mod settings;
 pub mod source;
 #[cfg(test)]
 mod tiny;
 
-pub use settings::Settings;
 pub use source::{BadSource, Source};
+pub use weights::hub::Settings;
 
 use engine::manifest::Manifest;
 use folder::FolderError;
-use hub::HubError;
+use hub::DownloadError;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use types::ModelName;
@@ -48,7 +46,7 @@ pub enum Progress {
 #[derive(Debug, thiserror::Error)]
 pub enum FindError {
     #[error(transparent)]
-    Hub(#[from] HubError),
+    Hub(#[from] DownloadError),
     #[error(transparent)]
     Folder(#[from] FolderError),
 }

@@ -8,12 +8,11 @@
 //! .locks/models--OWNER--NAME/ETAG.lock             held during the download
 //! ```
 
-use super::HubError;
-use super::download::FileAt;
-use crate::source::is_commit;
+use super::DownloadError;
 use std::fs::{File, TryLockError, create_dir_all};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use weights::hub::{FileAt, is_commit};
 
 /// The part of the cache for one model.
 pub struct Cache {
@@ -49,7 +48,7 @@ impl Cache {
     }
 
     /// Creates the folders, and saves the commit of the revision.
-    pub fn prepare(&self, revision: &str, commit: &str) -> Result<(), HubError> {
+    pub fn prepare(&self, revision: &str, commit: &str) -> Result<(), DownloadError> {
         let failed = |path: &Path| {
             let path = path.to_owned();
             |source| self.storage(path, source)
@@ -80,7 +79,7 @@ impl Cache {
     }
 
     /// Links a downloaded file into the snapshot.
-    pub fn link(&self, file: &FileAt) -> Result<(), HubError> {
+    pub fn link(&self, file: &FileAt) -> Result<(), DownloadError> {
         let path = self.snapshot(&file.commit).join(&file.name);
         let target = Path::new("../../blobs").join(&file.etag);
         if path.exists() {
@@ -112,7 +111,7 @@ impl Cache {
     }
 
     /// Does not start a download that cannot fit on the disk.
-    pub fn expect_room(&self, files: &[FileAt]) -> Result<(), HubError> {
+    pub fn expect_room(&self, files: &[FileAt]) -> Result<(), DownloadError> {
         let missing = files.iter().filter(|file| !self.blob(&file.etag).exists());
         let needed = missing
             .map(|file| {
@@ -120,18 +119,18 @@ impl Cache {
             })
             .fold(0, u64::saturating_add);
         match self.free() {
-            Some(free) if free < needed => Err(HubError::NoRoom { folder: self.root(), needed, free }),
+            Some(free) if free < needed => Err(DownloadError::NoRoom { folder: self.root(), needed, free }),
             _ => Ok(()),
         }
     }
 
     /// Turns a failed write into an error that names the cause.
-    pub fn storage(&self, path: PathBuf, source: io::Error) -> HubError {
+    pub fn storage(&self, path: PathBuf, source: io::Error) -> DownloadError {
         match source.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-                HubError::Full { folder: self.root(), free: self.free().unwrap_or(0) }
+                DownloadError::Full { folder: self.root(), free: self.free().unwrap_or(0) }
             }
-            _ => HubError::Storage { path, source },
+            _ => DownloadError::Storage { path, source },
         }
     }
 

@@ -1,28 +1,17 @@
 //! Downloads one file: continues an earlier attempt, hashes on the way, and publishes the file only when it is
 //! complete.
 
-use super::HubError;
+use super::DownloadError;
 use super::cache::Cache;
-use super::http::{Http, root};
 use crate::Progress;
-use crate::digests::Digests;
 use http::header::CONTENT_RANGE;
-use reqwest::{Response, StatusCode, Url};
+use reqwest::{Response, StatusCode};
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256};
 use std::fs::File;
 use std::io::{Read, Seek, Write};
 use std::path::PathBuf;
-
-/// The hub's description of a file at one commit.
-#[derive(Debug, Clone)]
-pub struct FileAt {
-    pub name: String,
-    pub commit: String,
-    pub url: Url,
-    pub size: u64,
-    /// SHA-256 of a large file, Git's object id of a small one.
-    pub etag: String,
-}
+use weights::Digests;
+use weights::hub::{FileAt, Http, HubError, root};
 
 /// A partly downloaded file.
 struct Part<'a> {
@@ -38,7 +27,7 @@ struct Part<'a> {
 enum AttemptError {
     /// The next attempt continues from here.
     Cut(String),
-    ForGood(HubError),
+    ForGood(DownloadError),
 }
 
 /// Adds the file to the snapshot, and downloads it if needed.
@@ -48,15 +37,15 @@ pub async fn file(
     digests: &Digests,
     file: &FileAt,
     on_progress: &mut dyn FnMut(Progress),
-) -> Result<(), HubError> {
+) -> Result<(), DownloadError> {
     let blob = cache.blob(&file.etag);
     if !blob.exists() {
         let _lock = cache.lock(&file.etag, || on_progress(Progress::Elsewhere));
         // Another process may have downloaded it while this one waited for the lock.
         if !blob.exists() {
             fetch(http, cache, file, on_progress).await?;
-            if is_sha256(&file.etag) {
-                digests.remember(&blob, &format!("sha256:{}", file.etag));
+            if let Some(digest) = file.digest() {
+                digests.remember(&blob, digest);
             }
         }
     }
@@ -68,7 +57,7 @@ async fn fetch(
     cache: &Cache,
     file: &FileAt,
     on_progress: &mut dyn FnMut(Progress),
-) -> Result<(), HubError> {
+) -> Result<(), DownloadError> {
     let mut part = Part::open(cache, file)?;
     let mut is_fresh = part.done == 0;
     loop {
@@ -82,7 +71,7 @@ async fn fetch(
         if is_fresh {
             let _ = std::fs::remove_file(&part.path);
             let (name, expected) = (file.name.clone(), file.etag.clone());
-            return Err(HubError::Digest { name, expected, found: found.unwrap_or_default() });
+            return Err(DownloadError::Digest { name, expected, found: found.unwrap_or_default() });
         }
         is_fresh = true;
     }
@@ -90,7 +79,7 @@ async fn fetch(
 
 impl<'a> Part<'a> {
     /// Hashes what is already there.
-    fn open(cache: &'a Cache, of: &'a FileAt) -> Result<Self, HubError> {
+    fn open(cache: &'a Cache, of: &'a FileAt) -> Result<Self, DownloadError> {
         let path = cache.part(&of.etag);
         let opened = File::options().read(true).write(true).create(true).truncate(false).open(&path);
         let file = opened.map_err(|error| cache.storage(path.clone(), error))?;
@@ -110,7 +99,7 @@ impl<'a> Part<'a> {
         Ok(part)
     }
 
-    fn restart(&mut self) -> Result<(), HubError> {
+    fn restart(&mut self) -> Result<(), DownloadError> {
         let emptied = self.file.set_len(0).and_then(|()| self.file.rewind());
         emptied.map_err(|error| self.cache.storage(self.path.clone(), error))?;
         (self.done, self.digest) = (0, begun(self.of));
@@ -118,7 +107,11 @@ impl<'a> Part<'a> {
     }
 
     /// Downloads until all bytes are there. Attempts without progress are limited; progress resets the limit.
-    async fn fill(&mut self, http: &Http, on_progress: &mut dyn FnMut(Progress)) -> Result<(), HubError> {
+    async fn fill(
+        &mut self,
+        http: &Http,
+        on_progress: &mut dyn FnMut(Progress),
+    ) -> Result<(), DownloadError> {
         let mut in_vain = 0;
         while self.done < self.of.size {
             let before = self.done;
@@ -133,7 +126,12 @@ impl<'a> Part<'a> {
             in_vain = if self.done > before { 0 } else { in_vain + 1 };
             if in_vain == IN_VAIN_MAX {
                 let FileAt { name, size, .. } = self.of;
-                return Err(HubError::BrokeOff { name: name.clone(), done: self.done, size: *size, cause });
+                return Err(DownloadError::BrokeOff {
+                    name: name.clone(),
+                    done: self.done,
+                    size: *size,
+                    cause,
+                });
             }
             tokio::time::sleep(http.pause).await;
         }
@@ -145,10 +143,10 @@ impl<'a> Part<'a> {
         http: &Http,
         on_progress: &mut dyn FnMut(Progress),
     ) -> Result<(), AttemptError> {
-        let answer = http.get(&self.of.url, self.done).await;
+        let answer = http.get(&self.of.url, self.done, None).await;
         let mut answer = answer.map_err(|error| match error {
             HubError::Unreachable { cause, .. } => AttemptError::Cut(cause),
-            other => AttemptError::ForGood(other),
+            other => AttemptError::ForGood(other.into()),
         })?;
         self.agree(&answer)?;
         let total = self.of.size;
@@ -201,14 +199,14 @@ impl<'a> Part<'a> {
     }
 
     /// Synced first, so that a file that exists is complete even after a power cut.
-    fn finish(self) -> Result<(), HubError> {
+    fn finish(self) -> Result<(), DownloadError> {
         let kept =
             self.file.sync_all().and_then(|()| std::fs::rename(&self.path, self.cache.blob(&self.of.etag)));
         kept.map_err(|error| self.cache.storage(self.path.clone(), error))
     }
 
-    fn changed(&self, problem: String) -> HubError {
-        HubError::Changed { name: self.of.name.clone(), problem }
+    fn changed(&self, problem: String) -> DownloadError {
+        HubError::Changed { name: self.of.name.clone(), problem }.into()
     }
 }
 

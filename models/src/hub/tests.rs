@@ -5,7 +5,7 @@ use crate::tiny;
 use server::{BIG, COMMIT, Server, hex};
 use std::path::Path;
 
-async fn fetched(name: &str, server: &Server, cache: &Path) -> Result<PathBuf, HubError> {
+async fn fetched(name: &str, server: &Server, cache: &Path) -> Result<PathBuf, DownloadError> {
     let model = name.parse().unwrap();
     fetch(&model, &server.settings(cache), &mut |_| ()).await.map(|(folder, _)| folder)
 }
@@ -66,7 +66,7 @@ async fn downloads_of_other_clients_work_offline() {
         assert_eq!(pinned.to_string(), format!("owner/tiny@{COMMIT}"));
     }
     let other = fetch(&"owner/other".parse().unwrap(), &settings, &mut |_| ()).await;
-    assert!(matches!(other, Err(HubError::Offline { .. })));
+    assert!(matches!(other, Err(DownloadError::Hub(HubError::Offline { .. }))));
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn an_interrupted_download_continues() {
     std::fs::write(part(here.path()), &tiny::files().pop().unwrap().1[..100]).unwrap();
     server.hub().cut = Some(0);
     let error = fetched("owner/tiny", &server, here.path()).await.unwrap_err();
-    assert!(matches!(error, HubError::BrokeOff { done: 100, .. }), "{error}");
+    assert!(matches!(error, DownloadError::BrokeOff { done: 100, .. }), "{error}");
     server.hub().cut = None;
     server.hub().log.clear();
     fetched("owner/tiny", &server, here.path()).await.unwrap();
@@ -117,7 +117,7 @@ async fn only_content_with_the_right_digest_gets_into_the_cache() {
     server.hub().commit = Some("89abcdef0123456789abcdef0123456789abcdef");
     let here = tempfile::tempdir().unwrap();
     let error = fetched("owner/tiny", &server, here.path()).await.unwrap_err();
-    assert!(matches!(error, HubError::Changed { .. }), "{error}");
+    assert!(matches!(error, DownloadError::Hub(HubError::Changed { .. })), "{error}");
 }
 
 #[tokio::test]
@@ -145,7 +145,10 @@ async fn unsupported_models_are_refused_before_their_weights_are_downloaded() {
     let (server, here) = (Server::start(files), tempfile::tempdir().unwrap());
     let error = fetched("owner/tiny", &server, here.path()).await.unwrap_err();
     let cause = std::error::Error::source(&error).unwrap().to_string();
-    assert!(matches!(error, HubError::Unsupported { .. }) && cause.contains("qwen2"), "{error}: {cause}");
+    assert!(
+        matches!(error, DownloadError::Unsupported { .. }) && cause.contains("qwen2"),
+        "{error}: {cause}"
+    );
     assert!(!server.hub().requests().iter().any(|request| request.contains(BIG)));
 }
 
@@ -177,10 +180,10 @@ async fn a_full_disk_is_noticed_before_and_during_the_download() {
     let (server, here) = (Server::start(tiny::files()), tempfile::tempdir().unwrap());
     server.hub().size = Some(1 << 60);
     let error = fetched("owner/tiny", &server, here.path()).await.unwrap_err();
-    assert!(matches!(error, HubError::NoRoom { needed, .. } if needed == 1 << 60), "{error}");
+    assert!(matches!(error, DownloadError::NoRoom { needed, .. } if needed == 1 << 60), "{error}");
     assert!(!server.hub().requests().iter().any(|request| request.contains("/storage")));
 
     let cache = Cache::of(here.path(), "owner/tiny");
     let full = cache.storage(PathBuf::new(), std::io::ErrorKind::StorageFull.into());
-    assert!(matches!(full, HubError::Full { .. }), "{full}");
+    assert!(matches!(full, DownloadError::Full { .. }), "{full}");
 }

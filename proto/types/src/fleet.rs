@@ -6,6 +6,7 @@
 
 use crate::evidence::Batch;
 use crate::{BaseUrl, Engine, ModelName, ModelVersion, NodeKey, NodeName, Priority, RegionName};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +29,48 @@ pub struct Inventory {
     /// The agent is stopping.
     pub is_draining: bool,
     pub replicas: Vec<ReplicaReport>,
+    /// The versions whose files it waits for, and those that it has prefetched.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fetches: Vec<Fetch>,
+}
+
+/// How far a node is with the files of a version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Fetch {
+    pub model: ModelName,
+    pub version: ModelVersion,
+    /// The version's name, or else the start of its digest.
+    pub label: String,
+    pub state: FetchState,
+    pub done_bytes: u64,
+    pub total_bytes: u64,
+    /// Its progress in words, or why it fails.
+    pub detail: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum FetchState {
+    /// All files are there, and match their digests.
+    Ready,
+    /// The node keeps trying.
+    Failed,
+    #[serde(other)]
+    Fetching,
+}
+
+crate::text_enum! { FetchState {
+    Ready: "ready",
+    Failed: "failed",
+    Fetching: "fetching",
+} }
+
+/// A fetch as operators see it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeFetch {
+    pub node: NodeKey,
+    #[serde(flatten)]
+    pub fetch: Fetch,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,7 +1,7 @@
 //! A hub with one model on loopback that answers like Hugging Face: it sends small files itself and redirects to
 //! another host for large ones.
 
-use crate::settings::Settings;
+use crate::Settings;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};

@@ -1,15 +1,26 @@
 //! One request to the hub: redirects, timeouts, and what the headers say about a file.
 
-use super::HubError;
-use super::download::FileAt;
 use super::error::FailedRequest;
-use crate::settings::Settings;
-use crate::source::{HubModel, is_commit};
+use super::model::is_plain;
+use super::{HubError, HubModel, Settings, is_commit};
 use http::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_LENGTH, ETAG, LOCATION, RANGE};
 use http::{HeaderMap, HeaderValue, Method};
 use reqwest::{Client, Response, Url};
+use serde::Deserialize;
 use std::error::Error;
 use std::time::Duration;
+use types::ModelVersion;
+
+/// The hub's description of a file at one commit.
+#[derive(Debug, Clone)]
+pub struct FileAt {
+    pub name: String,
+    pub commit: String,
+    pub url: Url,
+    pub size: u64,
+    /// SHA-256 of a large file, Git's object id of a small one.
+    pub etag: String,
+}
 
 pub struct Http {
     client: Client,
@@ -19,6 +30,13 @@ pub struct Http {
     answer_max: Duration,
     pub silence_max: Duration,
     pub pause: Duration,
+}
+
+impl FileAt {
+    /// The hub knows it only for large files.
+    pub fn digest(&self) -> Option<ModelVersion> {
+        format!("sha256:{}", self.etag).parse().ok()
+    }
 }
 
 impl Http {
@@ -46,15 +64,49 @@ impl Http {
         })
     }
 
-    /// The current commit of a branch or tag.
-    pub async fn commit(&self, model: &HubModel, revision: &str) -> Result<String, HubError> {
-        let name = crate::folder::CONFIG;
-        let answer = self.head(&self.url(model, revision, name)?).await?;
+    /// The current commit of a branch or tag that has the file `name`.
+    pub async fn commit(&self, model: &HubModel, revision: &str, name: &str) -> Result<String, HubError> {
+        let answer = self.head(&self.url(model, revision, name)).await?;
         if !answer.status().is_success() && !answer.status().is_redirection() {
             return Err(self.refused(model, revision, name, &answer));
         }
         let commit = text(answer.headers(), COMMIT).filter(|commit| is_commit(commit));
         commit.ok_or_else(|| self.not_a_hub(&format!("it has no commit for {revision}")))
+    }
+
+    /// The commit of a revision, and the names of all its files.
+    pub(super) async fn listing(
+        &self,
+        model: &HubModel,
+        revision: &str,
+    ) -> Result<(String, Vec<String>), HubError> {
+        #[derive(Deserialize)]
+        struct Listing {
+            sha: String,
+            siblings: Vec<Sibling>,
+        }
+        #[derive(Deserialize)]
+        struct Sibling {
+            rfilename: String,
+        }
+        let url = self.below(
+            ["api", "models"].into_iter().chain(model.name().split('/')).chain(["revision", revision]),
+        );
+        let mut answer = self.ask(&Method::GET, &url, None, self.answer_max).await?;
+        if !answer.status().is_success() {
+            return Err(self.refused(model, revision, "", &answer));
+        }
+        let (mut json, unreachable) = (Vec::new(), |cause| HubError::Unreachable { host: host(&url), cause });
+        while json.len() < LISTING_BYTES_MAX {
+            let chunk = tokio::time::timeout(self.silence_max, answer.chunk()).await;
+            let chunk = chunk.map_err(|_| unreachable("the response stalled".to_owned()))?;
+            let Some(chunk) = chunk.map_err(|error| unreachable(root(&error)))? else { break };
+            json.extend(chunk);
+        }
+        let listing = serde_json::from_slice(&json).ok().filter(|it: &Listing| is_commit(&it.sha));
+        let Listing { sha, siblings } =
+            listing.ok_or_else(|| self.not_a_hub("it does not list the model's files"))?;
+        Ok((sha, siblings.into_iter().map(|sibling| sibling.rfilename).collect()))
     }
 
     /// The hub's description of a file at a commit; none if the file does not exist.
@@ -64,7 +116,7 @@ impl Http {
         commit: &str,
         name: &str,
     ) -> Result<Option<FileAt>, HubError> {
-        let url = self.url(model, commit, name)?;
+        let url = self.url(model, commit, name);
         let answer = self.head(&url).await?;
         let headers = answer.headers();
         if !answer.status().is_success() && !answer.status().is_redirection() {
@@ -90,27 +142,31 @@ impl Http {
         Ok(Some(FileAt { name: name.to_owned(), commit: commit.to_owned(), url, size, etag }))
     }
 
-    /// The content of a file from byte `from` on, wherever it is stored.
-    pub async fn get(&self, url: &Url, from: u64) -> Result<Response, HubError> {
-        self.ask(&Method::GET, url, from, self.silence_max).await
+    /// The content of a file from byte `from` on, and up to `last` if that is given, wherever it is stored.
+    pub async fn get(&self, url: &Url, from: u64, last: Option<u64>) -> Result<Response, HubError> {
+        let range = match last {
+            Some(last) => Some(format!("bytes={from}-{last}")),
+            None => (from > 0).then(|| format!("bytes={from}-")),
+        };
+        self.ask(&Method::GET, url, range.as_deref(), self.silence_max).await
     }
 
     /// The hub's own answer, before a redirect to the storage.
     async fn head(&self, url: &Url) -> Result<Response, HubError> {
-        self.ask(&Method::HEAD, url, 0, self.answer_max).await
+        self.ask(&Method::HEAD, url, None, self.answer_max).await
     }
 
     async fn ask(
         &self,
         method: &Method,
         url: &Url,
-        from: u64,
+        range: Option<&str>,
         timeout: Duration,
     ) -> Result<Response, HubError> {
         let mut url = url.clone();
         let mut known = HeaderMap::new();
         for _ in 0..REDIRECTS_MAX {
-            let mut answer = self.ask_once(method, &url, from, timeout).await?;
+            let mut answer = self.ask_once(method, &url, range, timeout).await?;
             // The hub's description of the file is valid wherever it redirects.
             for name in [COMMIT, CONTENT, SIZE] {
                 if let Some(value) = answer.headers().get(name).or_else(|| known.get(name)).cloned() {
@@ -135,14 +191,14 @@ impl Http {
         &self,
         method: &Method,
         url: &Url,
-        from: u64,
+        range: Option<&str>,
         timeout: Duration,
     ) -> Result<Response, HubError> {
         // Without compression, sizes and ranges are those of the file.
         let mut request =
             self.client.request(method.clone(), url.clone()).header(ACCEPT_ENCODING, "identity");
-        if from > 0 {
-            request = request.header(RANGE, format!("bytes={from}-"));
+        if let Some(range) = range {
+            request = request.header(RANGE, range);
         }
         // Other hosts must not get the token; their URLs contain a signature.
         if let Some(token) = self.token.as_ref().filter(|_| self.is_hub(url)) {
@@ -155,17 +211,28 @@ impl Http {
         }
     }
 
-    fn url(&self, model: &HubModel, revision: &str, name: &str) -> Result<Url, HubError> {
-        let revision = revision.replace('/', "%2F");
-        let url = format!("{}/{}/resolve/{revision}/{name}", self.base(), model.name());
-        url.parse().map_err(|_| self.not_a_hub(&format!("{url} is not a URL")))
+    pub(super) fn url(&self, model: &HubModel, revision: &str, name: &str) -> Url {
+        self.below(model.name().split('/').chain(["resolve", revision]).chain(name.split('/')))
+    }
+
+    /// Escapes each segment, also the slashes in it.
+    fn below<'a>(&self, segments: impl Iterator<Item = &'a str>) -> Url {
+        let mut url = self.endpoint.clone();
+        url.path_segments_mut().expect("HTTP URLs have a path").pop_if_empty().extend(segments);
+        url
     }
 
     fn is_hub(&self, url: &Url) -> bool {
         url.origin() == self.endpoint.origin()
     }
 
-    fn refused(&self, model: &HubModel, revision: &str, name: &str, answer: &Response) -> HubError {
+    pub(super) fn refused(
+        &self,
+        model: &HubModel,
+        revision: &str,
+        name: &str,
+        answer: &Response,
+    ) -> HubError {
         let (endpoint, host) = (self.base(), host(&self.endpoint));
         let asked = FailedRequest { model, revision, name, endpoint: &endpoint, host: &host };
         HubError::refused(&asked, answer.status(), answer.headers())
@@ -186,7 +253,7 @@ fn text(headers: &HeaderMap, name: &str) -> Option<String> {
 
 /// It becomes a file name, so it must be safe.
 fn is_name(etag: &str) -> bool {
-    (1..=ETAG_MAX).contains(&etag.len()) && engine::manifest::is_plain(etag)
+    etag.len() <= ETAG_MAX && is_plain(etag)
 }
 
 fn is_http(url: &Url) -> bool {
@@ -213,3 +280,5 @@ const SIZE: &str = "x-linked-size";
 /// A renamed model, its storage, and some reserve.
 const REDIRECTS_MAX: usize = 8;
 const ETAG_MAX: usize = 128;
+/// A model with a hundred thousand files.
+const LISTING_BYTES_MAX: usize = 16 << 20;

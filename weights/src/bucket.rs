@@ -1,0 +1,94 @@
+//! A directory in S3, Google Cloud Storage or Azure Blob Storage. Credentials come from the environment.
+
+#[cfg(feature = "buckets")]
+mod objects;
+
+use crate::origin::BadOrigin;
+use crate::source::{Source, SourceError};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use types::intent::Version;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Bucket {
+    cloud: Cloud,
+    name: String,
+    /// Without slashes at its ends.
+    prefix: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Cloud {
+    Aws,
+    Google,
+    Azure,
+}
+
+/// The sizes of files, by their names.
+pub(crate) type Sizes = BTreeMap<String, u64>;
+
+impl Bucket {
+    pub(crate) fn parse(scheme: &str, rest: &str) -> Result<Self, BadOrigin> {
+        let cloud = [Cloud::Aws, Cloud::Google, Cloud::Azure].into_iter().find(|it| it.scheme() == scheme);
+        let cloud = cloud.ok_or(BadOrigin::Scheme)?;
+        let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let prefix = prefix.trim_end_matches('/');
+        let is_name = name.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+        if !is_name || !(prefix.is_empty() || prefix.split('/').all(Version::is_file_name)) {
+            return Err(BadOrigin::Bucket(cloud.scheme()));
+        }
+        Ok(Self { cloud, name: name.to_owned(), prefix: prefix.to_owned() })
+    }
+}
+
+#[cfg(feature = "buckets")]
+impl Bucket {
+    pub(crate) fn open(&self) -> Result<Arc<dyn Source>, SourceError> {
+        Ok(Arc::new(objects::Objects::open(self)?))
+    }
+
+    /// If it names one file, it becomes the directory of that.
+    pub(crate) async fn list(&mut self) -> Result<Sizes, SourceError> {
+        let objects = objects::Objects::open(self)?;
+        let sizes = objects.list().await?;
+        if !sizes.is_empty() || self.prefix.is_empty() {
+            return Ok(sizes);
+        }
+        let (directory, name) = self.prefix.rsplit_once('/').unwrap_or(("", &self.prefix));
+        let sizes = Sizes::from([(name.to_owned(), objects.size_of_prefix().await?)]);
+        self.prefix = directory.to_owned();
+        Ok(sizes)
+    }
+}
+
+#[cfg(not(feature = "buckets"))]
+impl Bucket {
+    pub(crate) fn open(&self) -> Result<Arc<dyn Source>, SourceError> {
+        Err(SourceError::Lasting(
+            "this build cannot read buckets; build it with the feature `buckets`".to_owned(),
+        ))
+    }
+
+    pub(crate) async fn list(&mut self) -> Result<Sizes, SourceError> {
+        self.open().map(|_| Sizes::new())
+    }
+}
+
+impl fmt::Display for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let slash = if self.prefix.is_empty() { "" } else { "/" };
+        write!(f, "{}://{}{slash}{}", self.cloud.scheme(), self.name, self.prefix)
+    }
+}
+
+impl Cloud {
+    fn scheme(self) -> &'static str {
+        match self {
+            Self::Aws => "s3",
+            Self::Google => "gs",
+            Self::Azure => "az",
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Reads a bucket with `object_store`.
+
+use super::{Bucket, Cloud, Sizes};
+use crate::listing::LISTED_MAX;
+use crate::source::{Chunks, STALL, Source, SourceError};
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, TryStreamExt};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::path::Path;
+use object_store::{BackoffConfig, Error, GetOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use outbound::buckets::{self, Connector};
+use std::ops::Range;
+use std::time::Duration;
+use tokio::time::timeout;
+use types::intent::ModelFile;
+
+pub(super) struct Objects {
+    store: Box<dyn ObjectStore>,
+    prefix: Path,
+}
+
+impl Objects {
+    pub(super) fn open(bucket: &Bucket) -> Result<Self, SourceError> {
+        let unusable = |error: Error| SourceError::Lasting(error.to_string());
+        let prefix = Path::parse(&bucket.prefix).map_err(|error| unusable(error.into()))?;
+        Ok(Self { store: connect(bucket).map_err(unusable)?, prefix })
+    }
+
+    pub(super) async fn list(&self) -> Result<Sizes, SourceError> {
+        let (mut listed, mut sizes) = (self.store.list(Some(&self.prefix)), Sizes::new());
+        while let Some(object) = in_time(listed.try_next()).await? {
+            let parts = object.location.prefix_match(&self.prefix).into_iter().flatten();
+            sizes.insert(
+                parts.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/"),
+                object.size,
+            );
+            if sizes.len() > LISTED_MAX {
+                return Err(SourceError::Lasting(format!("it has more than {LISTED_MAX} files")));
+            }
+        }
+        // Consoles create an empty object for each directory.
+        let names: Vec<String> = sizes.keys().cloned().collect();
+        for name in &names {
+            for (end, _) in name.match_indices('/') {
+                sizes.remove(&name[..end]);
+            }
+        }
+        sizes.remove("");
+        Ok(sizes)
+    }
+
+    pub(super) async fn size_of_prefix(&self) -> Result<u64, SourceError> {
+        Ok(in_time(self.store.head(&self.prefix)).await?.size)
+    }
+
+    async fn get(&self, name: &str, file: ModelFile, range: Range<u64>) -> Result<Chunks, SourceError> {
+        let path = Path::parse(format!("{}/{name}", self.prefix)).map_err(|error| failed(error.into()))?;
+        let options = GetOptions { range: Some(range.into()), ..GetOptions::default() };
+        let object = self.store.get_opts(&path, options).await.map_err(failed)?;
+        if object.meta.size != file.bytes {
+            return Err(SourceError::changed(object.meta.size, file));
+        }
+        Ok(object.into_stream().map_err(failed).boxed())
+    }
+}
+
+impl Source for Objects {
+    fn read<'a>(
+        &'a self,
+        name: &'a str,
+        file: ModelFile,
+        range: Range<u64>,
+    ) -> BoxFuture<'a, Result<Chunks, SourceError>> {
+        Box::pin(self.get(name, file, range))
+    }
+}
+
+fn connect(Bucket { cloud, name, .. }: &Bucket) -> Result<Box<dyn ObjectStore>, Error> {
+    Ok(match cloud {
+        Cloud::Aws => Box::new(buckets::s3(name)?.with_retry(RETRY).build()?),
+        Cloud::Google => {
+            let metadata =
+                std::env::var("GCE_METADATA_HOST").unwrap_or_else(|_| "metadata.google.internal".to_owned());
+            let connector = Connector::new("GCS", [format!("http://{metadata}")])?;
+            let google = GoogleCloudStorageBuilder::from_env().with_bucket_name(name);
+            Box::new(google.with_retry(RETRY).with_http_connector(connector).build()?)
+        }
+        Cloud::Azure => {
+            let azure = MicrosoftAzureBuilder::from_env().with_container_name(name);
+            let connector = Connector::new("Azure", azure.get_config_value(&AzureConfigKey::MsiEndpoint))?;
+            Box::new(azure.with_retry(RETRY).with_http_connector(connector).build()?)
+        }
+    })
+}
+
+async fn in_time<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, SourceError> {
+    let stalled = |_| SourceError::Passing(format!("no response within {} s", STALL.as_secs()));
+    timeout(STALL, request).await.map_err(stalled)?.map_err(failed)
+}
+
+fn failed(error: Error) -> SourceError {
+    // It may quote a whole response, and goes into each report of a node.
+    let text = || error.to_string().chars().filter(|letter| !letter.is_control()).take(SHOWN_MAX).collect();
+    match error {
+        Error::NotFound { .. } => SourceError::Lasting("not found".to_owned()),
+        Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => {
+            SourceError::Lasting("access denied; check the credentials in the environment".to_owned())
+        }
+        _ => SourceError::Passing(text()),
+    }
+}
+
+/// Few retries, since the reader tries again itself.
+const RETRY: RetryConfig = RetryConfig {
+    backoff: BackoffConfig {
+        init_backoff: Duration::from_millis(100),
+        max_backoff: Duration::from_secs(1),
+        base: 2.0,
+    },
+    max_retries: 2,
+    retry_timeout: Duration::from_secs(20),
+};
+const SHOWN_MAX: usize = 400;
