@@ -7,7 +7,7 @@ use ::region_agent::{Config, File};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use types::{Engine, NodeName, ZoneName};
+use types::{NodeName, ZoneName};
 
 /// The file of an agent with the defaults, which may start the usual stock engines. `voters` are nearest first.
 pub fn file(
@@ -34,6 +34,8 @@ pub fn file(
         handover: None,
         program: None,
         commands: usual_commands(),
+        weights: None,
+        weights_gib: None,
         labels: BTreeMap::new(),
         control_plane: voters.iter().map(Voter::listed).collect(),
         dial_map,
@@ -54,6 +56,8 @@ pub fn settings() -> Vec<Setting> {
             ("handover", "\"/run/rhumb/region-agent.sock\""),
             ("program", "\"/usr/bin/rhumb\""),
             ("commands", COMMANDS),
+            ("weights", "\"/mnt/nvme/rhumb\""),
+            ("weights_gib", "2000"),
             ("labels", r#"{ fabric = "infiniband" }"#),
             DIAL_MAP,
         ],
@@ -62,7 +66,7 @@ pub fn settings() -> Vec<Setting> {
 }
 
 /// The commands for stock engines that are on `PATH`.
-fn usual_commands() -> BTreeMap<Engine, Vec<String>> {
+fn usual_commands() -> BTreeMap<String, Vec<String>> {
     let value: toml::Value = COMMANDS.parse().expect("the example is TOML");
     value.try_into().expect("the example is valid")
 }

@@ -118,6 +118,8 @@ fn agents() -> [::region_agent::File; 2] {
     let most = ::region_agent::File {
         handover: Some("/run/rhumb/region-agent.sock".into()),
         program: Some("/usr/bin/rhumb".into()),
+        weights: Some("/mnt/nvme/rhumb".into()),
+        weights_gib: Some(2000),
         labels: [("fabric".to_owned(), "infiniband".to_owned())].into(),
         ..file(dial_map())
     };
@@ -182,7 +184,7 @@ fn each_optional_setting_can_be_uncommented() {
             switched_on(&control_planes[at], &control_plane::settings()),
         ]
     };
-    assert_eq!(off(0), [12, 4, 7]);
+    assert_eq!(off(0), [12, 6, 7]);
     assert_eq!(off(1), [0, 0, 0]);
 }
 

@@ -106,6 +106,10 @@ const TABLE: &[Rule] = &[
     rule("Quota/Exchange", &[Role::Edge, Role::ControlPlane], None),
     rule("Responses/Keep", EDGES, None),
     rule("Responses/Fetch", EDGES, None),
+    rule("Uploads/Append", NONE, Some(Operator)),
+    // Only agents serve it.
+    rule("Files/Find", NONE, None),
+    rule("Files/Read", &[Role::RegionAgent], None),
     rule("Identity/Renew", ALL, Some(Viewer)),
     // Only for the edge in the certificate.
     rule("Metering/RollUp", EDGES, None),

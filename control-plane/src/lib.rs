@@ -9,6 +9,7 @@
 //! - [`fleet`]: reports for the planner, and what it decides
 //! - [`quota`](mod@quota): credit for limits
 //! - [`usage`]: roll-ups from edges, queries from operators
+//! - [`uploads`]: files of models, from operators for agents
 //! - [`access`]: hosts, operators and the audit log; [`join`] receives those without a certificate
 //! - [`renew`]: signs new certificates
 //! - [`processes`]: lets operators reach what runs on hosts
@@ -49,6 +50,7 @@ mod responses;
 mod restored;
 mod servers;
 mod signal;
+mod uploads;
 mod usage;
 mod watch;
 
@@ -269,6 +271,8 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         jobs: jobs.clone(),
     };
     let responses = responses::Responses::new(raft.clone(), config.region.clone(), metrics.clone());
+    let uploads = uploads::Uploads::new(&config.data, raft.clone(), guard.clone());
+    let (uploading, files) = uploads.services();
     let voters = Service::server([raft.group(), metering.group()]);
     let routes = Routes::new(voters.max_decoding_message_size(RAFT_BYTES_MAX))
         .add_service(intent.service())
@@ -281,6 +285,8 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         .add_service(fleet.service())
         .add_service(servers::Servers::default().service())
         .add_service(responses.service())
+        .add_service(uploading)
+        .add_service(files)
         .add_service(quota.service())
         .add_service(renew.service())
         .prepare();
@@ -304,6 +310,7 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         missing_voters::watch(raft.clone()).boxed(),
         signal::follow_peers(others.clone(), dialer.clone(), signal.clone()).boxed(),
         responses.keep_sweeping().boxed(),
+        uploads.keep_sweeping().boxed(),
         renew::follow_trust(raft.clone(), identity.clone()).boxed(),
         renew::watch_expiry(identity.clone()).boxed(),
         renew.keep_authority(identity.clone(), dialer.clone(), others).boxed(),

@@ -8,6 +8,7 @@
 
 pub mod bad;
 pub mod edges;
+pub mod files;
 pub mod json;
 pub mod limit_id;
 pub mod resource;

@@ -2,6 +2,7 @@
 
 use crate::admin::Pages;
 use crate::config::Config;
+use crate::files::Region;
 use crate::ingress::Ingress;
 use crate::inventory::Reporter;
 use crate::node::Node;
@@ -83,6 +84,10 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
         .map_err(|source| StartError::Intent { dir: config.data.clone(), source })?;
     info!(region = %config.region, zone = %config.zone, node = %config.node, ingress = %config.ingress, "region agent started");
 
+    let dialer = Dialer::new(identity.clone()).through(config.dial_map.clone());
+    let voters = VoterList::open(config.control_plane.clone(), &config.data);
+    let region = Region { desired: intent.desired.clone(), dialer: dialer.clone(), voters: voters.clone() };
+    let prefetch = node.files.open(&config, node.metrics.weights.clone(), region);
     let launcher =
         Launcher { program: config.program.clone(), logs: config.logs.clone(), processes: processes.clone() };
     let replicas = Replicas::new(Options {
@@ -105,8 +110,7 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
 
     let close = CancellationToken::new();
     let clients = TaskTracker::new();
-    let dialer = Dialer::new(identity.clone()).through(config.dial_map.clone());
-    let voters = VoterList::open(config.control_plane.clone(), &config.data);
+    clients.spawn(close.clone().run_until_cancelled_owned(prefetch));
     clients.spawn(voters.clone().keep_current(dialer.clone(), close.clone()));
     clients.spawn(follower.run(dialer.clone(), voters.clone(), close.clone()));
     let report = report_of(config.node_key(), node.clone());
@@ -171,6 +175,7 @@ async fn until_adopted(pages: &Pages) -> Result<(), HandoverError> {
     let is_starting = || {
         pages.replicas.borrow().by_number.values().any(|replica| replica.stage != Stage::Serving)
             || pages.node.servers.pages().iter().any(ServerPage::is_loading)
+            || pages.node.files.store().is_some_and(|store| store.is_waiting())
     };
     for _ in 0..ADOPTION_CHECKS {
         tokio::time::sleep(ADOPTION_PAUSE).await;

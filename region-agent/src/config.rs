@@ -7,7 +7,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
-use types::{DialMap, Engine, NodeKey, NodeName, RegionName, ZoneName};
+use types::{DialMap, Engine, EngineRelease, NodeKey, NodeName, RegionName, ZoneName};
 
 /// `region-agent.toml`. Operators read the comments of these fields in the file that `rhumb config` prints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,9 +52,18 @@ pub struct File {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<PathBuf>,
     /// The stock engines that this host may start, and the command for each. Nodes of these kinds add their `args` and
-    /// `env`, by which an operator of the cluster can run any code as this agent's user.
+    /// `env`, by which an operator of the cluster can run any code as this agent's user. An entry such as `vllm@0.12`
+    /// is for versions that name this release; releases before cluster version 8 reject it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub commands: BTreeMap<Engine, Vec<String>>,
+    pub commands: BTreeMap<String, Vec<String>>,
+    /// Directory for the files of models that this node fetches; `weights` in `data` if absent. Releases before cluster
+    /// version 8 reject this setting and the next.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weights: Option<PathBuf>,
+    /// The most that this directory may hold; 80 % of its disk if absent. Set it if others need the disk, and see
+    /// `rhumb_agent_weights_cache_bytes`. 1 to 1000000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weights_gib: Option<u64>,
     /// What deployments can ask for in `needs.labels`, such as an interconnect or a kind of contract. Releases before
     /// cluster version 7 reject this setting.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -83,8 +92,10 @@ pub struct Config {
     pub drain: Duration,
     pub handover: Option<PathBuf>,
     pub program: PathBuf,
-    /// Program and first arguments.
-    pub commands: BTreeMap<Engine, Vec<String>>,
+    /// Program and first arguments, by `KIND` or `KIND@RELEASE`.
+    pub commands: BTreeMap<String, Vec<String>>,
+    pub weights: PathBuf,
+    pub weights_bytes: Option<u64>,
     pub labels: BTreeMap<String, String>,
 }
 
@@ -124,8 +135,9 @@ impl TryFrom<File> for Config {
         check.range("queue_max", file.queue_max as u64, 1, QUEUE_MAX);
         check.range("drain_seconds", file.drain_seconds, 0, DRAIN_SECONDS_MAX);
         let program = check.program(file.program);
-        for (engine, _) in file.commands.iter().filter(|(_, command)| command.is_empty()) {
-            check.problem(format!("commands.{engine}"), "must name a program");
+        file.commands.iter().for_each(|(entry, command)| check.command(entry, command));
+        if let Some(gib) = file.weights_gib {
+            check.range("weights_gib", gib, 1, WEIGHTS_GIB_MAX);
         }
         if file.labels.iter().map(|(name, value)| name.len() + value.len() + 1).sum::<usize>()
             > LABEL_BYTES_MAX
@@ -147,6 +159,8 @@ impl TryFrom<File> for Config {
                 admin: file.admin,
                 identity: file.identity,
                 logs: file.logs,
+                weights: file.weights.unwrap_or_else(|| file.data.join("weights")),
+                weights_bytes: file.weights_gib.map(|gib| gib << 30),
                 data: file.data,
                 control_plane: file.control_plane,
                 dial_map: file.dial_map,
@@ -190,6 +204,18 @@ impl Check {
                 );
                 None
             }
+        }
+    }
+
+    fn command(&mut self, entry: &str, command: &[String]) {
+        let (kind, release) = entry.split_once('@').map_or((entry, None), |(kind, it)| (kind, Some(it)));
+        if kind.parse::<Engine>().is_err() || release.is_some_and(|it| it.parse::<EngineRelease>().is_err()) {
+            self.problem(
+                format!("commands.{entry}"),
+                "must be vllm, sglang or llama.cpp, or one of them with @RELEASE",
+            );
+        } else if command.is_empty() {
+            self.problem(format!("commands.{entry}"), "must name a program");
         }
     }
 
@@ -256,6 +282,8 @@ fn drain_seconds() -> u64 {
 /// In a longer queue, the last requests would wait longer than any deadline.
 const QUEUE_MAX: u64 = 65_536;
 const DRAIN_SECONDS_MAX: u64 = 24 * 3600;
+/// A petabyte.
+const WEIGHTS_GIB_MAX: u64 = 1_000_000;
 /// They are in each report.
 const LABEL_BYTES_MAX: usize = 4_096;
 /// More than any host has accelerators.
@@ -316,6 +344,16 @@ mod tests {
             let error = toml::from_str::<File>(&WRITTEN.replacen(good, bad, 1)).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
+    }
+
+    #[test]
+    fn commands_are_for_engines_and_their_releases() {
+        let commands =
+            "[commands]\nvllm = ['a']\n'vllm@0.12' = ['b']\n'vllm@' = ['c']\n'vlm@1' = ['d']\nsglang = []";
+        assert_eq!(
+            fields(&format!("{WRITTEN}{commands}")),
+            ["commands.sglang", "commands.vllm@", "commands.vlm@1"]
+        );
     }
 
     #[test]

@@ -1,5 +1,7 @@
-//! Accepts requests from the edges of this cluster, over HTTP/2 with mutual TLS.
+//! Accepts requests from the edges of this cluster, over HTTP/2 with mutual TLS. Its other agents may only copy
+//! [files](crate::files).
 
+use crate::files;
 use crate::forward::forward;
 use crate::forward::headers::RequestHeaders;
 use crate::forward::refusal::{Refusal, visible};
@@ -34,7 +36,7 @@ impl Ingress {
     }
 
     pub(crate) fn on(listener: TcpListener, identity: &Arc<Live>, node: Arc<Node>) -> Self {
-        Self { listener, server: Server::new(identity, &[Role::Edge], BOUNDS), node }
+        Self { listener, server: Server::new(identity, &[Role::Edge, Role::RegionAgent], BOUNDS), node }
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -48,11 +50,15 @@ impl Ingress {
 }
 
 impl Service for Node {
-    type Body = Either<Either<Full<Bytes>, Relay>, proxy::Body>;
+    type Body = Either<Either<Full<Bytes>, Relay>, Either<proxy::Body, tonic::body::Body>>;
 
-    async fn answer(self: Arc<Self>, _: Arc<Peer>, request: Request<Incoming>) -> Response<Self::Body> {
+    async fn answer(self: Arc<Self>, peer: Arc<Peer>, request: Request<Incoming>) -> Response<Self::Body> {
+        if peer.subject.name.role != Role::Edge {
+            let response = Box::pin(files::service::answer(self.files.store(), request)).await;
+            return response.map(|body| Either::Right(Either::Right(body)));
+        }
         match request.uri().path().starts_with(header::SERVERS_PATH) {
-            true => proxy::pass_on(&self, request).await.map(Either::Right),
+            true => proxy::pass_on(&self, request).await.map(|body| Either::Right(Either::Left(body))),
             false => answer(&self, request).await.map(Either::Left),
         }
     }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use types::fleet::{Inventory, Occupancy, Phase, ReplicaReport};
-use types::{Condition, NodeName};
+use types::{Condition, ModelVersion, NodeName};
 
 #[derive(Clone)]
 pub(crate) struct Reporter {
@@ -32,7 +32,8 @@ impl Reporter {
     ) -> Self {
         let memory = nix::sys::sysinfo::sysinfo().map_or(0, |info| info.ram_total());
         let host = Inventory {
-            engines: config.commands.keys().copied().collect(),
+            engines: config.commands.keys().filter_map(|entry| entry.parse().ok()).collect(),
+            releases: config.commands.keys().filter(|entry| entry.contains('@')).cloned().collect(),
             labels: config.labels.clone(),
             memory_gib: u32::try_from(memory.div_ceil(1 << 30)).unwrap_or(u32::MAX),
             ..Inventory::default()
@@ -61,22 +62,31 @@ impl Reporter {
         let desired = self.desired.borrow().clone()?;
         let (reading, statuses) = (self.node.gpus.reading(), self.node.planned.statuses());
         let mut replicas = self.built_in(&desired, &statuses);
-        let stock =
-            desired.planned.iter().filter(|(_, it)| matches!(it.work, Work::Stock(_))).map(|(name, _)| name);
-        for name in stock.chain(desired.servers.keys()) {
-            replicas.push(of_server(
-                name,
-                self.node.servers.get(name.as_str()).as_deref(),
-                statuses.get(name),
-            ));
+        let stock = desired.planned.iter().filter_map(|(name, it)| match &it.work {
+            Work::Stock(stock) => Some((name, Some(stock.version))),
+            Work::BuiltIn(_) => None,
+        });
+        for (name, version) in stock.chain(desired.servers.keys().map(|name| (name, None))) {
+            let (server, status) = (self.node.servers.get(name.as_str()), statuses.get(name));
+            let awaited = version.filter(|_| server.is_none() && status.is_some_and(Status::runs));
+            replicas.push(self.with_fetch(of_server(name, server.as_deref(), status), awaited));
         }
         Some(Inventory {
             gpus: self.node.gpus.reports(&reading),
             gpu_problem: reading.problem,
             is_draining: self.node.slots.is_draining(),
             replicas,
+            fetches: self.node.files.store().map(|store| store.fetches()).unwrap_or_default(),
             ..self.host.borrow().clone()
         })
+    }
+
+    /// `awaited` is the version of a replica that is to run, and has no process.
+    fn with_fetch(&self, report: ReplicaReport, awaited: Option<ModelVersion>) -> ReplicaReport {
+        match awaited.and_then(|version| self.node.files.waits_for(version)) {
+            Some((phase, detail)) => ReplicaReport { phase, detail, ..report },
+            None => report,
+        }
     }
 
     /// Those with the same settings are interchangeable. So they get the planner's names in order, the best first.
@@ -101,7 +111,8 @@ impl Reporter {
                 queue.waiting -= queued;
                 Some(Occupancy { running, queued })
             });
-            of_engine(engine, runs, load.unwrap_or_default())
+            let awaited = (runs && engine.pid.is_none()).then_some(spec.version);
+            self.with_fetch(of_engine(engine, runs, load.unwrap_or_default()), awaited)
         };
         let mut reports = Vec::new();
         for set in &desired.replicas {

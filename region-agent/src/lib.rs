@@ -13,6 +13,7 @@
 //! Stock engines, such as vLLM, are no replicas: [`servers`] runs them, and passes requests on as they are.
 //! [`pools`] runs the replicas of both kinds that the planner has put here, on [`gpus`] that it claims, and
 //! [`inventory`] tells the planner how they are. [`processes`] of both kinds outlive an agent that is replaced.
+//! No replica starts before its [`files`] are fetched and verified.
 //!
 //! Around all of it: [`agent`] starts and stops everything, [`config`] holds the settings and [`node`] what all parts share.
 //! [`load`] is what edges learn of this node; [`admin`] and [`metrics`] are for operators.
@@ -23,6 +24,7 @@ mod config;
 mod dispatch;
 pub mod engine;
 mod engine_logs;
+mod files;
 mod forward;
 mod gpus;
 pub mod ingress;

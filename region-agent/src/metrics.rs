@@ -29,6 +29,7 @@ pub struct Metrics {
     pub engine_starts: IntCounter,
     pub engine_exits: IntCounter,
     pub probes_missed: IntCounter,
+    pub(crate) weights: weights::Metrics,
     waiting: IntGaugeVec,
     waiting_tenants: IntGaugeVec,
     running: IntGaugeVec,
@@ -137,7 +138,10 @@ impl Metrics {
                 "rhumb_agent_completion_tokens_total",
                 "Generated tokens that were relayed to edges.",
             ),
-            connections: gauge("rhumb_agent_connections", "Open connections from edges."),
+            connections: gauge(
+                "rhumb_agent_connections",
+                "Open connections from edges, and from agents that copy files.",
+            ),
             connections_refused: counters(
                 "rhumb_agent_connections_refused_total",
                 "Connections that were closed before their first request, by reason.",
@@ -178,6 +182,7 @@ impl Metrics {
                 "rhumb_agent_certificate_expiry_seconds",
                 "When this node's certificate expires, in seconds since 1970.",
             ),
+            weights: weights::Metrics::new(&registry),
             registry,
             rendering: Mutex::new(()),
         }

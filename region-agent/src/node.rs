@@ -1,5 +1,6 @@
 //! The state that all parts of one agent share.
 
+use crate::files::Files;
 use crate::gpus::Gpus;
 use crate::load;
 use crate::metrics::Metrics;
@@ -17,6 +18,7 @@ pub struct Node {
     pub(crate) servers: Servers,
     pub(crate) planned: Planned,
     pub(crate) gpus: Gpus,
+    pub(crate) files: Files,
     pub metrics: Metrics,
     /// Holds a token for each request until its answer has ended. A drain waits for them.
     pub in_flight: TaskTracker,
@@ -33,6 +35,7 @@ impl Node {
             servers: Servers::default(),
             planned: Planned::default(),
             gpus: Gpus::default(),
+            files: Files::default(),
             metrics: Metrics::new(),
             in_flight: TaskTracker::new(),
             boot: getrandom::u64().expect("the operating system has random numbers for a running process"),

@@ -1,6 +1,6 @@
 //! Reads and writes of the intent, for operators; [`metering`] reads usage, [`status`] the state of the control plane,
 //! [`members`] changes who belongs to it, and [`edges`] asks who uses a change. [`access`] is about hosts,
-//! operators and certificates, and [`processes`] reaches what runs on hosts.
+//! operators and certificates, and [`processes`] reaches what runs on hosts. [`uploads`] sends the files of models.
 
 pub mod access;
 mod delegate;
@@ -11,6 +11,7 @@ pub mod metering;
 pub mod processes;
 mod restore;
 pub mod status;
+pub mod uploads;
 
 use crate::addresses::VoterAddress;
 use crate::dial::Dialer;

@@ -76,7 +76,7 @@ pub use replicated::Replicated;
 pub use restore::{NewVoter, RestoreError, restore};
 pub use service::{Group, Service};
 pub use start::StartError;
-pub use survivor::{Survivor, SurvivorError};
+pub use survivor::{Survivor, SurvivorError, UPLOADS};
 
 /// A voter and where it is.
 #[derive(Debug, Clone, PartialEq, Eq)]

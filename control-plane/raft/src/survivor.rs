@@ -95,12 +95,18 @@ fn replay<S: Replicated>(data: &Path, folder: &Path) -> Result<(Captured<S>, u64
     Ok((machine.capture(), uncertain))
 }
 
+/// In a voter's data directory, the files of models. They may be very large, and are no part of its state.
+pub const UPLOADS: &str = "uploads";
+
 /// Copies a data directory, except for what concerns only the running process.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
         let copy = to.join(entry.file_name());
+        if entry.file_name() == UPLOADS {
+            continue;
+        }
         if entry.file_type()?.is_dir() {
             self::copy(&entry.path(), &copy)?;
         } else if !LEFT_OUT.iter().any(|name| entry.file_name() == OsStr::new(name)) {

@@ -5,8 +5,11 @@ use crate::authorise::caller;
 use identity::Role;
 use proto::v1::fleet_server::FleetServer;
 use proto::{json, v1};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
+use types::NodeKey;
+use types::fleet::{Inventory, NodeFetch};
 
 impl Fleet {
     pub(crate) fn service(&self) -> FleetServer<Self> {
@@ -42,6 +45,18 @@ impl v1::fleet_server::Fleet for Fleet {
                 let capacity = self.with_facts(planner::capacity).await;
                 json::text(&capacity.map_err(|error| Status::internal(error.to_string()))?)
             }
+            "fetches" => {
+                let of = |(node, inventory): (NodeKey, Arc<Inventory>)| {
+                    inventory
+                        .fetches
+                        .clone()
+                        .into_iter()
+                        .map(move |fetch| NodeFetch { node: node.clone(), fetch })
+                };
+                json::text(&Vec::from_iter(
+                    self.0.boards.inventories.fresh(Instant::now()).into_iter().flat_map(of),
+                ))
+            }
             "headroom" => json::text(&self.latest().headroom),
             // The others have no reports of scalers.
             "plan" if self.is_leader() => json::text(&self.latest().plans),
@@ -52,7 +67,7 @@ impl v1::fleet_server::Fleet for Fleet {
             }
             _ => {
                 return Err(Status::unimplemented(
-                    "what: must be capacity, headroom, plan, supply or rollouts",
+                    "what: must be capacity, fetches, headroom, plan, supply or rollouts",
                 ));
             }
         };

@@ -22,6 +22,7 @@ fn generated_code_is_up_to_date() {
         "responses",
         "access",
         "process",
+        "files",
     ]
     .map(|name| format!("rhumb/v1/{name}.proto"));
     check(root, &contracts, "rhumb.v1.rs", "src/v1.rs");

@@ -2,10 +2,10 @@
 
 use crate::replicas::placement::ReplicaSpec;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use types::access::Digest;
-use types::intent::{Launch, Needs, Pool, Replica, ReplicaState};
+use types::intent::{Agent, Launch, Needs, Pool, Replica, ReplicaState, Version};
 use types::{Engine, ModelName, ModelVersion, NodeName};
 
 /// A replica, or this node's process of a group.
@@ -26,31 +26,41 @@ pub struct Stock {
     pub model: ModelName,
     pub version: ModelVersion,
     pub slots: u32,
+    /// Without the path of its version's files.
     pub launch: Launch,
+    /// Its entry in `commands`, unless that is the engine's name.
+    pub program: Option<String>,
     pub needs: Needs,
     /// What the engine calls its model.
     pub served_name: String,
     pub sleeps: bool,
     /// Its place in a group; 0 gets the requests.
     pub rank: Option<usize>,
+    /// The other nodes of its group.
+    pub others: Vec<NodeName>,
 }
 
-/// `None` if the replica is not on this node, or cannot run: the planner then finds it stalled. `addresses` are those of
-/// the region's agents.
+/// `None` if the replica is not on this node, or cannot run: the planner then finds it stalled. `agents` are those of
+/// the region.
 pub(crate) fn work(
     pool: &Pool,
     replica: &Replica,
     node: &NodeName,
-    addresses: &BTreeMap<&NodeName, IpAddr>,
+    agents: &BTreeMap<NodeName, Agent>,
+    versions: &BTreeMap<ModelVersion, &Version>,
 ) -> Option<Work> {
     let rank = replica.nodes.iter().position(|name| name == node)?;
     let (spec, model) = (pool.spec(replica)?, &pool.key.model);
     let Some(mut launch) = spec.launch(model) else {
-        return ReplicaSpec::new(model, spec.version, &spec.source, &spec.engine).ok().map(Work::BuiltIn);
+        // A pool may outlive its version.
+        let removed = Version::new(spec.version, model.clone(), spec.source.clone());
+        let version = versions.get(&spec.version).copied().unwrap_or(&removed);
+        return ReplicaSpec::new(model, version, &spec.engine).ok().map(Work::BuiltIn);
     };
     let rank = (replica.nodes.len() > 1).then_some(rank);
     if let Some(rank) = rank {
-        let leader = SocketAddr::new(*addresses.get(&replica.nodes[0])?, rendezvous_port(&replica.name));
+        let leader =
+            SocketAddr::new(agents.get(&replica.nodes[0])?.ingress.ip(), rendezvous_port(&replica.name));
         launch.args.extend(group_flags(launch.engine, replica.nodes.len(), rank, leader));
     }
     let served_name = spec.engine.flag(spec.engine.name_flags()).unwrap_or(model.as_str()).to_owned();
@@ -59,10 +69,12 @@ pub(crate) fn work(
         version: spec.version,
         slots: spec.engine.slots,
         launch,
+        program: spec.engine.program(),
         needs: spec.needs.clone(),
         served_name,
         sleeps: spec.engine.sleep,
         rank,
+        others: replica.nodes.iter().filter(|name| *name != node).cloned().collect(),
     })))
 }
 

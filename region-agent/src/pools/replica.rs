@@ -1,7 +1,7 @@
 //! Runs one planned replica of a stock engine, as its orders say.
 //!
 //! ```text
-//! Stopped ──run──▶ claims and tests GPUs ──▶ Starting ──▶ Serving ──rest, stop──▶ Draining ──▶ Stopped
+//! Stopped ──run──▶ gets files, then GPUs ──▶ Starting ──▶ Serving ──rest, stop──▶ Draining ──▶ Stopped
 //!                        ▲                       │ exit       │  ▲                    │ rest
 //!                        └─────── backoff ───────┴────────────┘  └──────run────── Asleep
 //! ```
@@ -22,8 +22,9 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use types::fleet::Phase;
-use types::intent::Supervision;
-use types::{Backoff, Condition, NodeName};
+use types::intent::{Launch, Supervision};
+use types::{Backoff, Condition, ModelVersion, NodeName};
+use weights::{Lease, arguments};
 
 /// Without a sender, it stops and is forgotten. `drain` is how long its requests may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,12 +55,15 @@ impl Replica {
     pub(super) async fn run(mut self) {
         while self.until(|order| order == Order::Run).await.is_some() {
             let inherited = self.inherited.take();
-            let gpus = tokio::select! {
+            let prepared = tokio::select! {
                 biased;
                 _ = self.until(|order| order != Order::Run) => None,
-                gpus = self.claim_gpus(inherited) => Some(gpus),
+                prepared = self.prepare(inherited) => Some(prepared),
             };
-            match OptionFuture::from(gpus.map(|gpus| self.serve(gpus))).await.flatten() {
+            match OptionFuture::from(prepared.map(|(gpus, launch, files)| self.serve(gpus, launch, files)))
+                .await
+                .flatten()
+            {
                 Some(ended) => self.back_off(ended).await,
                 None => self.failures = 0,
             }
@@ -97,8 +101,64 @@ impl Replica {
         }
     }
 
-    async fn claim_gpus(&self, inherited: Option<Claim>) -> Claim {
+    /// The files come first, so that no GPU is idle during a fetch.
+    async fn prepare(&self, inherited: Option<Claim>) -> (Claim, Launch, Option<Lease>) {
         self.set_starting("");
+        let (_, fetched) = self.launch().await;
+        if fetched.is_some() && inherited.is_none() {
+            self.until_group_has_files().await;
+        }
+        let gpus = self.claim_gpus(inherited).await;
+        // Again, because the wait for GPUs may have been long.
+        let (launch, files) = self.launch().await;
+        (gpus, launch, files)
+    }
+
+    /// A process that started earlier would give up waiting for the others, and the group would never form.
+    async fn until_group_has_files(&self) {
+        let files = &self.host.node.files;
+        // Files in a `source` are in no cache.
+        let version = files.version(self.stock.version).filter(|version| version.source.is_empty());
+        let Some((store, version)) = files.store().zip(version) else { return };
+        for other in &self.stock.others {
+            self.set(Phase::Fetching, format!("it waits until {other} has the files too"));
+            store.until_peer_has(other, &version).await;
+        }
+        self.set_starting("");
+    }
+
+    /// Waits until the files of its version are verified, and adds their path to its arguments.
+    async fn launch(&self) -> (Launch, Option<Lease>) {
+        loop {
+            match self.with_files(self.stock.launch.clone()).await {
+                Ok(launch) => return launch,
+                Err(why) => self.set(Phase::Failed, why),
+            }
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+    }
+
+    async fn with_files(&self, launch: Launch) -> Result<(Launch, Option<Lease>), String> {
+        let (Stock { model, version, .. }, files) = (&*self.stock, &self.host.node.files);
+        if *version == ModelVersion::of_servers(model) {
+            return Ok((launch, None));
+        }
+        // Without the path, vLLM would serve a model of its own choice.
+        let known = files.version(*version).ok_or("its version was removed")?;
+        // Otherwise the arguments are the deployment's, and name the weights themselves.
+        if known.engine.is_none() && !launch.args.iter().any(|arg| arg.contains(arguments::FILES)) {
+            return Ok((launch, None));
+        }
+        let lease = files.provide(*version).await;
+        let directory = lease.as_ref().map(|lease| lease.directory().to_string_lossy());
+        let Some(directory) = directory.as_deref().or(known.source.strip_prefix("file://")) else {
+            return Ok((launch, None));
+        };
+        let args = arguments::complete(launch.engine, &launch.args, &known.files, directory);
+        Ok((Launch { args: args.map_err(|bad| bad.to_string())?, ..launch }, lease))
+    }
+
+    async fn claim_gpus(&self, inherited: Option<Claim>) -> Claim {
         if let Some(gpus) = inherited {
             return gpus;
         }
@@ -114,10 +174,14 @@ impl Replica {
     }
 
     /// Runs the engine once. Returns its last state, unless it was ordered to end.
-    async fn serve(&self, mut gpus: Claim) -> Option<State> {
+    async fn serve(&self, mut gpus: Claim, launch: Launch, _files: Option<Lease>) -> Option<State> {
         let Host { node, config, processes } = self.host.clone();
         let (server, stop) = (node.servers.add(&self.name), CancellationToken::new());
-        let once = Some(Once { devices: gpus.devices(), is_worker: self.is_worker() });
+        let once = Some(Once {
+            devices: gpus.devices(),
+            program: self.stock.program.clone(),
+            is_worker: self.is_worker(),
+        });
         let supervisor =
             Supervisor { node, config, processes, server: server.clone(), drain: stop.clone(), once };
         self.set_starting("");
@@ -131,7 +195,7 @@ impl Replica {
             pending::<()>().await;
         };
         tokio::select! {
-            () = supervisor.run(Supervision::Launch(self.stock.launch.clone())) => {}
+            () = supervisor.run(Supervision::Launch(launch)) => {}
             () = obey => {}
         }
         self.host.node.servers.remove(&self.name);

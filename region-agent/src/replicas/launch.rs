@@ -29,9 +29,18 @@ pub enum LaunchError {
 }
 
 impl Launcher {
+    /// Whether the previous agent has left an engine with this number, which has loaded its files already.
+    pub(crate) fn inherits(&self, number: u16) -> bool {
+        self.processes
+            .inherited()
+            .iter()
+            .any(|it| matches!(it, Purpose::Replica { number: own, .. } if *own == number))
+    }
+
     pub fn start(
         &self,
         spec: &ReplicaSpec,
+        files: &Path,
         address: SocketAddr,
         replica: &ReplicaId,
     ) -> Result<Process, LaunchError> {
@@ -41,7 +50,7 @@ impl Launcher {
         }
         let path = self.log_path(replica.number);
         let child = command(&self.program, &path, replica)
-            .args(arguments(spec, address, replica))
+            .args(arguments(spec, files, address, replica))
             .env("RHUMB_LIFELINE", "stdin")
             .stdin(Stdio::piped())
             // So that Ctrl-C at the terminal reaches only the agent, which lets its engines finish first.
@@ -76,10 +85,10 @@ pub(crate) fn command(program: impl AsRef<OsStr>, log: &Path, name: &dyn Display
     command
 }
 
-fn arguments(spec: &ReplicaSpec, address: SocketAddr, replica: &ReplicaId) -> Vec<String> {
+fn arguments(spec: &ReplicaSpec, files: &Path, address: SocketAddr, replica: &ReplicaId) -> Vec<String> {
     let mut arguments = vec!["engine".to_owned()];
     let mut push = |flag: &str, value: String| arguments.extend([flag.to_owned(), value]);
-    push("--model", spec.model_dir.display().to_string());
+    push("--model", files.display().to_string());
     push("--listen", address.to_string());
     push("--version", spec.version.to_string());
     push("--replica", replica.to_string());
@@ -148,9 +157,12 @@ mod tests {
             "engine --model /models/tiny --listen 127.0.1.1:7500 --version {version} --replica us-east/n1/0-3 \
              --served-name tiny --slots 8 --threads 1 --kv-tokens 4096 --step-time 20ms"
         );
-        assert_eq!(arguments(&spec(), address, &replica).join(" "), expected);
+        assert_eq!(arguments(&spec(), &spec().model_dir, address, &replica).join(" "), expected);
         let unbounded = ReplicaSpec { kv_tokens: None, ..spec() };
-        assert!(!arguments(&unbounded, address, &replica).contains(&"--kv-tokens".to_owned()));
+        assert!(
+            !arguments(&unbounded, &unbounded.model_dir, address, &replica)
+                .contains(&"--kv-tokens".to_owned())
+        );
     }
 
     #[tokio::test]
@@ -162,7 +174,7 @@ mod tests {
             processes: Arc::default(),
         };
         let (address, replica) = ("127.0.1.1:7500".parse().unwrap(), "us-east/n1/0-3".parse().unwrap());
-        let mut process = launcher.start(&spec(), address, &replica).unwrap();
+        let mut process = launcher.start(&spec(), &spec().model_dir, address, &replica).unwrap();
         assert_eq!(process.wait().await, "exit status: 0");
     }
 
@@ -175,7 +187,7 @@ mod tests {
         std::fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
         let launcher = Launcher { program, logs: dir.path().to_owned(), processes: Arc::default() };
         let (address, replica) = ("127.0.1.1:7500".parse().unwrap(), "us-east/n1/0-3".parse().unwrap());
-        let mut process = launcher.start(&spec(), address, &replica).unwrap();
+        let mut process = launcher.start(&spec(), &spec().model_dir, address, &replica).unwrap();
         assert_eq!(process.wait().await, "exit status: 0");
         let environment = std::fs::read_to_string(dir.path().join("engine-0.log")).unwrap();
         let has = |name: &str| environment.lines().any(|line| line.starts_with(name));

@@ -10,17 +10,20 @@
 use crate::pools::assignment::{self, Assignment};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use types::intent::{
     self, Deployment, EngineSettings, NodeKey, NodeKind, OpenAiServer, ReplicaState, Resource, Supervision,
     Traffic, Version,
 };
 use types::{ModelName, ModelVersion, NodeName, RegionName};
+use weights::Catalog;
 
 /// The settings of a replica.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ReplicaSpec {
     pub version: ModelVersion,
+    /// Empty if its files are only in the cache.
     pub model_dir: PathBuf,
     /// The name of the model in responses.
     pub served_name: ModelName,
@@ -46,6 +49,7 @@ pub struct Desired {
     pub files: BTreeSet<String>,
     /// How long the replicas of each scaled model may drain.
     pub drains: BTreeMap<ModelName, Duration>,
+    pub catalog: Arc<Catalog>,
 }
 
 /// Replicas with the same settings.
@@ -103,7 +107,7 @@ pub fn desired<'a>(
     let mut servers = BTreeMap::new();
     let mut versions: BTreeMap<ModelVersion, &Version> = BTreeMap::new();
     let mut deployments: BTreeMap<&ModelName, &Deployment> = BTreeMap::new();
-    let (mut pools, mut addresses) = (Vec::new(), BTreeMap::new());
+    let (mut pools, mut agents) = (Vec::new(), BTreeMap::new());
     let mut traffic: BTreeMap<&ModelName, Traffic<'_>> = BTreeMap::new();
     for resource in resources {
         match resource {
@@ -116,8 +120,10 @@ pub fn desired<'a>(
             }
             Resource::Node(known) => {
                 is_known |= known.key == *node;
-                if let NodeKind::Agent(agent) = &known.kind {
-                    addresses.insert(&known.key.node, agent.ingress.ip());
+                if let NodeKind::Agent(agent) = &known.kind
+                    && known.key.region == node.region
+                {
+                    agents.insert(known.key.node.clone(), agent.clone());
                 }
             }
             Resource::Version(version) => {
@@ -132,14 +138,13 @@ pub fn desired<'a>(
     let mut desired = Desired { is_known, servers, ..Desired::default() };
     for deployment in deployments.values().filter(|_| is_known) {
         let (model, version) = (&deployment.model, deployment.served_version());
-        let source = versions.get(&version).map(|version| version.source.as_str());
         let count = deployment.placement(&node.region).map_or(0, |placement| placement.replicas_per_node);
         if count > 0 {
-            let source = source.ok_or(BadIntent::NoVersion { model: model.clone(), version })?;
-            desired.replicas.push(ReplicaSet {
-                spec: ReplicaSpec::new(model, version, source, &deployment.engine)?,
-                count,
-            });
+            let version =
+                versions.get(&version).ok_or(BadIntent::NoVersion { model: model.clone(), version })?;
+            desired
+                .replicas
+                .push(ReplicaSet { spec: ReplicaSpec::new(model, version, &deployment.engine)?, count });
         }
         if let Some(scaling) = deployment.scaling {
             desired.drains.insert(model.clone(), Duration::from_secs(scaling.drain_seconds.into()));
@@ -151,13 +156,22 @@ pub fn desired<'a>(
         let Some(deployment) = deployments.get(model) else { continue };
         desired.replicas.extend(others(deployment, traffic, &versions, &node.region));
     }
+    let mut placed: BTreeSet<_> = desired.replicas.iter().map(|set| set.spec.version).collect();
     for pool in pools.into_iter().filter(|_| is_known) {
         for replica in &pool.replicas {
-            let Some(work) = assignment::work(pool, replica, &node.node, &addresses) else { continue };
+            let Some(work) = assignment::work(pool, replica, &node.node, &agents, &versions) else {
+                continue;
+            };
+            placed.extend(pool.spec(replica).map(|spec| spec.version));
             desired.planned.insert(replica.name.clone(), Assignment { state: replica.state, work });
         }
     }
-    Ok(desired)
+    let is_prefetched =
+        |it: &&&Version| is_known && it.origin.is_some() && it.prefetch.contains(&node.region);
+    let prefetched = versions.values().filter(is_prefetched).map(|version| version.version).collect();
+    let versions =
+        versions.into_iter().map(|(digest, version)| (digest, Arc::new(version.clone()))).collect();
+    Ok(Desired { catalog: Arc::new(Catalog { versions, agents, placed, prefetched }), ..desired })
 }
 
 /// The replicas of other versions than the deployed one, in proportion to their traffic. A version that the built-in
@@ -172,8 +186,8 @@ fn others(
     let set = |version: ModelVersion| {
         let count = (u32::from(per_node) * u32::from(traffic.reserve(version, region))).div_ceil(100);
         let count = u16::try_from(count).ok().filter(|count| *count > 0)?;
-        let source = &versions.get(&version).filter(|it| it.engine.is_none())?.source;
-        let spec = ReplicaSpec::new(&deployment.model, version, source, &deployment.engine).ok()?;
+        let version = versions.get(&version).filter(|it| it.engine.is_none())?;
+        let spec = ReplicaSpec::new(&deployment.model, version, &deployment.engine).ok()?;
         Some(ReplicaSet { spec, count })
     };
     traffic.others(deployment.served_version()).into_iter().filter_map(set).collect()
@@ -182,12 +196,12 @@ fn others(
 impl ReplicaSpec {
     pub(crate) fn new(
         model: &ModelName,
-        version: ModelVersion,
-        source: &str,
+        Version { version, source, origin, .. }: &Version,
         engine: &EngineSettings,
     ) -> Result<Self, BadIntent> {
         let path = source.strip_prefix(FILE).filter(|path| path.starts_with('/'));
-        let model_dir = path.ok_or_else(|| BadIntent::Source { version, found: source.to_owned() })?.into();
+        let (version, path) = (*version, path.or(origin.as_ref().map(|_| "")));
+        let model_dir = path.ok_or_else(|| BadIntent::Source { version, found: source.clone() })?.into();
         if engine.slots == 0 || engine.threads == 0 {
             return Err(BadIntent::Engine { model: model.clone() });
         }
@@ -264,7 +278,7 @@ fn numbers(current: &BTreeMap<u16, Current>, matches: impl Fn(&Current) -> bool)
     current.iter().filter(|(_, it)| matches(it)).map(|(number, _)| *number).collect()
 }
 
-/// The only kind of source so far: a directory on the node.
+/// A directory on the node.
 const FILE: &str = "file://";
 
 #[cfg(test)]

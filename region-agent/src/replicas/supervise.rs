@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 use types::{ReplicaId, header};
+use weights::Lease;
 
 pub struct Supervisor {
     pub node: Arc<Node>,
@@ -59,12 +60,19 @@ impl Supervisor {
         let clock = Clock::start();
         let mut life = Life::new(self.starts, Patience::BUILT_IN_ENGINE, clock.now());
         let mut running: Option<Running> = None;
-        let mut is_draining = false;
+        let (mut is_draining, mut files) = (false, None);
         loop {
+            let rests = running.is_none();
             let event = tokio::select! {
                 () = drain.cancelled(), if !is_draining => Event::Drain,
                 event = next_event(running.as_mut(), life.stage(), self.drain_max.clone()) => event,
-                () = clock.sleep_until(life.wakes_at()) => Event::Woke,
+                () = async {
+                    clock.sleep_until(life.wakes_at()).await;
+                    // Before each start. The replica counts as starting meanwhile, so those that it replaces go on serving.
+                    if rests && !self.launcher.inherits(self.number) {
+                        files = self.node.files.provide(self.spec.version).await;
+                    }
+                } => Event::Woke,
             };
             is_draining |= event == Event::Drain;
             if event == Event::Exited
@@ -73,7 +81,7 @@ impl Supervisor {
                 self.note_exit(ended).await;
             }
             let action = life.on(event, clock.now());
-            self.carry_out(action, event, &mut running).await;
+            self.carry_out(action, event, &mut running, files.as_ref()).await;
             self.publish(&life, running.as_ref());
             if action == Action::Finish {
                 return;
@@ -81,9 +89,15 @@ impl Supervisor {
         }
     }
 
-    async fn carry_out(&self, action: Action, event: Event, running: &mut Option<Running>) {
+    async fn carry_out(
+        &self,
+        action: Action,
+        event: Event,
+        running: &mut Option<Running>,
+        files: Option<&Lease>,
+    ) {
         match (action, running) {
-            (Action::Start { start }, running) => *running = self.start(start),
+            (Action::Start { start }, running) => *running = self.start(start, files),
             (Action::Announce, Some(running)) => {
                 if event == Event::Ready {
                     info!(replica = %running.engine.replica, "engine ready");
@@ -122,7 +136,7 @@ impl Supervisor {
         }
     }
 
-    fn start(&self, start: u32) -> Option<Running> {
+    fn start(&self, start: u32, files: Option<&Lease>) -> Option<Running> {
         let Self { number, address, spec, .. } = self;
         let replica = ReplicaId {
             region: self.node.region.clone(),
@@ -131,7 +145,7 @@ impl Supervisor {
             start,
         };
         self.node.metrics.engine_starts.inc();
-        match self.launcher.start(spec, *address, &replica) {
+        match self.launcher.start(spec, files.map_or(&spec.model_dir, Lease::directory), *address, &replica) {
             Ok(process) => {
                 info!(%replica, pid = process.id(), %address, model = %spec.served_name, "engine started");
                 let engine = Engine::new(replica, spec.version, *address, spec.slots);

@@ -38,6 +38,8 @@ pub(crate) struct Supervisor {
 /// For a replica of the planner, whose own task drains it and starts it again.
 pub(crate) struct Once {
     pub(crate) devices: Devices,
+    /// Its entry in `commands`, unless that is the engine's name.
+    pub(crate) program: Option<String>,
     /// It is a process of a group that serves no HTTP, so it counts as well for as long as it runs.
     pub(crate) is_worker: bool,
 }
@@ -187,14 +189,17 @@ impl Supervisor {
     fn start(&self, launch: &Launch) -> Option<Process> {
         let (server, ip) = (&self.server, self.config.engines_first.ip());
         let devices = self.once.as_ref().map(|once| once.devices.clone()).unwrap_or_default();
-        let started = match self.config.commands.get(&launch.engine) {
+        let entry = self
+            .once
+            .as_ref()
+            .and_then(|once| once.program.clone())
+            .unwrap_or_else(|| launch.engine.to_string());
+        let started = match self.config.commands.get(&entry) {
             Some(command) => {
                 process::start(&self.processes, &server.name, command, launch, devices, ip, &self.log())
                     .map_err(|error| format!("its agent cannot run `{}`: {error}", command.join(" ")))
             }
-            None => {
-                Err(format!("`commands` in its agent's configuration has no entry for {}", launch.engine))
-            }
+            None => Err(format!("`commands` in its agent's configuration has no entry for {entry}")),
         };
         let process = started.inspect_err(|reason| {
             error!(server = %server.name, reason, "cannot start engine");

@@ -228,8 +228,10 @@ async fn only_edges_of_this_cluster_come_in() {
         Err(_) => true,
         Ok(stranger) => stranger.send(load_request()).await.is_err(),
     };
-    let agent = world.ca.issue(&name("us-east/region-agent/n2"));
-    assert!(is_refused(world.dial(&agent).await).await, "an agent is no edge");
+    let voter = world.ca.issue(&name("us-east/control-plane/c1"));
+    assert!(is_refused(world.dial(&voter).await).await, "a voter is no edge");
+    let agent = world.dial(&world.ca.issue(&name("us-east/region-agent/n2"))).await.unwrap();
+    assert_eq!(agent.ask(load_request()).await.status(), 403, "an agent may only copy files");
 
     let (other_ca, our_certificate) = (Ca::default(), world.ca.dir(&name(EDGE)).join("ca.pem"));
     let dir = other_ca.dir(other_ca.issue(&name(EDGE)).name());

@@ -57,6 +57,8 @@ impl World {
             drain_seconds: 1,
             handover: None,
             commands: Default::default(),
+            weights: None,
+            weights_gib: None,
             program: Some(stand_in::program(dir.path())),
             control_plane: vec![client::VoterAddress {
                 address: unused.into(),

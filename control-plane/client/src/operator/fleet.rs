@@ -6,6 +6,7 @@ use proto::v1::fleet_client::FleetClient;
 use serde::de::DeserializeOwned;
 use types::admin::fleet::{Capacity, Headroom, ModelPlan};
 use types::admin::rollouts::{Standing, Supply};
+use types::fleet::NodeFetch;
 
 impl Operator {
     pub async fn capacity(&self) -> Result<Capacity, OperatorError> {
@@ -14,6 +15,10 @@ impl Operator {
 
     pub async fn headroom(&self) -> Result<Vec<Headroom>, OperatorError> {
         self.show_fleet("headroom").await
+    }
+
+    pub async fn fetches(&self) -> Result<Vec<NodeFetch>, OperatorError> {
+        self.show_fleet("fetches").await
     }
 
     /// Needs a leader.

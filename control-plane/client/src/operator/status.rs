@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use identity::{Name, Role};
 use proto::signal::NodeReport;
 use proto::v1;
+use proto::v1::fleet_client::FleetClient;
 use proto::v1::servers_client::ServersClient;
 use proto::v1::signal_client::SignalClient;
 use proto::v1::subscriber_message::Message;
@@ -16,6 +17,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Status;
 use types::ServerStatus;
+use types::fleet::NodeFetch;
 use types::intent::{Kind, Stored};
 
 /// A voter that was asked for its status.
@@ -65,6 +67,15 @@ impl AskedVoter {
             Err(Status::unavailable("the voter closed the stream"))
         };
         timeout(ANSWER_MAX, snapshot).await.unwrap_or_else(|_| Err(too_late()))
+    }
+
+    /// The files that agents wait for or have prefetched, as this voter has heard.
+    pub async fn fetches(&self) -> Result<Vec<NodeFetch>, Status> {
+        let mut client = FleetClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let shown =
+            timeout(ANSWER_MAX, client.show(v1::ShowFleetRequest { what: "fetches".to_owned() })).await;
+        let json = shown.unwrap_or_else(|_| Err(too_late()))?.into_inner().json;
+        proto::json::parse("fetches", &json).map_err(|bad| Status::internal(bad.to_string()))
     }
 
     /// The latest load reports of all nodes, as this voter has heard them.
