@@ -7,9 +7,12 @@ use std::path::Path;
 
 /// Shows the progress of a download.
 pub async fn find(text: &Path) -> anyhow::Result<Found> {
-    let source = Source::of(text)?;
+    find_source(&Source::of(text)?).await
+}
+
+pub async fn find_source(source: &Source) -> anyhow::Result<Found> {
     let mut shown = Download::on_stderr();
-    let found = models::find(&source, &Settings::of_this_process(), &mut |progress| {
+    let found = models::find(source, &Settings::of_this_process(), &mut |progress| {
         shown.show(progress);
     })
     .await;

@@ -1,34 +1,30 @@
 //! `rhumb model`: models and their versions.
 
+mod add;
+mod files;
+mod prefetch;
+
 use crate::commands::context::{self, ContextOptions};
 use crate::commands::price::{self, Price};
 use crate::commands::{ClusterOptions, change};
-use anyhow::Context;
 use clap::{Args, Subcommand};
-use operator::model::{self, NewVersion, Row, Timeouts, VersionRow};
+use operator::model::{self, Row, Timeouts, VersionRow};
 use operator::moment;
-use std::path::{Path, PathBuf};
-use terminal::say;
 use terminal::table::table;
 use types::ModelName;
 
 #[derive(Debug, Subcommand)]
 pub enum Model {
-    /// Register a model's files as a version of NAME, and print the version
+    /// Register a version of a model, and print its digest
     ///
-    /// Nodes load the files from the same path; nothing is copied to them. A model on Hugging Face is downloaded to the
-    /// cache of this host, below HF_HOME.
-    Add {
-        /// Name of the model in the API
-        name: ModelName,
-        /// Directory with the model's files, or OWNER/NAME[@REVISION] on Hugging Face
-        #[arg(value_name = "MODEL")]
-        source: PathBuf,
-        #[command(flatten)]
-        timeouts: TimeoutOptions,
-        #[command(flatten)]
-        at: ClusterOptions,
-    },
+    /// A version is its files, and the engine that serves them with its arguments. Nodes fetch the files when they need
+    /// them. Those on this machine are uploaded to the voters; repeat the command to continue an upload.
+    ///
+    /// Without a source, the arguments or the pods of `--target` bring the weights. With only `--name`, it is for servers
+    /// that you start yourself.
+    Add(Box<add::Add>),
+    /// Make all agents of some regions fetch and keep the files of a version
+    Prefetch(prefetch::Prefetch),
     /// Change the timeouts and the fallbacks of a model
     Set {
         /// Name of the model in the API
@@ -77,7 +73,8 @@ impl Model {
     #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Add { name, source, timeouts, at } => add(name, &source, timeouts.into(), &at).await,
+            Self::Add(add) => add.run().await,
+            Self::Prefetch(prefetch) => prefetch.run().await,
             Self::Set { name, fallbacks, long_context, timeouts, at } => {
                 let cluster = context::connect(&at.file()?).await?;
                 let is_some = |name: &ModelName| name.as_str() != "none";
@@ -106,24 +103,6 @@ impl From<TimeoutOptions> for Timeouts {
     fn from(TimeoutOptions { first_token_seconds, stall_seconds }: TimeoutOptions) -> Self {
         Self { first_token_seconds, stall_seconds }
     }
-}
-
-async fn add(name: ModelName, source: &Path, timeouts: Timeouts, at: &ClusterOptions) -> anyhow::Result<()> {
-    // An engine would also reject bad files, but only after they are deployed.
-    let models::Found { folder, manifest, .. } = crate::model::find(source).await?;
-    let dir = folder.to_str().with_context(|| format!("the path {} is not UTF-8", folder.display()))?;
-    let version = manifest.version();
-    let new = NewVersion { model: name.clone(), version, source: format!("file://{dir}") };
-    let cluster = at.connect().await?;
-    let plan = model::plan_add(&cluster, &new, timeouts).await?;
-    // Needs no confirmation: a version never changes, and new timeouts harm nobody.
-    match change::approved(|| cluster.commit(&plan)).await? {
-        None => say!("nothing to do: version/{version} of {name} is already registered"),
-        Some(revision) => say!(
-            "{plan}\nadded at revision {revision}; deploy it with `rhumb deployment apply --model {name} --version {version}`"
-        ),
-    }
-    at.output.print(&new, || format!("{version}\n"))
 }
 
 fn render_list(rows: &[Row]) -> String {

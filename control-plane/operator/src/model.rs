@@ -1,10 +1,16 @@
 //! Models and their versions.
 
+pub mod prefetch;
+pub mod upload;
+
 use crate::resources::{Resources, all, find, require};
-use crate::{Cluster, Plan, Result};
+use crate::{Cluster, Error, Plan, Result};
 use serde::{Deserialize, Serialize};
-use types::intent::{Deployment, Model, Resource, ResourceId, Revision, Stored, Version};
-use types::{ModelName, ModelVersion, Price, UnixMs};
+use std::collections::BTreeMap;
+use types::intent::{
+    Deployment, Model, ModelFile, Resource, ResourceId, Revision, Stored, Version, VersionEngine,
+};
+use types::{ClusterVersion, ModelName, ModelVersion, Price, UnixMs, VersionName};
 
 /// An absent field keeps its value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -16,15 +22,22 @@ pub struct Timeouts {
     pub stall_seconds: Option<u32>,
 }
 
-/// Files on the nodes, as a version of a model.
+/// A version of a model; see [`Version`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewVersion {
     pub model: ModelName,
-    /// The digest of the files.
     pub version: ModelVersion,
-    /// Their directory on each node, as `file:///path`.
+    /// Where nodes may have its files, as `file:///path`, or empty.
     pub source: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<VersionName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub engine: Option<VersionEngine>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub files: BTreeMap<String, ModelFile>,
 }
 
 /// The models that may respond in place of one. An absent field keeps its value.
@@ -77,6 +90,23 @@ impl Timeouts {
     }
 }
 
+impl NewVersion {
+    /// A version that exists keeps what is not given again. With an origin, its files may have moved.
+    fn over(self, before: Option<&Version>) -> Version {
+        let Self { model, version, source, name, origin, engine, files } = self;
+        let kept = before.cloned().unwrap_or_else(|| Version::new(version, model.clone(), source.clone()));
+        Version {
+            model,
+            source: if origin.is_some() { kept.source } else { source },
+            name: name.or(kept.name),
+            origin: origin.or(kept.origin),
+            engine,
+            files: if files.is_empty() { kept.files } else { files },
+            ..kept
+        }
+    }
+}
+
 impl Row {
     fn new(known: &Resources, (model, stored): (&Model, &Stored)) -> Self {
         let row = |(version, stored): (&Version, &Stored)| VersionRow {
@@ -123,13 +153,26 @@ pub async fn get(cluster: &Cluster, name: &ModelName) -> Result<Row> {
     Ok(row)
 }
 
-/// Also adds the model if it is new. A version that exists keeps its price.
+/// By its name, its digest or the start of that.
+pub async fn version(cluster: &Cluster, model: &ModelName, name: &str) -> Result<Version> {
+    crate::version::find(&cluster.read(&["version"]).await?, model, name).cloned()
+}
+
+/// The highest that a voter reports.
+pub async fn cluster_version(cluster: &Cluster) -> Result<ClusterVersion> {
+    // It waits for a voter, and explains why none responds.
+    cluster.read(&["region"]).await?;
+    let replies = cluster.operator().status().await.into_iter().flatten();
+    let number = replies.map(|reply| reply.version.max(1)).max();
+    let number = number.ok_or_else(|| Error::unavailable("no voter of the control plane responded"))?;
+    Ok(ClusterVersion::new(number).unwrap_or(ClusterVersion::NEWEST))
+}
+
+/// Also adds the model if it is new.
 pub async fn plan_add(cluster: &Cluster, new: &NewVersion, timeouts: Timeouts) -> Result<Plan> {
-    let NewVersion { model, version, source } = new.clone();
-    let known = cluster.read(&["model", &format!("version/{version}")]).await?;
-    let kept = find::<Version>(&known, &ResourceId::Version(version)).cloned();
-    let kept = kept.unwrap_or_else(|| Version::new(version, model.clone(), String::new()));
-    let version = Resource::Version(Box::new(Version { model, source, ..kept }));
+    let known = cluster.read(&["model", &format!("version/{}", new.version)]).await?;
+    let version =
+        Resource::Version(Box::new(new.clone().over(find(&known, &ResourceId::Version(new.version)))));
     Ok(Plan::put(&known, [Resource::Model(timeouts.apply_to(&known, &new.model)), version]))
 }
 

@@ -14,8 +14,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Duration;
 use types::admin::fleet::ModelPlan;
+use types::fleet::NodeFetch;
 use types::intent::{Drain, Kind, Resource};
-use types::{NodeKey, RegionName, ServerStatus, UnixMs};
+use types::{ClusterVersion, NodeKey, RegionName, ServerStatus, UnixMs};
 use verdict::Facts;
 
 /// The state of a cluster, as its voters know it.
@@ -46,6 +47,8 @@ pub struct Status {
     pub drains: Option<Vec<Drain>>,
     /// The planner's last decision about each scaled model; empty without a leader.
     pub plans: Vec<ModelPlan>,
+    /// Nodes that wait for the files of a version, and those that have prefetched them.
+    pub fetches: Vec<NodeFetch>,
     pub hosts: Hosts,
     /// The leader's background jobs; empty without a leader, or if it runs an older release.
     pub jobs: Vec<Job>,
@@ -192,6 +195,9 @@ async fn gather(operator: &client::Operator) -> Facts {
             // The lack of a leader is a finding of its own.
             let plans = tokio::time::timeout(PLANS_TIMEOUT, operator.plans()).await;
             facts.plans = plans.ok().and_then(Result::ok).unwrap_or_default();
+        }
+        if voter.reply.as_ref().is_ok_and(|reply| reply.version >= ClusterVersion::ROLLS_OUT.number()) {
+            facts.fetches = voter.fetches().await.unwrap_or_default();
         }
     }
     for asked in asked {

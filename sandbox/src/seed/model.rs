@@ -51,9 +51,11 @@ impl Seed {
             None => self.is_requested().then(|| self.deployment()),
         };
         let known = current.get(&ResourceId::Version(self.version.version));
-        let price =
-            find::<Version>(current, &ResourceId::Version(self.version.version)).and_then(|it| it.price);
-        let version = Resource::Version(Box::new(Version { price, ..self.version.clone() }));
+        // An operator may have given it a price, a name or an origin.
+        let kept = find::<Version>(current, &ResourceId::Version(self.version.version));
+        let Version { model, source, .. } = self.version.clone();
+        let version = Version { model, source, ..kept.unwrap_or(&self.version).clone() };
+        let version = Resource::Version(Box::new(version));
         // The directory was moved, or the same files had another name.
         let is_other = known.is_some_and(|known| known.resource != version);
         if is_other {

@@ -6,6 +6,7 @@ use operator::status::{Job, Server, State, Status, Voter};
 use sandbox::status::Status as SandboxStatus;
 use terminal::table::{printable, table};
 use types::admin::fleet::{ModelPlan, RegionPlan};
+use types::fleet::{FetchState, NodeFetch};
 use types::{Condition, ServerStatus, UnixMs};
 
 pub fn cluster(status: &Status, own_certificate_end: UnixMs) -> String {
@@ -42,6 +43,7 @@ pub fn cluster(status: &Status, own_certificate_end: UnixMs) -> String {
         section(["NODE", "STATE", "REPLICAS", "QUEUED", "RUNNING"], nodes),
         servers(&status.servers),
         scaled(&status.plans),
+        fetches(&status.fetches),
         section(["DRAINED", "UNTIL", "REASON"], drains),
         Some(summary(status).join("\n") + "\n"),
     ])
@@ -78,6 +80,7 @@ pub fn sandbox(SandboxStatus { cluster, regions }: &SandboxStatus) -> String {
         section(["REGION", "STATE", "VOTERS", "EDGES", "NODES", "REPLICAS", "QUEUED", "RUNNING"], rows),
         servers(&cluster.servers),
         scaled(&cluster.plans),
+        fetches(&cluster.fetches),
         jobs(cluster.jobs.iter().filter(|job| job.failures > 0)),
         Some(format!("The control plane {control_plane}.\n{note}")),
     ])
@@ -132,6 +135,20 @@ fn scaled(plans: &[ModelPlan]) -> Option<String> {
         ]
     });
     section(["SCALED MODEL", "WANTED", "SERVING", "STARTING", "REASON"], rows)
+}
+
+fn fetches(fetches: &[NodeFetch]) -> Option<String> {
+    let rows =
+        fetches.iter().filter(|it| it.fetch.state != FetchState::Ready).map(|NodeFetch { node, fetch }| {
+            let failed = if fetch.state == FetchState::Failed { "failed: " } else { "" };
+            [
+                node.to_string(),
+                fetch.model.to_string(),
+                printable(&fetch.label),
+                printable(&format!("{failed}{}", fetch.detail)),
+            ]
+        });
+    section(["NODE", "MODEL", "VERSION", "FILES"], rows)
 }
 
 /// A table, and a line for each fault.

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use types::UnixMs;
 use types::access::Role;
+use types::fleet::{FetchState, NodeFetch};
 
 /// Something that needs an operator's attention.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
@@ -63,6 +64,16 @@ pub(super) fn all(status: &Status, now: UnixMs) -> Vec<Finding> {
     let faulty = status.nodes.iter().flatten().filter(|node| node.state.is_fault());
     found.extend(faulty.map(|node| of_node(status, node)));
     found.extend(status.plans.iter().flat_map(planned::findings));
+    let failed: Vec<_> = status.fetches.iter().filter(|it| it.fetch.state == FetchState::Failed).collect();
+    found.extend(failed.first().map(|NodeFetch { node, fetch }| {
+        let others = if failed.len() > 1 {
+            format!(", and {} more fetches fail", failed.len() - 1)
+        } else {
+            String::new()
+        };
+        let problem = format!("{node} lacks the files of version {} of {}{others}", fetch.label, fetch.model);
+        Finding::warning(problem, "fix the cause that `rhumb status` names; agents keep trying")
+    }));
     found.extend(status.jobs.iter().filter(|job| job.failures > 0).map(|Job { name, result, .. }| {
         Finding::warning(
             format!("the leader's job {name} failed: {result}"),
@@ -108,6 +119,12 @@ fn of_node(status: &Status, Node { name, state, .. }: &Node) -> Finding {
             format!("the agent of node {name} does not report"),
             "run `rhumb doctor` on that host",
         ),
+        None if status.fetches.iter().any(|it| it.node == *name && it.fetch.state != FetchState::Ready) => {
+            Finding::fault(
+                format!("some replicas on node {name} wait for their files"),
+                "`rhumb status` shows how far they are",
+            )
+        }
         None => Finding::fault(
             format!("some replicas on node {name} are not ready"),
             format!("`rhumb logs engine {} --host {}` shows why", name.region, name.node),

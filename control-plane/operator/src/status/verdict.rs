@@ -8,6 +8,7 @@ use proto::v1::{JobStatus, MemberStatus, StatusReply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use types::admin::fleet::ModelPlan;
+use types::fleet::NodeFetch;
 use types::intent::{self, Drain, DrainScope, Resource, Stored};
 use types::{
     ClusterVersion, Condition, LoadFrame, LoadState, ModelVersion, NodeKey, RegionName, ServerStatus, UnixMs,
@@ -23,6 +24,7 @@ pub(super) struct Facts {
     pub reports: Option<Vec<NodeReport>>,
     pub servers: Vec<ServerStatus>,
     pub plans: Vec<ModelPlan>,
+    pub fetches: Vec<NodeFetch>,
     pub hosts: Hosts,
     pub errors: Vec<String>,
 }
@@ -52,6 +54,7 @@ impl Status {
             version: newest.map(|reply| reply.version.max(ClusterVersion::FIRST.number())),
             voters: listed,
             plans: facts.plans,
+            fetches: facts.fetches,
             hosts: facts.hosts,
             jobs: voters.intent_leader.iter().flat_map(|leader| &leader.jobs).map(Job::new).collect(),
             errors: facts.errors,

@@ -1,0 +1,152 @@
+//! Finds the files of a new version, and from where nodes get them.
+
+use anyhow::{Context, bail};
+use models::download::Download;
+use models::{Found, Settings, Source, folder};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use types::ModelVersion;
+use types::intent::{ModelFile, VersionEngine};
+use weights::listing::Listing;
+use weights::origin::Origin;
+use weights::{Digests, arguments, select};
+
+/// What an operator names as the source.
+#[derive(Debug, Clone)]
+pub enum Place {
+    /// A directory or a file.
+    Local(PathBuf),
+    Remote(Origin),
+}
+
+/// The fields of a version about its files.
+#[derive(Debug, Default)]
+pub struct Files {
+    pub source: String,
+    pub origin: Option<String>,
+    pub files: BTreeMap<String, ModelFile>,
+    /// The directory from which they must be uploaded.
+    pub local: Option<PathBuf>,
+}
+
+impl Place {
+    pub fn of(path: &Path) -> anyhow::Result<Self> {
+        match path.to_str() {
+            Some(url) if url.contains("://") => Ok(Self::Remote(url.parse()?)),
+            _ if path.is_file() && path.extension().is_some_and(|kind| kind == "gguf") => {
+                Ok(Self::Local(path.into()))
+            }
+            _ => Ok(match Source::of(path)? {
+                Source::Folder(directory) => Self::Local(directory),
+                Source::Hub(model) => Self::Remote(Origin::Hub(model)),
+            }),
+        }
+    }
+
+    pub fn is_local(&self) -> bool {
+        matches!(self, Self::Local(_))
+    }
+
+    pub fn is_bucket(&self) -> bool {
+        matches!(self, Self::Remote(Origin::Bucket(_)))
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Local(path) => path.display().fmt(f),
+            Self::Remote(origin) => origin.fmt(f),
+        }
+    }
+}
+
+/// Downloads nothing large from a hub, which knows the digests.
+pub async fn of_stock(
+    place: Place,
+    engine: &VersionEngine,
+    include: &[String],
+    in_place: bool,
+) -> anyhow::Result<Files> {
+    let (settings, context) = (Settings::of_this_process(), format!("cannot use the model {place}"));
+    let found = async {
+        let listing = match place {
+            Place::Local(path) => Listing::local(&path, settings.digests())?,
+            Place::Remote(origin) => Listing::remote(origin, &settings).await?,
+        };
+        let names = select::choose(&listing.names, engine.kind, include)?;
+        // Before gigabytes are read.
+        let unread = ModelFile { bytes: 0, digest: ModelVersion::from_digest([0; 32]) };
+        arguments::complete(
+            engine.kind,
+            &engine.args,
+            &names.iter().map(|name| (name.clone(), unread)).collect(),
+            "",
+        )?;
+        let files = describe(&listing, &names, None).await?;
+        anyhow::Ok(match listing.directory() {
+            Some(directory) if in_place => Files { source: url(directory)?, files, ..Files::default() },
+            local => Files {
+                source: String::new(),
+                origin: Some(listing.origin.to_string()),
+                files,
+                local: local.map(Path::to_owned),
+            },
+        })
+    };
+    found.await.context(context)
+}
+
+/// The manifest follows from the content of the files, so they are downloaded.
+pub async fn of_built_in(place: Place) -> anyhow::Result<(ModelVersion, Files)> {
+    let source = match &place {
+        Place::Local(path) if path.is_file() => {
+            bail!("the built-in engine cannot run GGUF; add `--engine llama.cpp`")
+        }
+        Place::Local(directory) => Source::Folder(directory.clone()),
+        Place::Remote(Origin::Hub(model)) => Source::Hub(model.clone()),
+        Place::Remote(origin) => {
+            return in_bucket(origin.clone()).await.with_context(|| format!("cannot use the model {place}"));
+        }
+    };
+    let Found { folder, manifest, pinned, .. } = crate::model::find_source(&source).await?;
+    let files = folder::listed(&folder, &manifest).context("cannot list the model's files")?;
+    let (origin, local) = match pinned {
+        Source::Hub(model) => (Origin::Hub(model), None),
+        Source::Folder(directory) => (Origin::Upload, Some(directory)),
+    };
+    Ok((manifest.version(), Files { source: url(&folder)?, origin: Some(origin.to_string()), files, local }))
+}
+
+async fn in_bucket(origin: Origin) -> anyhow::Result<(ModelVersion, Files)> {
+    let settings = Settings::of_this_process();
+    let listing = Listing::remote(origin, &settings).await?;
+    let names: Vec<String> = listing.names.iter().filter(|name| folder::may_belong(name)).cloned().collect();
+    // The directory for temporary files is often in memory.
+    let within = settings.own_cache.unwrap_or_else(std::env::temp_dir);
+    let copy = std::fs::create_dir_all(&within).and_then(|()| tempfile::tempdir_in(&within));
+    let copy = copy.with_context(|| format!("cannot create a directory in {}", within.display()))?;
+    describe(&listing, &names, Some(copy.path())).await?;
+    let manifest = folder::manifest(copy.path(), &Digests::below(None))?;
+    let files = folder::listed(copy.path(), &manifest)?;
+    Ok((manifest.version(), Files { origin: Some(listing.origin.to_string()), files, ..Files::default() }))
+}
+
+async fn describe(
+    listing: &Listing,
+    names: &[String],
+    copy: Option<&Path>,
+) -> anyhow::Result<BTreeMap<String, ModelFile>> {
+    let shown = RefCell::new(Download::doing("reading"));
+    let files = listing.describe(names, copy, &|done, total| shown.borrow_mut().bytes(done, total)).await;
+    shown.into_inner().end();
+    Ok(files?)
+}
+
+fn url(directory: &Path) -> anyhow::Result<String> {
+    let path =
+        directory.to_str().with_context(|| format!("the path {} is not UTF-8", directory.display()))?;
+    Ok(format!("file://{path}"))
+}
