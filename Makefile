@@ -6,7 +6,7 @@ export PATH := $(HOME)/.cargo/bin:$(PATH)
 # `up` and `test` share a development build without the features that only some clusters need. `BUILD=` adds them.
 # Benchmarks use `cargo build --release`.
 BUILD := --no-default-features
-LEFT_OUT := limits in Redis, the export of usage records, backups, GPUs, Kubernetes and AWS
+LEFT_OUT := limits in Redis, the export of usage records, backups, models in buckets, GPUs, Kubernetes and AWS
 # The first build takes 15 minutes of CPU time on a fast machine, and up to three times that on a slow one.
 BUILD_MINUTES = $$(( 15 / $$(nproc) + 1 )) to $$(( 45 / $$(nproc) + 3 ))
 # The default features, and the test that the generated gRPC code is up to date.
@@ -16,7 +16,7 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 RHUMB := $(TARGET)/debug/rhumb
 
 .DEFAULT_GOAL := help
-.PHONY: help up test check-all lint ruff deny test-long clients engines fleets drills hosts edge-speed api upgrade packages program prepare
+.PHONY: help up test check-all lint ruff deny test-long clients engines fleets stores drills hosts edge-speed api upgrade packages program prepare
 # The suites measure time, so they do not run concurrently.
 .NOTPARALLEL:
 
@@ -36,7 +36,7 @@ test: prepare ## Run the tests, except those of the features that only some clus
 	fi
 	@$(if $(findstring no-default,$(BUILD)),echo "Not tested: $(LEFT_OUT). To test them too: make test BUILD=")
 
-check-all: lint deny test-long clients engines fleets drills edge-speed api upgrade hosts ## Run the following eleven, which takes about an hour
+check-all: lint deny test-long clients engines fleets stores drills edge-speed api upgrade hosts ## Run the following twelve, which takes about an hour
 
 lint: prepare ruff ## Run rustfmt, clippy and ruff
 	cargo fmt --all --check
@@ -66,6 +66,9 @@ fleets: program ## Scale llama.cpp under agents and in Kubernetes, and break fak
 	tests/fleets/run --binary $(RHUMB)
 	cargo build --workspace --example drive $(ALL)
 	control-plane/scalers/tests/platforms $(TARGET)/debug/examples/drive
+
+stores: program ## Fetch models from emulators of S3, GCS and Azure, and from Hugging Face
+	tests/fleets/run --binary $(RHUMB) --stores
 
 drills: program ## Run three and five voters under random faults, and check that they forget nothing
 	printf '%s\n' 3 5 | xargs --max-args 1 --max-procs 2 $(RHUMB)-drill --seconds 150 --voters

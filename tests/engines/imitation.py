@@ -256,6 +256,7 @@ async def join_group(options: argparse.Namespace) -> list:
 async def main() -> None:
     parser, imitation = argparse.ArgumentParser(), Imitation()
     parser.add_argument("command", choices=["serve"])
+    parser.add_argument("model", nargs="?", type=os.listdir)
     parser.add_argument("--host", default="127.0.0.1")
     parser.add_argument("--port", type=int, required=True)
     parser.add_argument("--settings", type=json.loads, default={})
