@@ -7,8 +7,8 @@
 //! - [`parent`]: asks the leader for the credit that this voter lacks.
 //! - [`specs`]: the limits as operators configured them.
 //!
-//! Nothing is stored. An allocator opens empty, and the leader's ends with its leadership, so whatever a former leader
-//! granted was also issued by it.
+//! Nothing is stored. An allocator opens empty, and the leader's ends with its leadership. Only small limits outlast
+//! it, in the memory of the voters.
 
 mod central;
 mod connections;
@@ -17,7 +17,7 @@ mod service;
 mod specs;
 
 use crate::metrics::Metrics;
-use ::quota::{ClientId, Issuer, Shares};
+use ::quota::{Allocator, ClientId, Issuer, Shares};
 use central::Central;
 use client::Dialer;
 use connections::Connections;
@@ -48,7 +48,7 @@ struct Shared {
     region: RegionName,
     opened: Instant,
     allocators: Mutex<Allocators>,
-    /// Notified when an edge waits for credit that this voter lacks.
+    /// Notified when an edge waits for credit that this voter lacks, or has news about a small limit.
     needs_credit: Notify,
     /// Notified when the central allocator needs credit from the ledger.
     needs_draw: Notify,
@@ -182,7 +182,8 @@ fn share_of(metering: &Raft<Ledger>) -> u32 {
 
 /// This voter's allocator, while there is no leader to ask yet.
 fn open(voters: u32, intent: &Raft<State>) -> Connections {
-    let mut own = Connections::new(Issuer::Voter { of: voters }, specs::new_after(intent));
+    let allocator = Allocator::new(Issuer::Voter { of: voters }).with_new_after(specs::new_after(intent));
+    let mut own = Connections::new(allocator);
     let grants = own.allocator.lost_parent(Duration::ZERO);
     debug_assert!(grants.is_empty(), "a new allocator has no clients");
     own

@@ -3424,6 +3424,46 @@ pub struct QuotaAsk {
     /// The part of `returned` that comes from the client's guaranteed share. The client issues none of it for half a second.
     #[prost(uint64, tag = "7")]
     pub given: u64,
+    /// What the requests needed that a small limit has rejected since the last ask.
+    #[prost(uint64, tag = "8")]
+    pub rejected: u64,
+    /// Credit of a small limit that has arrived since the last ask, after its requests had given up.
+    #[prost(uint64, tag = "9")]
+    pub late: u64,
+}
+/// The level of a small limit per minute.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaLevel {
+    #[prost(message, optional, tag = "1")]
+    pub limit: ::core::option::Option<LimitId>,
+    /// How long an empty bucket takes to reach it.
+    #[prost(uint32, tag = "2")]
+    pub refilled_ms: u32,
+}
+/// Levels at the leader, of which voters keep a copy for the next leader.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotaLevels {
+    /// Counts the changes of one leader.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub limits: ::prost::alloc::vec::Vec<QuotaLevel>,
+    /// The level of all other limits. Absent: `limits` has only what changed.
+    #[prost(uint32, optional, tag = "3")]
+    pub unlisted_refilled_ms: ::core::option::Option<u32>,
+    /// With `unlisted_refilled_ms`: unlisted limits of tenants and keys that were created later are full.
+    #[prost(uint64, tag = "4")]
+    pub new_after_unix_ms: u64,
+}
+/// What a voter tells a leader first.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotaReport {
+    /// Its copy of the former leader's levels, if it has one.
+    #[prost(message, optional, tag = "1")]
+    pub levels: ::core::option::Option<QuotaLevels>,
+    /// The asks of this message list all slots that its edges have.
+    #[prost(bool, tag = "2")]
+    pub lists_slots: bool,
 }
 /// Sent several times a second, even without requests for credit.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3436,6 +3476,15 @@ pub struct QuotaAsks {
     /// The number of the last message that the client has received.
     #[prost(uint64, tag = "3")]
     pub heard: u64,
+    /// How long ago it received that message.
+    #[prost(uint32, tag = "4")]
+    pub heard_ms_ago: u32,
+    /// The number of the last levels that it has received. Absent: it keeps no copy of them.
+    #[prost(uint64, optional, tag = "5")]
+    pub levels_seen: ::core::option::Option<u64>,
+    /// Only in a voter's first message.
+    #[prost(message, optional, tag = "6")]
+    pub report: ::core::option::Option<QuotaReport>,
 }
 /// An allocator's answer for one limit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3447,7 +3496,7 @@ pub struct QuotaGrant {
     /// There is not enough credit. Do not ask again for so long.
     #[prost(uint32, optional, tag = "3")]
     pub dry_ms: ::core::option::Option<u32>,
-    /// Other clients are short of credit: return what is not needed, for so long.
+    /// Other clients are short of credit: return what is not needed and each slot that becomes free, for so long.
     #[prost(uint32, optional, tag = "4")]
     pub call_ms: ::core::option::Option<u32>,
     /// Credit that the allocator has left, as far as it knows.
@@ -3471,6 +3520,12 @@ pub struct QuotaGrants {
     /// The number of voters of the control plane, sent with a share. 0 if unknown.
     #[prost(uint32, tag = "4")]
     pub voters: u32,
+    /// The round trip to the leader, by which edges decide how long requests wait for small limits. 0 if unknown.
+    #[prost(uint32, tag = "5")]
+    pub round_trip_ms: u32,
+    /// In each message of a leader. Absent: the voter's copy is no longer valid.
+    #[prost(message, optional, tag = "6")]
+    pub levels: ::core::option::Option<QuotaLevels>,
 }
 /// Generated client implementations.
 pub mod quota_client {

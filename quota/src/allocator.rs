@@ -5,14 +5,24 @@
 //! allocator's fraction of the limit's capacity, except for credit that came from other allocators.
 
 mod limit_state;
+mod links;
+mod small;
+mod succession;
+mod turns;
+
+pub use links::{Message, Receipt};
+pub use succession::Report;
 
 use crate::Credit;
 use crate::limit::{Kind, LimitId, LimitSpec};
+use crate::mirror::Mirror;
 use crate::quorum::LEADER_ISSUES_AFTER;
 use crate::token_bucket::{Fraction, TokenBucket};
 use limit_state::{LimitState, Waiting};
+use links::Link;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use succession::Succession;
 use types::UnixMs;
 
 /// A client's connection, numbered by the caller. A number is never used again.
@@ -36,6 +46,17 @@ pub struct Ask {
     /// The part of it that comes from the client's guaranteed share. The client does not issue it again for
     /// [`GIVEN_FOR`].
     pub given: Credit,
+    /// What the requests needed that a small limit has rejected since the last ask.
+    pub rejected: Credit,
+    /// Credit of a small limit that has arrived since the last ask, after its requests had given up.
+    pub late: Credit,
+}
+
+impl Ask {
+    /// Asks for nothing, and reports that the client has nothing.
+    pub fn new(limit: LimitId) -> Self {
+        Self { limit, need: 0, want: 0, demand: 0, excess: 0, returned: 0, given: 0, rejected: 0, late: 0 }
+    }
 }
 
 /// An allocator's answer about one limit.
@@ -48,7 +69,7 @@ pub struct Grant {
     /// There is not enough credit, and asking again before this time does not help. It is at most a second, because
     /// limits are raised and credit is returned. `left` tells how long it takes to issue more.
     pub retry_after: Option<Duration>,
-    /// Other clients are short: for this time, return what is not needed.
+    /// Other clients are short: for this time, return what is not needed, and each slot that becomes free.
     pub recall: Option<Duration>,
     /// One request needs much of the limit: with this recall, give the guaranteed share too.
     pub recalls_all: bool,
@@ -117,8 +138,7 @@ pub struct Allocator {
     issuer: Issuer,
     clock: IssueClock,
     limits: BTreeMap<LimitId, LimitState>,
-    /// The number of grants that each client was sent.
-    sent: BTreeMap<ClientId, u64>,
+    links: BTreeMap<ClientId, Link>,
     /// Limits of which credit may have to be asked for or returned.
     active: BTreeSet<LimitId>,
     /// Limits of which credit is to be recalled from clients.
@@ -129,6 +149,13 @@ pub struct Allocator {
     lends_until: Duration,
     /// Tenants and keys that were created later are new: no earlier allocator has issued credit to them.
     new_after: UnixMs,
+    /// When a parent first answered.
+    serves_since: Option<Duration>,
+    /// The round trip that the parent last told.
+    parent_round_trip: Duration,
+    /// The levels of small limits: a voter's copy, or what the leader has inherited and sent.
+    mirror: Option<Mirror>,
+    succession: Succession,
 }
 
 /// The time for which credit is issued here. It slows down while silent edges issue a part of it themselves. It stops
@@ -146,17 +173,21 @@ impl Allocator {
             issuer,
             clock: IssueClock { at: issuer.issues_after(), ..IssueClock::default() },
             limits: BTreeMap::new(),
-            sent: BTreeMap::new(),
+            links: BTreeMap::new(),
             active: BTreeSet::new(),
             recalled: BTreeSet::new(),
             is_orphan: issuer == Issuer::Central,
             lends_until: Duration::MAX,
             new_after: UnixMs(u64::MAX),
+            serves_since: None,
+            parent_round_trip: Duration::ZERO,
+            mirror: None,
+            succession: Succession::default(),
         }
     }
 
     /// Lets limits of tenants and keys that are created after `time` begin with their whole burst. All others begin
-    /// empty, because what an earlier allocator has granted is unknown.
+    /// empty, unless the voters know what an earlier leader has left of them.
     #[must_use]
     pub fn with_new_after(self, time: UnixMs) -> Self {
         Self { new_after: time, ..self }
@@ -174,6 +205,7 @@ impl Allocator {
     ) -> Vec<(ClientId, Grant)> {
         let (issuer, issue_time) = (self.issuer, self.clock.at(now));
         let limit = &ask.limit;
+        self.take_over(now);
         self.active.insert(limit.clone());
         let state = self.state_of(limit, spec, now);
         state.follow(issuer, spec);
@@ -183,29 +215,28 @@ impl Allocator {
         }
         let held = state.clients.entry(client).or_default();
         held.excess = ask.excess.max(0);
-        if seen >= held.last_grant {
-            held.unseen = 0;
-        }
+        held.grants.retain(|(number, _)| *number > seen);
         (held.demand, held.asked_at) = (ask.demand.max(0), now);
         state.adopt_slots(issuer);
         state.take_back(issuer, ask, now);
         state.refill(issuer, issue_time, now);
+        let ask = if spec.is_split { ask } else { &state.note_small(client, ask, issuer, now) };
         state.queue(client, ask);
-        if ask.need > 0 && issuer == Issuer::Central && state.bucket.level < ask.need {
+        if ask.need > 0 && spec.is_split && issuer == Issuer::Central && state.bucket.level < ask.need {
             self.recalled.insert(limit.clone());
         }
         let mut replies = self.serve(limit, now);
         if ask.want > 0 && ask.need <= 0 {
             let credit = self.fill(limit, client, ask.want, now);
-            replies.push((client, self.grant(client, limit, credit, None)));
+            replies.push((client, self.grant(client, limit, credit, None, now)));
         }
         replies
     }
 
     /// Answers a client that asks about an unknown limit. Clients count this grant too, so it has to be counted here.
-    pub fn unknown_limit(&mut self, client: ClientId, limit: &LimitId) -> (ClientId, Grant) {
+    pub fn unknown_limit(&mut self, client: ClientId, limit: &LimitId, now: Duration) -> (ClientId, Grant) {
         self.limit_deleted(limit);
-        (client, self.grant(client, limit, 0, Some(UNKNOWN_AGAIN)))
+        (client, self.grant(client, limit, 0, Some(UNKNOWN_AGAIN), now))
     }
 
     /// The limit was deleted: no client has credit of it or waits for it any more.
@@ -220,6 +251,7 @@ impl Allocator {
     /// clients.
     pub fn tick(&mut self, now: Duration) -> (Vec<Ask>, Vec<(ClientId, Grant)>) {
         self.clock.advance(now);
+        self.take_over(now);
         let (issuer, issue_time) = (self.issuer, self.clock.at(now));
         let (mut asks, mut idle, mut waited) = (Vec::new(), Vec::new(), Vec::new());
         for limit in &self.active {
@@ -262,6 +294,7 @@ impl Allocator {
         state.follow(issuer, spec);
         state.refill(issuer, issue_time, now);
         state.used_at = now;
+        state.note_late(issuer, grant.credit);
         if spec.is_concurrency() {
             state.borrowed = state.borrowed.saturating_add(grant.credit.max(0));
             state.count_slots(issuer, now);
@@ -275,11 +308,15 @@ impl Allocator {
             if grant.recalls_all {
                 state.all_recalled_at = Some(now);
             }
+            if spec.is_concurrency() && !spec.is_split {
+                self.recalled.insert(limit.clone());
+            }
         } else {
             state.must_report = true;
             state.asked_parent_at = None;
             state.exhausted_until =
                 grant.retry_after.map_or(Duration::ZERO, |wait| now + wait.min(RETRY_AFTER_MAX));
+            state.exhausted_need = state.asked_need;
             if grant.credit <= 0 {
                 state.fill_after = now + FILL_AGAIN;
             }
@@ -292,6 +329,10 @@ impl Allocator {
     pub fn lost_parent(&mut self, now: Duration) -> Vec<(ClientId, Grant)> {
         self.is_orphan = true;
         self.lends_until = self.lends_until.min(now + SLOTS_LOST_FOR);
+        self.serve_all(now)
+    }
+
+    fn serve_all(&mut self, now: Duration) -> Vec<(ClientId, Grant)> {
         let waiting =
             |(limit, state): (&LimitId, &LimitState)| (!state.waiting.is_empty()).then(|| limit.clone());
         let limits: Vec<LimitId> = self.limits.iter().filter_map(waiting).collect();
@@ -312,17 +353,19 @@ impl Allocator {
     pub fn found_parent(&mut self, now: Duration) {
         self.is_orphan = self.issuer == Issuer::Central;
         self.lends_until = Duration::MAX;
+        self.serves_since.get_or_insert(now);
         for (limit, state) in &mut self.limits {
             (state.asked_parent_at, state.exhausted_until, state.recalled_until) = Default::default();
             state.lost_slots.iter_mut().for_each(|(until, _)| *until = (*until).min(now + SLOTS_LOST_FOR));
-            if state.excess(self.issuer) > 0 {
+            // The first message may have listed slots that are free by now.
+            if state.excess(self.issuer) > 0 || state.spec.is_concurrency() {
                 state.must_report = true;
                 self.active.insert(limit.clone());
             }
         }
     }
 
-    /// Recalls to send to all clients, which issue credit themselves.
+    /// Recalls to send to all clients.
     pub fn recalls(&mut self, now: Duration) -> Vec<Grant> {
         let recalled = std::mem::take(&mut self.recalled);
         let recall = |limit: LimitId| {
@@ -335,7 +378,7 @@ impl Allocator {
 
     /// A client has disconnected. What it has is lost, or comes back with it.
     pub fn client_gone(&mut self, client: ClientId, now: Duration) {
-        self.sent.remove(&client);
+        self.links.remove(&client);
         // A client that was sent away because there is no leader comes back when there is one.
         let is_sent_away = self.is_orphan && self.issuer != Issuer::Central;
         let until = if is_sent_away { Duration::MAX } else { now + SLOTS_LOST_FOR };
@@ -343,11 +386,12 @@ impl Allocator {
             let held = state.clients.remove(&client);
             if let Some(held) = held.filter(|_| state.spec.is_concurrency()) {
                 // It may be cut off, and starts nothing new in these slots after a while.
-                let slots = held.excess.saturating_add(held.unseen);
+                let slots = held.unspent();
                 state.lost_slots.push((until, slots));
                 self.active.insert(limit.clone());
             }
             state.waiting.retain(|waiting| waiting.client != client);
+            state.turns.retain(|other| other != client);
         }
     }
 
@@ -359,11 +403,13 @@ impl Allocator {
 
     /// Drops limits that were unused for so long that their buckets are full again.
     pub fn forget(&mut self, now: Duration) {
+        self.mirror.iter_mut().for_each(|mirror| mirror.forget(now));
         self.limits.retain(|_, state| {
             let is_concurrency = state.spec.is_concurrency();
             state.clients.retain(|_, held| {
                 now.saturating_sub(held.asked_at) < FORGOTTEN_AFTER || (is_concurrency && held.excess > 0)
             });
+            state.turns.retain(|client| state.clients.contains_key(&client));
             let is_old = now.saturating_sub(state.used_at) > FORGOTTEN_AFTER;
             !is_old || !state.clients.is_empty() || !state.waiting.is_empty()
         });
@@ -389,8 +435,18 @@ impl Allocator {
     }
 
     fn state_of(&mut self, limit: &LimitId, spec: LimitSpec, now: Duration) -> &mut LimitState {
-        let is_new = spec.created.is_some_and(|created| created > self.new_after);
-        self.limits.entry(limit.clone()).or_insert_with(|| LimitState::new(spec, self.issuer, is_new, now))
+        let is_new = self.is_new(&spec);
+        let inherited = if self.limits.contains_key(limit) { None } else { self.inherited(limit, &spec) };
+        self.limits.entry(limit.clone()).or_insert_with(|| {
+            let mut state = LimitState::new(spec, self.issuer, is_new, now);
+            state.knows_slots |= self.succession.knows_slots;
+            state.bucket = inherited.unwrap_or(state.bucket);
+            state
+        })
+    }
+
+    fn is_new(&self, spec: &LimitSpec) -> bool {
+        spec.created.is_some_and(|created| created > self.new_after)
     }
 
     /// Grants credit to waiting clients in their order, or tells them that there is none.
@@ -401,6 +457,9 @@ impl Allocator {
         let (issuer, lends_until) = (self.issuer, self.lends_until);
         let mut replies = Vec::new();
         let Some(state) = self.limits.get_mut(limit) else { return Vec::new() };
+        if !state.spec.is_split {
+            return self.serve_small(limit, now);
+        }
         let is_only_source = self.is_orphan && issuer.is_only_source(&state.spec);
         let (mut at, mut set_aside) = (0, 0);
         while let Some(&Waiting { client, need, want, rejected_until }) = state.waiting.get(at) {
@@ -417,6 +476,10 @@ impl Allocator {
                     self.recalled.insert(limit.clone());
                     break;
                 }
+                // A refusal would stand for a second, and the voters' reports come sooner.
+                None if issuer == Issuer::Central && state.spec.is_concurrency() && !state.knows_slots => {
+                    break;
+                }
                 None if is_only_source || state.exhausted_until > now => {
                     (0, Some(state.retry_after(need.saturating_add(set_aside), issuer, now)))
                 }
@@ -431,14 +494,15 @@ impl Allocator {
             }
             replies.push((client, credit, retry_after));
         }
-        let grant = |(client, credit, retry_after)| (client, self.grant(client, limit, credit, retry_after));
+        let grant =
+            |(client, credit, retry_after)| (client, self.grant(client, limit, credit, retry_after, now));
         replies.into_iter().map(grant).collect()
     }
 
     /// Fills the bucket of a client without waiting requests, unless other clients have some.
     fn fill(&mut self, limit: &LimitId, client: ClientId, want: Credit, now: Duration) -> Credit {
         let Some(state) = self.limits.get_mut(limit) else { return 0 };
-        if state.first_need().is_some() {
+        if state.first_need().is_some() || state.spec.is_small_rate() {
             return 0;
         }
         // Clients that only keep their place must not stop the others, or half of the limit would go unused.
@@ -460,15 +524,16 @@ impl Allocator {
         limit: &LimitId,
         credit: Credit,
         retry_after: Option<Duration>,
+        now: Duration,
     ) -> Grant {
-        let sent = self.sent.entry(client).or_default();
+        let sent = &mut self.links.entry(client).or_default().sent;
         *sent += 1;
         let mut left = 0;
         if let Some(state) = self.limits.get_mut(limit) {
             left = state.bucket.level.max(0).saturating_add(state.elsewhere.level);
-            if let Some(held) = state.clients.get_mut(&client) {
-                held.unseen = held.unseen.saturating_add(credit);
-                held.last_grant = *sent;
+            left = left.saturating_sub(state.set_aside(client, self.issuer, now)).max(0);
+            if let Some(held) = state.clients.get_mut(&client).filter(|_| credit > 0) {
+                held.grants.push((*sent, credit));
             }
         }
         Grant { left, retry_after, ..Grant::new(limit.clone(), credit) }

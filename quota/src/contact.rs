@@ -12,6 +12,7 @@
 use crate::Credit;
 use crate::limit::{Kind, LimitSpec};
 use crate::token_bucket::Fraction;
+use crate::wait::WAIT_MAX;
 use std::time::Duration;
 use types::intent::OnStale;
 
@@ -35,6 +36,8 @@ pub struct Contact {
     leaderless_for: Duration,
     leaderless_from: Duration,
     leaderless_until: Duration,
+    /// The longest round trip to the leader that the voter has told lately, and when.
+    round_trip: (Duration, Duration),
 }
 
 impl Contact {
@@ -47,13 +50,27 @@ impl Contact {
             leaderless_for: never,
             leaderless_from: never,
             leaderless_until: never,
+            round_trip: (Duration::ZERO, never),
         }
     }
 
     /// A message arrived. A voter of the edge's own region also sends its share.
     pub fn received(&mut self, share: Option<Share>, now: Duration) {
         let share = share.unwrap_or(self.share);
-        *self = Self { received_at: Some(now), ..Self::new(share) };
+        *self = Self { received_at: Some(now), round_trip: self.round_trip, ..Self::new(share) };
+    }
+
+    /// The voter tells how far the leader is. A shorter time counts only once the requests that began to wait under
+    /// the longer one are over.
+    pub fn set_round_trip(&mut self, round_trip: Duration, now: Duration) {
+        let (longest, told_at) = self.round_trip;
+        if round_trip >= longest || now.saturating_sub(told_at) > WAIT_MAX {
+            self.round_trip = (round_trip, now);
+        }
+    }
+
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.round_trip.0
     }
 
     /// It is certain that there is no leader until `until`.
@@ -67,7 +84,9 @@ impl Contact {
     pub fn with_policy(self, on_stale: OnStale) -> Self {
         match on_stale {
             OnStale::Hold => self,
-            OnStale::Floor | OnStale::Open => Self { received_at: self.received_at, ..Self::new(self.share) },
+            OnStale::Floor | OnStale::Open => {
+                Self { received_at: self.received_at, round_trip: self.round_trip, ..Self::new(self.share) }
+            }
         }
     }
 

@@ -22,6 +22,8 @@
 //! - [`token_bucket`]: credit that is issued as time passes.
 //! - [`allocator`]: the buckets of a voter or the leader, and the clients that ask for their credit.
 //! - [`local_bucket`]: the credit of an edge, from which requests take what they need.
+//! - [`wait`]: how long a request waits for credit.
+//! - [`mirror`]: the voters' copies of small limits, for the next leader.
 //! - [`shared_bucket`]: a bucket that the edges of a region share, if they have a store for it.
 //! - [`contact`]: whether a voter answers an edge, and what the edge may do while none does.
 //! - [`shares`]: the share of each edge.
@@ -32,10 +34,10 @@
 //! M is the number of voters.
 //!
 //! - The **central allocator**, at the leader of the group `metering`, issues half of each limit and grants it to the
-//!   voters that need it. It opens empty when a leadership begins and ends with it, and nothing of it is in the
-//!   replicated log: what a former leader granted was issued by that one. It issues only while a majority has confirmed
-//!   the leadership within 0.9 s, which is less than voters wait before they elect another leader, and nothing in its
-//!   first 1.1 s, because some edges may not know yet that there is a leader.
+//!   voters that need it. It opens empty when a leadership begins, except for small limits, and ends with it. Nothing
+//!   of it is in the replicated log: what a former leader granted was issued by that one. It issues only while a
+//!   majority has confirmed the leadership within 0.9 s, which is less than voters wait before they elect another
+//!   leader, and nothing in its first 1.1 s, because some edges may not know yet that there is a leader.
 //! - The **voters** issue the other half, 1/(2M) each: their guaranteed shares. A voter serves its own edges first.
 //!   When others are short, the leader recalls the rest, but half of the share's bucket stays for the requests that
 //!   arrive when another region is lost. So a region that is cut off continues, and a region that is lost takes no more
@@ -46,18 +48,17 @@
 //!   than one bucket in all.
 //! - **Edges** that a voter answers issue nothing. A local bucket is filled a few seconds ahead, up to an eighth of the
 //!   limit's bucket. An edge asks for more when it runs low, or when a request finds too little. That is the only time
-//!   that a request waits for a limit: 300 ms at most, or 1 s where credit of a day or month must first be drawn from
-//!   the ledger.
+//!   that a request [waits](wait) for a limit.
 //! - An **edge that no voter answers** issues its share of its voter's guaranteed share. It begins 2.5 s after the last
 //!   message that it received; the voter stops issuing that part 2 s after the last message that the edge is known to
 //!   have seen. No clock is compared with another. A share grows only after others are known to have shrunk, and is
 //!   kept on disk. Only a voter of the edge's own region assigns one, so an edge of a region without a voter has none.
 //!
-//! Under a flood, an allocator serves its clients in turn, however far away they are: one that was told to retry keeps
-//! its place, unless it needs more than an eighth of the bucket.
+//! Under a flood of a split limit, an allocator serves its clients in turn, however far away they are: one that was
+//! told to retry keeps its place, unless it needs more than an eighth of the bucket.
 //!
-//! Each allocator begins empty, except for tenants and keys that were created after it opened. Nobody else has issued
-//! their credit, so they have their whole burst at once.
+//! Buckets of split limits begin empty, except for tenants and keys that were created after the allocator opened. Nobody
+//! else has issued their credit, so they have their whole burst at once, but not from a leader without a majority.
 //!
 //! The guaranteed shares are half of the limit and not all of it, so that the loss of one of three regions leaves five
 //! sixths of it. The alternative, rates that are leased to regions in the replicated log, would cost two writes for
@@ -66,7 +67,9 @@
 //! # Kinds of limits
 //!
 //! - **Small limits** ([`LimitSpec::is_split`] is false) are issued by the leader alone, and each request asks it,
-//!   because parts of them would be too small for a request.
+//!   because parts of them would be too small for a request (`allocator/small.rs`). Under a flood, each edge gets its
+//!   share of the demand (`allocator/turns.rs`). A new leader takes their levels over from the voters, and lends slots
+//!   as soon as all voters have reported theirs (`allocator/succession.rs`).
 //! - **Concurrent requests** take slots, which are lent and come back. An edge that is cut off starts nothing new in
 //!   borrowed slots after 1 s, and the slots are lent to others 3 s after the cut was noticed.
 //! - **Days and months** have an amount, which is drawn from the replicated ledger, a little ahead, and never returned
@@ -128,8 +131,6 @@
 //!   voter again, some seconds after the voter has restarted.
 //! - If refusals are wrong (a firewall that resets connections, an address that a voter has left), the excess is s·N·t
 //!   for each edge that is misled: N·t/2 if all are.
-//! - A leader that has lost its majority goes on granting what it holds for a second or two. If it learns of a new tenant
-//!   in that time, and its successor has opened, the tenant may get the central part of its first burst from both.
 //! - Clocks matter only where a day or month begins. What is used while some clocks say yesterday and others today
 //!   counts for one of the two. Credit that an edge holds when its day ends is lost, some seconds of its demand, and so
 //!   is what was reserved and comes back later.
@@ -146,18 +147,22 @@ pub mod allocator;
 pub mod contact;
 pub mod limit;
 pub mod local_bucket;
+pub mod mirror;
 pub mod quorum;
 pub mod shared_bucket;
 pub mod shares;
 pub mod token_bucket;
+pub mod wait;
 
-pub use allocator::{Allocator, Ask, ClientId, Grant, Issuer};
+pub use allocator::{Allocator, Ask, ClientId, Grant, Issuer, Message, Receipt, Report};
 pub use contact::{Contact, Share};
 pub use limit::{Kind, LimitId, LimitSpec, Subject, Window};
-pub use local_bucket::{LocalBucket, Shortage};
+pub use local_bucket::{LocalBucket, Request, Shortage};
+pub use mirror::{Levels, Unlisted};
 pub use quorum::Quorum;
 pub use shared_bucket::Reading;
 pub use shares::Shares;
+pub use wait::Wait;
 
 /// Credit in millionths of a request or token. It is signed, because an estimate that was too low leaves a debt.
 pub type Credit = i64;

@@ -82,6 +82,11 @@ impl LimitSpec {
         self.kind == Kind::Rate
     }
 
+    /// Whether it is a limit per minute whose whole bucket is at the leader.
+    pub fn is_small_rate(&self) -> bool {
+        self.is_rate() && !self.is_split
+    }
+
     pub fn is_period(&self) -> bool {
         matches!(self.kind, Kind::Period { .. })
     }

@@ -1,11 +1,11 @@
 //! The local bucket: an edge's credit of one limit, from which it takes what requests need.
 
-use crate::allocator::{Ask, FILL_AGAIN, Grant, demand_in};
+use crate::allocator::{Ask, FILL_AGAIN, Grant, RECALL, demand_in};
 use crate::contact::Contact;
-use crate::limit::{Kind, LimitId, LimitSpec};
+use crate::limit::{LimitId, LimitSpec};
 use crate::shared_bucket::{Reading, SHARED_BUCKET_MAX, SharedBucket};
 use crate::token_bucket::{Fraction, TokenBucket, wait};
-use crate::{Credit, UNIT};
+use crate::{CREDIT_MAX, Credit, UNIT};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
@@ -21,11 +21,19 @@ pub struct LocalBucket {
     requested: Credit,
     demand: Credit,
     measured_at: Duration,
-    /// The needs of waiting requests, and how many requests have each.
-    waiting: BTreeMap<Credit, u32>,
+    /// The waiting requests in their order, and how many are alike.
+    waiting: BTreeMap<Request, u32>,
+    /// Needed by the requests that a small limit has rejected since the last ask.
+    rejected: Credit,
+    /// Granted since the last ask, after the requests had given up.
+    late: Credit,
+    /// Until then, other edges wait for slots, so those that become free go back to the allocator.
+    recalled_until: Duration,
     asked_at: Option<Duration>,
     /// The smallest need that the last ask reported.
     asked_for: Credit,
+    /// The want of the last ask.
+    wanted: Credit,
     fill_after: Duration,
     /// The allocator does not know yet whether its last grant arrived.
     must_report: bool,
@@ -39,6 +47,15 @@ pub struct LocalBucket {
     issues_since: Option<Duration>,
     /// The bucket that the edges of a region share, if they have a store for it.
     shared: Option<Box<SharedBucket>>,
+}
+
+/// What one request needs of a limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Request {
+    /// Credit of a small limit goes to requests in the order of their arrival. Otherwise later ones could take the
+    /// grants of an earlier one until its time is over.
+    pub arrived: Duration,
+    pub need: Credit,
 }
 
 /// Why a bucket does not have the credit that a request needs.
@@ -63,40 +80,55 @@ impl LocalBucket {
     /// Takes what a request needs.
     pub fn take(
         &mut self,
-        need: Credit,
+        request: Request,
         spec: &LimitSpec,
         contact: &Contact,
         now: Duration,
     ) -> Result<(), Shortage> {
+        let need = request.need;
         if need > spec.capacity {
             return Err(Shortage::TooLarge);
         }
         self.requested = self.requested.saturating_add(need);
         // Once this edge is cut off, its idle slots are lent to others.
         let is_there = !spec.is_concurrency() || contact.is_connected(now);
-        if self.bucket.level >= need && is_there {
+        let ahead =
+            if spec.is_split { 0 } else { needs(self.waiting.range(..Request { need: 0, ..request })) };
+        if self.bucket.level.saturating_sub(ahead) >= need && is_there {
             self.spend(need, spec);
+            // Credit that was reported as unspent keeps the leader's bucket from refilling.
+            self.must_report |= !spec.is_split && self.reported > 0;
             return Ok(());
         }
         if contact.is_connected(now) {
-            return Err(self.shortage(need, spec, now));
+            return Err(self.shortage_behind(ahead, need, spec, now));
         }
-        self.take_alone(need, spec, contact, now)
+        self.take_alone(request, spec, contact, now)
     }
 
     /// Why `need` is not available while a voter answers.
     pub fn shortage(&self, need: Credit, spec: &LimitSpec, now: Duration) -> Shortage {
-        if !self.is_exhausted(need - self.available(), now) {
+        self.shortage_behind(0, need, spec, now)
+    }
+
+    /// The same for a request before which others wait for `ahead`.
+    fn shortage_behind(&self, ahead: Credit, need: Credit, spec: &LimitSpec, now: Duration) -> Shortage {
+        // A flood must not pile up. One bucket may be granted now, and another may come back meanwhile.
+        let is_hopeless = ahead.saturating_add(need) > 2 * spec.capacity && !spec.is_period();
+        let missing = need - self.available() + ahead.min(self.available().max(0));
+        if !is_hopeless && !self.is_exhausted(missing, now) {
             return Shortage::Ask;
         }
         // Allocators say to retry after a second at most, because credit may be returned. Issuing more can take longer.
         let until_issued = match spec.is_rate() {
             true => {
-                wait(need - self.available_anywhere(), spec.per_minute, Fraction::ALL).unwrap_or_default()
+                let missing = ahead.saturating_add(need) - self.available_anywhere();
+                wait(missing, spec.per_minute, Fraction::ALL).unwrap_or_default()
             }
+            false if is_hopeless => RETRY_AFTER_SLOT,
             false => Duration::ZERO,
         };
-        Shortage::RetryAfter(until_issued.max(self.exhausted_until - now))
+        Shortage::RetryAfter(until_issued.max(self.exhausted_until.saturating_sub(now)))
     }
 
     /// A request is about to take `need` from the shared bucket.
@@ -149,7 +181,7 @@ impl LocalBucket {
     /// Takes credit while no voter answers, from what this edge issues itself.
     pub fn take_alone(
         &mut self,
-        need: Credit,
+        Request { need, .. }: Request,
         spec: &LimitSpec,
         contact: &Contact,
         now: Duration,
@@ -167,7 +199,7 @@ impl LocalBucket {
         }
         let missing = (-self.bucket.level).min(need - burst - self.bucket.level);
         Err(Shortage::RetryAfter(
-            wait(missing, spec.per_minute, contact.fraction_now(now)).unwrap_or(RETRY_AFTER_ALONE),
+            wait(missing, spec.per_minute, contact.fraction_now(now)).unwrap_or(RETRY_AFTER_SLOT),
         ))
     }
 
@@ -180,14 +212,37 @@ impl LocalBucket {
         self.bucket.level = level.saturating_add(reserved).saturating_sub(used).min(spec.capacity.max(level));
     }
 
-    /// A request begins to wait for `need`.
-    pub fn add_waiting(&mut self, need: Credit) {
-        *self.waiting.entry(need).or_default() += 1;
+    /// Settles a request that has ended.
+    pub fn end(&mut self, reserved: Credit, used: Credit, spec: &LimitSpec) {
+        self.settle(reserved, used, spec);
+        if !spec.is_split && used < reserved {
+            self.exhausted_until = Duration::ZERO;
+        }
+        // The last measurement is a tenth of a second old at most, so it serves as the clock.
+        if self.recalled_until > self.measured_at {
+            self.bucket.level -= reserved.min(self.bucket.level.max(0));
+            self.must_report = true;
+        }
+    }
+
+    /// This limit has rejected a request.
+    pub fn reject(&mut self, need: Credit, spec: &LimitSpec) {
+        if !spec.is_split && need <= spec.capacity {
+            self.rejected = self.rejected.saturating_add(need).min(CREDIT_MAX);
+        }
+    }
+
+    /// A request begins to wait. Returns what to pass to [`Self::remove_waiting`].
+    pub fn add_waiting(&mut self, request: Request, spec: &LimitSpec) -> Request {
+        // Of a split limit, the smallest need is served first.
+        let request = if spec.is_split { Request { arrived: Duration::ZERO, ..request } } else { request };
+        *self.waiting.entry(request).or_default() += 1;
+        request
     }
 
     /// A request no longer waits, whether it was served or not.
-    pub fn remove_waiting(&mut self, need: Credit) {
-        if let Entry::Occupied(mut waiting) = self.waiting.entry(need) {
+    pub fn remove_waiting(&mut self, request: Request) {
+        if let Entry::Occupied(mut waiting) = self.waiting.entry(request) {
             *waiting.get_mut() -= 1;
             if *waiting.get() == 0 {
                 waiting.remove();
@@ -195,14 +250,23 @@ impl LocalBucket {
         }
     }
 
-    /// Whether there is enough for one of the waiting requests.
+    /// Whether there is enough for the first of the waiting requests.
     pub fn can_serve_waiting(&self) -> bool {
-        self.waiting_least().is_some_and(|least| least <= self.available())
+        self.first_need().is_some_and(|need| need <= self.available())
     }
 
     pub fn granted(&mut self, grant: &Grant, spec: &LimitSpec, now: Duration) {
+        if let Some(recall) = grant.recall {
+            if spec.is_concurrency() {
+                self.recalled_until = now + recall.min(RECALL);
+            }
+            return;
+        }
         let level = self.bucket.level;
         self.bucket.level = level.saturating_add(grant.credit.max(0)).min(spec.capacity.max(level));
+        if !spec.is_split {
+            self.late += self.bucket.level.saturating_sub(needs(&self.waiting)).clamp(0, grant.credit.max(0));
+        }
         self.asked_at = None;
         self.must_report |= grant.credit > 0;
         self.elsewhere = Some(grant.left.max(0));
@@ -230,33 +294,31 @@ impl LocalBucket {
         let may_ask = self.asked_at.is_none_or(|asked| now.saturating_sub(asked) > UNANSWERED);
         let excess =
             if spec.is_concurrency() { level.saturating_add(self.reserved).max(0) } else { level.max(0) };
-        let mut ask = Ask {
-            limit: limit.clone(),
-            need: 0,
-            want: 0,
-            demand: self.demand,
-            excess,
-            returned: 0,
-            given: 0,
-        };
-        if let Some(least) = self.waiting_least() {
+        let mut ask = Ask { demand: self.demand, excess, ..Ask::new(limit.clone()) };
+        // The allocator keeps the last ask of a small limit until another one replaces it.
+        self.must_report |=
+            self.rejected > 0 || (!spec.is_split && self.waiting.is_empty() && self.wanted > 0);
+        if !spec.is_split && !self.waiting.is_empty() {
+            let missing = needs(&self.waiting).saturating_sub(level);
+            ask.need = self.first_missing(level).map_or(0, |first| least_useful(first, level, spec));
+            (ask.want, ask.returned) = (missing.max(0), (-missing).max(0));
+            let is_due = ask.want > 0 && may_ask && !self.is_exhausted(ask.need, now);
+            if ask.want == self.wanted && ask.returned == 0 && !is_due && !self.must_report {
+                return None;
+            }
+            ask.excess -= ask.returned;
+            self.bucket.level -= ask.returned;
+        } else if let Some(least) = self.first_need() {
             // Credit that has just come is for the waiting requests. They take it in a moment, and the rest is reported
             // then.
             let missing = least - level;
             if missing <= 0 || !may_ask || self.is_exhausted(missing, now) {
                 return None;
             }
-            // A debt may exceed the bucket, so it is paid in parts: what is issued in a fiftieth of a second.
-            let is_owing = level < 0 && !spec.is_concurrency();
-            ask.need = if is_owing { missing.min((spec.per_minute / 3000).max(UNIT)) } else { missing };
-            // Credit of a small limit, and of a day or month, is not taken from others ahead of its use.
-            let is_ahead = spec.is_split && spec.kind == Kind::Rate;
-            let ahead = if is_ahead { in_time(AHEAD_WHEN_SHORT) } else { 0 };
-            let waiting = |sum: Credit, (need, count): (&Credit, &u32)| {
-                sum.saturating_add(need.saturating_mul(Credit::from(*count)))
-            };
-            let waiting = self.waiting.iter().fold(ahead, waiting);
-            ask.want = waiting.saturating_sub(level).max(missing);
+            ask.need = least_useful(missing, level, spec);
+            // Credit of a day or month is not taken from others ahead of its use.
+            let ahead = if spec.is_rate() { in_time(AHEAD_WHEN_SHORT) } else { 0 };
+            ask.want = needs(&self.waiting).saturating_add(ahead).saturating_sub(level).max(missing);
         } else if spec.is_concurrency() {
             // A few slots are kept ready for the next requests.
             let kept = if spec.is_split { self.reserved / 4 } else { 0 };
@@ -288,7 +350,8 @@ impl LocalBucket {
                 return None;
             }
         }
-        (self.must_report, self.reported) = (false, ask.excess);
+        (self.must_report, self.reported, self.wanted) = (false, ask.excess, ask.want);
+        (ask.rejected, ask.late) = (std::mem::take(&mut self.rejected), std::mem::take(&mut self.late));
         if ask.want > 0 {
             (self.asked_at, self.asked_for) = (Some(now), ask.need);
         }
@@ -320,8 +383,18 @@ impl LocalBucket {
         is_empty && self.reserved == 0 && self.demand == 0 && self.requested == 0 && self.waiting.is_empty()
     }
 
-    fn waiting_least(&self) -> Option<Credit> {
-        self.waiting.keys().next().copied()
+    fn first_need(&self) -> Option<Credit> {
+        self.waiting.keys().next().map(|request| request.need)
+    }
+
+    /// What is missing for the first waiting request that `level` is not enough for.
+    fn first_missing(&self, level: Credit) -> Option<Credit> {
+        let mut missing = -level;
+        let mut requests = self.waiting.iter().flat_map(|(request, count)| (0..*count).map(|_| request.need));
+        requests.find_map(|need| {
+            missing = missing.saturating_add(need);
+            (missing > 0).then_some(missing)
+        })
     }
 
     /// Whether the allocator has just answered that there is not so much.
@@ -395,7 +468,19 @@ impl LocalBucket {
     }
 }
 
-/// How long a request waits, plus a round trip. A later answer is of no use.
+/// What waiting requests need together.
+fn needs<'a>(waiting: impl IntoIterator<Item = (&'a Request, &'a u32)>) -> Credit {
+    let all = |(request, count): (&Request, &u32)| request.need.saturating_mul(Credit::from(*count));
+    waiting.into_iter().map(all).fold(0, Credit::saturating_add)
+}
+
+/// A debt may exceed the bucket, so it is paid in parts: what is issued in a fiftieth of a second.
+fn least_useful(missing: Credit, level: Credit, spec: &LimitSpec) -> Credit {
+    let is_owing = level < 0 && !spec.is_concurrency();
+    if is_owing { missing.min((spec.per_minute / 3000).max(UNIT)) } else { missing }
+}
+
+/// A round trip and a write to the ledger. After that, the ask is repeated.
 const UNANSWERED: Duration = Duration::from_millis(600);
 const MEASURED_EACH: Duration = Duration::from_millis(100);
 /// Longer than it takes to notice that no voter answers.
@@ -404,7 +489,7 @@ const FILL_TO: Duration = Duration::from_secs(3);
 const KEPT: Duration = Duration::from_secs(5);
 const AHEAD_WHEN_SHORT: Duration = Duration::from_millis(200);
 /// Waiting issues no more slots. They come back when a request ends or a voter answers.
-const RETRY_AFTER_ALONE: Duration = Duration::from_secs(1);
+const RETRY_AFTER_SLOT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -428,6 +513,10 @@ mod tests {
         (bucket, contact, SECOND)
     }
 
+    fn request(need: Credit) -> Request {
+        Request { arrived: Duration::ZERO, need }
+    }
+
     fn alone() -> Contact {
         Contact::new(Share { millionths: 100_000, voters: 0 })
     }
@@ -437,7 +526,7 @@ mod tests {
         let limit = Limit::RequestsPerMinute;
         let spec = LimitSpec::new(limit, 600, 60);
         let (mut bucket, contact, now) = filled(UNIT * 3 / 2, limit, &spec);
-        bucket.take(UNIT, &spec, &contact, now).unwrap();
+        bucket.take(request(UNIT), &spec, &contact, now).unwrap();
         let later = (1..200).filter_map(|tenth| bucket.ask(&id(limit), &spec, now + SECOND / 10 * tenth));
         assert_eq!(later.map(|ask| ask.returned).sum::<Credit>(), UNIT / 2);
         assert!(bucket.is_idle());
@@ -452,13 +541,13 @@ mod tests {
         ] {
             let (mut bucket, contact, now) = filled(0, limit, &spec);
             let need = units(10);
-            assert_eq!(bucket.take(need, &spec, &contact, now), Err(Shortage::Ask));
-            bucket.add_waiting(need);
+            assert_eq!(bucket.take(request(need), &spec, &contact, now), Err(Shortage::Ask));
+            let waiting = bucket.add_waiting(request(need), &spec);
             let grant = Grant::new(id(limit), need);
             bucket.granted(&grant, &spec, now);
-            assert_eq!(bucket.ask(&id(limit), &spec, now), None);
-            assert_eq!(bucket.take(need, &spec, &contact, now), Ok(()), "{limit}");
-            bucket.remove_waiting(need);
+            assert!(bucket.ask(&id(limit), &spec, now).is_none_or(|ask| ask.returned == 0), "{limit}");
+            assert_eq!(bucket.take(request(need), &spec, &contact, now), Ok(()), "{limit}");
+            bucket.remove_waiting(waiting);
             let next = bucket.ask(&id(limit), &spec, now + SECOND);
             assert_eq!(next.map(|ask| ask.returned), Some(0), "{limit}: what is left is reported");
         }
@@ -468,7 +557,7 @@ mod tests {
     fn slots_in_use_are_reported_to_the_next_voter() {
         let (limit, spec) = (Limit::ConcurrentRequests, LimitSpec::concurrency(10));
         let (mut bucket, contact, now) = filled(units(10), limit, &spec);
-        (0..10).for_each(|_| bucket.take(UNIT, &spec, &contact, now).unwrap());
+        (0..10).for_each(|_| bucket.take(request(UNIT), &spec, &contact, now).unwrap());
         assert_eq!(bucket.ask(&id(limit), &spec, now).unwrap().excess, units(10));
         assert_eq!(bucket.ask(&id(limit), &spec, now), None, "nothing has changed");
         bucket.connection_changed();
@@ -483,7 +572,7 @@ mod tests {
         // Allocators say to retry after a second at most.
         let half = Grant { left: UNIT / 2, retry_after: Some(SECOND), ..Grant::new(id(limit), 0) };
         bucket.granted(&half, &spec, now);
-        let Err(Shortage::RetryAfter(wait)) = bucket.take(UNIT, &spec, &contact, now) else {
+        let Err(Shortage::RetryAfter(wait)) = bucket.take(request(UNIT), &spec, &contact, now) else {
             panic!("it is used up")
         };
         assert_eq!(wait.as_secs(), 30);
@@ -496,8 +585,8 @@ mod tests {
         let (mut bucket, contact, cost) = (LocalBucket::default(), alone(), 1_000_000);
         let mut now = SECOND * 10;
         for _ in 0..10 {
-            bucket.take(cost, &spec, &contact, now).unwrap();
-            let Err(Shortage::RetryAfter(wait)) = bucket.take(cost, &spec, &contact, now) else {
+            bucket.take(request(cost), &spec, &contact, now).unwrap();
+            let Err(Shortage::RetryAfter(wait)) = bucket.take(request(cost), &spec, &contact, now) else {
                 panic!("it is used up")
             };
             now += wait;
@@ -511,7 +600,10 @@ mod tests {
     fn an_edge_alone_and_out_of_slots_says_to_retry_soon() {
         let (spec, contact) = (LimitSpec::concurrency(10), alone());
         let mut bucket = LocalBucket::default();
-        bucket.take(UNIT, &spec, &contact, SECOND * 10).unwrap();
-        assert_eq!(bucket.take(UNIT, &spec, &contact, SECOND * 10), Err(Shortage::RetryAfter(SECOND)));
+        bucket.take(request(UNIT), &spec, &contact, SECOND * 10).unwrap();
+        assert_eq!(
+            bucket.take(request(UNIT), &spec, &contact, SECOND * 10),
+            Err(Shortage::RetryAfter(SECOND))
+        );
     }
 }

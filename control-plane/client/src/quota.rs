@@ -3,11 +3,16 @@
 //! Messages go both ways on one stream. The client sends ten a second even if it needs nothing, so that both sides
 //! notice within a second or so that the other is gone.
 
+mod wire;
+
+pub use wire::{ask_from_wire, message_to_wire, report_from_wire};
+
+use crate::WarmChannel;
 use crate::addresses::{Tour, VoterAddress, random};
 use crate::dial::Dialer;
 use crate::voter_list::VoterList;
 use crate::voters::watch_voters;
-use ::quota::{Ask, Credit, Grant, LimitId, Share};
+use ::quota::{Ask, Message, Report, Share};
 use proto::v1;
 use proto::v1::quota_client::QuotaClient;
 use std::time::{Duration, Instant};
@@ -15,8 +20,9 @@ use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::{Status, Streaming};
+use tonic::{Response, Status, Streaming};
 use types::Backoff;
+use wire::{ask_to_wire, message_from_wire, report_to_wire, to_ms};
 
 /// The client of an allocator: an edge with its buckets, or a voter with its own allocator.
 pub trait AllocatorClient: Sync {
@@ -29,7 +35,7 @@ pub trait AllocatorClient: Sync {
     /// Returns when there are urgent asks.
     fn is_urgent(&self) -> impl Future<Output = ()> + Send;
     /// A message arrived, which may be without grants.
-    fn granted(&self, grants: Vec<Grant>, share: Option<Share>);
+    fn granted(&self, message: Message, share: Option<Share>);
     /// The connection is lost.
     fn lost(&self);
     /// The number of voters, if none answers and their state is of interest; `None` otherwise or if it is unknown.
@@ -113,14 +119,40 @@ pub async fn exchange(dialer: &Dialer, voter: &VoterAddress, client: &impl Alloc
     }
 }
 
+/// The same for a voter and its leader. Requests wait while the leader changes, so the connection is open already, and
+/// the first message has `asks` and the voter's `report`.
+pub async fn exchange_with_leader(
+    leader: WarmChannel,
+    (asks, report): (Vec<Ask>, Report),
+    client: &impl AllocatorClient,
+) -> Status {
+    let (send, sent) = first_message(&asks, Some(&report));
+    let mut service = QuotaClient::new(leader).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    match accepted(service.exchange(sent)).await {
+        Ok(grants) => exchange_on((send, grants), client).await,
+        Err(status) => status,
+    }
+}
+
 async fn open(dialer: &Dialer, voter: &VoterAddress) -> Result<Stream, Status> {
-    let (send, sent) = mpsc::channel(UNSENT_MAX);
+    let (send, sent) = first_message(&[], None);
     let mut service = QuotaClient::new(dialer.channel(voter)).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    // The first message goes out with the call.
-    let first = v1::QuotaAsks { asks: Vec::new(), seen: 0, heard: 0 };
-    let _ = send.try_send(first);
-    let opened = timeout(OPENED_WITHIN, service.exchange(ReceiverStream::new(sent))).await;
-    Ok((send, opened.map_err(|_| silent())??.into_inner()))
+    Ok((send, accepted(service.exchange(sent)).await?))
+}
+
+/// The stream of asks. Its first message goes out with the call.
+fn first_message(
+    asks: &[Ask],
+    report: Option<&Report>,
+) -> (mpsc::Sender<v1::QuotaAsks>, ReceiverStream<v1::QuotaAsks>) {
+    let (send, sent) = mpsc::channel(UNSENT_MAX);
+    let (asks, report) = (asks.iter().map(ask_to_wire).collect(), report.map(report_to_wire));
+    let _ = send.try_send(v1::QuotaAsks { asks, report, levels_seen: Some(0), ..v1::QuotaAsks::default() });
+    (send, ReceiverStream::new(sent))
+}
+
+async fn accepted<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
+    Ok(timeout(OPENED_WITHIN, call).await.map_err(|_| silent())??.into_inner())
 }
 
 fn silent() -> Status {
@@ -131,6 +163,8 @@ async fn exchange_on((send, mut grants): Stream, client: &impl AllocatorClient) 
     let mut tick = interval(EACH);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut seen, mut heard) = (0, 0);
+    // Requests at the leader's own edges may wait until new levels are acknowledged.
+    let (mut levels_seen, mut levels_acknowledged) = (0, 0);
     let mut received = tokio::time::Instant::now();
     // When to send urgent asks, and when the last asks were sent.
     let (mut due, mut asked) = (None, received);
@@ -145,12 +179,10 @@ async fn exchange_on((send, mut grants): Stream, client: &impl AllocatorClient) 
                 };
                 received = tokio::time::Instant::now();
                 heard = message.number;
-                // Credit of a grant that cannot be read is never spent.
-                let known: Vec<Grant> = message.grants.iter().filter_map(grant_from_wire).collect();
                 seen += message.grants.iter().filter(|grant| grant.call_ms.is_none()).count() as u64;
-                let share = message.share_millionths;
-                let share = share.map(|millionths| Share { millionths, voters: message.voters });
-                client.granted(known, share);
+                levels_seen = message.levels.as_ref().map_or(levels_seen, |levels| levels.number);
+                let (message, share) = message_from_wire(&message);
+                client.granted(message, share);
                 None
             }
             () = client.is_urgent() => None,
@@ -167,66 +199,19 @@ async fn exchange_on((send, mut grants): Stream, client: &impl AllocatorClient) 
             continue;
         }
         let asks = if is_tick { client.asks() } else { client.urgent_asks() };
-        if is_tick || !asks.is_empty() {
+        if is_tick || !asks.is_empty() || levels_seen != levels_acknowledged {
+            levels_acknowledged = levels_seen;
             let asks = asks.iter().map(ask_to_wire).collect();
-            let _ = send.try_send(v1::QuotaAsks { asks, seen, heard });
+            let _ = send.try_send(v1::QuotaAsks {
+                asks,
+                seen,
+                heard,
+                heard_ms_ago: to_ms(received.elapsed()),
+                levels_seen: Some(levels_seen),
+                report: None,
+            });
         }
     }
-}
-
-/// `None` if the message is invalid.
-pub fn ask_from_wire(wire: &v1::QuotaAsk) -> Option<Ask> {
-    let credit =
-        |amount: u64| Credit::try_from(amount).unwrap_or(::quota::CREDIT_MAX).min(::quota::CREDIT_MAX);
-    Some(Ask {
-        limit: LimitId::try_from(wire.limit.as_ref()?).ok()?,
-        need: credit(wire.need),
-        want: credit(wire.want),
-        demand: credit(wire.demand),
-        excess: credit(wire.excess),
-        returned: credit(wire.returned),
-        given: credit(wire.given),
-    })
-}
-
-pub fn grant_to_wire(grant: &Grant) -> v1::QuotaGrant {
-    let ms = |wait: Duration| u32::try_from(wait.as_millis()).unwrap_or(u32::MAX).max(1);
-    v1::QuotaGrant {
-        limit: Some((&grant.limit).into()),
-        credit: unsigned(grant.credit),
-        left: unsigned(grant.left),
-        dry_ms: grant.retry_after.map(ms),
-        call_ms: grant.recall.map(ms),
-        call_all: grant.recalls_all,
-    }
-}
-
-fn ask_to_wire(ask: &Ask) -> v1::QuotaAsk {
-    v1::QuotaAsk {
-        limit: Some((&ask.limit).into()),
-        need: unsigned(ask.need),
-        want: unsigned(ask.want),
-        demand: unsigned(ask.demand),
-        excess: unsigned(ask.excess),
-        returned: unsigned(ask.returned),
-        given: unsigned(ask.given),
-    }
-}
-
-fn grant_from_wire(wire: &v1::QuotaGrant) -> Option<Grant> {
-    let ms = |wait: u32| Duration::from_millis(wait.into());
-    Some(Grant {
-        limit: LimitId::try_from(wire.limit.as_ref()?).ok()?,
-        credit: Credit::try_from(wire.credit).ok()?.min(::quota::CREDIT_MAX),
-        left: Credit::try_from(wire.left).unwrap_or(::quota::CREDIT_MAX).min(::quota::CREDIT_MAX),
-        retry_after: wire.dry_ms.map(ms),
-        recall: wire.call_ms.map(ms),
-        recalls_all: wire.call_all,
-    })
-}
-
-fn unsigned(credit: Credit) -> u64 {
-    credit.max(0).unsigned_abs()
 }
 
 /// How often the nearest voter is asked while another one answers.

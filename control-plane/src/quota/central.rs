@@ -1,9 +1,9 @@
 //! The central allocator: it opens and closes with this voter's leadership, and draws credit of daily and monthly
 //! limits from the ledger.
 
-use super::Quota;
 use super::connections::Connections;
-use ::quota::{Ask, Credit, Grant, Issuer, LimitId, LimitSpec, Window};
+use super::{Allocators, Quota};
+use ::quota::{Allocator, Ask, Credit, Grant, Issuer, LimitId, LimitSpec, Window};
 use metering::{Command, Reply};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,16 +25,27 @@ impl Quota {
                 return std::future::pending().await;
             }
             let term = standing.borrow().term;
-            let connections = Connections::new(Issuer::Central, super::specs::new_after(&self.0.intent));
+            let allocator = Allocator::new(Issuer::Central)
+                .with_new_after(super::specs::new_after(&self.0.intent))
+                .with_members(self.0.metering.members().all.len());
+            let connections = Connections::new(allocator);
             self.allocators().central = Some(Central { connections, draws: BTreeMap::new() });
             info!(term, "central quota allocator opened");
             let is_over =
                 standing.wait_for(|standing| !standing.is_leader || standing.term != term).await.is_err();
-            self.allocators().central = None;
+            self.close_central();
             info!(term, "central quota allocator closed");
             if is_over {
                 return std::future::pending().await;
             }
+        }
+    }
+
+    fn close_central(&self) {
+        let Allocators { own, central, .. } = &mut *self.allocators();
+        if let Some(Central { connections, .. }) = central.take() {
+            let now = own.now();
+            own.allocator.central_closed(&connections.allocator, connections.now(), now);
         }
     }
 
@@ -43,12 +54,23 @@ impl Quota {
         // Without a majority, another voter may lead by now. It issues the credit then, and this one must not.
         let is_confirmed = self.0.metering.leading().is_some_and(|leading| leading.confirmed < CONFIRMED_MAX);
         connections.allocator.withhold(if is_confirmed { 0 } else { 1_000_000 }, now);
+        self.find_own_client(connections);
         let (asks, grants) = connections.allocator.tick(now);
         connections.send(grants, None);
         if !asks.is_empty() {
             draws.extend(asks.into_iter().map(|ask| (ask.limit.clone(), ask)));
             self.0.needs_draw.notify_one();
         }
+    }
+
+    /// Tells the central allocator which of its clients is this voter, unless there is no other voter.
+    pub(super) fn find_own_client(&self, central: &mut Connections) {
+        let members = self.0.metering.members();
+        let own = members.all.get(&self.0.metering.id()).filter(|_| members.voters().len() > 1);
+        let own = own.and_then(|own| {
+            central.clients.iter().find(|(_, client)| client.name.host_name() == own.server_name)
+        });
+        central.allocator.set_own_client(own.map(|(client, _)| *client));
     }
 
     /// Draws credit from the ledger. Whatever is needed during one write is drawn with the next.

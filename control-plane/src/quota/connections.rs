@@ -1,7 +1,7 @@
 //! An allocator and the clients that are connected to it.
 
-use ::quota::{Allocator, ClientId, Grant, Issuer, Share};
-use client::quota::grant_to_wire;
+use ::quota::{Allocator, ClientId, Grant, Message, Share};
+use client::quota::message_to_wire;
 use identity::Name;
 use proto::v1;
 use std::collections::{BTreeMap, VecDeque};
@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use types::UnixMs;
 
 pub(super) struct Connections {
     pub(super) allocator: Allocator,
@@ -33,15 +32,10 @@ pub(super) struct Connected {
 pub(super) type Messages = ReceiverStream<Result<v1::QuotaGrants, Status>>;
 
 impl Connections {
-    pub(super) fn new(issuer: Issuer, new_after: UnixMs) -> Self {
+    pub(super) fn new(allocator: Allocator) -> Self {
         // A connection may outlive a leadership, and must not be taken for one of the next allocator's clients.
         let last = getrandom::u64().unwrap_or(0) >> 1;
-        Self {
-            allocator: Allocator::new(issuer).with_new_after(new_after),
-            opened: Instant::now(),
-            clients: BTreeMap::new(),
-            last,
-        }
+        Self { allocator, opened: Instant::now(), clients: BTreeMap::new(), last }
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -81,16 +75,10 @@ impl Connections {
     /// Sends grants, and a message in any case to the client that has just asked. Each client gets one message for all
     /// of its grants, because a client with more than [`UNSENT_MAX`] unsent messages is disconnected.
     pub(super) fn send(&mut self, grants: Vec<(ClientId, Grant)>, asked: Option<ClientId>) {
-        let mut messages: BTreeMap<ClientId, Vec<v1::QuotaGrant>> = BTreeMap::new();
-        if let Some(asked) = asked {
-            messages.entry(asked).or_default();
-        }
-        for (client, grant) in grants {
-            messages.entry(client).or_default().push(grant_to_wire(&grant));
-        }
-        for (client, grants) in messages {
+        let now = self.now();
+        for (client, message) in self.allocator.messages(grants, asked, now) {
             // What was sent to a client that does not receive is spent or lost.
-            if self.clients.get_mut(&client).is_some_and(|connected| !connected.send(grants)) {
+            if self.clients.get_mut(&client).is_some_and(|connected| !connected.send(&message)) {
                 self.disconnect(client);
             }
         }
@@ -99,19 +87,13 @@ impl Connections {
 
 impl Connected {
     /// Returns false if the client does not receive.
-    fn send(&mut self, grants: Vec<v1::QuotaGrant>) -> bool {
+    fn send(&mut self, message: &Message) -> bool {
         self.number += 1;
         self.sent.push_back((self.number, Instant::now()));
         if self.sent.len() > REMEMBERED_MAX {
             self.sent.pop_front();
         }
-        let message = v1::QuotaGrants {
-            grants,
-            number: self.number,
-            share_millionths: self.share.map(|share| share.millionths),
-            voters: self.share.map_or(0, |share| share.voters),
-        };
-        self.messages.try_send(Ok(message)).is_ok()
+        self.messages.try_send(Ok(message_to_wire(message, self.number, self.share))).is_ok()
     }
 
     /// When message `number` was sent, which is the last one that the client has received.
@@ -127,4 +109,5 @@ impl Connected {
 const CLIENTS_MAX: usize = 1_024;
 /// More messages than are sent in a second.
 const UNSENT_MAX: usize = 64;
-const REMEMBERED_MAX: usize = 64;
+/// The messages of a round trip, if one is sent each few milliseconds.
+const REMEMBERED_MAX: usize = 256;

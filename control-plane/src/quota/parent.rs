@@ -1,10 +1,12 @@
 //! Asks the leader's central allocator for the credit that this voter's allocator lacks.
 
-use super::Quota;
-use ::quota::{Ask, Grant, Share};
-use client::Dialer;
-use client::quota::{AllocatorClient, exchange};
+use super::{Quota, VOTERS_CHECKED_EACH};
+use ::quota::{Ask, Message, Share};
+use client::quota::{AllocatorClient, exchange_with_leader};
+use client::{Dialer, WarmChannel};
+use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tracing::debug;
 
@@ -12,26 +14,53 @@ impl Quota {
     /// Exchanges messages with whichever voter leads.
     pub(super) async fn follow(&self, dialer: &Dialer) {
         let mut standing = self.0.metering.standing();
-        let mut attempts = 0;
+        let mut channels = BTreeMap::new();
         loop {
-            if standing.wait_for(|standing| standing.leader.is_some()).await.is_err() {
-                return std::future::pending().await;
-            }
-            let leader = standing.borrow().leader;
-            let places = leader.map(|leader| self.0.metering.places(leader)).unwrap_or_default();
-            // The leader may be at one of several addresses.
-            if let Some(voter) = places.get(attempts % places.len().max(1)) {
-                attempts += 1;
-                let another = standing.wait_for(|standing| standing.leader != leader);
+            self.connect_to_members(dialer, &mut channels);
+            let leader = standing.borrow_and_update().leader;
+            if let Some(channel) = leader.and_then(|leader| channels.get(&leader)).cloned() {
+                let report = {
+                    let own = &self.allocators().own;
+                    own.allocator.report(own.now())
+                };
+                // Not before the next leader is known: the answers of this one may still be on their way.
+                let another =
+                    standing.wait_for(|standing| standing.leader.is_some_and(|id| Some(id) != leader));
+                let keeping = async {
+                    loop {
+                        sleep(VOTERS_CHECKED_EACH).await;
+                        self.connect_to_members(dialer, &mut channels);
+                    }
+                };
                 let status = tokio::select! {
-                    status = exchange(dialer, voter, self) => status,
+                    biased;
                     _ = another => Status::unavailable("the leader has changed"),
                     () = self.0.reopened.notified() => Status::unavailable("the voters have changed"),
+                    status = keeping => status,
+                    status = exchange_with_leader(channel, report, self) => status,
                 };
-                debug!(leader = %voter.address, %status, "central quota allocator lost");
+                debug!(leader, %status, "central quota allocator lost");
                 self.lost();
             }
-            tokio::time::sleep(RETRY_EACH).await;
+            let changed = timeout(RETRY_EACH, standing.wait_for(|standing| standing.leader != leader));
+            if changed.await.is_ok_and(|changed| changed.is_err()) {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Keeps a connection to each member, because any may lead next, and a handshake takes longer than requests wait.
+    fn connect_to_members(&self, dialer: &Dialer, channels: &mut BTreeMap<u64, WarmChannel>) {
+        let members = self.0.metering.members();
+        channels.retain(|id, _| members.all.contains_key(id));
+        for &id in members.all.keys() {
+            let metering = self.0.metering.clone();
+            // A member may be at one of several addresses.
+            let place = move |failures: usize| {
+                let places = metering.places(id);
+                places.get(failures % places.len().max(1)).cloned()
+            };
+            channels.entry(id).or_insert_with(|| dialer.warm_channel_to(place));
         }
     }
 }
@@ -56,12 +85,13 @@ impl AllocatorClient for Quota {
         own.send(grants, None);
     }
 
-    fn granted(&self, grants: Vec<Grant>, _share: Option<Share>) {
+    fn granted(&self, Message { grants, round_trip, levels }: Message, _share: Option<Share>) {
         let specs = self.specs(grants.iter().map(|grant| &grant.limit), raft::now());
         let mut allocators = self.allocators();
         allocators.serves_edges = true;
         let own = &mut allocators.own;
         let now = own.now();
+        own.allocator.parent_told(round_trip, levels.as_ref(), now);
         if own.allocator.is_orphan() {
             own.allocator.found_parent(now);
         }

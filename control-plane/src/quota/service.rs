@@ -3,8 +3,8 @@
 use super::connections::{Connections, Messages};
 use super::{Allocators, Quota};
 use crate::authorise::caller;
-use ::quota::{Ask, ClientId, Grant};
-use client::quota::ask_from_wire;
+use ::quota::{Ask, ClientId, Receipt};
+use client::quota::{ask_from_wire, report_from_wire};
 use identity::{Name, Role};
 use proto::v1;
 use std::time::Duration;
@@ -59,6 +59,9 @@ impl Quota {
             .get(target)
             .ok_or_else(|| Status::failed_precondition("this voter is not the leader"))?;
         let (client, messages) = connections.connect(name)?;
+        if target == Target::Central {
+            self.find_own_client(connections);
+        }
         Ok((target, client, messages))
     }
 
@@ -66,6 +69,8 @@ impl Quota {
     fn receive(&self, target: Target, client: ClientId, message: &v1::QuotaAsks) -> Option<()> {
         let asks: Vec<Ask> = message.asks.iter().filter_map(ask_from_wire).collect();
         let specs = self.specs(asks.iter().map(|ask| &ask.limit), raft::now());
+        let is_urgent =
+            asks.iter().any(|ask| ask.need > 0) || specs.iter().flatten().any(|spec| !spec.is_split);
         let mut allocators = self.allocators();
         let Allocators { own, central, shares, .. } = &mut *allocators;
         let connections = match target {
@@ -74,10 +79,17 @@ impl Quota {
         };
         let now = connections.now();
         let connected = connections.clients.get_mut(&client)?;
+        let sent = connected.sent_at(message.heard);
+        let idle = Duration::from_millis(message.heard_ms_ago.into());
+        let receipt = Receipt {
+            round_trip: sent.map(|sent| sent.elapsed().saturating_sub(idle)),
+            levels_seen: message.levels_seen,
+            report: message.report.as_ref().map(report_from_wire),
+        };
         // Only a voter of the edge's own region assigns it a share.
         if target == Target::Own
             && connected.name.region == self.0.region
-            && let Some(sent) = connected.sent_at(message.heard)
+            && let Some(sent) = sent
         {
             let edge = format!("{}/{}", connected.name.region, connected.name.name);
             let is_current = message.heard >= connected.share_since && connected.share.is_some();
@@ -92,16 +104,12 @@ impl Quota {
             match spec {
                 Some(spec) => grants.extend(connections.allocator.ask(client, message.seen, ask, spec, now)),
                 // The limit was deleted, or is not known here yet.
-                None => grants.push(connections.allocator.unknown_limit(client, &ask.limit)),
+                None => grants.push(connections.allocator.unknown_limit(client, &ask.limit, now)),
             }
         }
-        if target == Target::Central {
-            let to_all =
-                |recall: Grant| connections.clients.keys().map(move |client| (*client, recall.clone()));
-            grants.extend(connections.allocator.recalls(now).into_iter().flat_map(to_all));
-        }
+        grants.extend(connections.allocator.received(client, &receipt, now));
         connections.send(grants, Some(client));
-        if target == Target::Own && asks.iter().any(|ask| ask.need > 0) {
+        if target == Target::Own && is_urgent {
             self.0.needs_credit.notify_one();
         }
         Some(())

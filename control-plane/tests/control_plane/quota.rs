@@ -4,7 +4,7 @@ use crate::world::{World, edge, name, tenant};
 use client::quota::{AllocatorClient, exchange, keep_asking};
 use identity::Role;
 use kit::eventually;
-use quota::{Ask, Grant, LimitId, Share, Subject, units};
+use quota::{Ask, LimitId, Message, Share, Subject, units};
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -28,7 +28,7 @@ impl AllocatorClient for Idle {
         std::future::pending::<()>().await;
     }
 
-    fn granted(&self, _: Vec<Grant>, _: Option<Share>) {
+    fn granted(&self, _: Message, _: Option<Share>) {
         self.is_served.store(true, SeqCst);
     }
 
@@ -73,7 +73,7 @@ impl AllocatorClient for AtHome {
         std::future::pending::<()>().await;
     }
 
-    fn granted(&self, _: Vec<Grant>, share: Option<Share>) {
+    fn granted(&self, _: Message, share: Option<Share>) {
         self.0.send_replace(Some(share.is_some()));
     }
 
@@ -109,15 +109,7 @@ impl AllocatorClient for Crowd {
         let ask = |at: usize| {
             let tenant = format!("t{at}").parse().unwrap();
             let limit = LimitId { tenant, subject: Subject::Tenant, limit: Limit::RequestsPerMinute };
-            Ask {
-                limit,
-                need: units(6_000),
-                want: units(6_000),
-                demand: units(100),
-                excess: 0,
-                returned: 0,
-                given: 0,
-            }
+            Ask { need: units(6_000), want: units(6_000), demand: units(100), ..Ask::new(limit) }
         };
         (0..LIMITS).map(ask).collect()
     }
@@ -126,7 +118,7 @@ impl AllocatorClient for Crowd {
         std::future::pending::<()>().await;
     }
 
-    fn granted(&self, grants: Vec<Grant>, _: Option<Share>) {
+    fn granted(&self, Message { grants, .. }: Message, _: Option<Share>) {
         self.called.fetch_add(grants.iter().filter(|grant| grant.recall.is_some()).count(), SeqCst);
     }
 

@@ -1,7 +1,7 @@
 //! Asks the voters of the control plane for credit.
 
 use crate::Edge;
-use ::quota::{Ask, Grant, Share};
+use ::quota::{Ask, Message, Share};
 use client::quota::AllocatorClient;
 use std::sync::Arc;
 use std::time::Instant;
@@ -26,13 +26,14 @@ impl AllocatorClient for EdgeClient {
         self.0.quotas.is_urgent.notified().await;
     }
 
-    fn granted(&self, grants: Vec<Grant>, share: Option<Share>) {
+    fn granted(&self, Message { grants, round_trip, .. }: Message, share: Option<Share>) {
         let edge = &self.0;
         let now = edge.uptime();
         let changed = {
             let mut contact = edge.quotas.contact.lock();
             let before = contact.share();
             contact.received(share, now);
+            contact.set_round_trip(round_trip, now);
             (contact.share() != before).then_some(contact.share())
         };
         if let Some(share) = changed {
@@ -50,6 +51,10 @@ impl AllocatorClient for EdgeClient {
                 bucket.local.granted(&grant, &spec, now);
             }
             quota.answered.notify_waiters();
+            if grant.recall.is_some() {
+                // Another edge waits for a slot that may be idle here.
+                edge.quotas.ask_soon(&grant.limit.tenant);
+            }
         }
     }
 

@@ -3,7 +3,8 @@
 use super::buckets::{Bucket, Scope};
 use super::estimate::{Expected, Tokens};
 use crate::tenant_table::Caller;
-use ::quota::{CREDIT_MAX, Credit, LimitSpec, LocalBucket, UNIT, units};
+use ::quota::{CREDIT_MAX, Credit, LimitSpec, LocalBucket, Request, UNIT, units};
+use std::time::Duration;
 use types::intent::Limit;
 use types::{Money, Price, UnixMs};
 
@@ -26,6 +27,10 @@ pub(crate) struct ExpectedUse<'a> {
 }
 
 impl Charge {
+    pub(super) fn request(&self, arrived: Duration) -> Request {
+        Request { arrived, need: self.need }
+    }
+
     pub(super) fn new_bucket(&self) -> Box<Bucket> {
         Box::new(Bucket { local: LocalBucket::default(), spec: self.spec })
     }

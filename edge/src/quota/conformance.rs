@@ -260,13 +260,17 @@ async fn a_limit_that_is_deleted_and_created_again_has_new_credit() {
 async fn small_limits_together_admit_what_each_allows() {
     let slots = (Limit::ConcurrentRequests, LimitSpec::concurrency(5));
     let limits = [requests(30, 60), slots, tokens(15_000, 60)];
-    let (mut world, _) = world(Kind::Embedded, 11, 3, 1, &limits).await.unwrap();
-    for request in 0..200 {
-        let needs = vec![(UNIT, UNIT), (UNIT, 0), (units(500), units(400))];
-        world.request(SECOND * 5 + SECOND * 21 / 10 * request, 2, needs);
+    for kind in KINDS.iter().copied() {
+        let Some((mut world, _servers)) = world(kind, 11, 3, 2, &limits).await else { return };
+        // Three at a time, each of them before the answer to the one before.
+        for request in 0..60 {
+            let needs = vec![(UNIT, UNIT), (UNIT, 0), (units(500), units(400))];
+            let at = SECOND * 10 + SECOND * 7 * (request / 3) + SECOND / 40 * (request % 3);
+            world.request(at, 2 + request as usize / 2 % 4, needs);
+        }
+        world.run(SECOND * 150).await;
+        assert_eq!((world.admitted.len(), world.refused), (60, vec![]), "{kind:?}");
     }
-    world.run(SECOND * 430).await;
-    assert_eq!((world.admitted.len(), world.refused), (200, vec![]));
 }
 
 /// The debt is larger than any bucket.

@@ -224,7 +224,7 @@ impl Redis {
             let taken = if charge.spec.can_be_shared() {
                 bucket.local.request_shared(charge.need, &charge.spec)
             } else {
-                bucket.local.take(charge.need, &charge.spec, &at.contact, at.now)
+                bucket.local.take(charge.request(claim.arrived), &charge.spec, &at.contact, at.now)
             };
             match taken {
                 Ok(()) => {}

@@ -7,10 +7,11 @@ use super::store::{Claim, Conditions, QuotaStore};
 use super::waiting::Waiting;
 use crate::Edge;
 use crate::tenant_table::{Caller, TenantEntry};
-use ::quota::{Kind, LocalBucket, Shortage, UNIT, Window, units};
+use ::quota::wait::RETRY_AFTER_UNANSWERED;
+use ::quota::{Contact, Kind, LocalBucket, Shortage, UNIT, Wait, Window, units};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 use types::Money;
 use types::intent::{Limit, OnStale};
 
@@ -44,16 +45,14 @@ pub(crate) async fn reserve(
     }
     let quota = caller.entry.quota();
     let fails_open = caller.on_stale() == OnStale::Open;
-    let mut pending =
-        Pending { edge, caller, claim: Claim { tenant: &caller.tenant, quota, charges, fails_open } };
-    let is_period = pending.claim.charges.iter().any(|charge| charge.spec.is_period());
-    let wait = if is_period { PERIOD_WAIT_MAX } else { WAIT_MAX };
-    let (until, began) = (Instant::now() + wait, edge.uptime());
+    let arrived = edge.uptime();
+    let claim = Claim { tenant: &caller.tenant, quota, charges, fails_open, arrived };
+    let mut pending = Pending { edge, caller, claim };
     let mut waiting = None;
     loop {
         let mut answered = std::pin::pin!(quota.answered.notified());
         answered.as_mut().enable();
-        let conditions = pending.conditions(until);
+        let conditions = pending.conditions();
         let Some((at, shortage)) = edge.quotas.store().take(&mut pending.claim, conditions).await else {
             return Ok(pending.reservation());
         };
@@ -62,19 +61,23 @@ pub(crate) async fn reserve(
             Shortage::RetryAfter(wait) => return Err(pending.over_limit(at, pending.retry_after(at, wait))),
             Shortage::Ask => {}
         }
-        let waiting = waiting.get_or_insert_with(|| Waiting::new(caller.entry.clone()));
+        let waiting = waiting.get_or_insert_with(|| Waiting::new(caller.entry.clone(), arrived));
         if waiting.register(&pending.claim.charges, at) {
             continue;
         }
         edge.quotas.ask_soon(&caller.tenant);
-        if timeout_at(until, answered).await.is_ok() {
-            continue;
+        let wait = loop {
+            match pending.wait(&edge.quotas.contact(), edge.uptime()) {
+                Wait::For(time) if timeout(time, answered.as_mut()).await.is_err() => {}
+                wait => break wait,
+            }
+        };
+        match wait {
+            Wait::For(_) => continue,
+            Wait::Unanswered => return Err(pending.over_limit(at, Some(RETRY_AFTER_UNANSWERED))),
+            Wait::Alone => {}
         }
-        // A voter answers, and has not found any credit in time.
-        if edge.quotas.contact().has_received_since(began) {
-            return Err(pending.over_limit(at, Some(RETRY_AFTER_UNANSWERED)));
-        }
-        let conditions = pending.conditions(until);
+        let conditions = pending.conditions();
         return match pending.claim.take_locally(LocalBucket::take_alone, conditions) {
             None => Ok(pending.reservation()),
             Some((at, Shortage::RetryAfter(wait))) => Err(pending.over_limit(at, Some(wait))),
@@ -91,11 +94,19 @@ struct Pending<'a> {
 }
 
 impl Pending<'_> {
-    fn conditions(&self, until: Instant) -> Conditions {
+    fn conditions(&self) -> Conditions {
         let Self { edge, caller, .. } = self;
         edge.quotas.begin_use(&caller.tenant, &caller.entry);
-        let left = until.saturating_duration_since(Instant::now());
-        Conditions { contact: edge.quotas.contact().with_policy(caller.on_stale()), now: edge.uptime(), left }
+        let (contact, now) = (edge.quotas.contact().with_policy(caller.on_stale()), edge.uptime());
+        let left = match self.wait(&contact, now) {
+            Wait::For(left) => left,
+            Wait::Unanswered | Wait::Alone => Duration::ZERO,
+        };
+        Conditions { contact, now, left }
+    }
+
+    fn wait(&self, contact: &Contact, now: Duration) -> Wait {
+        Wait::of(self.claim.charges.iter().map(|charge| &charge.spec), contact, self.claim.arrived, now)
     }
 
     fn reservation(self) -> Reservation {
@@ -123,8 +134,12 @@ impl Pending<'_> {
         }
     }
 
+    /// Rejects the request because of the charge at `at`.
     fn over_limit(&self, at: usize, wait: Option<Duration>) -> Box<OverLimit> {
         let charge = &self.claim.charges[at];
+        if let Some(bucket) = self.claim.quota.buckets().get_mut(&charge.scope) {
+            bucket.local.reject(charge.need, &charge.spec);
+        }
         let (subject, limit) = charge.scope.clone();
         // Money is shown in its smallest unit, everything else in whole units.
         let unit = if limit == Limit::BudgetPerMonth { 1 } else { UNIT };
@@ -169,7 +184,7 @@ impl Reservation {
                 let bucket = buckets.entry(charge.scope.clone()).or_insert_with(|| charge.new_bucket());
                 // Credit of another day is worth nothing now.
                 if bucket.spec.kind == charge.spec.kind {
-                    bucket.local.settle(charge.need, used, &charge.spec);
+                    bucket.local.end(charge.need, used, &charge.spec);
                     can_serve_waiting |= bucket.local.can_serve_waiting();
                 }
             }
@@ -198,18 +213,12 @@ fn left(entry: &TenantEntry, charges: &[Charge]) -> RateLimits {
     limits
 }
 
-/// As long as an answer takes around the world. It is the only time that a request waits for a limit.
-const WAIT_MAX: Duration = Duration::from_millis(300);
-/// Includes a write to the ledger, for which the first request of a day may have to wait.
-const PERIOD_WAIT_MAX: Duration = Duration::from_secs(1);
-const RETRY_AFTER_UNANSWERED: Duration = Duration::from_millis(500);
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::quota::Quotas;
     use crate::quota::store::{Embedded, Store};
-    use ::quota::{Contact, Credit, Grant, LimitId, LimitSpec, Share, Subject};
+    use ::quota::{Credit, Grant, LimitId, LimitSpec, Share, Subject};
     use std::path::PathBuf;
     use types::intent::Limits;
     use types::{TenantName, UnixMs};
@@ -235,7 +244,7 @@ mod tests {
         quota.buckets().insert(charge.scope.clone(), bucket);
         let mut contact = Contact::new(Share::default());
         contact.received(None, SECOND);
-        let mut claim = Claim { tenant, quota, charges: vec![charge], fails_open: false };
+        let mut claim = Claim { tenant, quota, charges: vec![charge], fails_open: false, arrived: SECOND };
         assert_eq!(
             claim.take_locally(LocalBucket::take, Conditions { contact, now: SECOND, left: SECOND }),
             None

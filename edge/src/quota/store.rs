@@ -4,7 +4,7 @@ use super::buckets::{Bucket, Scope, TenantQuota};
 use super::charge::Charge;
 #[cfg(feature = "redis")]
 use super::redis::Redis;
-use ::quota::{Contact, Credit, LimitSpec, LocalBucket, Shortage};
+use ::quota::{Contact, LimitSpec, LocalBucket, Request, Shortage};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::TenantName;
@@ -36,6 +36,7 @@ pub(crate) struct Claim<'a> {
     pub(crate) charges: Vec<Charge>,
     /// The limits do not apply while no voter answers.
     pub(crate) fails_open: bool,
+    pub(crate) arrived: Duration,
 }
 
 /// The stores that an edge can use.
@@ -66,7 +67,7 @@ impl QuotaStore for Store {
 }
 
 /// A way to take credit from a bucket.
-pub(crate) type Take = fn(&mut LocalBucket, Credit, &LimitSpec, &Contact, Duration) -> Result<(), Shortage>;
+pub(crate) type Take = fn(&mut LocalBucket, Request, &LimitSpec, &Contact, Duration) -> Result<(), Shortage>;
 
 impl Claim<'_> {
     /// Takes the credit from this edge's own buckets.
@@ -79,7 +80,7 @@ impl Claim<'_> {
             let bucket = buckets.entry(charge.scope.clone()).or_insert_with(|| charge.new_bucket());
             bucket.local.follow(&bucket.spec, &charge.spec);
             bucket.spec = charge.spec;
-            match take(&mut bucket.local, charge.need, &charge.spec, &contact, now) {
+            match take(&mut bucket.local, charge.request(self.arrived), &charge.spec, &contact, now) {
                 Ok(()) => charge.is_waived = false,
                 Err(Shortage::RetryAfter(_)) if fails_open => charge.is_waived = true,
                 Err(shortage) => {

@@ -3,19 +3,21 @@
 use super::buckets::Scope;
 use super::charge::Charge;
 use crate::tenant_table::TenantEntry;
-use ::quota::Credit;
+use ::quota::Request;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Registers a request as waiting at buckets, until it has taken credit from all of them: idle credit would be
 /// returned. Dropping it ends the registration, because the client may disconnect meanwhile.
 pub(super) struct Waiting {
     entry: Arc<TenantEntry>,
-    needs: Vec<(Scope, Credit)>,
+    arrived: Duration,
+    needs: Vec<(Scope, Request)>,
 }
 
 impl Waiting {
-    pub(super) fn new(entry: Arc<TenantEntry>) -> Self {
-        Self { entry, needs: Vec::new() }
+    pub(super) fn new(entry: Arc<TenantEntry>, arrived: Duration) -> Self {
+        Self { entry, arrived, needs: Vec::new() }
     }
 
     /// Registers the request at the bucket of the charge at `short`, and at those of all small limits: no credit of
@@ -28,8 +30,8 @@ impl Waiting {
             let bucket = buckets.entry(charge.scope.clone()).or_insert_with(|| charge.new_bucket());
             let is_needed = at == short || !charge.spec.is_split;
             if is_needed && !self.needs.iter().any(|(scope, _)| *scope == charge.scope) {
-                bucket.local.add_waiting(charge.need);
-                self.needs.push((charge.scope.clone(), charge.need));
+                let request = bucket.local.add_waiting(charge.request(self.arrived), &charge.spec);
+                self.needs.push((charge.scope.clone(), request));
                 has_enough |= at == short && bucket.local.can_serve_waiting();
             }
         }
@@ -39,11 +41,17 @@ impl Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        let mut buckets = self.entry.quota().buckets();
-        for (scope, need) in &self.needs {
-            if let Some(bucket) = buckets.get_mut(scope) {
-                bucket.local.remove_waiting(*need);
+        let quota = self.entry.quota();
+        let mut is_next_served = false;
+        for (scope, request) in &self.needs {
+            if let Some(bucket) = quota.buckets().get_mut(scope) {
+                bucket.local.remove_waiting(*request);
+                // Credit of a small limit may have been kept for this request.
+                is_next_served |= !bucket.spec.is_split && bucket.local.can_serve_waiting();
             }
+        }
+        if is_next_served {
+            quota.answered.notify_waiters();
         }
     }
 }

@@ -1,6 +1,7 @@
 //! One limit at an allocator: the credit it has, what its clients hold, who waits, and what to ask its parent for.
 //! The parent of a voter's allocator is the central one at the leader; the parent of that one is the ledger.
 
+use super::turns::Turns;
 use super::{Ask, ClientId, GIVEN_FOR, Issuer, RECALL, RETRY_AFTER_MAX, demand_in};
 use crate::limit::{Kind, LimitId, LimitSpec};
 use crate::token_bucket::{Fraction, TokenBucket, wait};
@@ -11,21 +12,32 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(super) struct LimitState {
     pub(super) spec: LimitSpec,
-    /// No earlier allocator has issued any of it.
-    is_new: bool,
+    /// No client has slots that it has not reported. A new leader does not know which ones its predecessor lent.
+    pub(super) knows_slots: bool,
     pub(super) bucket: TokenBucket,
     pub(super) clients: BTreeMap<ClientId, HeldCredit>,
     /// Each client at most once.
     pub(super) waiting: VecDeque<Waiting>,
+    pub(super) turns: Turns,
+    /// What the next ask reports as rejected and as late.
+    pub(super) rejected: Credit,
+    pub(super) late: Credit,
     /// Slots of clients that are gone, and until when they are lent to no other client.
     pub(super) lost_slots: Vec<(Duration, Credit)>,
     /// Slots that this allocator has from its parent.
     pub(super) borrowed: Credit,
     pub(super) asked_parent_at: Option<Duration>,
+    /// The need and the want of the last ask, and the last need above zero.
+    pub(super) asked_for: (Credit, Credit),
+    pub(super) asked_need: Credit,
+    /// Until when the parent has less than which need.
     pub(super) exhausted_until: Duration,
+    pub(super) exhausted_need: Credit,
     pub(super) fill_after: Duration,
     /// The parent does not know yet whether its last grant arrived.
     pub(super) must_report: bool,
+    /// The excess that the last ask reported.
+    reported: Credit,
     /// An estimate of the credit that others have: what the parent reported, refilled since.
     pub(super) elsewhere: TokenBucket,
     pub(super) recalled_until: Duration,
@@ -42,9 +54,10 @@ pub(super) struct LimitState {
 #[derive(Debug, Default)]
 pub(super) struct HeldCredit {
     pub(super) excess: Credit,
-    /// Granted since the client last reported what it has.
-    pub(super) unseen: Credit,
-    pub(super) last_grant: u64,
+    /// The numbers and amounts of the grants that the client had not received when it last reported.
+    pub(super) grants: Vec<(u64, Credit)>,
+    /// Granted, but not sent before another voter knows of it.
+    pub(super) unwitnessed: Credit,
     pub(super) demand: Credit,
     pub(super) asked_at: Duration,
 }
@@ -58,6 +71,18 @@ pub(super) struct Waiting {
     pub(super) rejected_until: Option<Duration>,
 }
 
+impl HeldCredit {
+    /// Credit on its way to the client.
+    pub(super) fn unseen(&self) -> Credit {
+        self.grants.iter().fold(self.unwitnessed, |sum, (_, credit)| sum.saturating_add(*credit))
+    }
+
+    /// The most credit that the client may hold.
+    pub(super) fn unspent(&self) -> Credit {
+        self.excess.saturating_add(self.unseen())
+    }
+}
+
 impl LimitState {
     pub(super) fn new(spec: LimitSpec, issuer: Issuer, is_new: bool, now: Duration) -> Self {
         // Until the parent reports what is left there, it is taken to be all.
@@ -65,17 +90,24 @@ impl LimitState {
         let burst = if is_new && spec.is_rate() { issuer.fraction(&spec).of(spec.capacity) } else { 0 };
         Self {
             spec,
-            is_new,
+            knows_slots: is_new,
             // The first refill issues credit from time zero on, which is when the allocator opened.
             bucket: TokenBucket::with_level(burst),
             clients: BTreeMap::new(),
             waiting: VecDeque::new(),
+            turns: Turns::default(),
+            rejected: 0,
+            late: 0,
             lost_slots: Vec::new(),
             borrowed: 0,
             asked_parent_at: None,
+            asked_for: (0, 0),
+            asked_need: 0,
             exhausted_until: Duration::ZERO,
+            exhausted_need: 0,
             fill_after: Duration::ZERO,
             must_report: false,
+            reported: 0,
             elsewhere: TokenBucket::with_level(full),
             recalled_until: Duration::ZERO,
             all_recalled_at: None,
@@ -214,8 +246,7 @@ impl LimitState {
             (self.borrowed, self.must_report) = ((self.borrowed - (before - lost)).max(kept), true);
         }
         let all = match issuer {
-            // A new leader does not know yet which slots its predecessor lent.
-            Issuer::Central if now < SLOTS_KNOWN_AFTER && !self.is_new => 0,
+            Issuer::Central if !self.knows_slots => 0,
             Issuer::Central => self.spec.capacity,
             Issuer::Voter { .. } => self.borrowed,
         };
@@ -224,9 +255,7 @@ impl LimitState {
 
     /// The most credit that clients may hold unspent.
     pub(super) fn held_by_clients(&self) -> Credit {
-        self.clients
-            .values()
-            .fold(0, |sum: Credit, held| sum.saturating_add(held.excess).saturating_add(held.unseen))
+        self.clients.values().fold(0, |sum: Credit, held| sum.saturating_add(held.unspent()))
     }
 
     pub(super) fn demand(&self, now: Duration) -> Credit {
@@ -274,7 +303,9 @@ impl LimitState {
     /// No recall was sent, or the effect of the last one is about to end.
     pub(super) fn is_recall_due(&self, now: Duration) -> bool {
         let is_over = |sent| now.saturating_sub(sent) > RECALL_AGAIN;
-        self.spec.is_split && (self.recall_sent.is_none_or(is_over) || self.needs_all(now))
+        // Of a small limit, only slots stay at clients.
+        let can_be_recalled = self.spec.is_split || self.spec.is_concurrency();
+        can_be_recalled && (self.recall_sent.is_none_or(is_over) || self.needs_all(now))
     }
 
     /// Records a recall. Returns whether it includes the guaranteed shares.
@@ -325,9 +356,16 @@ impl LimitState {
         let may_ask = self.asked_parent_at.is_none_or(|asked| now.saturating_sub(asked) > UNANSWERED)
             && self.exhausted_until <= now;
         let own_capacity = issuer.fraction(&self.spec).of(self.spec.capacity);
-        let mut ask =
-            Ask { limit: limit.clone(), need: 0, want: 0, demand, excess: 0, returned: 0, given: 0 };
-        if need > 0 {
+        let mut ask = Ask { demand, ..Ask::new(limit.clone()) };
+        let asks_each_time = issuer != Issuer::Central && !self.spec.is_split;
+        if asks_each_time {
+            // The leader keeps the last ask until another one replaces it, and issues nothing in place of an excess.
+            let is_outdated = (need == 0 && self.asked_for.0 > 0) || self.excess(issuer) != self.reported;
+            self.must_report |= is_outdated || self.rejected > 0;
+        }
+        if need > 0 && asks_each_time {
+            (ask.need, ask.want) = self.small_wish(now)?;
+        } else if need > 0 {
             if !may_ask {
                 return None;
             }
@@ -393,11 +431,16 @@ impl LimitState {
                 return None;
             }
         }
-        self.must_report = false;
+        (self.must_report, self.asked_for) = (false, (ask.need, ask.want));
+        (ask.rejected, ask.late) = (std::mem::take(&mut self.rejected), std::mem::take(&mut self.late));
+        if ask.need > 0 {
+            self.asked_need = ask.need;
+        }
         if ask.want > 0 {
             self.asked_parent_at = Some(now);
         }
         ask.excess = self.excess(issuer);
+        self.reported = ask.excess;
         Some(ask)
     }
 
@@ -424,10 +467,8 @@ const ROUNDED_OFF_MAX: Credit = 100;
 const GIVEN_MIN: Duration = Duration::from_secs(5);
 /// A client reports several times a second while its limit is in use.
 const DEMAND_FRESH: Duration = Duration::from_secs(3);
-/// How long a request waits at an edge, plus a round trip. A later answer is of no use.
-const UNANSWERED: Duration = Duration::from_millis(600);
-/// By then, all clients of the former leader have reported to this one, or are cut off.
-const SLOTS_KNOWN_AFTER: Duration = Duration::from_secs(3);
+/// A round trip and a write to the ledger. After that, the ask is repeated.
+pub(super) const UNANSWERED: Duration = Duration::from_millis(600);
 /// A write to the ledger takes a tenth of a second, so credit is drawn for many requests at once.
 const DRAWN_AHEAD: Duration = Duration::from_secs(5);
 /// The least that is drawn is the limit divided by this, so that a small limit does not cost one write for each

@@ -1,7 +1,10 @@
 //! What an allocator answers, message by message.
 
 use crate::world::SECOND;
-use quota::{Allocator, Ask, ClientId, Credit, Grant, Issuer, LimitId, LimitSpec, Subject, UNIT};
+use quota::{
+    Allocator, Ask, ClientId, Credit, Grant, Issuer, Levels, LimitId, LimitSpec, Receipt, Subject, UNIT,
+    Unlisted,
+};
 use std::time::Duration;
 use types::UnixMs;
 use types::intent::{Limit, Limits};
@@ -14,7 +17,7 @@ fn limit() -> LimitId {
 }
 
 fn need(need: Credit) -> Ask {
-    Ask { limit: limit(), need, want: need, demand: need, excess: 0, returned: 0, given: 0 }
+    Ask { need, want: need, demand: need, ..Ask::new(limit()) }
 }
 
 /// The excess that a voter reports to its parent.
@@ -104,7 +107,7 @@ fn a_slot_on_its_way_stays_taken_when_an_earlier_grant_is_acknowledged() {
     let (spec, now) = (LimitSpec::concurrency(1), SECOND * 5);
     let deleted = LimitId { tenant: "umbrella".parse().unwrap(), ..limit() };
     let mut allocator = Allocator::new(Issuer::Central);
-    let unknown = allocator.unknown_limit(EDGE, &deleted);
+    let unknown = allocator.unknown_limit(EDGE, &deleted, now);
     assert_eq!((unknown.1.credit, unknown.1.retry_after.is_some()), (0, true));
     assert_eq!(allocator.ask(EDGE, 0, &need(UNIT), spec, now)[0].1.credit, UNIT);
     // It has received the first grant only, which had no credit.
@@ -159,9 +162,35 @@ fn only_a_tenant_that_is_newer_than_the_allocator_has_its_burst_at_once() {
         let granted = |created| {
             let spec = LimitSpec { created: Some(UnixMs(created)), ..spec };
             let mut central = Allocator::new(Issuer::Central).with_new_after(UnixMs(100));
-            let replies = (0..20).flat_map(|_| central.ask(EDGE, 0, &need(UNIT), spec, SECOND));
+            let replies = (0..20).flat_map(|at| central.ask(ClientId(at), 0, &need(UNIT), spec, SECOND));
             replies.map(|(_, grant)| grant.credit).sum::<Credit>() / UNIT
         };
         assert_eq!([100, 101].map(granted), [0, burst]);
     }
+}
+
+/// Earlier releases send no report, no levels and no receipts for levels.
+#[test]
+fn levels_are_inherited_only_from_voters_that_have_followed_them() {
+    let (spec, now) = (LimitSpec::new(Limit::RequestsPerMinute, 1, 60), SECOND);
+    let unlisted = Some(Unlisted { refilled: SECOND * 600, new_after: UnixMs(0) });
+    let full = Levels { unlisted, ..Levels::default() };
+    let granted = |last_leaders: [Option<&Levels>; 3]| {
+        let mut central = Allocator::new(Issuer::Central).with_members(3);
+        central.set_own_client(Some(ClientId(0)));
+        let mut grants = central.ask(ClientId(0), 0, &need(UNIT), spec, now);
+        for (client, levels) in (0..).zip(last_leaders) {
+            let mut voter = Allocator::new(VOTER);
+            voter.parent_told(Duration::ZERO, Some(&full), now);
+            voter.parent_told(Duration::ZERO, levels, now);
+            let receipt =
+                Receipt { levels_seen: Some(0), report: Some(voter.report(now).1), round_trip: None };
+            grants.extend(central.received(ClientId(client), &receipt, now));
+        }
+        assert_eq!(grants, [], "no witness has the level yet");
+        let grants = central.received(ClientId(2), &Receipt::default(), now);
+        grants[0].1.credit / UNIT
+    };
+    assert_eq!(granted([None, Some(&full), Some(&full)]), 1);
+    assert_eq!(granted([None, None, Some(&full)]), 0);
 }

@@ -96,7 +96,7 @@ fn slots_are_never_lent_twice_when_edges_move_and_leaders_change() {
             let now = world.now;
             world.run(now + Duration::from_millis(rng.u64(100..8_000)));
             match rng.u32(0..3) {
-                0 => world.hand_over(),
+                0 => world.lead(rng.usize(0..3)),
                 _ => world.reconnect(rng.usize(0..9), rng.usize(0..3)),
             }
         }

@@ -243,7 +243,7 @@ fn slots_stay_taken_while_leaders_change() {
         world.run(SECOND * 20);
         assert!(world.running > UNIT * slots as i64 * 9 / 10, "{} of {slots}", world.running / UNIT);
         // Nothing changes for so long that no process would report anything.
-        world.depose();
+        world.depose(0);
         load(&mut world, slots, SECOND * 30, SECOND * 40, |_, number| 3 + number as usize % 3);
         world.run(SECOND * 50);
         assert!(world.running <= UNIT * slots as i64, "{} of {slots}", world.running / UNIT);

@@ -5,7 +5,7 @@
 use quota::contact::WITHHELD_AFTER;
 use quota::{
     Allocator, Ask, ClientId, Contact, Credit, Grant, Issuer, Kind, LimitId, LimitSpec, LocalBucket, Quorum,
-    Share, Shortage, Subject, UNIT,
+    Receipt, Share, Subject, UNIT,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,6 +13,7 @@ use types::intent::{Limit, OnStale};
 
 mod failures;
 mod messages;
+mod requests;
 
 pub const MS: Duration = Duration::from_millis(1);
 pub const SECOND: Duration = Duration::from_secs(1);
@@ -25,15 +26,27 @@ pub enum Process {
 }
 
 enum Message {
-    Asks { session: u64, seen: u64, asks: Vec<Ask> },
-    Grants { session: u64, grants: Vec<Grant>, share: u32 },
+    Asks {
+        session: u64,
+        seen: u64,
+        asks: Vec<Ask>,
+        receipt: Receipt,
+    },
+    Grants {
+        session: u64,
+        message: quota::Message,
+        share: u32,
+    },
+    /// The leader ends the stream.
+    End {
+        session: u64,
+    },
 }
 
 enum Event {
     Arrives {
         from: Process,
         to: Process,
-        session: u64,
         message: Message,
     },
     Tick(Process),
@@ -41,8 +54,7 @@ enum Event {
         edge: usize,
         need: Credit,
     },
-    /// A request has waited as long as it may.
-    GivesUp {
+    HasWaited {
         edge: usize,
         id: u64,
     },
@@ -53,6 +65,10 @@ enum Event {
         need: Credit,
     },
     Elect,
+    /// The steps of a handover: the leader sees a higher term, its successor has the votes, and a voter learns of it.
+    StepsDown(usize),
+    Leads(usize),
+    Learns(usize),
 }
 
 /// A client's connection to the voter that gives it credit.
@@ -61,6 +77,7 @@ struct Upstream {
     to: Option<usize>,
     session: u64,
     seen: u64,
+    levels_seen: u64,
     received_at: Duration,
 }
 
@@ -80,6 +97,8 @@ pub struct Voter {
     central_clients: BTreeMap<u64, Process>,
     /// Whether edges are served: from the first message of a leader until the leader is lost.
     is_open: bool,
+    /// The leader has changed, which this voter does not know yet.
+    is_behind: bool,
     alive: bool,
 }
 
@@ -89,7 +108,7 @@ pub struct Edge {
     spec: LimitSpec,
     contact: Contact,
     up: Upstream,
-    waiting: Vec<(u64, Credit)>,
+    waiting: Vec<requests::Waiting>,
     pub was_alone: bool,
     pub alive: bool,
     /// Counts the processes that this edge has had.
@@ -110,16 +129,25 @@ pub struct World {
     pub edges: Vec<Edge>,
     edges_per_region: usize,
     pub leader: Option<usize>,
-    is_handed_over: bool,
+    /// Round trips between regions, the lower number first, where they are not about 100 ms.
+    pub round_trips: BTreeMap<(usize, usize), Duration>,
+    /// When the last message between two processes arrives. No later one overtakes it.
+    arrivals: BTreeMap<(Process, Process), Duration>,
     /// What the tenant's policy says.
     pub on_stale: OnStale,
     /// What each process knows of the voters.
     quorums: BTreeMap<Process, Quorum>,
     /// Pairs of processes that cannot reach each other.
     pub cut: BTreeSet<(Process, Process)>,
+    /// Messages that wait for the end of a cut.
+    held: BTreeMap<(Process, Process), Vec<Message>>,
     /// When, at which edge and how much was admitted.
     pub admitted: Vec<(Duration, usize, Credit)>,
     pub refused: Vec<(Duration, usize)>,
+    /// How long each request waited.
+    pub waits: Vec<Duration>,
+    /// If set, each request that ends or is refused is followed by another at any edge.
+    pub next_request_within: Option<Duration>,
     /// What the last refused request was told: how much is left, if its edge had an answer in time, and when to retry.
     pub told: Option<(Option<Credit>, Duration)>,
     /// How long requests take, for a limit of concurrent requests.
@@ -134,14 +162,17 @@ pub struct World {
 
 impl Voter {
     fn new(voters: usize, opened: Duration) -> Self {
+        let mut allocator = Allocator::new(Issuer::Voter { of: u32::try_from(voters).unwrap() });
+        allocator.lost_parent(Duration::ZERO);
         Self {
-            allocator: Allocator::new(Issuer::Voter { of: u32::try_from(voters).unwrap() }),
+            allocator,
             opened,
             central: None,
             up: Upstream::default(),
             clients: BTreeMap::new(),
             central_clients: BTreeMap::new(),
             is_open: false,
+            is_behind: false,
             alive: true,
         }
     }
@@ -181,12 +212,16 @@ impl World {
             edges: (0..regions * edges_per_region).map(|_| Edge::new(spec, Share::default())).collect(),
             edges_per_region,
             leader: None,
-            is_handed_over: false,
+            round_trips: BTreeMap::new(),
+            arrivals: BTreeMap::new(),
             on_stale: OnStale::Hold,
             quorums: BTreeMap::new(),
             cut: BTreeSet::new(),
+            held: BTreeMap::new(),
             admitted: Vec::new(),
             refused: Vec::new(),
+            waits: Vec::new(),
+            next_request_within: None,
             told: None,
             request_time: Duration::ZERO,
             running: 0,
@@ -276,13 +311,17 @@ impl World {
             Process::Edge(edge) => self.region_of(edge),
         };
         let (a, b) = (region(from), region(to));
+        if let Some(round_trip) = self.round_trips.get(&(a.min(b), a.max(b))) {
+            return round_trip.mul_f64(0.5 - self.rng.f64() / 50.0);
+        }
         let base = if a == b { 500 } else { 40_000 + 10_000 * (a.abs_diff(b) as u64) };
         Duration::from_micros(base + self.rng.u64(0..base / 4))
     }
 
-    fn send(&mut self, from: Process, to: Process, session: u64, message: Message) {
-        let after = self.delay(from, to);
-        self.push(after, Event::Arrives { from, to, session, message });
+    fn send(&mut self, from: Process, to: Process, message: Message) {
+        let at = self.now + self.delay(from, to);
+        let at = *self.arrivals.entry((from, to)).and_modify(|last| *last = at.max(*last)).or_insert(at);
+        self.push(at - self.now, Event::Arrives { from, to, message });
     }
 
     fn happen(&mut self, event: Event) {
@@ -295,25 +334,31 @@ impl World {
                     _ => {}
                 }
             }
-            Event::Arrives { from, to, session, message } => {
+            Event::Arrives { from, to, message } => {
                 // A connection that is cut holds what was sent, and delivers it when it is repaired.
                 if self.is_cut(from, to) {
-                    self.push(MS * 50, Event::Arrives { from, to, session, message });
-                } else {
+                    return self.held.entry((from, to)).or_default().push(message);
+                }
+                for message in self.held.remove(&(from, to)).into_iter().flatten().chain([message]) {
                     self.arrive(from, to, message);
                 }
             }
             Event::Request { edge, need } => self.ask(edge, need),
-            Event::GivesUp { edge, id } => self.give_up(edge, id),
+            Event::HasWaited { edge, id } => self.wait(edge, id),
             Event::Ends { edge, started, need } => {
                 if self.edges[edge].started == started {
-                    self.running -= need;
-                    self.edges[edge].bucket.settle(need, 0, &self.spec);
+                    self.end(edge, need);
                 }
             }
             Event::Elect => {
                 self.push(MS * 300, Event::Elect);
                 self.elect();
+            }
+            Event::StepsDown(leader) => self.depose(leader),
+            Event::Leads(leader) => self.open_central(leader),
+            Event::Learns(voter) => {
+                self.voters[voter].is_behind = false;
+                self.follow(voter);
             }
         }
     }
@@ -327,20 +372,27 @@ impl World {
             });
             world.voters[leader].alive && voters.count() > world.voters.len() / 2
         };
+        if self.voters.iter().any(|voter| voter.is_behind) {
+            return;
+        }
         if let Some(leader) = self.leader {
             if hears(self, leader) {
                 return;
             }
-            self.depose();
+            self.depose(leader);
         }
         let candidate = (0..self.voters.len()).find(|candidate| hears(self, *candidate));
         // One in seven attempts succeeds, so an election takes 2.1 s on average.
         if let Some(leader) = candidate
-            && (self.now < SECOND || std::mem::take(&mut self.is_handed_over) || self.rng.u32(0..7) == 0)
+            && (self.now < SECOND || self.rng.u32(0..7) == 0)
         {
-            self.leader = Some(leader);
-            self.voters[leader].central = Some((Allocator::new(Issuer::Central), self.now));
+            self.open_central(leader);
         }
+    }
+
+    fn open_central(&mut self, leader: usize) {
+        let central = Allocator::new(Issuer::Central).with_members(self.voters.len());
+        (self.leader, self.voters[leader].central) = (Some(leader), Some((central, self.now)));
     }
 
     /// Dials the voters, as edges do while none answers. Nothing can be learned of a voter behind a cut.
@@ -372,33 +424,39 @@ impl World {
         }
         self.withhold(voter);
         self.tick_central(voter);
-        // To the leader.
-        let leader = self.leader.filter(|leader| {
-            *leader == voter || !self.is_cut(Process::Voter(voter), Process::Voter(*leader))
-        });
-        let up = &mut self.voters[voter].up;
-        let is_silent = now.saturating_sub(up.received_at) > MS * 1_500;
-        if (up.to.is_none() || is_silent || leader != up.to)
-            && let Some(leader) = leader.or(up.to.filter(|_| !is_silent))
-            && Some(leader) != up.to
-        {
-            self.next_session += 1;
-            self.voters[voter].up =
-                Upstream { to: Some(leader), session: self.next_session, seen: 0, received_at: now };
-            let opened = self.voters[voter].opened;
-            self.voters[voter].allocator.found_parent(now - opened);
-        } else if up.to.is_some() && is_silent {
-            up.to = None;
-            let opened = self.voters[voter].opened;
-            let replies = self.voters[voter].allocator.lost_parent(now - opened);
-            self.send_grants(voter, replies);
-        }
+        self.follow(voter);
         self.voter_asks(voter, true);
-        // To the edges: each gets a message, so that it knows that a voter answers.
-        let clients: Vec<u64> = self.voters[voter].clients.keys().copied().collect();
-        for session in clients {
-            self.grants_to(voter, session, Vec::new());
+    }
+
+    /// Connects a voter to the leader that it knows, or notices that the leader is silent.
+    fn follow(&mut self, voter: usize) {
+        let now = self.now;
+        let is_reached = |leader: &usize| !self.is_cut(Process::Voter(voter), Process::Voter(*leader));
+        let leader = self.leader.filter(is_reached).filter(|_| !self.voters[voter].is_behind);
+        let up = &self.voters[voter].up;
+        let is_silent = now.saturating_sub(up.received_at) > MS * 1_500;
+        if up.to.is_some() && (is_silent || leader.is_some_and(|leader| Some(leader) != up.to)) {
+            self.lose_leader(voter);
         }
+        let Voter { allocator, opened, up, .. } = &mut self.voters[voter];
+        let Some(leader) = leader.filter(|_| up.to.is_none()) else { return };
+        self.next_session += 1;
+        let session = self.next_session;
+        *up = Upstream { to: Some(leader), session, received_at: now, ..Upstream::default() };
+        let (asks, report) = allocator.report(now - *opened);
+        let receipt = Receipt { round_trip: None, levels_seen: Some(0), report: Some(report) };
+        self.send(
+            Process::Voter(voter),
+            Process::Voter(leader),
+            Message::Asks { session, seen: 0, asks, receipt },
+        );
+    }
+
+    fn lose_leader(&mut self, voter: usize) {
+        let Voter { allocator, opened, up, .. } = &mut self.voters[voter];
+        *up = Upstream::default();
+        let grants = allocator.lost_parent(self.now - *opened);
+        self.send_to_edges(voter, grants, None);
     }
 
     fn tick_central(&mut self, leader: usize) {
@@ -414,11 +472,7 @@ impl World {
             let grant = Grant { retry_after, ..Grant::new(ask.limit, credit) };
             replies.extend(allocator.granted(&grant, spec, now - *opened));
         }
-        for (client, grant) in replies {
-            let Some(process) = self.voters[leader].central_clients.get(&client.0).copied() else { continue };
-            let message = Message::Grants { session: client.0, grants: vec![grant], share: 0 };
-            self.send(Process::Voter(leader), process, client.0, message);
-        }
+        self.send_to_voters(leader, replies, None);
     }
 
     /// What silent edges issue themselves is not issued here.
@@ -439,26 +493,10 @@ impl World {
         let now = self.now;
         let Voter { allocator, opened, up, .. } = &mut self.voters[voter];
         let (asks, replies) = allocator.tick(now - *opened);
-        if let Some(leader) = up.to
-            && (also_idle || !asks.is_empty())
-        {
-            let message = Message::Asks { session: up.session, seen: up.seen, asks };
-            let session = up.session;
-            self.send(Process::Voter(voter), Process::Voter(leader), session, message);
+        if let Some(leader) = up.to.filter(|_| !allocator.is_orphan() && (also_idle || !asks.is_empty())) {
+            self.send_asks(Process::Voter(voter), leader, asks);
         }
-        self.send_grants(voter, replies);
-    }
-
-    fn send_grants(&mut self, voter: usize, replies: Vec<(ClientId, Grant)>) {
-        for (client, grant) in replies {
-            self.grants_to(voter, client.0, vec![grant]);
-        }
-    }
-
-    fn grants_to(&mut self, voter: usize, session: u64, grants: Vec<Grant>) {
-        let Some(client) = self.voters[voter].clients.get(&session) else { return };
-        let (to, share) = (client.process, client.share);
-        self.send(Process::Voter(voter), to, session, Message::Grants { session, grants, share });
+        self.send_to_edges(voter, replies, None);
     }
 
     fn tick_edge(&mut self, edge: usize) {
@@ -484,7 +522,12 @@ impl World {
 
     fn connect(&mut self, edge: usize, voter: usize) {
         self.next_session += 1;
-        let up = Upstream { to: Some(voter), session: self.next_session, seen: 0, received_at: self.now };
+        let up = Upstream {
+            to: Some(voter),
+            session: self.next_session,
+            received_at: self.now,
+            ..Upstream::default()
+        };
         self.edges[edge].up = up;
         self.edges[edge].bucket.connection_changed();
     }
@@ -498,91 +541,8 @@ impl World {
         }
         let asks: Vec<Ask> = bucket.ask(&self.limit, spec, now).into_iter().collect();
         if also_idle || !asks.is_empty() {
-            let message = Message::Asks { session: up.session, seen: up.seen, asks };
-            let (to, session) = (up.to.unwrap(), up.session);
-            self.send(Process::Edge(edge), Process::Voter(to), session, message);
-        }
-    }
-
-    fn ask(&mut self, edge: usize, need: Credit) {
-        if !self.edges[edge].alive {
-            return;
-        }
-        let now = self.now;
-        self.look_at_clock(edge);
-        let Edge { bucket, contact, was_alone, spec, .. } = &mut self.edges[edge];
-        let answers = contact.is_connected(now);
-        match bucket.take(need, spec, &contact.with_policy(self.on_stale), now) {
-            Ok(()) => {
-                *was_alone |= !answers;
-                self.admit(edge, need);
-            }
-            Err(Shortage::Ask) => {
-                self.next_request += 1;
-                let id = self.next_request;
-                self.edges[edge].bucket.add_waiting(need);
-                self.edges[edge].waiting.push((id, need));
-                self.push(MS * 300, Event::GivesUp { edge, id });
-                self.edge_asks(edge, false);
-            }
-            Err(shortage) => self.refuse(edge, shortage),
-        }
-    }
-
-    fn refuse(&mut self, edge: usize, shortage: Shortage) {
-        self.refused.push((self.now, edge));
-        if let Shortage::RetryAfter(wait) = shortage {
-            self.told = Some((Some(self.edges[edge].bucket.left(&self.spec)), wait));
-        }
-    }
-
-    fn admit(&mut self, edge: usize, need: Credit) {
-        self.admitted.push((self.now, edge, need));
-        if self.spec.is_concurrency() {
-            self.running += need;
-            self.most_running = self.most_running.max(self.running);
-            let after = self.request_time / 2 + self.request_time.mul_f64(self.rng.f64());
-            self.push(after, Event::Ends { edge, started: self.edges[edge].started, need });
-        }
-    }
-
-    /// Waiting requests take what there is, or are refused if there is nothing.
-    fn serve(&mut self, edge: usize) {
-        let now = self.now;
-        self.look_at_clock(edge);
-        let waiting = std::mem::take(&mut self.edges[edge].waiting);
-        for (id, need) in waiting {
-            let Edge { bucket, contact, waiting, was_alone, spec, .. } = &mut self.edges[edge];
-            let answers = contact.is_connected(now);
-            match bucket.take(need, spec, &contact.with_policy(self.on_stale), now) {
-                Ok(()) => {
-                    *was_alone |= !answers;
-                    bucket.remove_waiting(need);
-                    self.admit(edge, need);
-                }
-                Err(Shortage::Ask) => waiting.push((id, need)),
-                Err(shortage) => {
-                    bucket.remove_waiting(need);
-                    self.refuse(edge, shortage);
-                }
-            }
-        }
-    }
-
-    fn give_up(&mut self, edge: usize, id: u64) {
-        let Some(at) = self.edges[edge].waiting.iter().position(|waiting| waiting.0 == id) else { return };
-        let now = self.now;
-        let Edge { bucket, contact, waiting, was_alone, up, spec, .. } = &mut self.edges[edge];
-        let (_, need) = waiting.remove(at);
-        bucket.remove_waiting(need);
-        let is_silent = up.received_at < now.saturating_sub(MS * 300);
-        let contact = contact.with_policy(self.on_stale);
-        if is_silent && bucket.take_alone(need, spec, &contact, now).is_ok() {
-            *was_alone = true;
-            self.admit(edge, need);
-        } else {
-            self.refused.push((now, edge));
-            self.told = Some((None, MS * 500));
+            let voter = up.to.unwrap();
+            self.send_asks(Process::Edge(edge), voter, asks);
         }
     }
 }

@@ -5,7 +5,7 @@ use client::VoterAddress;
 use client::quota::AllocatorClient;
 use client::voters::watch_voters;
 use kit::eventually;
-use quota::{Ask, Grant, Share};
+use quota::{Ask, Message, Share};
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ impl AllocatorClient for Unled {
         std::future::pending::<()>().await;
     }
 
-    fn granted(&self, _: Vec<Grant>, _: Option<Share>) {}
+    fn granted(&self, _: Message, _: Option<Share>) {}
 
     fn lost(&self) {}
 

@@ -146,7 +146,13 @@ impl Edge {
             is_waived: false,
         };
         let charges = self.limits.iter().zip(needs).map(charge).collect();
-        let mut claim = Claim { tenant: &self.tenant, quota: self.quota(), charges, fails_open: false };
+        let mut claim = Claim {
+            tenant: &self.tenant,
+            quota: self.quota(),
+            charges,
+            fails_open: false,
+            arrived: self.now,
+        };
         // A voter answers, so no credit is issued here.
         let mut contact = Contact::new(Share::default());
         contact.received(None, self.now);
@@ -160,6 +166,7 @@ impl Edge {
     /// A voter grants these credits, and they are transferred to Redis.
     async fn transfer(&mut self, credits: &[Credit]) {
         self.now += MS * 300;
+        let waiting = ::quota::Request { arrived: Duration::ZERO, need: UNIT };
         for ((limit, spec), credit) in self.limits.iter().zip(credits) {
             let id = LimitId { tenant: self.tenant.clone(), subject: Subject::Tenant, limit: *limit };
             let grant = Grant::new(id, *credit);
@@ -167,10 +174,10 @@ impl Edge {
             let bucket = buckets.get_mut(&(Subject::Tenant, *limit)).unwrap();
             bucket.local.granted(&grant, spec, self.now);
             // A request waits, so the credit is not returned to the allocator.
-            bucket.local.add_waiting(UNIT);
+            bucket.local.add_waiting(waiting, spec);
         }
         self.redis.sync(vec![(self.tenant.clone(), self.entry.clone())], self.now).await;
-        self.quota().buckets().values_mut().for_each(|bucket| bucket.local.remove_waiting(UNIT));
+        self.quota().buckets().values_mut().for_each(|bucket| bucket.local.remove_waiting(waiting));
     }
 
     fn quota(&self) -> &TenantQuota {

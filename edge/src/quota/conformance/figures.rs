@@ -37,7 +37,13 @@ async fn median_ns(quotas: &Quotas, limits: &[(Limit, LimitSpec)], rounds: usize
         });
         quotas.begin_use(&tenant, &entry);
         let quota = entry.quota();
-        let mut claim = Claim { tenant: &tenant, quota, charges: charges.collect(), fails_open: false };
+        let mut claim = Claim {
+            tenant: &tenant,
+            quota,
+            charges: charges.collect(),
+            fails_open: false,
+            arrived: Duration::ZERO,
+        };
         let mut contact: Contact = quotas.contact();
         contact.received(None, began.elapsed());
         let now = began.elapsed();

@@ -39,7 +39,7 @@ struct Edge {
     contact: Contact,
     entry: Arc<TenantEntry>,
     seen: u64,
-    waiting: Vec<(u64, Needs, Waiting)>,
+    waiting: Vec<(u64, Duration, Needs, Waiting)>,
 }
 
 pub(crate) struct World {
@@ -211,14 +211,14 @@ impl World {
                 }
             }
             Event::Request { edge, needs } => {
-                match self.take(edge, &needs).await {
+                match self.take(edge, &needs, now).await {
                     None => self.admit(edge, needs),
                     Some((short, Shortage::Ask)) => {
                         self.number += 1;
                         let number = self.number;
-                        let mut request = Waiting::new(self.edges[edge].entry.clone());
+                        let mut request = Waiting::new(self.edges[edge].entry.clone(), now);
                         request.register(&self.charges(&needs), short);
-                        self.edges[edge].waiting.push((number, needs, request));
+                        self.edges[edge].waiting.push((number, now, needs, request));
                         self.push(MS * 300, Event::GivesUp { edge, number });
                         self.edge_asks(edge, false);
                     }
@@ -237,7 +237,7 @@ impl World {
                 let mut is_awaited = false;
                 for ((id, spec), (need, used)) in self.limits.iter().zip(needs) {
                     if let Some(bucket) = entry.quota().buckets().get_mut(&(id.subject.clone(), id.limit)) {
-                        bucket.local.settle(need, used, spec);
+                        bucket.local.end(need, used, spec);
                         is_awaited |= bucket.local.can_serve_waiting();
                     }
                 }
@@ -258,10 +258,11 @@ impl World {
         self.limits.iter().zip(needs).map(charge).collect()
     }
 
-    async fn take(&mut self, edge: usize, needs: &Needs) -> Option<(usize, Shortage)> {
+    async fn take(&mut self, edge: usize, needs: &Needs, arrived: Duration) -> Option<(usize, Shortage)> {
         let charges = self.charges(needs);
         let Edge { store, contact, entry, .. } = &self.edges[edge];
-        let mut claim = Claim { tenant: &self.tenant, quota: entry.quota(), charges, fails_open: false };
+        let mut claim =
+            Claim { tenant: &self.tenant, quota: entry.quota(), charges, fails_open: false, arrived };
         let (began, left) = (Instant::now(), MS * 300);
         let denied = store.take(&mut claim, Conditions { contact: *contact, now: self.now, left }).await;
         self.slowest = self.slowest.max(began.elapsed());
@@ -277,12 +278,12 @@ impl World {
 
     /// Waiting requests try again, and ask for what is still missing.
     async fn serve(&mut self, edge: usize) {
-        for (number, needs, mut request) in std::mem::take(&mut self.edges[edge].waiting) {
-            match self.take(edge, &needs).await {
+        for (number, arrived, needs, mut request) in std::mem::take(&mut self.edges[edge].waiting) {
+            match self.take(edge, &needs, arrived).await {
                 None => self.admit(edge, needs),
                 Some((short, Shortage::Ask)) => {
                     request.register(&self.charges(&needs), short);
-                    self.edges[edge].waiting.push((number, needs, request));
+                    self.edges[edge].waiting.push((number, arrived, needs, request));
                 }
                 Some(_) => self.refused.push(self.now),
             }

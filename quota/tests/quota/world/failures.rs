@@ -1,6 +1,6 @@
 //! Faults of processes and of the links between them.
 
-use super::{Edge, Process, Upstream, Voter, World};
+use super::{Edge, Event, Message, Process, Upstream, Voter, World};
 use quota::ClientId;
 
 impl World {
@@ -10,6 +10,13 @@ impl World {
             Process::Voter(voter) => {
                 self.voters[voter].alive = false;
                 self.voters[voter].central = None;
+                // The leader notices that the connection is gone.
+                let session = self.voters[voter].up.session;
+                if let Some((central, opened)) =
+                    self.leader.and_then(|leader| self.voters[leader].central.as_mut())
+                {
+                    central.client_gone(ClientId(session), self.now - *opened);
+                }
                 if self.leader == Some(voter) {
                     self.leader = None;
                 }
@@ -18,25 +25,32 @@ impl World {
         }
     }
 
-    /// Another leadership begins without an election.
-    pub fn hand_over(&mut self) {
-        self.depose();
-        self.is_handed_over = true;
+    /// `rhumb member lead`: the leader tells its successor, which asks for votes and then tells everyone.
+    pub fn lead(&mut self, to: usize) {
+        let is_changing = self.voters.iter().any(|voter| voter.is_behind);
+        let Some(from) = self.leader.filter(|leader| *leader != to && !is_changing) else { return };
+        let delays: Vec<_> = (0..self.voters.len())
+            .map(|voter| self.delay(Process::Voter(to), Process::Voter(voter)))
+            .collect();
+        let mut nearest = delays.clone();
+        nearest.sort();
+        let leads_in = delays[from] + nearest[nearest.len() / 2] * 2;
+        self.push(delays[from] * 2, Event::StepsDown(from));
+        self.push(leads_in, Event::Leads(to));
+        for (voter, delay) in delays.into_iter().enumerate() {
+            self.voters[voter].is_behind = true;
+            self.push(leads_in + delay, Event::Learns(voter));
+        }
     }
 
-    /// The leader lives, but leads no more.
-    pub fn depose(&mut self) {
-        let Some(leader) = self.leader.take() else { return };
-        self.voters[leader].central = None;
-        self.voters[leader].central_clients.clear();
-        for voter in 0..self.voters.len() {
-            let Voter { allocator, opened, up, .. } = &mut self.voters[voter];
-            // Connections to the central allocator end with it.
-            if up.to == Some(leader) {
-                up.to = None;
-                let replies = allocator.lost_parent(self.now - *opened);
-                self.send_grants(voter, replies);
-            }
+    /// A leader lives, but leads no more.
+    pub fn depose(&mut self, leader: usize) {
+        self.leader.take_if(|current| *current == leader);
+        let Voter { allocator, opened, central, central_clients, .. } = &mut self.voters[leader];
+        let Some((central, central_opened)) = central.take() else { return };
+        allocator.central_closed(&central, self.now - central_opened, self.now - *opened);
+        for (session, process) in std::mem::take(central_clients) {
+            self.send(Process::Voter(leader), process, Message::End { session });
         }
     }
 

@@ -1,55 +1,74 @@
 //! What processes do when a message arrives.
 
 use super::{Client, Edge, MS, Message, Process, Voter, World};
-use quota::{Ask, ClientId, Grant, Share};
-use std::collections::BTreeMap;
+use quota::{Ask, ClientId, Grant, Receipt, Share};
 
 impl World {
     pub(super) fn arrive(&mut self, from: Process, to: Process, message: Message) {
         let now = self.now;
         match (from, to, message) {
-            (Process::Edge(_), Process::Voter(voter), Message::Asks { session, seen, asks }) => {
+            (Process::Edge(_), Process::Voter(voter), Message::Asks { session, seen, asks, receipt }) => {
                 if self.voters[voter].alive && self.voters[voter].is_open {
-                    self.edge_asked(voter, from, session, seen, asks);
+                    self.edge_asked(voter, from, session, seen, asks, &receipt);
                 }
             }
-            (Process::Voter(_), Process::Voter(leader), Message::Asks { session, seen, asks }) => {
-                self.voter_asked(leader, from, session, seen, asks);
+            (Process::Voter(_), Process::Voter(leader), Message::Asks { session, seen, asks, receipt }) => {
+                self.voter_asked(leader, from, session, seen, asks, &receipt);
             }
-            (_, Process::Edge(edge), Message::Grants { session, grants, share }) => {
+            (_, Process::Edge(edge), Message::Grants { session, message, share }) => {
                 let Edge { bucket, spec, contact, up, alive, .. } = &mut self.edges[edge];
                 if !*alive || up.session != session {
                     return;
                 }
                 up.received_at = now;
                 contact.received((share > 0).then_some(Share { millionths: share, voters: 0 }), now);
-                for grant in grants {
-                    up.seen += 1;
+                contact.set_round_trip(message.round_trip, now);
+                for grant in message.grants {
+                    up.seen += u64::from(grant.recall.is_none());
                     bucket.granted(&grant, spec, now);
                 }
                 self.serve(edge);
                 self.edge_asks(edge, false);
             }
-            (_, Process::Voter(voter), Message::Grants { session, grants, .. }) => {
+            (_, Process::Voter(voter), Message::Grants { session, message, .. }) => {
                 let spec = self.spec_of(to);
                 let Voter { allocator, opened, up, is_open, alive, .. } = &mut self.voters[voter];
                 if !*alive || up.session != session {
                     return;
                 }
                 (up.received_at, *is_open) = (now, true);
+                allocator.parent_told(message.round_trip, message.levels.as_ref(), now - *opened);
+                let levels_seen = std::mem::replace(&mut up.levels_seen, message.levels.unwrap().number);
+                let is_witness = levels_seen != up.levels_seen;
+                if allocator.is_orphan() {
+                    allocator.found_parent(now - *opened);
+                }
                 let mut replies = Vec::new();
-                for grant in grants {
+                for grant in message.grants {
                     up.seen += u64::from(grant.recall.is_none());
                     replies.extend(allocator.granted(&grant, spec, now - *opened));
                 }
-                self.send_grants(voter, replies);
-                self.voter_asks(voter, false);
+                self.send_to_edges(voter, replies, None);
+                self.voter_asks(voter, is_witness);
             }
-            (_, Process::Edge(_), Message::Asks { .. }) => unreachable!(),
+            (_, Process::Voter(voter), Message::End { session }) => {
+                if self.voters[voter].alive && self.voters[voter].up.session == session {
+                    self.lose_leader(voter);
+                }
+            }
+            (_, Process::Edge(_), Message::Asks { .. } | Message::End { .. }) => unreachable!(),
         }
     }
 
-    fn edge_asked(&mut self, voter: usize, from: Process, session: u64, seen: u64, asks: Vec<Ask>) {
+    fn edge_asked(
+        &mut self,
+        voter: usize,
+        from: Process,
+        session: u64,
+        seen: u64,
+        asks: Vec<Ask>,
+        receipt: &Receipt,
+    ) {
         let (now, spec) = (self.now, self.spec_of(Process::Voter(voter)));
         let Process::Edge(edge) = from else { unreachable!() };
         let is_home = self.region_of(edge) == voter;
@@ -75,14 +94,22 @@ impl World {
         for ask in &asks {
             replies.extend(allocator.ask(ClientId(session), seen, ask, spec, now - *opened));
         }
-        // The edge gets a message in any case, so that it knows that a voter answers.
-        self.grants_to(voter, session, Vec::new());
-        self.send_grants(voter, replies);
+        replies.extend(allocator.received(ClientId(session), receipt, now - *opened));
+        self.send_to_edges(voter, replies, Some(ClientId(session)));
         self.voter_asks(voter, false);
     }
 
-    fn voter_asked(&mut self, leader: usize, from: Process, session: u64, seen: u64, asks: Vec<Ask>) {
+    fn voter_asked(
+        &mut self,
+        leader: usize,
+        from: Process,
+        session: u64,
+        seen: u64,
+        asks: Vec<Ask>,
+        receipt: &Receipt,
+    ) {
         let (now, spec) = (self.now, self.spec_of(Process::Voter(leader)));
+        let has_witnesses = self.voters.len() > 1;
         let Voter { central, central_clients, .. } = &mut self.voters[leader];
         let Some((allocator, opened)) = central else { return };
         let at = now - *opened;
@@ -96,26 +123,53 @@ impl World {
             allocator.client_gone(ClientId(session), at);
         }
         central_clients.insert(session, from);
+        if from == Process::Voter(leader) && has_witnesses {
+            allocator.set_own_client(Some(ClientId(session)));
+        }
         let mut replies = Vec::new();
         for ask in &asks {
             replies.extend(allocator.ask(ClientId(session), seen, ask, spec, at));
         }
-        let recalls = allocator.recalls(at);
-        let mut messages: BTreeMap<u64, Vec<Grant>> = BTreeMap::from([(session, Vec::new())]);
-        for (client, grant) in replies {
-            messages.entry(client.0).or_default().push(grant);
+        replies.extend(allocator.received(ClientId(session), receipt, at));
+        self.send_to_voters(leader, replies, Some(ClientId(session)));
+    }
+
+    pub(super) fn send_asks(&mut self, from: Process, voter: usize, asks: Vec<Ask>) {
+        let to = Process::Voter(voter);
+        let round_trip = Some(self.delay(from, to) + self.delay(to, from));
+        let up = match from {
+            Process::Voter(voter) => &self.voters[voter].up,
+            Process::Edge(edge) => &self.edges[edge].up,
+        };
+        let receipt = Receipt { round_trip, levels_seen: Some(up.levels_seen), report: None };
+        self.send(from, to, Message::Asks { session: up.session, seen: up.seen, asks, receipt });
+    }
+
+    pub(super) fn send_to_edges(
+        &mut self,
+        voter: usize,
+        grants: Vec<(ClientId, Grant)>,
+        asked: Option<ClientId>,
+    ) {
+        let Voter { allocator, opened, .. } = &mut self.voters[voter];
+        for (ClientId(session), message) in allocator.messages(grants, asked, self.now - *opened) {
+            let Some(&Client { process, share, .. }) = self.voters[voter].clients.get(&session) else {
+                continue;
+            };
+            self.send(Process::Voter(voter), process, Message::Grants { session, message, share });
         }
-        for session in central_clients.keys().filter(|_| !recalls.is_empty()) {
-            messages.entry(*session).or_default().extend(recalls.iter().cloned());
-        }
-        for (session, grants) in messages {
-            let Some(process) = self.voters[leader].central_clients.get(&session).copied() else { continue };
-            self.send(
-                Process::Voter(leader),
-                process,
-                session,
-                Message::Grants { session, grants, share: 0 },
-            );
+    }
+
+    pub(super) fn send_to_voters(
+        &mut self,
+        leader: usize,
+        grants: Vec<(ClientId, Grant)>,
+        asked: Option<ClientId>,
+    ) {
+        let Some((allocator, opened)) = &mut self.voters[leader].central else { return };
+        for (ClientId(session), message) in allocator.messages(grants, asked, self.now - *opened) {
+            let Some(&process) = self.voters[leader].central_clients.get(&session) else { continue };
+            self.send(Process::Voter(leader), process, Message::Grants { session, message, share: 0 });
         }
     }
 }
