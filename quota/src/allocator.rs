@@ -206,6 +206,11 @@ impl Allocator {
         let (issuer, issue_time) = (self.issuer, self.clock.at(now));
         let limit = &ask.limit;
         self.take_over(now);
+        let is_unconfirmed = issuer == Issuer::Central && self.clock.withheld_millionths > 0;
+        if is_unconfirmed && spec.is_rate() && self.is_new(&spec) && !self.limits.contains_key(limit) {
+            // A successor may be handing out the same first burst. The client asks again.
+            return Vec::new();
+        }
         self.active.insert(limit.clone());
         let state = self.state_of(limit, spec, now);
         state.follow(issuer, spec);

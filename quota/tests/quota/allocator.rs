@@ -169,6 +169,18 @@ fn only_a_tenant_that_is_newer_than_the_allocator_has_its_burst_at_once() {
     }
 }
 
+#[test]
+fn a_leader_without_a_majority_hands_out_no_first_burst() {
+    let spec = LimitSpec { created: Some(UnixMs(101)), ..LimitSpec::new(Limit::RequestsPerMinute, 600, 60) };
+    let mut central = Allocator::new(Issuer::Central).with_new_after(UnixMs(100));
+    let mut granted = |withheld_millionths| {
+        central.withhold(withheld_millionths, SECOND);
+        let replies = central.ask(EDGE, 0, &need(100 * UNIT), spec, SECOND);
+        replies.iter().map(|(_, grant)| grant.credit / UNIT).sum::<Credit>()
+    };
+    assert_eq!([granted(1_000_000), granted(0)], [0, 100]);
+}
+
 /// Earlier releases send no report, no levels and no receipts for levels.
 #[test]
 fn levels_are_inherited_only_from_voters_that_have_followed_them() {
