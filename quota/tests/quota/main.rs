@@ -5,6 +5,7 @@
 
 mod allocator;
 mod faults;
+mod small;
 mod usable;
 mod world;
 
