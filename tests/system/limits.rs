@@ -17,6 +17,7 @@ fn one_limit_over_three_regions() {
     a_monthly_budget_is_used_up_and_not_exceeded(&world);
     concurrent_requests_are_counted_over_all_regions(&world);
     near_a_limit_answers_are_capped(&world);
+    small_limits_outlast_a_change_of_leader_and_reach_a_distant_edge(&world);
     limits_hold_without_a_control_plane(&world);
     usage_waits_on_disk_with_the_agents_count(&world);
 }
@@ -34,26 +35,24 @@ fn own_shares(bucket: u64) -> u64 {
     3 * (bucket / 6 + 1)
 }
 
+/// The status of a request with a small limit. On a busy machine the leader's answer may come too late. The client is
+/// then told to retry in exactly half a second, as SDKs do.
+fn status(world: &World, key: &str, region: usize) -> u16 {
+    let is_answered = |answer: &Answer| answer.header("retry-after-ms") != Some("500");
+    eventually("the leader answers in time", LONG, || Some(ask(world, region, key, 1)).filter(is_answered))
+        .status
+}
+
 fn a_new_tenant_of_a_young_cluster_has_its_burst_at_once(world: &World) {
     // A sandbox is ready before that, and a tenant that is older than the allocator is not new to it.
     eventually("each edge gets quota from its voter", LONG, || {
         (0..3).all(|region| world.voter_metric(region, "rhumb_control_plane_quota_customers", "") == 1.0)
     });
-    // Each request for a small limit asks the leader. That is up to 200 ms away, and on a busy machine its answer may
-    // miss the edge's 300 ms. The client is then told to retry in exactly half a second, as SDKs do.
-    let status = |key: &str, region| {
-        let is_answered = |answer: &Answer| answer.header("retry-after-ms") != Some("500");
-        eventually("the leader answers in time", LONG, || {
-            Some(ask(world, region, key, 1)).filter(is_answered)
-        })
-        .status
-    };
-    // One slot for each region, since a slot that a request has left may still be on its way back.
-    let key = world.tenant("0b9f3c1e-7a52-4d0e-9c11-5f6a2d8e4b77", &["--concurrent-requests", "3"]);
-    assert_eq!([0, 1, 2].map(|region| status(&key, region)), [200; 3]);
+    let key = world.tenant("0b9f3c1e-7a52-4d0e-9c11-5f6a2d8e4b77", &["--concurrent-requests", "1"]);
+    assert_eq!([0, 1, 2].map(|region| status(world, &key, region)), [200; 3]);
     // Three at once, and the next after twenty seconds.
     let key = world.tenant("Acme.com", &["--requests-per-minute", "3", "--regions", "us-east"]);
-    assert_eq!([0, 1, 2, 0, 1].map(|region| status(&key, region)), [200, 200, 200, 429, 429]);
+    assert_eq!([0, 1, 2, 0, 1].map(|region| status(world, &key, region)), [200, 200, 200, 429, 429]);
 }
 
 /// The limits allow ten requests at once and ten per second.
@@ -142,6 +141,25 @@ fn near_a_limit_answers_are_capped(world: &World) {
     let is_capped = |answer: &Answer| answer.header("rhumb-degraded") == Some("cap-output=2");
     let capped = (0..60).map(|_| ask(world, 0, &key, 6)).find(is_capped).expect("half of it is used");
     assert_eq!(capped.json()["usage"]["completion_tokens"], 2);
+}
+
+fn small_limits_outlast_a_change_of_leader_and_reach_a_distant_edge(world: &World) {
+    let leads =
+        |region: &usize| world.voter_metric(*region, "rhumb_control_plane_metering_leader", "") == 1.0;
+    let old = eventually("there is a leader", LONG, || (0..3).find(leads));
+    let (new, far) = ((old + 1) % 3, (old + 2) % 3);
+    let [used, unused] = ["used", "unused"].map(|name| {
+        let key = world.tenant(name, &["--concurrent-requests", "1"]);
+        world.done(&["tenant", "set", name, "--model", world.model(), "--requests-per-minute", "1"]);
+        key
+    });
+    // The edge may not know the model's limit yet.
+    eventually("the limit is used up", LONG, || status(world, &used, old) == 429);
+    world.done(&["member", "lead", &format!("{}/c1", world.region(new))]);
+    let link = ["sandbox", "link", world.region(new), world.region(far)];
+    world.done(&[&link[..], &["--delay", "120ms"]].concat());
+    assert_eq!([&used, &unused].map(|key| status(world, key, far)), [429, 200]);
+    world.done(&[&link[..], &["--heal"]].concat());
 }
 
 /// Twelve requests per second and a hundred and twenty at once.
