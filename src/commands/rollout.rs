@@ -181,7 +181,7 @@ async fn follow(cluster: &Cluster, mut row: Row) -> anyhow::Result<Row> {
         tokio::time::sleep(POLL_EVERY).await;
         match rollout::get(cluster, &row.rollout.model).await {
             Err(Error::Unavailable { cause, .. }) => {
-                row.waits_for = Some(format!("the control plane: {cause}"))
+                row.waits_for = Some(format!("the control plane: {cause}"));
             }
             next => row = next?,
         }

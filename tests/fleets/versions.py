@@ -215,7 +215,7 @@ def llama_cpp_in_a_sandbox(cluster: Cluster) -> None:
     cluster.start_sandbox(command.program[0].parent, "--regions", "us-east,eu-west")
     flags = ["--threads", 1, "--parallel", 2, "--metrics"]
     cluster.run("model", "add", "m", engines.gguf(), "--name", "v1", "--engine", "llama.cpp", "--", *flags, "--ctx-size", 2048)
-    for name, context in [("v2", 1536), ("short", 512)]:
+    for name, context in [("v2", 3072), ("short", 512)]:
         cluster.run("model", "add", "m", "--from", "v1", "--name", name, "--engine", "llama.cpp", "--", *flags, "--ctx-size", context)
     cluster.run("deployment", "apply", "--model", "m", "--version", "v1", "--regions", "us-east,eu-west", "--min", 2, "--max", 2, "--slots", 2)
     european = cluster.tenant("european", "--regions", "eu-west")

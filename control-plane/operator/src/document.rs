@@ -305,13 +305,21 @@ step_time_ms = 20
 scope = "us-east/n1"
 reason = "a \"new\" disk"
 until_unix_ms = 1800000000000
+
+[[split]]
+model = "m"
+shadow = { version = "sha256:0808080808080808080808080808080808080808080808080808080808080808", percent = 5 }
+
+[[freeze]]
+reason = "holidays"
+until_unix_ms = 1800000000000
 "#;
 
     #[test]
     fn every_kind_is_written_and_read_back() {
         let document = Document::parse(WHOLE).unwrap();
         assert_eq!(document.kinds.len(), Kind::of_operators().count());
-        assert_eq!(document.resources.len(), 12);
+        assert_eq!(document.resources.len(), 14);
         let text = write(Revision(7), document.resources.values()).unwrap();
         let document = Document { revision: Some(Revision(7)), ..document };
         assert_eq!(Document::parse(&text).unwrap(), document, "{text}");

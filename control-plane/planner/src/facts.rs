@@ -95,7 +95,7 @@ impl Intent {
                 Resource::Policy(policy) => intent.residencies.extend(policy.regions.clone()),
                 Resource::Version(version) => drop(versions.insert(version.version, &**version)),
                 Resource::Deployment(it) => {
-                    parts.entry(&it.model).or_default().deployment = Some((it, *revision))
+                    parts.entry(&it.model).or_default().deployment = Some((it, *revision));
                 }
                 Resource::Rollout(it) => parts.entry(&it.model).or_default().rollout = Some((it, *revision)),
                 Resource::Split(it) => parts.entry(&it.model).or_default().split = Some(it),

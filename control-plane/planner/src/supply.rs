@@ -2,7 +2,7 @@
 
 use crate::census::{Health, Site};
 use crate::facts::{Facts, Model};
-use crate::memory::Memory;
+use crate::memory::{Memory, SiteMemory};
 use types::ModelName;
 use types::admin::fleet::ModelPlan;
 use types::admin::rollouts::Supply;
@@ -27,7 +27,7 @@ pub(crate) fn of<'a>(
         let is_unwanted = !has_others
             && planned.is_none_or(|it| it.wanted == 0)
             && site.members.iter().all(|member| member.is_reserve() || member.replica.state.is_leaving());
-        let setbacks = memory.sites.get(site.region).map_or(0, |it| it.setbacks());
+        let setbacks = memory.sites.get(site.region).map_or(0, SiteMemory::setbacks);
         let problem =
             planned.and_then(|it| it.problems.first()).or(plan.and_then(|plan| plan.limit.as_ref()));
         let starting = site.members.iter().filter(|member| member.health == Health::Starting);

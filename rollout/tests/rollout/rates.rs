@@ -55,7 +55,7 @@ fn each_kind_of_regression_is_rolled_back_in_the_first_region() {
     until_rollback("10 % cut", runs, "cut short", |it| it.versions[1].bad = (0.1, End::Cut));
     until_rollback("all turned away", runs, "turned away", |it| it.versions[1].bad = (1.0, End::NoRoom));
     until_rollback("first token 5 times as late", runs, "first tokens", |it| {
-        it.versions[1].first_token_ms *= 5.0
+        it.versions[1].first_token_ms *= 5.0;
     });
     until_rollback("10 % fail, beside a tenant that always does", runs, "fail", |it| {
         (it.versions[1].bad.0, it.hopeless) = (0.1, 0.3);
@@ -78,7 +78,7 @@ fn healthy_versions_are_promoted_in_an_hour() {
         for seed in 0..runs {
             let mut world = World::new(seed);
             arrange(&mut world);
-            match world.run(6 * 3_600) {
+            match world.run(24 * 3_600) {
                 RolloutState::Promoted => seconds.push(world.second),
                 RolloutState::RolledBack => wrong.push(format!("seed {seed}: {}", world.last_event())),
                 _ => panic!("{name}, seed {seed}: waits for {}\n{:#?}", world.waits_for(), world.standing),

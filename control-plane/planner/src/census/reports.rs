@@ -11,8 +11,10 @@ pub(crate) struct Reports<'a> {
     pub(super) facts: Facts<'a>,
     are_edges_complete: bool,
     by_edges: BTreeMap<&'a NodeKey, EdgeViews<'a>>,
-    per_node: BTreeMap<(&'a ModelName, &'a RegionName), Vec<(Option<ModelVersion>, Sighting)>>,
+    per_node: BTreeMap<(&'a ModelName, &'a RegionName), Vec<OfVersion>>,
 }
+
+type OfVersion = (Option<ModelVersion>, Sighting);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sighting {

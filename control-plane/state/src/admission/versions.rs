@@ -27,7 +27,7 @@ pub(super) fn check(faults: &mut Faults, after: &After<'_>, id: &ResourceId) {
         (Some(Resource::Split(split)), _) => check.split(split),
         (Some(Resource::Rollout(rollout)), _) => check.rollout(rollout),
         (Some(Resource::Freeze(freeze)), _) => {
-            check.faults.text(&check.subject, "reason", &freeze.reason, 256)
+            check.faults.text(&check.subject, "reason", &freeze.reason, 256);
         }
         (_, ResourceId::Deployment(model)) => check.deployment(model),
         _ => {}
