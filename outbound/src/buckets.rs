@@ -12,7 +12,8 @@ pub struct Connector(HttpClient);
 
 /// With the settings and credentials of the environment.
 pub fn s3(bucket: &str) -> Result<AmazonS3Builder> {
-    let s3 = AmazonS3Builder::from_env().with_bucket_name(bucket);
+    // Some stores lack DeleteObjects, and Rhumb only deletes single objects.
+    let s3 = AmazonS3Builder::from_env().with_bucket_name(bucket).with_disable_bulk_delete(true);
     let local = [AmazonS3ConfigKey::MetadataEndpoint, AmazonS3ConfigKey::ContainerCredentialsFullUri];
     let connector = Connector::new("S3", local.iter().filter_map(|key| s3.get_config_value(key)))?;
     Ok(s3.with_http_connector(connector))
