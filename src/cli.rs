@@ -328,12 +328,21 @@ enum ConfiguredRole {
     RegionAgent,
 }
 
+/// Also for a command line that cannot be parsed.
+pub fn wants_json() -> bool {
+    std::env::args_os().take_while(|word| word != "--").any(|word| word == "--json")
+}
+
 impl Cli {
     /// Reads the command line, or exits with the reason.
     pub fn read() -> Self {
         Self::try_parse().unwrap_or_else(|error| {
             let text = error.render().to_string();
             let shown = without_long_words(&without_secrets(&text));
+            if error.use_stderr() && wants_json() {
+                let first = shown.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
+                terminal::failure::print_json(first, &[], terminal::failure::WRONG_USAGE);
+            }
             // The usual way has colours, but repeats everything.
             if shown == text {
                 error.exit();

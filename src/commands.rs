@@ -29,6 +29,8 @@ pub mod member;
 pub mod model;
 pub mod node;
 pub mod operators;
+pub mod pending;
+pub mod prepared;
 pub mod price;
 pub mod region;
 pub mod restore;

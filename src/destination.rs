@@ -71,15 +71,17 @@ impl DestinationOptions {
             .into());
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let hosts = runtime.block_on(Hosts::ask(&runtime.block_on(context::connect(file))?));
+        let (hosts, _) = runtime.block_on(Hosts::ask(&runtime.block_on(context::connect(file))?));
         let authority = self.cacert.clone().map_or_else(|| context::clients_authority(file), Ok)?;
         let mut targets = Vec::new();
         for (host, edge) in hosts
             .processes()
             .filter(|(host, _)| self.regions.is_empty() || self.regions.contains(&host.name.region))
         {
+            let reached =
+                host.public_address.map_or_else(|| host.address.clone(), |public| public.to_string());
             let Some(address) =
-                edge.public_port.and_then(|port| HostPort::of(&host.address, port.try_into().ok()?))
+                edge.public_port.and_then(|port| HostPort::of(&reached, port.try_into().ok()?))
             else {
                 continue;
             };

@@ -1,14 +1,22 @@
 //! Commands that set up the host they run on.
 //!
-//! [`init`] creates a cluster, [`join`] adds the host to one, and [`leave`] removes it. [`layout`] says where files
-//! are, [`install`] writes them, and [`units`] runs the roles.
+//! [`init`] and [`join`] take the host's [`options`]. They [`found`] a cluster or [`enrol`] in one, and leave a
+//! [`receipt`], by which they can be run again. [`waiting`] decides whether a cluster may be founded unattended, and
+//! [`leave`] removes the host. [`layout`] says where files are, [`install`] writes and [`place`]s them, and [`units`]
+//! runs the roles.
 
+pub mod enrol;
+pub mod found;
 pub mod init;
 pub mod install;
 pub mod join;
 pub mod layout;
 pub mod leave;
+pub mod options;
+mod place;
+pub mod receipt;
 pub mod units;
+mod waiting;
 
 use terminal::say;
 

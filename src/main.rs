@@ -23,12 +23,16 @@ mod token;
 mod version;
 
 use std::process::ExitCode;
-use terminal::failure;
+use terminal::failure::{self, TryLater};
 
 /// A proxy allocates and frees on many threads, which is where the system's allocator is slow.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    cli::Cli::read().run().unwrap_or_else(|error| failure::report(&commands::hints::explain(error)))
+    cli::Cli::read().run().unwrap_or_else(|error| {
+        let (error, may_pass) =
+            error.downcast().map_or_else(|error| (error, false), |TryLater(error)| (error, true));
+        failure::report(&commands::hints::explain(error), may_pass, cli::wants_json())
+    })
 }

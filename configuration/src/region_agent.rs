@@ -5,7 +5,7 @@ use crate::voter::Voter;
 use crate::{DIAL_MAP, DRAIN_SECONDS, Site, VOTER_ADDRESS};
 use ::region_agent::{Config, File};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use types::{NodeName, ZoneName};
 
@@ -28,7 +28,11 @@ pub fn file(
         identity,
         logs,
         data,
-        engines_listen: SocketAddr::new(admin.ip(), ENGINES_PORT),
+        engines_listen: (
+            Some(admin.ip()).filter(IpAddr::is_loopback).unwrap_or(Ipv4Addr::LOCALHOST.into()),
+            ENGINES_PORT,
+        )
+            .into(),
         queue_max: QUEUE_MAX,
         drain_seconds: DRAIN_SECONDS,
         handover: None,

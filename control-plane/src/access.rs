@@ -43,6 +43,25 @@ impl AccessService {
         Ok(Response::new(v1::Done {}))
     }
 
+    /// The endorsements with one for `next`. `None` if there is one, or if this voter cannot make it.
+    fn endorsing(&self, next: &Authority) -> Option<Vec<String>> {
+        let Cluster { raft, guard, renew, dialer, .. } = &self.0;
+        guard.require(ClusterVersion::RUNS_UNATTENDED).ok()?;
+        let (signer, mut all) = (renew.authority()?, raft.state().access().current_trust().endorsements);
+        let is_next = |pem: &str| pin_of(pem) == pin_of(next.certificate());
+        if is_next(signer.certificate()) || all.last().is_some_and(|last| is_next(last)) {
+            return None;
+        }
+        // A change that was broken off before it signed anything must not push out an earlier one.
+        if all.len() >= 2 && all[all.len() - 2] == signer.certificate() {
+            all.truncate(all.len() - 2);
+        }
+        let endorsement =
+            signer.endorse(next, dialer.identity().current().name(), OffsetDateTime::now_utc()).ok()?;
+        all.extend([signer.certificate().to_owned(), endorsement]);
+        Some(all.split_off(all.len().saturating_sub(2 * identity::stranger::CHANGES_MAX)))
+    }
+
     /// The list of authorities after a step. The first one signs.
     fn authorities_after(&self, step: RotationStep, new: String) -> Result<Vec<String>, Status> {
         let listed = self.0.raft.state().access().trust().map(|trust| trust.authorities.clone());
@@ -152,9 +171,11 @@ impl v1::access_server::Access for AccessService {
             .await?;
         if step == RotationStep::Keep {
             let authority = Authority::from_pem(&certificate, &key, OffsetDateTime::now_utc());
-            self.0
-                .renew
-                .keep_next(&authority.map_err(|error| Status::invalid_argument(error.to_string()))?)?;
+            let authority = authority.map_err(|error| Status::invalid_argument(error.to_string()))?;
+            self.0.renew.keep_next(&authority)?;
+            if let Some(endorsements) = self.endorsing(&authority) {
+                guard.commit(caller.holder(), Action::Endorse(endorsements), Vec::new(), None).await?;
+            }
         } else {
             let authorities = self.authorities_after(step, certificate)?;
             guard.commit(caller.holder(), Action::Trust(authorities), Vec::new(), None).await?;

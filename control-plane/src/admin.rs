@@ -35,6 +35,9 @@ impl Pages {
 
 /// Ready means that this voter follows a leader and has a state to answer from.
 async fn readyz(extract::State(pages): extract::State<Pages>) -> (StatusCode, &'static str) {
+    if pages.identity.current().is_revoked() {
+        return (StatusCode::SERVICE_UNAVAILABLE, "its certificate was revoked\n");
+    }
     if pages.raft.standing().borrow().leader.is_none() {
         return (StatusCode::SERVICE_UNAVAILABLE, "no leader is known\n");
     }

@@ -73,6 +73,7 @@ const TABLE: &[Rule] = &[
     rule("Cluster/Issue", NONE, Some(Admin)),
     // Only for members.
     rule("Cluster/Authority", VOTERS, None),
+    rule("Cluster/Reach", VOTERS, None),
     rule("Cluster/ConfirmRestore", NONE, Some(Admin)),
     // It contains the key of the authority, with which its holder can act as any role.
     rule("Cluster/Backup", NONE, Some(Admin)),
@@ -84,7 +85,7 @@ const TABLE: &[Rule] = &[
     rule("Access/Audit", NONE, Some(Viewer)),
     rule("Access/Rotate", NONE, Some(Admin)),
     rule("Processes/Attend", ALL, None),
-    rule("Processes/List", NONE, Some(Viewer)),
+    rule("Processes/List", VOTERS, Some(Viewer)),
     rule("Processes/Page", NONE, Some(Viewer)),
     // Engines of other makers may log prompts.
     rule("Processes/Log", NONE, Some(Operator)),
@@ -104,8 +105,9 @@ const TABLE: &[Rule] = &[
     rule("Servers/List", NONE, Some(Viewer)),
     // Edges call any voter, voters call the leader.
     rule("Quota/Exchange", &[Role::Edge, Role::ControlPlane], None),
-    rule("Responses/Keep", EDGES, None),
-    rule("Responses/Fetch", EDGES, None),
+    rule("Responses/Keep", &[Role::Edge, Role::ControlPlane], None),
+    // Voters only learn whether it has restarted.
+    rule("Responses/Fetch", &[Role::Edge, Role::ControlPlane], None),
     rule("Uploads/Append", NONE, Some(Operator)),
     // Only agents serve it.
     rule("Files/Find", NONE, None),

@@ -1,7 +1,7 @@
 //! The control plane itself: the version of the cluster, the members and their certificates. Also what it knows of
 //! edges. Any voter answers.
 
-use crate::authorise::caller;
+use crate::authorise::{caller, peer};
 use crate::backup::{BackupStream, Backups};
 use crate::edges::Edges;
 use crate::guard::Guard;
@@ -9,7 +9,7 @@ use crate::renew::Renew;
 use crate::restored;
 use client::{Dialer, Operator};
 use futures_util::future::join_all;
-use identity::{Role, Subject};
+use identity::{Name, Role, Subject};
 use metering::Ledger;
 use proto::v1;
 use raft::{Raft, Unavailable};
@@ -126,11 +126,20 @@ impl v1::cluster_server::Cluster for Cluster {
         Ok(Response::new(reply))
     }
 
-    async fn voters(
-        &self,
-        _request: Request<v1::VotersRequest>,
-    ) -> Result<Response<v1::VotersReply>, Status> {
-        Ok(Response::new(self.known_members()))
+    async fn voters(&self, request: Request<v1::VotersRequest>) -> Result<Response<v1::VotersReply>, Status> {
+        let peer = peer(&request)?;
+        Ok(Response::new(match &peer.subject.name {
+            Name { role: Role::Operator, .. } => self.members_for_operator(peer.from),
+            Name { region, .. } => self.members_from(region),
+        }))
+    }
+
+    async fn reach(&self, request: Request<v1::ReachRequest>) -> Result<Response<v1::ReachReply>, Status> {
+        let v1::ReachRequest { address, proof } = request.into_inner();
+        let address = address.parse().map_err(|_| Status::invalid_argument("address: is malformed"))?;
+        Ok(Response::new(v1::ReachReply {
+            problem: self.reach_host(&address, &proof).await.err().unwrap_or_default(),
+        }))
     }
 
     async fn change_members(

@@ -213,12 +213,13 @@ impl Guard {
     }
 }
 
-/// Rollouts and splits deploy a version too. But a way back must not wait for a second operator.
+/// Rollouts and splits deploy a version too. But a way back, and the revocation of a key, must not wait for a second operator.
 fn guarded_as(operation: &Operation) -> Vec<Kind> {
     match (operation, operation.id().kind()) {
         (Operation::Put(Resource::Rollout(rollout)), _) if rollout.state == RolloutState::Aborted => {
             Vec::new()
         }
+        (Operation::Delete(_), Kind::Key) => Vec::new(),
         (_, kind @ (Kind::Rollout | Kind::Split)) => vec![kind, Kind::Deployment],
         (_, kind) => vec![kind],
     }

@@ -5,6 +5,7 @@
 //! becomes a member; its certificates are signed.
 
 use crate::cluster::Cluster;
+use futures_util::future::join_all;
 use identity::stranger::Stranger;
 use identity::{Name, Subject};
 use proto::v1;
@@ -12,18 +13,16 @@ use proto::v1::change_members_request::Change as MemberChange;
 use state::access::Denied;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::time::Duration;
 use time::OffsetDateTime;
-use tokio::io::AsyncReadExt;
-use tokio::time::timeout;
 use tonic::{Code, Status};
 use tracing::{debug, info};
 use types::access::join::{
-    Answer, Applicant, Application, Credentials, DIALLED, Member, Question, Reply, Welcome,
+    Answer, Applicant, Application, Credentials, DIALLED, Member, Question, Reply, Surroundings, Welcome,
+    port,
 };
 use types::access::{Action, Enrolment, Grant, Invitation, Record, Role};
 use types::intent::{Agent, Change, Expect, Node, NodeKind, Operation, Resource, ResourceId};
-use types::{HostPort, NodeKey, ZoneName};
+use types::{HostPort, NodeKey, RegionName, ZoneName};
 
 impl Cluster {
     pub(crate) async fn receive(&self, stranger: Stranger, question: Question) -> Reply {
@@ -32,6 +31,7 @@ impl Cluster {
             Question::Look(credentials) => {
                 self.invitation(&credentials).await.map(|invitation| Answer::Offer {
                     cluster: self.cluster.clone(),
+                    surroundings: Some(self.surroundings(&invitation.grant)),
                     grant: invitation.grant,
                     is_for_group: invitation.uses > 1,
                 })
@@ -51,12 +51,38 @@ impl Cluster {
 
     async fn invitation(&self, Credentials { token, claim }: &Credentials) -> Result<Invitation, Status> {
         self.guard.catch_up().await?;
-        self.raft
-            .state()
-            .access()
-            .usable(&token.digest(), &claim.digest(), raft::now())
-            .cloned()
-            .map_err(refused)
+        let (token, claim) = (token.digest(), claim.digest());
+        let usable = self.raft.state().access().usable(&token, &claim, raft::now()).cloned();
+        let invitation = usable.map_err(|denied| match denied {
+            Denied::JustClaimed { .. } | Denied::GroupFull(_) => Status::unavailable(denied.to_string()),
+            denied => refused(denied),
+        })?;
+        let is_again = self.raft.state().access().claimant(&token, &claim).is_some();
+        if let Grant::Host { region, name: Some(node), .. } = invitation.grant.clone()
+            && invitation.is_reusable()
+            && invitation.last_use.is_some()
+            && !is_again
+        {
+            let host = NodeKey { region, node };
+            // It may be about to terminate, so the caller should try again.
+            if let Some(running) = self.processes().await.into_iter().find(|process| process.host == host) {
+                return Err(Status::unavailable(format!("{host} still runs, at {}", running.status.address)));
+            }
+        }
+        Ok(invitation)
+    }
+
+    fn surroundings(&self, grant: &Grant) -> Surroundings {
+        let cluster_version = self.raft.state().version().number();
+        let Grant::Host { region, .. } = grant else {
+            return Surroundings { cluster_version, ..Default::default() };
+        };
+        let responds = |member: &v1::ClusterMember| member.lag.is_some();
+        Surroundings {
+            cluster_version,
+            members: self.listed(Some(region), responds),
+            edges: self.edges_from(region),
+        }
     }
 
     async fn join(&self, stranger: &Stranger, application: Application) -> Result<Welcome, Status> {
@@ -72,16 +98,17 @@ impl Cluster {
                 if name.is_none() && !is_again && self.is_in_use(&host) {
                     return Err(refused(Denied::NameTaken(host)));
                 }
-                let ingress = self.connect_back(applicant, roles).await?;
-                changes.extend(ingress.map(|ingress| self.node(&host, zone, ingress)));
+                let ingress = self.connect_back(applicant, region, roles).await?;
+                changes.extend(ingress.map(|ingress| self.node(&host, zone, ingress, applicant)));
                 roles.iter().map(|role| Name::on_host(&self.cluster, *role, &host)).collect()
             }
             _ => return Err(refused(Denied::OtherGrant(grant))),
         };
         let public = applicant.as_ref().filter(|_| names.iter().any(|name| name.role == Role::Edge));
-        let public = public.and_then(|host| Some((&host.address, host.public_request.as_ref()?)));
-        let public_certificate = public
-            .map(|(address, request)| authority.sign_public(address, request, OffsetDateTime::now_utc()));
+        let public = public.and_then(|host| Some((host, host.public_request.as_ref()?)));
+        let public_certificate = public.map(|(host, request)| {
+            authority.sign_public(&host.address, host.public_address, request, OffsetDateTime::now_utc())
+        });
         let public_certificate = public_certificate.transpose().map_err(refused)?;
         let (Some(first), true) = (names.first(), names.iter().map(|name| &name.role).eq(requests.keys()))
         else {
@@ -90,8 +117,13 @@ impl Cluster {
 
         let address = applicant.as_ref().map(|host| host.address.clone()).unwrap_or_default();
         let from = stranger.from.ip().to_canonical().to_string();
-        let enrolment = Enrolment { invitation: token, claim, address, from };
-        self.guard.commit(first.holder(), Action::Enrol(enrolment), changes, None).await?;
+        let public_address = applicant.as_ref().and_then(|host| host.public_address);
+        let enrolment = Enrolment { invitation: token, claim, address, from, public_address };
+        if let Err(status) = self.guard.commit(first.holder(), Action::Enrol(enrolment), changes, None).await
+        {
+            // Another host may have been faster.
+            return Err(self.invitation(&credentials).await.err().unwrap_or(status));
+        }
         let voter = match &applicant {
             Some(applicant) if first.role == Role::ControlPlane => {
                 Some(self.seat(&first.host(), applicant).await?)
@@ -113,7 +145,9 @@ impl Cluster {
             certificates.insert(name.role, signed.certificate);
         }
         info!(name = %first, from = %stranger.from, token = token.short(), "joined");
-        let (authority, members) = (authority.certificate().to_owned(), self.members_but(voter));
+        let members =
+            self.listed(applicant.as_ref().map(|_| &first.region), |member| Some(member.id) != voter);
+        let authority = authority.certificate().to_owned();
         Ok(Welcome { authority, trust, certificates, public_certificate, members, voter })
     }
 
@@ -122,48 +156,69 @@ impl Cluster {
         !self.members_on(host).is_empty() || self.raft.state().get(&ResourceId::Node(host.clone())).is_some()
     }
 
-    /// Checks that the address leads to the host, on each port that others will dial. Returns where its agent is.
+    /// Checks from each region with a voter that the address leads to the host, on each port that others will dial.
+    /// Returns where its agent is.
     async fn connect_back(
         &self,
         host: &Applicant,
+        region: &RegionName,
         roles: &BTreeSet<Role>,
     ) -> Result<Option<SocketAddr>, Status> {
-        let malformed = || refused("the address must be an IP address or a host name, without a port");
-        host.address_of(Role::Edge).ok_or_else(malformed)?;
-        let mut ingress = None;
+        let address_of = |role, from: &RegionName| {
+            let address = host.address_of(role, from != region);
+            address.ok_or_else(|| refused("the address must be an IP address or a host name, without a port"))
+        };
+        address_of(Role::Edge, region)?;
+        let own = self.own_region();
+        let others =
+            self.listed(None, |member| member.lag.is_some()).into_iter().filter(|it| it.name.region != own);
+        let others = BTreeMap::from_iter(others.map(|member| (member.name.region, member.id)));
+        let mut found = None;
         for role in DIALLED.into_iter().filter(|role| roles.contains(role)) {
-            let address = host.address_of(role).ok_or_else(malformed)?;
-            let failed = |why: &dyn std::fmt::Display| {
+            if role == Role::RegionAgent && host.dials_out {
+                continue;
+            }
+            let proof = host.proofs.get(&role).map_or(&[][..], |proof| &proof.0);
+            let failed = |from: &RegionName, address: &HostPort, why: String| {
+                let option = if from == region { "--address" } else { "--public-address" };
+                let or = if role == Role::RegionAgent {
+                    ", or let the agent connect to the edges with --dial-out"
+                } else {
+                    ""
+                };
                 refused(format!(
-                    "the voter cannot reach this host at {address}: {why}; open that port in firewalls, or give \
-                     another address with --address"
+                    "the voter in {from} cannot reach this host at {address}: {why}; open that port in firewalls, or give \
+                     another address with {option}{or}"
                 ))
             };
-            let mut stream = self.dialer.open(&address).await.map_err(|error| failed(&error))?;
-            if let Some(proof) = host.proofs.get(&role) {
-                let mut answer = [0; 16];
-                let read = timeout(PROOF_WITHIN, stream.read_exact(&mut answer)).await;
-                if !matches!(read, Ok(Ok(_))) || answer != proof.0 {
-                    return Err(failed(&"another host or process listens there"));
-                }
-            }
-            if role == Role::RegionAgent {
-                ingress = Some(match address {
-                    HostPort::Address(address) => address,
-                    HostPort::Name { .. } => stream.peer_addr().map_err(|error| failed(&error))?,
-                });
-            }
+            let address = address_of(role, &own)?;
+            found = Some(self.reach_host(&address, proof).await.map_err(|why| failed(&own, &address, why))?);
+            let tried = others.iter().map(async |(from, id)| {
+                let address = address_of(role, from)?;
+                self.reach_host_from(*id, &address, proof)
+                    .await
+                    .map_or(Ok(()), |why| Err(failed(from, &address, why)))
+            });
+            join_all(tried).await.into_iter().collect::<Result<(), Status>>()?;
         }
-        Ok(ingress)
+        if !roles.contains(&Role::RegionAgent) {
+            return Ok(None);
+        }
+        match (address_of(Role::RegionAgent, region)?, found) {
+            (HostPort::Address(ingress), _) => Ok(Some(ingress)),
+            (_, Some(ingress)) if host.public_address.is_none() && !host.dials_out => Ok(Some(ingress)),
+            _ => Err(refused("with --public-address or --dial-out, --address must be an IP address")),
+        }
     }
 
-    fn node(&self, host: &NodeKey, zone: &ZoneName, ingress: SocketAddr) -> Change {
-        let server_name = Name::on_host(&self.cluster, Role::RegionAgent, host).host_name();
-        let node = Node {
-            key: host.clone(),
-            zone: zone.clone(),
-            kind: NodeKind::Agent(Agent { ingress, server_name }),
+    fn node(&self, host: &NodeKey, zone: &ZoneName, ingress: SocketAddr, applicant: &Applicant) -> Change {
+        let agent = Agent {
+            ingress,
+            server_name: Name::on_host(&self.cluster, Role::RegionAgent, host).host_name(),
+            public_ingress: applicant.public_address.map(|public| (public, port(Role::RegionAgent)).into()),
+            dials_out: applicant.dials_out,
         };
+        let node = Node { key: host.clone(), zone: zone.clone(), kind: NodeKind::Agent(agent) };
         Change { expect: Expect::Anything, operation: Operation::Put(Resource::Node(Box::new(node))) }
     }
 
@@ -191,7 +246,7 @@ impl Cluster {
             id,
             region: host.region.to_string(),
             name: host.node.to_string(),
-            address: applicant.address_of(Role::ControlPlane).map(String::from).unwrap_or_default(),
+            address: applicant.address_of(Role::ControlPlane, true).map(String::from).unwrap_or_default(),
             // The leader gives votes to two at a time.
             stays_learner: replaces == 0,
             replaces,
@@ -200,25 +255,28 @@ impl Cluster {
         Ok(id)
     }
 
-    fn members_but(&self, own: Option<u64>) -> Vec<Member> {
+    /// Some members, as a region has to dial them, or as operators have to.
+    fn listed(
+        &self,
+        from: Option<&RegionName>,
+        is_wanted: impl Fn(&v1::ClusterMember) -> bool,
+    ) -> Vec<Member> {
         let member = |member: v1::ClusterMember| {
             let name = format!("{}/{}", member.region, member.name).parse().ok()?;
             Some(Member { id: member.id, name, address: member.address.parse().ok()?, votes: member.votes })
         };
-        self.known_members()
-            .members
-            .into_iter()
-            .filter(|member| Some(member.id) != own)
-            .filter_map(member)
-            .collect()
+        let all = from.map_or_else(|| self.known_members(), |region| self.members_from(region));
+        all.members.into_iter().filter(is_wanted).filter_map(member).collect()
     }
 
-    /// Renews a certificate that has expired, if an admin has just allowed that for its host.
+    /// Renews a certificate that is not valid yet, or one that has expired if an admin has just allowed that for its host.
     async fn readmit(&self, stranger: &Stranger, request: &str) -> Result<String, Status> {
-        let was = stranger
-            .was
-            .as_ref()
-            .filter(|was| was.name.role != Role::Operator && was.name.cluster == self.cluster);
+        let was = stranger.was.as_ref().filter(|was| was.name.cluster == self.cluster);
+        if let Some(was) = was.filter(|_| !stranger.has_expired) {
+            self.guard.level(&was.name).map_err(|status| refused(status.message()))?;
+            return Ok(self.renew.sign(was, request).await?.certificate);
+        }
+        let was = was.filter(|was| was.name.role != Role::Operator);
         let was = was.ok_or_else(|| refused("only the roles of this cluster's hosts can come back"))?;
         let host = was.name.host();
         if !self.raft.state().access().is_readmitted(&host, raft::now()) {
@@ -240,5 +298,3 @@ impl Cluster {
 fn refused(why: impl std::fmt::Display) -> Status {
     Status::failed_precondition(why.to_string())
 }
-
-const PROOF_WITHIN: Duration = Duration::from_secs(3);

@@ -4,9 +4,10 @@ use crate::cluster::{Cluster, NotRaised};
 use crate::config::Config;
 use crate::fleet::Fleet;
 use crate::fleet::job::Planning;
+use crate::hosts::expiry::HostExpiry;
 use crate::jobs::{Done, Job, JobError, Jobs, Writer};
 use crate::metrics::Metrics;
-use crate::restored::Reminder;
+use crate::restored::{Recall, Reminder};
 use futures_util::future::BoxFuture;
 use raft::Raft;
 use state::{State, plan};
@@ -30,6 +31,8 @@ pub(crate) fn tasks(
         Some(jobs.task(DrainExpiry { raft: raft.clone(), writer: Writer::default() })),
         Some(jobs.task(FirstVersion { cluster: cluster.clone(), is_settled: false })),
         Some(jobs.task(Reminder(raft.clone()))),
+        Some(jobs.task(Recall(cluster.clone()))),
+        Some(jobs.task(HostExpiry::new(cluster.clone()))),
         Some(jobs.task(Planning::new(fleet.clone(), cluster.clone()))),
         #[cfg(feature = "backup")]
         config.backup.clone().map(|plan| {

@@ -11,6 +11,7 @@
 //! - [`usage`]: roll-ups from edges, queries from operators
 //! - [`uploads`]: files of models, from operators for agents
 //! - [`access`]: hosts, operators and the audit log; [`join`] receives those without a certificate
+//! - [`hosts`]: where they are, and whether they are still there
 //! - [`renew`]: signs new certificates
 //! - [`processes`]: lets operators reach what runs on hosts
 //! - [`cluster`]: changes to the control plane itself, [`members`] to who belongs to it, and what [`edges`] remembers
@@ -34,6 +35,7 @@ pub mod config;
 mod edges;
 mod fleet;
 mod guard;
+mod hosts;
 mod intent;
 mod jobs;
 mod join;
@@ -57,13 +59,15 @@ mod watch;
 pub use config::{ApiFile, BackupFile, BadConfig, Config, File, VoterEntry};
 pub use raft::{
     AuthorityPem, Backup, BackupHead, BadBackup, NewVoter, RestoreError, Survivor, SurvivorError,
-    VoterConfig, create, create_joining, is_joining, owner, restore,
+    VoterConfig, create, create_joining, is_joining, known_addresses, owner, restore,
 };
 
 use admin::Pages;
 use backup::Backups;
 use client::attend::Process;
+use client::own_address::Joined;
 use client::renew::{Signer, keep_renewed};
+use client::responses::remote::Remote;
 use client::{Dialer, VoterList};
 use cluster::Cluster;
 use edges::Edges;
@@ -94,6 +98,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tracing::{error, info, warn};
+use types::HostPort;
 use usage::UsageService;
 use watch::Watch;
 
@@ -130,6 +135,11 @@ pub enum RunError {
          the host a new one"
     )]
     Removed,
+    #[error(
+        "the certificate of this voter was revoked; if another host has taken its place, run `rhumb leave --local`; otherwise \
+         join again with a token from `rhumb invite --host`"
+    )]
+    Revoked,
 }
 
 /// What is loaded before the first socket is opened.
@@ -194,7 +204,8 @@ pub fn run(prepared: Prepared, shutdown: CancellationToken) -> BoxFuture<'static
 }
 
 async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), RunError> {
-    let Prepared { config, identity, authority, api_certificate } = prepared;
+    let Prepared { mut config, identity, authority, api_certificate } = prepared;
+    follow_own_address(&mut config);
     let listen = |field, address| move |source| RunError::Listen { field, address, source };
     let listener = TcpListener::bind(config.listen).await.map_err(listen("listen", config.listen))?;
     let pages = TcpListener::bind(config.admin).await.map_err(listen("admin", config.admin))?;
@@ -278,7 +289,7 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         .add_service(intent.service())
         .add_service(cluster_calls.clone().service())
         .add_service(access::AccessService(cluster_calls.clone()).service())
-        .add_service(processes::Processes::new(identity.clone(), guard.clone(), stop.clone()).service())
+        .add_service(processes::Processes::new(cluster_calls.clone(), stop.clone()).service())
         .add_service(UsageService::new(raft.clone(), metering.clone(), guard, metrics.clone()).service())
         .add_service(watch.service())
         .add_service(signal.service())
@@ -301,7 +312,7 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         metrics: metrics.clone(),
         fleet: fleet.clone(),
     };
-    let process = Process::new(endpoints.clone().router(), config.data.clone());
+    let process = Process::new(endpoints.clone().router(), config.data.clone(), &config.identity);
 
     // These hold nothing that needs closing, so `stop` drops them.
     let loops = [
@@ -309,6 +320,8 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         cluster_calls.clone().complete_changes().boxed(),
         missing_voters::watch(raft.clone()).boxed(),
         signal::follow_peers(others.clone(), dialer.clone(), signal.clone()).boxed(),
+        cluster_calls.clone().keep_nearby().boxed(),
+        responses.clone().keep_refilling(Remote::new(dialer.clone(), others.clone())).boxed(),
         responses.keep_sweeping().boxed(),
         uploads.keep_sweeping().boxed(),
         renew::follow_trust(raft.clone(), identity.clone()).boxed(),
@@ -328,7 +341,7 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
     tasks.spawn(serve_pages(pages, endpoints, stop.clone()));
     tasks.spawn(process.attend(dialer.clone(), attended, stop.clone()));
     tasks.spawn(signal.publish());
-    tasks.spawn(quota.run(dialer));
+    tasks.spawn(quota.run(dialer.clone()));
     tasks.spawn(keep_renewed(signer, identity, config.identity.clone(), stop.clone()));
     info!(region = %config.region, name = %config.name, id = config.id, listen = %config.listen, "voter started");
     daemon::systemd::ready();
@@ -338,6 +351,8 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         why = raft.failed() => Err(RunError::Failed(why)),
         why = metering.failed() => Err(RunError::Failed(why)),
         () = removed(&raft, &metering) => Err(RunError::Removed),
+        // Otherwise the roles of its host would go on following it, and never learn of a change.
+        () = dialer.until_revoked() => Err(RunError::Revoked),
     };
     if ended.is_ok() {
         info!("voter stopping");
@@ -353,6 +368,18 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         warn!("connections did not close in time");
     }
     ended
+}
+
+/// A voter announces the address in its configuration, which its host may have lost since the join.
+fn follow_own_address(config: &mut Config) {
+    let Some(joined) = Joined::read(&config.identity) else { return };
+    for own in config.voters.iter_mut().filter(|voter| voter.id == config.id) {
+        if let (HostPort::Address(address), Some(now)) = (&mut own.address, joined.now())
+            && address.ip() == joined.0
+        {
+            address.set_ip(now);
+        }
+    }
 }
 
 /// Waits until this voter was removed from both groups. The second one still needs it while the first one does not.

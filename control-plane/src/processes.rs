@@ -1,9 +1,11 @@
 //! Holds the streams of the processes that attend this voter, and passes the questions of operators on to them.
 
 use crate::authorise::{caller, peer};
-use crate::guard::Guard;
+use crate::cluster::Cluster;
 use crate::listener::shutting_down;
-use identity::Live;
+use crate::restored;
+use identity::Name;
+use identity::server::Peer;
 use parking_lot::Mutex;
 use proto::v1::{self, from_process, to_process};
 use std::collections::BTreeMap;
@@ -14,8 +16,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
-use types::access::{Holder, Trust};
-use types::{ModelName, NodeKey};
+use types::access::{Holder, Role, Trust};
+use types::{ModelName, NodeKey, UnixMs};
 
 type Answered = Result<Response<v1::ProcessAnswer>, Status>;
 type Question = (to_process::Message, oneshot::Sender<v1::ProcessAnswer>);
@@ -24,8 +26,7 @@ type Question = (to_process::Message, oneshot::Sender<v1::ProcessAnswer>);
 #[derive(Clone)]
 pub(crate) struct Processes {
     attending: Arc<Mutex<Attending>>,
-    identity: Arc<Live>,
-    guard: Guard,
+    cluster: Cluster,
     stop: CancellationToken,
 }
 
@@ -34,11 +35,12 @@ struct Attending {
     /// By a number for each stream. The status is `None` until the first one has arrived.
     streams: BTreeMap<u64, (Holder, Option<v1::ProcessStatus>, mpsc::Sender<Question>)>,
     next: u64,
+    departures: BTreeMap<NodeKey, UnixMs>,
 }
 
 impl Processes {
-    pub(crate) fn new(identity: Arc<Live>, guard: Guard, stop: CancellationToken) -> Self {
-        Self { attending: Arc::default(), identity, guard, stop }
+    pub(crate) fn new(cluster: Cluster, stop: CancellationToken) -> Self {
+        Self { attending: Arc::default(), cluster, stop }
     }
 
     pub(crate) fn service(self) -> v1::processes_server::ProcessesServer<Self> {
@@ -48,7 +50,7 @@ impl Processes {
     /// Serves one process until its stream ends. Returns why.
     async fn converse(
         &self,
-        (stream, name, address): (u64, String, String),
+        (stream, peer): (u64, &Peer),
         mut received: Streaming<v1::FromProcess>,
         mut questions: mpsc::Receiver<Question>,
         send: &mpsc::Sender<Result<v1::ToProcess, Status>>,
@@ -57,7 +59,13 @@ impl Processes {
             let sent = send.try_send(Ok(v1::ToProcess { number, message: Some(message) }));
             sent.map_err(|_| Status::resource_exhausted("the process does not read"))
         };
-        let (mut changes, mut told) = (self.identity.changes(), Trust::default());
+        let (cluster, name, from) = (&self.cluster, &peer.subject.name, peer.from.ip().to_canonical());
+        let identity = cluster.dialer.identity();
+        if restored::is_recalling(&cluster.raft) {
+            send(RECALL, to_process::Message::Recall(v1::RecallRequest {}))?;
+        }
+        let (mut edges, mut follows_at) = (None, Instant::now());
+        let (mut changes, mut told) = (identity.changes(), Trust::default());
         changes.mark_changed();
         let (mut asked, mut number) = (BTreeMap::<u64, oneshot::Sender<_>>::new(), 0);
         let mut heard = Instant::now();
@@ -66,7 +74,7 @@ impl Processes {
                 () = self.stop.cancelled() => return Err(shutting_down()),
                 () = sleep_until(heard + SILENCE_MAX) => return Err(Status::deadline_exceeded("no status for too long")),
                 Ok(()) = changes.changed() => {
-                    let own = self.identity.current();
+                    let own = identity.current();
                     if *own.trusted().trust() != told {
                         told = own.trusted().trust().clone();
                         send(0, to_process::Message::Trust(proto::json::text(&told)))?;
@@ -80,6 +88,9 @@ impl Processes {
                 }
                 next = received.message() => match next? {
                     None => return Ok(()),
+                    Some(v1::FromProcess { number: RECALL, message: Some(from_process::Message::Answer(answer)) }) => {
+                        restored::recall(&cluster.raft, identity, name, &answer.body);
+                    }
                     Some(v1::FromProcess { number, message: Some(from_process::Message::Answer(answer)) }) => {
                         // The operator may have left.
                         let _ = asked.remove(&number).map(|asker| asker.send(answer));
@@ -90,13 +101,37 @@ impl Processes {
                         }
                         heard = Instant::now();
                         let clock_ahead_ms = status.unix_ms.checked_signed_diff(raft::now().0).unwrap_or(i64::MAX);
-                        let status = v1::ProcessStatus { name: name.clone(), address: address.clone(), clock_ahead_ms, ..status };
+                        if heard >= follows_at {
+                            follows_at = heard + FOLLOW_EVERY;
+                            let own = status.own_address.as_ref().and_then(|own| own.parse().ok());
+                            tokio::spawn(cluster.clone().follow_move(name.clone(), from, own));
+                        }
+                        if let Some(now) = self.edges_to_dial(name).filter(|now| edges.as_ref() != Some(now)) {
+                            send(0, to_process::Message::Edges(edges.insert(now).clone()))?;
+                        }
+                        let status = v1::ProcessStatus { name: name.holder().to_string(), address: from.to_string(), clock_ahead_ms, ..status };
                         self.attending.lock().streams.entry(stream).and_modify(|(_, known, _)| *known = Some(status));
                     }
                     Some(_) => {}
                 },
             }
         }
+    }
+
+    /// `None` for all but agents whose node this voter knows.
+    fn edges_to_dial(&self, name: &Name) -> Option<v1::EdgeAddresses> {
+        let agent = self.cluster.agent(&name.host()).filter(|_| name.role == Role::RegionAgent)?;
+        let edges = if agent.dials_out { self.cluster.edges_from(&name.region) } else { Vec::new() };
+        Some(v1::EdgeAddresses { addresses: edges.into_iter().map(String::from).collect() })
+    }
+
+    fn depart(&self, stream: u64, host: NodeKey) {
+        let (state, mut attending) = (self.cluster.raft.state(), self.attending.lock());
+        if let Some((_, Some(last), _)) = attending.streams.remove(&stream) {
+            let at = last.unix_ms.saturating_add_signed(last.clock_ahead_ms.saturating_neg());
+            attending.departures.insert(host, UnixMs(at));
+        }
+        attending.departures.retain(|host, _| state.access().host(host).is_some());
     }
 
     async fn ask(&self, run: u64, question: to_process::Message) -> Answered {
@@ -127,8 +162,8 @@ impl v1::processes_server::Processes for Processes {
         &self,
         request: Request<Streaming<v1::FromProcess>>,
     ) -> Result<Response<Self::AttendStream>, Status> {
-        let peer = peer(&request)?;
-        let (holder, address) = (peer.subject.name.holder(), peer.from.ip().to_canonical().to_string());
+        let peer = peer(&request)?.clone();
+        let holder = peer.subject.name.holder();
         let ((ask, questions), (send, sent)) = (mpsc::channel(QUEUED_MAX), mpsc::channel(2 * QUEUED_MAX));
         let stream = {
             let mut attending = self.attending.lock();
@@ -142,9 +177,8 @@ impl v1::processes_server::Processes for Processes {
         };
         let (processes, received) = (self.clone(), request.into_inner());
         tokio::spawn(async move {
-            let ended =
-                processes.converse((stream, holder.to_string(), address), received, questions, &send).await;
-            processes.attending.lock().streams.remove(&stream);
+            let ended = processes.converse((stream, &peer), received, questions, &send).await;
+            processes.depart(stream, peer.subject.name.host());
             // The process notices the end of the stream in any case.
             let _ = ended.map_err(|status| send.try_send(Err(status)));
         });
@@ -155,9 +189,14 @@ impl v1::processes_server::Processes for Processes {
         &self,
         _: Request<v1::ListProcessesRequest>,
     ) -> Result<Response<v1::ProcessStatuses>, Status> {
-        let processes =
-            self.attending.lock().streams.values().filter_map(|(_, status, _)| status.clone()).collect();
-        Ok(Response::new(v1::ProcessStatuses { processes }))
+        let attending = self.attending.lock();
+        let processes = attending.streams.values().filter_map(|(_, status, _)| status.clone()).collect();
+        let departure =
+            |(host, at): (&NodeKey, &UnixMs)| v1::Departure { host: host.to_string(), unix_ms: at.0 };
+        Ok(Response::new(v1::ProcessStatuses {
+            processes,
+            departures: attending.departures.iter().map(departure).collect(),
+        }))
     }
 
     async fn page(&self, request: Request<v1::PageRequest>) -> Answered {
@@ -174,7 +213,7 @@ impl v1::processes_server::Processes for Processes {
             return Err(Status::invalid_argument("node or model: is malformed"));
         };
         if test.id == 0 {
-            self.guard.record(&caller, format!("test model {model} of node/{node}")).await?;
+            self.cluster.guard.record(&caller, format!("test model {model} of node/{node}")).await?;
         }
         self.ask(test.run, to_process::Message::TestServer(test)).await
     }
@@ -185,8 +224,8 @@ impl v1::processes_server::Processes for Processes {
         let version = version.ok_or_else(|| Status::invalid_argument("version: is malformed"))?;
         let (holder, _) =
             self.find(upgrade.run).ok_or_else(|| Status::unavailable("the process has left this voter"))?;
-        self.guard.approve_admin(&caller, &format!("upgrade hosts to {version}")).await?;
-        self.guard.record(&caller, format!("upgrade the host of {holder} to {version}")).await?;
+        self.cluster.guard.approve_admin(&caller, &format!("upgrade hosts to {version}")).await?;
+        self.cluster.guard.record(&caller, format!("upgrade the host of {holder} to {version}")).await?;
         self.ask(upgrade.run, to_process::Message::Upgrade(upgrade)).await
     }
 }
@@ -194,6 +233,10 @@ impl v1::processes_server::Processes for Processes {
 /// Processes send their status every two seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// It may take a DNS lookup and two connections.
+const FOLLOW_EVERY: Duration = Duration::from_secs(10);
+/// The number of that question. The others count from 1.
+const RECALL: u64 = u64::MAX;
 const QUEUED_MAX: usize = 8;
 /// One that hands over, and copies of its host, which operators should see.
 const SAME_NAME_MAX: usize = 8;

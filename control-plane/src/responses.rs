@@ -1,6 +1,9 @@
 //! Holds the [responses](client::responses) that tenants keep, so that any edge can answer their next turn.
 
+use crate::authorise::caller;
 use crate::metrics::Metrics;
+use client::addresses::random;
+use client::responses::remote::Remote;
 use client::responses::store::Store;
 use client::responses::{MESSAGE_BYTES_MAX, Owner, SWEEP_EVERY, id_of, items_of, items_wire, owner_of};
 use parking_lot::Mutex;
@@ -12,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
 use types::RegionName;
+use types::access::Role;
 use types::intent::{Resource, ResourceId};
 
 /// Cheap to clone.
@@ -20,13 +24,15 @@ pub(crate) struct Responses {
     intent: Raft<State>,
     region: RegionName,
     opened: Instant,
+    run: u64,
     store: Arc<Mutex<Store>>,
     metrics: Arc<Metrics>,
 }
 
 impl Responses {
     pub(crate) fn new(intent: Raft<State>, region: RegionName, metrics: Arc<Metrics>) -> Self {
-        Self { intent, region, opened: Instant::now(), store: Arc::default(), metrics }
+        let run = u64::from(random()) << 32 | u64::from(random());
+        Self { intent, region, opened: Instant::now(), run, store: Arc::default(), metrics }
     }
 
     pub(crate) fn service(&self) -> ResponsesServer<Self> {
@@ -38,13 +44,24 @@ impl Responses {
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
             let mut store = self.store.lock();
-            store.sweep(|owner| self.keep_for(owner), self.opened.elapsed());
+            store.sweep(|owner| self.keep_for(owner, &self.region), self.now());
             self.metrics.kept_response_bytes.set(store.bytes().try_into().unwrap_or(i64::MAX));
         }
     }
 
-    /// How long this voter may keep the responses of an owner.
-    fn keep_for(&self, owner: &Owner) -> Option<Duration> {
+    /// Gives other voters back what they have lost. Never returns.
+    pub(crate) async fn keep_refilling(self, others: Remote) {
+        let held =
+            |region: &RegionName| self.store.lock().all(|it| self.keep_for(it, region).is_some(), self.now());
+        others.keep_refilling(|| self.store.lock().bytes() == 0, held).await;
+    }
+
+    fn now(&self) -> Duration {
+        self.opened.elapsed() + AGE_MAX
+    }
+
+    /// How long a voter in a region may keep the responses of an owner.
+    fn keep_for(&self, owner: &Owner, region: &RegionName) -> Option<Duration> {
         let state = self.intent.state();
         let stored = state
             .get(&ResourceId::Tenant(owner.tenant.clone()))
@@ -54,29 +71,43 @@ impl Responses {
         else {
             return None;
         };
-        policy.keeps_responses_in(&self.region)
+        policy.keeps_responses_in(region)
     }
 }
 
 #[tonic::async_trait]
 impl v1::responses_server::Responses for Responses {
     async fn keep(&self, request: Request<v1::KeepRequest>) -> Result<Response<v1::KeepReply>, Status> {
-        let v1::KeepRequest { owner, items } = request.into_inner();
+        let v1::KeepRequest { owner, items, age_ms } = request.into_inner();
         let owner = owner_of(owner)?;
-        self.keep_for(&owner)
+        self.keep_for(&owner, &self.region)
             .ok_or_else(|| Status::failed_precondition("the tenant keeps no responses in this region"))?;
         for items in items.into_iter().filter_map(items_of) {
-            let evicted = self.store.lock().put(&owner, &items, self.opened.elapsed());
+            let evicted = self.store.lock().put(
+                &owner,
+                &items,
+                self.now().saturating_sub(Duration::from_millis(age_ms)),
+            );
             self.metrics.kept_responses_evicted.inc_by(evicted);
         }
         Ok(Response::new(v1::KeepReply {}))
     }
 
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> Result<Response<v1::FetchReply>, Status> {
-        let v1::FetchRequest { owner, ids } = request.into_inner();
+        let (is_edge, v1::FetchRequest { owner, ids }) =
+            (caller(&request)?.role == Role::Edge, request.into_inner());
+        if ids.is_empty() || !is_edge {
+            return Ok(Response::new(v1::FetchReply { items: Vec::new(), run: self.run }));
+        }
         let (owner, ids) = (owner_of(owner)?, ids.iter().filter_map(id_of).collect::<Vec<_>>());
-        let keep = self.keep_for(&owner).unwrap_or_default();
-        let found = self.store.lock().get(&owner, &ids, keep, self.opened.elapsed());
-        Ok(Response::new(v1::FetchReply { items: found.into_iter().map(items_wire).collect() }))
+        let keep = self.keep_for(&owner, &self.region).unwrap_or_default();
+        let found = self.store.lock().get(&owner, &ids, keep, self.now());
+        Ok(Response::new(v1::FetchReply {
+            items: found.into_iter().map(items_wire).collect(),
+            run: self.run,
+        }))
     }
 }
+
+/// The clock of the store begins this long before the start, since copies may be older than this process.
+const AGE_MAX: Duration = Duration::from_secs(400 * 86_400);

@@ -13,12 +13,13 @@ use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use identity::Live;
+use client::Dialer;
 use identity::public::PublicCertificate;
 use openai::ErrorObject;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use time::OffsetDateTime;
 use types::admin::route::RouteQuery;
 
 /// What the pages show.
@@ -28,7 +29,7 @@ pub(crate) struct Pages {
     pub(crate) name: String,
     pub(crate) other_edges: OtherEdges,
     pub(crate) follower_states: FollowerStates,
-    pub(crate) identity: Arc<Live>,
+    pub(crate) dialer: Dialer,
     pub(crate) public: Option<Arc<PublicCertificate>>,
 }
 
@@ -49,21 +50,45 @@ pub(crate) fn routes(pages: Pages) -> Router {
         .route("/requests/{id}", get(request))
         .route("/route", get(route))
         .route("/running", get(running))
+        .route("/unreachable", get(unreachable))
         .with_state(Arc::new(pages))
 }
 
 /// An edge is ready if it is not draining and has both tables, however old. Engines do not count: if all of them are
 /// down, removing all edges would only hide the cause. Nor does the control plane, because an edge serves without it.
 async fn ready(State(pages): State<Arc<Pages>>) -> (StatusCode, String) {
-    let missing = match pages.edge.leaving.is_cancelled() {
-        true => vec!["draining".to_owned()],
-        false => intent::missing_tables(&pages.edge),
+    let missing = match shut_out(&pages) {
+        _ if pages.edge.leaving.is_cancelled() => vec!["draining".to_owned()],
+        Some(why) => vec![why.to_owned()],
+        None => intent::missing_tables(&pages.edge),
     };
     if missing.is_empty() {
         (StatusCode::OK, "ok\n".to_owned())
     } else {
         (StatusCode::SERVICE_UNAVAILABLE, missing.join("\n") + "\n")
     }
+}
+
+/// Other edges are not affected by this one's certificate, so they should get its clients. Without a valid one, it can
+/// still use servers that have no agent.
+fn shut_out(Pages { edge, dialer, .. }: &Pages) -> Option<&'static str> {
+    let own = dialer.identity().current();
+    let why = own.why_rejected(OffsetDateTime::now_utc());
+    let why =
+        why.or_else(|| dialer.is_rejected().then_some("it and the voters reject each other's certificates"));
+    let reaches_a_node = || {
+        let table = edge.routing_table.load_full();
+        table
+            .iter()
+            .flat_map(|it| it.nodes.keys())
+            .any(|key| edge.health().node(key).is_some_and(|it| !it.is_down()))
+    };
+    why.filter(|_| own.is_revoked() || !reaches_a_node())
+}
+
+/// The agents that do not respond to this edge's probes, and why.
+async fn unreachable(State(pages): State<Arc<Pages>>) -> Response {
+    json(StatusCode::OK, proto::json::text(&*pages.edge.unreachable.lock()))
 }
 
 /// The decisions for a request and its result. Only the edge that served it has a record, for a limited time, so this
@@ -150,7 +175,7 @@ async fn metrics(State(pages): State<Arc<Pages>>) -> String {
     ] {
         gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
-    metrics.certificate_expiry_seconds.set(pages.identity.current().not_after().unix_timestamp());
+    metrics.certificate_expiry_seconds.set(pages.dialer.identity().current().not_after().unix_timestamp());
     if let Some(public) = &pages.public {
         metrics
             .public_certificate_expiry_seconds

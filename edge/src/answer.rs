@@ -6,6 +6,7 @@ use crate::attempts::attempt::pass_through::PassThroughRequest;
 use crate::decision_log::Decision;
 use crate::network::client::{Client, ClientGone};
 use crate::network::listen::Answer;
+use crate::network::tunnels::Tunnels;
 use crate::quota::estimate::Size;
 use crate::random;
 use crate::request::admit::{Parameters, admit};
@@ -27,9 +28,14 @@ use openai::view::Shape;
 use openai::{Endpoint, RequestView, pass_through};
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use types::RequestId;
 
 impl Answer for Arc<Edge> {
+    fn tunnels(&self) -> Option<&Tunnels> {
+        Some(self.upstreams.tunnels())
+    }
+
     async fn answer(&self, client: &mut Client) {
         let mut record = Record::begin(self, RequestId::from_random(random::bytes()), client.address());
         let delivered = match self.steps(client, &mut record).await {
@@ -69,6 +75,9 @@ impl Edge {
             return Ok(());
         }
         let target = receive::head(client)?;
+        if self.is_revoked.load(Relaxed) {
+            return Err(Refusal::NotReady { missing: "valid certificate" }.into());
+        }
         let caller = authenticate(&self.tenants, client, self.clock.wall())?;
         let decision = record.authenticated(caller.tenant.clone());
         let endpoint = match &target {

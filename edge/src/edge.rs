@@ -26,7 +26,9 @@ use identity::Live;
 use identity::files::Paths;
 use parking_lot::{Mutex, MutexGuard};
 use routing::{Budgets, Health, NodeHealth, RoutingTable};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -61,6 +63,10 @@ pub(crate) struct Edge {
     pub(crate) usage_recorder: Arc<Recorder>,
     /// Cancelled when this edge is about to stop. It still serves, but `/readyz` reports that it is draining.
     pub(crate) leaving: CancellationToken,
+    /// It knows that its certificate was revoked, and so will never learn of a revoked key.
+    pub(crate) is_revoked: AtomicBool,
+    /// Why agents do not respond to probes.
+    pub(crate) unreachable: Mutex<BTreeMap<NodeKey, String>>,
     /// How long the client of a stream may wait before it is sent a comment.
     pub(crate) keep_alive: Duration,
     pub(crate) cors_origins: Vec<String>,
@@ -100,12 +106,14 @@ impl Edge {
                 &Paths::in_dir(&config.identity).authority,
                 identity.clone(),
                 config.dial_map.clone(),
-                workers.count(),
+                &workers,
             ),
             workers,
             metrics,
             usage_recorder,
             leaving: CancellationToken::new(),
+            is_revoked: identity.current().is_revoked().into(),
+            unreachable: Mutex::default(),
             keep_alive: config.keep_alive,
             cors_origins: config.cors_origins.clone(),
         }
@@ -128,13 +136,27 @@ impl Edge {
             None => table,
         });
         self.servers.follow(&table);
+        self.upstreams.follow(&table);
         {
             let mut health = self.health();
             health.follow(&table);
             self.routing_table.store(Some(table.clone()));
         }
-        self.upstreams.follow(&table);
+        self.unreachable.lock().retain(|node, _| table.nodes.contains_key(node));
         self.table_changed.notify_one();
+    }
+
+    /// Never returns.
+    pub(crate) async fn follow_trust(self: Arc<Self>, identity: Arc<Live>) {
+        let (mut changes, mut trusted) = (identity.changes(), identity.current().trusted().clone());
+        // The sender is part of `identity`.
+        while changes.changed().await.is_ok() {
+            let current = identity.current();
+            self.is_revoked.store(current.is_revoked(), Relaxed);
+            if !Arc::ptr_eq(&std::mem::replace(&mut trusted, current.trusted().clone()), &trusted) {
+                self.upstreams.tunnels().redial(false);
+            }
+        }
     }
 
     pub(crate) fn health(&self) -> MutexGuard<'_, Health> {

@@ -69,6 +69,19 @@ impl Edge {
         }
     }
 
+    /// Gives voters back the copies that they have lost. Never returns.
+    pub(crate) async fn keep_refilling_voters(self: Arc<Self>) {
+        let KeptResponses { store, remote } = &self.kept_responses;
+        let held = |region: &_| {
+            let policy = |owner: &_| self.tenants.policy_of_owner(owner);
+            store.lock().all(
+                |owner| policy(owner).is_some_and(|it| it.keeps_responses_in(region).is_some()),
+                self.uptime(),
+            )
+        };
+        remote.keep_refilling(|| store.lock().bytes() == 0, held).await;
+    }
+
     fn keeps_responses_for(&self, owner: &Owner) -> Option<Duration> {
         self.tenants.policy_of_owner(owner)?.keeps_responses_in(&self.region)
     }

@@ -10,15 +10,16 @@
 //!
 //! To nodes:
 //!
-//! - [`upstream`] is one request and the stream that comes back. [`credential`] is the certificate that agents see.
+//! - [`upstream`] is one request and the stream that comes back.
+//! - [`agents`] has the connections to agents, and [`tunnels`] those that agents have opened themselves.
 //! - [`plain`] and [`plain_body`] do the same for servers without an agent. [`lookup`] follows their host names.
 //!
 //! Pingora's sessions implement the protocols, but the loops around them are our own. Pingora's service has no deadline
 //! for heads, preface and handshake, accepts heads of megabytes, and loses requests when it drains.
 
+mod agents;
 pub(crate) mod balancers;
 pub(crate) mod client;
-mod credential;
 mod head;
 mod http1;
 mod http2;
@@ -30,6 +31,7 @@ mod proxy_header;
 mod slots;
 mod socket;
 pub(crate) mod tls;
+pub(crate) mod tunnels;
 pub(crate) mod upstream;
 pub(crate) mod workers;
 

@@ -202,6 +202,12 @@ fn record(edge: &Edge, target: &Target, answered: Result<&Frames, &Fault>, took:
         }
         (was_down, is_down(&health))
     };
+    if target.server.is_none() {
+        match answered {
+            Err(fault) if is_down => drop(edge.unreachable.lock().insert(key.clone(), fault.detail.clone())),
+            _ => drop(edge.unreachable.lock().remove(key)),
+        }
+    }
     if is_down != was_down {
         match answered {
             Err(fault) if is_down => {
@@ -274,7 +280,7 @@ mod tests {
 
     #[test]
     fn only_agents_are_probed_more_than_once_a_second() {
-        let agent = Agent { ingress: ([127, 0, 0, 1], 7443).into(), server_name: "n".to_owned() };
+        let agent = Agent::at(([127, 0, 0, 1], 7443).into(), "n".to_owned());
         let server = OpenAiServer::new("http://vllm:8000/v1".parse().unwrap(), vec!["m".parse().unwrap()]);
         let intervals = |kind: &NodeKind| {
             [(false, 0), (true, 0), (true, 1)].map(|(serves, in_flight)| interval(kind, serves, in_flight))

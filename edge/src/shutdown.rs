@@ -47,6 +47,10 @@ impl Running {
             self.tasks.stop.cancel();
         }
         tracing::info!(in_flight = self.edge.metrics.requests_in_flight.get(), is_replaced, "edge draining");
+        self.listener.drain.cancel();
+        if is_replaced {
+            self.edge.upstreams.tunnels().redial(true);
+        }
         drain(&self.edge, &self.listener, self.drain).await;
         self.tasks.stop().await;
     }
@@ -76,9 +80,8 @@ async fn notice(edge: &Edge, offer: Option<Offer>, shutdown: &CancellationToken,
     }
 }
 
-/// Accepts nothing new, and waits for requests in progress.
+/// Waits for requests in progress.
 async fn drain(edge: &Edge, listener: &Listener<Arc<Edge>>, max: Duration) {
-    listener.drain.cancel();
     listener.connections.close();
     if timeout(max, listener.connections.wait()).await.is_err() {
         let in_flight = edge.metrics.requests_in_flight.get();

@@ -75,13 +75,14 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
         name: format!("{}/{}", config.region, config.name),
         other_edges: OtherEdges::new(config.other_edges),
         follower_states: followers.states(),
-        identity: identity.clone(),
+        dialer: dialer.clone(),
         public: public.clone(),
     };
     let (stop, background) = (CancellationToken::new(), TaskTracker::new());
     // Also ends the background tasks if this start fails.
     let stop_on_drop = stop.clone().drop_guard();
     background.spawn(voters.clone().keep_current(dialer.clone(), stop.clone()));
+    background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().follow_trust(identity.clone())));
     followers.go_live(&dialer, &voters, &stop, &background);
     if sockets.are_taken_over() {
         until_ready(&edge, shutdown).await.map_err(handover_failed)?;
@@ -100,7 +101,9 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     if let Some(public) = public.clone() {
         background.spawn(stop.clone().run_until_cancelled_owned(public.follow_files()));
     }
-    let process = Process::new(pages, config.data.clone()).with_status(move |status| {
+    let reporter = edge.clone();
+    let process = Process::new(pages, config.data.clone(), &config.identity).with_status(move |status| {
+        status.unreachable_agents = reporter.unreachable.lock().len().try_into().ok();
         status.public_certificate_end_unix_ms =
             public.as_ref().map(|public| identity::tls::unix_ms(public.ends()).0);
         status.public_port = public_port.map(u32::from);
@@ -123,6 +126,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let shipping = tokio::spawn(keep_shipping(usage_recorder, sender, drained.clone()));
     background.spawn(receive_reports(edge.clone(), dialer.clone(), voters.clone(), stop.clone()));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_sweeping_responses()));
+    background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_refilling_voters()));
     let reporter = edge.clone();
     let statuses = move || reporter.server_statuses();
     background.spawn(client::signal::report_servers(dialer.clone(), voters.clone(), statuses, stop.clone()));

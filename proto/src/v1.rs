@@ -31,6 +31,11 @@ pub struct Node {
     /// Only for OpenAI-compatible servers. ingress and server_name are empty then.
     #[prost(message, optional, tag = "6")]
     pub openai: ::core::option::Option<OpenAiServer>,
+    /// For agents, from cluster version 9 on. Older edges connect to ingress.
+    #[prost(string, optional, tag = "7")]
+    pub public_ingress: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "8")]
+    pub dials_out: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OpenAiServer {
@@ -6006,6 +6011,21 @@ pub struct BackupPart {
     #[prost(bytes = "bytes", tag = "1")]
     pub bytes: ::prost::bytes::Bytes,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReachRequest {
+    /// host:port
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// What must come from there. Empty: any connection will do.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub proof: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReachReply {
+    /// Empty if it was reached.
+    #[prost(string, tag = "1")]
+    pub problem: ::prost::alloc::string::String,
+}
 /// Generated client implementations.
 pub mod cluster_client {
     #![allow(
@@ -6085,6 +6105,25 @@ pub mod cluster_client {
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
+        }
+        /// Connects to a host that is joining through another voter. Only for members.
+        pub async fn reach(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReachRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReachReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/rhumb.v1.Cluster/Reach");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Cluster", "Reach"));
+            self.inner.unary(req, path, codec).await
         }
         /// The members of the control plane, and where they are. For all roles.
         pub async fn voters(
@@ -6278,6 +6317,11 @@ pub mod cluster_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
     #[async_trait]
     pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
+        /// Connects to a host that is joining through another voter. Only for members.
+        async fn reach(
+            &self,
+            request: tonic::Request<super::ReachRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReachReply>, tonic::Status>;
         /// The members of the control plane, and where they are. For all roles.
         async fn voters(
             &self,
@@ -6411,6 +6455,49 @@ pub mod cluster_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
+                "/rhumb.v1.Cluster/Reach" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReachSvc<T: Cluster>(pub Arc<T>);
+                    impl<T: Cluster> tonic::server::UnaryService<super::ReachRequest>
+                    for ReachSvc<T> {
+                        type Response = super::ReachReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReachRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::reach(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReachSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/rhumb.v1.Cluster/Voters" => {
                     #[allow(non_camel_case_types)]
                     struct VotersSvc<T: Cluster>(pub Arc<T>);
@@ -6835,6 +6922,9 @@ pub struct KeepRequest {
     pub owner: ::core::option::Option<ResponseOwner>,
     #[prost(message, repeated, tag = "2")]
     pub items: ::prost::alloc::vec::Vec<Items>,
+    /// Of a copy that is sent again, to a voter that has restarted.
+    #[prost(uint64, tag = "3")]
+    pub age_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeepReply {}
@@ -6850,6 +6940,9 @@ pub struct FetchReply {
     /// Those that this voter has.
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<Items>,
+    /// Random for each start of the voter. A request without ids asks only for this.
+    #[prost(uint64, tag = "2")]
+    pub run: u64,
 }
 /// Generated client implementations.
 pub mod responses_client {
@@ -6862,7 +6955,7 @@ pub mod responses_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// For edges. Each voter answers by itself, also without a leader.
+    /// For edges and other voters. Each voter answers by itself, also without a leader.
     #[derive(Debug, Clone)]
     pub struct ResponsesClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -6994,7 +7087,7 @@ pub mod responses_server {
             request: tonic::Request<super::FetchRequest>,
         ) -> std::result::Result<tonic::Response<super::FetchReply>, tonic::Status>;
     }
-    /// For edges. Each voter answers by itself, also without a leader.
+    /// For edges and other voters. Each voter answers by itself, also without a leader.
     #[derive(Debug)]
     pub struct ResponsesServer<T> {
         inner: Arc<T>,
@@ -7961,6 +8054,12 @@ pub struct ProcessStatus {
     pub public_certificate_end_unix_ms: ::core::option::Option<u64>,
     #[prost(uint32, optional, tag = "15")]
     pub public_port: ::core::option::Option<u32>,
+    /// The IP address of its host, if the cluster is to follow when that changes.
+    #[prost(string, optional, tag = "16")]
+    pub own_address: ::core::option::Option<::prost::alloc::string::String>,
+    /// Only for edges: how many agents do not respond to its probes. The page /unreachable names them.
+    #[prost(uint32, optional, tag = "17")]
+    pub unreachable_agents: ::core::option::Option<u32>,
 }
 /// The last upgrade of a host since it started.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8048,7 +8147,7 @@ pub mod from_process {
 pub struct ToProcess {
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    #[prost(oneof = "to_process::Message", tags = "2, 3, 4, 5, 6")]
+    #[prost(oneof = "to_process::Message", tags = "2, 3, 4, 5, 6, 7, 8")]
     pub message: ::core::option::Option<to_process::Message>,
 }
 /// Nested message and enum types in `ToProcess`.
@@ -8066,14 +8165,40 @@ pub mod to_process {
         Upgrade(super::UpgradeRequest),
         #[prost(message, tag = "6")]
         TestServer(super::TestServerRequest),
+        /// For an agent that dials out. First, and after each change.
+        #[prost(message, tag = "7")]
+        Edges(super::EdgeAddresses),
+        /// After a restore. The body of the answer is the types::access::Trust of the process, as JSON.
+        #[prost(message, tag = "8")]
+        Recall(super::RecallRequest),
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EdgeAddresses {
+    /// host:port
+    #[prost(string, repeated, tag = "1")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecallRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListProcessesRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProcessStatuses {
     #[prost(message, repeated, tag = "1")]
     pub processes: ::prost::alloc::vec::Vec<ProcessStatus>,
+    /// Hosts whose processes have left this voter since it started.
+    #[prost(message, repeated, tag = "2")]
+    pub departures: ::prost::alloc::vec::Vec<Departure>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Departure {
+    /// region/name
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    /// Of its last status.
+    #[prost(uint64, tag = "2")]
+    pub unix_ms: u64,
 }
 /// Generated client implementations.
 pub mod processes_client {

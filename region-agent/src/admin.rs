@@ -19,8 +19,8 @@ use serde::Serialize;
 use std::sync::Arc;
 use tokio::sync::watch;
 use types::Condition;
-use types::admin::NO_REPLICAS;
 use types::admin::replicas::{Replica, Replicas};
+use types::admin::{FIRST_REPLICA, NO_REPLICAS};
 
 #[derive(Clone)]
 pub struct Pages {
@@ -75,6 +75,9 @@ fn health(is_draining: bool, is_serving: bool, desired: Option<&Desired>) -> Hea
 }
 
 async fn readyz(State(pages): State<Pages>) -> (StatusCode, String) {
+    if let Some(why) = pages.identity.current().why_rejected(time::OffsetDateTime::now_utc()) {
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));
+    }
     let reason = match pages.health(&pages.replicas.borrow()) {
         Health::Serving => return (StatusCode::OK, "ok\n".to_owned()),
         Health::NoIntent => {
@@ -87,7 +90,7 @@ async fn readyz(State(pages): State<Pages>) -> (StatusCode, String) {
             format!("waits for node/{region}/{name} to be added to the intent\n")
         }
         Health::NoReplicas => format!("{NO_REPLICAS}\n"),
-        Health::Starting => "waits for the first replica to be ready\n".to_owned(),
+        Health::Starting => format!("{FIRST_REPLICA}\n"),
         Health::Draining => "draining\n".to_owned(),
     };
     (StatusCode::SERVICE_UNAVAILABLE, reason)

@@ -2,8 +2,9 @@
 
 use crate::admin::Pages;
 use crate::config::Config;
+use crate::dial_out::{self, DialOut};
 use crate::files::Region;
-use crate::ingress::Ingress;
+use crate::ingress::{self, Ingress};
 use crate::inventory::Reporter;
 use crate::node::Node;
 use crate::pools::{self, Host};
@@ -127,11 +128,20 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     // Only now, because the agent that this one replaces reports under the same name.
     let inventory = move || reporter.inventory().map(|inventory| proto::json::text(&inventory));
     clients.spawn(client::signal::report_fleet(dialer.clone(), voters.clone(), inventory, close.clone()));
-    clients.spawn(attended(pages.clone(), &config).attend(dialer, voters, close.clone()));
+    let (edges, to_dial) = watch::channel(dial_out::saved(&config.data));
+    clients.spawn(attended(pages.clone(), &config).with_edges(edges).attend(
+        dialer.clone(),
+        voters,
+        close.clone(),
+    ));
     clients.close();
 
     let listeners = TaskTracker::new();
     listeners.spawn(ingress.serve(close.clone()));
+    let (server, tasks, stop) = (ingress::server(&pages.identity), listeners.clone(), close.clone());
+    let dialling =
+        DialOut { server, node: node.clone(), dialer, tasks, stop }.run(to_dial, config.data.clone());
+    listeners.spawn(close.clone().run_until_cancelled_owned(dialling));
     listeners.spawn(serve_admin(admin, pages, close.clone()));
     listeners.close();
     let offer = sockets.serving().await;
@@ -195,7 +205,7 @@ fn attended(pages: Pages, config: &Config) -> Process {
         read.flatten()
             .unwrap_or_else(|error| format!("cannot read the logs of engines: {error}\n").into_bytes())
     };
-    Process::new(pages.router().route(ENGINE_LOGS, get(logs)), config.data.clone())
+    Process::new(pages.router().route(ENGINE_LOGS, get(logs)), config.data.clone(), &config.identity)
 }
 
 /// Loads the configured identity, and checks that it belongs to this node.

@@ -72,7 +72,7 @@ impl Cluster for Region {
         self.desired.borrow().as_ref().map(|desired| desired.catalog.clone()).unwrap_or_default()
     }
 
-    fn peer(&self, Agent { ingress, server_name }: &Agent) -> Arc<dyn Peer> {
+    fn peer(&self, Agent { ingress, server_name, .. }: &Agent) -> Arc<dyn Peer> {
         let address = VoterAddress { address: (*ingress).into(), server_name: server_name.clone() };
         Arc::new(Remote::new(&self.dialer, &address))
     }

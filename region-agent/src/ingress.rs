@@ -36,7 +36,7 @@ impl Ingress {
     }
 
     pub(crate) fn on(listener: TcpListener, identity: &Arc<Live>, node: Arc<Node>) -> Self {
-        Self { listener, server: Server::new(identity, &[Role::Edge, Role::RegionAgent], BOUNDS), node }
+        Self { listener, server: server(identity), node }
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -49,6 +49,10 @@ impl Ingress {
     }
 }
 
+pub(crate) fn server(identity: &Arc<Live>) -> Server {
+    Server::new(identity, &[Role::Edge, Role::RegionAgent], BOUNDS)
+}
+
 impl Service for Node {
     type Body = Either<Either<Full<Bytes>, Relay>, Either<proxy::Body, tonic::body::Body>>;
 
@@ -56,6 +60,10 @@ impl Service for Node {
         if peer.subject.name.role != Role::Edge {
             let response = Box::pin(files::service::answer(self.files.store(), request)).await;
             return response.map(|body| Either::Right(Either::Right(body)));
+        }
+        if request.uri().path() == header::REDIAL_PATH {
+            peer.redial();
+            return Response::new(Either::Left(Either::Left(Full::default())));
         }
         match request.uri().path().starts_with(header::SERVERS_PATH) {
             true => proxy::pass_on(&self, request).await.map(|body| Either::Right(Either::Left(body))),

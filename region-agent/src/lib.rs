@@ -21,6 +21,7 @@
 mod admin;
 mod agent;
 mod config;
+mod dial_out;
 mod dispatch;
 pub mod engine;
 mod engine_logs;

@@ -65,10 +65,10 @@ impl Seed {
             let node = Node {
                 key: NodeKey { region: host.region.clone(), node: host.node() },
                 zone: host.zone(),
-                kind: NodeKind::Agent(Agent {
-                    ingress: host.agent_ingress(),
-                    server_name: host.name(Role::RegionAgent, cluster).host_name(),
-                }),
+                kind: NodeKind::Agent(Agent::at(
+                    host.agent_ingress(),
+                    host.name(Role::RegionAgent, cluster).host_name(),
+                )),
             };
             let zone = Zone { region: host.region.clone(), name: host.zone() };
             (Region::at(host.region.clone(), places::of(&host.region)), zone, node)

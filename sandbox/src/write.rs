@@ -12,7 +12,7 @@ use configuration::{Site, annotated};
 use disk::{Readers, write_atomically};
 use edge::config::{ExportFile, UsageFile};
 use identity::Authority;
-use identity::authority::CERTIFICATE_LIFE;
+use identity::authority::{CERTIFICATE_LIFE, PUBLIC_LIFE};
 use operator::{context, key};
 use serde::Serialize;
 use std::io::ErrorKind;
@@ -60,7 +60,7 @@ pub fn everything(
             Role::Edge => {
                 let addresses = [host.edge_tls(), layout.anycast()[1]].map(|address| address.ip());
                 let dir = paths.public_certificate(&instance);
-                authority.issue_public(&PUBLIC_NAMES, &addresses, &dir, CERTIFICATE_LIFE, now)?;
+                authority.issue_public(&PUBLIC_NAMES, &addresses, &dir, PUBLIC_LIFE, now)?;
                 let file = edge_file(&instance, &host, layout, paths);
                 write_config(&config, &file, &configuration::edge::settings())?;
             }

@@ -68,8 +68,11 @@ impl ApiToken {
                 let permissions = Permissions { level, scope, tenants: tenants.map(FromIterator::from_iter) };
                 let (cluster, ca_file) =
                     (at.connect().await?, context::clients_authority(&at.context.file()?)?);
-                let new = NewToken::new(name.clone(), permissions.clone(), expires_in)?;
-                change::approved(|| new.create(&cluster)).await?;
+                let create = async |seed: &_| {
+                    let new = NewToken::new(name.clone(), permissions.clone(), expires_in, seed);
+                    new.create(&cluster).await.map(|()| new)
+                };
+                let new = super::pending::approved_with(&at, create).await?;
                 if at.output.json {
                     stdout::print_json(&Created { name, token: new.bearer.reveal(), ca_file })?;
                     return Ok(());

@@ -59,7 +59,14 @@ impl Approval {
             }
             Self::Give { id, yes, at } => {
                 let cluster = at.connect().await?;
-                let request = access::request(&cluster, &id).await?;
+                let request = match access::request(&cluster, &id).await {
+                    Err(gone @ operator::Error::Unknown(_)) => {
+                        return Ok(
+                            super::change::done_before(&cluster, gone, &format!("approve {id}")).await?
+                        );
+                    }
+                    request => request?,
+                };
                 say!("{}", render(&request));
                 if confirm("Approve this?", yes)? {
                     access::approve(&cluster, &id).await?;

@@ -3,7 +3,7 @@
 use crate::commands::change::approved;
 use crate::commands::confirm::confirm;
 use crate::commands::{ClusterOptions, context};
-use crate::host::init::external;
+use crate::host::found::external;
 use anyhow::{Context, bail};
 use clap::Subcommand;
 use client::operator::access::RotationStep;
@@ -12,14 +12,15 @@ use identity::trusted::pin_of;
 use identity::{Authority, Role};
 use operator::cluster::call;
 use operator::hosts::Hosts;
-use operator::{Cluster, access, member};
+use operator::{Cluster, access, api_token, cluster_version, invitation, member, moment};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use terminal::failure::Problems;
 use terminal::say;
 use time::OffsetDateTime;
-use types::access::{Holder, Order, Record};
+use types::ClusterVersion;
+use types::access::{Holder, Invitation, Order, Record};
 
 #[derive(Debug, Subcommand)]
 pub enum Certificate {
@@ -33,11 +34,14 @@ pub enum Certificate {
     /// Replace the CA, while everything runs
     ///
     /// All hosts get new certificates, and so do you. Other operators need a new token afterwards, and so do hosts that
-    /// do not run. If this is interrupted, run it again.
+    /// do not run. Tokens that are still valid are withdrawn. If this is interrupted, run it again.
     RotateAuthority {
         /// Directory with ca.pem and ca-key.pem of your own CA [default: a new one]
         #[arg(long, value_name = "DIR")]
         authority: Option<PathBuf>,
+        /// Let the tokens of hosts and operators go on working; not after the theft of an admin's credentials
+        #[arg(long)]
+        keep_tokens: bool,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -51,7 +55,9 @@ impl Certificate {
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Revoke { holder, at } => revoke(&at, holder).await,
-            Self::RotateAuthority { authority, yes, at } => rotate(authority, yes, &at).await,
+            Self::RotateAuthority { authority, keep_tokens, yes, at } => {
+                rotate(authority, keep_tokens, yes, &at).await
+            }
         }
     }
 }
@@ -71,6 +77,18 @@ pub async fn revoke(at: &ClusterOptions, holder: Holder) -> anyhow::Result<()> {
             "note: a voter's disk has the CA's key; if that is lost too, run `rhumb certificate rotate-authority`"
         );
     }
+    let records = cluster.access().await.unwrap_or_default();
+    let token = records.iter().find_map(|record| match (record, &holder) {
+        (Record::Host(host), Holder::Process(_, name)) if host.name == *name => host.token,
+        _ => None,
+    });
+    let is_valid =
+        |token: &_| records.iter().any(|it| matches!(it, Record::Invitation(it) if it.digest == *token));
+    if let Some(id) = token.filter(is_valid).map(|token| token.short()) {
+        say!(
+            "note: the host can join again with the token that it has used; if that is lost too, run `rhumb token withdraw {id}`"
+        );
+    }
     let again = match &holder {
         Holder::Operator(name) => format!("`rhumb operator invite {name}`"),
         Holder::Process(_, host) => format!("`rhumb invite --host {host}`"),
@@ -78,7 +96,12 @@ pub async fn revoke(at: &ClusterOptions, holder: Holder) -> anyhow::Result<()> {
     at.output.print(&order, || format!("the certificates of {holder} are revoked; {again} gives new ones\n"))
 }
 
-async fn rotate(external_dir: Option<PathBuf>, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
+async fn rotate(
+    external_dir: Option<PathBuf>,
+    keeps_tokens: bool,
+    yes: bool,
+    at: &ClusterOptions,
+) -> anyhow::Result<()> {
     let (path, now) = (at.context.file()?, OffsetDateTime::now_utc());
     let cluster = context::connect(&path).await?;
     let (operator, own) = (cluster.operator(), cluster.operator().dialer().identity());
@@ -89,7 +112,7 @@ async fn rotate(external_dir: Option<PathBuf>, yes: bool, at: &ClusterOptions) -
     };
     let pin = pin_of(new.certificate()).context("the CA is malformed")?.to_string();
     let members = member::list(&cluster).await?.all;
-    let hosts = Hosts::of(&cluster.access().await?, &operator.processes().await);
+    let hosts = Hosts::of(&cluster.access().await?, &operator.attendance().await);
     let awaited: BTreeSet<Holder> =
         hosts.processes().map(|(host, it)| Holder::Process(it.role, host.name.clone())).collect();
     let mut voters =
@@ -110,6 +133,17 @@ async fn rotate(external_dir: Option<PathBuf>, yes: bool, at: &ClusterOptions) -
     let shut_out: Vec<String> = absent.chain(others).collect();
     if !shut_out.is_empty() {
         say!("these need a new token afterwards: {}", shut_out.join(", "));
+    }
+    if keeps_tokens && !cluster_version::is_at_least(&cluster, ClusterVersion::RUNS_UNATTENDED).await {
+        bail!(
+            "--keep-tokens needs cluster version {}; run `rhumb cluster raise-version`",
+            ClusterVersion::RUNS_UNATTENDED
+        );
+    }
+    let is_open =
+        |it: &&Invitation| moment::now() < it.expires_unix_ms && (it.used < it.uses || it.standing.is_some());
+    for token in invitation::list(&cluster).await?.iter().filter(|it| !keeps_tokens && is_open(it)) {
+        say!("token {} for {} is withdrawn, unless you add --keep-tokens", token.digest.short(), token.grant);
     }
     if !confirm(
         &format!(
@@ -148,9 +182,21 @@ async fn rotate(external_dir: Option<PathBuf>, yes: bool, at: &ClusterOptions) -
         bail!("a voter still signs with the previous CA; run this again");
     }
     context::store(&path, &own.current())?;
+    // A thief would only have to put the new pin into a token. Once more afterwards, for those that were issued in between.
+    let withdraw_tokens = async || {
+        for token in invitation::list(&cluster).await?.iter().filter(|_| !keeps_tokens) {
+            cluster.order(&Order::Withdraw(token.digest.short())).await?;
+        }
+        anyhow::Ok(())
+    };
+    withdraw_tokens().await?;
     step(RotationStep::Finish).await?;
     until_all(&cluster, &awaited, "refuse the former authority", |status| status.trusted == [pin.as_str()])
         .await?;
+    withdraw_tokens().await?;
+    if !api_token::list(&cluster).await?.is_empty() {
+        say!("note: API tokens stay valid; after a theft, check `rhumb api-token list`");
+    }
     say!("next: take a backup, because earlier ones have the previous CA");
     at.output.print(&serde_json::json!({ "pin": pin }), || format!("the CA is replaced; its pin is {pin}\n"))
 }

@@ -29,15 +29,14 @@ pub struct Removed {
 
 /// Repeats a call until a second operator has approved it, if it needs that.
 pub async fn approved<T>(call: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let mut since: Option<Instant> = None;
+    let (began, timeout, mut is_told) = (Instant::now(), approval_timeout(), false);
     loop {
         match call().await {
-            Err(Error::AwaitsApproval { id }) if since.is_none() => {
-                say!("waiting for a second operator to run `rhumb approval give {id}`; Ctrl-C gives up");
-                since = Some(Instant::now());
+            Err(Error::AwaitsApproval { id }) if began.elapsed() < timeout => {
+                if !std::mem::replace(&mut is_told, true) {
+                    say!("waiting for a second operator to run `rhumb approval give {id}`; Ctrl-C gives up");
+                }
             }
-            Err(Error::AwaitsApproval { .. })
-                if since.is_some_and(|since| since.elapsed() < APPROVAL_TIMEOUT) => {}
             result => return result,
         }
         tokio::time::sleep(APPROVAL_POLL_INTERVAL).await;
@@ -64,8 +63,44 @@ pub async fn set(cluster: &Cluster, plan: &Plan, subject: impl Display) -> Resul
 /// Gives an order, and says that it is done.
 pub async fn order(at: &ClusterOptions, order: &Order, done: &str) -> anyhow::Result<()> {
     let cluster = at.connect().await?;
-    approved(|| cluster.order(order)).await?;
+    let result = approved(|| cluster.order(order)).await;
+    let is_removal = matches!(order, Order::Withdraw(_) | Order::RevokeApiToken(_));
+    match result {
+        Err(error @ Error::Conflict(_)) if is_removal => {
+            done_before(&cluster, error, &order.to_string()).await?;
+        }
+        result => result?,
+    }
     at.output.print(order, || format!("{done}\n"))
+}
+
+/// Returns `error`, which says that something does not exist, unless the audit log has its removal as `what`.
+pub async fn done_before(cluster: &Cluster, error: Error, what: &str) -> Result<()> {
+    let entry = operator::audit::find(cluster, |it| it == what).await.ok_or(error)?;
+    say!("nothing to do: {} has done this on {}", entry.by, operator::moment::shown(entry.unix_ms));
+    Ok(())
+}
+
+/// The same for a resource, with the output of a removal.
+pub async fn removed_before(
+    at: &ClusterOptions,
+    cluster: &Cluster,
+    error: Error,
+    id: ResourceId,
+) -> anyhow::Result<()> {
+    done_before(cluster, error, &format!("delete {id}")).await?;
+    at.output.print(
+        &Confirmed { change: Removed { id, revision: None }, unconfirmed_edges: Vec::new() },
+        String::new,
+    )
+}
+
+fn approval_timeout() -> Duration {
+    let Ok(text) = std::env::var(APPROVAL_VARIABLE) else { return APPROVAL_TIMEOUT };
+    let parsed = if text == "0" { Ok(Duration::ZERO) } else { terminal::duration::parse(&text) };
+    parsed
+        .inspect_err(|bad| say!("note: {APPROVAL_VARIABLE} is ignored, because it {bad}"))
+        .unwrap_or(APPROVAL_TIMEOUT)
 }
 
 /// Waits briefly for all connected edges, and names those that do not use a plan. An edge without a connection goes on
@@ -95,6 +130,7 @@ fn render(Unconfirmed { edge, rejected, silent_seconds, .. }: &Unconfirmed, late
     format!("{edge} has not confirmed it; last heard {silent} ago; it {later} once it is connected again")
 }
 
+const APPROVAL_VARIABLE: &str = "RHUMB_APPROVAL_TIMEOUT";
 /// A little less than a request for approval lasts.
 const APPROVAL_TIMEOUT: Duration = Duration::from_secs(55 * 60);
 const APPROVAL_POLL_INTERVAL: Duration = Duration::from_secs(1);

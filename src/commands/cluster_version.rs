@@ -4,6 +4,7 @@ use crate::commands::ClusterOptions;
 use crate::commands::change::approved;
 use clap::Subcommand;
 use operator::cluster_version::{Raised, confirm_restore, raise};
+use terminal::say;
 
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
@@ -37,7 +38,15 @@ impl Cluster {
             }
             Self::ConfirmRestore { at } => {
                 let cluster = at.connect().await?;
-                at.output.print(&approved(|| confirm_restore(&cluster)).await?, || CONFIRMED.to_owned())
+                let restored = approved(|| confirm_restore(&cluster)).await?;
+                for it in operator::access::operators(&cluster).await.unwrap_or_default() {
+                    say!(
+                        "operator/{} is {}, as in the backup; `rhumb operator remove` ends that",
+                        it.name,
+                        it.level
+                    );
+                }
+                at.output.print(&restored, || CONFIRMED.to_owned())
             }
         }
     }
@@ -57,7 +66,8 @@ fn text(raised: &Raised) -> String {
 }
 
 const CONFIRMED: &str = "edges and agents follow this cluster now\n\
-    edges keep what was revoked or restricted after the backup, and log it as a warning: revoke it here too\n";
+    edges keep what was revoked or restricted after the backup, and log it as a warning: revoke it here too\n\
+    all tokens and API tokens from before the restore are void\n";
 
 #[cfg(test)]
 mod tests {

@@ -8,8 +8,8 @@ use identity::Identity;
 use identity::refusal::utc;
 use nix::unistd::{User, geteuid};
 use operator::Cluster;
-pub use operator::context::{File, dial};
-use operator::context::{read, write};
+use operator::context::write;
+pub use operator::context::{File, dial, read};
 use sandbox::DATA_DEFAULT;
 use sandbox::paths::Paths;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -89,15 +89,49 @@ pub fn sudo_user() -> Option<User> {
     User::from_name(&std::env::var("SUDO_USER").ok().filter(|_| geteuid().is_root())?).ok()?
 }
 
+pub fn named_for_saving(given: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+    Ok(std::path::absolute(
+        given.or_else(saved).context("you have no home directory; name a file with --context")?,
+    )?)
+}
+
 /// The file for new credentials. Fails if those of another cluster are there, before anything is used up.
 pub fn for_saving(given: Option<PathBuf>, cluster: Option<&str>) -> anyhow::Result<PathBuf> {
-    let path = given.or_else(saved).context("you have no home directory; name a file with --context")?;
+    let path = named_for_saving(given)?;
     let kept = read(&path).ok().and_then(|file| Identity::load(&file.identity).ok());
     if let Some(kept) = kept.filter(|kept| Some(kept.name().cluster.as_str()) != cluster) {
         let problem = format!("{} has your credentials for cluster {}", path.display(), kept.name().cluster);
         return Err(Problems::one(problem, "name another file with --context, or delete that one"));
     }
-    Ok(std::path::absolute(path)?)
+    Ok(path)
+}
+
+/// The same for `rhumb init`. Credentials for the cluster that this host has left, or has failed to found, are moved into
+/// a directory with its name.
+pub fn for_founding(given: Option<PathBuf>, former: Option<&str>) -> anyhow::Result<PathBuf> {
+    let path = for_saving(given, former)?;
+    let identity = path.with_extension("identity");
+    if let Some(former) = former.filter(|_| path.exists()) {
+        let aside = path.with_file_name(former);
+        for from in [&path, &identity].into_iter().filter(|from| from.exists()) {
+            let to = aside.join(from.file_name().unwrap_or_default());
+            let _ = std::fs::remove_dir_all(&to);
+            let moved = std::fs::create_dir_all(&aside).and_then(|()| std::fs::rename(from, to));
+            moved.with_context(|| format!("cannot move {} away", from.display()))?;
+        }
+        say!("note: your credentials for cluster {former} are now in {}", aside.display());
+    }
+    Ok(path)
+}
+
+/// Creates a private directory. Under sudo, it belongs to the user who called, as do the new ones above it.
+pub fn make_dir(dir: &Path) -> anyhow::Result<()> {
+    let new = dir.ancestors().take_while(|dir| !dir.exists()).last();
+    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    made.with_context(|| format!("cannot create {}", dir.display()))?;
+    Ok(new
+        .zip(sudo_user())
+        .map_or(Ok(()), |(new, user)| give_to(new, user.uid.as_raw(), user.gid.as_raw()))?)
 }
 
 /// Writes a context file, and its identity beside it.
@@ -109,15 +143,13 @@ pub fn save(
 ) -> anyhow::Result<()> {
     let dir = path.with_extension("identity");
     let saved = || {
-        // The topmost directory that is new.
-        let new = dir.ancestors().take_while(|dir| !dir.exists()).last().unwrap_or(&dir).to_owned();
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        make_dir(&dir)?;
         // What an earlier cluster of this name has revoked.
         let _ = std::fs::remove_file(dir.join("trust.json"));
         identity.create(&dir, authority)?;
         write(path, &File { identity: dir.file_name().unwrap_or_default().into(), control_plane: voters })?;
         if let Some(user) = sudo_user() {
-            [&new, path]
+            [&dir, path]
                 .into_iter()
                 .try_for_each(|path| give_to(path, user.uid.as_raw(), user.gid.as_raw()))?;
         }

@@ -4,9 +4,8 @@ use crate::commands::ClusterOptions;
 use crate::commands::change::{self, approved};
 use crate::commands::confirm::confirm;
 use clap::Subcommand;
-use operator::access;
 use operator::hosts::{Hosts, Row};
-use operator::moment;
+use operator::{Error, access, moment};
 use std::collections::BTreeSet;
 use terminal::say;
 use types::access::Order;
@@ -19,11 +18,11 @@ pub enum Host {
         #[command(flatten)]
         at: ClusterOptions,
     },
-    /// Take a host out permanently: remove its voter and its nodes, and revoke its certificates
+    /// Take hosts out permanently: remove their voters and nodes, and revoke their certificates
     Remove {
-        /// Region and name of the host
-        #[arg(value_name = "REGION/NAME")]
-        name: NodeKey,
+        /// Region and name of each host
+        #[arg(value_name = "REGION/NAME", required = true)]
+        names: Vec<NodeKey>,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -46,10 +45,10 @@ impl Host {
         match self {
             Self::List { at } => {
                 let cluster = at.connect().await?;
-                let hosts = Hosts::of(&cluster.access().await?, &cluster.operator().processes().await);
+                let hosts = Hosts::of(&cluster.access().await?, &cluster.operator().attendance().await);
                 at.output.print(&hosts, || table(&hosts))
             }
-            Self::Remove { name, yes, at } => remove(&name, yes, &at).await,
+            Self::Remove { names, yes, at } => remove(&names, yes, &at).await,
             Self::Readmit { name, at } => {
                 let done = format!("for one hour, {name} may renew certificates that have expired");
                 change::order(&at, &Order::Readmit(name), &done).await
@@ -58,21 +57,34 @@ impl Host {
     }
 }
 
-async fn remove(name: &NodeKey, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
-    let cluster = at.connect().await?;
-    let is_voter = access::has_member(&cluster, name).await?;
-    if !confirm(&format!("Take {name} out permanently? Requests that run there are resumed elsewhere."), yes)?
-    {
+async fn remove(names: &[NodeKey], yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
+    let (cluster, mut present) = (at.connect().await?, Vec::new());
+    let orders = Vec::from_iter(names.iter().cloned().map(Order::RemoveHost));
+    for (name, order) in names.iter().zip(&orders) {
+        match access::has_member(&cluster, name).await {
+            Err(gone @ Error::Unknown(_)) => change::done_before(&cluster, gone, &order.to_string()).await?,
+            is_voter => present.push((name, order, is_voter?)),
+        }
+    }
+    let listed = Vec::from_iter(present.iter().map(|(name, ..)| name.to_string())).join(", ");
+    let question = format!("Take {listed} out permanently? Requests that run there are resumed elsewhere.");
+    if !present.is_empty() && !confirm(&question, yes)? {
         return Ok(());
     }
-    let order = Order::RemoveHost(name.clone());
-    approved(|| cluster.order(&order)).await?;
-    if is_voter {
-        say!(
-            "note: {name} had the CA's key; unless you wipe its disk, run `rhumb certificate rotate-authority`"
-        );
+    for (name, order, is_voter) in present {
+        approved(|| cluster.order(order)).await?;
+        if is_voter {
+            say!(
+                "note: {name} had the CA's key; unless you wipe its disk, run `rhumb certificate rotate-authority`"
+            );
+        }
     }
-    at.output.print(&order, || format!("{name} is removed; `rhumb leave --local` deletes its files there\n"))
+    let line = |name| format!("{name} is removed; `rhumb leave --local` deletes its files there\n");
+    let text = || names.iter().map(line).collect();
+    match &orders[..] {
+        [only] => at.output.print(only, text),
+        _ => at.output.print(&orders, text),
+    }
 }
 
 pub fn table(hosts: &Hosts) -> String {
@@ -87,7 +99,8 @@ pub fn table(hosts: &Hosts) -> String {
         let releases: BTreeSet<&str> = host.processes.iter().map(|it| it.release.as_str()).collect();
         [
             host.name.to_string(),
-            host.address.clone(),
+            host.public_address
+                .map_or_else(|| host.address.clone(), |public| format!("{}, {public}", host.address)),
             roles.join(", "),
             if releases.is_empty() { "-".to_owned() } else { Vec::from_iter(releases).join(", ") },
             first(host.processes.iter().map(|it| it.certificate_end_unix_ms).min()),

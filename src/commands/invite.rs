@@ -1,21 +1,23 @@
 //! `rhumb invite` and `rhumb token`: tokens with which hosts join.
 
-use crate::commands::{ClusterOptions, change};
+use crate::commands::prepared::Prepared;
+use crate::commands::{ClusterOptions, change, pending};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use configuration::places;
 use identity::Role;
-use operator::Cluster;
-use operator::invitation::{self, Invited, NewInvitation};
-use operator::moment;
+use operator::invitation::{self, Invited, NewInvitation, Terms};
+use operator::seed::Seed;
+use operator::{Cluster, cluster_version, moment};
 use serde::Serialize;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use terminal::failure::WrongUsage;
 use terminal::table::table;
 use terminal::{duration, say};
-use types::access::{Grant, Invitation, Order};
+use types::access::{Grant, Invitation, Order, Standing};
 use types::intent::Region;
-use types::{NodeKey, RegionName, ZoneName};
+use types::{ClusterVersion, NodeKey, RegionName, ZoneName};
 
 #[derive(Debug, Args)]
 pub struct Invite {
@@ -33,12 +35,21 @@ pub struct Invite {
     /// Availability zone of the host [default: the one it had, or a]
     #[arg(long, value_name = "NAME")]
     zone: Option<ZoneName>,
-    /// Number of hosts that may use the token, for a group that scales automatically
+    /// Number of hosts that the token may have at a time, for a group that scales automatically
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     uses: u32,
-    /// How long the token is valid, up to a year
-    #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = duration::parse_some)]
-    lasts: Duration,
+    /// Remove hosts of the group that have been silent for this long, or `never` [default: 1h]
+    #[arg(long, value_name = "TIME", requires = "uses", value_parser = silence)]
+    expire_after: Option<Standing>,
+    /// Let the token work again whenever the host is gone, for an instance that is recreated automatically
+    #[arg(long, requires = "host", conflicts_with = "region")]
+    reusable: bool,
+    /// How long the token is valid, up to a year [default: 10m; 365d with --reusable or --offline]
+    #[arg(long = "for", value_name = "TIME", value_parser = duration::parse_some)]
+    lasts: Option<Duration>,
+    /// Make the token before the cluster exists, for the CA in this directory, which is created if necessary
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["context", "data"])]
+    offline: Option<PathBuf>,
     #[command(flatten)]
     at: ClusterOptions,
 }
@@ -75,21 +86,57 @@ impl Invite {
                 WrongUsage("--roles: operators get a token from `rhumb operator invite`".to_owned()).into()
             );
         }
-        let cluster = self.at.connect().await?;
         let host = self.host.as_ref();
-        let region = host.map(|host| &host.region).or(self.region.as_ref()).context("give --region")?.clone();
-        let roles = match self.roles {
-            Some(roles) => roles.into_iter().collect(),
+        let region = host.map(|host| &host.region).or(self.region.as_ref()).context("give --region")?;
+        let grant = |zone, roles| Grant::Host {
+            region: region.clone(),
+            zone,
+            name: host.map(|it| it.node.clone()),
+            roles,
+        };
+        let given = self.roles.as_ref().map(|roles| roles.iter().copied().collect());
+        if let Some(dir) = &self.offline {
+            let usual =
+                Role::OF_HOSTS.into_iter().filter(|role| host.is_some() || *role != Role::ControlPlane);
+            let grant = grant(
+                self.zone.clone().unwrap_or(invitation::ZONE.parse()?),
+                given.unwrap_or(usual.collect()),
+            );
+            return print_offline(dir, self.terms(grant, true)?, &self.at);
+        }
+        let cluster = self.at.connect().await?;
+        let roles = match given {
+            Some(roles) => roles,
             None => invitation::default_roles(&cluster, host, self.uses).await?,
         };
-        let zone = self.zone.unwrap_or(invitation::default_zone(&cluster, host).await?);
-        let plan = operator::region::plan_zone(&cluster, &region, &zone, locate).await?;
-        if change::approved(|| cluster.commit(&plan)).await?.is_some() {
-            let ids: Vec<String> = plan.differences.iter().map(|added| added.id.to_string()).collect();
-            say!("added {}", ids.join(" and "));
+        let zone = self.zone.clone().unwrap_or(invitation::default_zone(&cluster, host).await?);
+        let is_current =
+            self.uses > 1 && cluster_version::is_at_least(&cluster, ClusterVersion::RUNS_UNATTENDED).await;
+        let (plan, terms) = (
+            operator::region::plan_zone(&cluster, region, &zone, locate).await?,
+            self.terms(grant(zone, roles), is_current)?,
+        );
+        let add_zone = async || {
+            if cluster.commit(&plan).await?.is_some() {
+                let ids: Vec<String> = plan.differences.iter().map(|added| added.id.to_string()).collect();
+                say!("added {}", ids.join(" and "));
+            }
+            Ok(())
+        };
+        print(&cluster, |_| terms.clone(), add_zone, &self.at).await
+    }
+
+    /// Unless `is_current`, the hosts of a group only expire if that is asked for.
+    fn terms(&self, grant: Grant, is_current: bool) -> anyhow::Result<Terms> {
+        if self.expire_after.is_some() && self.uses == 1 {
+            return Err(WrongUsage("--expire-after: is for groups; give --uses above 1".to_owned()).into());
         }
-        let grant = Grant::Host { region, zone, name: self.host.map(|host| host.node), roles };
-        print(&cluster, grant, self.lasts, self.uses, &self.at).await
+        let is_reusable = self.reusable || self.offline.is_some() && self.host.is_some();
+        let of_group =
+            (self.uses > 1 && is_current).then_some(Standing { silent_seconds: Some(SILENT_SECONDS) });
+        let standing = self.expire_after.or(of_group).or(is_reusable.then(Standing::default));
+        let lasts = self.lasts.unwrap_or(if is_reusable || self.offline.is_some() { YEAR } else { LASTS });
+        Ok(Terms { grant, lasts, uses: self.uses, standing })
     }
 }
 
@@ -103,7 +150,11 @@ impl Tokens {
                     [
                         it.digest.short(),
                         it.grant.to_string(),
-                        format!("{} of {}", it.used, it.uses),
+                        if it.is_reusable() {
+                            "reusable".to_owned()
+                        } else {
+                            format!("{} of {}", it.used, it.uses)
+                        },
                         moment::shown(it.expires_unix_ms),
                     ]
                 };
@@ -116,21 +167,57 @@ impl Tokens {
     }
 }
 
-/// Generates a token, and prints the command that uses it.
+/// Generates a token, and prints the command that uses it. `complete` runs only once the token is accepted.
 pub async fn print(
     cluster: &Cluster,
-    grant: Grant,
-    lasts: Duration,
-    uses: u32,
+    terms: impl Fn(&Seed) -> Terms,
+    complete: impl AsyncFn() -> operator::Result<()>,
     at: &ClusterOptions,
 ) -> anyhow::Result<()> {
-    let new = NewInvitation::generate(cluster, grant.clone(), lasts, uses)?;
-    let invited = change::approved(|| new.register(cluster)).await?;
-    let verb = if matches!(grant, Grant::Host { .. }) { "sudo rhumb join" } else { "rhumb login" };
-    let times = if uses == 1 { "once".to_owned() } else { format!("{uses} times") };
-    say!("for {grant}; works {times}, until {}:", moment::shown(invited.expires_unix_ms));
+    let register = async |seed: &Seed| {
+        let new = NewInvitation::new(invitation::pin(cluster)?, terms(seed), seed);
+        let invited = new.register(cluster).await?;
+        complete().await.map(|()| (new.terms, invited))
+    };
+    let (terms, invited) = pending::approved_with(at, register).await?;
+    let verb = if matches!(terms.grant, Grant::Host { .. }) { "sudo rhumb join" } else { "rhumb login" };
+    say!(
+        "for {}; works {}, until {}:",
+        terms.grant,
+        how_often(&terms),
+        moment::shown(invited.expires_unix_ms)
+    );
     let command = &format!("{verb} {} {}", invited.voter, invited.token);
     at.output.print(&WithCommand { invited, command }, || format!("{command}\n"))
+}
+
+pub fn print_offline(dir: &Path, terms: Terms, at: &ClusterOptions) -> anyhow::Result<()> {
+    let NewInvitation { token, terms } = Prepared::add(dir, terms)?;
+    say!(
+        "for {}; works {}, once the cluster is founded with --authority {}:",
+        terms.grant,
+        how_often(&terms),
+        dir.display()
+    );
+    let shown = serde_json::json!({"id": token.secret.digest().short(), "token": token.reveal()});
+    at.output.print(&shown, || format!("{}\n", token.reveal()))
+}
+
+fn how_often(Terms { uses, standing, .. }: &Terms) -> String {
+    match (uses, standing) {
+        (1, None) => "once".to_owned(),
+        (1, Some(_)) => "whenever that host is gone".to_owned(),
+        (_, None) => format!("{uses} times"),
+        (_, Some(_)) => format!("for {uses} hosts at a time"),
+    }
+}
+
+fn silence(text: &str) -> Result<Standing, &'static str> {
+    let seconds = if text == "never" { None } else { Some(duration::parse_some(text)?.as_secs()) };
+    match seconds {
+        Some(..SILENT_SECONDS_MIN) => Err("must be at least 20s, or never"),
+        silent_seconds => Ok(Standing { silent_seconds }),
+    }
 }
 
 pub fn locate(name: &RegionName) -> Region {
@@ -142,3 +229,10 @@ pub fn locate(name: &RegionName) -> Region {
     }
     Region::at(name.clone(), places::of(name))
 }
+
+const LASTS: Duration = Duration::from_secs(600);
+pub const YEAR: Duration = Duration::from_secs(365 * 86_400);
+/// Longer than a reboot with a new driver.
+const SILENT_SECONDS: u64 = 3_600;
+/// A process needs about this long to turn from a lost voter to another.
+const SILENT_SECONDS_MIN: u64 = 20;

@@ -1,11 +1,12 @@
 //! `rhumb key`: API keys. The secret is generated here and shown once; the control plane only gets its hash.
 
-use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Confirmed, Removed};
 use crate::commands::limits::{self, RemovedLimits};
+use crate::commands::{ClusterOptions, pending};
 use clap::{Args, Subcommand};
 use operator::key::{self, KeyChange, NewKey, Row};
-use operator::moment;
+use operator::seed::Seed;
+use operator::{Error, moment};
 use serde::Serialize;
 use std::time::Duration;
 use terminal::table::table;
@@ -89,7 +90,12 @@ impl Key {
             }
             Self::Revoke { id, at } => {
                 let (cluster, plan) = (at.connect().await?, key::plan_revoke(id, None));
-                let revision = change::write(&cluster, &plan).await?;
+                let revision = match change::write(&cluster, &plan).await {
+                    Err(gone @ Error::Rejected(_)) => {
+                        return change::removed_before(&at, &cluster, gone, ResourceId::Key(id)).await;
+                    }
+                    written => written?,
+                };
                 say!("revoked key/{id} at revision {revision}");
                 let unconfirmed_edges = change::unconfirmed(&cluster, &plan, Some(revision)).await;
                 let change = Removed { id: ResourceId::Key(id), revision: Some(revision) };
@@ -111,10 +117,14 @@ impl Create {
                 say!("note: model/{model} does not exist; the key can use it once it is created");
             }
         }
-        let (key, expires_unix_ms) = (key::generate()?, self.expires_in.map(moment::from_now));
         let limits = self.limits.change(&RemovedLimits::default()).apply_to(Limits::NONE);
-        let new = NewKey { tenant: self.tenant, expires_unix_ms, models: self.models, limits };
-        change::write(&cluster, &new.plan(&key)).await?;
+        let create = async |seed: &Seed| {
+            let (tenant, models, key) = (self.tenant.clone(), self.models.clone(), key::from_seed(seed));
+            let new =
+                NewKey { tenant, expires_unix_ms: self.expires_in.map(|it| seed.now + it), models, limits };
+            cluster.commit(&new.plan(&key)).await.map(|_| key)
+        };
+        let key = pending::approved_with(&self.at, create).await?;
         self.at.output.print(&Created { key: key.reveal(), id: key.id() }, || {
             say!("created key/{}; save it, it cannot be shown again:", key.id());
             format!("{}\n", key.reveal())

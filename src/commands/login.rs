@@ -1,32 +1,39 @@
 //! `rhumb login`: gets the credentials of an operator.
 
 use crate::commands::context;
-use crate::host::join::as_name;
 use crate::host::layout::Layout;
-use crate::token::{self, TokenOptions};
+use crate::host::options::as_name;
+use crate::token::{self, Offer, TokenOptions, Voters};
 use anyhow::Context;
 use clap::Args;
 use client::VoterAddress;
 use configuration::voter::Voter;
 use identity::{Authority, Identity, Name, OPERATOR_LIFE, Renewal, Role};
 use std::path::{Path, PathBuf};
-use terminal::failure::Problems;
-use terminal::say;
+use std::time::Duration;
+use terminal::failure::{Problems, TryLater};
+use terminal::options::Output;
+use terminal::{duration, say};
 use time::OffsetDateTime;
+use types::NodeName;
 use types::access::join::Credentials as Proof;
-use types::access::{Grant, Token};
-use types::{HostPort, NodeName};
+use types::access::{Grant, Secret, Token};
 
 #[derive(Debug, Args)]
 pub struct Login {
-    /// A voter of the cluster [default: this host's own, for root, without a token]
-    #[arg(value_parser = token::voter_address)]
-    voter: Option<HostPort>,
+    /// A voter of the cluster, or several with commas [default: this host's own, for root, without a token]
+    #[arg(value_parser = token::voter_addresses)]
+    voter: Option<Voters>,
     #[command(flatten)]
     token: TokenOptions,
     /// Where to save the credentials [default: ~/.config/rhumb/context.toml]
     #[arg(long, value_name = "FILE")]
     context: Option<PathBuf>,
+    /// Keep trying for this long while no voter responds; then exit with 75
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_some)]
+    wait: Option<Duration>,
+    #[command(flatten)]
+    output: Output,
     #[command(flatten)]
     layout: Layout,
 }
@@ -35,21 +42,54 @@ pub struct Credentials {
     pub identity: Identity,
     /// In PEM.
     authority: String,
-    voters: Vec<VoterAddress>,
+    pub voters: Vec<VoterAddress>,
 }
 
 impl Login {
     #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
-        let credentials = match &self.voter {
-            Some(voter) => redeem(voter, self.token.read()?, Some(self.context.clone())).await?,
-            None => of_root(&self.layout)?,
+        let (name, path) = match &self.voter {
+            Some(voters) => {
+                let token = self.token.read()?;
+                token::patiently(self.wait, || self.with_token(voters, token)).await?
+            }
+            None => self.save(&of_root(&self.layout)?)?,
         };
-        let name = credentials.identity.name();
-        let path = context::for_saving(self.context, Some(&name.cluster))?;
-        credentials.save(&path)?;
         say!("you are operator {} of cluster {}; credentials in {}", name.name, name.cluster, path.display());
-        Ok(())
+        let done = serde_json::json!({"operator": name.name, "cluster": name.cluster, "context": path});
+        self.output.print(&done, String::new)
+    }
+
+    async fn with_token(&self, voters: &Voters, token: Token) -> anyhow::Result<(Name, PathBuf)> {
+        let path = context::named_for_saving(self.context.clone())?;
+        let (dir, id) = (path.with_extension("identity"), token.secret.digest().short());
+        if std::fs::read_to_string(dir.join(USED_TOKEN)).is_ok_and(|used| used == id) {
+            let cluster = context::connect(&path).await?;
+            let own = cluster.operator().dialer().identity();
+            return match operator::member::list(&cluster).await {
+                Ok(_) => Ok((own.current().name().clone(), path)),
+                Err(error @ operator::Error::Unavailable { .. }) if !own.current().is_revoked() => {
+                    Err(TryLater(error.into()).into())
+                }
+                Err(error) => Err(error.into()),
+            };
+        }
+        context::make_dir(&dir)?;
+        let claim_file = dir.join(format!("claim-{id}"));
+        let claim = token::claim(&claim_file)?;
+        let offer = token::look(voters, &token, claim, self.wait.is_some()).await?;
+        context::for_saving(self.context.clone(), Some(&offer.cluster))?;
+        let saved = self.save(&redeem(offer, token, claim).await?)?;
+        disk::write_atomically(&dir.join(USED_TOKEN), id, disk::Readers::Everybody)?;
+        std::fs::remove_file(claim_file)?;
+        Ok(saved)
+    }
+
+    fn save(&self, credentials: &Credentials) -> anyhow::Result<(Name, PathBuf)> {
+        let name = credentials.identity.name();
+        let path = context::for_saving(self.context.clone(), Some(&name.cluster))?;
+        let _ = std::fs::remove_file(path.with_extension("identity").join(USED_TOKEN));
+        credentials.save(&path).map(|()| (name.clone(), path))
     }
 }
 
@@ -59,24 +99,24 @@ impl Credentials {
     }
 }
 
-/// Uses a token up. With `saved_in`, it first checks that the credentials can go there.
-pub async fn redeem(
-    voter: &HostPort,
-    token: Token,
-    saved_in: Option<Option<PathBuf>>,
-) -> anyhow::Result<Credentials> {
-    let proof = Proof { token: token.secret, claim: token::random_secret()? };
-    let offer = token::look(voter, &token, proof.claim).await?;
+/// Uses a token up.
+pub async fn redeem(offer: Offer, token: Token, claim: Secret) -> anyhow::Result<Credentials> {
     let Grant::Operator { name, .. } = offer.grant else {
         return Err(Problems::one(
             format!("the token is for {}", offer.grant),
             "use it with `rhumb join` on that host",
         ));
     };
-    saved_in.map(|path| context::for_saving(path, Some(&offer.cluster))).transpose()?;
-    let names = vec![Name::invited(&offer.cluster, name)];
-    let (mut identities, welcome) = token::redeem(voter, &token, proof, names, None).await?;
-    let voters = welcome.members.into_iter().map(|it| Voter::from(it).listed());
+    let (names, (asked_at, asked)) = (vec![Name::invited(&offer.cluster, name)], offer.voter);
+    let proof = Proof { token: token.secret, claim };
+    let (mut identities, welcome) = token::redeem(&asked_at, &token, proof, names, None).await?;
+    // This address is known to work from here.
+    let voters = welcome.members.into_iter().map(|mut it| {
+        if it.name == asked {
+            it.address = asked_at.clone();
+        }
+        Voter::from(it).listed()
+    });
     Ok(Credentials {
         identity: identities.swap_remove(0),
         authority: welcome.authority,
@@ -111,3 +151,6 @@ pub fn user_name() -> NodeName {
     let name = context::sudo_user().map(|user| user.name).or_else(|| std::env::var("USER").ok());
     name.and_then(|name| as_name(&name, None)).unwrap_or_else(|| "admin".parse().expect("it is a name"))
 }
+
+/// Beside the certificate: the id of the token that it came from.
+const USED_TOKEN: &str = "token";

@@ -214,7 +214,14 @@ async fn remove(of: &Named, yes: bool) -> anyhow::Result<()> {
     let cluster = of.at.connect().await?;
     let members = member::list(&cluster).await?;
     // While a voter is being replaced by one of the same name, the new one is removed first.
-    let member = members.find(&of.name, false)?;
+    let member = members.find(&of.name, false);
+    let is_removal =
+        |what: &str| what.starts_with("remove member ") && what.ends_with(&format!("({})", of.name));
+    if member.is_err() && operator::audit::find(&cluster, is_removal).await.is_some() {
+        terminal::say!("nothing to do: {} was removed before", of.name);
+        return Ok(());
+    }
+    let member = member?;
     let question = match member.votes {
         false => format!("Remove learner {} (member {})?", of.name, member.id),
         true => {

@@ -63,7 +63,12 @@ impl Node {
 
 async fn remove(name: NodeKey, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
     let cluster = at.connect().await?;
-    let plan = operator::node::plan_remove(&cluster, &name).await?;
+    let plan = match operator::node::plan_remove(&cluster, &name).await {
+        Err(gone @ operator::Error::NotFound(_)) => {
+            return change::removed_before(at, &cluster, gone, ResourceId::Node(name)).await;
+        }
+        plan => plan?,
+    };
     say!("{plan}");
     if !confirm("Remove it?", yes)? {
         return Ok(());

@@ -2,7 +2,9 @@
 
 use crate::commands::{ClusterOptions, change, invite};
 use clap::Subcommand;
+use operator::invitation::Terms;
 use operator::moment;
+use operator::seed::Seed;
 use operator::{access, invitation};
 use std::time::Duration;
 use terminal::duration;
@@ -23,9 +25,12 @@ pub enum Operators {
         /// End the operator's access after this time, such as 30d [default: never]
         #[arg(long, value_name = "TIME", value_parser = duration::parse_some)]
         expires_in: Option<Duration>,
-        /// How long the token is valid
-        #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = duration::parse_some)]
-        lasts: Duration,
+        /// How long the token is valid [default: 1h; 365d with --offline]
+        #[arg(long = "for", value_name = "TIME", value_parser = duration::parse_some)]
+        lasts: Option<Duration>,
+        /// Make the token before the cluster exists, for the CA in this directory, which is created if necessary
+        #[arg(long, value_name = "DIR", conflicts_with_all = ["context", "data"])]
+        offline: Option<std::path::PathBuf>,
         #[command(flatten)]
         at: ClusterOptions,
     },
@@ -59,11 +64,23 @@ impl Operators {
     #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Invite { name, level, expires_in, lasts, at } => {
+            Self::Invite { name, level, expires_in, lasts, offline: Some(dir), at } => {
+                let (level, until_unix_ms) =
+                    (level.unwrap_or(Level::Viewer), expires_in.map(moment::from_now));
+                let terms = Terms::once(
+                    Grant::Operator { name, level, until_unix_ms },
+                    lasts.unwrap_or(invite::YEAR),
+                );
+                invite::print_offline(&dir, terms, &at)
+            }
+            Self::Invite { name, level, expires_in, lasts, offline: None, at } => {
                 let cluster = at.connect().await?;
                 let level = level.unwrap_or(invitation::default_level(&cluster, &name).await?);
-                let grant = Grant::Operator { name, level, until_unix_ms: expires_in.map(moment::from_now) };
-                invite::print(&cluster, grant, lasts, 1, &at).await
+                let terms = |seed: &Seed| {
+                    let (name, until_unix_ms) = (name.clone(), expires_in.map(|it| seed.now + it));
+                    Terms::once(Grant::Operator { name, level, until_unix_ms }, lasts.unwrap_or(LASTS))
+                };
+                invite::print(&cluster, terms, async || Ok(()), &at).await
             }
             Self::List { at } => {
                 let all = access::operators(&at.connect().await?).await?;
@@ -81,3 +98,5 @@ impl Operators {
         }
     }
 }
+
+const LASTS: Duration = Duration::from_secs(3_600);

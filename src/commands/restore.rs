@@ -1,5 +1,6 @@
 //! `rhumb restore`: makes the files of a new control plane from a backup, or from the data of a voter that survived.
 
+mod former;
 mod here;
 
 use crate::commands::context;
@@ -48,9 +49,12 @@ pub struct Restore {
     /// File with the passphrase of the backup
     #[arg(long, value_name = "FILE", conflicts_with_all = ["key", "from_data"])]
     passphrase_file: Option<PathBuf>,
-    /// With --from-data: directory of the CA, to issue identities for the new voters
-    #[arg(long, value_name = "DIR", requires = "from_data")]
+    /// Directory of the CA, to issue identities for the new voters [default: the one in the backup]
+    #[arg(long, value_name = "DIR")]
     authority: Option<PathBuf>,
+    /// With --here: do not ask for confirmation
+    #[arg(long, requires = "here")]
+    yes: bool,
     /// Reject a backup of another cluster than the one of this context file
     #[arg(long, value_name = "FILE")]
     context: Option<PathBuf>,
@@ -195,6 +199,7 @@ impl Restore {
         if self.from_data.is_none() {
             say!("cluster {} is restored as of {}", restored.cluster, moment::shown(taken));
         }
+        say!("{VOID}");
         if !has_identities {
             say!(
                 "no identities were issued: put one into `identity` of each voter, or run this again with --authority"
@@ -322,6 +327,7 @@ fn write(path: &Path, text: &str) -> anyhow::Result<()> {
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
+const VOID: &str = "all tokens and API tokens are void, since some may have been withdrawn after this state";
 const OPERATOR: &str = "operator";
 const CONTEXT: &str = "context.toml";
 

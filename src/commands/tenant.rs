@@ -159,7 +159,12 @@ impl Tenant {
             }
             Self::Delete { name, yes, at } => {
                 let cluster = at.connect().await?;
-                let plan = tenant::plan_remove(&cluster, &name, None).await?;
+                let plan = match tenant::plan_remove(&cluster, &name, None).await {
+                    Err(gone @ operator::Error::NotFound(_)) => {
+                        return change::removed_before(&at, &cluster, gone, ResourceId::Tenant(name)).await;
+                    }
+                    plan => plan?,
+                };
                 say!("{plan}");
                 if !confirm("Remove it?", yes)? {
                     return Ok(());
@@ -181,10 +186,12 @@ impl Create {
         let history = History::read(&cluster, &name).await?;
         let settings =
             TenantChange { limits: limits.change(&RemovedLimits::default()), ..policy_options.into() };
-        let revision = change::write(&cluster, &NewTenant { name: name.clone(), settings }.plan()).await?;
-        say!("created tenant/{name} at revision {revision}");
-        if let Some(history) = &history {
-            say!("{}", render_history(history));
+        let new = NewTenant { name: name.clone(), settings };
+        if new.exists(&cluster).await? {
+            say!("nothing to do: tenant/{name} exists with these settings");
+        } else {
+            say!("created tenant/{name} at revision {}", change::write(&cluster, &new.plan()).await?);
+            history.iter().for_each(|history| say!("{}", render_history(history)));
         }
         if at.output.json {
             stdout::print_json(&Created { tenant: get(&cluster, &name).await?, history })?;

@@ -1,36 +1,30 @@
 //! `rhumb init`: creates a cluster, with this host as its first.
-//!
-//! The first voter runs inside this command, on a staging directory, until the cluster is complete. This host and its
-//! operator join it with tokens, like all later ones. So a failure leaves nothing behind.
 
-use super::install::{self, OwnVoter, Setup};
-use super::join::{self, Joiner, OwnOptions};
-use super::layout::{self, Layout};
+use super::found::{Founding, TOKENS_LAST, invite};
+use super::layout::Layout;
+use super::options::{OwnOptions, own_name};
+use super::receipt::{self, Member, Receipt};
 use super::{step, units};
-use crate::commands::{context, invite, login};
-use crate::token;
+use crate::commands::prepared::Prepared;
+use crate::commands::{context, login};
+use crate::token::{self, Voters};
 use anyhow::Context;
 use clap::Args;
-use client::{Dialer, Operator};
-use configuration::Site;
-use configuration::voter::Voter;
-use identity::{Authority, CERTIFICATE_LIFE, Identity, Live, Name, Role};
+use disk::{Readers, write_atomically};
+use identity::Role;
 use models::built_in;
-use operator::invitation::{self, NewInvitation};
-use operator::moment;
-use operator::{Cluster, Plan, Resources, key};
+use operator::{Cluster, Plan, Resources, invitation, key, moment};
+use serde::Serialize;
+use serde_json::json;
 use std::collections::BTreeSet;
-use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use terminal::failure::{Problems, WrongUsage};
-use terminal::stdout;
-use time::OffsetDateTime;
-use tokio_util::sync::CancellationToken;
+use terminal::options::Output;
+use terminal::say;
 use types::access::join::port;
-use types::access::{Grant, Level, Token};
-use types::intent::{Deployment, Key, Model, Placement, Rare, Resource, Tenant, Version, Zone};
-use types::{ApiKey, DialMap, HostPort, ModelName, NodeKey, NodeName, RegionName, TenantName, ZoneName};
+use types::access::{Grant, Level};
+use types::intent::{Deployment, Key, Model, Placement, Rare, Resource, Tenant, Version};
+use types::{ApiKey, HostPort, ModelName, NodeKey, NodeName, RegionName, TenantName, ZoneName};
 
 #[derive(Debug, Args)]
 pub struct Init {
@@ -56,7 +50,7 @@ pub struct Init {
     /// Your name as its first admin [default: your user name]
     #[arg(long, value_name = "NAME")]
     operator: Option<NodeName>,
-    /// Directory with ca.pem and ca-key.pem of your own CA [default: a new one]
+    /// Directory with ca.pem and ca-key.pem of your own CA, or that of `rhumb invite --offline` [default: a new one]
     #[arg(long, value_name = "DIR")]
     authority: Option<PathBuf>,
     /// Leave out the tenant `demo`, its key and the built-in model
@@ -65,51 +59,111 @@ pub struct Init {
     /// Where to save your credentials [default: ~/.config/rhumb/context.toml]
     #[arg(long, value_name = "FILE")]
     context: Option<PathBuf>,
+    /// Write the tokens and the API key to files in this directory, instead of printing them
+    #[arg(long, value_name = "DIR")]
+    secrets_to: Option<PathBuf>,
+    #[command(flatten)]
+    output: Output,
     #[command(flatten)]
     layout: Layout,
 }
 
-/// What the cluster has given out.
-struct Founded {
-    setup: Setup,
-    admin: login::Credentials,
-    tokens: Vec<(RegionName, Token)>,
-    key: Option<ApiKey>,
+/// What `--json` prints.
+#[derive(Serialize)]
+struct Done<'a> {
+    #[serde(flatten)]
+    member: &'a Member,
+    changed: bool,
+    #[serde(flatten)]
+    secrets: &'a Secrets,
+}
+
+#[derive(Default, Serialize)]
+struct Secrets {
+    tokens: Vec<ForHost>,
+    api_key: Option<Shown>,
+}
+
+#[derive(Serialize)]
+struct ForHost {
+    region: RegionName,
+    #[serde(flatten)]
+    token: Shown,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Shown {
+    Secret(String),
+    File(PathBuf),
 }
 
 impl Init {
     #[tokio::main]
     pub async fn run(self) -> anyhow::Result<()> {
-        let (layout, context) = (&self.layout, self.check()?);
-        let address = self.own.address.clone().map_or_else(own_address, Ok)?;
-        step("address", format!("{address}; --address sets another one"));
-        for role in &self.roles {
-            join::bind(layout::listen(*role, &address), *role).await?;
-            join::bind(layout::admin(*role, &address), *role).await?;
+        let Self { layout, own, regions, roles, zone, cluster, operator, authority, empty, .. } = &self;
+        self.check()?;
+        Founding::clear_unfinished(layout)?;
+        let others = json!({
+            "regions": regions, "roles": roles, "zone": zone, "cluster": cluster, "operator": operator, "authority": authority,
+            "empty": empty, "secrets-to": self.secrets_to,
+        });
+        let asked = receipt::asked(own, others)?;
+        if let Some(receipt) = Receipt::read(layout).filter(|receipt| receipt.asked.contains_key("regions")) {
+            receipt.compare(&asked)?;
+            let _ = std::fs::remove_dir_all(layout.staging());
+            say!(
+                "nothing to do: this host has founded cluster {}; `rhumb invite` issues tokens",
+                receipt.member.cluster
+            );
+            units::start(layout, &receipt.member.roles).await?;
+            return self.output.print(
+                &Done { member: &receipt.member, changed: false, secrets: &Secrets::default() },
+                String::new,
+            );
         }
-        // Nothing in it has ever been part of a cluster.
-        let clear = || std::fs::remove_dir_all(layout.staging());
-        let _ = clear();
-        let Founded { setup, admin, tokens, key } =
-            self.found(&address).await.inspect_err(|_| drop(clear()))?;
-        admin.save(&context)?;
-        setup.install(layout)?;
-        let cluster = &admin.identity.name().cluster;
-        step(
-            "cluster",
-            format!("{cluster}, with {} as its first host: {}", setup.host, Role::list(&setup.roles())),
+        let (prepared, context) = (
+            self.check_is_new()?,
+            context::for_founding(self.context.clone(), layout.last_cluster().as_deref())?,
         );
+        self.secrets_to.as_deref().map(context::make_dir).transpose()?;
+        let founding = Founding {
+            layout,
+            own,
+            host: NodeKey {
+                region: regions[0].clone(),
+                node: own.name.clone().map_or_else(|| own_name(None), Ok)?,
+            },
+            zone: zone.clone(),
+            roles: roles.iter().copied().collect(),
+            regions,
+            cluster: cluster.as_ref(),
+            authority: authority.as_deref(),
+            prepared,
+            token: None,
+        };
+        let (setup, (mut admin, secrets)) =
+            founding.run(async |founded, at| self.fill(founded, at).await).await?;
+        let receipt = Receipt::new(asked, &setup);
+        let own_voter =
+            HostPort::of(&setup.address, port(Role::ControlPlane)).context("the address is malformed")?;
+        admin.voters.iter_mut().for_each(|voter| voter.address = own_voter.clone());
+        admin.save(&context)?;
+        setup.install(layout, Some(&receipt))?;
+        let Member { cluster, host, roles, .. } = &receipt.member;
+        step("cluster", format!("{cluster}, with {host} as its first host: {}", Role::list(roles)));
         step(
             "operator",
             format!("{}, as admin; credentials in {}", admin.identity.name().name, context.display()),
         );
-        let started = units::start(layout, &setup.roles()).await;
-        stdout::print(&self.next_steps(&address, &tokens, key.as_ref()))?;
+        let started = units::start(layout, roles).await;
+        let public = own.public_address.map_or(setup.address.clone(), |public| public.to_string());
+        let next_steps = || self.next_steps(&setup.address, &public, &secrets);
+        self.output.print(&Done { member: &receipt.member, changed: true, secrets: &secrets }, next_steps)?;
         started.map(drop)
     }
 
-    /// Returns where the context file goes.
-    fn check(&self) -> anyhow::Result<PathBuf> {
+    fn check(&self) -> anyhow::Result<()> {
         let wrong = |words: &str| Err(WrongUsage(words.to_owned()).into());
         if !self.roles.contains(&Role::ControlPlane) || self.roles.contains(&Role::Operator) {
             return wrong("--roles: must have control-plane, and may have edge and region-agent");
@@ -117,131 +171,69 @@ impl Init {
         if self.regions.iter().collect::<BTreeSet<_>>().len() < self.regions.len() {
             return wrong("--regions: a region is given twice");
         }
-        self.layout.require_rights()?;
-        let found = Role::OF_HOSTS
-            .into_iter()
-            .flat_map(|role| [self.layout.config(role), self.layout.data(role)])
-            .find(|it| it.exists());
-        if let Some(found) = found {
+        self.layout.require_rights()
+    }
+
+    /// Returns the tokens that were made for the cluster.
+    fn check_is_new(&self) -> anyhow::Result<Prepared> {
+        let mut files =
+            Role::OF_HOSTS.into_iter().flat_map(|role| [self.layout.config(role), self.layout.data(role)]);
+        if let Some(found) = files.find(|it| it.exists()) {
             let next = "`rhumb invite` prints the command for more hosts; to start over, run `rhumb leave --local` first";
             return Err(Problems::one(
                 format!("this host is set up already: {} exists", found.display()),
                 next,
             ));
         }
-        context::for_saving(self.context.clone(), None)
+        let prepared = self.authority.as_deref().map(Prepared::read).transpose()?.unwrap_or_default();
+        if prepared.voters().next().is_some() {
+            let problem = "the directory of --authority has tokens for voters, and this command cannot tell whether they have a cluster";
+            return Err(Problems::one(
+                problem,
+                "run `rhumb join` with --authority and --wait on each voter's host, and on this one too",
+            ));
+        }
+        Ok(prepared)
     }
 
-    async fn found(&self, address: &str) -> anyhow::Result<Founded> {
-        let (staging, now) = (install::stage(&self.layout)?, OffsetDateTime::now_utc());
-        let random = format!("cluster-{}", &token::random_secret()?.digest().short()[..6]);
-        let cluster = self.cluster.as_ref().map_or(random, ToString::to_string);
-        let authority = match &self.authority {
-            Some(dir) => external(dir)?,
-            None => Authority::create(&cluster, now)?,
-        };
-        let node = self.own.name.clone().map_or_else(|| join::own_name(None), Ok)?;
-        let host = NodeKey { region: self.regions[0].clone(), node };
-        let at = HostPort::of(address, port(Role::ControlPlane)).context("the address is malformed")?;
-        let voter = Voter { region: host.region.clone(), name: host.node.clone(), address: at };
-        let site = Site {
-            region: host.region.clone(),
-            admin: layout::admin(Role::ControlPlane, address),
-            identity: staging.join("voter"),
-            data: staging.join("data"),
-            dial_map: DialMap::default(),
-        };
-        let (listen, voters) = (layout::listen(Role::ControlPlane, address), vec![(FIRST_ID, voter.clone())]);
-        let mut file = configuration::control_plane::file(site, host.node.clone(), FIRST_ID, listen, voters);
-        file.authority = Some(staging.join("authority"));
-        let (data, founder) = (file.data.clone(), staging.join("founder"));
-        authority.store(&staging.join("authority"))?;
-        authority.issue(
-            &Name::on_host(&cluster, Role::ControlPlane, &host),
-            &file.identity,
-            CERTIFICATE_LIFE,
-            now,
-        )?;
-        let name = Name { name: FOUNDER.parse()?, ..Name::on_host(&cluster, Role::Operator, &host) };
-        authority.issue(&name, &founder, time::Duration::HOUR, now)?;
-        control_plane::create(&data, &cluster, FIRST_ID)?;
-        let prepared =
-            control_plane::prepare(file.try_into()?).map_err(|mut problems| problems.swap_remove(0))?;
-
-        let stop = CancellationToken::new();
-        let running = tokio::spawn(control_plane::run(prepared, stop.clone()));
-        let operator = Operator::new(Dialer::new(Live::new(Identity::load(&founder)?)), vec![voter.listed()]);
-        let filled = self.fill(&Cluster::new(operator), &voter, &cluster, address).await;
-        stop.cancel();
-        running.await??;
-        let mut founded = filled?;
-        founded.setup.voter = Some(OwnVoter { id: FIRST_ID, founded: Some((data, authority)) });
-        Ok(founded)
-    }
-
-    /// Writes the first resources, and lets this host and its operator join.
-    async fn fill(
-        &self,
-        founded: &Cluster,
-        voter: &Voter,
-        cluster: &str,
-        address: &str,
-    ) -> anyhow::Result<Founded> {
-        operator::cluster_version::raise(founded).await.map_err(|error| {
-            let next = "give an address of this host with --address, and open its port 7001 in firewalls";
-            Problems::one(format!("this host does not reach itself at {}: {error}", voter.address), next)
-        })?;
-        let key =
-            (!self.empty && self.roles.len() == Role::OF_HOSTS.len()).then(key::generate).transpose()?;
-        let places = self.regions.iter().flat_map(|region| {
-            [
-                Resource::Region(invite::locate(region)),
-                Resource::Zone(Zone { region: region.clone(), name: self.zone.clone() }),
-            ]
-        });
-        let demo = key.as_ref().map(|key| self.demo(key)).transpose()?;
-        founded.commit(&Plan::put(&Resources::new(), places.chain(demo.into_iter().flatten()))).await?;
-
-        let invite = async |grant| {
-            let new = NewInvitation::generate(founded, grant, TOKENS_LAST, 1)?;
-            founded.order(&new.order()).await?;
-            anyhow::Ok(new.token)
-        };
-        let host = |region: &RegionName, name, roles| Grant::Host {
-            region: region.clone(),
-            zone: self.zone.clone(),
-            name,
-            roles,
-        };
-        let roles: BTreeSet<Role> = self.roles.iter().copied().collect();
-        let mut tokens = Vec::new();
+    /// Writes the first resources, and lets the operator join.
+    async fn fill(&self, founded: &Cluster, at: &Voters) -> anyhow::Result<(login::Credentials, Secrets)> {
+        let mut secrets = Secrets::default();
+        if !self.empty && self.roles.len() == Role::OF_HOSTS.len() {
+            let key = key::generate()?;
+            founded.commit(&Plan::put(&Resources::new(), self.demo(&key)?)).await?;
+            secrets.api_key = Some(self.show("api-key", key.reveal())?);
+        }
         for (at, region) in
             self.regions.iter().cycle().enumerate().take(self.regions.len().max(VOTERS)).skip(1)
         {
-            let roles: BTreeSet<Role> =
-                roles.iter().copied().filter(|role| at < VOTERS || *role != Role::ControlPlane).collect();
+            let roles = BTreeSet::from_iter(
+                self.roles.iter().copied().filter(|role| at < VOTERS || *role != Role::ControlPlane),
+            );
             if !roles.is_empty() {
-                tokens.push((region.clone(), invite(host(region, None, roles)).await?));
+                let token = invite(
+                    founded,
+                    Grant::Host { region: region.clone(), zone: self.zone.clone(), name: None, roles },
+                )
+                .await?;
+                let token = self.show(&format!("{}-{region}.token", at + 1), token.reveal())?;
+                secrets.tokens.push(ForHost { region: region.clone(), token });
             }
         }
         let name = self.operator.clone().unwrap_or_else(login::user_name);
-        let admin = login::redeem(
-            &voter.address,
-            invite(Grant::Operator { name, level: Level::Admin, until_unix_ms: None }).await?,
-            None,
-        )
-        .await?;
-        // Last, because it revokes the certificate with which the voter runs now.
-        let joiner = Joiner {
-            voter: &voter.address,
-            token: invite(host(&voter.region, Some(voter.name.clone()), roles)).await?,
-            claim: token::random_secret()?,
-            own: &OwnOptions { name: None, address: Some(address.to_owned()) },
-            present: vec![Role::ControlPlane],
-            voter_data: Some((cluster.to_owned(), FIRST_ID)),
+        let token =
+            invite(founded, Grant::Operator { name, level: Level::Admin, until_unix_ms: None }).await?;
+        let claim = token::random_secret()?;
+        Ok((login::redeem(token::look(at, &token, claim, false).await?, token, claim).await?, secrets))
+    }
+
+    fn show(&self, name: &str, secret: String) -> anyhow::Result<Shown> {
+        let Some(path) = self.secrets_to.as_deref().map(|dir: &Path| dir.join(name)) else {
+            return Ok(Shown::Secret(secret));
         };
-        let setup = joiner.apply(token::look(joiner.voter, &joiner.token, joiner.claim).await?).await?;
-        Ok(Founded { setup, admin, tokens, key })
+        write_atomically(&path, secret + "\n", Readers::Owner)
+            .with_context(|| format!("cannot write {}", path.display()))?;
+        Ok(Shown::File(path))
     }
 
     /// What a first request needs. Every host with an agent has the model's files.
@@ -270,23 +262,30 @@ impl Init {
         ])
     }
 
-    fn next_steps(&self, address: &str, tokens: &[(RegionName, Token)], key: Option<&ApiKey>) -> String {
+    fn next_steps(&self, address: &str, public: &str, Secrets { tokens, api_key }: &Secrets) -> String {
         let mut text = "\nWith two more hosts, the cluster survives the loss of one. Install the package on each, then:\n".to_owned();
-        let width = tokens.iter().map(|(region, _)| region.as_str().len()).max().unwrap_or(0);
-        for (region, token) in tokens {
-            text +=
-                &format!("  in {:width$}  sudo rhumb join {address} {}\n", region.as_str(), token.reveal());
+        let width = tokens.iter().map(|it| it.region.as_str().len()).max().unwrap_or(0);
+        for ForHost { region, token } in tokens {
+            let voter = if *region == self.regions[0] { address } else { public };
+            let token = match token {
+                Shown::Secret(token) => token.clone(),
+                Shown::File(path) => format!("--token-file {}", path.display()),
+            };
+            text += &format!("  in {:width$}  sudo rhumb join {voter} {token}\n", region.as_str());
         }
         let until = moment::shown(moment::from_now(TOKENS_LAST));
         text += &format!("Each works once, until {until}. `rhumb invite` issues more.\n");
-        if let Some((key, edge)) = key.zip(HostPort::of(address, port(Role::Edge))) {
+        if let Some((key, edge)) = api_key.as_ref().zip(HostPort::of(address, port(Role::Edge))) {
+            let header = match key {
+                Shown::Secret(key) => format!("'authorization: Bearer {key}'"),
+                Shown::File(path) => format!("\"authorization: Bearer $(cat {})\"", path.display()),
+            };
             text += &format!(
                 "\nA first request, with a key of the tenant `{DEMO}` that is not shown again:\n  \
-                 curl --cacert {} https://{edge}/v1/chat/completions -H 'authorization: Bearer {}' \\\n    \
+                 curl --cacert {} https://{edge}/v1/chat/completions -H {header} \\\n    \
                  -H 'content-type: application/json' \\\n    \
                  -d '{{\"model\": \"{}\", \"messages\": [{{\"role\": \"user\", \"content\": \"What is Rhumb?\"}}]}}'\n",
                 self.layout.clients_authority().display(),
-                key.reveal(),
                 built_in::NAME,
             );
         }
@@ -294,30 +293,5 @@ impl Init {
     }
 }
 
-/// The operator's own CA, such as a company's intermediate CA.
-pub fn external(dir: &Path) -> anyhow::Result<Authority> {
-    let loaded = Authority::load(dir)
-        .and_then(|it| Authority::from_pem(it.certificate(), &it.key(), OffsetDateTime::now_utc()));
-    loaded.with_context(|| format!("cannot use the CA in {}", dir.display()))
-}
-
-/// The address of the default route. To connect a UDP socket only looks the route up, and sends nothing.
-fn own_address() -> anyhow::Result<String> {
-    let from = |(any, far)| {
-        UdpSocket::bind((any, 0))
-            .and_then(|socket| socket.connect((far, 9)).and_then(|()| socket.local_addr()))
-            .ok()
-    };
-    let found = [("0.0.0.0", "192.0.2.1"), ("::", "2001:db8::1")].into_iter().find_map(from);
-    found
-        .map(|address| address.ip().to_string())
-        .context("this host has no default route; give its address with --address")
-}
-
-const FIRST_ID: u64 = 1;
 const VOTERS: usize = 3;
-/// The operator that the audit log names for what this command does.
-const FOUNDER: &str = "init";
 const DEMO: &str = "demo";
-/// Time to set up the other hosts.
-const TOKENS_LAST: Duration = Duration::from_secs(3_600);

@@ -3,9 +3,12 @@
 //! Each directory is created in a place that only root can reach, and then renamed. So nothing is half-written, and root
 //! follows no link that a role has left. Configurations come last, because a role is set up once it has one.
 
-use super::layout::{self, Layout};
-use super::units;
+use super::layout::Layout;
+use super::options::OwnOptions;
+use super::receipt::Receipt;
+use super::{place, units};
 use anyhow::Context;
+use client::own_address::{Joined, is_own};
 use configuration::voter::{Voter, nearest_first};
 use configuration::{Site, annotated};
 use disk::files::give_to;
@@ -28,6 +31,7 @@ pub struct Setup {
     pub zone: ZoneName,
     /// An IP address or a host name.
     pub address: String,
+    pub own: OwnOptions,
     pub identities: Vec<Identity>,
     /// The certificate of the CA, in PEM.
     pub authority: String,
@@ -54,12 +58,24 @@ pub fn stage(layout: &Layout) -> anyhow::Result<PathBuf> {
 }
 
 impl Setup {
+    /// Without anything from the cluster.
+    pub fn draft(host: NodeKey, zone: ZoneName, address: String, own: OwnOptions) -> Self {
+        let (identities, authority, public, others, voter) = Default::default();
+        Self { host, zone, address, own, identities, authority, public, others, voter }
+    }
+
+    /// What its voter announces.
+    pub fn voter_address(&self) -> anyhow::Result<HostPort> {
+        let address = self.own.public_address.map_or(self.address.clone(), |public| public.to_string());
+        HostPort::of(&address, port(Role::ControlPlane)).context("the address is malformed")
+    }
+
     pub fn roles(&self) -> Vec<Role> {
         self.identities.iter().map(|identity| identity.name().role).collect()
     }
 
     /// Stops roles that run. Keeps their data, and what operators have changed in their configurations.
-    pub fn install(&self, layout: &Layout) -> anyhow::Result<()> {
+    pub fn install(&self, layout: &Layout, receipt: Option<&Receipt>) -> anyhow::Result<()> {
         units::stop(
             layout,
             &layout.roles().into_iter().filter(|role| self.roles().contains(role)).collect::<Vec<_>>(),
@@ -69,6 +85,7 @@ impl Setup {
             self.install_role(layout, identity)
                 .with_context(|| format!("cannot write the files of the {}", identity.name().role))?;
         }
+        receipt.map(|receipt| receipt.write(layout)).transpose()?;
         for role in self.roles() {
             let (path, text) = (layout.config(role), self.configuration(layout, role)?);
             write_public(&path, &text).with_context(|| format!("cannot write {}", path.display()))?;
@@ -87,21 +104,39 @@ impl Setup {
             DirBuilder::new().mode(0o700).create(&new)?;
             make(&new)?;
             owner.as_ref().map_or(Ok(()), |owner| give_to(&new, owner.uid.as_raw(), owner.gid.as_raw()))?;
-            if path.symlink_metadata().is_ok() {
-                fs::remove_dir_all(path)?;
+            // The data of a previous voter may be the last copy of something.
+            let is_kept = role == Role::ControlPlane
+                && path == layout.data(role)
+                && path.read_dir().is_ok_and(|mut it| it.next().is_some());
+            let aside = path.with_extension(if is_kept {
+                format!("before-{}", moment::now().0)
+            } else {
+                "old".to_owned()
+            });
+            place::replace(&new, path, &aside)
+                .with_context(|| format!("cannot create {}", path.display()))?;
+            match is_kept {
+                true => say!(
+                    "note: the data of the previous voter is now in {}; delete it when the cluster is healthy",
+                    aside.display()
+                ),
+                false => drop(fs::remove_dir_all(aside)),
             }
-            move_dir(&new, path).with_context(|| format!("cannot create {}", path.display()))
+            anyhow::Ok(())
         };
         let ensure = |path: &Path| if path.exists() { Ok(()) } else { place(path, &|_| Ok(())) };
         ensure(&layout.home(role))?;
-        place(&layout.identity(role), &|dir| Ok(identity.create(dir, &self.authority)?))?;
+        place(&layout.identity(role), &|dir| {
+            let followed = self.address.parse().ok().filter(|address| is_own(*address));
+            followed.map(|address| Joined(address).write(dir)).transpose()?;
+            Ok(identity.create(dir, &self.authority)?)
+        })?;
         match (role, &self.voter, &self.public) {
             (Role::ControlPlane, Some(OwnVoter { id, founded }), _) => {
                 let (data, cluster) = (layout.data(role), &identity.name().cluster);
                 if founded.is_some()
                     || control_plane::owner(&data).ok().flatten() != Some((cluster.clone(), *id))
                 {
-                    set_aside(&data)?;
                     place(&data, &|dir| match founded {
                         Some((made, _)) => Ok(fs::rename(made, dir)?),
                         None => Ok(control_plane::create_joining(dir, cluster, *id)?),
@@ -115,7 +150,10 @@ impl Setup {
             }
             (Role::Edge, _, Some((certificate, key))) => {
                 let paths = identity::files::Paths::in_dir(&layout.public());
-                let note = format!("{PUBLIC_NOTE}For {} in {}.\n", self.address, identity.name().cluster);
+                let public =
+                    self.own.public_address.map(|public| format!(" and {public}")).unwrap_or_default();
+                let note =
+                    format!("{PUBLIC_NOTE}For {}{public} in {}.\n", self.address, identity.name().cluster);
                 if !is_worth_keeping(&paths.certificate, &note, &layout.clients_authority()) {
                     open_to_all(&layout.public())?;
                     write_public(&paths.certificate, &format!("{note}{certificate}"))?;
@@ -138,29 +176,42 @@ impl Setup {
         ensure(&layout.data(role))
     }
 
-    fn configuration(&self, layout: &Layout, role: Role) -> anyhow::Result<String> {
+    pub(super) fn configuration(&self, layout: &Layout, role: Role) -> anyhow::Result<String> {
         let Self { host, address, .. } = self;
-        let own = HostPort::of(address, port(Role::ControlPlane)).context("the address is malformed")?;
+        let own = self.voter_address()?;
         let own = self.voter.as_ref().map(|voter| {
             (voter.id, Voter { region: host.region.clone(), name: host.node.clone(), address: own })
         });
         let members: Vec<(u64, Voter)> = own.into_iter().chain(self.others.iter().cloned()).collect();
-        let voters = nearest_first(members.iter().map(|(_, voter)| voter.clone()).collect(), &host.region);
+        let mut voters =
+            nearest_first(members.iter().map(|(_, voter)| voter.clone()).collect(), &host.region);
+        for own in voters
+            .iter_mut()
+            .filter(|it| self.voter.is_some() && (&it.region, &it.name) == (&host.region, &host.node))
+        {
+            own.address =
+                HostPort::of(address, port(Role::ControlPlane)).context("the address is malformed")?;
+        }
+        let kept = layout.config(role).exists();
+        let admin = self.own.admin(
+            role,
+            address,
+            kept.then(|| layout.configured(role)).transpose()?.map(|it| it.admin),
+        );
         let site = Site {
             region: host.region.clone(),
-            admin: layout::admin(role, address),
+            admin,
             identity: layout.identity(role),
             data: layout.data(role),
             dial_map: DialMap::default(),
         };
-        let (path, name, listen) = (layout.config(role), host.node.clone(), layout::listen(role, address));
+        let (path, name, listen) = (layout.config(role), host.node.clone(), self.own.listen(role, address));
         let handover = Some(layout.home(role).join("handover.sock"))
             .filter(|path| daemon::handover::problems_of(path).next().is_none());
         let header = format!(
             "The {role} of {host}. To use an optional setting, remove the # before its name.\nCheck it: rhumb check --config {} --role {role}",
             path.display()
         );
-        let kept = path.exists();
         Ok(match role {
             Role::ControlPlane => {
                 let id = self.voter.as_ref().map_or(0, |voter| voter.id);
@@ -171,6 +222,7 @@ impl Setup {
                     true => control_plane::File {
                         id,
                         listen,
+                        admin,
                         voters: new.voters,
                         data: new.data,
                         identity: new.identity,
@@ -179,7 +231,11 @@ impl Setup {
                     },
                     false => new,
                 };
-                annotated::toml(&header, &file, &configuration::control_plane::settings())?
+                annotated::toml(
+                    &header,
+                    &self.own.customised::<_, control_plane::Config>(role, file)?,
+                    &configuration::control_plane::settings(),
+                )?
             }
             Role::Edge => {
                 let new = edge::File {
@@ -190,13 +246,19 @@ impl Setup {
                 };
                 let file = match kept {
                     true => edge::File {
+                        name: new.name,
+                        admin,
                         control_plane: new.control_plane,
                         identity: new.identity,
                         ..configuration::parse(&path, role.as_str())?
                     },
                     false => new,
                 };
-                annotated::toml(&header, &file, &configuration::edge::settings())?
+                annotated::toml(
+                    &header,
+                    &self.own.customised::<_, edge::Config>(role, file)?,
+                    &configuration::edge::settings(),
+                )?
             }
             Role::RegionAgent | Role::Operator => {
                 let logs = layout.home(role).join("logs");
@@ -209,13 +271,19 @@ impl Setup {
                     true => region_agent::File {
                         control_plane: new.control_plane,
                         identity: new.identity,
+                        node: new.node,
+                        admin,
                         ingress: listen,
                         zone: new.zone,
                         ..configuration::parse(&path, role.as_str())?
                     },
                     false => new,
                 };
-                annotated::toml(&header, &file, &configuration::region_agent::settings())?
+                annotated::toml(
+                    &header,
+                    &self.own.customised::<_, region_agent::Config>(role, file)?,
+                    &configuration::region_agent::settings(),
+                )?
             }
         })
     }
@@ -227,26 +295,6 @@ fn usable(mut members: Vec<(u64, Voter)>, layout: &Layout) -> Vec<(u64, Voter)> 
         members.truncate([5, 3, 1].into_iter().find(|odd| *odd <= members.len()).unwrap_or(1));
     }
     members
-}
-
-/// Keeps the data of a previous voter, which may be the last copy of something.
-fn set_aside(data: &Path) -> anyhow::Result<()> {
-    if data.read_dir().is_ok_and(|mut files| files.next().is_some()) {
-        let aside = data.with_extension(format!("before-{}", moment::now().0));
-        fs::rename(data, &aside).with_context(|| format!("cannot move {} away", data.display()))?;
-        say!(
-            "note: the data of the previous voter is now in {}; delete it when the cluster is healthy",
-            aside.display()
-        );
-    }
-    Ok(())
-}
-
-/// The home of a role may be a disk of its own.
-fn move_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
-    let status = std::process::Command::new("mv").arg("--no-target-directory").args([from, to]).status()?;
-    anyhow::ensure!(status.success(), "mv failed");
-    Ok(())
 }
 
 /// Roles read these, whatever the umask of root is.

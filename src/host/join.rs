@@ -1,105 +1,212 @@
 //! `rhumb join`: joins this host to a cluster.
 
-use super::install::{self, OwnVoter, Setup};
-use super::layout::{self, Layout};
-use super::{step, units};
-use crate::token::{self, TokenOptions, random_secret};
-use anyhow::{Context, bail};
+use super::enrol::Joiner;
+use super::found::Founding;
+use super::install::{self, Setup};
+use super::layout::Layout;
+use super::leave::{Membership, membership};
+use super::options::OwnOptions;
+use super::receipt::{self, Member, Receipt};
+use super::{step, units, waiting};
+use crate::commands::prepared::Prepared;
+use crate::token::{self, Offer, TokenOptions, Voters};
+use anyhow::anyhow;
 use clap::Args;
+use client::own_address::towards;
 use client::{Dialer, Operator};
-use disk::{Readers, write_atomically};
-use identity::{Identity, Live, Name, Renewal, Role};
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-use terminal::failure::Problems;
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpListener;
-use tokio::task::JoinSet;
-use types::access::join::{Applicant, Credentials, DIALLED, Member, port};
-use types::access::{Grant, Secret, Token};
-use types::{HostPort, NodeKey, NodeName};
+use identity::{Identity, Live, Role};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use terminal::failure::{Problems, TryLater, WrongUsage};
+use terminal::options::Output;
+use terminal::{duration, say};
+use types::HostPort;
+use types::access::join::{DIALLED, port};
+use types::access::{Grant, Token};
 
 #[derive(Debug, Args)]
 pub struct Join {
-    /// A voter of the cluster: an IP address or a host name, with the port unless it is 7001
-    #[arg(value_parser = token::voter_address)]
-    voter: HostPort,
+    /// A voter of the cluster, or several with commas: IP addresses or host names, with the port unless it is 7001
+    #[arg(value_parser = token::voter_addresses)]
+    voter: Voters,
     #[command(flatten)]
     token: TokenOptions,
     #[command(flatten)]
     own: OwnOptions,
+    /// Accept no connections: the agent opens them to the edges itself
+    #[arg(long, conflicts_with = "public_address")]
+    dial_out: bool,
     /// Fail unless the token is for exactly these roles
     #[arg(long, value_name = "ROLES", value_delimiter = ',')]
     roles: Option<Vec<Role>>,
+    /// Keep trying for this long, for example until a voter has booted; then exit with 75
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_some)]
+    wait: Option<Duration>,
+    /// Directory of `rhumb invite --offline`. The host of its first voter founds the cluster, if all others wait to join
+    #[arg(long, value_name = "DIR", requires = "wait")]
+    authority: Option<PathBuf>,
+    /// Leave the cluster when this host powers off, but not when it reboots
+    #[arg(long)]
+    leave_at_shutdown: bool,
+    #[command(flatten)]
+    output: Output,
     #[command(flatten)]
     layout: Layout,
 }
 
-#[derive(Debug, Clone, Args)]
-pub struct OwnOptions {
-    /// Name of this host in its region [default: from its host name]
-    #[arg(long)]
-    pub name: Option<NodeName>,
-    /// IP address or host name at which other hosts reach this one [default: that of its route to the cluster]
-    #[arg(long, value_name = "HOST", value_parser = host_only)]
-    pub address: Option<String>,
-}
-
-/// A host that asks to be let in.
-pub struct Joiner<'a> {
-    pub voter: &'a HostPort,
-    pub token: Token,
-    pub claim: Secret,
-    pub own: &'a OwnOptions,
-    /// The roles that are set up here, which may hold their ports.
-    pub present: Vec<Role>,
-    /// The cluster and id of the voter whose data is here.
-    pub voter_data: Option<(String, u64)>,
+/// What the voters' addresses have led to.
+enum Found {
+    Cluster(Box<Offer>),
+    /// There is none yet, and this host is to found it.
+    Nothing(Prepared),
 }
 
 impl Join {
-    #[tokio::main(flavor = "current_thread")]
-    pub async fn run(self) -> anyhow::Result<()> {
+    #[tokio::main]
+    pub async fn run(mut self) -> anyhow::Result<()> {
+        self.own.dial_out = self.dial_out;
         let (layout, token) = (&self.layout, self.token.read()?);
         layout.require_rights()?;
-        let is_resumed = layout.staging().join(CLAIM).exists();
+        Founding::clear_unfinished(layout)?;
+        let others = json!({"token": token.secret.digest().short(), "roles": self.roles, "leave-at-shutdown": self.leave_at_shutdown});
+        let asked = receipt::asked(&self.own, others)?;
+        let before = Receipt::read(layout)
+            .filter(|it| it.asked.get("token") == asked.get("token") && !self.claim_file(&token).exists());
+        if let Some(receipt) = &before {
+            receipt.compare(&asked)?;
+            if !matches!(membership(&layout.configured(receipt.member.roles[0])?).await, Membership::Revoked)
+            {
+                say!("nothing to do: this host has joined as {}", receipt.member.host);
+                return self.start(&receipt.member, None).await;
+            }
+            say!("note: {} is no longer part of the cluster, so this host joins again", receipt.member.host);
+        }
+        let until = self.wait.and_then(|wait| Instant::now().checked_add(wait));
+        let setup = token::patiently(self.wait, || self.attempt(token, before.is_some(), until)).await?;
+        let receipt = Receipt::new(asked, &setup);
+        setup.install(layout, Some(&receipt))?;
+        step("joined", format!("{}: {}", setup.host, Role::list(&receipt.member.roles)));
+        self.start(&receipt.member, Some(&setup)).await
+    }
+
+    async fn attempt(
+        &self,
+        token: Token,
+        was_removed: bool,
+        until: Option<Instant>,
+    ) -> anyhow::Result<Setup> {
+        let (layout, claim_file) = (&self.layout, self.claim_file(&token));
+        let is_resumed = claim_file.exists();
+        install::stage(layout)?;
         let joiner = Joiner {
-            voter: &self.voter,
             token,
-            claim: claim(layout)?,
+            claim: token::claim(&claim_file)?,
             own: &self.own,
+            layout,
             present: layout.roles(),
             voter_data: control_plane::owner(&layout.data(Role::ControlPlane)).ok().flatten(),
         };
-        let offered = async {
-            let offer = token::look(&self.voter, &token, joiner.claim).await?;
-            self.check(&offer, is_resumed)?;
-            anyhow::Ok(offer)
+        let found = async {
+            let found = self.find(&joiner, until).await?;
+            if let Found::Cluster(offer) = &found {
+                self.check(offer, is_resumed || was_removed)?;
+            }
+            anyhow::Ok(found)
         };
-        let offer = offered.await.inspect_err(|_| {
+        let found = found.await.inspect_err(|_| {
             // The token was not used with this claim.
-            let _ = (!is_resumed).then(|| std::fs::remove_dir_all(layout.staging()));
+            let _ = (!is_resumed).then(|| {
+                std::fs::remove_file(&claim_file).and_then(|()| std::fs::remove_dir(layout.staging()))
+            });
         })?;
-        step("cluster", format!("{}: {} has the CA that the token names", offer.cluster, self.voter));
-        let setup = joiner.apply(offer).await?;
-        let (roles, ports) = (setup.roles(), setup.roles().into_iter().filter(|role| DIALLED.contains(role)));
-        let ports: Vec<String> = ports.map(|role| port(role).to_string()).collect();
+        let offer = match found {
+            Found::Cluster(offer) => offer,
+            Found::Nothing(prepared) => {
+                // The host may have no default route.
+                let route = |voter: &HostPort| {
+                    if let HostPort::Address(it) = voter { towards(it.ip()) } else { None }
+                };
+                let address =
+                    self.own.address.clone().or(self.voter.0.iter().find_map(route).map(|it| it.to_string()));
+                let own = OwnOptions { address, ..self.own.clone() };
+                return Founding::unattended(layout, &own, self.authority.as_deref(), prepared, token).await;
+            }
+        };
+        step("cluster", format!("{}: {} has the CA that the token names", offer.cluster, offer.voter.0));
+        let setup = joiner.apply(&offer).await?;
+        let dialled = setup.roles().into_iter().filter(|role| DIALLED.contains(role) && !self.dial_out);
+        let ports = Vec::from_iter(dialled.map(|role| port(role).to_string()));
         if !ports.is_empty() {
             step(
                 "reached",
-                format!("the voter reaches this host at {}, port {}", setup.address, ports.join(" and ")),
+                format!("the voters reach this host at {}, port {}", setup.address, ports.join(" and ")),
             );
         }
-        setup.install(layout)?;
-        step("joined", format!("{}: {}", setup.host, Role::list(&roles)));
-        if units::start(layout, &roles).await? && setup.voter.is_some() {
-            step("voters", votes(&setup).await);
+        Ok(setup)
+    }
+
+    /// A host without any files says that it waits, for as long as it finds no cluster.
+    async fn find(&self, joiner: &Joiner<'_>, until: Option<Instant>) -> anyhow::Result<Found> {
+        let (own, look) = (joiner.token.secret.digest(), || {
+            token::look(&self.voter, &joiner.token, joiner.claim, until.is_some())
+        });
+        let is_blank = joiner.present.is_empty() && joiner.voter_data.is_none() && !self.dial_out;
+        let Some(until) = until.filter(|_| is_blank) else {
+            return Ok(Found::Cluster(Box::new(look().await?)));
+        };
+        let prepared = self.authority.as_deref().map(Prepared::read).transpose()?.unwrap_or_default();
+        let is_first = prepared.voters().next().is_some_and(|(first, _)| first == own);
+        let others = BTreeSet::from_iter(prepared.voters().skip(1).map(|(token, _)| token));
+        if is_first && others.is_empty() {
+            return Err(Problems::one(
+                "--authority has the token of only one voter, so after the loss of its disk nobody could tell it that its cluster exists",
+                "make tokens for three voters; or for none, and found the cluster with `rhumb init`",
+            ));
         }
-        Ok(())
+        let attempt = async || match look().await {
+            Err(error) if is_first && error.is::<TryLater>() => {
+                let Some(missing) = waiting::missing(&self.voter, own, &others).await? else {
+                    return Ok(None);
+                };
+                let why = anyhow!(
+                    "no cluster has admitted this host, and not all voters wait for it to found one{missing}"
+                );
+                Err(TryLater(anyhow!("{why}; {error}")).into())
+            }
+            looked => looked.map(Some),
+        };
+        let listen = self.own.listen(Role::ControlPlane, self.own.address.as_deref().unwrap_or_default());
+        let offer = tokio::select! {
+            biased;
+            never = waiting::announce(listen, own) => match never {},
+            offer = token::patiently(Some(until.saturating_duration_since(Instant::now())), attempt) => offer?,
+        };
+        Ok(offer.map_or(Found::Nothing(prepared), |offer| Found::Cluster(Box::new(offer))))
+    }
+
+    async fn start(&self, member: &Member, new: Option<&Setup>) -> anyhow::Result<()> {
+        // A join that was interrupted at its very end has left it.
+        let _ = std::fs::remove_dir_all(self.layout.staging());
+        units::leave_at_shutdown(&self.layout, self.leave_at_shutdown)?;
+        let is_started = units::start(&self.layout, &member.roles).await?;
+        if let Some(setup) =
+            new.filter(|setup| is_started && setup.voter.is_some() && !setup.others.is_empty())
+        {
+            step("voters", votes(setup).await);
+        }
+        let mut shown = serde_json::to_value(member)?;
+        shown["changed"] = new.is_some().into();
+        self.output.print(&shown, String::new)
+    }
+
+    fn claim_file(&self, token: &Token) -> PathBuf {
+        self.layout.staging().join(format!("claim-{}", token.secret.digest().short()))
     }
 
     /// What can be wrong with this host and this token together.
-    fn check(&self, offer: &token::Offer, is_resumed: bool) -> anyhow::Result<()> {
+    fn check(&self, offer: &Offer, is_resumed: bool) -> anyhow::Result<()> {
         let Grant::Host { region, name, roles, .. } = &offer.grant else {
             return Err(Problems::one(
                 format!("the token is for {}", offer.grant),
@@ -110,6 +217,9 @@ impl Join {
         {
             let next = "ask an admin for a token with other roles: `rhumb invite --help` shows how";
             return Err(Problems::one(format!("the token is for {}", offer.grant), next));
+        }
+        if self.leave_at_shutdown && roles.contains(&Role::ControlPlane) {
+            return Err(WrongUsage("--leave-at-shutdown: a voter cannot leave on its own".to_owned()).into());
         }
         for role in self.layout.roles() {
             let configured = self.layout.configured(role)?;
@@ -134,115 +244,6 @@ impl Join {
     }
 }
 
-impl Joiner<'_> {
-    /// Uses the token up, and returns what to install.
-    pub async fn apply(&self, offer: token::Offer) -> anyhow::Result<Setup> {
-        let Grant::Host { region, zone, name, roles } = offer.grant else {
-            bail!("the token is for an operator")
-        };
-        if let Some((given, name)) =
-            self.own.name.as_ref().zip(name.as_ref()).filter(|(given, name)| given != name)
-        {
-            bail!("the token is for host {region}/{name}, not {given}; leave out --name");
-        }
-        // Hosts of a group come and go, and their host names come again.
-        let suffix = offer.is_for_group.then(|| self.claim.digest().short()[..4].to_owned());
-        let name = name.or_else(|| self.own.name.clone()).map_or_else(|| own_name(suffix.as_deref()), Ok)?;
-        let host = NodeKey { region, node: name.clone() };
-        let address = self.own.address.clone().unwrap_or_else(|| offer.own_address.to_string());
-        let (proofs, mut answering) = self.open_ports(&roles, &address).await?;
-        let public = roles.contains(&Role::Edge).then(Renewal::begin).transpose()?;
-        let applicant = Applicant {
-            name,
-            address: address.clone(),
-            proofs,
-            voter: self
-                .voter_data
-                .as_ref()
-                .filter(|(cluster, _)| *cluster == offer.cluster)
-                .map(|(_, id)| *id),
-            public_request: public.as_ref().map(|public| public.request().to_owned()),
-        };
-        let names = roles.iter().map(|role| Name::on_host(&offer.cluster, *role, &host)).collect();
-        let credentials = Credentials { token: self.token.secret, claim: self.claim };
-        let (identities, welcome) =
-            token::redeem(self.voter, &self.token, credentials, names, Some(applicant)).await?;
-        // The roles need the ports.
-        answering.shutdown().await;
-        // A voter that this one replaces is a member until this one has caught up, with its name and maybe its address.
-        let own = HostPort::of(&address, port(Role::ControlPlane));
-        let is_other =
-            |it: &Member| welcome.voter.is_none() || (it.name != host && Some(&it.address) != own.as_ref());
-        let others = welcome.members.into_iter().filter(is_other).map(|it| (it.id, it.into())).collect();
-        Ok(Setup {
-            host,
-            zone,
-            address,
-            identities,
-            authority: welcome.authority,
-            public: welcome.public_certificate.zip(public.map(Renewal::into_key)),
-            others,
-            voter: welcome.voter.map(|id| OwnVoter { id, founded: None }),
-        })
-    }
-
-    /// Checks that all ports are free, and responds on those that the voter dials, as long as the tasks are kept.
-    async fn open_ports(
-        &self,
-        roles: &BTreeSet<Role>,
-        address: &str,
-    ) -> anyhow::Result<(BTreeMap<Role, Secret>, JoinSet<()>)> {
-        let (mut proofs, mut answering) = (BTreeMap::new(), JoinSet::new());
-        for role in roles {
-            let (listener, admin) = (
-                bind(layout::listen(*role, address), *role).await,
-                bind(layout::admin(*role, address), *role).await,
-            );
-            let listener = match listener.and_then(|listener| admin.map(|_| listener)) {
-                Err(_) if self.present.contains(role) && is_taken(layout::listen(*role, address)).await => {
-                    continue;
-                }
-                bound => bound?,
-            };
-            let proof = random_secret()?;
-            proofs.insert(*role, proof);
-            answering.spawn(async move {
-                while let Ok((mut stream, _)) = listener.accept().await {
-                    // If this fails, the voter says so.
-                    let _ = stream.write_all(&proof.0).await;
-                }
-            });
-        }
-        Ok((proofs, answering))
-    }
-}
-
-pub async fn bind(address: std::net::SocketAddr, role: Role) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address).await.map_err(|error| {
-        let next = format!(
-            "`ss -ltnp sport = :{}` shows what uses the port; stop that, and run this command again",
-            address.port()
-        );
-        Problems::one(format!("the {role} cannot listen on {address}: {error}"), next)
-    })
-}
-
-async fn is_taken(address: std::net::SocketAddr) -> bool {
-    TcpListener::bind(address).await.is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
-}
-
-/// Stays on disk until the host is set up, so that the same command can complete a join that was interrupted.
-fn claim(layout: &Layout) -> anyhow::Result<Secret> {
-    let path = install::stage(layout)?.join(CLAIM);
-    if let Some(kept) = std::fs::read(&path).ok().and_then(|bytes| bytes.try_into().ok()) {
-        return Ok(Secret(kept));
-    }
-    let claim = random_secret()?;
-    write_atomically(&path, claim.0, Readers::Owner)
-        .with_context(|| format!("cannot write {}", path.display()))?;
-    Ok(claim)
-}
-
 /// Waits until the new member has a vote, if it gets one now, and says what the control plane survives.
 async fn votes(setup: &Setup) -> String {
     let voters: Vec<_> = setup.others.iter().map(|(_, voter)| voter.listed()).collect();
@@ -265,49 +266,5 @@ async fn votes(setup: &Setup) -> String {
     "`rhumb member list` shows when this host votes".to_owned()
 }
 
-/// The first label of the host name, made to fit.
-pub fn own_name(suffix: Option<&str>) -> anyhow::Result<NodeName> {
-    let host_name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    as_name(host_name.trim(), suffix).with_context(|| {
-        format!("the host name {:?} is not usable as a name; give one with --name", host_name.trim())
-    })
-}
-
-pub fn as_name(text: &str, suffix: Option<&str>) -> Option<NodeName> {
-    let label =
-        text.split('.').next()?.to_ascii_lowercase().replace(|it: char| !it.is_ascii_alphanumeric(), "-");
-    let prefix = if label.starts_with(|first: char| first.is_ascii_digit()) { "h" } else { "" };
-    let suffix = suffix.map(|suffix| format!("-{suffix}")).unwrap_or_default();
-    let start: String = prefix.chars().chain(label.chars()).take(NAME_CHARS_MAX - suffix.len()).collect();
-    format!("{}{suffix}", start.trim_end_matches('-')).parse().ok()
-}
-
-fn host_only(text: &str) -> Result<String, &'static str> {
-    let host = text.trim_matches(['[', ']']).to_ascii_lowercase();
-    let is_usable = HostPort::of(&host, 1).is_some_and(|address| address.is_dialable());
-    is_usable
-        .then_some(host)
-        .ok_or("must be an IP address or a host name at which other hosts reach this one, without a port")
-}
-
-const CLAIM: &str = "claim";
-const NAME_CHARS_MAX: usize = 32;
 const VOTE_CHECKS: u32 = 100;
 const VOTE_PAUSE: Duration = Duration::from_millis(200);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn host_names_of_clouds_become_names() {
-        let name = |text, suffix| as_name(text, suffix).map(String::from);
-        assert_eq!(name("GPU_07.eu.example.net", None).unwrap(), "gpu-07");
-        assert_eq!(name("3f2a9c", None).unwrap(), "h3f2a9c");
-        assert_eq!(
-            name("gke-production-cluster-gpu-pool-1a2b3c4d-x7k2", Some("9f3e")).unwrap(),
-            "gke-production-cluster-gpu-9f3e"
-        );
-        assert_eq!(name("", None), None);
-    }
-}

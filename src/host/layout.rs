@@ -1,13 +1,15 @@
 //! Where the files of a host are, and where its roles listen. The units in `packaging/` agree with this.
 
+use anyhow::Context;
 use clap::Args;
 use client::VoterAddress;
 use identity::Role;
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use terminal::failure::Problems;
 use types::access::join::port;
-use types::{DialMap, NodeKey};
+use types::{DialMap, NodeKey, NodeName};
 
 #[derive(Debug, Clone, Args)]
 pub struct Layout {
@@ -74,6 +76,38 @@ impl Layout {
     /// Exists while the host is being set up.
     pub fn staging(&self) -> PathBuf {
         self.state().join(".staging")
+    }
+
+    pub fn receipt(&self) -> PathBuf {
+        self.state().join("receipt.json")
+    }
+
+    /// The cluster that this host has last founded or tried to found, or has had a voter of. It outlasts `rhumb leave`.
+    pub fn last_cluster(&self) -> Option<String> {
+        let name = std::fs::read_to_string(self.state().join(LAST_CLUSTER)).ok()?;
+        name.parse::<NodeName>().is_ok().then_some(name)
+    }
+
+    pub fn set_last_cluster(&self, cluster: &str) -> std::io::Result<()> {
+        disk::write_atomically(&self.state().join(LAST_CLUSTER), cluster, disk::Readers::Everybody)
+    }
+
+    /// Deletes those of all roles, the configurations first. Returns whether there were any.
+    pub fn delete_files(&self) -> anyhow::Result<bool> {
+        let files = Role::OF_HOSTS
+            .map(|role| self.config(role))
+            .into_iter()
+            .chain([self.clients_authority(), self.receipt()]);
+        let mut were_any = false;
+        for path in files.chain(Role::OF_HOSTS.map(|role| self.home(role))).chain([self.staging()]) {
+            match if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) } {
+                Ok(()) => were_any = true,
+                // The home of a role may be a disk of its own, which is empty now.
+                Err(error) if [ErrorKind::NotFound, ErrorKind::ResourceBusy].contains(&error.kind()) => {}
+                Err(error) => return Err(error).with_context(|| format!("cannot delete {}", path.display())),
+            }
+        }
+        Ok(were_any)
     }
 
     /// The roles that have a configuration.
@@ -163,3 +197,5 @@ pub fn admin(role: Role, address: &str) -> SocketAddr {
 fn loopback(address: &str) -> Option<IpAddr> {
     address.parse().ok().filter(IpAddr::is_loopback)
 }
+
+const LAST_CLUSTER: &str = "last-cluster";

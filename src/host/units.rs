@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
-use terminal::failure::Problems;
+use terminal::failure::{Problems, TryLater};
 use terminal::say;
 use tokio::time::{Instant, sleep};
 
@@ -31,6 +31,32 @@ pub fn stop(layout: &Layout, roles: &[Role]) -> anyhow::Result<()> {
     systemctl(&["disable", "--now"], roles)
 }
 
+/// Starts a role again that was stopped in vain.
+pub fn resume(layout: &Layout, role: Role) {
+    if are_installed(layout)
+        && layout.config(role).exists()
+        && let Err(error) = systemctl(&["enable", "--now", "--no-block"], &[role])
+    {
+        say!("note: {} is stopped: {error}", name(role));
+    }
+}
+
+/// Enables or disables the unit that runs `rhumb leave` when the host powers off.
+pub fn leave_at_shutdown(layout: &Layout, is_wanted: bool) -> anyhow::Result<()> {
+    match (is_wanted, are_installed(layout)) {
+        (true, true) => systemctl(&["enable", "--now", LEAVE], &[]),
+        (true, false) => {
+            say!("note: without the units of Rhumb's package, run `rhumb leave --yes` at shutdown yourself");
+            Ok(())
+        }
+        // It may be what runs this command, so it is not stopped.
+        (false, true) if systemctl(&["is-enabled", LEAVE], &[]).is_ok() => {
+            systemctl(&["disable", "--no-reload", LEAVE], &[])
+        }
+        (false, _) => Ok(()),
+    }
+}
+
 /// Returns when the roles are ready. Returns false if the operator has to start them.
 pub async fn start(layout: &Layout, roles: &[Role]) -> anyhow::Result<bool> {
     if !are_installed(layout) {
@@ -47,11 +73,17 @@ pub async fn start(layout: &Layout, roles: &[Role]) -> anyhow::Result<bool> {
         let admin = layout.configured(*role)?.admin;
         while let Some(reason) = waits_for(admin).await.filter(|reason| !is_idle(reason)) {
             if Instant::now() > deadline {
-                return Err(failed(format!(
+                if reason == types::admin::FIRST_REPLICA {
+                    say!("note: the replicas of this host are still starting; `rhumb status` shows them");
+                    break;
+                }
+                let error = failed(format!(
                     "{} is not ready after {} s: {reason}",
                     name(*role),
                     READY_WITHIN.as_secs()
-                )));
+                ));
+                let runs = probe::get(admin, "/livez").await.is_ok();
+                return Err(if runs { TryLater(error).into() } else { error });
             }
             sleep(ASK_EVERY).await;
         }
@@ -88,5 +120,6 @@ fn systemctl(words: &[&str], roles: &[Role]) -> anyhow::Result<()> {
     Ok(())
 }
 
+const LEAVE: &str = "rhumb-leave";
 const READY_WITHIN: Duration = Duration::from_secs(60);
 const ASK_EVERY: Duration = Duration::from_millis(100);

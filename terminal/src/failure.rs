@@ -1,12 +1,18 @@
 //! How a command fails: the error and its causes on standard error, and an exit status.
 
-use crate::say;
+use crate::{say, stdout};
+use serde_json::json;
 use std::process::ExitCode;
 
 /// Wrong usage that clap cannot detect. Exits with 2, as clap does.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct WrongUsage(pub String);
+
+/// The same command may succeed later. Only for the commands that boot scripts run.
+#[derive(Debug, thiserror::Error)]
+#[error("{0:#}")]
+pub struct TryLater(pub anyhow::Error);
 
 /// Several problems, and what to do about them.
 #[derive(Debug, thiserror::Error)]
@@ -28,26 +34,35 @@ pub fn chain(error: &anyhow::Error) -> Vec<String> {
     error.chain().map(ToString::to_string).collect()
 }
 
-pub fn report(error: &anyhow::Error) -> ExitCode {
-    if let Some(Problems { problems, next }) = error.downcast_ref() {
-        for problem in problems {
-            say!("error: {problem}");
-        }
-        for step in next {
-            say!("  next: {step}");
-        }
-        return ExitCode::FAILURE;
+/// With `as_json`, standard output gets the error too, unless it has a result already.
+pub fn report(error: &anyhow::Error, may_pass: bool, as_json: bool) -> ExitCode {
+    let (problems, causes, next) = match (error.downcast_ref(), chain(error)) {
+        (Some(Problems { problems, next }), _) => (problems.clone(), Vec::new(), next.clone()),
+        (None, mut chain) => (chain.drain(..1).collect(), chain, Vec::new()),
+    };
+    for (label, lines) in [("error", &problems), ("  because", &causes), ("  next", &next)] {
+        lines.iter().for_each(|line| say!("{label}: {line}"));
     }
-    let mut chain = chain(error).into_iter();
-    say!("error: {}", chain.next().unwrap_or_default());
-    for cause in chain {
-        say!("  because: {cause}");
+    let code = match error.is::<WrongUsage>() {
+        _ if may_pass => TRY_LATER,
+        true => WRONG_USAGE,
+        false => 1,
+    };
+    if as_json {
+        print_json(&[vec![problems.join("; ")], causes].concat().join(": "), &next, code);
     }
-    match error.downcast_ref::<WrongUsage>() {
-        Some(_) => ExitCode::from(WRONG_USAGE),
-        None => ExitCode::FAILURE,
+    ExitCode::from(code)
+}
+
+pub fn print_json(message: &str, next: &[String], exit_code: u8) {
+    if !stdout::is_used() {
+        // Standard error has it in any case.
+        let _ =
+            stdout::print_json(&json!({"error": {"message": message, "next": next, "exit_code": exit_code}}));
     }
 }
 
+/// `EX_TEMPFAIL` of sysexits.h.
+const TRY_LATER: u8 = 75;
 /// As clap uses it.
-const WRONG_USAGE: u8 = 2;
+pub const WRONG_USAGE: u8 = 2;

@@ -160,7 +160,7 @@ fn resources_are_kept_and_mistakes_are_named() {
 
 fn mistakes_are_named(world: &World) {
     let cases: &[(&[&str], &str)] = &[
-        (&["tenant", "create", "default"], "tenant/default: already exists"),
+        (&["tenant", "create", "default", "--requests-per-minute", "7"], "tenant/default: already exists"),
         (&["tenant", "create", "t", "--regions", "mars"], "policy/t: regions[0]: region/mars does not exist"),
         (&["key", "create", "--tenant", "nobody"], "tenant: tenant/nobody does not exist"),
         (&["key", "revoke", "aaaaaaaaaaaaaaaa"], "key/aaaaaaaaaaaaaaaa: does not exist"),

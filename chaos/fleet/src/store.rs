@@ -25,7 +25,7 @@ impl Store {
                 store.put(Resource::Zone(Zone { region: name(region), name: name(zone) }));
             }
             for (number, zone) in (0..nodes).zip(ZONES.iter().cycle()) {
-                let agent = Agent { ingress: ([127, 0, 0, 1], 7443).into(), server_name: "node".to_owned() };
+                let agent = Agent::at(([127, 0, 0, 1], 7443).into(), "node".to_owned());
                 let (key, zone) = (name(&format!("{region}/n{number}")), name(zone));
                 store.put(Resource::Node(Box::new(Node { key, zone, kind: NodeKind::Agent(agent) })));
             }

@@ -149,10 +149,7 @@ impl<'p> World<'p> {
                 let key = NodeKey { region: planned.name.clone(), node };
                 let entry = routing::Node::new(
                     "a".parse().expect("a zone's name"),
-                    NodeKind::Agent(Agent {
-                        ingress: ([127, 0, 0, 1], 7443).into(),
-                        server_name: "node".to_owned(),
-                    }),
+                    NodeKind::Agent(Agent::at(([127, 0, 0, 1], 7443).into(), "node".to_owned())),
                 );
                 table.nodes.insert(key.clone(), entry);
                 nodes.push(Node::new(key, region, plan.node));

@@ -3,6 +3,7 @@
 
 use crate::addresses::{Tour, VoterAddress, random};
 use crate::dial::Dialer;
+use crate::own_address::Joined;
 use crate::voter_list::VoterList;
 use bytes::Bytes;
 use daemon::{package, recent_log};
@@ -14,15 +15,16 @@ use identity::tls::unix_ms;
 use proto::v1::processes_client::ProcessesClient;
 use proto::v1::{self, from_process, to_process};
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use time::OffsetDateTime;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
+use types::HostPort;
 
 /// What a role shows of itself.
 pub struct Process {
@@ -31,6 +33,8 @@ pub struct Process {
     data: PathBuf,
     complete: Box<dyn Fn(&mut v1::ProcessStatus) + Send + Sync>,
     run: u64,
+    joined: Option<Joined>,
+    edges: Option<watch::Sender<Vec<HostPort>>>,
 }
 
 type Page = BoxFuture<'static, (StatusCode, Bytes)>;
@@ -40,8 +44,8 @@ type TestServer = Box<dyn Fn(&v1::TestServerRequest) -> v1::ProcessAnswer + Send
 pub const ENGINE_LOGS: &str = "/engine-logs";
 
 impl Process {
-    /// `pages` are those of its admin port; `data` is its directory.
-    pub fn new<S, B>(pages: S, data: PathBuf) -> Self
+    /// `pages` are those of its admin port; `data` and `identity` are its directories.
+    pub fn new<S, B>(pages: S, data: PathBuf, identity: &Path) -> Self
     where
         S: Service<Request<Empty<Bytes>>, Response = Response<B>, Error = Infallible, Future: Send>,
         S: Clone + Send + Sync + 'static,
@@ -56,7 +60,13 @@ impl Process {
             })
         };
         let run = u64::from(random()) << 32 | u64::from(random());
-        Self { page: Box::new(page), test_server: None, data, complete: Box::new(|_| {}), run }
+        let (page, complete, joined) = (Box::new(page), Box::new(|_: &mut _| {}), Joined::read(identity));
+        Self { page, test_server: None, data, complete, run, joined, edges: None }
+    }
+
+    /// `edges` gets those to which an agent is to dial out.
+    pub fn with_edges(self, edges: watch::Sender<Vec<HostPort>>) -> Self {
+        Self { edges: Some(edges), ..self }
     }
 
     /// `complete` adds to each status what only this role has.
@@ -126,6 +136,14 @@ impl Process {
                 learn(dialer, &trust);
                 return None;
             }
+            Some(to_process::Message::Edges(told)) => {
+                let told = Vec::from_iter(told.addresses.iter().filter_map(|address| address.parse().ok()));
+                self.edges.as_ref()?.send_replace(told);
+                return None;
+            }
+            Some(to_process::Message::Recall(_)) => {
+                (StatusCode::OK, proto::json::text(dialer.identity().current().trusted().trust()).into())
+            }
             Some(to_process::Message::Page(page)) if !page.path.contains(ENGINE_LOGS) => {
                 self.get(&page.path).await
             }
@@ -184,6 +202,7 @@ impl Process {
             trusted: pins.into_iter().map(String::from).collect(),
             free_bytes: daemon::free_bytes(&self.data),
             upgrade: package::last_upgrade().map(|(id, outcome)| v1::Upgrade { id, outcome }),
+            own_address: self.joined.and_then(Joined::now).map(|address| address.to_string()),
             ..v1::ProcessStatus::default()
         };
         (self.complete)(&mut status);

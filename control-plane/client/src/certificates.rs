@@ -1,18 +1,20 @@
 //! Notices when connections to voters fail because of a certificate. The callers only see that a voter does not answer.
 
 use crate::addresses::VoterAddress;
-use identity::Identity;
-use identity::refusal::{Refusal, Warnings, utc};
+use identity::refusal::{REVOKED, Refusal, Warnings, utc};
+use identity::{Identity, Live, Role};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
+use tokio_util::sync::CancellationToken;
+use types::access::Trust;
 
 /// Why certificates keep this process from voters. All clones of a dialer share it.
 #[derive(Default)]
@@ -20,6 +22,7 @@ pub(crate) struct Refusals {
     /// By the voter's host name, until a connection succeeds.
     reasons: Mutex<BTreeMap<String, String>>,
     warnings: Warnings,
+    pub(crate) revoked: CancellationToken,
 }
 
 /// A connection to a voter. In TLS 1.3, a server verifies the client's certificate after the client's part of the
@@ -36,6 +39,7 @@ pub(crate) struct First {
     pub voter: VoterAddress,
     /// The identity that this process presented.
     pub own: Arc<Identity>,
+    pub live: Arc<Live>,
 }
 
 impl Refusals {
@@ -43,13 +47,29 @@ impl Refusals {
     pub(crate) fn reason(&self, voter: &VoterAddress) -> Option<String> {
         self.reasons.lock().get(&voter.server_name).cloned()
     }
+
+    pub(crate) fn are_any(&self) -> bool {
+        !self.reasons.lock().is_empty()
+    }
 }
 
 impl First {
     /// Records why the connection failed, and warns, if a certificate is the reason.
     pub(crate) fn failed(&self, error: &io::Error) {
         let Some(refusal) = Refusal::of(error) else { return };
-        let Self { refusals, voter, own } = self;
+        let Self { refusals, voter, own, live } = self;
+        // The voter has proven its name by then. An agent is not believed.
+        if refusal == Refusal::Ours(REVOKED)
+            && voter.server_name.split('.').nth(1) == Some(Role::ControlPlane.as_str())
+        {
+            let mut trust = Trust::default();
+            trust.revoke(own.name().holder(), own.subject().enrolled + Duration::from_millis(1));
+            // It names no authority, which is all that could be malformed.
+            let _ = live.learn(&trust);
+            if voter.server_name != own.name().host_name() {
+                refusals.revoked.cancel();
+            }
+        }
         let (name, valid_until) = (voter.server_name.as_str(), utc(own.not_after()));
         let reason = match &refusal {
             Refusal::Theirs(fault) => format!("the certificate of {name} {fault}"),

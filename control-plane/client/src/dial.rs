@@ -6,10 +6,11 @@ use crate::warm::WarmChannel;
 use futures_util::future::{join_all, select_ok};
 use hyper_util::rt::TokioIo;
 use identity::Live;
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
@@ -24,19 +25,42 @@ use types::{DialMap, HostPort};
 pub struct Dialer {
     identity: Arc<Live>,
     config: Arc<ClientConfig>,
-    dial_map: DialMap,
+    configured: DialMap,
+    /// With what was learned since.
+    dial_map: Arc<Mutex<DialMap>>,
     refusals: Arc<Refusals>,
 }
 
 impl Dialer {
     pub fn new(identity: Arc<Live>) -> Self {
         let config = identity.client_config();
-        Self { config, identity, dial_map: DialMap::default(), refusals: Arc::default() }
+        Self {
+            config,
+            identity,
+            configured: DialMap::default(),
+            dial_map: Arc::default(),
+            refusals: Arc::default(),
+        }
     }
 
     /// Connects to some voters at other addresses than the configured ones.
     pub fn through(self, dial_map: DialMap) -> Self {
-        Self { dial_map, ..self }
+        Self { configured: dial_map.clone(), dial_map: Arc::new(Mutex::new(dial_map)), ..self }
+    }
+
+    /// Maps the public addresses of hosts in this region to their private ones, for all clones.
+    pub fn set_nearby(&self, entries: impl IntoIterator<Item = (IpAddr, IpAddr)>) {
+        *self.dial_map.lock() = self.configured.or(entries);
+    }
+
+    /// Whether certificates keep this process from a voter.
+    pub fn is_rejected(&self) -> bool {
+        self.refusals.are_any()
+    }
+
+    /// Waits until another host's voter says that the certificate of this process was revoked.
+    pub async fn until_revoked(&self) {
+        self.refusals.revoked.cancelled().await;
     }
 
     pub fn identity(&self) -> &Arc<Live> {
@@ -90,7 +114,8 @@ impl Dialer {
 
     /// Whether a voter refuses connections at all of these places; None if one of them did not respond.
     pub(crate) async fn is_refused(&self, places: &[&VoterAddress]) -> Option<bool> {
-        let found = join_all(places.iter().map(|place| look_up(&place.address, &self.dial_map)));
+        let dial_map = self.dial_map.lock().clone();
+        let found = join_all(places.iter().map(|place| look_up(&place.address, &dial_map)));
         let found = timeout(REFUSED_WITHIN, found).await.ok()?;
         let found = found.into_iter().collect::<io::Result<Vec<_>>>().ok()?.concat();
         let answers = join_all(found.into_iter().map(is_refused_at)).await;
@@ -100,14 +125,19 @@ impl Dialer {
         }
     }
 
+    /// Whether the holder of a certificate for this name is there. It need not be a voter.
+    pub async fn finds(&self, holder: &VoterAddress) -> bool {
+        self.connect(holder).await.is_ok()
+    }
+
     pub(crate) async fn connect(&self, voter: &VoterAddress) -> io::Result<Connection> {
         // The certificate must carry the voter's own name, whatever address is used.
         let name = ServerName::try_from(voter.server_name.clone())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let tcp = self.open(&voter.address).await?;
         tcp.set_nodelay(true)?;
-        let own = self.identity.current();
-        let first = First { refusals: self.refusals.clone(), voter: voter.clone(), own };
+        let (own, live) = (self.identity.current(), self.identity.clone());
+        let first = First { refusals: self.refusals.clone(), voter: voter.clone(), own, live };
         let handshake = TlsConnector::from(self.config.clone()).connect(name, tcp);
         match timeout(HANDSHAKE_MAX, handshake).await {
             Ok(Ok(stream)) => Ok(Connection::new(stream, first)),
@@ -120,11 +150,12 @@ impl Dialer {
     }
 
     pub async fn open(&self, address: &HostPort) -> io::Result<TcpStream> {
-        open(address, &self.dial_map).await
+        let dial_map = self.dial_map.lock().clone();
+        open(address, &dial_map).await
     }
 }
 
-pub(crate) async fn open(address: &HostPort, dial_map: &DialMap) -> io::Result<TcpStream> {
+pub async fn open(address: &HostPort, dial_map: &DialMap) -> io::Result<TcpStream> {
     let opening = async {
         let found = look_up(address, dial_map).await?;
         if found.is_empty() {

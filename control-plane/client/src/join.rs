@@ -39,12 +39,22 @@ pub enum JoinError {
     Unavailable(String),
 }
 
+impl JoinError {
+    /// Whether the same question may succeed later, for example because the voter has not booted yet.
+    pub fn may_pass(&self) -> bool {
+        matches!(self, Self::Unreachable(..) | Self::NoVoter(..) | Self::Unavailable(_))
+    }
+}
+
+pub async fn ask_once(voter: &HostPort, pin: Digest, question: &Question) -> Result<Answered, JoinError> {
+    exchange(voter, open(voter, &DialMap::default()).await, vec![pin], None, question).await
+}
+
 /// Asks again while the control plane cannot answer, for example during an election.
 pub async fn ask(voter: &HostPort, pin: Digest, question: &Question) -> Result<Answered, JoinError> {
     let deadline = Instant::now() + RETRY_FOR;
     loop {
-        let tcp = open(voter, &DialMap::default()).await;
-        match exchange(voter, tcp, vec![pin], None, question).await {
+        match ask_once(voter, pin, question).await {
             Err(JoinError::Unavailable(_)) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
             answered => return answered,
         }

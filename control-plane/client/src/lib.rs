@@ -16,7 +16,7 @@
 //! - [`responses`]: responses that tenants keep for their next turn
 //! - [`operator`]: reads and writes for operators
 //! - `versions`: requests that are safe with voters of an older release
-//! - [`attend`]: lets operators reach a process through a voter
+//! - [`attend`]: lets operators reach a process through a voter; [`own_address`]: tells it where the host is now
 //! - [`join`]: gets the first certificate; [`renew`]: renews it
 
 pub mod addresses;
@@ -29,6 +29,7 @@ pub mod join;
 pub mod last_good;
 mod load;
 pub mod operator;
+pub mod own_address;
 pub mod quota;
 pub mod renew;
 mod resources;

@@ -76,6 +76,10 @@ async fn keep(signer: &Signer, live: &Live, dir: &Path) {
         if !is_saved || is_new && *current.trusted().trust() != Trust::default() {
             is_saved = save(&current, dir).await;
         }
+        if current.is_revoked() && is_saved {
+            tracing::error!(host = %current.name().host(), "the certificate was revoked; `rhumb invite --host` gives new ones");
+            return std::future::pending().await;
+        }
         let stage = stage(&current, OffsetDateTime::now_utc(), jitter);
         if let (Stage::Young(left), false) = (stage, current.is_superseded()) {
             // The wall clock may jump and the host may sleep; one long wait would notice neither.
@@ -100,7 +104,7 @@ async fn keep(signer: &Signer, live: &Live, dir: &Path) {
             Err(error) => {
                 let wait = wait(failures, life(&current), random());
                 // An operator waits for the host, or for the change of the authority.
-                let is_awaited = stage == Stage::Over || current.is_superseded();
+                let is_awaited = stage == Stage::Over || current.is_superseded() || is_early(&current);
                 if !is_awaited || failures % AWAITED_LOGGED_EVERY == 0 {
                     tracing::info!(error = chain(&error), "certificate renewal failed; retrying");
                 }
@@ -118,7 +122,9 @@ async fn keep(signer: &Signer, live: &Live, dir: &Path) {
 async fn renew(signer: &Signer, current: &Identity) -> Result<Identity, RenewError> {
     let renewal = Renewal::begin()?;
     match signer {
-        Signer::Voters { dialer, voters } if current.not_after() <= OffsetDateTime::now_utc() => {
+        Signer::Voters { dialer, voters }
+            if current.not_after() <= OffsetDateTime::now_utc() || is_early(current) =>
+        {
             come_back(dialer, &voters.now(), &renewal, current).await
         }
         Signer::Voters { dialer, voters } => ask(dialer, &voters.now(), &renewal, current).await,
@@ -136,6 +142,9 @@ pub async fn renew_by_use(dialer: &Dialer, voters: &[VoterAddress]) -> Option<Id
     let (current, now) = (dialer.identity().current(), OffsetDateTime::now_utc());
     let is_young = matches!(stage(&current, now, 0), Stage::Young(_))
         && now - current.not_before() < time::Duration::DAY;
+    if is_early(&current) {
+        return come_back(dialer, voters, &Renewal::begin().ok()?, &current).await.ok();
+    }
     if !current.is_superseded() && (is_young || current.not_after() - now > identity::OPERATOR_LIFE) {
         return None;
     }
@@ -143,7 +152,12 @@ pub async fn renew_by_use(dialer: &Dialer, voters: &[VoterAddress]) -> Option<Id
     (current.is_superseded() || renewed.not_after() > current.not_after()).then_some(renewed)
 }
 
-/// Renews a certificate that has expired.
+/// Whether it was signed while a clock was ahead, or this host's is behind.
+fn is_early(current: &Identity) -> bool {
+    OffsetDateTime::now_utc() < current.not_before()
+}
+
+/// Renews a certificate that has expired, or is not valid yet.
 async fn come_back(
     dialer: &Dialer,
     voters: &[VoterAddress],
@@ -223,8 +237,7 @@ fn report(stage: Stage, current: &Identity) {
 }
 
 fn stage(of: &Identity, now: OffsetDateTime, random: u32) -> Stage {
-    let age = Duration::try_from(now - of.not_before()).unwrap_or_default();
-    stage_at(age, life(of), random)
+    Duration::try_from(now - of.not_before()).map_or(Stage::Due, |age| stage_at(age, life(of), random))
 }
 
 /// Renews on day 2 of 7, a tenth earlier or later, so that processes that were set up together do not renew together.

@@ -85,7 +85,7 @@ impl VoterList {
         let mut tour = Tour::new(self.known().into());
         while let Some(voter) = tour.voter() {
             match ask(dialer, &voter).await {
-                Ok(named) => return self.take_over(named).await,
+                Ok(reply) => return self.take_over(voters_of(&reply)).await,
                 // The first release does not tell.
                 Err(status) if status.code() == Code::Unimplemented => return,
                 Err(status) => {
@@ -128,11 +128,11 @@ impl VoterList {
     }
 }
 
-pub(crate) async fn ask(dialer: &Dialer, voter: &VoterAddress) -> Result<Vec<VoterAddress>, Status> {
+pub(crate) async fn ask(dialer: &Dialer, voter: &VoterAddress) -> Result<v1::VotersReply, Status> {
     let mut client = ClusterClient::new(dialer.channel(voter));
     let asked = timeout(ANSWERED_WITHIN, client.voters(v1::VotersRequest {})).await;
     let reply = asked.map_err(|_| Status::deadline_exceeded("the voter did not respond in time"))??;
-    Ok(voters_of(reply.get_ref()))
+    Ok(reply.into_inner())
 }
 
 /// The voters that one of them names. Learners are left out, because they grant no credit for limits.

@@ -1,6 +1,6 @@
 //! Tokens for the admin API. The secret is generated here; the control plane only gets its hash.
 
-use crate::key::random;
+use crate::seed::Seed;
 use crate::{Cluster, Result};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use types::UnixMs;
 use types::access::{ApiToken, Bearer, Digest, Holder, Order, Permissions, Record, Secret, TokenName};
 
-/// A token that is not stored yet. An approval is for exactly this one, so repeat [`Self::create`], not [`Self::new`].
+/// A token that is not stored yet.
 pub struct NewToken {
     pub bearer: Bearer,
     order: Order,
@@ -28,10 +28,11 @@ pub struct Row {
 }
 
 impl NewToken {
-    pub fn new(name: TokenName, permissions: Permissions, lifetime: Duration) -> Result<Self> {
-        let bearer = Bearer { name: name.clone(), secret: Secret(random()?) };
-        let (digest, salt, seconds) = (bearer.secret.digest(), Digest(random()?), lifetime.as_secs());
-        Ok(Self { bearer, order: Order::CreateApiToken { name, digest, salt, permissions, seconds } })
+    pub fn new(name: TokenName, permissions: Permissions, lifetime: Duration, seed: &Seed) -> Self {
+        let bearer = Bearer { name: name.clone(), secret: Secret(seed.bytes("secret")) };
+        let (digest, salt, seconds) =
+            (bearer.secret.digest(), Digest(seed.bytes("salt")), lifetime.as_secs());
+        Self { bearer, order: Order::CreateApiToken { name, digest, salt, permissions, seconds } }
     }
 
     pub async fn create(&self, cluster: &Cluster) -> Result<()> {

@@ -26,6 +26,12 @@ pub async fn read(cluster: &Cluster, after: u64, last: u64) -> crate::Result<Vec
     call(cluster.operator().audit(after, last)).await
 }
 
+/// The latest entry that has this among its changes. It tells a removal that is repeated from a name that is mistyped.
+pub async fn find(cluster: &Cluster, is_meant: impl Fn(&str) -> bool) -> Option<AuditEntry> {
+    let entries = read(cluster, 0, 0).await.ok()?;
+    entries.into_iter().rfind(|entry| entry.what.split([';', ',']).map(str::trim).any(&is_meant))
+}
+
 /// Checks an earlier export and the cluster's log, and joins them to one chain.
 pub fn verify(mut export: Vec<AuditEntry>, log: Vec<AuditEntry>) -> Result<Vec<AuditEntry>, NotIntact> {
     AuditEntry::verify(&export).map_err(NotIntact::Export)?;

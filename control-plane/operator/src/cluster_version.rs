@@ -3,6 +3,7 @@
 use crate::Result;
 use crate::cluster::{Cluster, call};
 use serde::Serialize;
+use types::ClusterVersion;
 
 #[derive(Debug, Serialize)]
 pub struct Raised {
@@ -17,6 +18,11 @@ pub struct Restored {
     /// Earlier incarnations of the cluster, oldest first.
     pub continues: Vec<u64>,
     pub revision: u64,
+}
+
+/// False also if no voter responds.
+pub async fn is_at_least(cluster: &Cluster, version: ClusterVersion) -> bool {
+    cluster.operator().status().await.iter().flatten().any(|status| status.version >= version.number())
 }
 
 /// Makes the cluster use the newest version that all voters support.

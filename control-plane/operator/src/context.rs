@@ -49,7 +49,17 @@ pub fn open(path: &Path) -> Result<Cluster, Error> {
 
 /// The same, after renewing the certificate and the list of voters if they are due.
 pub async fn connect(path: &Path) -> Result<Cluster, Error> {
-    let cluster = open(path)?;
+    let cluster = match open(path) {
+        Err(early @ Error::Certificate { fault: Fault::NotYetValid(_), .. }) => {
+            // It may have been signed while a clock was ahead.
+            let File { identity, control_plane } = read(path)?;
+            let Ok(identity) = Identity::load(&identity) else { return Err(early) };
+            let operator = Operator::new(Dialer::new(Live::new(identity)), control_plane);
+            let _ = tokio::time::timeout(2 * UPKEEP_TIMEOUT, keep_current(path, &operator)).await;
+            open(path)?
+        }
+        opened => opened?,
+    };
     let _ = tokio::time::timeout(UPKEEP_TIMEOUT, keep_current(path, cluster.operator())).await;
     Ok(cluster)
 }

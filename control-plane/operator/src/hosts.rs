@@ -1,10 +1,11 @@
 //! The hosts of a cluster, and what runs on them.
 
 use crate::Cluster;
-use client::operator::processes::{Process, ProcessStatus};
+use client::operator::processes::{Attendance, Process, ProcessStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 use types::access::{Record, Role};
 use types::admin::NO_REPLICAS;
@@ -20,6 +21,14 @@ pub struct Hosts(pub Vec<Row>);
 pub struct Row {
     pub name: NodeKey,
     pub address: String,
+    /// Where other regions reach it, if not at `address`.
+    pub public_address: Option<IpAddr>,
+    /// The id of its token, if that is for a group or reusable.
+    pub token: Option<String>,
+    /// It is removed after this much silence; null if it stays.
+    pub expires_after_seconds: Option<u64>,
+    /// Null if no voter has heard it since that voter started.
+    pub last_contact_unix_ms: Option<UnixMs>,
     /// Its roles that do not run, or reach no voter.
     pub missing: BTreeSet<Role>,
     pub processes: Vec<Running>,
@@ -46,31 +55,45 @@ pub struct Running {
     /// Of the certificate that clients see; null for all but edges with HTTPS.
     pub public_certificate_end_unix_ms: Option<UnixMs>,
     pub public_port: Option<u32>,
+    /// More than one while the CA is being rotated.
+    pub trusted_authorities: usize,
 }
 
 impl Hosts {
     /// As much as can be learnt, also without a leader and from older releases.
-    pub async fn ask(cluster: &Cluster) -> Self {
+    pub async fn ask(cluster: &Cluster) -> (Self, Vec<Process>) {
         let records = tokio::time::timeout(RECORDS_TIMEOUT, cluster.access());
-        let (records, processes) = tokio::join!(records, cluster.operator().processes());
-        Self::of(&records.ok().and_then(Result::ok).unwrap_or_default(), &processes)
+        let (records, mut attendance) = tokio::join!(records, cluster.operator().attendance());
+        // A status is up to two seconds old, which would make a fault of each process that has just started.
+        let recheck = async |process: &mut Process| {
+            let page = tokio::time::timeout(RECORDS_TIMEOUT, process.page("/readyz")).await;
+            if matches!(page, Ok(Ok(page)) if page.status == 200) {
+                process.status.waits_for.clear();
+            }
+        };
+        let waits = |it: &&mut Process| !["", NO_REPLICAS].contains(&it.status.waits_for.as_str());
+        futures_util::future::join_all(attendance.processes.iter_mut().filter(waits).map(recheck)).await;
+        (Self::of(&records.ok().and_then(Result::ok).unwrap_or_default(), &attendance), attendance.processes)
     }
 
-    pub fn of(records: &[Record], processes: &[Process]) -> Self {
+    pub fn of(records: &[Record], Attendance { processes, departures }: &Attendance) -> Self {
         let mut rows: BTreeMap<&NodeKey, Row> = BTreeMap::new();
-        let row = |name: &NodeKey, address: &str, missing| Row {
-            name: name.clone(),
-            address: address.to_owned(),
-            missing,
-            processes: Vec::new(),
-        };
         for record in records {
-            if let Record::Host(host) = record {
-                rows.insert(&host.name, row(&host.name, &host.address, host.roles.clone()));
-            }
+            let Record::Host(host) = record else { continue };
+            let row = Row {
+                public_address: host.public_address,
+                token: host.token.map(|token| token.short()),
+                expires_after_seconds: host.silent_seconds,
+                last_contact_unix_ms: departures.get(&host.name).copied(),
+                missing: host.roles.clone(),
+                ..Row::new(host.name.clone(), host.address.clone())
+            };
+            rows.insert(&host.name, row);
         }
         for Process { role, host, status, .. } in processes {
-            let row = rows.entry(host).or_insert_with(|| row(host, &status.address, BTreeSet::new()));
+            let row = rows.entry(host).or_insert_with(|| Row::new(host.clone(), status.address.clone()));
+            let heard = UnixMs(status.unix_ms.saturating_add_signed(status.clock_ahead_ms.saturating_neg()));
+            row.last_contact_unix_ms = row.last_contact_unix_ms.max(Some(heard));
             row.missing.remove(role);
             row.processes.push(Running::of(*role, status));
         }
@@ -83,6 +106,28 @@ impl Hosts {
 
     pub fn authority_ends(&self) -> Option<UnixMs> {
         self.processes().map(|(_, process)| process.authority_end_unix_ms).min()
+    }
+}
+
+impl Row {
+    pub fn new(name: NodeKey, address: String) -> Self {
+        let (public_address, token, expires_after_seconds, last_contact_unix_ms, missing, processes) =
+            Default::default();
+        Self {
+            name,
+            address,
+            public_address,
+            token,
+            expires_after_seconds,
+            last_contact_unix_ms,
+            missing,
+            processes,
+        }
+    }
+
+    /// Instances of a group come and go, which is no fault.
+    pub fn has_vanished(&self) -> bool {
+        self.expires_after_seconds.is_some() && self.processes.is_empty()
     }
 }
 
@@ -99,6 +144,7 @@ impl Running {
             authority_end_unix_ms: UnixMs(status.authority_end_unix_ms),
             public_certificate_end_unix_ms: status.public_certificate_end_unix_ms.map(UnixMs),
             public_port: status.public_port,
+            trusted_authorities: status.trusted.len(),
         }
     }
 }

@@ -1,25 +1,31 @@
 //! Tokens with which hosts and operators get their certificates.
 
 use crate::error::{Error, Failure, Result, Unknown};
-use crate::key::random;
 use crate::member::{self, Member};
 use crate::resources::find;
+use crate::seed::Seed;
 use crate::{Cluster, access, moment};
 use identity::Role;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use types::access::join::port;
-use types::access::{Grant, Invitation, Level, Order, Record, Secret, Token};
+use types::access::{Digest, Grant, Invitation, Level, Order, Record, Secret, Standing, Token};
 use types::intent::{Node, ResourceId};
 use types::{NodeKey, NodeName, UnixMs, ZoneName};
 
 /// A token and what it is good for. It is valid once it is registered.
 pub struct NewInvitation {
     pub token: Token,
+    pub terms: Terms,
+}
+
+#[derive(Debug, Clone)]
+pub struct Terms {
     pub grant: Grant,
     pub lasts: Duration,
     pub uses: u32,
+    pub standing: Option<Standing>,
 }
 
 #[derive(Debug, Serialize)]
@@ -33,28 +39,33 @@ pub struct Invited {
     pub expires_unix_ms: UnixMs,
 }
 
+impl Terms {
+    pub fn once(grant: Grant, lasts: Duration) -> Self {
+        Self { grant, lasts, uses: 1, standing: None }
+    }
+}
+
 impl NewInvitation {
-    pub fn generate(cluster: &Cluster, grant: Grant, lasts: Duration, uses: u32) -> Result<Self> {
-        let pin = cluster.operator().dialer().identity().current().trusted().pins().first().copied();
-        let pin = pin.ok_or_else(|| Failure::Other("the CA certificate is malformed".to_owned()))?;
-        Ok(Self { token: Token { secret: Secret(random()?), pin }, grant, lasts, uses })
+    pub fn new(pin: Digest, terms: Terms, seed: &Seed) -> Self {
+        Self { token: Token { secret: Secret(seed.bytes("secret")), pin }, terms }
     }
 
     /// The order that makes it valid.
     pub fn order(&self) -> Order {
-        let Self { token, grant, lasts, uses } = self;
+        let Self { token, terms: Terms { grant, lasts, uses, standing } } = self;
         Order::Invite {
             digest: token.secret.digest(),
             grant: grant.clone(),
             seconds: lasts.as_secs(),
             uses: *uses,
+            standing: *standing,
         }
     }
 
     pub async fn register(&self, cluster: &Cluster) -> Result<Invited> {
         let members = member::list(cluster).await?.all;
         let is_replaced = |member: &Member| {
-            let Grant::Host { region, name: Some(node), .. } = self.grant.clone() else { return false };
+            let Grant::Host { region, name: Some(node), .. } = self.terms.grant.clone() else { return false };
             member.is_on(&NodeKey { region, node })
         };
         let responding =
@@ -68,9 +79,15 @@ impl NewInvitation {
             id: self.token.secret.digest().short(),
             token: self.token.reveal(),
             voter: voter.trim_matches(['[', ']']).to_owned(),
-            expires_unix_ms: moment::from_now(self.lasts),
+            expires_unix_ms: moment::from_now(self.terms.lasts),
         })
     }
+}
+
+/// Of the CA that signs.
+pub fn pin(cluster: &Cluster) -> Result<Digest> {
+    let pin = cluster.operator().dialer().identity().current().trusted().pins().first().copied();
+    Ok(pin.ok_or_else(|| Failure::Other("the CA certificate is malformed".to_owned()))?)
 }
 
 /// In the order in which they expire.

@@ -4,6 +4,7 @@ use crate::error::{Failure, Result};
 use crate::limits::LimitsChange;
 use crate::patch::{Patch, given};
 use crate::resources::{Resources, all, check_revision, require};
+use crate::seed::Seed;
 use crate::{Cluster, Plan};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -102,6 +103,10 @@ impl Row {
 /// A new random key.
 pub fn generate() -> Result<ApiKey> {
     Ok(ApiKey::from_random(random()?, random()?))
+}
+
+pub fn from_seed(seed: &Seed) -> ApiKey {
+    ApiKey::from_random(seed.bytes("id"), seed.bytes("secret"))
 }
 
 pub async fn get(cluster: &Cluster, id: KeyId) -> Result<Row> {

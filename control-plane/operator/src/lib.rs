@@ -42,6 +42,7 @@ pub mod price;
 pub mod region;
 pub mod resources;
 pub mod rollout;
+pub mod seed;
 pub mod split;
 pub mod status;
 pub mod tenant;

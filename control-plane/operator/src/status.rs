@@ -1,8 +1,9 @@
 //! The status of a cluster. [`read`] gathers facts from the voters, `verdict` derives health from them, `planned` adds
-//! the planner's replicas, and `findings` says what to do.
+//! the planner's replicas, `reach` what edges see, and `findings` says what to do.
 
 mod findings;
 mod planned;
+mod reach;
 mod verdict;
 mod versions;
 
@@ -148,9 +149,9 @@ pub enum State {
     Drained,
     /// No replicas should run there.
     Idle,
-    /// Some replicas are not ready, or some nodes are down.
+    /// Some replicas are not ready, some edges do not reach it, or some nodes are down.
     Degraded,
-    /// The agent has not reported for 5 s, or the server is unreachable.
+    /// The agent has not reported for 5 s, or no edge reaches the node.
     Down,
     /// No voter has a report about it.
     Unknown,
@@ -173,8 +174,12 @@ pub async fn read(cluster: &Cluster) -> Status {
         // The call for hosts retries for seconds, which is pointless if no voter responds.
         if facts.voters.iter().any(|(_, reply)| reply.is_ok()) { Ok(facts) } else { Err(facts) }
     };
-    let facts = match tokio::try_join!(facts, async { Ok(Hosts::ask(cluster).await) }) {
-        Ok((facts, hosts)) => Facts { hosts, ..facts },
+    let hosts = async {
+        let (hosts, processes) = Hosts::ask(cluster).await;
+        Ok((hosts, reach::ask(&processes).await))
+    };
+    let facts = match tokio::try_join!(facts, hosts) {
+        Ok((facts, (hosts, views))) => Facts { hosts, views, ..facts },
         Err(facts) => facts,
     };
     Status::new(facts, moment::now())

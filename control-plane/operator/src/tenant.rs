@@ -116,6 +116,14 @@ impl NewTenant {
         self.settings.apply_to(Tenant::named(self.name.clone()), policy)
     }
 
+    /// Whether it exists already, with exactly these settings.
+    pub async fn exists(&self, cluster: &Cluster) -> Result<bool> {
+        match read_one(cluster, &self.name).await {
+            Err(Error::NotFound(_)) => Ok(false),
+            known => Ok(Plan::put(&known?, self.resources()).is_empty()),
+        }
+    }
+
     /// The write fails if the tenant exists. It may have existed before.
     pub fn plan(&self) -> Plan {
         Plan::put(&Resources::new(), self.resources()).allowing_removed()

@@ -134,6 +134,11 @@ impl AddressBook {
     }
 }
 
+/// Where the voter with this data directory has last known the members to be.
+pub fn known_addresses(data: &Path) -> impl Iterator<Item = HostPort> + use<> {
+    read(&data.join(NAME)).into_values().map(|announced| announced.address)
+}
+
 /// `None` if it is malformed.
 pub(crate) fn from_wire(wire: &v1::MemberAddress) -> Option<(u64, Announced)> {
     let address: HostPort = wire.address.parse().ok().filter(HostPort::is_dialable)?;

@@ -64,6 +64,7 @@ mod tables;
 mod voter_file;
 mod wire;
 
+pub use addresses::known_addresses;
 pub use backup::{AuthorityPem, Backup, BackupHead, BadBackup, write_backup};
 pub use change::NotChanged;
 pub use damage::Damage;

@@ -1,6 +1,6 @@
 //! Makes the data directories of a cluster from a backup.
 //!
-//! The cluster keeps its name, version and content. Everything that must not be confused with the old cluster is new:
+//! The cluster keeps its name, version and content, except for its tokens. Everything that must not be confused with the old cluster is new:
 //!
 //! - the incarnation, by which subscribers notice the restore
 //! - the ids of the voters, so that old voters which return are refused
@@ -132,7 +132,9 @@ impl Group {
                 let (file, unfinished) = snapshots.begin().map_err(failed)?;
                 let mut writer = Writer::begin(BufWriter::new(file), &head).map_err(failed)?;
                 while let Some(record) = reader.next_stored::<S>().map_err(BadBackup::from)? {
-                    writer.add(record).map_err(failed)?;
+                    if !is_void(&record) {
+                        writer.add(record).map_err(failed)?;
+                    }
                 }
                 let file = writer.finish().map_err(failed)?;
                 let kept = snapshots.finish(file, unfinished, &head).map_err(failed)?;
@@ -146,6 +148,14 @@ impl Group {
         }
         Ok(Self { last, version })
     }
+}
+
+/// Nothing tells which tokens and approvals were withdrawn after the backup.
+fn is_void(record: &v1::snapshot_record::Record) -> bool {
+    use types::access::Record::{ApiToken, ApprovalRequest, Invitation, Readmission};
+    let v1::snapshot_record::Record::Access(json) = record else { return false };
+    let record = proto::json::parse("access", json);
+    matches!(record, Ok(Invitation(_) | ApiToken(_) | ApprovalRequest(_) | Readmission { .. }))
 }
 
 /// Gives the snapshot of one voter to another. Snapshots are never changed, so both may use the same data on disk.

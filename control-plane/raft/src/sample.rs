@@ -12,7 +12,7 @@ use std::path::Path;
 use types::UnixMs;
 use types::intent::{Change, ClientId, Expect, Incarnation, Operation, Resource, Revision, Write};
 
-/// One resource of each kind that operators write, in an order in which they can be created.
+/// One resource of each kind of the first release, in an order in which they can be created.
 pub(crate) fn resources() -> Vec<Resource> {
     use types::intent::*;
     let region = || "us-east".parse().unwrap();
@@ -24,10 +24,10 @@ pub(crate) fn resources() -> Vec<Resource> {
         Resource::Node(Box::new(Node {
             key: node.clone(),
             zone: "a".parse().unwrap(),
-            kind: NodeKind::Agent(Agent {
-                ingress: "10.0.0.1:8100".parse().unwrap(),
-                server_name: "n1.region-agent.us-east.rhumb.internal".to_owned(),
-            }),
+            kind: NodeKind::Agent(Agent::at(
+                "10.0.0.1:8100".parse().unwrap(),
+                "n1.region-agent.us-east.rhumb.internal".to_owned(),
+            )),
         })),
         Resource::Policy(Policy {
             regions: Some(vec![region()]),
@@ -83,7 +83,8 @@ pub(crate) fn resources() -> Vec<Resource> {
             until_unix_ms: Some(UnixMs(1_800_000_000_000)),
         }),
     ];
-    assert_eq!(all.iter().map(Resource::kind).collect::<Vec<_>>(), Vec::from_iter(Kind::of_operators()));
+    let first = Kind::ALL.into_iter().filter(|kind| kind.since() == types::ClusterVersion::FIRST);
+    assert_eq!(all.iter().map(Resource::kind).collect::<Vec<_>>(), Vec::from_iter(first));
     all
 }
 

@@ -84,6 +84,11 @@ impl Access {
         Some(found)
     }
 
+    pub fn hosts(&self) -> impl Iterator<Item = &Host> {
+        let from_first = self.records.range("host/".to_owned()..).map(|(_, record)| record);
+        from_first.map_while(|record| if let Record::Host(host) = record { Some(host) } else { None })
+    }
+
     pub fn operator(&self, name: &NodeName) -> Option<&Operator> {
         let Record::Operator(found) = self.records.get(&format!("operator/{name}"))? else { return None };
         Some(found)

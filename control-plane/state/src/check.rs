@@ -231,6 +231,10 @@ fn agent_fields(faults: &mut Faults, subject: &str, node: &Agent) {
     if node.ingress.ip().is_unspecified() {
         faults.add(subject, "ingress", Reason::Malformed { text: "is not the address of a host".to_owned() });
     }
+    if node.public_ingress.is_some_and(|it| it.port() == 0 || it.ip().is_unspecified()) {
+        let text = "must be the address of a host, with a port".to_owned();
+        faults.add(subject, "public_ingress", Reason::Malformed { text });
+    }
     // Without a name, the certificate of the agent could not be verified.
     if node.server_name.is_empty() {
         faults.add(subject, "server_name", Reason::Missing);

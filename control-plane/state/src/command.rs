@@ -11,6 +11,7 @@ pub struct Stamped {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "nearly all commands are writes")]
 pub enum Command {
     /// The first command of a cluster. If there is another one, it has no effect.
     Found {

@@ -180,6 +180,7 @@ fn malformed() -> Vec<Invalid> {
         ingress: text("127.0.0.1:7443"),
         server_name: text("n1.x"),
         openai: None,
+        ..Default::default()
     };
     let server = v1::OpenAiServer {
         base_url: text("http://vllm:8000/v1"),

@@ -20,7 +20,7 @@ fn table(regions: usize, nodes: usize) -> RoutingTable {
         for node in 0..nodes {
             let key = NodeKey { region: name.clone(), node: format!("node-{node}").parse().unwrap() };
             let ingress = ([127, 0, 0, 1], 7443).into();
-            let kind = NodeKind::Agent(Agent { ingress, server_name: "n".to_owned() });
+            let kind = NodeKind::Agent(Agent::at(ingress, "n".to_owned()));
             table.nodes.insert(key, Node::new("a".parse().unwrap(), kind));
         }
     }

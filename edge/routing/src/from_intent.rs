@@ -31,7 +31,7 @@ pub fn build<'a>(
     here: &RegionName,
 ) -> Result<RoutingTable, Vec<String>> {
     let mut builder = Builder::default();
-    snapshot.for_each(|stored| builder.add(stored));
+    snapshot.for_each(|stored| builder.add(stored, here));
     let (table, mut problems) = builder.finish();
     problems.extend(table.problems(here).iter().map(ToString::to_string));
     if problems.is_empty() { Ok(table) } else { Err(problems) }
@@ -52,14 +52,18 @@ struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    fn add(&mut self, stored: &'a Stored) {
+    fn add(&mut self, stored: &'a Stored, here: &RegionName) {
         match &stored.resource {
             Resource::Region(region) => {
                 let row = Region { place: region.place(), drained: false };
                 self.table.regions.insert(region.name.clone(), row);
             }
             Resource::Node(node) => {
-                let row = Node::new(node.zone.clone(), node.kind.clone());
+                let mut row = Node::new(node.zone.clone(), node.kind.clone());
+                if let NodeKind::Agent(agent) = &mut row.kind {
+                    agent.ingress =
+                        agent.public_ingress.filter(|_| node.key.region != *here).unwrap_or(agent.ingress);
+                }
                 self.table.nodes.insert(node.key.clone(), row);
                 self.hosted.extend(node.host().map(|host| (node.key.clone(), host)));
             }
@@ -233,10 +237,10 @@ mod tests {
         Resource::Node(Box::new(intent::Node {
             key: key.parse().unwrap(),
             zone: "a".parse().unwrap(),
-            kind: NodeKind::Agent(intent::Agent {
-                ingress: ([127, 0, 0, 1], 7443).into(),
-                server_name: "n1.region-agent.us-east.rhumb.internal".to_owned(),
-            }),
+            kind: NodeKind::Agent(intent::Agent::at(
+                ([127, 0, 0, 1], 7443).into(),
+                "n1.region-agent.us-east.rhumb.internal".to_owned(),
+            )),
         }))
     }
 

@@ -69,10 +69,7 @@ mod tests {
             table.regions.insert(region.clone(), Region { place, drained: false });
             let node = Node::new(
                 "a".parse().unwrap(),
-                NodeKind::Agent(Agent {
-                    ingress: ([127, 0, 0, 1], 7443).into(),
-                    server_name: "n".to_owned(),
-                }),
+                NodeKind::Agent(Agent::at(([127, 0, 0, 1], 7443).into(), "n".to_owned())),
             );
             table.nodes.insert(NodeKey { region, node: "n1".parse().unwrap() }, node);
         }

@@ -5,6 +5,7 @@ use super::client::Client;
 use super::slots::{Owner, Slot, Slots};
 use super::socket::{Socket, read_some};
 use super::tls::HttpsAcceptor;
+use super::tunnels::Tunnels;
 use super::workers::Workers;
 use super::{HEAD_DEADLINE, http1, http2, proxy_header};
 use crate::metrics::Metrics;
@@ -22,6 +23,11 @@ use tokio_util::task::TaskTracker;
 /// Answers requests, with one call for each. All connections share it.
 pub(crate) trait Answer: Send + Sync + 'static {
     fn answer(&self, client: &mut Client) -> impl Future<Output = ()> + Send;
+
+    /// What takes the connections of agents that dial out.
+    fn tunnels(&self) -> Option<&Tunnels> {
+        None
+    }
 }
 
 /// The state that all client connections share.
@@ -83,6 +89,11 @@ impl<A: Answer> Listener<A> {
                     false => Some(from),
                 };
                 let Some(client) = client else { return };
+                if let Some(tunnels) = listener.answerer.tunnels()
+                    && tunnels.is_from_agent(&stream, HEAD_DEADLINE).await
+                {
+                    return Box::pin(tunnels.adopt(stream)).await;
+                }
                 // If the connection broke, there is no one left to answer.
                 let _ = listener.serve(Socket::new(stream, client), tls).await;
                 drop((slot, assignment));

@@ -1,39 +1,26 @@
 //! Sends requests to nodes, and reads the answers event by event.
 
-use super::credential::Credential;
+use super::agents::{Agents, Opened};
 use super::plain::{self, Plain};
-use super::workers;
+use super::tunnels::Tunnels;
+use super::workers::Workers;
 use bytes::Bytes;
 use identity::Live;
 use openai::sse::{EventTooLong, Framer};
-use parking_lot::Mutex;
-use pingora_core::connectors::ConnectorOptions;
-use pingora_core::connectors::http::Connector;
-use pingora_core::protocols::http::client::HttpSession;
-use pingora_core::upstreams::peer::{HttpPeer, Peer};
+use pingora_core::protocols::http::v2::client::Http2Session;
+use pingora_core::upstreams::peer::HttpPeer;
 use pingora_http::RequestHeader;
 use routing::{Node, RoutingTable};
-use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 use types::intent::{Agent, NodeKind};
 use types::{Condition, DialMap, ServerKey, header};
 
 /// The connections to all nodes.
 pub(crate) struct Upstreams {
     plain: Plain,
-    agents: Box<[AgentConnections]>,
-    credential: Credential,
-    dial_map: DialMap,
-}
-
-/// The connections of one worker to agents.
-struct AgentConnections {
-    connector: Connector,
-    /// Bounds simultaneous connection attempts, by server name. There is an entry for each node in the routing table.
-    dials: Mutex<HashMap<String, Arc<Semaphore>>>,
+    agents: Agents,
 }
 
 /// A request whose answer has begun. Dropping it resets the stream or closes its connection, so that the node stops
@@ -45,7 +32,7 @@ pub(crate) struct Upstream {
 
 enum Way {
     /// HTTP/2 to an agent.
-    Agent { peer: Box<HttpPeer>, session: Box<HttpSession> },
+    Agent { peer: Option<Box<HttpPeer>>, session: Box<Http2Session> },
     /// HTTP/1.1 to a server that no agent hosts.
     Plain(Box<plain::Exchange>),
 }
@@ -100,29 +87,19 @@ impl UpstreamError {
 }
 
 impl Upstreams {
-    /// `authority` is a PEM file that must have been checked before, because pingora panics on a bad one.
-    pub(crate) fn new(authority: &Path, identity: Arc<Live>, dial_map: DialMap, workers: usize) -> Self {
-        let plain = Plain::new(authority, dial_map.clone(), workers);
-        let mut options = ConnectorOptions::new(IDLE_CONNECTIONS_MAX);
-        options.ca_file = Some(authority.to_string_lossy().into_owned());
-        let of_worker =
-            || AgentConnections { connector: Connector::new(Some(options.clone())), dials: Mutex::default() };
-        let agents = std::iter::repeat_with(of_worker).take(workers).collect();
-        Self { plain, agents, credential: Credential::new(identity), dial_map }
+    pub(crate) fn new(authority: &Path, identity: Arc<Live>, dial_map: DialMap, workers: &Workers) -> Self {
+        let plain = Plain::new(authority, dial_map.clone(), workers.count());
+        Self { plain, agents: Agents::new(authority, identity, dial_map, workers) }
     }
 
     /// Removes nodes that are no longer in the routing table.
     pub(crate) fn follow(&self, table: &RoutingTable) {
         self.plain.follow(table);
-        let name = |node: &Node| match &node.kind {
-            NodeKind::Agent(agent) => Some(agent.server_name.clone()),
-            NodeKind::OpenAi(_) => None,
-        };
-        let names: HashSet<String> = table.nodes.values().filter_map(name).collect();
-        for AgentConnections { dials, .. } in &self.agents {
-            let mut dials = dials.lock();
-            dials.retain(|name, _| names.contains(name.as_str()));
-        }
+        self.agents.follow(table);
+    }
+
+    pub(crate) fn tunnels(&self) -> &Arc<Tunnels> {
+        &self.agents.tunnels
     }
 
     /// Sends a request and waits for the head of the answer.
@@ -199,72 +176,39 @@ impl Upstreams {
         body: Bytes,
         head_deadline: Duration,
     ) -> Result<Upstream, UpstreamError> {
-        let mut peer = peer(agent, &self.dial_map);
-        self.credential.show(&mut peer);
         // An idle connection may have broken unnoticed. That is no failure of the node, so the request is sent once
         // more.
         let mut tried_again = false;
         loop {
-            // On the heap, because the state of a TLS handshake is large and rarely needed.
-            let (mut session, reused) = Box::pin(self.agents().connect(&peer)).await?;
+            let Opened { mut session, peer, is_reused: reused } = Box::pin(self.agents.open(agent)).await?;
             let head = request_head(agent, method, path, headers, body.len());
             // A node reads the body only when an engine is free, so a write may take until the deadline.
-            session.set_write_timeout(Some(head_deadline));
-            session.set_read_timeout(Some(head_deadline));
             let answered = tokio::time::timeout(head_deadline, exchange(&mut session, head, body.clone()));
             match answered.await {
                 Ok(Ok(())) => {
-                    // The reader of the answer has its own timeout, and this one would be set again for each event.
-                    session.set_read_timeout(None);
-                    let way = Way::Agent { peer: Box::new(peer), session: Box::new(session) };
+                    let way = Way::Agent { peer, session: Box::new(session) };
                     return Ok(Upstream { way, framer: Framer::default() });
                 }
                 Ok(Err(error)) if reused && !tried_again && !was_reset(&error) => tried_again = true,
                 Ok(Err(error)) => {
-                    session.shutdown().await;
+                    session.shutdown();
                     return Err(UpstreamError::NoHead(error.into()));
                 }
                 Err(_) => {
-                    session.shutdown().await;
+                    session.shutdown();
                     return Err(UpstreamError::Stalled(head_deadline));
                 }
             }
         }
     }
 
-    fn agents(&self) -> &AgentConnections {
-        &self.agents[workers::index()]
-    }
-
     /// Keeps the connection of a finished request for the next one.
     pub(crate) async fn release(&self, upstream: Upstream) {
         match upstream.way {
-            Way::Agent { peer, session } => {
-                let (idle, connector) = (peer.idle_timeout(), &self.agents().connector);
-                Box::pin(connector.release_http_session(*session, &*peer, idle)).await;
-            }
+            Way::Agent { peer: Some(peer), session } => self.agents.release(*session, &peer),
+            Way::Agent { peer: None, .. } => {}
             Way::Plain(exchange) => exchange.release(),
         }
-    }
-}
-
-impl AgentConnections {
-    /// Opens a stream on a pooled connection, or on a new one. Returns whether the connection was reused.
-    async fn connect(&self, peer: &HttpPeer) -> Result<(HttpSession, bool), UpstreamError> {
-        let dials = self.dials(peer);
-        // Pingora removes a connection from its pool while it opens a stream. Other requests of a burst would all open
-        // new connections, but if they wait a moment, they find it again. The timeout is for nodes that do not respond:
-        // their requests must not wait one after the other.
-        let dial = tokio::time::timeout(CONNECT_WITH_TLS_MAX, dials.acquire_owned()).await;
-        let dial = dial.map_err(|_| UpstreamError::Undialled(CONNECT_WITH_TLS_MAX))?;
-        let _dial = dial.expect("the semaphore is never closed");
-        self.connector.get_http_session(peer).await.map_err(|error| UpstreamError::Connect(error.into()))
-    }
-
-    fn dials(&self, peer: &HttpPeer) -> Arc<Semaphore> {
-        let mut dials = self.dials.lock();
-        let of_node = dials.entry(peer.sni.clone());
-        of_node.or_insert_with(|| Arc::new(Semaphore::new(DIALS_AT_ONCE_MAX))).clone()
     }
 }
 
@@ -282,13 +226,13 @@ fn was_reset(error: &pingora_core::Error) -> bool {
 }
 
 async fn exchange(
-    session: &mut HttpSession,
+    session: &mut Http2Session,
     head: RequestHeader,
     body: Bytes,
 ) -> Result<(), Box<pingora_core::Error>> {
-    session.write_request_header(Box::new(head)).await?;
+    session.write_request_header(Box::new(head), false)?;
     let written = match body.is_empty() {
-        true => session.finish_request_body().await,
+        true => session.finish_request_body(),
         false => session.write_request_body(body, true).await,
     };
     let Err(unwritten) = written else { return session.read_response_header().await };
@@ -318,7 +262,7 @@ impl Upstream {
     /// Tells the node to stop, as dropping does.
     pub(crate) async fn close(&mut self) {
         match &mut self.way {
-            Way::Agent { session, .. } => session.shutdown().await,
+            Way::Agent { session, .. } => session.shutdown(),
             Way::Plain(exchange) => exchange.close(),
         }
     }
@@ -389,20 +333,8 @@ impl Upstream {
     }
 }
 
-async fn read(session: &mut HttpSession) -> Result<Option<Bytes>, UpstreamError> {
+async fn read(session: &mut Http2Session) -> Result<Option<Bytes>, UpstreamError> {
     session.read_response_body().await.map_err(|error| UpstreamError::Broken(error.into()))
-}
-
-fn peer(agent: &Agent, dial_map: &DialMap) -> HttpPeer {
-    let mut peer = HttpPeer::new(dial_map.dialled(agent.ingress), true, agent.server_name.clone());
-    peer.options.set_http_version(2, 2);
-    peer.options.connection_timeout = Some(CONNECT_MAX);
-    peer.options.total_connection_timeout = Some(CONNECT_WITH_TLS_MAX);
-    peer.options.idle_timeout = Some(IDLE_MAX);
-    peer.options.max_h2_streams = STREAMS_PER_CONNECTION;
-    peer.options.h2_ping_interval = Some(PING_INTERVAL);
-    peer.options.h2_stream_window_size = Some(STREAM_WINDOW_BYTES);
-    peer
 }
 
 fn request_head(
@@ -425,21 +357,9 @@ fn request_head(
     head
 }
 
-/// If the first packet is lost, the kernel sends it again after one second.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
-const CONNECT_WITH_TLS_MAX: Duration = Duration::from_secs(3);
 const EARLY_ANSWER_MAX: Duration = Duration::from_secs(1);
 /// One line, with the path of a log.
 const DETAIL_BYTES_MAX: usize = 4096;
-const IDLE_MAX: Duration = Duration::from_secs(60);
-const PING_INTERVAL: Duration = Duration::from_secs(10);
-const IDLE_CONNECTIONS_MAX: usize = 1024;
-/// Few enough that a burst shares connections, and enough that one slow handshake does not block the others.
-const DIALS_AT_ONCE_MAX: usize = 4;
-/// A lost packet delays all streams of its connection, so their number is bounded.
-const STREAMS_PER_CONNECTION: usize = 100;
-/// Some hundred events. For a slow client, the engine waits instead of filling the edge's memory.
-const STREAM_WINDOW_BYTES: u32 = 64 << 10;
 
 #[cfg(test)]
 mod tests {

@@ -198,20 +198,21 @@ impl Authority {
         CertifiedKey::from_der(chain.collect(), key.into(), &provider()).map_err(|_| AuthorityError::Unusable)
     }
 
-    /// The same for the key in a certificate request, and for one IP address or host name.
+    /// The same for the key in a certificate request, and for the addresses of one host.
     pub fn sign_public(
         &self,
         address: &str,
+        public: Option<IpAddr>,
         request: &str,
         now: OffsetDateTime,
     ) -> Result<String, SignError> {
         let params = match address.parse() {
-            Ok(ip) => public_params(&[], &[ip], PUBLIC_LIFE, now)?,
+            Ok(ip) => public_params(&[], &Vec::from_iter([ip].into_iter().chain(public)), PUBLIC_LIFE, now)?,
             // Its holder could pose as a voter.
             Err(_) if address.trim_end_matches('.').to_ascii_lowercase().ends_with(DOMAIN) => {
                 return Err(SignError::Reserved);
             }
-            Err(_) => public_params(&[address], &[], PUBLIC_LIFE, now)?,
+            Err(_) => public_params(&[address], public.as_slice(), PUBLIC_LIFE, now)?,
         };
         self.sign(&params, request)
     }
@@ -239,6 +240,12 @@ impl Authority {
         now: OffsetDateTime,
     ) -> Result<String, SignError> {
         self.sign(&role_params(subject, life, now)?, request)
+    }
+
+    /// A certificate of `voter` for the key of the next authority, in PEM.
+    pub fn endorse(&self, next: &Self, voter: &Name, now: OffsetDateTime) -> Result<String, AuthorityError> {
+        let params = role_params(&enrolled_now(voter, now), AUTHORITY_LIFE, now)?;
+        Ok(params.signed_by(next.issuer.key(), &self.issuer)?.pem())
     }
 
     fn sign(&self, params: &CertificateParams, request: &str) -> Result<String, SignError> {
@@ -311,7 +318,7 @@ pub const CERTIFICATE_LIFE: Duration = Duration::days(7);
 /// Outlasts a long holiday. Voters check the level of an operator at each call, so a short life would add little.
 pub const OPERATOR_LIFE: Duration = Duration::days(90);
 /// The most that Apple's clients accept.
-const PUBLIC_LIFE: Duration = Duration::days(820);
+pub const PUBLIC_LIFE: Duration = Duration::days(820);
 const AUTHORITY_LIFE: Duration = Duration::days(3650);
 /// Certificates are valid from this long ago, so that peers whose clock is behind accept new ones. Short-lived
 /// certificates use less, so that they are not due for renewal at once.

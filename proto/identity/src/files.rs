@@ -159,6 +159,10 @@ impl Identity {
         self.trusted.authorities().len() > 1 && self.issuer() != pin(self.trusted.signer())
     }
 
+    pub fn is_revoked(&self) -> bool {
+        self.trusted.trust().has_revoked(&self.name().holder(), self.subject.enrolled)
+    }
+
     pub fn not_before(&self) -> OffsetDateTime {
         self.not_before
     }

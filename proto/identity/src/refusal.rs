@@ -89,7 +89,7 @@ fn hint(alert: AlertDescription) -> Option<&'static str> {
         // The second one if the authorities have the same name.
         AlertDescription::UnknownCA | AlertDescription::DecryptError => "the peer trusts a different CA",
         AlertDescription::BadCertificate => "the peer expects another host name",
-        AlertDescription::CertificateRevoked => "it was revoked",
+        AlertDescription::CertificateRevoked => REVOKED,
         AlertDescription::UnsupportedCertificate
         | AlertDescription::CertificateUnknown
         | AlertDescription::AccessDenied => "the peer does not say why",
@@ -104,6 +104,14 @@ impl Identity {
             rustls::Error::InvalidCertificate(error) => error.into(),
             other => Fault::Other(other.to_string()),
         })
+    }
+
+    /// For `/readyz`, if no peer accepts this identity any more.
+    pub fn why_rejected(&self, now: OffsetDateTime) -> Option<&'static str> {
+        match self.is_revoked() {
+            true => Some("its certificate was revoked"),
+            false => (self.not_after() <= now).then_some("its certificate has expired"),
+        }
     }
 }
 
@@ -160,6 +168,8 @@ fn moment(at: UnixTime) -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
+/// The hint of a peer that knows of the revocation of this process.
+pub const REVOKED: &str = "it was revoked";
 const WARN_EVERY: Duration = Duration::from_secs(60);
 /// Strangers choose the names in their certificates. More than a hundred warnings a minute help nobody.
 const PEERS_MAX: usize = 100;

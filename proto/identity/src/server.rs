@@ -91,6 +91,8 @@ pub struct Peer {
     pub subject: Subject,
     pub from: SocketAddr,
     close: CancellationToken,
+    /// Only for a connection that this server has opened: cancelled when another is needed in its place.
+    redial: Option<CancellationToken>,
 }
 
 /// What happens to connections, for metrics.
@@ -123,6 +125,11 @@ impl Peer {
     pub fn close(&self) {
         self.close.cancel();
     }
+
+    /// Has this server open another connection to the client, if it has opened this one.
+    pub fn redial(&self) {
+        self.redial.iter().for_each(CancellationToken::cancel);
+    }
 }
 
 impl Server {
@@ -152,7 +159,7 @@ impl Server {
             match accepted {
                 Ok((stream, from)) => {
                     let (server, service, stop) = (server.clone(), service.clone(), stop.clone());
-                    tasks.spawn(async move { server.connection(stream, from, &service, stop).await });
+                    tasks.spawn(async move { server.connection(stream, from, None, &service, stop).await });
                 }
                 Err(error) => {
                     // Most likely out of file descriptors; an immediate retry would only use up a core.
@@ -166,11 +173,13 @@ impl Server {
         tasks.wait().await;
     }
 
-    /// One connection, from its first byte to its last. A refusal is counted before the client can notice it.
-    async fn connection<S: Service>(
+    /// One connection, from its first byte to its last. A refusal is counted before the client can notice it. `redial` is
+    /// for a connection that this side has opened.
+    pub async fn connection<S: Service>(
         &self,
         stream: TcpStream,
         from: SocketAddr,
+        redial: Option<CancellationToken>,
         service: &Arc<S>,
         stop: CancellationToken,
     ) {
@@ -196,6 +205,12 @@ impl Server {
         }
         let subject = match self.authorise(&stream) {
             Ok(subject) => subject,
+            // It checks whether an agent is at the address that it has announced.
+            Err(NotAllowed::Other(name))
+                if name.role == Role::ControlPlane && name.cluster == self.cluster =>
+            {
+                return refuse(Refused::NotAllowed);
+            }
             Err(error) => {
                 if self.warnings.is_due(&from.ip().to_string(), Instant::now()) {
                     warn!(%from, error = &error as &dyn std::error::Error, "connection refused");
@@ -207,7 +222,7 @@ impl Server {
         drop(slot);
         let Ok(_permit) = self.connections.try_acquire() else { return refuse(Refused::TooMany) };
         service.count(Event::Opened);
-        let peer = Peer { subject, from, close: CancellationToken::new() };
+        let peer = Peer { subject, from, close: CancellationToken::new(), redial };
         self.requests(stream, Arc::new(peer), service, stop).await;
         service.count(Event::Closed);
     }
@@ -295,7 +310,7 @@ impl Server {
             let response = service.clone().answer(peer.clone(), request);
             async move { Ok::<_, Infallible>(response.await) }
         });
-        let connection = self.settings().serve_connection(TokioIo::new(stream), answer);
+        let connection = self.settings(&peer).serve_connection(TokioIo::new(stream), answer);
         tokio::pin!(connection);
         let ended = tokio::select! {
             ended = &mut connection => ended,
@@ -305,6 +320,7 @@ impl Server {
                     warn!(peer = %peer.subject.name, from = %peer.from, "closing a connection whose certificate was revoked");
                 }
                 // Otherwise the peer has a new certificate, with which it connects again.
+                peer.redial();
                 connection.as_mut().graceful_shutdown();
                 tokio::select! {
                     ended = connection => ended,
@@ -321,7 +337,8 @@ impl Server {
         }
     }
 
-    fn settings(&self) -> http2::Builder<TokioExecutor> {
+    fn settings(&self, peer: &Peer) -> http2::Builder<TokioExecutor> {
+        let (every, within) = if peer.redial.is_some() { DIALLED_PINGS } else { (PING_EVERY, PONG_MAX) };
         let mut settings = http2::Builder::new(TokioExecutor::new());
         settings
             .timer(TokioTimer::new())
@@ -333,8 +350,8 @@ impl Server {
             .max_send_buf_size(SEND_BUFFER_MAX)
             .max_pending_accept_reset_streams(RESETS_MAX)
             .max_local_error_reset_streams(RESETS_MAX)
-            .keep_alive_interval(PING_EVERY)
-            .keep_alive_timeout(PONG_MAX);
+            .keep_alive_interval(every)
+            .keep_alive_timeout(within);
         settings
     }
 }
@@ -381,3 +398,5 @@ const RESETS_MAX: usize = 256;
 /// A client whose host vanished is noticed, and its requests are cancelled, within twenty seconds.
 const PING_EVERY: Duration = Duration::from_secs(10);
 const PONG_MAX: Duration = Duration::from_secs(10);
+/// If a NAT forgets a connection that only this side can open, the client has no other until this side notices.
+const DIALLED_PINGS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(4));

@@ -16,9 +16,12 @@ impl From<&Node> for v1::Node {
             ingress: String::new(),
             server_name: String::new(),
             openai: None,
+            public_ingress: None,
+            dials_out: false,
         };
         match kind {
-            NodeKind::Agent(Agent { ingress, server_name }) => {
+            NodeKind::Agent(Agent { ingress, server_name, public_ingress, dials_out }) => {
+                (wire.public_ingress, wire.dials_out) = (text(public_ingress), *dials_out);
                 wire.ingress = ingress.to_string();
                 wire.server_name = server_name.clone();
             }
@@ -53,6 +56,8 @@ impl TryFrom<v1::Node> for Node {
                 None => NodeKind::Agent(Agent {
                     ingress: parse("ingress", &wire.ingress)?,
                     server_name: wire.server_name,
+                    public_ingress: wire.public_ingress.map(|it| parse("public_ingress", &it)).transpose()?,
+                    dials_out: wire.dials_out,
                 }),
             },
         })

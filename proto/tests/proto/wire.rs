@@ -74,7 +74,7 @@ fn resource() -> impl Strategy<Value = Resource> {
                 // The scope of an IPv6 address is of one host and is not text.
                 let ingress = ingress.to_string().parse().unwrap();
                 let key = types::NodeKey { region, node };
-                let kind = NodeKind::Agent(Agent { ingress, server_name });
+                let kind = NodeKind::Agent(Agent::at(ingress, server_name));
                 Resource::Node(Box::new(Node { key, zone, kind }))
             }
         ),

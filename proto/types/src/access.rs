@@ -31,6 +31,6 @@ pub use api_token::{ApiToken, Bearer, Idempotency, Permissions, Receipt, Scope, 
 pub use audit::{AuditEntry, BrokenChain};
 pub use digest::Digest;
 pub use holder::{BadHolder, Holder, Level, Role};
-pub use record::{ApprovalRequest, Grant, Host, Invitation, Operator, Record, Use};
+pub use record::{ApprovalRequest, Grant, Host, Invitation, Operator, Record, Standing, Use};
 pub use token::{BadToken, Secret, Token};
 pub use trust::Trust;

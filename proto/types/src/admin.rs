@@ -14,3 +14,5 @@ pub type Word = std::borrow::Cow<'static, str>;
 
 /// What `/readyz` of an agent says while its node has nothing to run.
 pub const NO_REPLICAS: &str = "waits for a deployment with replicas on this node";
+/// The same while its first replica starts, which can take long.
+pub const FIRST_REPLICA: &str = "waits for the first replica to be ready";

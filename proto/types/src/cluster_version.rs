@@ -16,6 +16,7 @@ use std::fmt;
 /// | 6 | 0c4cdc7 | `dialect` and `quirks` of servers; API tokens, and receipts of their creates |
 /// | 7 | 0fe9383 | deployments of any engine, with `needs` and `scaling`; pools |
 /// | 8 | 48f7a08 | names, files and engines of versions; rollouts, splits and freezes; fallback models |
+/// | 9 | | public addresses of hosts, agents that dial out, hosts that move or expire, reusable tokens, endorsements of CAs |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -47,8 +48,10 @@ impl ClusterVersion {
     pub const SCALES: Self = Self(7);
     /// A model can run several versions.
     pub const ROLLS_OUT: Self = Self(8);
+    /// Hosts can be behind NAT, and come, move and go without an operator.
+    pub const RUNS_UNATTENDED: Self = Self(9);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(8);
+    pub const NEWEST: Self = Self(9);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

@@ -16,6 +16,11 @@ impl DialMap {
         Self(entries.into_iter().collect())
     }
 
+    /// This map, and the `entries` for addresses that it lacks.
+    pub fn or(&self, entries: impl IntoIterator<Item = (IpAddr, IpAddr)>) -> Self {
+        Self(entries.into_iter().chain(self.0.clone()).collect())
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -54,3 +54,7 @@ pub const CONDITION: &str = "rhumb-condition";
 
 /// Followed by the name of a replica on standby, which the agent starts. The response is a [`crate::fleet::Waking`].
 pub const WAKE_PATH: &str = "/rhumb/v1/wake/";
+/// Asks an agent that dials out for another connection in place of this one, which stays open.
+pub const REDIAL_PATH: &str = "/rhumb/v1/redial";
+/// With this, such an agent begins a connection to the port for clients. No TLS record and no request begins with 0.
+pub const DIAL_OUT: &str = "\0rhumb-agent/1 ";

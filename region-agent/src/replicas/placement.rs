@@ -171,6 +171,8 @@ pub fn desired<'a>(
     let prefetched = versions.values().filter(is_prefetched).map(|version| version.version).collect();
     let versions =
         versions.into_iter().map(|(digest, version)| (digest, Arc::new(version.clone()))).collect();
+    // They can fetch files from the others, but nobody from them.
+    agents.retain(|_, agent| !agent.dials_out);
     Ok(Desired { catalog: Arc::new(Catalog { versions, agents, placed, prefetched }), ..desired })
 }
 
@@ -390,10 +392,7 @@ mod tests {
             Resource::Node(Box::new(Node {
                 key: node(),
                 zone: "a".parse().unwrap(),
-                kind: NodeKind::Agent(Agent {
-                    ingress: "127.0.0.1:7443".parse().unwrap(),
-                    server_name: "n1".to_owned(),
-                }),
+                kind: NodeKind::Agent(Agent::at("127.0.0.1:7443".parse().unwrap(), "n1".to_owned())),
             })),
             Resource::Version(Box::new(Version::new(version, model.clone(), source.to_owned()))),
             Resource::Deployment(Box::new(Deployment {

@@ -25,7 +25,7 @@ pub fn node(region: &str, name: &str, ingress: SocketAddr) -> Resource {
     Resource::Node(Box::new(Node {
         key: format!("{region}/{name}").parse().unwrap(),
         zone: "a".parse().unwrap(),
-        kind: NodeKind::Agent(Agent { ingress, server_name }),
+        kind: NodeKind::Agent(Agent::at(ingress, server_name)),
     }))
 }
 

@@ -73,7 +73,7 @@ impl World {
             options,
             self.region.clone(),
         );
-        let agent = Agent { ingress: "127.0.0.1:1".parse().unwrap(), server_name: name.to_string() };
+        let agent = Agent::at("127.0.0.1:1".parse().unwrap(), name.to_string());
         self.region.catalog.lock().agents.insert(name.clone(), agent);
         let node = Node { store, manner: Arc::new(Manner::Honest.into()), reads: Arc::default() };
         self.region.nodes.lock().insert(name, node.clone());

@@ -1,6 +1,7 @@
 //! The members of the control plane, for operators.
 
 use super::{Operator, OperatorError, too_late};
+use crate::addresses::VoterAddress;
 use crate::voter_list::{address, ask, voters_of};
 use futures_util::future::select_ok;
 use identity::{Identity, Name, Renewal, RenewalError};
@@ -45,15 +46,16 @@ impl Operator {
     }
 
     /// Learns who the voters are now from the one that answers first. If none tells, the known ones stay.
-    pub(super) async fn learn_voters(&self) {
+    /// Returns the members without a vote.
+    pub(super) async fn learn_voters(&self) -> Vec<VoterAddress> {
         let known = self.voters.now();
         if known.is_empty() {
-            return;
+            return Vec::new();
         }
         let asked = known.iter().map(|voter| Box::pin(ask(&self.dialer, voter)));
-        if let Ok((named, _)) = select_ok(asked).await {
-            self.voters.learn(&named);
-        }
+        let Ok((reply, _)) = select_ok(asked).await else { return Vec::new() };
+        self.voters.learn(&voters_of(&reply));
+        reply.members.iter().filter(|member| !member.votes).filter_map(address).collect()
     }
 
     /// Changes the members. It does no harm to repeat a change.

@@ -5,11 +5,12 @@ use futures_util::future::join_all;
 use proto::v1;
 use proto::v1::processes_client::ProcessesClient;
 pub use proto::v1::{ProcessAnswer, ProcessStatus};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 use types::access::{Holder, Role};
-use types::{ModelName, NodeKey};
+use types::{ModelName, NodeKey, UnixMs};
 
 #[derive(Clone)]
 pub struct Process {
@@ -19,28 +20,54 @@ pub struct Process {
     client: ProcessesClient<Channel>,
 }
 
+/// What all members together know of processes. Those of older releases are missing.
+#[derive(Default)]
+pub struct Attendance {
+    /// By host and role.
+    pub processes: Vec<Process>,
+    /// When a process of a host last reported to a voter that it has left since.
+    pub departures: BTreeMap<NodeKey, UnixMs>,
+}
+
 impl Operator {
-    /// The processes that attend any member that answers, by host and role. Those of older releases are missing.
     pub async fn processes(&self) -> Vec<Process> {
-        self.learn_voters().await;
+        self.attendance().await.processes
+    }
+
+    /// Also asks members without a vote, because they attend themselves, and so do the roles of their hosts.
+    pub async fn attendance(&self) -> Attendance {
+        let learners = self.learn_voters().await;
         let voters = self.voters.now();
         let list = async |voter| {
             let mut client =
                 ProcessesClient::new(self.channel(voter)).max_decoding_message_size(MESSAGE_BYTES_MAX);
             let listed = timeout(LISTED_WITHIN, client.list(v1::ListProcessesRequest {})).await.ok()?.ok()?;
-            let process = move |status: ProcessStatus| match status.name.parse() {
-                Ok(Holder::Process(role, host)) => {
-                    Some(Process { role, host, status, client: client.clone() })
-                }
-                _ => None,
-            };
-            Some(listed.into_inner().processes.into_iter().filter_map(process))
+            Some((listed.into_inner(), client))
         };
-        let mut all: Vec<Process> =
-            join_all(voters.iter().map(list)).await.into_iter().flatten().flatten().collect();
+        let mut all = Attendance::default();
+        for (listed, client) in join_all(voters.iter().chain(&learners).map(list)).await.into_iter().flatten()
+        {
+            all.processes.extend(listed.processes.into_iter().filter_map(
+                |status| match status.name.parse() {
+                    Ok(Holder::Process(role, host)) => {
+                        Some(Process { role, host, status, client: client.clone() })
+                    }
+                    _ => None,
+                },
+            ));
+            for (host, at) in
+                listed.departures.iter().filter_map(|it| Some((it.host.parse().ok()?, it.unix_ms)))
+            {
+                let last = all.departures.entry(host).or_insert(UnixMs(at));
+                *last = UnixMs(at).max(*last);
+            }
+        }
         // One that has just moved to another voter is listed by both.
-        all.sort_by_key(|it| (it.host.clone(), it.role, it.status.run, std::cmp::Reverse(it.status.unix_ms)));
-        all.dedup_by_key(|process| process.status.run);
+        let processes = &mut all.processes;
+        processes.sort_by_key(|it| {
+            (it.host.clone(), it.role, it.status.run, std::cmp::Reverse(it.status.unix_ms))
+        });
+        processes.dedup_by_key(|process| process.status.run);
         all
     }
 }

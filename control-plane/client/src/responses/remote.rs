@@ -1,17 +1,19 @@
 //! Copies responses to the voters, and fetches them from there.
 
+use super::store::Held;
 use super::{Items, ItemsId, MESSAGE_BYTES_MAX, Owner, items_of, items_wire};
 use crate::{Dialer, VoterAddress, VoterList};
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use identity::Name;
 use parking_lot::Mutex;
 use proto::v1;
 use proto::v1::responses_client::ResponsesClient;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 use types::RegionName;
 
@@ -23,7 +25,7 @@ pub struct Remote {
     sending: Arc<Semaphore>,
 }
 
-/// No voter that may have a response has answered.
+/// A voter that may have a response has not answered.
 #[derive(Debug)]
 pub struct Unreachable;
 
@@ -49,9 +51,10 @@ impl Remote {
         let request = v1::KeepRequest {
             owner: Some(owner.into()),
             items: items.iter().cloned().map(items_wire).collect(),
+            age_ms: 0,
         };
         let bytes = items.iter().map(|(_, json)| json.len()).sum::<usize>().try_into().unwrap_or(u32::MAX);
-        let send = |mut voter: ResponsesClient<Channel>| {
+        let send = |(_, mut voter): (_, ResponsesClient<Channel>)| {
             let (request, permit) =
                 (request.clone(), self.sending.clone().try_acquire_many_owned(bytes).ok()?);
             Some(tokio::spawn(async move {
@@ -65,7 +68,7 @@ impl Remote {
             .unwrap_or(false)
     }
 
-    /// Returns those of `ids` that a voter in `regions` has. One that was restarted has only the newer ones.
+    /// Returns those of `ids` that a voter in `regions` has.
     pub async fn fetch(
         &self,
         owner: &Owner,
@@ -74,22 +77,47 @@ impl Remote {
     ) -> Result<Vec<Items>, Unreachable> {
         let request =
             v1::FetchRequest { owner: Some(owner.into()), ids: ids.iter().map(|id| (*id).into()).collect() };
-        let ask = |mut voter: ResponsesClient<Channel>| {
+        let ask = |(name, mut voter): (String, ResponsesClient<Channel>)| {
             let request = request.clone();
-            async move { timeout(CALL_MAX, voter.fetch(request)).await.ok()?.ok() }
+            async move { Some((name, timeout(CALL_MAX, voter.fetch(request)).await.ok()?.ok()?)) }
         };
-        let mut replies: FuturesUnordered<_> = self.voters_in(regions).into_iter().map(ask).collect();
-        let (mut found, mut is_answered) = (BTreeMap::new(), replies.is_empty());
+        let voters = self.voters_in(regions);
+        let mut silent = BTreeSet::from_iter(voters.iter().map(|(name, _)| name.clone()));
+        let (mut replies, mut found) =
+            (FuturesUnordered::from_iter(voters.into_iter().map(ask)), BTreeMap::new());
         while found.len() < ids.len()
+            && !silent.is_empty()
             && let Some(reply) = replies.next().await
         {
-            is_answered |= reply.is_some();
-            found.extend(reply.into_iter().flat_map(|reply| reply.into_inner().items).filter_map(items_of));
+            let Some((name, reply)) = reply else { continue };
+            silent.remove(&name);
+            found.extend(reply.into_inner().items.into_iter().filter_map(items_of));
         }
-        is_answered.then(|| found.into_iter().collect()).ok_or(Unreachable)
+        (found.len() == ids.len() || silent.is_empty())
+            .then(|| found.into_iter().collect())
+            .ok_or(Unreachable)
     }
 
-    fn voters_in(&self, regions: Option<&[RegionName]>) -> Vec<ResponsesClient<Channel>> {
+    /// Sends all that is `held` for a region to each voter there that has restarted or was cut off. Never returns.
+    pub async fn keep_refilling(&self, is_empty: impl Fn() -> bool, held: impl Fn(&RegionName) -> Vec<Held>) {
+        let mut filled = BTreeSet::new();
+        loop {
+            sleep(CHECK_EVERY).await;
+            let refill = async |(name, mut voter): (String, ResponsesClient<Channel>)| {
+                let reply = timeout(CALL_MAX, voter.fetch(v1::FetchRequest::default())).await.ok()?.ok()?;
+                let run = reply.get_ref().run;
+                if !filled.contains(&run) {
+                    send_all(&voter, held(&Name::region_of_host(&name)?)).await?;
+                }
+                Some(run)
+            };
+            let voters = if is_empty() { Vec::new() } else { self.voters_in(None) };
+            filled = join_all(voters.into_iter().map(refill)).await.into_iter().flatten().collect();
+        }
+    }
+
+    /// With their names. One with two addresses is there twice.
+    fn voters_in(&self, regions: Option<&[RegionName]>) -> Vec<(String, ResponsesClient<Channel>)> {
         // The voter's certificate proves this name, and with it the region.
         let is_allowed = |voter: &&VoterAddress| {
             regions.is_none_or(|regions| {
@@ -103,12 +131,31 @@ impl Remote {
                 channels.push((voter.clone(), self.dialer.channel(voter)));
                 channels.len() - 1
             });
-            ResponsesClient::new(channels[at].1.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+            let client = ResponsesClient::new(channels[at].1.clone());
+            (voter.server_name.clone(), client.max_decoding_message_size(MESSAGE_BYTES_MAX))
         };
         voters.iter().filter(is_allowed).map(client).collect()
     }
 }
 
+/// `None` at the first that fails.
+async fn send_all(voter: &ResponsesClient<Channel>, all: Vec<Held>) -> Option<()> {
+    let mut sending = FuturesUnordered::new();
+    for Held { owner, items, age } in all {
+        let (mut voter, age_ms) = (voter.clone(), age.as_millis().try_into().unwrap_or(u64::MAX));
+        let request =
+            v1::KeepRequest { owner: Some((&owner).into()), items: vec![items_wire(items)], age_ms };
+        sending.push(async move { timeout(CALL_MAX, voter.keep(request)).await.ok()?.ok() });
+        if sending.len() >= REFILLS_MAX {
+            sending.next().await??;
+        }
+    }
+    sending.all(|sent| std::future::ready(sent.is_some())).await.then_some(())
+}
+
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// At a time, to one voter.
+const REFILLS_MAX: usize = 32;
 /// A handshake and some megabytes, across the world.
 const CALL_MAX: Duration = Duration::from_secs(5);
 const SENDING_BYTES_MAX: usize = 256 << 20;

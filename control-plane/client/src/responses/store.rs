@@ -17,6 +17,12 @@ pub struct Store {
     bytes: usize,
 }
 
+pub struct Held {
+    pub owner: Owner,
+    pub items: Items,
+    pub age: Duration,
+}
+
 #[derive(Debug, Clone, Copy)]
 struct Bounds {
     inputs: usize,
@@ -85,6 +91,19 @@ impl Store {
         ids.iter().filter_map(find).take_while(fits).collect()
     }
 
+    /// All lists of the owners that are `wanted`, with their ages.
+    pub fn all(&self, wanted: impl Fn(&Owner) -> bool, now: Duration) -> Vec<Held> {
+        let mut all = Vec::new();
+        for ((owner, is_input), queue) in self.queues.iter().filter(|((owner, _), _)| wanted(owner)) {
+            all.extend(queue.lists.iter().map(|(response, (since, json))| Held {
+                owner: owner.clone(),
+                items: (ItemsId { response: *response, is_input: *is_input }, json.clone()),
+                age: now.saturating_sub(*since),
+            }));
+        }
+        all
+    }
+
     /// Erases what is older than its owner's policy says now, and all of owners for which `keep` returns `None`.
     pub fn sweep(&mut self, keep: impl Fn(&Owner) -> Option<Duration>, now: Duration) {
         let is_due = |queue: &Queue, keep| {
@@ -123,7 +142,8 @@ impl Queue {
         if !self.lists.contains_key(&id) {
             self.bytes += size_of(&json);
             self.lists.insert(id, (now, json));
-            self.oldest_first.push_back(id);
+            let at = self.oldest_first.partition_point(|other| self.lists[other].0 <= now);
+            self.oldest_first.insert(at, id);
         }
     }
 

@@ -7,9 +7,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use types::UnixMs;
 use types::access::Role;
 use types::fleet::{FetchState, NodeFetch};
+use types::{NodeKey, UnixMs};
 
 /// Something that needs an operator's attention.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
@@ -58,10 +58,11 @@ pub fn clock_offset(ahead_ms: i64) -> Option<String> {
     (seconds > CLOCK_SECONDS_MAX).then(|| format!("{offset} {direction}"))
 }
 
-pub(super) fn all(status: &Status, now: UnixMs) -> Vec<Finding> {
+pub(super) fn all(status: &Status, explained: &BTreeSet<NodeKey>, now: UnixMs) -> Vec<Finding> {
     let mut found = of_hosts(&status.hosts, now);
     found.extend(of_voters(status));
-    let faulty = status.nodes.iter().flatten().filter(|node| node.state.is_fault());
+    let faulty =
+        status.nodes.iter().flatten().filter(|node| node.state.is_fault() && !explained.contains(&node.name));
     found.extend(faulty.map(|node| of_node(status, node)));
     found.extend(status.plans.iter().flat_map(planned::findings));
     let failed: Vec<_> = status.fetches.iter().filter(|it| it.fetch.state == FetchState::Failed).collect();
@@ -133,7 +134,21 @@ fn of_node(status: &Status, Node { name, state, .. }: &Node) -> Finding {
 }
 
 fn of_hosts(hosts: &Hosts, now: UnixMs) -> Vec<Finding> {
-    let mut found: Vec<Finding> = hosts.0.iter().flat_map(|host| of_host(host, now)).collect();
+    let (vanished, others): (Vec<&Row>, Vec<&Row>) = hosts.0.iter().partition(|host| host.has_vanished());
+    let mut found: Vec<Finding> = others.into_iter().flat_map(|host| of_host(host, now)).collect();
+    if let Some(first) = vanished.first() {
+        let problem = format!("hosts of groups are silent: {}, such as {}", vanished.len(), first.name);
+        let next =
+            "they are removed when they expire; with --leave-at-shutdown, hosts leave when they terminate";
+        found.push(Finding::warning(problem, next));
+    }
+    if hosts.processes().any(|(_, process)| process.trusted_authorities > 1) {
+        let problem = "a rotation of the CA is not finished, so certificates of the former authority are still accepted";
+        found.push(Finding::fault(
+            problem,
+            "unless it is running now, run `rhumb certificate rotate-authority` again",
+        ));
+    }
     if let Some(end) = hosts.authority_ends().filter(|end| *end < now + AUTHORITY_AHEAD) {
         found.push(Finding::warning(
             format!("the CA expires on {}", shown(end)),
@@ -237,12 +252,7 @@ mod tests {
         };
         let problems = |other: ProcessStatus| {
             let processes = [well(), other].iter().map(|status| Running::of(Role::Edge, status)).collect();
-            let host = Row {
-                name: "us-east/h1".parse().unwrap(),
-                address: String::new(),
-                missing: [].into(),
-                processes,
-            };
+            let host = Row { processes, ..Row::new("us-east/h1".parse().unwrap(), String::new()) };
             of_hosts(&Hosts(vec![host]), UnixMs(0)).into_iter().map(|it| it.problem).collect::<Vec<_>>()
         };
         assert!(problems(well()).is_empty(), "one edge takes over from another");
@@ -256,6 +266,10 @@ mod tests {
             (ProcessStatus { certificate_end_unix_ms: days(2), ..well() }, "is not renewed"),
             (ProcessStatus { public_certificate_end_unix_ms: Some(days(20)), ..well() }, "that clients see"),
             (ProcessStatus { authority_end_unix_ms: days(80), ..well() }, "CA expires on"),
+            (
+                ProcessStatus { trusted: vec![String::new(); 2], ..well() },
+                "rotation of the CA is not finished",
+            ),
             (ProcessStatus { release: "0.2.0".to_owned(), ..well() }, "different releases"),
         ] {
             let found = problems(status);

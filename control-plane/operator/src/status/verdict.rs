@@ -1,6 +1,6 @@
 //! Derives the status of a cluster from what its voters said. Pure.
 
-use super::{Job, Node, Region, Server, State, Status, Voter, findings, planned, versions};
+use super::{Finding, Job, Node, Region, Server, State, Status, Voter, findings, planned, reach, versions};
 use crate::hosts::Hosts;
 use client::VoterAddress;
 use proto::signal::NodeReport;
@@ -26,6 +26,7 @@ pub(super) struct Facts {
     pub plans: Vec<ModelPlan>,
     pub fetches: Vec<NodeFetch>,
     pub hosts: Hosts,
+    pub views: reach::Views,
     pub errors: Vec<String>,
 }
 
@@ -62,19 +63,27 @@ impl Status {
         };
         let known = facts.resources.iter().flatten().map(|stored| (stored.resource.id(), stored.clone()));
         let of_versions = versions::findings(&known.collect(), now);
-        if let Some(resources) = facts.resources {
-            status.add_resources(resources, facts.reports.as_deref(), &facts.servers);
-        }
+        let add = |resources| {
+            status.add_resources(resources, facts.reports.as_deref(), &facts.servers, &facts.views)
+        };
+        let (explained, of_reach) = facts.resources.map(add).unwrap_or_default();
         status.healthy = status.voters.iter().all(|voter| voter.answers && !voter.lost)
             && voters.intent_leader.is_some()
             && voters.usage_leader.is_some()
             && status.regions.as_ref().is_some_and(|all| !all.iter().any(|region| region.state.is_fault()));
-        status.findings = findings::all(&status, now);
-        status.findings.extend(of_versions);
+        status.findings = findings::all(&status, &explained, now);
+        status.findings.extend(of_reach.into_iter().chain(of_versions));
         status
     }
 
-    fn add_resources(&mut self, stored: Vec<Stored>, reports: Option<&[NodeReport]>, seen: &[ServerStatus]) {
+    /// Returns the nodes whose state is explained otherwise, and the findings about what edges reach.
+    fn add_resources(
+        &mut self,
+        stored: Vec<Stored>,
+        reports: Option<&[NodeReport]>,
+        seen: &[ServerStatus],
+        views: &reach::Views,
+    ) -> (BTreeSet<NodeKey>, Vec<Finding>) {
         let (mut regions, mut intended, mut drains) = (Vec::new(), Vec::new(), Vec::<Drain>::new());
         // Versions with only the planner's replicas in a region. It is no fault if these start or drain.
         let mut scaled = BTreeSet::new();
@@ -114,9 +123,20 @@ impl Status {
             );
         }
         planned::add_stock_engines(&mut nodes, &self.servers, &self.plans);
+        let (mut explained, findings) = reach::apply(views, &mut nodes);
+        let vanished =
+            BTreeSet::from_iter(self.hosts.0.iter().filter(|it| it.has_vanished()).map(|it| &it.name));
         let nodes = Vec::from_iter(nodes.into_values());
-        self.regions = Some(regions.into_iter().map(|name| Region::new(name, &nodes)).collect());
+        let others = Vec::from_iter(nodes.iter().filter(|node| !vanished.contains(&node.name)).cloned());
+        let region =
+            |name: RegionName| match (Region::new(name.clone(), &nodes), Region::new(name, &others).state) {
+                (all, State::Serving) => Region { state: State::Serving, ..all },
+                (all, _) => all,
+            };
+        self.regions = Some(regions.into_iter().map(region).collect());
+        explained.extend(vanished.into_iter().cloned());
         (self.nodes, self.drains) = (Some(nodes), Some(drains));
+        (explained, findings)
     }
 }
 
@@ -329,7 +349,7 @@ mod tests {
     }
 
     fn node(key: &str) -> Stored {
-        let agent = Agent { ingress: "127.0.0.9:7443".parse().unwrap(), server_name: "n1".to_owned() };
+        let agent = Agent::at("127.0.0.9:7443".parse().unwrap(), "n1".to_owned());
         let (key, zone) = (key.parse().unwrap(), "a".parse().unwrap());
         stored(Resource::Node(Box::new(types::intent::Node { key, zone, kind: NodeKind::Agent(agent) })))
     }
@@ -443,7 +463,7 @@ mod tests {
         let reports = [report("us-east/n3", LoadState::Starting)];
         let states = |reports| {
             let mut status = Status::default();
-            status.add_resources(resources.clone(), reports, &[]);
+            status.add_resources(resources.clone(), reports, &[], &Default::default());
             status.nodes.unwrap().iter().map(|node| node.state).collect::<Vec<_>>()
         };
         assert_eq!(states(Some(&reports[..])), [State::Down, State::Drained, State::Degraded]);

@@ -24,13 +24,17 @@ pub(crate) struct Decided {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     #[error(
-        "the cluster does not know this token; it was withdrawn, or expired more than a week ago; ask an admin for a new one"
+        "the cluster does not know this token; it was withdrawn, also by a restore or a rotation of the CA, or expired more than a week ago; ask an admin for a new one"
     )]
     UnknownToken,
     #[error("the token expired {} ago; ask an admin for a new one", ago(*.0))]
     Expired(Duration),
     #[error("the token was used {} ago, from {from}; ask an admin for a new one", ago(*since))]
     Used { since: Duration, from: String },
+    #[error("another host has just used this token, from {from}")]
+    JustClaimed { from: String },
+    #[error("the token's group is full, with {0} hosts; a place is free again once a host leaves or expires")]
+    GroupFull(u32),
     #[error("the token is for {0}")]
     OtherGrant(Grant),
     #[error(
@@ -46,6 +50,8 @@ pub enum Denied {
     BadInvitation,
     #[error("a token for several hosts cannot name a host or make voters")]
     NotForGroups,
+    #[error("only the hosts of a token for several can expire")]
+    OnlyGroupsExpire,
     #[error("no token has the id {0}; `rhumb token list` shows all")]
     UnknownId(String),
     #[error("no operator {0} was invited; `rhumb operator list` shows all")]
@@ -106,12 +112,26 @@ impl Access {
             }
             Action::Approve { id, level } => (self.approve(by, id, *level, at)?, format!("approve {id}")),
             Action::Trust(authorities) => {
-                let trust = self.trust().map_or_else(Trust::default, |trust| Trust::clone(trust));
+                let trust = self.current_trust();
                 // By the time too, so that it also grows after a restore from an older backup.
                 let generation = at.0.max(trust.generation + 1);
                 let trust = Trust { authorities: authorities.clone(), generation, ..trust };
                 let what = format!("change the certificate authorities: {} trusted", authorities.len());
                 (vec![Edit::Put(Record::Trust(Arc::new(trust)))], what)
+            }
+            Action::Move { host, address } => {
+                let moved = self.host(host).map(|it| Host { address: address.to_string(), ..it.clone() });
+                (
+                    Vec::from_iter(moved.map(Record::Host).map(Edit::Put)),
+                    format!("move host {host} to {address}"),
+                )
+            }
+            Action::Endorse(endorsements) => {
+                let trust = Trust { endorsements: endorsements.clone(), ..self.current_trust() };
+                (vec![Edit::Put(Record::Trust(Arc::new(trust)))], "endorse the next CA".to_owned())
+            }
+            Action::Recall(known) => {
+                (self.recall(known), "take over what hosts know to be revoked".to_owned())
             }
             Action::Note(text) => (Vec::new(), text.clone()),
             Action::Once(of) => {
@@ -127,10 +147,18 @@ impl Access {
     pub fn usable(&self, token: &Digest, claim: &Digest, now: UnixMs) -> Result<&Invitation, Denied> {
         let invitation = self.invitation(token).ok_or(Denied::UnknownToken)?;
         let since = |at: UnixMs| Duration::from_millis(now.0.saturating_sub(at.0));
+        let is_taken = |at: UnixMs| match invitation.is_reusable() {
+            true => since(at) < STARTS_WITHIN,
+            false => invitation.used >= invitation.uses,
+        };
         match &invitation.last_use {
-            Some(Use { unix_ms, from })
-                if invitation.used >= invitation.uses && self.claimant(token, claim).is_none() =>
-            {
+            Some(Use { unix_ms, from }) if is_taken(*unix_ms) && self.claimant(token, claim).is_none() => {
+                if invitation.is_reusable() {
+                    return Err(Denied::JustClaimed { from: from.clone() });
+                }
+                if invitation.standing.is_some() && now < invitation.expires_unix_ms {
+                    return Err(Denied::GroupFull(invitation.uses));
+                }
                 Err(Denied::Used { since: since(*unix_ms), from: from.clone() })
             }
             _ if now >= invitation.expires_unix_ms => Err(Denied::Expired(since(invitation.expires_unix_ms))),
@@ -149,11 +177,17 @@ impl Access {
 
     fn obey(&self, by: &Holder, order: &Order, at: UnixMs) -> Result<Vec<Edit>, Denied> {
         Ok(match order {
-            Order::Invite { digest, grant, seconds, uses } => {
+            Order::Invite { digest, grant, seconds, uses, standing } => {
                 self.may_invite(by, grant, *seconds, *uses, at)?;
+                // Nothing else may expire: a voter must first leave the control plane.
+                let is_group = *uses > 1;
+                if standing.is_some_and(|it| it.silent_seconds.is_some()) && !is_group {
+                    return Err(Denied::OnlyGroupsExpire);
+                }
                 let expires_unix_ms = at + Duration::from_secs(*seconds);
-                let (digest, grant, uses) = (*digest, grant.clone(), *uses);
-                let new = Invitation { digest, grant, expires_unix_ms, uses, used: 0, last_use: None };
+                let (digest, grant, uses, standing) = (*digest, grant.clone(), *uses, *standing);
+                let new =
+                    Invitation { digest, grant, expires_unix_ms, uses, used: 0, last_use: None, standing };
                 vec![Edit::Put(Record::Invitation(self.invitation(&digest).cloned().unwrap_or(new)))]
             }
             Order::Withdraw(id) => {
@@ -165,7 +199,14 @@ impl Access {
             Order::RemoveHost(name) => {
                 let holders = Role::OF_HOSTS.map(|role| Holder::Process(role, name.clone()));
                 let known = self.host(name).cloned().map(Record::Host).map(Edit::Delete);
-                known.into_iter().chain(self.shut_out(&holders, at)).collect()
+                let group = self.host(name).and_then(|host| self.invitation(host.token.as_ref()?));
+                let freed = group.filter(|it| !it.is_reusable()).map(|it| {
+                    Edit::Put(Record::Invitation(Invitation {
+                        used: it.used.saturating_sub(1),
+                        ..it.clone()
+                    }))
+                });
+                known.into_iter().chain(freed).chain(self.shut_out(&holders, at)).collect()
             }
             Order::Readmit(host) => {
                 vec![Edit::Put(Record::Readmission {
@@ -261,7 +302,7 @@ impl Access {
 
     /// `by` is the operator, or a role of the host, that the caller wants to become.
     fn enrol(&self, by: &Holder, enrolment: &Enrolment, at: UnixMs) -> Result<Vec<Edit>, Denied> {
-        let Enrolment { invitation: token, claim, address, from } = enrolment;
+        let Enrolment { invitation: token, claim, address, from, public_address } = enrolment;
         let invitation = self.usable(token, claim, at)?;
         let (earlier, claim) = (self.claimant(token, claim), bound(token, claim));
         let (record, replaced) = match (&invitation.grant, by) {
@@ -289,6 +330,12 @@ impl Access {
                     address: address.clone(),
                     enrolled_unix_ms,
                     claim,
+                    public_address: *public_address,
+                    token: invitation.standing.map(|_| *token),
+                    silent_seconds: invitation
+                        .standing
+                        .and_then(|it| it.silent_seconds)
+                        .filter(|_| name.is_none()),
                 };
                 (Record::Host(joined), if name.is_some() { holders } else { Vec::new() })
             }
@@ -296,6 +343,7 @@ impl Access {
         };
         let last_use = Some(Use { unix_ms: at, from: from.clone() });
         let used = match earlier {
+            None if invitation.is_reusable() => 1,
             None => invitation.used + 1,
             Some(earlier) if earlier.key() == record.key() => invitation.used,
             Some(_) => return Err(Denied::Used { since: Duration::ZERO, from: from.clone() }),
@@ -360,8 +408,20 @@ impl Access {
         tokens.cloned().map(Edit::Delete).chain(hosts).chain([self.revoke(holders, at)]).collect()
     }
 
+    /// An operator who was removed or invited again after the backup may have had another level since.
+    fn recall(&self, known: &Trust) -> Vec<Edit> {
+        let trust = known.merged(&self.current_trust());
+        let is_revoked = |record: &&Record| matches!(record, Record::Operator(it) if trust.has_revoked(&Holder::Operator(it.name.clone()), it.enrolled_unix_ms));
+        let removed = Vec::from_iter(self.records().filter(is_revoked).cloned().map(Edit::Delete));
+        removed.into_iter().chain([Edit::Put(Record::Trust(Arc::new(trust)))]).collect()
+    }
+
+    pub fn current_trust(&self) -> Trust {
+        self.trust().map_or_else(Trust::default, |trust| Trust::clone(trust))
+    }
+
     fn revoke(&self, holders: &[Holder], at: UnixMs) -> Edit {
-        let mut trust = self.trust().map_or_else(Trust::default, |trust| Trust::clone(trust));
+        let mut trust = self.current_trust();
         let before = self.after_all(holders, at);
         holders.iter().for_each(|holder| trust.revoke(holder.clone(), before));
         Edit::Put(Record::Trust(Arc::new(trust)))
@@ -417,6 +477,8 @@ fn ago(time: Duration) -> String {
 const INVITATION_SECONDS_MAX: u64 = 366 * 86_400;
 /// A token stays this long after it has expired, so that its holder learns why it does not work.
 const EXPIRED_KEPT: Duration = Duration::from_secs(7 * 86_400);
+/// The time that a host has to start its roles, before another can take its place with the same token.
+const STARTS_WITHIN: Duration = Duration::from_secs(30);
 const INVITATIONS_MAX: usize = 10_000;
 /// As many as nodes.
 const HOSTS_MAX: usize = 50_000;

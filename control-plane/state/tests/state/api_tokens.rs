@@ -59,7 +59,7 @@ fn a_name_belongs_to_one_valid_token_or_operator() {
         Order::CreateApiToken { name: "shop".parse().unwrap(), digest, salt, permissions, seconds: 1 };
     let grant =
         Grant::Operator { name: "api-shop".parse().unwrap(), level: Level::Admin, until_unix_ms: None };
-    let invite = Order::Invite { digest, grant, seconds: 60, uses: 1 };
+    let invite = Order::Invite { digest, grant, seconds: 60, uses: 1, standing: None };
     let mut order = |at, order: &Order| act(&mut world, at, Action::Order(order.clone()), Vec::new());
     assert_eq!(order(0, &create), Ok(()));
     assert!(order(999, &create).unwrap_err().contains("already exists"));

@@ -36,7 +36,7 @@ fn every_invalid_field_is_reported() {
     let none = || "nobody".parse().unwrap();
     let twice = || Some(vec!["us-east".parse().unwrap(), "us-east".parse().unwrap()]);
     let agent = |ingress: &str, server_name: &str| {
-        NodeKind::Agent(Agent { ingress: ingress.parse().unwrap(), server_name: server_name.to_owned() })
+        NodeKind::Agent(Agent::at(ingress.parse().unwrap(), server_name.to_owned()))
     };
     let placements = |replicas| {
         let one = |replicas| types::intent::Placement::per_node("us-east".parse().unwrap(), replicas);

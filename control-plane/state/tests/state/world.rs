@@ -79,10 +79,10 @@ pub fn node(region: &str) -> Resource {
     Resource::Node(Box::new(Node {
         key: format!("{region}/n1").parse().unwrap(),
         zone: "a".parse().unwrap(),
-        kind: NodeKind::Agent(Agent {
-            ingress: "127.0.1.1:7443".parse().unwrap(),
-            server_name: format!("n1.region-agent.{region}.rhumb.internal"),
-        }),
+        kind: NodeKind::Agent(Agent::at(
+            "127.0.1.1:7443".parse().unwrap(),
+            format!("n1.region-agent.{region}.rhumb.internal"),
+        )),
     }))
 }
 

@@ -45,7 +45,7 @@ fn table(port: u16) -> RoutingTable {
     let mut table = RoutingTable::default();
     let node = Node::new(
         "a".parse().unwrap(),
-        NodeKind::Agent(Agent { ingress: ([127, 0, 0, 1], port).into(), server_name: "n".to_owned() }),
+        NodeKind::Agent(Agent::at(([127, 0, 0, 1], port).into(), "n".to_owned())),
     );
     table.nodes.insert(key(), node);
     table

@@ -28,7 +28,7 @@ fn region(name: &str) -> RegionName {
 }
 
 fn agent() -> Node {
-    let agent = Agent { ingress: ([127, 0, 0, 1], 7443).into(), server_name: "n".to_owned() };
+    let agent = Agent::at(([127, 0, 0, 1], 7443).into(), "n".to_owned());
     Node::new("a".parse().unwrap(), NodeKind::Agent(agent))
 }
 

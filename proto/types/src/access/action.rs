@@ -1,11 +1,12 @@
 //! Changes of access. They travel with a write, so that a host and its node come and go together.
 
-use super::{Digest, Grant, Holder, Idempotency, Level, Permissions, TokenName};
+use super::{Digest, Grant, Holder, Idempotency, Level, Permissions, Standing, TokenName, Trust};
 use crate::intent::{Kind, NodeKey};
 use crate::name::NodeName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
+use std::net::IpAddr;
 
 /// Who makes a write, for the audit log, and what it does besides changing resources. Only voters fill this in.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +37,15 @@ pub enum Action {
     Note(String),
     /// Keeps a receipt of the write, and denies it if there is one.
     Once(Idempotency),
+    /// A host has another address now.
+    Move {
+        host: NodeKey,
+        address: IpAddr,
+    },
+    /// Replaces [`Trust::endorsements`].
+    Endorse(Vec<String>),
+    /// Adds what hosts remember and a restored cluster does not.
+    Recall(Trust),
 }
 
 /// What an admin asks for.
@@ -47,6 +57,8 @@ pub enum Order {
         grant: Grant,
         seconds: u64,
         uses: u32,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        standing: Option<Standing>,
     },
     /// The id of an invitation.
     Withdraw(String),
@@ -76,6 +88,8 @@ pub struct Enrolment {
     pub address: String,
     /// The IP address that the voter saw.
     pub from: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public_address: Option<IpAddr>,
 }
 
 impl Order {
@@ -89,8 +103,15 @@ impl Order {
 impl fmt::Display for Order {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Invite { digest, grant, seconds, uses } => {
-                write!(f, "invite {grant}: token {}, uses {uses}, valid {seconds} s", digest.short())
+            Self::Invite { digest, grant, seconds, uses, standing } => {
+                write!(f, "invite {grant}: token {}, uses {uses}, valid {seconds} s", digest.short())?;
+                match standing {
+                    None => Ok(()),
+                    Some(Standing { silent_seconds: None }) => write!(f, ", reusable"),
+                    Some(Standing { silent_seconds: Some(it) }) => {
+                        write!(f, ", reusable, hosts expire after {it} s")
+                    }
+                }
             }
             Self::Withdraw(id) => write!(f, "withdraw token {id}"),
             Self::RemoveHost(host) => write!(f, "remove host {host}"),

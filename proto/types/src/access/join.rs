@@ -8,6 +8,7 @@ use crate::name::NodeName;
 use crate::time::UnixMs;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -48,6 +49,10 @@ pub struct Applicant {
     pub voter: Option<u64>,
     /// A certificate request for the edge's HTTPS port.
     pub public_request: Option<String>,
+    #[serde(default)]
+    pub public_address: Option<IpAddr>,
+    #[serde(default)]
+    pub dials_out: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -65,6 +70,9 @@ pub enum Answer {
         cluster: String,
         grant: Grant,
         is_for_group: bool,
+        /// `None` from older releases.
+        #[serde(default)]
+        surroundings: Option<Surroundings>,
     },
     Welcome(Welcome),
     /// A certificate in PEM.
@@ -73,6 +81,15 @@ pub enum Answer {
     Refused(String),
     /// The same question may succeed in a moment.
     Unavailable(String),
+}
+
+/// What a host checks before it uses its token. Addresses are as its region must dial them.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Surroundings {
+    pub cluster_version: u32,
+    /// The members that respond.
+    pub members: Vec<Member>,
+    pub edges: Vec<HostPort>,
 }
 
 /// Certificates are in PEM.
@@ -97,9 +114,10 @@ pub struct Member {
 }
 
 impl Applicant {
-    /// Where other hosts reach one of its roles. `None` if the address is malformed.
-    pub fn address_of(&self, role: Role) -> Option<HostPort> {
-        HostPort::of(&self.address, port(role)).filter(HostPort::is_dialable)
+    /// Where hosts of its own region or of others reach one of its roles. `None` if the address is malformed.
+    pub fn address_of(&self, role: Role, is_from_afar: bool) -> Option<HostPort> {
+        let public = self.public_address.filter(|_| is_from_afar).map(|public| public.to_string());
+        HostPort::of(public.as_ref().unwrap_or(&self.address), port(role)).filter(HostPort::is_dialable)
     }
 }
 

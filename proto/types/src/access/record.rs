@@ -7,6 +7,7 @@ use crate::time::UnixMs;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// One row of the state.
@@ -40,6 +41,15 @@ pub struct Invitation {
     pub uses: u32,
     pub used: u32,
     pub last_use: Option<Use>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standing: Option<Standing>,
+}
+
+/// Makes `uses` the number of hosts that a token has at a time. One that names a host works again when that is gone.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standing {
+    /// Its hosts are removed when they have been silent for this long. `None`: never.
+    pub silent_seconds: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +79,15 @@ pub struct Host {
     pub enrolled_unix_ms: UnixMs,
     /// Identifies its join, which it may repeat if an answer was lost.
     pub claim: Digest,
+    /// Where hosts of other regions reach it, if not at `address`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public_address: Option<IpAddr>,
+    /// The [standing](Standing) token with which it has joined.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<Digest>,
+    /// From that token, which may be withdrawn sooner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silent_seconds: Option<u64>,
 }
 
 /// An operator who was invited.
@@ -93,6 +112,21 @@ pub struct ApprovalRequest {
     pub level: Level,
     pub expires_unix_ms: UnixMs,
     pub approved_by: Option<Holder>,
+}
+
+impl Invitation {
+    /// Whether each host that uses it takes the place of the one before.
+    pub fn is_reusable(&self) -> bool {
+        self.standing.is_some() && matches!(self.grant, Grant::Host { name: Some(_), .. })
+    }
+}
+
+impl Host {
+    /// An IP address or a host name.
+    pub fn address_from(&self, region: &RegionName) -> String {
+        let public = self.public_address.filter(|_| *region != self.name.region);
+        public.map_or_else(|| self.address.clone(), |public| public.to_string())
+    }
 }
 
 impl Record {

@@ -2,14 +2,18 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use super::{Action, ApiToken, Digest, Idempotency, Order, Permissions, Record, Scope};
+use super::{Action, ApiToken, Digest, Enrolment, Idempotency, Order, Permissions, Record, Scope, Standing};
 use crate::ClusterVersion;
 
 impl Action {
     pub fn since(&self) -> ClusterVersion {
         match self {
             Self::Order(order) => order.since(),
-            Self::Enrol(_)
+            Self::Enrol(Enrolment { public_address: Some(_), .. })
+            | Self::Move { host: _, address: _ }
+            | Self::Endorse(_)
+            | Self::Recall(_) => ClusterVersion::RUNS_UNATTENDED,
+            Self::Enrol(Enrolment { invitation: _, claim: _, address: _, from: _, public_address: None })
             | Self::RequestApproval { digest: _, what: _, level: _ }
             | Self::Approve { id: _, level: _ }
             | Self::Trust(_)
@@ -27,7 +31,10 @@ impl Order {
                 .flatten()
                 .map(|kind| kind.since())
                 .fold(ClusterVersion::CONTROLS_ACCESS, Ord::max),
-            Self::Invite { digest: _, grant: _, seconds: _, uses: _ }
+            Self::Invite { standing: Some(Standing { silent_seconds: _ }), .. } => {
+                ClusterVersion::RUNS_UNATTENDED
+            }
+            Self::Invite { digest: _, grant: _, seconds: _, uses: _, standing: None }
             | Self::Withdraw(_)
             | Self::RemoveHost(_)
             | Self::Readmit(_)

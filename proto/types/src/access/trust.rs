@@ -15,6 +15,10 @@ pub struct Trust {
     pub generation: u64,
     /// Certificates of these holders are refused if they were enrolled before this time.
     pub revoked: BTreeMap<Holder, UnixMs>,
+    /// In PEM: former authorities, each followed by its certificate for the key of the next. They lead from the pin in an
+    /// older token to the authority that signs now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub endorsements: Vec<String>,
 }
 
 impl Trust {

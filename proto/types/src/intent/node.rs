@@ -40,6 +40,10 @@ pub struct Agent {
     pub ingress: SocketAddr,
     /// The name that its certificate must be valid for.
     pub server_name: String,
+    /// The address for edges of other regions, if they cannot reach `ingress`.
+    pub public_ingress: Option<SocketAddr>,
+    /// It accepts no connections, and opens them to the edges itself.
+    pub dials_out: bool,
 }
 
 /// An OpenAI-compatible server, such as a vLLM or a provider. It does not speak the internal protocol.
@@ -69,6 +73,12 @@ pub enum Location {
     /// Edges connect to it themselves.
     Url(BaseUrl),
     Hosted(Arc<Hosted>),
+}
+
+impl Agent {
+    pub fn at(ingress: SocketAddr, server_name: String) -> Self {
+        Self { ingress, server_name, public_ingress: None, dials_out: false }
+    }
 }
 
 impl OpenAiServer {

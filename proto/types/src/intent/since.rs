@@ -60,7 +60,11 @@ impl Since {
             quirks,
             version,
         } = match kind {
-            NodeKind::Agent(Agent { ingress: _, server_name: _ }) => return self,
+            NodeKind::Agent(Agent { ingress: _, server_name: _, public_ingress, dials_out }) => {
+                return self
+                    .or(public_ingress.is_some(), "public_ingress", ClusterVersion::RUNS_UNATTENDED)
+                    .or(*dials_out, "dials_out", ClusterVersion::RUNS_UNATTENDED);
+            }
             NodeKind::OpenAi(server) => server,
         };
         let is_hosted = match location {

@@ -27,6 +27,12 @@ pub(super) struct NodeFields {
     ingress: Option<SocketAddr>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     server_name: Option<String>,
+    /// Where edges of other regions connect, if not to `ingress`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    public_ingress: Option<SocketAddr>,
+    /// The agent connects to the edges, and not they to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    dials_out: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     base_url: Option<BaseUrl>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -114,7 +120,8 @@ impl TryFrom<NodeFields> for Node {
             KindName::Agent => {
                 let ingress = fields.ingress.ok_or(BadNode::Missing("ingress"))?;
                 let server_name = fields.server_name.ok_or(BadNode::Missing("server_name"))?;
-                let kind = NodeKind::Agent(Agent { ingress, server_name });
+                let (public_ingress, dials_out) = (fields.public_ingress, fields.dials_out.unwrap_or(false));
+                let kind = NodeKind::Agent(Agent { ingress, server_name, public_ingress, dials_out });
                 return Ok(Self { key: fields.node, zone: fields.zone, kind });
             }
             KindName::OpenAi => Location::Url(fields.base_url.take().ok_or(BadNode::Missing("base_url"))?),
@@ -156,6 +163,8 @@ impl NodeFields {
         let fields = [
             ("ingress", self.ingress.is_some(), is_agent),
             ("server_name", self.server_name.is_some(), is_agent),
+            ("public_ingress", self.public_ingress.is_some(), is_agent),
+            ("dials_out", self.dials_out.is_some(), is_agent),
             ("base_url", self.base_url.is_some(), kind == KindName::OpenAi),
             ("agent", self.agent.is_some(), is_launched || kind == KindName::Attach),
             ("address", self.address.is_some(), kind == KindName::Attach),
@@ -226,6 +235,8 @@ impl From<Node> for NodeFields {
             kind: None,
             ingress: None,
             server_name: None,
+            public_ingress: None,
+            dials_out: None,
             base_url: None,
             agent: None,
             address: None,
@@ -242,7 +253,8 @@ impl From<Node> for NodeFields {
             version: None,
         };
         match kind {
-            NodeKind::Agent(Agent { ingress, server_name }) => {
+            NodeKind::Agent(Agent { ingress, server_name, public_ingress, dials_out }) => {
+                (fields.public_ingress, fields.dials_out) = (public_ingress, dials_out.then_some(true));
                 fields.ingress = Some(ingress);
                 fields.server_name = Some(server_name);
             }
