@@ -16,7 +16,7 @@ use std::fmt;
 /// | 6 | 0c4cdc7 | `dialect` and `quirks` of servers; API tokens, and receipts of their creates |
 /// | 7 | 0fe9383 | deployments of any engine, with `needs` and `scaling`; pools |
 /// | 8 | 48f7a08 | names, files and engines of versions; rollouts, splits and freezes; fallback models |
-/// | 9 | | public addresses of hosts, agents that dial out, hosts that move or expire, reusable tokens, endorsements of CAs |
+/// | 9 | 9dbe3eb | public addresses of hosts, agents that dial out, hosts that move or expire, reusable tokens, endorsements of CAs |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
