@@ -86,6 +86,7 @@ upgrade: program ## Run earlier releases alongside this one, upgrade, and roll b
 
 hosts: program ## Install each package format, and follow docs/operations.md on hosts with systemd (needs root)
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/run --binary $(RHUMB)
+	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/unattended --binary $(RHUMB)
 
 packages: ## Build a Debian package, a tarball, a wheel and a Dockerfile, in target/packages
 	@scripts/prepare python3

@@ -88,8 +88,8 @@ class Cluster(contextlib.ExitStack):
         self.hosts["c1"].start("edge")
         peers.eventually("the edge knows them", (self.hosts["c1"].root / "var/lib/rhumb/edge/data/voters").exists)
 
-    def agent(self, name: str, region: str = "us-east", gpus: int = 0, zone: str = "a", engine: str = "imitation") -> Host:
-        host, command = self.join(name, region, "region-agent", "--zone", zone), engines.COMMANDS[engine]()
+    def agent(self, name: str, region: str = "us-east", gpus: int = 0, zone: str = "a", engine: str = "imitation", dials_out: bool = False) -> Host:
+        host, command = self.join(name, region, "region-agent", "--zone", zone, dials_out=dials_out), engines.COMMANDS[engine]()
         file = host.root / "etc/rhumb/region-agent.toml"
         program = json.dumps([*map(str, command.program), *command.first])
         file.write_text(re.sub(r'(?m)^"(llama.cpp|sglang|vllm)" = .*\n', "", file.read_text()).replace(
@@ -99,9 +99,9 @@ class Cluster(contextlib.ExitStack):
         host.start("region-agent")
         return host
 
-    def join(self, name: str, region: str, role: str, *options: str) -> Host:
+    def join(self, name: str, region: str, role: str, *options: str, dials_out: bool = False) -> Host:
         host, token = Host(self, name), self.json("invite", "--region", region, "--roles", role, *options)["token"]
-        self.run("join", self.hosts["c1"].address, token, *host.options)
+        self.run("join", self.hosts["c1"].address, token, *host.options, *["--dial-out"] * dials_out)
         return host
 
     def tenant(self, name: str, *options: str) -> str:
