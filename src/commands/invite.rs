@@ -2,7 +2,7 @@
 
 use crate::commands::prepared::Prepared;
 use crate::commands::{ClusterOptions, change, pending};
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use configuration::places;
 use identity::Role;
@@ -110,8 +110,16 @@ impl Invite {
             None => invitation::default_roles(&cluster, host, self.uses).await?,
         };
         let zone = self.zone.clone().unwrap_or(invitation::default_zone(&cluster, host).await?);
+        let (needed, asks_for_new) =
+            (ClusterVersion::RUNS_UNATTENDED, self.reusable || self.expire_after.is_some());
         let is_current =
-            self.uses > 1 && cluster_version::is_at_least(&cluster, ClusterVersion::RUNS_UNATTENDED).await;
+            (self.uses > 1 || asks_for_new) && cluster_version::is_at_least(&cluster, needed).await;
+        // An older voter would issue the token without these terms.
+        if asks_for_new && !is_current {
+            bail!(
+                "--reusable and --expire-after need cluster version {needed}; upgrade all hosts, then run `rhumb cluster raise-version`"
+            );
+        }
         let (plan, terms) = (
             operator::region::plan_zone(&cluster, region, &zone, locate).await?,
             self.terms(grant(zone, roles), is_current)?,
