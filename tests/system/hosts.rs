@@ -66,7 +66,7 @@ fn a_join_names_what_is_wrong_and_can_be_run_again() {
     let group = token("--roles region-agent --uses 2");
     assert_succeeds(hosts.join(4, &group, ""));
     assert_succeeds(hosts.join(5, &group, ""));
-    assert_fails(hosts.join(6, &group, ""), "the token was used");
+    assert_fails(hosts.join(6, &group, ""), "group is full, with 2 hosts");
     assert_eq!(text(&assert_succeeds(hosts.command("ada", "get node"))).matches("[[node]]").count(), 3);
     assert_succeeds(rhumb(&["leave", "--yes", "--root", hosts.root(4).to_str().unwrap()]));
     assert_eq!(text(&assert_succeeds(hosts.command("ada", "get node"))).matches("[[node]]").count(), 2);
