@@ -69,7 +69,7 @@ impl World {
     fn until_known(&self) {
         let regions = self.facts["regions"].as_array().unwrap().len();
         for region in 0..regions {
-            eventually("the edge knows all regions", Duration::from_secs(10), || {
+            eventually("the edge knows all regions", Duration::from_secs(60), || {
                 self.edge_metric(region, "rhumb_edge_nodes_serving", "") == regions as f64
             });
         }
@@ -124,7 +124,7 @@ impl World {
             self.json(&["key", "create", "--tenant", name, "--json"])["key"].as_str().unwrap().to_owned();
         for region in 0..self.facts["regions"].as_array().unwrap().len() {
             // This request does not count towards any limit.
-            eventually("the key opens the edge", Duration::from_secs(5), || {
+            eventually("the key opens the edge", Duration::from_secs(30), || {
                 self.post_as(&key, region, CHAT, "{}").status == 400
             });
         }

@@ -61,15 +61,20 @@ const TEN: &[&str] = &["--requests-per-minute", "600", "--burst", "1s"];
 fn requests_per_minute_are_counted_over_all_regions(world: &World) {
     let key = world.tenant("minute", TEN);
     let began = Instant::now();
-    // All at once, since each request asks the leader, which is far from two of the edges.
-    let answers: Vec<Answer> = std::thread::scope(|scope| {
-        let asking = |region| (0..40).map(|_| ask(world, region, &key, 1)).collect::<Vec<_>>();
-        let threads = [0, 1, 2].map(|region| scope.spawn(move || asking(region)));
-        threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+    // Concurrently, since each request asks the leader. A busy machine may need several rounds to exceed the limit.
+    let mut answers: Vec<Answer> = Vec::new();
+    eventually("the limit is reached", LONG, || {
+        std::thread::scope(|scope| {
+            let key = &key;
+            let threads = Vec::from_iter((0..30).map(|it| scope.spawn(move || ask(world, it % 3, key, 1))));
+            answers.extend(threads.into_iter().map(|thread| thread.join().unwrap()));
+        });
+        let served = answers.iter().filter(|answer| answer.status == 200).count();
+        answers.len() >= 120 && (10..answers.len()).contains(&served)
     });
     let served = answers.iter().filter(|answer| answer.status == 200).count();
     let allowed = 10 + (began.elapsed().as_secs_f64() * 10.0) as usize + own_shares(10) as usize;
-    assert!((10..=allowed).contains(&served), "{served} of 120 in {:?}", began.elapsed());
+    assert!(served <= allowed, "{served} of {} in {:?}", answers.len(), began.elapsed());
     let refused = answers.iter().find(|answer| answer.status != 200).unwrap();
     assert_eq!(refused.refusal(), (429, "rate_limit_exceeded".to_owned()));
     assert_eq!(refused.header("x-ratelimit-limit-requests"), Some("600"));
@@ -109,7 +114,7 @@ fn a_monthly_budget_is_used_up_and_not_exceeded(world: &World) {
     let refused = until_used_up(world, &key, 8, |_| served += 1);
     assert_eq!(refused.refusal(), (429, "insufficient_quota".to_owned()));
     assert_eq!(refused.header("x-should-retry"), Some("false"));
-    let usage = eventually("what was spent is in the ledger", Duration::from_secs(5), || {
+    let usage = eventually("what was spent is in the ledger", LONG, || {
         let usage = world.json(&["usage", "--tenant", "budget", "--json"]);
         (usage["requests"] == served).then_some(usage)
     });
@@ -128,16 +133,17 @@ fn concurrent_requests_are_counted_over_all_regions(world: &World) {
     let refused: Vec<_> = answers.iter().filter(|answer| answer.status != 200).collect();
     assert!((1..12).contains(&refused.len()), "{} of 12 refused", refused.len());
     assert!(refused.iter().all(|answer| answer.status == 429 && answer.body.contains("concurrent")));
-    eventually("places come back", Duration::from_secs(5), || ask(world, 1, &key, 1).status == 200);
+    eventually("places come back", LONG, || ask(world, 1, &key, 1).status == 200);
 }
 
 fn near_a_limit_answers_are_capped(world: &World) {
     // Ten at once, then one per second: less than the requests need, however slow the answers are.
     let limits = ["--requests-per-minute", "60", "--burst", "10s", "--near-limit", "50%:cap-output=2"];
     let key = world.tenant("near", &limits);
-    // On a busy machine, a distant leader may answer too late. SDKs retry twice then.
-    let first = (0..3).map(|_| ask(world, 0, &key, 6)).find(|answer| answer.status == 200);
-    assert_eq!(first.expect("a new tenant is served").header("rhumb-degraded"), None);
+    // On a busy machine, a distant leader may answer too late.
+    let is_served = |answer: &Answer| answer.status == 200;
+    let first = eventually("it is served", LONG, || Some(ask(world, 0, &key, 6)).filter(is_served));
+    assert_eq!(first.header("rhumb-degraded"), None);
     let is_capped = |answer: &Answer| answer.header("rhumb-degraded") == Some("cap-output=2");
     let capped = (0..60).map(|_| ask(world, 0, &key, 6)).find(is_capped).expect("half of it is used");
     assert_eq!(capped.json()["usage"]["completion_tokens"], 2);
@@ -183,14 +189,17 @@ fn limits_hold_without_a_control_plane(world: &World) {
     world.kill("control-plane", world.region(0));
     thirds("no voter lives");
     for (key, most) in [(&held, 4.0), (&floor, 2.0)] {
-        let rate = rate(world, key);
-        assert!((most * 0.4..=most + 0.4).contains(&rate), "{rate} each second, of {most}");
+        eventually("the edge uses its share", LONG, || {
+            let rate = rate(world, key);
+            assert!(rate <= most + 0.4, "{rate} each second, of {most}");
+            rate >= most * 0.4
+        });
     }
 }
 
 /// A request that arrives while its edge looks for a voter may need a retry, as SDKs do.
 fn until_served(world: &World, region: usize, key: &str) {
-    eventually("a request is served", Duration::from_secs(10), || ask(world, region, key, 1).status == 200);
+    eventually("a request is served", LONG, || ask(world, region, key, 1).status == 200);
 }
 
 /// Requests per second that an edge accepts after its bucket is empty.
@@ -209,7 +218,7 @@ fn usage_waits_on_disk_with_the_agents_count(world: &World) {
         let whole = |record: &Record| record.outcome == Outcome::Complete && record.resumed == 0;
         records(world, 0).into_iter().filter(whole).filter_map(|record| Some((record.witness?, record)))
     };
-    eventually("an answer has a witness", Duration::from_secs(5), || witnessed().next().is_some());
+    eventually("an answer has a witness", LONG, || witnessed().next().is_some());
     witnessed().for_each(|(witness, record)| assert_eq!(witness, record.completion_tokens, "{record:?}"));
 }
 

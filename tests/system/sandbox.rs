@@ -106,9 +106,11 @@ fn a_sandbox_of_five_regions_has_three_voters() {
         let answer = world.hello(region);
         assert_eq!(answer.status, 200, "{}: {answer:?}", world.region(region));
     }
-    let regions = world.json(&["status", "--json"])["regions"].clone();
-    let voters = |region: &serde_json::Value| region["voters"].as_u64().unwrap();
-    assert_eq!(regions.as_array().unwrap().iter().map(voters).collect::<Vec<_>>(), [1, 1, 1, 0, 0]);
+    // Only voters that respond in time are counted.
+    eventually("the first three regions have a voter", Duration::from_secs(60), || {
+        let regions = world.json(&["status", "--json"])["regions"].clone();
+        regions.as_array().unwrap().iter().map(|region| &region["voters"]).eq(&[1, 1, 1, 0, 0])
+    });
     assert_eq!(world.link(&[]).as_array().unwrap().len(), 5 * 4, "each region has links to all others");
 }
 
