@@ -1,0 +1,1 @@
+//! Checks that a parent zone delegates to our name servers.

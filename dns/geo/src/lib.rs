@@ -1,0 +1,1 @@
+//! Where on Earth an IP address is.

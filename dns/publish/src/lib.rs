@@ -1,0 +1,1 @@
+//! Publishes the edges of a domain to Route 53 and to webhooks.

@@ -1,0 +1,1 @@
+//! Answers DNS queries from zones that are encoded and signed ahead.
