@@ -14,9 +14,16 @@ pub struct Connector(HttpClient);
 pub fn s3(bucket: &str) -> Result<AmazonS3Builder> {
     // Some stores lack DeleteObjects, and Rhumb only deletes single objects.
     let s3 = AmazonS3Builder::from_env().with_bucket_name(bucket).with_disable_bulk_delete(true);
-    let local = [AmazonS3ConfigKey::MetadataEndpoint, AmazonS3ConfigKey::ContainerCredentialsFullUri];
-    let connector = Connector::new("S3", local.iter().filter_map(|key| s3.get_config_value(key)))?;
+    let connector = Connector::through("S3", &proxies(&s3))?;
     Ok(s3.with_http_connector(connector))
+}
+
+/// Those of the environment, except for the URLs that hand out credentials in plain text, to the host that asks.
+pub(crate) fn proxies(s3: &AmazonS3Builder) -> Proxies {
+    let mut proxies = Proxies::from_env();
+    let local = [AmazonS3ConfigKey::MetadataEndpoint, AmazonS3ConfigKey::ContainerCredentialsFullUri];
+    local.iter().filter_map(|key| s3.get_config_value(key)).for_each(|url| proxies.bypass(&url));
+    proxies
 }
 
 impl Connector {
@@ -24,11 +31,19 @@ impl Connector {
     pub fn new(store: &'static str, local: impl IntoIterator<Item = String>) -> Result<Self> {
         let mut proxies = Proxies::from_env();
         local.into_iter().for_each(|url| proxies.bypass(&url));
+        Self::through(store, &proxies)
+    }
+
+    pub(crate) fn of(client: reqwest::Client) -> Self {
+        Self(HttpClient::new(client))
+    }
+
+    fn through(store: &'static str, proxies: &Proxies) -> Result<Self> {
         let client =
-            crate::client(&proxies).map_err(|error| Error::Generic { store, source: error.into() })?;
+            crate::client(proxies).map_err(|error| Error::Generic { store, source: error.into() })?;
         let client = client.connect_timeout(CONNECT_MAX).pool_idle_timeout(IDLE_MAX);
         let client = client.pool_max_idle_per_host(IDLE_CONNECTIONS_MAX).build();
-        Ok(Self(HttpClient::new(client.map_err(|error| Error::Generic { store, source: error.into() })?)))
+        client.map(Self::of).map_err(|error| Error::Generic { store, source: error.into() })
     }
 }
 

@@ -2,17 +2,24 @@
 //!
 //! - [`client`]: `reqwest`, for services outside the cluster. It uses the [`Proxies`] of the environment.
 //! - `buckets`: the same for object stores.
+//! - `aws`: signed requests to the APIs of AWS.
+//! - [`webhook`]: signed messages to the operator's own services.
+//! - [`response`]: bodies, excerpts and `retry-after` of what such services respond.
 //! - [`probe`]: one request to a role, an engine or a server, on a direct connection to a [`Server`].
 //! - [`Trust`]: the CAs for every TLS connection outside the cluster's mutual TLS, on the request path too.
 //!
 //! Nothing here follows a redirect, so credentials reach only the host that the caller has named.
 
+#[cfg(feature = "aws")]
+pub mod aws;
 #[cfg(feature = "buckets")]
 pub mod buckets;
 mod client;
 pub mod probe;
+pub mod response;
 mod server;
 mod trust;
+pub mod webhook;
 
 pub use client::{BadProxy, Proxies, client};
 pub use server::{ConnectError, Server};

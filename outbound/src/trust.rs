@@ -12,6 +12,8 @@ pub enum Trust<'a> {
     System,
     /// The same, if there are any, and those of a PEM file.
     SystemAnd(&'a Path),
+    /// The same with a PEM text.
+    SystemAndPem(&'a str),
     Only(&'a Path),
 }
 
@@ -21,6 +23,8 @@ pub enum TrustError {
     Read(PathBuf, #[source] pem::Error),
     #[error("{} contains no valid certificate", .0.display())]
     Empty(PathBuf),
+    #[error("the PEM text is damaged or contains no valid certificate")]
+    Pem,
     #[error("found no CA certificates; install them on this host, or check SSL_CERT_FILE and SSL_CERT_DIR")]
     NoSystemCas(#[source] Option<rustls_native_certs::Error>),
 }
@@ -37,7 +41,14 @@ impl Trust<'_> {
                 return Err(TrustError::Empty(path.into()));
             }
         }
-        if let Self::System | Self::SystemAnd(_) = self {
+        if let Self::SystemAndPem(text) = self {
+            let read = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
+            roots.add_parsable_certificates(read.map_err(|_| TrustError::Pem)?);
+            if roots.is_empty() {
+                return Err(TrustError::Pem);
+            }
+        }
+        if let Self::System | Self::SystemAnd(_) | Self::SystemAndPem(_) = self {
             let found = rustls_native_certs::load_native_certs();
             roots.add_parsable_certificates(found.certs);
             if roots.is_empty() {

@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::rival::Ledger;
 use crate::wish::Goal;
 use api::Api;
-use object_store::aws::AmazonS3Builder;
+use outbound::aws::{Credentials, endpoint_from_env};
 use responses::{Description, Instance};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -25,12 +25,10 @@ pub(crate) struct Group {
 
 impl Group {
     pub fn from_env(settings: &Aws) -> Result<Self, Error> {
-        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let endpoint = variable("AWS_ENDPOINT_URL_AUTO_SCALING").or_else(|| variable("AWS_ENDPOINT_URL"));
-        Self::new(settings, endpoint, AmazonS3Builder::from_env())
+        Self::new(settings, endpoint_from_env("AUTO_SCALING"), Credentials::from_env())
     }
 
-    fn new(settings: &Aws, endpoint: Option<String>, credentials: AmazonS3Builder) -> Result<Self, Error> {
+    fn new(settings: &Aws, endpoint: Option<String>, credentials: Credentials) -> Result<Self, Error> {
         let api = Api::new(&settings.region, endpoint, credentials)?;
         Ok(Self { settings: settings.clone(), api, ledger: Ledger::new(LAG), terminated: BTreeMap::new() })
     }

@@ -60,12 +60,6 @@ impl Error {
     }
 }
 
-/// The beginning of a text from another system, as one line that is safe to print.
-pub(crate) fn excerpt(text: &str) -> String {
-    let words = text.split_whitespace().flat_map(|word| std::iter::once(' ').chain(word.chars())).skip(1);
-    words.map(|c| if c == ' ' || c.is_ascii_graphic() { c } else { '?' }).take(EXCERPT_CHARS_MAX).collect()
-}
-
 fn kubernetes_fix(status: u16) -> &'static str {
     match status {
         401 => "; renew the credentials in the voters' kubeconfig",
@@ -95,6 +89,3 @@ fn webhook_fix(status: u16) -> &'static str {
         _ => "",
     }
 }
-
-/// Enough for the messages of the Kubernetes scheduler and of EC2.
-const EXCERPT_CHARS_MAX: usize = 400;

@@ -11,7 +11,6 @@ mod error;
 mod kubernetes;
 #[cfg(test)]
 mod mock;
-mod response;
 #[cfg(any(feature = "aws", feature = "kubernetes"))]
 mod rival;
 mod webhook;

@@ -1,26 +1,19 @@
 //! Tells a receiver the whole wish, signed as <https://www.standardwebhooks.com> specifies.
 
-use crate::error::{Error, excerpt};
-use crate::response;
+use crate::error::Error;
 use crate::wish::{Goal, Wish};
 use chrono::{DateTime, SecondsFormat};
-use data_encoding::{BASE64, BASE64_NOPAD, HEXLOWER};
-use http::header::{CONTENT_TYPE, RETRY_AFTER};
-use outbound::Proxies;
-use reqwest::Url;
-use ring::{digest, hmac};
+use outbound::webhook::{self, PostError, SetupError};
 use serde_json::json;
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+use types::ModelVersion;
 use types::fleet::ScalerReport;
 use types::intent::Revision;
 use types::intent::scaler::Webhook;
-use types::{ModelVersion, UnixMs};
 
 pub(crate) struct Receiver {
-    client: reqwest::Client,
-    url: Url,
-    key: hmac::Key,
+    webhook: webhook::Webhook,
     /// The last one that was sent. The receiver may have acted on it, even if it has not said so.
     message: Option<Message>,
     accepted_replicas: Option<u32>,
@@ -44,16 +37,12 @@ struct Content {
 
 impl Receiver {
     pub fn new(settings: &Webhook, secret: &str) -> Result<Self, Error> {
-        let url = Url::parse(&settings.url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-        let client =
-            outbound::client(&Proxies::from_env()).map_err(|error| Error::unreachable(SERVICE, error))?;
-        Ok(Self {
-            client: client.build().map_err(|error| Error::unreachable(SERVICE, error))?,
-            url: url.ok_or(Error::WebhookUrl)?,
-            key: key(secret).ok_or_else(|| Error::WebhookSecret(settings.secret.clone()))?,
-            message: None,
-            accepted_replicas: None,
-        })
+        let webhook = webhook::Webhook::new(&settings.url, secret).map_err(|error| match error {
+            SetupError::Url => Error::WebhookUrl,
+            SetupError::Secret => Error::WebhookSecret(settings.secret.clone()),
+            SetupError::Client(source) => Error::Unreachable { service: SERVICE, source },
+        })?;
+        Ok(Self { webhook, message: None, accepted_replicas: None })
     }
 
     pub async fn sync(&mut self, wish: &Wish<'_>, goal: &Goal, now: Instant) -> Result<ScalerReport, Error> {
@@ -72,28 +61,21 @@ impl Receiver {
         if message.accepted_at.is_some() {
             return Ok(());
         }
-        let seconds = wish.now.0 / 1000;
-        let request = (self.client.post(self.url.clone()))
-            .header(CONTENT_TYPE, "application/json")
-            .header("webhook-id", &message.id)
-            .header("webhook-timestamp", seconds)
-            .header("webhook-signature", signature(&self.key, &message.id, seconds, &message.body))
-            .body(message.body.clone());
-        let response =
-            request.send().await.map_err(|error| Error::unreachable(SERVICE, error.without_url()))?;
-        if response.status().is_success() {
-            (message.accepted_at, self.accepted_replicas) = (Some(now), Some(message.content.replicas));
-            return Ok(());
+        let time = UNIX_EPOCH + Duration::from_millis(wish.now.0);
+        match self.webhook.post(&message.id, &message.body, time).await {
+            Ok(()) => {
+                (message.accepted_at, self.accepted_replicas) = (Some(now), Some(message.content.replicas));
+                Ok(())
+            }
+            Err(PostError::Unreachable(error)) => Err(Error::unreachable(SERVICE, error)),
+            Err(PostError::Rejected { status, excerpt, retry_after }) => {
+                if status == 409 && message.revision != wish.revision {
+                    // This message would be rejected forever, but one with the current revision may pass.
+                    self.message = None;
+                }
+                Err(Error::Webhook { status, excerpt, retry_after })
+            }
         }
-        let status = response.status().as_u16();
-        if status == 409 && message.revision != wish.revision {
-            // This message would be rejected forever, but one with the current revision may pass.
-            self.message = None;
-        }
-        let retry_after =
-            response.headers().get(RETRY_AFTER).and_then(|value| pause(value.to_str().ok()?, wish.now));
-        let body = response::text(response, BODY_BYTES_MAX).await.unwrap_or_default();
-        Err(Error::Webhook { status, excerpt: excerpt(&without_url(body, &self.url)), retry_after })
     }
 }
 
@@ -116,49 +98,14 @@ impl Message {
         })
         .to_string();
         // The body has the pool, its revision and the time, so its digest is unique.
-        let id = format!(
-            "msg_{}",
-            HEXLOWER.encode(&digest::digest(&digest::SHA256, body.as_bytes()).as_ref()[..16])
-        );
+        let id = webhook::message_id(&body);
         Self { content, revision: wish.revision, id, body, accepted_at: None }
     }
-}
-
-fn key(secret: &str) -> Option<hmac::Key> {
-    let text = secret.trim().strip_prefix("whsec_")?.trim_end_matches('=');
-    let bytes = BASE64_NOPAD.decode(text.as_bytes()).ok().filter(|bytes| bytes.len() >= KEY_BYTES_MIN)?;
-    Some(hmac::Key::new(hmac::HMAC_SHA256, &bytes))
-}
-
-fn signature(key: &hmac::Key, id: &str, seconds: u64, body: &str) -> String {
-    format!("v1,{}", BASE64.encode(hmac::sign(key, format!("{id}.{seconds}.{body}").as_bytes()).as_ref()))
-}
-
-/// `retry-after` is a number of seconds or a date.
-fn pause(retry_after: &str, now: UnixMs) -> Option<Duration> {
-    retry_after.parse().map(Duration::from_secs).ok().or_else(|| {
-        let until = u64::try_from(DateTime::parse_from_rfc2822(retry_after).ok()?.timestamp_millis()).ok()?;
-        Some(Duration::from_millis(until.saturating_sub(now.0)))
-    })
-}
-
-/// Error pages often quote the URL, and any long part of it may be a token.
-fn without_url(text: String, url: &Url) -> String {
-    let parts =
-        url.as_str().split(['/', '?', '&', '=', ':', '@']).filter(|part| part.len() >= TOKEN_BYTES_MIN);
-    let whole =
-        [url.as_str(), url.path(), url.query().unwrap_or_default()].into_iter().filter(|part| part.len() > 1);
-    whole.chain(parts).fold(text, |text, part| text.replace(part, "***"))
 }
 
 const SERVICE: &str = "the webhook";
 /// How often an accepted wish is sent again, in case the receiver has lost it.
 const REMIND: Duration = Duration::from_secs(60);
-/// The specification's minimum.
-const KEY_BYTES_MIN: usize = 24;
-const TOKEN_BYTES_MIN: usize = 8;
-/// Only an excerpt is shown.
-const BODY_BYTES_MAX: usize = 16 << 10;
 
 #[cfg(test)]
 mod tests;

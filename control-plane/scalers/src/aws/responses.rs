@@ -1,7 +1,8 @@
 //! The XML of the Auto Scaling API.
 
-use crate::error::{Error, excerpt};
+use crate::error::Error;
 use chrono::DateTime;
+use outbound::response::excerpt;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
@@ -89,23 +90,6 @@ pub(super) fn failed_launch(xml: &str, now: UnixMs) -> Result<Option<String>, Er
     let last = launches.max_by_key(|(start, launch)| (*start, launch.status_code == "Failed"));
     let failed = last.filter(|(start, launch)| launch.status_code == "Failed" && now < *start + RECENT);
     Ok(failed.map(|(_, launch)| excerpt(&launch.status_message)))
-}
-
-/// The code and the message of an error.
-pub(super) fn error(xml: &str) -> Option<(String, String)> {
-    #[derive(Deserialize)]
-    #[serde(rename_all = "PascalCase")]
-    struct Response {
-        error: Rejection,
-    }
-    #[derive(Deserialize)]
-    #[serde(rename_all = "PascalCase")]
-    struct Rejection {
-        code: String,
-        #[serde(default)]
-        message: String,
-    }
-    quick_xml::de::from_str(xml).ok().map(|Response { error }| (error.code, error.message))
 }
 
 fn result<T: DeserializeOwned>(xml: &str) -> Result<T, Error> {

@@ -75,7 +75,7 @@ impl Mock {
             shared.lock().respond(&serde_urlencoded::from_str(body).unwrap())
         });
         let credentials =
-            AmazonS3Builder::new().with_access_key_id("id").with_secret_access_key("key").with_token(token);
+            Credentials::new().with_access_key_id("id").with_secret_access_key("key").with_token(token);
         let settings = Aws { region: "eu-west-1".to_owned(), group: "gpus".to_owned() };
         let group = Group::new(&settings, Some(url.await), credentials).unwrap();
         (Leader::new(Platform::Aws(group.into())), mock)

@@ -1,13 +1,14 @@
 //! The requests to the API server. `packaging/kubernetes/rbac.yaml` allows exactly these.
 
 use super::pods::DELETION_COST;
-use crate::error::{Error, excerpt};
+use crate::error::Error;
 use k8s_openapi::api::autoscaling::v1::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams, VersionMatch};
 use kube::client::AuthError;
 use kube::config::{KubeConfigOptions, KubeconfigError};
 use kube::{Api, Client, Config, ResourceExt};
+use outbound::response::excerpt;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;

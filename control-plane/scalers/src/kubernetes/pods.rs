@@ -1,8 +1,9 @@
 //! What the driver needs to know of pods.
 
-use crate::error::{Error, excerpt};
+use crate::error::Error;
 use k8s_openapi::api::core::v1::{self as core, PodStatus};
 use kube::ResourceExt;
+use outbound::response::excerpt;
 use std::net::SocketAddr;
 use types::fleet::Unit;
 

@@ -2,8 +2,11 @@ use super::*;
 use crate::driver::Platform;
 use crate::mock::{Leader, START, serve};
 use axum::response::{IntoResponse, Response};
+use data_encoding::BASE64;
 use http::StatusCode;
+use http::header::RETRY_AFTER;
 use parking_lot::Mutex;
+use ring::hmac;
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -45,8 +48,7 @@ async fn receiver(secret: &str) -> (Leader, Arc<Mutex<Inbox>>) {
 
 #[test]
 fn the_signature_is_that_of_the_specification() {
-    let signed = signature(
-        &key(SECRET).unwrap(),
+    let signed = webhook::Webhook::new("http://127.0.0.1", SECRET).unwrap().signature(
         "msg_p5jXN8AQM9LWM0D4loKWxJek",
         1_614_265_330,
         r#"{"test": 2432232314}"#,
