@@ -1,1 +1,101 @@
 //! Checks that a parent zone delegates to our name servers.
+//!
+//! `survey` asks our servers, those of the parent zone and a resolver, and records what it `heard`. `judge` turns
+//! that into findings, without any I/O.
+
+mod ask;
+mod heard;
+mod judge;
+mod resolver;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+use std::net::SocketAddr;
+
+use hickory_proto::op::ResponseCode;
+use hickory_proto::rr::{RData, RecordType};
+use serde::Serialize;
+
+pub use self::ask::AskError;
+use self::ask::{Mode, Question};
+
+/// How a domain should be delegated. Names are in lower case, without the final dot.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Expected {
+    pub domain: String,
+    pub name_servers: Vec<NameServer>,
+    /// `TAG 13 2 HEX` for each of our keys. Empty if the zone is not signed.
+    pub ds: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NameServer {
+    pub name: String,
+    pub addresses: Vec<SocketAddr>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Options {
+    /// Absent: the first usable one of `/etc/resolv.conf`.
+    pub resolver: Option<SocketAddr>,
+    /// A server of the parent zone. Absent: all of them, found through the resolver.
+    pub parent: Option<SocketAddr>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Report {
+    pub findings: Vec<Finding>,
+    /// Absent if the parent could not be asked, or if its servers disagree: a key rollover must wait in both cases.
+    pub parent_ds: Option<ParentDs>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    /// `domain`, `server`, `parent`, `delegation`, `glue`, `ds` or `resolver`.
+    pub check: &'static str,
+    pub severity: Severity,
+    pub text: String,
+    pub fix: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    Ok,
+    Warning,
+    Error,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ParentDs {
+    /// `TAG ALGORITHM DIGEST_TYPE HEX`, in upper case and sorted.
+    pub records: Vec<String>,
+    /// How long resolvers may cache these records, or that there are none.
+    pub ttl_seconds: u32,
+}
+
+/// Asks all servers concurrently. It takes a few round trips, or some seconds if servers are silent.
+pub async fn check(expected: &Expected, options: &Options) -> Report {
+    match ask::parse_name(&expected.domain) {
+        Ok(domain) => judge::judge(expected, &survey::survey(&domain, expected, options).await),
+        Err(error) => {
+            let finding =
+                Finding { check: "domain", severity: Severity::Error, text: error.to_string(), fix: None };
+            Report { findings: vec![finding], parent_ds: None }
+        }
+    }
+}
+
+/// Whether a server has a TXT record with this value, by one question without recursion.
+pub async fn has_txt(server: SocketAddr, name: &str, value: &str) -> Result<bool, AskError> {
+    let name = ask::parse_name(name)?;
+    let response = Question::new(&name, RecordType::TXT, Mode::Authoritative).ask(server).await?;
+    match response.response_code {
+        ResponseCode::NoError | ResponseCode::NXDomain => {}
+        code => return Err(AskError::rejected(code)),
+    }
+    let mut records = ask::owned_by(&name, &response.answers);
+    Ok(records
+        .any(|record| matches!(&record.data, RData::TXT(txt) if txt.txt_data.concat() == value.as_bytes())))
+}
