@@ -47,7 +47,7 @@ pub(super) fn checks(layout: &Layout, mut present: Vec<HealthCheck>, owner: &Own
     checks
 }
 
-/// Route 53 validates a batch in order, so an alias is deleted before its target, and created after it.
+/// Route 53 validates a batch in order, so no alias may lack its target at any step.
 pub(super) fn changes(
     layout: &Layout,
     ids: &BTreeMap<Target, String>,
@@ -62,7 +62,7 @@ pub(super) fn changes(
     let stale = present.values().filter(|set| owner.owns_set(set) && !layout.sets.contains_key(&set.key()));
     let (new_aliases, new_edges): (Vec<_>, Vec<_>) = changed.partition(RecordSet::is_alias);
     let (old_aliases, old_edges): (Vec<_>, Vec<_>) = stale.cloned().partition(RecordSet::is_alias);
-    [("DELETE", old_aliases), ("DELETE", old_edges), ("UPSERT", new_edges), ("UPSERT", new_aliases)]
+    [("DELETE", old_aliases), ("UPSERT", new_edges), ("UPSERT", new_aliases), ("DELETE", old_edges)]
         .into_iter()
         .flat_map(|(action, sets)| {
             sets.into_iter().map(move |set| Change { action, resource_record_set: set })

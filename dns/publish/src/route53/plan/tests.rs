@@ -75,11 +75,12 @@ fn names_lead_to_edges_in_service_or_else_to_all_of_their_own() {
 #[test]
 fn only_the_difference_is_sent_and_no_alias_dangles() {
     let (eu, us) = ("eu 10.0.0.1:80 100", "us 10.0.0.2:80 100");
-    let cases: [(&[&str], &[&str], &[&str]); 5] = [
+    let cases: [(&[&str], &[&str], &[&str]); 6] = [
         (&[eu, us], &[us, eu], &[]),
         (&[eu, us], &[eu, "us 10.0.0.2:80 40"], &["UPSERT us.edges A 10.0.0.2 40"]),
         (&[eu, us], &[eu, "us 10.0.0.2:80 100 dead"], &["DELETE @ A > us.edges"]),
         (&[eu, us], &[eu], &["DELETE @ A > us.edges", "DELETE us.edges A 10.0.0.2 100"]),
+        (&[eu], &["eu 10.0.0.3:80 9"], &["UPSERT eu.edges A 10.0.0.3 9", "DELETE eu.edges A 10.0.0.1 100"]),
         (&[eu], &[eu, us], &["UPSERT us.edges A 10.0.0.2 100", "UPSERT @ A > us.edges"]),
     ];
     for (before, after, expected) in cases {
