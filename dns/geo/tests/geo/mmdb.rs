@@ -74,8 +74,12 @@ fn links_of_28_bits_reach_beyond_16_mib() {
 
 #[test]
 fn a_split_block_goes_to_its_largest_network() {
-    let file =
-        File::with([("1.0.0.0/24", code("DE")), ("1.0.0.0/30", code("JP")), ("2600::1/128", code("FR"))]);
+    let file = File::with([
+        ("1.0.0.0/24", code("DE")),
+        ("1.0.0.0/30", code("JP")),
+        ("1.0.0.252/30", code("JP")),
+        ("2600::1/128", code("FR")),
+    ]);
     let atlas = Atlas::from_mmdb(&file.bytes()).unwrap();
     for (address, country, network) in [("1.0.0.1", "DE", "1.0.0.0/24"), ("2600::2", "FR", "2600::/48")] {
         let found = atlas.find(address.parse().unwrap()).unwrap();
