@@ -6,6 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
+use rustix::net::sockopt::{
+    Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery, set_ip_mtu_discover, set_ipv6_mtu_discover,
+};
 use socket2::{Socket, Type};
 use tracing::warn;
 
@@ -22,6 +25,11 @@ pub fn bind(address: SocketAddr) -> io::Result<Socket> {
     socket.set_reuse_port(true)?;
     socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
     socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
+    // Forged ICMP messages must not make responses fragment, since a fragment is easy to forge (RFC 9715).
+    match address {
+        SocketAddr::V4(_) => set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?,
+        SocketAddr::V6(_) => set_ipv6_mtu_discover(&socket, Ipv6PathMtuDiscovery::PROBE)?,
+    }
     // Clients drop a response that does not come from the address they asked.
     match address.ip() {
         IpAddr::V4(any) if any.is_unspecified() => setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?,
