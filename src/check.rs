@@ -29,6 +29,7 @@ pub fn role(path: &Path, role: Role) -> Findings {
     match role {
         Role::ControlPlane => control_plane(path),
         Role::Edge => edge(path),
+        Role::Dns => name_server(path),
         Role::RegionAgent | Role::Operator => region_agent(path),
     }
 }
@@ -114,6 +115,21 @@ fn region_agent(path: &Path) -> Findings {
     {
         findings.problems.push(format!("program: cannot run {}", config.program.display()));
     }
+    findings
+}
+
+fn name_server(path: &Path) -> Findings {
+    let config: dns::Config = match configuration::read::<dns::File, _>(path, "dns") {
+        Ok(config) => config,
+        Err(error) => return Findings::of(vec![sentence(error)]),
+    };
+    let file = config.file().clone();
+    let mut findings = Findings::of(Vec::from_iter(dns::prepare(config).err().map(sentence)));
+    findings.check_identity(&file.identity, OffsetDateTime::now_utc());
+    findings.check_ports("rhumb_dns_", file.admin, file.listen.iter().map(|address| ("listen", *address)));
+    findings.check_writable([("identity", &file.identity), ("data", &file.data)]);
+    // It starts without the file, and keeps the map that it has.
+    findings.warnings.extend(file.geo_database.and_then(|path| dns::read_map(&path).err()).map(sentence));
     findings
 }
 

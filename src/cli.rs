@@ -131,6 +131,18 @@ enum Command {
     /// List regions, drain and undrain them
     #[command(subcommand)]
     Region(commands::region::Region),
+    /// Set up the one name that clients use, and steer it
+    #[command(subcommand)]
+    Domain(commands::domain::Domain),
+    /// Sign a domain's zone, and replace its key
+    #[command(subcommand)]
+    Dnssec(commands::dnssec::Dnssec),
+    /// Add, list and remove the certificates that clients see
+    #[command(subcommand)]
+    Tls(commands::tls::Tls),
+    /// Explain where name servers send a client
+    #[command(subcommand)]
+    Geo(commands::geo::Geo),
     /// List, remove and readmit hosts
     #[command(subcommand)]
     Host(commands::hosts::Host),
@@ -189,6 +201,8 @@ enum Command {
     Edge(Config),
     /// Run a region agent: it manages the engines of one node
     RegionAgent(Config),
+    /// Run a name server: it leads clients to the nearest edges
+    Dns(Config),
     /// Run an engine: one model behind an OpenAI-compatible API
     Engine(Engine),
     /// Print a commented configuration file for a production host
@@ -226,7 +240,7 @@ enum Command {
 
 #[derive(Debug, Subcommand)]
 enum Sandbox {
-    /// List all processes: voters, edges, region agents and engines
+    /// List all processes: voters, edges, region agents, engines and the name server
     Ps {
         #[command(flatten)]
         data: Data,
@@ -318,6 +332,7 @@ enum RoleName {
     ControlPlane,
     Edge,
     RegionAgent,
+    Dns,
     Engine,
 }
 
@@ -326,6 +341,7 @@ enum ConfiguredRole {
     ControlPlane,
     Edge,
     RegionAgent,
+    Dns,
 }
 
 /// Also for a command line that cannot be parsed.
@@ -403,6 +419,10 @@ impl Cli {
             Command::Plan(plan) => plan.run()?,
             Command::GpuTest { uuid } => gpu::self_test(&uuid)?,
             Command::Region(region) => region.run()?,
+            Command::Domain(domain) => return domain.run(),
+            Command::Dnssec(dnssec) => dnssec.run()?,
+            Command::Tls(tls) => tls.run()?,
+            Command::Geo(geo) => geo.run()?,
             Command::Cluster(cluster) => cluster.run()?,
             Command::Member(member) => member.run()?,
             Command::Backup(backup) => backup.run()?,
@@ -416,6 +436,7 @@ impl Cli {
             Command::ControlPlane(config) => role::control_plane(&config.path)?,
             Command::Edge(config) => role::edge(&config.path)?,
             Command::RegionAgent(config) => role::region_agent(&config.path)?,
+            Command::Dns(config) => role::dns(&config.path)?,
             Command::Engine(engine) => role::engine(engine.config()?)?,
             Command::Config(config) => config.run()?,
             Command::Check { config, role, ready: true } => check::ready(&config.path, role.into())?,
@@ -494,6 +515,7 @@ impl From<ConfiguredRole> for Role {
             ConfiguredRole::ControlPlane => Self::ControlPlane,
             ConfiguredRole::Edge => Self::Edge,
             ConfiguredRole::RegionAgent => Self::RegionAgent,
+            ConfiguredRole::Dns => Self::Dns,
         }
     }
 }
@@ -504,6 +526,7 @@ impl RoleName {
             Self::ControlPlane => Some(layout::Role::ControlPlane),
             Self::Edge => Some(layout::Role::Edge),
             Self::RegionAgent => Some(layout::Role::RegionAgent),
+            Self::Dns => Some(layout::Role::Dns),
             Self::Engine => None,
         }
     }

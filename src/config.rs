@@ -6,7 +6,7 @@ use ::edge::config::QuotaFile;
 use clap::{Args, Subcommand};
 use configuration::settings::Setting;
 use configuration::voter::{self, Voter, VoterOption};
-use configuration::{Site, annotated, control_plane, edge, region_agent};
+use configuration::{Site, annotated, control_plane, dns, edge, region_agent};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -24,6 +24,8 @@ pub enum Config {
     RegionAgent(RegionAgent),
     /// Print the configuration of a voter of the control plane
     ControlPlane(ControlPlane),
+    /// Print the configuration of a name server
+    Dns(Dns),
 }
 
 #[derive(Debug, Args)]
@@ -61,7 +63,7 @@ pub struct Edge {
     admin: SocketAddr,
     /// Address or network of load balancers that send the client's address by the PROXY protocol; can be repeated
     #[arg(long, value_name = "IP")]
-    proxy_v2_from: Vec<::edge::Network>,
+    proxy_v2_from: Vec<types::Network>,
     /// Unix socket for upgrades: a new edge on this host takes over the listening sockets of the old one
     #[arg(long, value_name = "FILE")]
     handover: Option<PathBuf>,
@@ -140,6 +142,27 @@ pub struct ControlPlane {
     without_authority: bool,
 }
 
+#[derive(Debug, Args)]
+pub struct Dns {
+    #[command(flatten)]
+    cluster: Cluster,
+    /// Name of this host, unique in its region
+    #[arg(long, value_name = "NAME")]
+    name: NodeName,
+    /// Address for queries, such as 10.0.0.4:53; can be repeated
+    #[arg(long, value_name = "ADDR", required = true)]
+    listen: Vec<SocketAddr>,
+    /// Address for health checks and metrics
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9104")]
+    admin: SocketAddr,
+    /// Directory of this name server's own certificate
+    #[arg(long, value_name = "DIR", default_value = "/etc/rhumb/dns/identity")]
+    identity: PathBuf,
+    /// Directory for the name server's data
+    #[arg(long, value_name = "DIR", default_value = "/var/lib/rhumb/dns")]
+    data: PathBuf,
+}
+
 impl Config {
     pub fn run(self) -> anyhow::Result<()> {
         stdout::print(&self.text()?)?;
@@ -151,6 +174,7 @@ impl Config {
             Self::Edge(edge) => edge.text(),
             Self::RegionAgent(agent) => agent.text(),
             Self::ControlPlane(voter) => voter.text(),
+            Self::Dns(server) => server.text(),
         }
     }
 }
@@ -186,6 +210,21 @@ impl RegionAgent {
         };
         usable(region_agent::refused(file.clone()))?;
         print(&full_name, "region-agent", &file, &region_agent::settings())
+    }
+}
+
+impl Dns {
+    fn text(self) -> anyhow::Result<String> {
+        self.cluster.check()?;
+        let (voters, full_name) = (self.cluster.nearest_first(), self.cluster.full_name(&self.name));
+        let file = dns::file(
+            self.cluster.site(self.admin, self.identity, self.data),
+            self.name,
+            self.listen,
+            &voters,
+        );
+        usable(dns::refused(file.clone()))?;
+        print(&full_name, "dns", &file, &dns::settings())
     }
 }
 

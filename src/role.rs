@@ -41,6 +41,13 @@ pub fn region_agent(config: &Path) -> anyhow::Result<()> {
     })
 }
 
+pub fn dns(config: &Path) -> anyhow::Result<()> {
+    begin()?;
+    let prepared = dns::prepare(configuration::read::<dns::File, _>(config, "dns")?)?;
+    keep_watchdog(config, Role::Dns)?;
+    serve(|shutdown| async { dns::run(prepared, shutdown).await.context("the name server cannot start") })
+}
+
 pub fn engine(config: engine::Config) -> anyhow::Result<()> {
     begin()?;
     // Weights are read from start to end, which huge pages speed up.

@@ -20,10 +20,27 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("disk", "disk", false, &[]),
     ("outbound", "outbound", false, &[]),
     ("daemon", "daemon", false, &[]),
+    ("geo", "dns/geo", true, &["types"]),
+    ("steering", "dns/steering", true, &["types"]),
+    ("nameserver", "dns/server", false, &[]),
+    ("delegation", "dns/delegation", false, &[]),
+    ("publish", "dns/publish", false, &["types"]),
+    ("acme", "control-plane/acme", false, &[]),
+    (
+        "dns",
+        "dns",
+        false,
+        &["types", "proto", "identity", "client", "daemon", "geo", "steering", "nameserver"],
+    ),
     // It answers what operators ask a process about itself.
     ("client", "control-plane/client", false, &["types", "proto", "identity", "quota", "daemon"]),
-    // It reads files as roles do, and a new server as edges do.
-    ("operator", "control-plane/operator", false, &["types", "proto", "identity", "client", "stock"]),
+    // It reads files as roles do, and a new server as edges do. It makes the keys that name servers sign with.
+    (
+        "operator",
+        "control-plane/operator",
+        false,
+        &["types", "proto", "identity", "client", "stock", "nameserver", "delegation"],
+    ),
     ("state", "control-plane/state", true, &["types"]),
     ("metering", "control-plane/metering", true, &["types"]),
     ("planner", "control-plane/planner", true, &["types"]),
@@ -36,10 +53,11 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "control-plane",
         false,
         // Backups go to the same object stores as usage records. The admin API calls what the command line calls.
-        // Uploads are kept as agents keep their files.
+        // Uploads are kept as agents keep their files. For Route 53, edges are checked as name servers check them.
         &[
             "types", "proto", "identity", "client", "operator", "quota", "state", "metering", "raft",
-            "usage", "daemon", "planner", "scalers", "rollout", "weights",
+            "usage", "daemon", "planner", "scalers", "rollout", "weights", "acme", "publish", "steering",
+            "dns",
         ],
     ),
     (
@@ -77,7 +95,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "configuration",
         "configuration",
         false,
-        &["types", "identity", "client", "control-plane", "edge", "region-agent"],
+        &["types", "identity", "client", "control-plane", "edge", "region-agent", "dns"],
     ),
     // It is a client like any other, and knows nothing of clusters.
     ("load", "load", false, &["types", "openai", "terminal"]),
@@ -92,6 +110,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "control-plane",
             "daemon",
             "disk",
+            "dns",
             "edge",
             "engine",
             "identity",
@@ -125,6 +144,9 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "edge",
             "region-agent",
             "gpu",
+            "dns",
+            // `rhumb geo lookup` works without a cluster.
+            "geo",
             "engine",
             "models",
             "weights",

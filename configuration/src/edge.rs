@@ -16,6 +16,8 @@ pub fn file(site: Site, name: NodeName, voters: &[Voter]) -> File {
         name,
         listen: None,
         tls: None,
+        public_addresses: Vec::new(),
+        public_port: None,
         admin,
         identity,
         control_plane: voters.iter().map(Voter::listed).collect(),
@@ -62,6 +64,8 @@ const EXAMPLES: &[(&str, &str)] = &[
         "{ listen = \"[::]:8443\", certificate = \"/etc/rhumb/edge/public/cert.pem\", \
          key = \"/etc/rhumb/edge/public/key.pem\" }",
     ),
+    ("public_addresses", "[\"203.0.113.7\", \"2001:db8::7\"]"),
+    ("public_port", "443"),
     ("proxy_v2_from", "[\"10.0.0.9\", \"35.191.0.0/16\"]"),
     ("forwarded_for_from", "[\"10.0.0.0/24\"]"),
     ("cors_origins", "[\"https://app.example.com\"]"),

@@ -57,6 +57,7 @@ fn every_setting_has_a_comment() {
     assert_all_commented::<ExportFile>(inside(inside(&edge, "usage"), "export"));
     assert_all_commented::<KafkaFile>(inside(inside(&edge, "usage"), "kafka"));
     assert_all_commented::<VoterAddress>(inside(&edge, "control_plane"));
+    assert_all_commented::<::dns::File>(&crate::dns::settings());
     let agent = region_agent::settings();
     assert_all_commented::<::region_agent::File>(&agent);
     assert_all_commented::<VoterAddress>(inside(&agent, "control_plane"));
@@ -95,6 +96,8 @@ fn edges() -> [::edge::File; 2] {
     let mut most = ::edge::File {
         listen: Some(at("[::]:8080")),
         tls: Some(edge::tls(at("[::]:8443"), "/p".as_ref())),
+        public_addresses: vec!["203.0.113.7".parse().unwrap()],
+        public_port: 443.try_into().ok(),
         proxy_v2_from: vec!["10.0.0.9".parse().unwrap(), "fd00::9".parse().unwrap()],
         forwarded_for_from: vec!["10.0.0.0/24".parse().unwrap()],
         cors_origins: vec!["*".to_owned()],
@@ -184,7 +187,7 @@ fn each_optional_setting_can_be_uncommented() {
             switched_on(&control_planes[at], &control_plane::settings()),
         ]
     };
-    assert_eq!(off(0), [12, 6, 7]);
+    assert_eq!(off(0), [14, 6, 7]);
     assert_eq!(off(1), [0, 0, 0]);
 }
 

@@ -48,7 +48,7 @@ const NONE: &[Role] = &[];
 /// Also for calls of operators, because one voter may ask another on their behalf.
 const VOTERS: &[Role] = &[Role::ControlPlane];
 const EDGES: &[Role] = &[Role::Edge];
-const SUBSCRIBERS: &[Role] = &[Role::Edge, Role::RegionAgent];
+const SUBSCRIBERS: &[Role] = &[Role::Edge, Role::RegionAgent, Role::Dns];
 const ALL: &[Role] = &Role::OF_HOSTS;
 
 const TABLE: &[Rule] = &[
@@ -85,8 +85,9 @@ const TABLE: &[Rule] = &[
     rule("Access/Audit", NONE, Some(Viewer)),
     rule("Access/Rotate", NONE, Some(Admin)),
     rule("Processes/Attend", ALL, None),
-    rule("Processes/List", VOTERS, Some(Viewer)),
-    rule("Processes/Page", NONE, Some(Viewer)),
+    rule("Processes/List", &[Role::ControlPlane, Role::Dns], Some(Viewer)),
+    // Name servers only get the round trips that edges have measured.
+    rule("Processes/Page", &[Role::Dns], Some(Viewer)),
     // Engines of other makers may log prompts.
     rule("Processes/Log", NONE, Some(Operator)),
     // It spends tokens.
@@ -99,7 +100,7 @@ const TABLE: &[Rule] = &[
     rule("Signal/Pictures", &[Role::Edge, Role::ControlPlane], Some(Viewer)),
     rule("Signal/Heard", VOTERS, None),
     // Only for the host in the certificate.
-    rule("Fleet/Report", SUBSCRIBERS, None),
+    rule("Fleet/Report", &[Role::Edge, Role::RegionAgent], None),
     rule("Fleet/Show", NONE, Some(Viewer)),
     rule("Servers/Report", EDGES, None),
     rule("Servers/List", NONE, Some(Viewer)),
@@ -143,7 +144,7 @@ mod tests {
         calls.sort();
         assert_eq!(calls.len(), TABLE.len(), "the table and the contracts must have the same calls");
         let mut table =
-            "| Call | voter | edge | agent | viewer | operator | admin |\n|---|---|---|---|---|---|---|\n"
+            "| Call | voter | edge | agent | dns | viewer | operator | admin |\n|---|---|---|---|---|---|---|---|\n"
                 .to_owned();
         for call in calls {
             write!(table, "| {call} |").unwrap();

@@ -221,6 +221,7 @@ fn guarded_as(operation: &Operation) -> Vec<Kind> {
         }
         (Operation::Delete(_), Kind::Key) => Vec::new(),
         (_, kind @ (Kind::Rollout | Kind::Split)) => vec![kind, Kind::Deployment],
+        (_, Kind::DnsKey | Kind::Certificate | Kind::Frontend | Kind::Acme) => vec![Kind::Domain],
         (_, kind) => vec![kind],
     }
 }

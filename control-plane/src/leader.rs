@@ -2,6 +2,9 @@
 
 use crate::cluster::{Cluster, NotRaised};
 use crate::config::Config;
+use crate::domains::frontends::Frontends;
+use crate::domains::orders::Orders;
+use crate::domains::publishing::Publishing;
 use crate::fleet::Fleet;
 use crate::fleet::job::Planning;
 use crate::hosts::expiry::HostExpiry;
@@ -34,6 +37,9 @@ pub(crate) fn tasks(
         Some(jobs.task(Recall(cluster.clone()))),
         Some(jobs.task(HostExpiry::new(cluster.clone()))),
         Some(jobs.task(Planning::new(fleet.clone(), cluster.clone()))),
+        Some(jobs.task(Frontends::new(cluster.clone()))),
+        Some(jobs.task(Orders::new(raft.clone()))),
+        Some(jobs.task(Publishing::new(raft.clone(), config.dial_map.clone()))),
         #[cfg(feature = "backup")]
         config.backup.clone().map(|plan| {
             jobs.task(crate::backup::schedule::Schedule::new(cluster.backups.clone(), plan, metrics.clone()))

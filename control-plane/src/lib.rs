@@ -32,6 +32,7 @@ mod authorise;
 pub mod backup;
 mod cluster;
 pub mod config;
+mod domains;
 mod edges;
 mod fleet;
 mod guard;

@@ -17,6 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use types::access::{Holder, Role, Trust};
+use types::admin::dns::ROUND_TRIPS_PATH;
 use types::{ModelName, NodeKey, UnixMs};
 
 type Answered = Result<Response<v1::ProcessAnswer>, Status>;
@@ -200,6 +201,9 @@ impl v1::processes_server::Processes for Processes {
     }
 
     async fn page(&self, request: Request<v1::PageRequest>) -> Answered {
+        if caller(&request)?.role == Role::Dns && request.get_ref().path != ROUND_TRIPS_PATH {
+            return Err(Status::permission_denied(format!("a name server may only read {ROUND_TRIPS_PATH}")));
+        }
         self.ask(request.get_ref().run, to_process::Message::Page(request.into_inner())).await
     }
 

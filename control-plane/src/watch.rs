@@ -94,7 +94,7 @@ impl v1::watch_server::Watch for Watch {
         authorise(&name, &subscription.interest)?;
         let edge = self.edge(&name, &subscription);
         let Subscription { interest, resume } = subscription;
-        let interest = Interest { sees_keys: name.role == Role::Edge, ..interest };
+        let interest = Interest { reader: name.role, ..interest };
         // One update is being sent and one waits. A slow subscriber gets larger updates, not more of them.
         let (sender, updates) = mpsc::channel(1);
         let subscriber = Subscriber {
@@ -153,15 +153,18 @@ fn parse(cluster: &str, subscribe: v1::Subscribe) -> Result<Subscription, Status
         incarnation: Incarnation(position.incarnation),
         revision: Revision(position.revision),
     });
-    Ok(Subscription { interest: Interest { kinds, region, sees_keys: false }, resume })
+    Ok(Subscription { interest: Interest { kinds, region, reader: Role::Operator }, resume })
 }
 
-/// Agents run on many hosts, so they may read only what their own region runs, and no keys or policies of tenants.
+/// Agents run on many hosts, so they may read only what their own region runs. Neither they nor name servers may read
+/// keys or policies of tenants.
 fn authorise(name: &Name, interest: &Interest) -> Result<(), Status> {
-    if name.role != Role::RegionAgent {
-        return Ok(());
-    }
-    if interest.region.as_ref() != Some(&name.region) {
+    let who = match name.role {
+        Role::RegionAgent => "an agent",
+        Role::Dns => "a name server",
+        Role::ControlPlane | Role::Edge | Role::Operator => return Ok(()),
+    };
+    if name.role == Role::RegionAgent && interest.region.as_ref() != Some(&name.region) {
         let text = format!("region: an agent in {0} may only subscribe to {0}", name.region);
         return Err(Status::permission_denied(text));
     }
@@ -177,10 +180,15 @@ fn authorise(name: &Name, interest: &Interest) -> Result<(), Status> {
         | Kind::Pool
         | Kind::Split
         | Kind::Rollout
-        | Kind::Freeze => false,
+        | Kind::Freeze
+        | Kind::Domain
+        | Kind::Frontend
+        | Kind::DnsKey
+        | Kind::Certificate
+        | Kind::Acme => false,
     };
     match interest.kinds.iter().find(is_private) {
-        Some(kind) => Err(Status::permission_denied(format!("kinds: an agent may not subscribe to {kind}"))),
+        Some(kind) => Err(Status::permission_denied(format!("kinds: {who} may not subscribe to {kind}"))),
         None => Ok(()),
     }
 }
@@ -218,7 +226,8 @@ mod tests {
     fn an_agent_may_read_only_its_own_region_and_no_keys() {
         let refused = |name: &str, kinds: &[Kind], region: Option<&str>| {
             let region = region.map(|region| region.parse().unwrap());
-            let interest = Interest { kinds: kinds.iter().copied().collect(), region, sees_keys: false };
+            let interest =
+                Interest { kinds: kinds.iter().copied().collect(), region, reader: Role::Operator };
             authorise(&name.parse().unwrap(), &interest).err().map(|status| status.code())
         };
         let agent = "spiffe://c1/us-east/region-agent/n1";

@@ -6,20 +6,21 @@ pub(crate) mod server_tests;
 
 use crate::Edge;
 use crate::admin::other_edges::{NoExplanation, OtherEdges};
-use crate::intent::{self, FollowerStates};
+use crate::intent::FollowerStates;
+use crate::network::round_trips::Distances;
+use crate::network::tls::Certificates;
 use axum::Router;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use client::Dialer;
-use identity::public::PublicCertificate;
 use openai::ErrorObject;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use time::OffsetDateTime;
+use std::time::Instant;
+use types::admin::dns::ROUND_TRIPS_PATH;
 use types::admin::route::RouteQuery;
 
 /// What the pages show.
@@ -29,8 +30,8 @@ pub(crate) struct Pages {
     pub(crate) name: String,
     pub(crate) other_edges: OtherEdges,
     pub(crate) follower_states: FollowerStates,
-    pub(crate) dialer: Dialer,
-    pub(crate) public: Option<Arc<PublicCertificate>>,
+    pub(crate) public: Option<Arc<Certificates>>,
+    pub(crate) distances: Arc<Distances>,
 }
 
 /// The query of `/requests/{id}`.
@@ -51,17 +52,12 @@ pub(crate) fn routes(pages: Pages) -> Router {
         .route("/route", get(route))
         .route("/running", get(running))
         .route("/unreachable", get(unreachable))
+        .route(ROUND_TRIPS_PATH, get(round_trips))
         .with_state(Arc::new(pages))
 }
 
-/// An edge is ready if it is not draining and has both tables, however old. Engines do not count: if all of them are
-/// down, removing all edges would only hide the cause. Nor does the control plane, because an edge serves without it.
 async fn ready(State(pages): State<Arc<Pages>>) -> (StatusCode, String) {
-    let missing = match shut_out(&pages) {
-        _ if pages.edge.leaving.is_cancelled() => vec!["draining".to_owned()],
-        Some(why) => vec![why.to_owned()],
-        None => intent::missing_tables(&pages.edge),
-    };
+    let missing = pages.edge.waits_for();
     if missing.is_empty() {
         (StatusCode::OK, "ok\n".to_owned())
     } else {
@@ -69,21 +65,8 @@ async fn ready(State(pages): State<Arc<Pages>>) -> (StatusCode, String) {
     }
 }
 
-/// Other edges are not affected by this one's certificate, so they should get its clients. Without a valid one, it can
-/// still use servers that have no agent.
-fn shut_out(Pages { edge, dialer, .. }: &Pages) -> Option<&'static str> {
-    let own = dialer.identity().current();
-    let why = own.why_rejected(OffsetDateTime::now_utc());
-    let why =
-        why.or_else(|| dialer.is_rejected().then_some("it and the voters reject each other's certificates"));
-    let reaches_a_node = || {
-        let table = edge.routing_table.load_full();
-        table
-            .iter()
-            .flat_map(|it| it.nodes.keys())
-            .any(|key| edge.health().node(key).is_some_and(|it| !it.is_down()))
-    };
-    why.filter(|_| own.is_revoked() || !reaches_a_node())
+async fn round_trips(State(pages): State<Arc<Pages>>) -> Response {
+    json(StatusCode::OK, proto::json::text(&pages.distances.report(Instant::now())))
 }
 
 /// The agents that do not respond to this edge's probes, and why.
@@ -175,12 +158,21 @@ async fn metrics(State(pages): State<Arc<Pages>>) -> String {
     ] {
         gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
-    metrics.certificate_expiry_seconds.set(pages.dialer.identity().current().not_after().unix_timestamp());
+    metrics
+        .certificate_expiry_seconds
+        .set(pages.edge.dialer.identity().current().not_after().unix_timestamp());
     if let Some(public) = &pages.public {
         metrics
             .public_certificate_expiry_seconds
             .with_label_values::<&str>(&[])
-            .set(public.ends().unix_timestamp());
+            .set(public.files.ends().unix_timestamp());
+        metrics.named_certificate_expiry_seconds.reset();
+        for (name, end) in public.ends() {
+            metrics
+                .named_certificate_expiry_seconds
+                .with_label_values(&[name])
+                .set((end.0 / 1_000).cast_signed());
+        }
     }
     pages.edge.usage_recorder.measure();
     metrics.to_text()

@@ -30,6 +30,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use types::RequestId;
+use types::admin::dns::READY_PATH;
 
 impl Answer for Arc<Edge> {
     fn tunnels(&self) -> Option<&Tunnels> {
@@ -37,6 +38,11 @@ impl Answer for Arc<Edge> {
     }
 
     async fn answer(&self, client: &mut Client) {
+        // It is no request: it has no record, and counts in no metric.
+        if client.path() == READY_PATH && matches!(client.method(), "GET" | "HEAD") {
+            let (Ok(()) | Err(ClientGone)) = Box::pin(self.answer_health_check(client)).await;
+            return;
+        }
         let mut record = Record::begin(self, RequestId::from_random(random::bytes()), client.address());
         let delivered = match self.steps(client, &mut record).await {
             Ok(()) | Err(Stop::ClientGone) => Ok(()),

@@ -1,13 +1,14 @@
 //! The configuration of an edge: `File` is the file as written, `Config` has been checked.
 
-use crate::network::balancers::{Balancers, Network};
+use crate::network::balancers::Balancers;
 use crate::request::cors::is_origin;
 use client::VoterAddress;
 use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::time::Duration;
-use types::{DialMap, NodeName, RegionName};
+use types::{DialMap, Network, NodeName, RegionName};
 use usage::{Destination, Topic};
 
 /// `edge.toml`. Operators read the comments of these fields in the file that `rhumb config` prints.
@@ -22,6 +23,12 @@ pub struct File {
     pub listen: Option<SocketAddr>,
     /// HTTPS for clients.
     pub tls: Option<TlsFile>,
+    /// IP addresses at which clients reach this edge, such as those of its load balancer. The global name leads there.
+    /// Default: the public address of its host, or else the address that the cluster dials.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub public_addresses: Vec<IpAddr>,
+    /// The port at these addresses, if not the one that the edge listens on.
+    pub public_port: Option<NonZeroU16>,
     /// Address for health checks, metrics and explanations of requests, in plain HTTP. Keep it private.
     pub admin: SocketAddr,
     /// Directory with ca.pem, cert.pem and key.pem: this edge's own certificate, for agents and the control plane. The
@@ -166,6 +173,8 @@ pub struct Config {
     pub name: NodeName,
     pub listen: Option<SocketAddr>,
     pub tls: Option<TlsFile>,
+    /// Where clients reach it. 0.0.0.0 stands for the address of its host.
+    pub public_addresses: Vec<SocketAddr>,
     pub admin: SocketAddr,
     pub identity: PathBuf,
     pub control_plane: Vec<VoterAddress>,
@@ -221,6 +230,15 @@ impl TryFrom<File> for Config {
                 problems.push(format!("admin: {} is already used by {field}", file.admin));
             }
         }
+        let is_public = |address: &IpAddr| !address.is_unspecified() && !address.is_multicast();
+        if file.public_addresses.len() > PUBLIC_MAX || !file.public_addresses.iter().all(is_public) {
+            problems.push(format!("public_addresses: must list at most {PUBLIC_MAX} addresses of hosts"));
+        }
+        let port =
+            file.public_port.map(u16::from).or(tls.or(file.listen).map(|own| own.port())).unwrap_or_default();
+        let of_host = file.public_addresses.is_empty().then_some(IpAddr::from(Ipv4Addr::UNSPECIFIED));
+        let public_addresses =
+            file.public_addresses.iter().chain(&of_host).map(|ip| (*ip, port).into()).collect();
         if file.notice_seconds > NOTICE_SECONDS_MAX {
             problems.push(format!("notice_seconds: must be at most {NOTICE_SECONDS_MAX}"));
         }
@@ -314,6 +332,7 @@ impl TryFrom<File> for Config {
             name: file.name,
             listen: file.listen,
             tls: file.tls,
+            public_addresses,
             admin: file.admin,
             identity: file.identity,
             control_plane: file.control_plane,
@@ -441,6 +460,7 @@ pub const REDIS_PASSWORD: &str = "RHUMB_REDIS_PASSWORD";
 pub const KEEP_ALIVE_SECONDS: u64 = 10;
 /// No model lets a request wait longer for its first event, so this value turns comments off.
 const KEEP_ALIVE_SECONDS_MAX: u64 = 600;
+const PUBLIC_MAX: usize = 8;
 /// Most load balancers check every two or three seconds, and act after the second failed check.
 pub const NOTICE_SECONDS: u64 = 5;
 /// DNS answers are not cached for longer.

@@ -22,6 +22,7 @@ use crate::tenant_table::TenantTable;
 use crate::usage_log::Recorder;
 use crate::waking::Wakes;
 use arc_swap::ArcSwapOption;
+use client::Dialer;
 use identity::Live;
 use identity::files::Paths;
 use parking_lot::{Mutex, MutexGuard};
@@ -37,6 +38,7 @@ use types::{LoadFrame, ModelVersion, Monotonic, NodeKey, RegionName};
 /// What all requests of one edge share.
 pub(crate) struct Edge {
     pub(crate) region: RegionName,
+    pub(crate) dialer: Dialer,
     pub(crate) clock: Clock,
     pub(crate) tenants: TenantTable,
     pub(crate) quotas: Quotas,
@@ -75,14 +77,16 @@ pub(crate) struct Edge {
 impl Edge {
     pub(crate) fn new(
         config: &Config,
-        identity: &Arc<Live>,
+        dialer: &Dialer,
         store: Store,
         workers: Workers,
         metrics: Arc<Metrics>,
         usage_recorder: Arc<Recorder>,
         kept_responses: KeptResponses,
     ) -> Self {
+        let identity = dialer.identity();
         Self {
+            dialer: dialer.clone(),
             region: config.region.clone(),
             clock: Clock::start(),
             tenants: TenantTable::default(),

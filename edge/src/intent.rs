@@ -5,6 +5,7 @@
 
 use crate::Edge;
 use crate::config::Config;
+use crate::network::tls::Certificates;
 use client::follow::OpenError;
 use client::{Changed, Dialer, Follower, FollowerState, Interest, Snapshot, VoterList};
 use parking_lot::{Mutex, MutexGuard};
@@ -32,7 +33,12 @@ pub(crate) type FollowerStates = [(&'static str, watch::Receiver<FollowerState>)
 pub(crate) struct Refusals(Mutex<BTreeMap<&'static str, String>>);
 
 /// Loads the last good snapshots from disk, if there are any.
-pub(crate) fn open(edge: &Arc<Edge>, config: &Config, cluster: &str) -> Result<Followers, OpenError> {
+pub(crate) fn open(
+    edge: &Arc<Edge>,
+    certificates: Option<Arc<Certificates>>,
+    config: &Config,
+    cluster: &str,
+) -> Result<Followers, OpenError> {
     let interest = |name, kinds: &[Kind]| Interest {
         name,
         cluster: cluster.to_owned(),
@@ -41,14 +47,19 @@ pub(crate) fn open(edge: &Arc<Edge>, config: &Config, cluster: &str) -> Result<F
         region: None,
         keep: config.data.join(name),
     };
-    let routing = consumer(edge, ROUTING, |edge, snapshot, _| {
+    let routing = consumer(edge, ROUTING, move |edge, snapshot, _| {
+        // First, so that a rejected routing table does not keep a certificate from being renewed.
+        certificates.iter().for_each(|it| it.follow(snapshot.resources().map(|stored| &stored.resource)));
         let table = from_intent::build(snapshot.resources().map(AsRef::as_ref), &edge.region)?;
         edge.follow(table);
         Ok(())
     });
     let tenants = consumer(edge, TENANTS, |edge, snapshot, changed| edge.tenants.take(snapshot, changed));
     Ok(Followers {
-        routing: Follower::open(interest(ROUTING, &from_intent::KINDS), routing)?,
+        routing: Follower::open(
+            interest(ROUTING, &[&from_intent::KINDS[..], &Certificates::KINDS].concat()),
+            routing,
+        )?,
         tenants: Follower::open(interest(TENANTS, &[Kind::Policy, Kind::Tenant, Kind::Key]), tenants)?,
     })
 }
@@ -97,7 +108,7 @@ pub(crate) fn missing_tables(edge: &Edge) -> Vec<String> {
 fn consumer(
     edge: &Arc<Edge>,
     name: &'static str,
-    take: fn(&Edge, &Snapshot, Changed<'_>) -> Result<(), Vec<String>>,
+    take: impl Fn(&Edge, &Snapshot, Changed<'_>) -> Result<(), Vec<String>> + Send + 'static,
 ) -> Consumer {
     let edge = edge.clone();
     Box::new(move |snapshot, changed| {

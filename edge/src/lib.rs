@@ -15,6 +15,7 @@
 //! - [`intent`] receives what operators configured, and [`tenant_table`] holds the keys, tenants and policies of it.
 //! - [`probe`] finds out which nodes are up, and [`servers`] keeps what is known of those without an agent.
 //! - [`demand`] counts requests for the planner, and [`waking`] starts a replica for those that have none.
+//! - [`ready`] tells load balancers and name servers whether to send clients.
 //! - [`admin`] and [`metrics`] show operators what the edge does.
 //! - [`clock`] and [`random`] are the only sources of time and randomness for decisions.
 
@@ -33,6 +34,7 @@ mod network;
 mod probe;
 mod quota;
 mod random;
+mod ready;
 mod request;
 mod request_record;
 mod response;
@@ -45,7 +47,7 @@ mod usage_log;
 mod waking;
 
 pub use config::{BadConfig, Config, File, IDLE_SECONDS, NotBuilt};
-pub use network::balancers::{Balancers, Network};
+pub use network::balancers::Balancers;
 
 pub(crate) use crate::edge::Edge;
 

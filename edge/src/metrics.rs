@@ -51,6 +51,7 @@ pub(crate) struct Metrics {
     pub(crate) certificate_expiry_seconds: IntGauge,
     /// Without labels, so that an edge without HTTPS does not have it.
     pub(crate) public_certificate_expiry_seconds: IntGaugeVec,
+    pub(crate) named_certificate_expiry_seconds: IntGaugeVec,
     pub(crate) usage: UsageMetrics,
     quota_store: IntGaugeVec,
     #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "exported in every build"))]
@@ -289,6 +290,13 @@ impl Metrics {
                 "rhumb_edge_public_certificate_expiry_seconds",
                 "Unix time at which the certificate for HTTPS clients expires.",
                 &[],
+                registry
+            )
+            .expect(UNIQUE),
+            named_certificate_expiry_seconds: register_int_gauge_vec_with_registry!(
+                "rhumb_edge_named_certificate_expiry_seconds",
+                "Unix time at which each certificate of `rhumb tls list` expires.",
+                &["name"],
                 registry
             )
             .expect(UNIQUE),

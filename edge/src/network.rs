@@ -7,6 +7,7 @@
 //!   [`balancers`] may say who the client is.
 //! - [`http1`] and [`http2`] read requests from a connection. [`head`] refuses ambiguous ones.
 //! - [`client`] is one request and its answer.
+//! - [`round_trips`] measures how far clients are. [`admin_port`] accepts the health checks of load balancers.
 //!
 //! To nodes:
 //!
@@ -17,6 +18,7 @@
 //! Pingora's sessions implement the protocols, but the loops around them are our own. Pingora's service has no deadline
 //! for heads, preface and handshake, accepts heads of megabytes, and loses requests when it drains.
 
+pub(crate) mod admin_port;
 mod agents;
 pub(crate) mod balancers;
 pub(crate) mod client;
@@ -28,6 +30,7 @@ mod lookup;
 mod plain;
 mod plain_body;
 mod proxy_header;
+pub(crate) mod round_trips;
 mod slots;
 mod socket;
 pub(crate) mod tls;

@@ -6,6 +6,7 @@ use crate::admin::{self, Pages};
 use crate::config::Config;
 use crate::kept_responses::KeptResponses;
 use crate::metrics::Metrics;
+use crate::network::admin_port::AdminPort;
 use crate::network::listen::Listener;
 use crate::network::workers::Workers;
 use crate::quota::ask::EdgeClient;
@@ -34,9 +35,10 @@ use tokio_util::task::TaskTracker;
 pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> Result<Running, StartError> {
     let Prepared { config, identity, tls } = prepared;
     let cluster = identity.name().cluster.clone();
-    let public = tls.as_ref().map(|(_, acceptor)| acceptor.certificate());
+    let public = tls.as_ref().map(|(_, acceptor)| acceptor.certificates());
     let public_port =
         tls.as_ref().map(|(address, _)| *address).or(config.listen).map(|address| address.port());
+    let public_addresses = Vec::from_iter(config.public_addresses.iter().map(ToString::to_string));
     let identity = Live::new(identity);
     let metrics = Arc::new(Metrics::new());
     let (workers, threads) = Workers::start().map_err(StartError::Threads)?;
@@ -67,16 +69,18 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let voters = VoterList::open(config.control_plane.clone(), &config.data);
     let kept = KeptResponses::new(Remote::new(dialer.clone(), voters.clone()));
     let edge =
-        Edge::new(&config, &identity, store, workers.clone(), metrics.clone(), usage_recorder.clone(), kept);
+        Edge::new(&config, &dialer, store, workers.clone(), metrics.clone(), usage_recorder.clone(), kept);
     let edge = Arc::new(edge);
-    let followers = intent::open(&edge, &config, &cluster)?;
+    let followers = intent::open(&edge, public.clone(), &config, &cluster)?;
+    let (drain, balancers) = (CancellationToken::new(), config.balancers.clone());
+    let listener = Listener::new(edge.clone(), metrics, drain, balancers, config.idle, workers);
     let pages = Pages {
         edge: edge.clone(),
         name: format!("{}/{}", config.region, config.name),
         other_edges: OtherEdges::new(config.other_edges),
         follower_states: followers.states(),
-        dialer: dialer.clone(),
         public: public.clone(),
+        distances: listener.distances.clone(),
     };
     let (stop, background) = (CancellationToken::new(), TaskTracker::new());
     // Also ends the background tasks if this start fails.
@@ -88,8 +92,6 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
         until_ready(&edge, shutdown).await.map_err(handover_failed)?;
     }
 
-    let drain = CancellationToken::new();
-    let listener = Listener::new(edge.clone(), metrics, drain, config.balancers, config.idle, workers);
     if let Some(socket) = plain {
         tokio::spawn(listener.clone().accept(socket, None));
     }
@@ -97,16 +99,20 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
         tokio::spawn(listener.clone().accept(socket, Some(acceptor)));
     }
     let pages = admin::routes(pages);
-    let admin = tokio::spawn(axum::serve(admin, pages.clone()).into_future()).abort_handle();
-    if let Some(public) = public.clone() {
-        background.spawn(stop.clone().run_until_cancelled_owned(public.follow_files()));
+    let admin =
+        tokio::spawn(axum::serve(AdminPort::new(admin, config.balancers), pages.clone()).into_future())
+            .abort_handle();
+    if let Some(public) = &public {
+        background.spawn(stop.clone().run_until_cancelled_owned(public.files.clone().follow_files()));
     }
     let reporter = edge.clone();
     let process = Process::new(pages, config.data.clone(), &config.identity).with_status(move |status| {
         status.unreachable_agents = reporter.unreachable.lock().len().try_into().ok();
         status.public_certificate_end_unix_ms =
-            public.as_ref().map(|public| identity::tls::unix_ms(public.ends()).0);
+            public.as_ref().map(|public| identity::tls::unix_ms(public.files.ends()).0);
         status.public_port = public_port.map(u32::from);
+        status.public_addresses.clone_from(&public_addresses);
+        status.problems = public.iter().flat_map(|public| public.problems()).collect();
     });
     let tests = ServerTests::new(edge.clone());
     let process = process.with_server_tests(move |request| tests.answer(request));

@@ -19,6 +19,7 @@ pub mod probe;
 pub mod response;
 mod server;
 mod trust;
+mod unverified;
 pub mod webhook;
 
 pub use client::{BadProxy, Proxies, client};

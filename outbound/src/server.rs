@@ -51,6 +51,13 @@ impl From<SocketAddr> for Server {
 }
 
 impl Server {
+    /// With TLS, but without verifying the server. Only for health checks, which send no secret, and ask by address for
+    /// a certificate that has names.
+    #[must_use]
+    pub fn with_any_certificate(self) -> Self {
+        Self { tls: Some(crate::unverified::config()), ..self }
+    }
+
     pub async fn connect(&self) -> Result<Connection, ConnectError> {
         let addresses = lookup_host((self.host.as_str(), self.port)).await.map_err(ConnectError::LookUp)?;
         let addresses: Vec<SocketAddr> = addresses.collect();

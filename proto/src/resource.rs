@@ -1,6 +1,7 @@
 //! Converts resources.
 
 mod deployment;
+mod domain;
 mod node;
 mod version;
 
@@ -92,6 +93,11 @@ impl From<&Resource> for v1::Resource {
             }
             Resource::Deployment(deployment) => Wire::Deployment((&**deployment).into()),
             Resource::Pool(pool) => Wire::Pool((&**pool).into()),
+            Resource::Domain(it) => Wire::Domain((&**it).into()),
+            Resource::Frontend(it) => Wire::Frontend((&**it).into()),
+            Resource::DnsKey(it) => Wire::DnsKey((&**it).into()),
+            Resource::Certificate(it) => Wire::Certificate((&**it).into()),
+            Resource::Acme(it) => Wire::Acme((&**it).into()),
             Resource::Drain(drain) => Wire::Drain(v1::Drain {
                 scope: drain.scope.to_string(),
                 reason: drain.reason.clone(),
@@ -183,6 +189,11 @@ impl TryFrom<v1::Resource> for Resource {
             }
             Wire::Deployment(deployment) => Ok(Self::Deployment(Box::new(deployment.try_into()?))),
             Wire::Pool(pool) => Ok(Self::Pool(Box::new(pool.try_into()?))),
+            Wire::Domain(it) => Ok(Self::Domain(Box::new(it.try_into()?))),
+            Wire::Frontend(it) => Ok(Self::Frontend(Box::new(it.try_into()?))),
+            Wire::DnsKey(it) => Ok(Self::DnsKey(Box::new(it.try_into()?))),
+            Wire::Certificate(it) => Ok(Self::Certificate(Box::new(it.try_into()?))),
+            Wire::Acme(it) => Ok(Self::Acme(Box::new(it.try_into()?))),
             Wire::Drain(drain) => Ok(Self::Drain(Drain {
                 scope: parse("scope", &drain.scope)?,
                 reason: drain.reason,

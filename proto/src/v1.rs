@@ -620,11 +620,139 @@ pub struct Freeze {
     #[prost(uint64, tag = "2")]
     pub until_unix_ms: u64,
 }
+/// Cluster version 10 or later, like the other messages up to AcmeState.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Domain {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub ttl_seconds: u32,
+    #[prost(uint32, tag = "3")]
+    pub shift_seconds: u32,
+    #[prost(message, repeated, tag = "4")]
+    pub residency: ::prost::alloc::vec::Vec<Residency>,
+    /// From REGION or REGION/HOST to a percentage.
+    #[prost(message, repeated, tag = "5")]
+    pub weights: ::prost::alloc::vec::Vec<Alias>,
+    /// From a network to a region.
+    #[prost(message, repeated, tag = "6")]
+    pub networks: ::prost::alloc::vec::Vec<Alias>,
+    #[prost(message, repeated, tag = "7")]
+    pub records: ::prost::alloc::vec::Vec<DnsRecord>,
+    #[prost(message, optional, tag = "8")]
+    pub acme: ::core::option::Option<Acme>,
+    #[prost(string, optional, tag = "9")]
+    pub route53_zone: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "10")]
+    pub webhook: ::core::option::Option<DomainWebhook>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Residency {
+    #[prost(string, tag = "1")]
+    pub label: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub regions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DnsRecord {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub value: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "4")]
+    pub ttl_seconds: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Acme {
+    #[prost(string, tag = "1")]
+    pub directory: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub contact: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "3")]
+    pub challenge: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "4")]
+    pub directory_ca: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "5")]
+    pub eab_key_id: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "6")]
+    pub eab_secret: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DomainWebhook {
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub secret: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Frontend {
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub edge: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "3")]
+    pub tls: bool,
+    #[prost(string, repeated, tag = "4")]
+    pub dns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DnsKey {
+    #[prost(string, tag = "1")]
+    pub domain: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub tag: u32,
+    #[prost(string, tag = "3")]
+    pub ds: ::prost::alloc::string::String,
+    /// Empty for all but name servers.
+    #[prost(string, tag = "4")]
+    pub private_key: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TlsCertificate {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "3")]
+    pub begins_unix_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub ends_unix_ms: u64,
+    #[prost(string, optional, tag = "5")]
+    pub directory: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "6")]
+    pub chain: ::prost::alloc::string::String,
+    /// Empty for all but edges.
+    #[prost(string, tag = "7")]
+    pub private_key: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcmeState {
+    #[prost(string, tag = "1")]
+    pub domain: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub settings: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub directory: ::prost::alloc::string::String,
+    /// Never leaves the voters.
+    #[prost(string, optional, tag = "4")]
+    pub account: ::core::option::Option<::prost::alloc::string::String>,
+    /// From a name to a digest.
+    #[prost(message, repeated, tag = "5")]
+    pub proofs: ::prost::alloc::vec::Vec<Alias>,
+    #[prost(uint32, tag = "6")]
+    pub failures: u32,
+    #[prost(uint64, tag = "7")]
+    pub not_before_unix_ms: u64,
+    #[prost(string, tag = "8")]
+    pub problem: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Resource {
     #[prost(
         oneof = "resource::Resource",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub resource: ::core::option::Option<resource::Resource>,
 }
@@ -660,6 +788,16 @@ pub mod resource {
         Rollout(super::Rollout),
         #[prost(message, tag = "14")]
         Freeze(super::Freeze),
+        #[prost(message, tag = "15")]
+        Domain(super::Domain),
+        #[prost(message, tag = "16")]
+        Frontend(super::Frontend),
+        #[prost(message, tag = "17")]
+        DnsKey(super::DnsKey),
+        #[prost(message, tag = "18")]
+        Certificate(super::TlsCertificate),
+        #[prost(message, tag = "19")]
+        Acme(super::AcmeState),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8060,6 +8198,12 @@ pub struct ProcessStatus {
     /// Only for edges: how many agents do not respond to its probes. The page /unreachable names them.
     #[prost(uint32, optional, tag = "17")]
     pub unreachable_agents: ::core::option::Option<u32>,
+    /// Only for edges and name servers: where clients reach it, as IP:PORT. With 0.0.0.0 or \[::\], at its host's address.
+    #[prost(string, repeated, tag = "18")]
+    pub public_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What it does without, such as a damaged file.
+    #[prost(string, repeated, tag = "19")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The last upgrade of a host since it started.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -34,6 +34,7 @@ pub enum Role {
     ControlPlane,
     RegionAgent,
     Edge,
+    Dns,
 }
 
 /// A process that `up` starts.
@@ -60,6 +61,7 @@ pub struct Host {
     pub region: RegionName,
     /// The id of its voter, if it has one.
     pub voter: Option<u64>,
+    has_name_server: bool,
     ip: Ipv4Addr,
     /// The position of the region in the layout, from 1.
     number: u8,
@@ -124,6 +126,7 @@ types::text_enum! { Role {
     ControlPlane: "control-plane",
     RegionAgent: "region-agent",
     Edge: "edge",
+    Dns: "dns",
 } }
 
 impl Role {
@@ -132,6 +135,7 @@ impl Role {
             Self::ControlPlane => identity::Role::ControlPlane,
             Self::RegionAgent => identity::Role::RegionAgent,
             Self::Edge => identity::Role::Edge,
+            Self::Dns => identity::Role::Dns,
         }
     }
 }
@@ -155,6 +159,8 @@ impl Layout {
         self.regions.0.iter().zip(1..).map(|(region, number)| Host {
             region: region.clone(),
             voter: self.voters.iter().zip(1..).find(|(voter, _)| *voter == region).map(|(_, id)| id),
+            // Not the first, which is where clients are, and so the one that people break.
+            has_name_server: self.regions.0.last() == Some(region),
             ip: Ipv4Addr::new(127, self.subnet, number, 1),
             number,
         })
@@ -243,6 +249,10 @@ impl Layout {
         [EDGE_PORT, EDGE_TLS_PORT].map(|port| (self.anycast_ip(), port).into())
     }
 
+    pub fn name_server(&self) -> Host {
+        self.hosts().find(|host| host.has(Role::Dns)).expect("a sandbox has a region")
+    }
+
     /// The source address of connections that came through [`Self::anycast`]. It is not 127.0.0.1, since edges must not
     /// take other clients on this host for the load balancer.
     pub fn balancer(&self) -> IpAddr {
@@ -267,7 +277,16 @@ impl Layout {
 
 impl Host {
     pub fn has(&self, role: Role) -> bool {
-        role != Role::ControlPlane || self.voter.is_some()
+        match role {
+            Role::ControlPlane => self.voter.is_some(),
+            Role::RegionAgent | Role::Edge => true,
+            Role::Dns => self.has_name_server,
+        }
+    }
+
+    /// Of the whole sandbox, next to the address for clients.
+    pub fn name_server(&self) -> SocketAddr {
+        (Ipv4Addr::new(127, self.ip.octets()[1], 0, 1), DNS_PORT).into()
     }
 
     pub fn control_plane(&self) -> SocketAddr {
@@ -309,6 +328,7 @@ impl Host {
             Role::ControlPlane => self.control_plane(),
             Role::RegionAgent => self.agent_ingress(),
             Role::Edge => self.edge_plain(),
+            Role::Dns => self.name_server(),
         }
     }
 
@@ -317,6 +337,7 @@ impl Host {
             Role::ControlPlane => self.at(9103),
             Role::RegionAgent => self.agent_admin(),
             Role::Edge => self.edge_admin(),
+            Role::Dns => self.at(9104),
         }
     }
 
@@ -341,6 +362,7 @@ impl Host {
         roles
             .into_iter()
             .chain(voter)
+            .chain([self.name_server(), self.admin(Role::Dns)].into_iter().filter(|_| self.has_name_server))
             .chain((0..ENGINES_PER_REGION).map(|engine| self.at(ENGINE_PORT + engine)))
             .collect()
     }
@@ -355,6 +377,7 @@ impl Host {
             Role::ControlPlane => name("c1"),
             Role::RegionAgent => self.node(),
             Role::Edge => name("e1"),
+            Role::Dns => name("d1"),
         }
     }
 
@@ -385,6 +408,8 @@ fn name(text: &str) -> NodeName {
 pub const ENGINES_PER_REGION: u16 = 2;
 const VOTERS: usize = 3;
 const ENGINE_PORT: u16 = 7500;
+/// That of production needs privileges.
+const DNS_PORT: u16 = 5300;
 const EDGE_PORT: u16 = 8080;
 const EDGE_TLS_PORT: u16 = 8443;
 /// Added to a region's number to get its address in other regions.

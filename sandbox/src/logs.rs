@@ -57,7 +57,7 @@ pub fn explain(paths: &Paths, instance: &Instance, problem: &str) -> String {
 fn blamed(paths: &Paths, instance: &Instance) -> Vec<PathBuf> {
     let engines = match instance.role {
         Role::RegionAgent => files(paths, Writer::Engines, &instance.region).unwrap_or_default(),
-        Role::ControlPlane | Role::Edge => Vec::new(),
+        Role::ControlPlane | Role::Edge | Role::Dns => Vec::new(),
     };
     // One engine is enough: all run the same model on the same host.
     std::iter::once(paths.log(instance)).chain(engines.into_iter().min()).collect()

@@ -5,7 +5,7 @@ use crate::layout::{Host, Instance, Layout, Role};
 use crate::paths::Paths;
 use crate::progress::{Step, StepState};
 use crate::replicas;
-use crate::seed::{Answers, Goal, Seed};
+use crate::seed::{Answers, Goal, Seed, domain};
 use anyhow::Context;
 use bytes::Bytes;
 use http::StatusCode;
@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use types::admin::dns::EdgeSeen;
 use types::intent::Kind;
 use types::{ApiKey, ModelName, RegionName};
 
@@ -81,9 +82,9 @@ pub async fn everything(begun: Started, steps: mpsc::Sender<Step>) -> Result<(),
         }
         waits
     };
-    let (voters, agents, edges) = (wait(Role::ControlPlane), wait(Role::RegionAgent), wait(Role::Edge));
+    let [voters, agents, edges, name_server] = Role::ALL.map(wait);
     joined(voters).await?;
-    let known = write_intent(&paths, &seed).await.map_err(|error| NotReady {
+    let known = write_intent(&paths, &layout, &seed).await.map_err(|error| NotReady {
         instance: Instance { region: first(&layout.voters), role: Role::ControlPlane },
         problem: format!("cannot write the cluster's resources: {}", failure::chain(&error).join(": ")),
     })?;
@@ -91,6 +92,11 @@ pub async fn everything(begun: Started, steps: mpsc::Sender<Step>) -> Result<(),
     joined(agents).await?;
     trial.engines.cancel();
     joined(edges).await?;
+    joined(name_server).await?;
+    if known.keys().any(|id| id.kind() == Kind::Domain) {
+        // The sandbox is of use without the name, so that is no reason to fail.
+        let _ = tokio::time::timeout(NAMED_MAX, until_named(&layout)).await;
+    }
     endpoint(&layout, deadline).await
 }
 
@@ -111,16 +117,30 @@ pub async fn endpoint(layout: &Layout, deadline: Instant) -> Result<(), NotReady
     Ok(())
 }
 
+/// Waits until the name server has found all edges.
+async fn until_named(layout: &Layout) {
+    loop {
+        let page = probe::get(layout.name_server().admin(Role::Dns), "/edges").await.unwrap_or_default();
+        let edges: Vec<EdgeSeen> = serde_json::from_slice(&page.1).unwrap_or_default();
+        let is_up = |host: Host| edges.iter().any(|it| it.address == host.edge_tls() && it.state != "down");
+        if layout.hosts().all(is_up) {
+            return;
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
 /// Changes the cluster's resources as this start needs them, and returns all of them.
-async fn write_intent(paths: &Paths, seed: &Seed) -> anyhow::Result<Resources> {
+async fn write_intent(paths: &Paths, layout: &Layout, seed: &Seed) -> anyhow::Result<Resources> {
     let cluster = operator::context::open(&paths.context())?;
-    let kinds: Vec<&str> = Kind::of_operators().map(Kind::as_str).collect();
+    let kinds: Vec<&str> = Kind::of_operators().chain([Kind::Frontend]).map(Kind::as_str).collect();
     let known = cluster.read(&kinds).await?;
     if known.is_empty() {
         // The voters do this themselves while a cluster is empty, which it is not for long here.
         cluster.operator().raise_version().await.context("cannot raise the version of the new cluster")?;
     }
-    let batches = seed.plan(&known);
+    let mut batches = seed.plan(&known);
+    batches.extend(Some(domain::plan(layout, &known)).filter(|batch| !batch.is_empty()));
     if batches.is_empty() {
         return Ok(known);
     }
@@ -180,7 +200,7 @@ async fn tried(role: Role, host: &Host, trial: &Trial) -> Result<(), String> {
     }
     let goal = trial.goal.borrow().clone().ok_or("waiting for the cluster's resources")?;
     match role {
-        Role::ControlPlane => Ok(()),
+        Role::ControlPlane | Role::Dns => Ok(()),
         Role::RegionAgent => {
             let report = replicas::of(host).await.map_err(|error| error.to_string())?;
             replicas::serves(&report, goal.replicas.get(&host.region).copied().unwrap_or(0))
@@ -206,7 +226,7 @@ pub async fn now(role: Role, host: &Host, key: &ApiKey) -> Result<(), String> {
             expect_ok("/readyz", probe::get(host.admin(role), "/readyz").await)?;
             replicas::serves(&report, report.required() as usize)
         }
-        Role::ControlPlane => expect_ok("/readyz", probe::get(host.admin(role), "/readyz").await),
+        Role::ControlPlane | Role::Dns => expect_ok("/readyz", probe::get(host.admin(role), "/readyz").await),
         Role::Edge => {
             expect_ok("/readyz", probe::get(host.admin(role), "/readyz").await)?;
             match as_client(host, key, Probe::new("/v1/models")).await {
@@ -268,6 +288,7 @@ fn first_line(body: &[u8]) -> String {
 const TOKEN_MAX: Duration = Duration::from_secs(30);
 /// A start takes about a second, and much longer with a cold disk or a busy host.
 const START_MAX: Duration = Duration::from_secs(60);
+const NAMED_MAX: Duration = Duration::from_secs(10);
 const ASK_EVERY: Duration = Duration::from_millis(100);
 const LINE_SHOWN_MAX: usize = 120;
 

@@ -2,7 +2,7 @@
 
 use crate::layout::{Host, Layout};
 use crate::paths::Paths;
-use crate::seed::TENANT;
+use crate::seed::{DOMAIN, TENANT};
 use models::built_in;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -17,6 +17,7 @@ pub struct Report {
     pub api_key: String,
     pub tenant: String,
     pub model: String,
+    /// Address and port of the name server.
     pub dns: Option<String>,
     pub console: Option<String>,
     pub data_dir: PathBuf,
@@ -44,7 +45,7 @@ impl Report {
             api_key: key.reveal(),
             tenant: TENANT.to_owned(),
             model: model.to_string(),
-            dns: None,
+            dns: Some(layout.name_server().name_server().to_string()),
             console: None,
             data_dir: paths.data().to_owned(),
             regions,
@@ -62,6 +63,9 @@ impl Report {
         text += &format!("  {ANYWHERE:width$}  {endpoint}  (always leads to the nearest edge)\n");
         for RegionReport { name, edge, .. } in &self.regions {
             text += &format!("  {:width$}  {edge}\n", name.as_str());
+        }
+        if let Some((address, port)) = self.dns.as_ref().and_then(|dns| dns.split_once(':')) {
+            text += &format!("  {:width$}  dig @{address} -p {port} {DOMAIN}\n", "by name");
         }
         text += &format!(
             "\nSend a request:\n\n  \
@@ -186,7 +190,7 @@ mod tests {
             "api_key": ApiKey::from_random([0; 10], [0; 32]).reveal(),
             "tenant": "default",
             "model": "rhumb-house",
-            "dns": null,
+            "dns": "127.0.0.1:5300",
             "console": null,
             "data_dir": "/tmp/x",
             "regions": [

@@ -1,6 +1,7 @@
 //! The resources that a sandbox writes to its cluster: all of them at the first start, later only what must change.
 //! What operators changed or removed stays that way.
 
+pub mod domain;
 mod model;
 
 use crate::layout::{Host, Layout, Role};
@@ -228,6 +229,7 @@ fn delete(stored: &Stored) -> Change {
     Change { expect: Expect::Revision(stored.revision), operation: Operation::Delete(stored.resource.id()) }
 }
 
+pub const DOMAIN: &str = "api.rhumb.test";
 pub const TENANT: &str = "default";
 /// Makes a small model stream about as fast as a large one.
 const STEP_TIME_MS: u64 = 20;

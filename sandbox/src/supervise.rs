@@ -120,7 +120,7 @@ impl Supervisor {
     /// Stops everything: edges first, so that no request goes to an agent that has stopped; the control plane last,
     /// because the others may still need it.
     pub async fn stop(&mut self, exited: &mut mpsc::Receiver<Exit>) {
-        for role in [Role::Edge, Role::RegionAgent, Role::ControlPlane] {
+        for role in [Role::Dns, Role::Edge, Role::RegionAgent, Role::ControlPlane] {
             self.signal(role, Signal::SIGTERM);
             if tokio::time::timeout(STOP_MAX, self.gone(role, exited)).await.is_err() {
                 self.signal(role, Signal::SIGKILL);

@@ -19,7 +19,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 use time::OffsetDateTime;
-use types::ApiKey;
+use types::{ApiKey, DialMap};
 
 /// What all roles of a sandbox share.
 pub struct Written {
@@ -64,6 +64,11 @@ pub fn everything(
                 let file = edge_file(&instance, &host, layout, paths);
                 write_config(&config, &file, &configuration::edge::settings())?;
             }
+            Role::Dns => write_config(
+                &config,
+                &dns_file(&instance, &host, layout, paths),
+                &configuration::dns::settings(),
+            )?,
             Role::RegionAgent => {
                 let file = agent_file(&instance, &host, layout, paths, program);
                 write_config(&config, &file, &configuration::region_agent::settings())?;
@@ -206,6 +211,7 @@ fn edge_file(instance: &Instance, host: &Host, layout: &Layout, paths: &Paths) -
     edge::File {
         listen: Some(host.edge_plain()),
         tls: Some(configuration::edge::tls(host.edge_tls(), &paths.public_certificate(instance))),
+        public_addresses: vec![host.edge_tls().ip()],
         // Only the emulated load balancer watches this edge, and it notices immediately.
         notice_seconds: 0,
         drain_seconds: DRAIN_SECONDS,
@@ -214,6 +220,16 @@ fn edge_file(instance: &Instance, host: &Host, layout: &Layout, paths: &Paths) -
         // An edge rejects settings that it was built without.
         usage: UsageFile { export: cfg!(feature = "export").then_some(export), ..UsageFile::default() },
         ..configuration::edge::file(site, host.process(instance.role), &voters)
+    }
+}
+
+/// It stands for the name servers of all regions, so no link lies between it and any of them.
+fn dns_file(instance: &Instance, host: &Host, layout: &Layout, paths: &Paths) -> dns::File {
+    let site = Site { dial_map: DialMap::default(), ..site(instance, host, layout, paths) };
+    let (name, voters) = (host.process(instance.role), voters_from(layout, &instance.region));
+    dns::File {
+        public_addresses: vec![host.name_server().ip()],
+        ..configuration::dns::file(site, name, vec![host.name_server()], &voters)
     }
 }
 
@@ -256,8 +272,8 @@ pub(crate) fn write_text(path: &Path, text: &str) -> anyhow::Result<()> {
 }
 
 const HEADER: &str = "Written by `rhumb up` at each start; changes will be lost.";
-/// The name in the sandbox's own zone, and the usual name of this host.
-const PUBLIC_NAMES: [&str; 2] = ["api.rhumb.test", "localhost"];
+/// The names in the sandbox's own zone, and the usual name of this host.
+const PUBLIC_NAMES: [&str; 3] = [crate::seed::DOMAIN, "*.api.rhumb.test", "localhost"];
 /// Commands are too short-lived to renew a certificate, and each `up` issues a new one. The option for certificate
 /// lifetime only affects roles.
 const OPERATOR_LIFE: time::Duration = time::Duration::days(30);

@@ -110,9 +110,10 @@ fn rhumb_commands(line: &str) -> Vec<Vec<String>> {
     commands.into_iter().filter_map(rhumb).collect()
 }
 
-/// An argument of `format!` stands for some name: of a role, which is also a valid plain name, or of a host.
+/// An argument of `format!` stands for some name: of a role, which is also a valid plain name, of a domain or of a host.
 fn check(words: &[String], is_example: bool) -> Result<(), String> {
-    check_with("edge", words, is_example).or_else(|_| check_with("us-east/c1", words, is_example))
+    let with = |argument| check_with(argument, words, is_example);
+    with("edge").or_else(|_| with("api.example.com")).or_else(|_| with("us-east/c1"))
 }
 
 fn check_with(argument: &str, words: &[String], is_example: bool) -> Result<(), String> {

@@ -26,12 +26,13 @@ const HEADINGS: &[(&str, &[&str])] = &[
     ("Tenants and usage", &["tenant", "key", "usage"]),
     ("Models and capacity", &["model", "deployment", "node", "region", "capacity", "headroom", "plan"]),
     ("Versions", &["rollout", "split", "freeze", "unfreeze"]),
+    ("Global name", &["domain", "tls", "dnssec", "geo"]),
     ("Resources as files", &["get", "apply"]),
     ("Diagnostics", &["status", "doctor", "logs", "route", "request", "load"]),
     ("Hosts", &["init", "invite", "join", "leave", "host", "upgrade"]),
     ("Control plane", &["member", "cluster", "backup", "restore"]),
     ("Access", &["login", "operator", "token", "api-token", "approval", "audit", "certificate"]),
-    ("Roles", &["edge", "control-plane", "region-agent", "engine", "config", "check"]),
+    ("Roles", &["edge", "control-plane", "region-agent", "dns", "engine", "config", "check"]),
     ("Shell", &["completion"]),
 ];
 

@@ -86,6 +86,20 @@ fn next_steps(error: &Error) -> Vec<String> {
         Error::Conflict(Conflict::StatesOther { .. }) => {
             "add the server as one node for each model, with `--name`"
         }
+        Error::Conflict(Conflict::KeyInUse(_)) => {
+            "`rhumb domain check` shows what the parent zone needs; `--force` risks that the name does not resolve"
+        }
+        Error::Conflict(Conflict::LosesName { certificate, .. }) => &format!(
+            "keep both by giving another of its names as --name, or run `rhumb tls remove {certificate}` first"
+        ),
+        Error::Conflict(Conflict::Published(_)) => "turn DNSSEC on at that provider",
+        Error::Invalid(Invalid::WhichDomain(_)) => "give it after the command, or with --domain for a weight",
+        Error::Invalid(Invalid::Certificate(_)) => {
+            "the argument is the chain, the server's own certificate first, and --key has its key; both in PEM"
+        }
+        Error::Conflict(Conflict::Ordered(name)) => {
+            &format!("stop that with `rhumb domain setup {name} --acme none`, or give another --name")
+        }
         Error::Conflict(Conflict::Frozen(_)) => "`rhumb unfreeze` ends the freeze",
         Error::Conflict(Conflict::NodeName(_)) => "choose another `--name`",
         Error::Conflict(Conflict::NotPackaged(_)) => {
@@ -118,6 +132,7 @@ fn for_unknown(unknown: &Unknown) -> Option<String> {
         }
         Unknown::Member(_) => "`rhumb member list` shows all members",
         Unknown::Host(_) => "`rhumb host list` shows all hosts",
+        Unknown::Domain => "`rhumb domain setup api.example.com` sets one up",
         Unknown::Edge => "`rhumb host list` shows all hosts; `explain --edge` asks an edge directly",
         Unknown::Joined(_) => "`rhumb host list` shows all hosts, and --roles sets the roles of a new one",
         Unknown::Request(_) => "`rhumb approval list` shows all requests",

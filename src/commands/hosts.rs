@@ -5,10 +5,12 @@ use crate::commands::change::{self, approved};
 use crate::commands::confirm::confirm;
 use clap::Subcommand;
 use operator::hosts::{Hosts, Row};
+use operator::resources::find;
 use operator::{Error, access, moment};
 use std::collections::BTreeSet;
 use terminal::say;
 use types::access::Order;
+use types::intent::{Frontend, ResourceId};
 use types::{NodeKey, UnixMs};
 
 #[derive(Debug, Subcommand)]
@@ -71,8 +73,15 @@ async fn remove(names: &[NodeKey], yes: bool, at: &ClusterOptions) -> anyhow::Re
     if !present.is_empty() && !confirm(&question, yes)? {
         return Ok(());
     }
+    let known = operator::domain::read(&cluster).await.unwrap_or_default();
     for (name, order, is_voter) in present {
         approved(|| cluster.order(order)).await?;
+        if find::<Frontend>(&known, &ResourceId::Frontend(name.clone())).is_some_and(|it| !it.dns.is_empty())
+        {
+            say!(
+                "note: {name} was a name server; `rhumb domain check` names the records to remove from the parent zone"
+            );
+        }
         if is_voter {
             say!(
                 "note: {name} had the CA's key; unless you wipe its disk, run `rhumb certificate rotate-authority`"

@@ -28,7 +28,7 @@ pub struct Invite {
     /// token is used
     #[arg(long, value_name = "REGION/NAME", conflicts_with_all = ["region", "uses"])]
     host: Option<NodeKey>,
-    /// Roles of the host [default: those it had, or edge,region-agent, and control-plane while there are not three
+    /// Roles of the host, of control-plane, edge, region-agent and dns [default: those it had, or edge,region-agent, and control-plane while there are not three
     /// voters]
     #[arg(long, value_name = "ROLES", value_delimiter = ',')]
     roles: Option<Vec<Role>>,
@@ -96,8 +96,7 @@ impl Invite {
         };
         let given = self.roles.as_ref().map(|roles| roles.iter().copied().collect());
         if let Some(dir) = &self.offline {
-            let usual =
-                Role::OF_HOSTS.into_iter().filter(|role| host.is_some() || *role != Role::ControlPlane);
+            let usual = Role::USUAL.into_iter().filter(|role| host.is_some() || *role != Role::ControlPlane);
             let grant = grant(
                 self.zone.clone().unwrap_or(invitation::ZONE.parse()?),
                 given.unwrap_or(usual.collect()),

@@ -166,7 +166,7 @@ impl Init {
     fn check(&self) -> anyhow::Result<()> {
         let wrong = |words: &str| Err(WrongUsage(words.to_owned()).into());
         if !self.roles.contains(&Role::ControlPlane) || self.roles.contains(&Role::Operator) {
-            return wrong("--roles: must have control-plane, and may have edge and region-agent");
+            return wrong("--roles: must have control-plane, and may have edge, region-agent and dns");
         }
         if self.regions.iter().collect::<BTreeSet<_>>().len() < self.regions.len() {
             return wrong("--regions: a region is given twice");
@@ -199,7 +199,7 @@ impl Init {
     /// Writes the first resources, and lets the operator join.
     async fn fill(&self, founded: &Cluster, at: &Voters) -> anyhow::Result<(login::Credentials, Secrets)> {
         let mut secrets = Secrets::default();
-        if !self.empty && self.roles.len() == Role::OF_HOSTS.len() {
+        if !self.empty && Role::USUAL.iter().all(|role| self.roles.contains(role)) {
             let key = key::generate()?;
             founded.commit(&Plan::put(&Resources::new(), self.demo(&key)?)).await?;
             secrets.api_key = Some(self.show("api-key", key.reveal())?);

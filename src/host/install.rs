@@ -260,6 +260,25 @@ impl Setup {
                     &configuration::edge::settings(),
                 )?
             }
+            Role::Dns => {
+                let new = configuration::dns::file(site, name, vec![listen], &voters);
+                let file = match kept {
+                    true => dns::File {
+                        name: new.name,
+                        listen: new.listen,
+                        admin,
+                        control_plane: new.control_plane,
+                        identity: new.identity,
+                        ..configuration::parse(&path, role.as_str())?
+                    },
+                    false => new,
+                };
+                annotated::toml(
+                    &header,
+                    &self.own.customised::<_, dns::Config>(role, file)?,
+                    &configuration::dns::settings(),
+                )?
+            }
             Role::RegionAgent | Role::Operator => {
                 let logs = layout.home(role).join("logs");
                 let new = region_agent::File {

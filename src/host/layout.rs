@@ -160,6 +160,12 @@ impl Configured {
                     dial_map,
                 }
             }
+            Role::Dns => {
+                let dns::File {
+                    region, name, admin, identity, data, control_plane: voters, dial_map, ..
+                } = configuration::parse(path, role.as_str())?;
+                Self { host: NodeKey { region, node: name }, admin, identity, data, voters, dial_map }
+            }
             Role::RegionAgent | Role::Operator => {
                 let region_agent::File {
                     region, node, admin, identity, data, control_plane, dial_map, ..
@@ -182,7 +188,9 @@ impl Configured {
 pub fn listen(role: Role, address: &str) -> SocketAddr {
     let has_ipv6 = || TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
     let all = || if has_ipv6() { IpAddr::from(Ipv6Addr::UNSPECIFIED) } else { Ipv4Addr::UNSPECIFIED.into() };
-    SocketAddr::new(loopback(address).unwrap_or_else(all), port(role))
+    // systemd-resolved has port 53 of a loopback address, so a name server cannot have that of all addresses.
+    let own = address.parse().ok().filter(|own| role == Role::Dns && client::own_address::is_own(*own));
+    SocketAddr::new(loopback(address).or(own).unwrap_or_else(all), port(role))
 }
 
 pub fn admin(role: Role, address: &str) -> SocketAddr {
@@ -190,6 +198,7 @@ pub fn admin(role: Role, address: &str) -> SocketAddr {
         Role::Edge => 9101,
         Role::RegionAgent => 9102,
         Role::ControlPlane | Role::Operator => 9103,
+        Role::Dns => 9104,
     };
     SocketAddr::new(loopback(address).unwrap_or(Ipv4Addr::LOCALHOST.into()), port)
 }

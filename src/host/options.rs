@@ -85,7 +85,7 @@ fn merge(table: &mut Table, changes: &Table) {
 
 /// A value that is not TOML is a string, because shells remove quotes.
 fn setting(text: &str) -> Result<(Role, Table), &'static str> {
-    let wrong = "must be like edge.idle_seconds=900, for control-plane, edge or region-agent";
+    let wrong = "must be like edge.idle_seconds=900, for control-plane, edge, region-agent or dns";
     let (role, assignment) = text.split_once('.').ok_or(wrong)?;
     let role = role.parse().ok().filter(|role| Role::OF_HOSTS.contains(role)).ok_or(wrong)?;
     let (name, value) = assignment.split_once('=').ok_or(wrong)?;

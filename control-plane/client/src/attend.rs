@@ -206,6 +206,9 @@ impl Process {
             ..v1::ProcessStatus::default()
         };
         (self.complete)(&mut status);
+        // Voters limit the size of a status.
+        status.problems.truncate(PROBLEMS_MAX);
+        status.problems.iter_mut().for_each(|it| it.truncate(it.floor_char_boundary(PROBLEM_BYTES_MAX)));
         status
     }
 }
@@ -224,3 +227,5 @@ const QUEUED_MAX: usize = 32;
 /// Below the 4 MiB that gRPC accepts by default.
 const BODY_BYTES_MAX: usize = 3 << 20;
 const REASON_CHARS_MAX: usize = 300;
+const PROBLEMS_MAX: usize = 4;
+const PROBLEM_BYTES_MAX: usize = 400;

@@ -4,10 +4,11 @@ use crate::error::{Changed, Error, Result};
 use crate::plan::{Applied, Plan, Unconfirmed};
 use crate::resources::Resources;
 use client::{Operator, OperatorError};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use types::access::{Order, Record};
-use types::intent::{Change, Removal, ResourceId, Revision};
+use types::intent::{Change, Kind, Removal, ResourceId, Revision};
 
 /// A cluster, as one identity sees it. It connects on each call, so creating one costs nothing.
 #[derive(Clone)]
@@ -67,8 +68,10 @@ impl Cluster {
 
     /// The second half of [`Self::apply`], for a plan that is written already.
     pub async fn confirmed(&self, plan: &Plan, revision: Option<Revision>) -> Applied {
-        let kinds = plan.differences.iter().map(|difference| difference.id.kind()).collect();
-        let edges = match revision {
+        let mut kinds = BTreeSet::from_iter(plan.differences.iter().map(|difference| difference.id.kind()));
+        // Edges do not follow these.
+        kinds.retain(|kind| !matches!(kind, Kind::Domain | Kind::Frontend | Kind::DnsKey | Kind::Freeze));
+        let edges = match revision.filter(|_| !kinds.is_empty()) {
             Some(revision) => self.0.unconfirmed(revision, &kinds, CONFIRM_TIMEOUT).await,
             None => Vec::new(),
         };

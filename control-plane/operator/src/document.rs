@@ -102,6 +102,11 @@ pub fn write<'a>(
             Resource::Split(split) => entry("split", split),
             Resource::Rollout(rollout) => entry("rollout", rollout),
             Resource::Freeze(freeze) => entry("freeze", freeze),
+            Resource::Domain(it) => entry("domain", it),
+            Resource::Frontend(it) => entry("frontend", it),
+            Resource::DnsKey(it) => entry("dnskey", it),
+            Resource::Certificate(it) => entry("certificate", it),
+            Resource::Acme(it) => entry("acme", it),
         }?;
         text.push('\n');
         text += &one;
@@ -153,6 +158,11 @@ fn resource(kind: Kind, table: Spanned<DeValue<'_>>) -> Result<Resource, toml::d
         Kind::Split => Deserialize::deserialize(table).map(Resource::Split),
         Kind::Rollout => Deserialize::deserialize(table).map(Resource::Rollout),
         Kind::Freeze => Deserialize::deserialize(table).map(Resource::Freeze),
+        Kind::Domain => Deserialize::deserialize(table).map(Resource::Domain),
+        Kind::Frontend => Deserialize::deserialize(table).map(Resource::Frontend),
+        Kind::DnsKey => Deserialize::deserialize(table).map(Resource::DnsKey),
+        Kind::Certificate => Deserialize::deserialize(table).map(Resource::Certificate),
+        Kind::Acme => Deserialize::deserialize(table).map(Resource::Acme),
     }
 }
 
@@ -313,13 +323,20 @@ shadow = { version = "sha256:080808080808080808080808080808080808080808080808080
 [[freeze]]
 reason = "holidays"
 until_unix_ms = 1800000000000
+
+[[domain]]
+name = "api.example.com"
+weights = { "us-east/e1" = 50 }
+networks = { "10.0.0.0/8" = "us-east" }
+records = [{ name = "@", type = "TXT", value = "a" }]
+acme = { directory = "https://ca.example/dir" }
 "#;
 
     #[test]
     fn every_kind_is_written_and_read_back() {
         let document = Document::parse(WHOLE).unwrap();
         assert_eq!(document.kinds.len(), Kind::of_operators().count());
-        assert_eq!(document.resources.len(), 14);
+        assert_eq!(document.resources.len(), 15);
         let text = write(Revision(7), document.resources.values()).unwrap();
         let document = Document { revision: Some(Revision(7)), ..document };
         assert_eq!(Document::parse(&text).unwrap(), document, "{text}");

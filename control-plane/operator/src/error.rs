@@ -65,6 +65,8 @@ pub enum Unknown {
     Host(NodeKey),
     #[error("no host {0} has joined")]
     Joined(NodeKey),
+    #[error("the cluster has no domain")]
+    Domain,
     #[error("no such edge reaches a voter")]
     Edge,
     /// A model, tenant or request, in the words of the edges.
@@ -109,6 +111,10 @@ pub enum Invalid {
     VersionName(BadName),
     #[error("the server has {0} models, and a version belongs to one")]
     ModelOfVersion(usize),
+    #[error("the cluster has several domains, so name one: {}", .0.join(", "))]
+    WhichDomain(Vec<String>),
+    #[error(transparent)]
+    Certificate(identity::named::BadCertificate),
     #[error("the server's region is not known")]
     NoRegion,
     #[error("region {0} does not exist, or has no zone")]
@@ -149,6 +155,14 @@ pub enum Conflict {
     ScalingPaused(ModelName),
     #[error("node/{node}: states a version of another model, so it cannot state one of {model} too")]
     StatesOther { node: NodeKey, model: ModelName },
+    #[error("the key cannot be removed yet: {0}")]
+    KeyInUse(crate::domain::dnssec::KeyInUse),
+    #[error("certificate/{0}: is ordered by ACME, which would replace this one")]
+    Ordered(types::DomainName),
+    #[error("certificate/{certificate}: is valid for {lost}, and the one that would replace it is not")]
+    LosesName { certificate: types::DomainName, lost: String },
+    #[error("domain/{0}: is published to another provider, so a DS record for Rhumb's key would break it")]
+    Published(types::DomainName),
     #[error("another node in {0} has this name")]
     NodeName(RegionName),
     #[error("{0} does not run from the units of Rhumb's package")]

@@ -5,7 +5,7 @@ use client::operator::processes::{Attendance, Process, ProcessStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use types::access::{Record, Role};
 use types::admin::NO_REPLICAS;
@@ -55,6 +55,10 @@ pub struct Running {
     /// Of the certificate that clients see; null for all but edges with HTTPS.
     pub public_certificate_end_unix_ms: Option<UnixMs>,
     pub public_port: Option<u32>,
+    /// Where clients reach an edge or a name server; 0.0.0.0 stands for the address of its host.
+    pub public_addresses: Vec<SocketAddr>,
+    /// What it does without, such as a damaged file or an edge that is down.
+    pub problems: Vec<String>,
     /// More than one while the CA is being rotated.
     pub trusted_authorities: usize,
 }
@@ -144,6 +148,8 @@ impl Running {
             authority_end_unix_ms: UnixMs(status.authority_end_unix_ms),
             public_certificate_end_unix_ms: status.public_certificate_end_unix_ms.map(UnixMs),
             public_port: status.public_port,
+            public_addresses: status.public_addresses.iter().filter_map(|it| it.parse().ok()).collect(),
+            problems: status.problems.clone(),
             trusted_authorities: status.trusted.len(),
         }
     }

@@ -110,7 +110,7 @@ pub async fn default_roles(cluster: &Cluster, host: Option<&NodeKey>, uses: u32)
         return Ok(roles.ok_or_else(|| Unknown::Joined(name.clone()))?);
     }
     let wants_voter = uses == 1 && member::list(cluster).await?.all.len() < 3;
-    Ok(Role::OF_HOSTS.into_iter().filter(|role| wants_voter || *role != Role::ControlPlane).collect())
+    Ok(Role::USUAL.into_iter().filter(|role| wants_voter || *role != Role::ControlPlane).collect())
 }
 
 /// The zone that a host had, or [`ZONE`].

@@ -9,6 +9,7 @@
 //! - [`apply`]: gets and applies resources of any kind
 //! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`usage`]
 //! - [`model`], [`price`], [`deployment`]; [`region`], [`node`], [`drain`]
+//! - [`domain`]: the global name, with its keys and certificates
 //! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`api_token`], [`audit`]
 //! - [`status`], with [`hosts`]; [`explain`]; [`fleet`]
 //! - [`moment`]: the clock, and times as text
@@ -23,6 +24,7 @@ pub mod context;
 pub mod deployment;
 pub mod difference;
 pub mod document;
+pub mod domain;
 pub mod drain;
 pub mod error;
 pub mod explain;

@@ -135,7 +135,8 @@ fn place_in_order(change: &Change) -> isize {
         Kind::Tenant => 12,
         Kind::Key => 14,
         Kind::Deployment => 16,
-        Kind::Drain | Kind::Pool | Kind::Split | Kind::Rollout | Kind::Freeze => 18,
+        Kind::Drain | Kind::Pool | Kind::Split | Kind::Rollout | Kind::Freeze | Kind::Domain => 18,
+        Kind::Frontend | Kind::DnsKey | Kind::Certificate | Kind::Acme => 20,
     };
     match &change.operation {
         Operation::Put(Resource::Node(node)) if node.host().is_some() => place + 1,

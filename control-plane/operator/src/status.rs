@@ -1,6 +1,7 @@
 //! The status of a cluster. [`read`] gathers facts from the voters, `verdict` derives health from them, `planned` adds
 //! the planner's replicas, `reach` what edges see, and `findings` says what to do.
 
+mod domains;
 mod findings;
 mod planned;
 mod reach;
@@ -224,7 +225,7 @@ impl State {
     }
 }
 
-const KINDS: [Kind; 9] = [
+const KINDS: [Kind; 13] = [
     Kind::Region,
     Kind::Node,
     Kind::Drain,
@@ -234,5 +235,9 @@ const KINDS: [Kind; 9] = [
     Kind::Split,
     Kind::Rollout,
     Kind::Freeze,
+    Kind::Domain,
+    Kind::Frontend,
+    Kind::Certificate,
+    Kind::Acme,
 ];
 const PLANS_TIMEOUT: Duration = Duration::from_secs(2);

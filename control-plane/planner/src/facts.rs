@@ -106,6 +106,11 @@ impl Intent {
                 Resource::Drain(drain) => drop(intent.drains.insert(drain.scope.clone())),
                 Resource::Freeze(freeze) => intent.frozen_until = Some(freeze.until_unix_ms),
                 Resource::Zone(_) | Resource::Tenant(_) | Resource::Key(_) | Resource::Model(_) => {}
+                Resource::Domain(_)
+                | Resource::Frontend(_)
+                | Resource::DnsKey(_)
+                | Resource::Certificate(_)
+                | Resource::Acme(_) => {}
             }
         }
         intent.models = parts.into_iter().flat_map(|(name, parts)| parts.divide(name, &versions)).collect();

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use types::RegionName;
+use types::access::Role;
 use types::intent::{Event, Kind, Resource, ResourceId, Stored};
 
 /// The kinds that a subscriber asked for. With a region, also only the zones, nodes, drains and pools of that region, and the
@@ -11,8 +12,8 @@ use types::intent::{Event, Kind, Resource, ResourceId, Stored};
 pub(crate) struct Interest {
     pub(crate) kinds: BTreeSet<Kind>,
     pub(crate) region: Option<RegionName>,
-    /// Whether it receives the API keys of servers.
-    pub(crate) sees_keys: bool,
+    /// Decides which secrets it receives.
+    pub(crate) reader: Role,
 }
 
 impl Interest {
@@ -46,7 +47,7 @@ impl Interest {
 
     /// The resource as the subscriber receives it.
     pub(crate) fn shown(&self, stored: &Arc<Stored>) -> Arc<Stored> {
-        if self.sees_keys { stored.clone() } else { stored.redacted() }
+        stored.shown_to(self.reader)
     }
 
     /// Whether the subscriber could receive a resource with this id.
@@ -72,7 +73,7 @@ mod tests {
 
     fn interest(kinds: &[Kind], region: Option<&str>) -> Interest {
         Interest {
-            sees_keys: false,
+            reader: Role::Operator,
             kinds: kinds.iter().copied().collect(),
             region: region.map(|region| region.parse().unwrap()),
         }
@@ -103,7 +104,33 @@ mod tests {
         };
         let (event, agent) = (node("sk-1".parse().unwrap()), interest(&[Kind::Node], None));
         assert_eq!(agent.filter(&event), Some(node(ServerKey::Hidden)));
-        assert_eq!(Interest { sees_keys: true, ..agent }.filter(&event), Some(event));
+        assert_eq!(Interest { reader: Role::Edge, ..agent }.filter(&event), Some(event));
+    }
+
+    #[test]
+    fn each_key_of_a_domain_goes_only_to_the_role_that_uses_it() {
+        let parse =
+            |json: &str| serde_json::from_str(&json.replace("KEY", r#""private_key": "stored""#)).unwrap();
+        let acme = r#"{"acme": {"domain": "a.b", "settings": "", "directory": "", "failures": 0, "not_before_unix_ms": 0}}"#;
+        let certificate = r#"{"certificate": {"name": "a.b", "names": [], "begins_unix_ms": 0, "ends_unix_ms": 0, "chain": "", KEY}}"#;
+        for (json, user) in [
+            (r#"{"dnskey": {"domain": "a.b", "tag": 1, "ds": "", KEY}}"#, Some(Role::Dns)),
+            (certificate, Some(Role::Edge)),
+            (acme, None),
+        ] {
+            let (mut resource, secret) = (parse(json), "hush".parse().unwrap());
+            match &mut resource {
+                Resource::DnsKey(key) => key.private_key = secret,
+                Resource::Certificate(certificate) => certificate.private_key = secret,
+                Resource::Acme(state) => state.account = Some(secret),
+                other => panic!("{other:?}"),
+            }
+            let event = put(resource);
+            let gets = |reader: &Role| {
+                Interest { reader: *reader, ..interest(&Kind::ALL, None) }.filter(&event).unwrap() == event
+            };
+            assert_eq!(Vec::from_iter(Role::ALL.into_iter().filter(gets)), Vec::from_iter(user), "{json}");
+        }
     }
 
     #[test]

@@ -108,7 +108,7 @@ mod tests {
         Interest {
             kinds: kinds.iter().copied().collect(),
             region: region.map(|name| name.parse().unwrap()),
-            sees_keys: false,
+            reader: types::access::Role::Operator,
         }
     }
 
@@ -282,7 +282,11 @@ mod tests {
     #[test]
     fn a_snapshot_and_its_updates_give_the_later_snapshot() {
         let mut state = world();
-        let all = Interest { kinds: BTreeSet::from(Kind::ALL), region: None, sees_keys: false };
+        let all = Interest {
+            kinds: BTreeSet::from(Kind::ALL),
+            region: None,
+            reader: types::access::Role::Operator,
+        };
         let _ = write(&mut state, 3, vec![tenant("a", 1), tenant("b", 1)]);
         let before = snapshot(&state, &all).unwrap();
         let changes = [

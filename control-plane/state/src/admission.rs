@@ -2,6 +2,7 @@
 //! the log. So they may change with any release, unlike those in [`check`](crate::check), which also judge old logs.
 
 mod after;
+mod domains;
 mod scaling;
 mod versions;
 
@@ -35,6 +36,7 @@ pub fn check(state: &State, write: &Write, client: ClusterVersion) -> Vec<Fault>
             scaling::check(&mut others, &id.to_string(), deployment, &after);
         }
         versions::check(&mut others, &after, id);
+        domains::check(&mut others, &after, id);
     }
     let pools = write.changes.iter().map(|change| change.operation.id()).filter(|id| id.kind() == Kind::Pool);
     let pools =
@@ -100,7 +102,12 @@ fn free_text(resource: &Resource) -> Option<(&'static str, &str)> {
         | Resource::Deployment(_)
         | Resource::Split(_)
         | Resource::Rollout(_)
-        | Resource::Pool(_) => None,
+        | Resource::Pool(_)
+        | Resource::Domain(_)
+        | Resource::Frontend(_)
+        | Resource::DnsKey(_)
+        | Resource::Certificate(_)
+        | Resource::Acme(_) => None,
     }
 }
 

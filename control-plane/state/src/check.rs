@@ -155,7 +155,12 @@ fn fields(faults: &mut Faults, resource: &Resource) {
         | Resource::Pool(_)
         | Resource::Split(_)
         | Resource::Rollout(_)
-        | Resource::Freeze(_) => {}
+        | Resource::Freeze(_)
+        | Resource::Domain(_)
+        | Resource::Frontend(_)
+        | Resource::DnsKey(_)
+        | Resource::Certificate(_)
+        | Resource::Acme(_) => {}
     }
 }
 
@@ -458,6 +463,10 @@ fn count_max(kind: Kind) -> usize {
         Kind::Freeze => 1,
         Kind::Version | Kind::Pool => 100_000,
         Kind::Drain => 50_256,
+        Kind::Domain | Kind::Acme => 16,
+        Kind::DnsKey => 32,
+        Kind::Certificate => 256,
+        Kind::Frontend => 4_096,
     }
 }
 

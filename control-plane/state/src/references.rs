@@ -16,6 +16,13 @@ pub fn of(resource: &Resource) -> Vec<Reference> {
     let one = |field: &str, to| vec![Reference { field: field.to_owned(), to }];
     match resource {
         Resource::Region(_) | Resource::Pool(_) | Resource::Freeze(_) => Vec::new(),
+        Resource::Frontend(_) | Resource::Certificate(_) | Resource::Acme(_) => Vec::new(),
+        Resource::DnsKey(key) => one("domain", ResourceId::Domain(key.domain.clone())),
+        // Weights and networks of a region that is gone have no effect.
+        Resource::Domain(domain) => {
+            let regions = domain.residency.values().flatten();
+            regions.flat_map(|it| one("residency", ResourceId::Region(it.clone()))).collect()
+        }
         Resource::Model(model) => {
             let fallbacks = model.fallbacks.iter().map(|it| ("fallbacks", it));
             let others = fallbacks.chain(model.long_context.iter().map(|it| ("long_context", it)));

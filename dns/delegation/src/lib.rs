@@ -13,12 +13,9 @@ mod tests;
 
 use std::net::SocketAddr;
 
-use hickory_proto::op::ResponseCode;
-use hickory_proto::rr::{RData, RecordType};
 use serde::Serialize;
 
-pub use self::ask::AskError;
-use self::ask::{Mode, Question};
+use self::ask::AskError;
 
 /// How a domain should be delegated. Names are in lower case, without the final dot.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,17 +82,4 @@ pub async fn check(expected: &Expected, options: &Options) -> Report {
             Report { findings: vec![finding], parent_ds: None }
         }
     }
-}
-
-/// Whether a server has a TXT record with this value, by one question without recursion.
-pub async fn has_txt(server: SocketAddr, name: &str, value: &str) -> Result<bool, AskError> {
-    let name = ask::parse_name(name)?;
-    let response = Question::new(&name, RecordType::TXT, Mode::Authoritative).ask(server).await?;
-    match response.response_code {
-        ResponseCode::NoError | ResponseCode::NXDomain => {}
-        code => return Err(AskError::rejected(code)),
-    }
-    let mut records = ask::owned_by(&name, &response.answers);
-    Ok(records
-        .any(|record| matches!(&record.data, RData::TXT(txt) if txt.txt_data.concat() == value.as_bytes())))
 }

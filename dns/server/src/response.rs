@@ -58,6 +58,8 @@ enum Content<'a> {
     Answer {
         set: &'a Set,
         scope_bits: u8,
+        /// The record to begin with, because most clients take the first and some resolvers keep the order.
+        first: usize,
     },
     Denial {
         code: Code,
@@ -127,5 +129,11 @@ fn choose<'a>(
             (draw.pick(random), scope_bits.min(scope_bits_max))
         }
     };
-    Content::Answer { set, scope_bits }
+    // The upper bits have drawn the variant.
+    let first = if matches!(answer, Answer::Fixed(_)) {
+        0
+    } else {
+        usize::from(random as u16) % set.records.len().max(1)
+    };
+    Content::Answer { set, scope_bits, first }
 }

@@ -112,5 +112,5 @@ impl Signature {
 }
 
 const LIFETIME_SECONDS: u64 = 14 * 24 * 60 * 60;
-/// For resolvers whose clocks are behind.
-const BACKDATED_SECONDS: u64 = 60 * 60;
+/// For a clock here or at a resolver that is set to the wrong time zone.
+const BACKDATED_SECONDS: u64 = 24 * 60 * 60;

@@ -93,6 +93,11 @@ impl<'a> Builder<'a> {
             }
             // These belong to the tenant table, or concern only the leader.
             Resource::Policy(_) | Resource::Tenant(_) | Resource::Key(_) | Resource::Freeze(_) => {}
+            Resource::Domain(_)
+            | Resource::Frontend(_)
+            | Resource::DnsKey(_)
+            | Resource::Certificate(_)
+            | Resource::Acme(_) => {}
         }
     }
 

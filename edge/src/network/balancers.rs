@@ -1,19 +1,7 @@
 //! The load balancers in front of an edge, and the address of the client behind them.
 
-use ipnet::IpNet;
-use serde::{Deserialize, Serialize};
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::str::FromStr;
-
-/// An address, or a network such as `35.191.0.0/16`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct Network(IpNet);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("invalid IP address or network; write it like 10.0.0.9 or 35.191.0.0/16")]
-pub struct BadNetwork;
+use types::Network;
 
 /// The load balancers that may tell an edge the addresses of its clients.
 #[derive(Debug, Clone, Default)]
@@ -26,11 +14,11 @@ pub struct Balancers {
 
 impl Balancers {
     pub(crate) fn sends_proxy_header(&self, address: IpAddr) -> bool {
-        self.proxy_protocol.iter().any(|network| network.0.contains(&address))
+        self.proxy_protocol.iter().any(|network| network.contains(address))
     }
 
     pub(crate) fn forwards(&self, address: IpAddr) -> bool {
-        self.forwarded_for.iter().any(|network| network.0.contains(&address))
+        self.forwarded_for.iter().any(|network| network.contains(address))
     }
 
     /// The client of a request from `peer`: the last address that no trusted balancer has. Those before it are whatever
@@ -58,43 +46,6 @@ fn hop(text: &[u8]) -> Option<SocketAddr> {
     Some((hop.ip().to_canonical(), hop.port()).into())
 }
 
-impl From<IpAddr> for Network {
-    /// The same IPv4 address can be written in two ways.
-    fn from(address: IpAddr) -> Self {
-        Self(address.to_canonical().into())
-    }
-}
-
-impl FromStr for Network {
-    type Err = BadNetwork;
-
-    fn from_str(text: &str) -> Result<Self, BadNetwork> {
-        text.parse::<IpAddr>()
-            .map(Self::from)
-            .or_else(|_| text.parse().map(|network: IpNet| Self(network.trunc())).map_err(|_| BadNetwork))
-    }
-}
-
-impl fmt::Display for Network {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.prefix_len() == self.0.max_prefix_len() { self.0.addr().fmt(f) } else { self.0.fmt(f) }
-    }
-}
-
-impl TryFrom<String> for Network {
-    type Error = BadNetwork;
-
-    fn try_from(text: String) -> Result<Self, BadNetwork> {
-        text.parse()
-    }
-}
-
-impl From<Network> for String {
-    fn from(network: Network) -> Self {
-        network.to_string()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -114,6 +65,6 @@ mod tests {
                 balancers.client(peer.parse().unwrap(), headers.iter().map(|header| header.as_bytes()));
             assert_eq!(found.to_string(), client, "{headers:?}");
         }
-        assert_eq!("10.0.0.0/33".parse::<Network>(), Err(BadNetwork));
+        assert_eq!("10.0.0.0/33".parse::<Network>(), Err(types::BadNetwork));
     }
 }

@@ -289,7 +289,7 @@ impl Client {
         self.answer(status, &headers, json).await
     }
 
-    async fn answer(
+    pub(crate) async fn answer(
         &mut self,
         status: u16,
         headers: &[(&'static str, &str)],

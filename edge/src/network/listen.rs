@@ -2,6 +2,7 @@
 
 use super::balancers::Balancers;
 use super::client::Client;
+use super::round_trips::Distances;
 use super::slots::{Owner, Slot, Slots};
 use super::socket::{Socket, read_some};
 use super::tls::HttpsAcceptor;
@@ -37,6 +38,7 @@ pub(crate) struct Listener<A> {
     /// When cancelled, connections finish their current requests and accept no more.
     pub(crate) drain: CancellationToken,
     pub(crate) connections: TaskTracker,
+    pub(crate) distances: Arc<Distances>,
     workers: Workers,
     slots: Slots,
     balancers: Balancers,
@@ -54,7 +56,8 @@ impl<A: Answer> Listener<A> {
         workers: Workers,
     ) -> Arc<Self> {
         let (connections, slots) = (TaskTracker::new(), Slots::new(metrics.connections.clone()));
-        Arc::new(Self { answerer, metrics, drain, connections, workers, slots, balancers, idle })
+        let distances = Arc::default();
+        Arc::new(Self { answerer, metrics, drain, connections, distances, workers, slots, balancers, idle })
     }
 
     /// Accepts connections until the drain begins.
@@ -78,6 +81,10 @@ impl<A: Answer> Listener<A> {
                 self.refuse(from.ip());
                 continue;
             };
+            // Behind a proxy, the handshake was with the proxy.
+            if matches!(owner, Owner::Address(_)) {
+                self.distances.measure(&stream, from.ip());
+            }
             // Removes the socket from this thread's runtime, so that another one can take it.
             let Ok(stream) = stream.into_std() else { continue };
             let (listener, tls, assignment) = (self.clone(), tls.clone(), self.workers.assign());

@@ -1,26 +1,109 @@
-//! TLS for HTTPS clients.
+//! TLS for HTTPS clients: chooses the certificate by the name that a client asks for.
 
+use arc_swap::ArcSwap;
+use identity::named::{self, ACME_ALPN};
 use identity::public::{PublicCertificate, TlsError};
-use pingora_core::listeners::tls::{Acceptor, TlsSettings};
+use pingora_core::listeners::tls::Acceptor;
+use rustls::ServerConfig;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use time::OffsetDateTime;
+use types::UnixMs;
+use types::intent::{Certificate, Kind, Resource};
 
 /// Performs TLS handshakes with HTTPS clients.
 #[derive(Clone)]
-pub(crate) struct HttpsAcceptor(pub(super) Arc<Acceptor>, Arc<PublicCertificate>);
+pub(crate) struct HttpsAcceptor(pub(super) Arc<Acceptor>, Arc<Certificates>);
+
+#[derive(Debug)]
+pub(crate) struct Certificates {
+    /// For all clients that no other one fits.
+    pub(crate) files: Arc<PublicCertificate>,
+    named: ArcSwap<Named>,
+}
+
+/// Those from the intent.
+#[derive(Debug, Default)]
+struct Named {
+    /// The one that expires last comes first.
+    certificates: Vec<(Certificate, Arc<CertifiedKey>)>,
+    /// For the CA, while it checks that a name is ours.
+    challenges: BTreeMap<String, Arc<CertifiedKey>>,
+    problems: Vec<String>,
+}
 
 impl HttpsAcceptor {
-    /// Offers HTTP/2 and HTTP/1.1 with one certificate.
+    /// Offers HTTP/2 and HTTP/1.1.
     pub(crate) fn new(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
-        let public = PublicCertificate::load(certificate, key)?;
-        // Pingora panics on bad certificate files. With a resolver, it does not read them itself.
-        let mut settings = TlsSettings::intermediate("", "").expect("the two paths are only kept");
-        settings.set_cert_resolver(public.clone());
-        settings.enable_h2();
-        Ok(Self(Arc::new(settings.build()), public))
+        let files = PublicCertificate::load(certificate, key)?;
+        let certificates = Arc::new(Certificates { files, named: ArcSwap::default() });
+        let mut config = ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default versions")
+            .with_no_client_auth()
+            .with_cert_resolver(certificates.clone());
+        config.alpn_protocols = [b"h2", &b"http/1.1"[..], ACME_ALPN].map(Vec::from).into();
+        Ok(Self(Arc::new(Acceptor::from_server_config(config.into())), certificates))
     }
 
-    pub(crate) fn certificate(&self) -> Arc<PublicCertificate> {
+    pub(crate) fn certificates(&self) -> Arc<Certificates> {
         self.1.clone()
+    }
+}
+
+impl Certificates {
+    pub(crate) const KINDS: [Kind; 2] = [Kind::Certificate, Kind::Acme];
+
+    /// A certificate that cannot be used leaves the previous one of its name in place.
+    pub(crate) fn follow<'a>(&self, resources: impl Iterator<Item = &'a Resource>) {
+        let (before, mut named) = (self.named.load(), Named::default());
+        for resource in resources {
+            match resource {
+                Resource::Certificate(new) => {
+                    let old = before.certificates.iter().find(|(old, _)| old.name == new.name);
+                    let is_changed = old.is_none_or(|(old, _)| *old != **new);
+                    match is_changed.then(|| named::certified(new)) {
+                        Some(Ok(key)) => named.certificates.push((Certificate::clone(new), key)),
+                        Some(Err(bad)) => {
+                            named.problems.push(format!("cannot use {}: {bad}", resource.id()));
+                            named.certificates.extend(old.cloned());
+                        }
+                        None => named.certificates.extend(old.cloned()),
+                    }
+                }
+                Resource::Acme(state) => named.challenges.extend(
+                    state.proofs.iter().filter_map(|it| Some((it.name.to_string(), named::challenge(it)?))),
+                ),
+                _ => {}
+            }
+        }
+        named.certificates.sort_by_key(|(certificate, _)| std::cmp::Reverse(certificate.ends_unix_ms));
+        self.named.store(Arc::new(named));
+    }
+
+    pub(crate) fn problems(&self) -> Vec<String> {
+        self.named.load().problems.clone()
+    }
+
+    /// When each certificate from the intent expires, by its name.
+    pub(crate) fn ends(&self) -> Vec<(String, UnixMs)> {
+        self.named.load().certificates.iter().map(|(it, _)| (it.name.to_string(), it.ends_unix_ms)).collect()
+    }
+}
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let (named, name) = (self.named.load(), hello.server_name().unwrap_or_default());
+        if hello.alpn().is_some_and(|offered| offered.eq([ACME_ALPN])) {
+            return named.challenges.get(name).cloned();
+        }
+        let is_valid = |it: &Certificate| identity::tls::unix_ms(OffsetDateTime::now_utc()) < it.ends_unix_ms;
+        let fitting = named.certificates.iter().find(|(it, key)| {
+            it.covers(name) && is_valid(it) && key.key.choose_scheme(hello.signature_schemes()).is_some()
+        });
+        fitting.map(|(_, key)| key.clone()).or_else(|| self.files.resolve(hello))
     }
 }

@@ -95,6 +95,30 @@ async fn through(from: IpAddr, to: SocketAddr, header: &[u8]) -> (SocketAddr, Du
     (own, client)
 }
 
+/// As an NLB sends them: with a header on either port, and from its own address or the client's.
+#[tokio::test(flavor = "multi_thread")]
+async fn health_checks_work_with_and_without_a_header() {
+    let world = Behind::start().await.world;
+    let admin = world.file().admin;
+    let _silent = connect(BALANCER, admin).await;
+    let text: &[u8] = b"PROXY TCP4 10.0.0.1 10.0.0.2 1 2\r\n";
+    for (from, to, header, words) in [
+        (BALANCER, admin, LOCAL, "ok\n"),
+        (BALANCER, admin, text, "ok\n"),
+        (BALANCER, admin, b"", "ok\n"),
+        (BALANCER, world.edge, LOCAL, r#""ready":true"#),
+        (ANYBODY, world.edge, b"", r#""ready":true"#),
+    ] {
+        let (mut stream, mut response) = (connect(from, to).await, String::new());
+        stream.write_all(&[header, b"GET /readyz HTTP/1.0\r\n\r\n"].concat()).await.unwrap();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(
+            response.contains(" 200 OK\r\n") && response.contains(words),
+            "{header:?} to {to}: {response}"
+        );
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_listed_balancer_is_trusted_on_every_kind_of_connection() {
     let behind = Behind::start().await;

@@ -119,6 +119,8 @@ impl Scene {
             drain_seconds: 1,
             keep_alive_seconds: 10,
             idle_seconds: edge::IDLE_SECONDS,
+            public_addresses: Vec::new(),
+            public_port: None,
             proxy_v2_from: Vec::new(),
             forwarded_for_from: Vec::new(),
             cors_origins: Vec::new(),

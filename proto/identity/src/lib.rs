@@ -18,6 +18,7 @@ pub mod authority;
 pub mod files;
 pub mod live;
 pub mod name;
+pub mod named;
 pub mod public;
 pub mod refusal;
 pub mod renewal;

@@ -273,6 +273,35 @@ fn versions_and_their_traffic_round_trip() {
     }
 }
 
+#[test]
+fn domains_and_their_keys_round_trip() {
+    use serde_json::{from_value, json};
+    let acme = json!({
+        "directory": "d", "contact": "c", "challenge": "tls-alpn-01", "directory_ca": "p", "eab_key_id": "k",
+        "eab_secret": "RHUMB_SECRET_A",
+    });
+    for resource in [
+        json!({"domain": {
+            "name": "a.b", "ttl_seconds": 1, "shift_seconds": 2, "residency": {"eu": ["r", "q"]}, "weights": {"r": 3, "r/h": 4},
+            "networks": {"10.0.0.0/8": "r"}, "records": [{"name": "n", "type": "AAAA", "value": "v", "ttl_seconds": 5}],
+            "acme": acme, "route53_zone": "Z", "webhook": {"url": "u", "secret": "RHUMB_SECRET_B"},
+        }}),
+        json!({"frontend": {"host": "r/h", "edge": ["[::1]:6"], "tls": true, "dns": ["10.0.0.1:7"]}}),
+        json!({"dnskey": {"domain": "a.b", "tag": 8, "ds": "s", "private_key": "stored"}}),
+        json!({"certificate": {
+            "name": "a.b", "names": ["*.a.b"], "begins_unix_ms": 9, "ends_unix_ms": 10, "directory": "d", "chain": "c",
+            "private_key": "stored",
+        }}),
+        json!({"acme": {
+            "domain": "a.b", "settings": "s", "directory": "d", "account": "stored", "proofs": [{"name": "c.a.b", "digest": "g"}],
+            "failures": 11, "not_before_unix_ms": 12, "problem": "p",
+        }}),
+    ] {
+        let resource: Resource = from_value(resource).unwrap();
+        assert_eq!(Resource::try_from(v1::Resource::from(&resource)), Ok(resource));
+    }
+}
+
 proptest! {
     #[test]
     fn resources_round_trip(resource in resource(), revision in any::<u64>(), at in any::<u64>()) {

@@ -1,8 +1,9 @@
-//! What the admin endpoints of edges and region agents return.
+//! What the admin endpoints of edges, region agents and name servers return.
 //!
 //! The reader may be older or newer than the writer. So unknown fields are skipped, a field that is added later needs a
 //! default, and words such as states and reasons are text instead of enums.
 
+pub mod dns;
 pub mod fleet;
 pub mod replicas;
 pub mod request;

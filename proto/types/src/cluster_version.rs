@@ -17,6 +17,7 @@ use std::fmt;
 /// | 7 | 0fe9383 | deployments of any engine, with `needs` and `scaling`; pools |
 /// | 8 | 48f7a08 | names, files and engines of versions; rollouts, splits and freezes; fallback models |
 /// | 9 | 9dbe3eb | public addresses of hosts, agents that dial out, hosts that move or expire, reusable tokens, endorsements of CAs |
+/// | 10 | VERSION10 | domains with their frontends, DNSSEC keys and certificates; the role `dns` |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -50,8 +51,10 @@ impl ClusterVersion {
     pub const ROLLS_OUT: Self = Self(8);
     /// Hosts can be behind NAT, and come, move and go without an operator.
     pub const RUNS_UNATTENDED: Self = Self(9);
+    /// The cluster has a global name.
+    pub const SERVES_DNS: Self = Self(10);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(9);
+    pub const NEWEST: Self = Self(10);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

@@ -6,6 +6,7 @@
 //! | [`deployment`], [`scaling`], [`scaler`] | what runs a model, how many replicas, and who starts them |
 //! | [`version`], [`rollout`], [`split`] | the versions of a model, and which traffic each gets |
 //! | [`pool`] | the replicas that the planner has decided on |
+//! | [`domain`], [`dns_record`], [`domain_keys`] | the global name, its zone, and its keys and certificates |
 //! | [`resource_id`] | how a resource is named, for example `tenant/acme` |
 //! | [`limits`], [`treatment`] | limits, and the choices of a policy |
 //! | [`since`] | the cluster version that each kind and field needs |
@@ -16,6 +17,9 @@
 
 pub mod deployment;
 pub mod dialect;
+pub mod dns_record;
+pub mod domain;
+pub mod domain_keys;
 pub mod hosted;
 pub mod limits;
 pub mod node;
@@ -37,6 +41,9 @@ pub mod write;
 
 pub use deployment::{Deployment, EngineKind, EngineSettings, Needs, Placement};
 pub use dialect::Dialect;
+pub use dns_record::{DnsRecord, RecordKind, RecordValue};
+pub use domain::{Acme, Challenge, Domain, Frontend};
+pub use domain_keys::{AcmeState, Certificate, DnsKey, Proof};
 pub use hosted::{Hosted, Launch, Supervision};
 pub use limits::{BadLimit, Limit, Limits};
 pub use node::{Agent, Location, Node, NodeKind, OpenAiServer};

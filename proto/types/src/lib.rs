@@ -12,7 +12,7 @@
 //! | [`admin`] | what the admin endpoints of edges and region agents return |
 //! | [`limit_id`] | how a limit is named outside of its resource |
 //! | [`header`], [`event`], [`resume`], [`load`], [`failure`] | the protocol between edges and region agents |
-//! | [`base_url`], [`host_port`], [`dial_map`] | where to connect to |
+//! | [`base_url`], [`host_port`], [`dial_map`], [`domain_name`], [`network`] | where to connect to |
 //! | [`backoff`] | when to retry |
 //! | [`cluster_version`], [`majority`] | which rules the voters of a cluster use, and how many may fail |
 //! | [`roll_up`], [`usage`] | usage in sums: as edges report it, and as operators query it |
@@ -25,6 +25,7 @@ pub mod base_url;
 pub mod calendar;
 pub mod cluster_version;
 pub mod dial_map;
+pub mod domain_name;
 pub mod engine;
 pub mod event;
 pub mod evidence;
@@ -39,6 +40,7 @@ pub mod load;
 pub mod majority;
 pub mod money;
 pub mod name;
+pub mod network;
 pub mod resume;
 pub mod roll_up;
 mod schema;
@@ -56,6 +58,7 @@ pub use base_url::{BadBaseUrl, BaseUrl};
 pub use calendar::Month;
 pub use cluster_version::ClusterVersion;
 pub use dial_map::DialMap;
+pub use domain_name::{BadDomainName, DomainName};
 pub use engine::Engine;
 pub use event::{EventId, PrefixHash, StreamBroken, StreamPosition};
 pub use failure::Failure;
@@ -67,9 +70,10 @@ pub use load::{LoadFrame, LoadState};
 pub use majority::loss_of_voters;
 pub use money::{BadAmount, Money, PerMillion, Price};
 pub use name::{
-    BadName, EngineRelease, ModelName, NodeName, PolicyName, RegionName, SecretName, ServedName, TenantName,
-    VersionName, ZoneName,
+    BadName, EngineRelease, ModelName, NodeName, PolicyName, RegionName, ResidencyName, SecretName,
+    ServedName, TenantName, VersionName, ZoneName,
 };
+pub use network::{BadNetwork, Network};
 pub use resume::{BadResume, ResumeLine};
 pub use server_key::{BadServerKey, ServerKey};
 pub use server_status::{Condition, ServerStatus};

@@ -69,6 +69,8 @@ names! {
     ZoneName, "zone", "[a-z][a-z0-9-]{0,31}", is_label;
     /// A host that is managed by a region agent.
     NodeName, "node", "[a-z][a-z0-9-]{0,31}", is_label;
+    /// The first label of a name that only leads to some regions.
+    ResidencyName, "residency", "[a-z][a-z0-9-]{0,31}", is_label;
     /// A set of rules for how tenants are treated.
     PolicyName, "policy", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// A customer, whose usage is counted and billed.

@@ -3,7 +3,10 @@
 use crate::access::Holder;
 use crate::intent::{DrainScope, NodeKey, PoolKey, ResourceId};
 use crate::roll_up::EdgeId;
-use crate::{BaseUrl, HostPort, KeyHash, KeyId, ModelVersion, Money, PerMillion, RequestId, ServerKey};
+use crate::{
+    BaseUrl, DomainName, HostPort, KeyHash, KeyId, ModelVersion, Money, Network, PerMillion, RequestId,
+    ServerKey,
+};
 
 macro_rules! text_schemas {
     ($($type:ident, $pattern:expr, $description:expr;)*) => {$(
@@ -38,5 +41,7 @@ text_schemas! {
     Holder, "[a-z-]+/[a-z0-9/-]+", "`operator/NAME` or `ROLE/REGION/HOST`";
     BaseUrl, "https?://.+", "The base URL of an OpenAI-compatible server, such as `http://10.0.0.7:8000/v1`.";
     HostPort, ".+:[0-9]{1,5}", "`HOST:PORT`";
-    ServerKey, "stored", "Stands for a server's API key, which is never returned. In a write, it keeps the key.";
+    DomainName, r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})+\.?", "A name in the DNS, such as `api.example.com`.";
+    Network, "[0-9A-Fa-f.:]+(/[0-9]{1,3})?", "An IP address, or a network such as `203.0.113.0/24`.";
+    ServerKey, "stored", "Stands for a secret, which is never returned. In a write of a node, it keeps the key.";
 }

@@ -1,5 +1,7 @@
-//! The API key of a server without an agent. Voters store it and send it only to edges.
+//! The API key of a server without an agent, or a private key of a domain. Voters store it, and send it only to the role
+//! that uses it.
 
+use data_encoding::BASE64;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::str::FromStr;
@@ -23,6 +25,14 @@ impl ServerKey {
             Self::Known(key) => Some(key),
             Self::Hidden => None,
         }
+    }
+
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, BadServerKey> {
+        BASE64.encode(bytes).parse()
+    }
+
+    pub fn reveal_bytes(&self) -> Option<Vec<u8>> {
+        BASE64.decode(self.reveal()?.as_bytes()).ok()
     }
 }
 

@@ -114,8 +114,8 @@ fn snapshots_of_other_releases_load_but_are_resumed_only_if_nothing_is_missing()
     assert!(load(&with_drains, &[], newest, &[]), "a kind is missing");
     assert!(!load(&with_drains, &["drain"], newest, &[]));
 
-    // `Stored.resource`, with field 15 in its oneof.
-    let unknown = Bytes::from_static(&[1 << 3 | 2, 2, 15 << 3 | 2, 0]);
+    // `Stored.resource`, with field 100 in its oneof.
+    let unknown = Bytes::from_static(&[1 << 3 | 2, 3, 0xa2, 0x06, 0]);
     let unfollowed = v1::Stored::from(rights(1, &[]).resources().next().unwrap().as_ref()).encode_to_vec();
     assert!(!load(&kept, &["boss", "tenant"], newest + 1, &[unknown, unfollowed.into()]));
 }

@@ -208,6 +208,8 @@ fn of_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Findi
                 .as_ref()
                 .map(|why| Finding::fault(format!("the {role} on {name} is not ready: {why}"), &logs)),
         );
+        let problem = |text| Finding::warning(format!("the {role} on {name} reports: {text}"), &logs);
+        found.extend(process.problems.iter().map(problem));
         if process.certificate_end_unix_ms < now + RENEWAL_AHEAD {
             let end = shown(process.certificate_end_unix_ms);
             found.push(Finding::warning(

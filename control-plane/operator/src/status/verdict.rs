@@ -1,6 +1,9 @@
 //! Derives the status of a cluster from what its voters said. Pure.
 
-use super::{Finding, Job, Node, Region, Server, State, Status, Voter, findings, planned, reach, versions};
+use super::{
+    Finding, Job, Node, Region, Server, State, Status, Voter, domains, findings, planned, reach, versions,
+};
+use crate::domain::tls;
 use crate::hosts::Hosts;
 use client::VoterAddress;
 use proto::signal::NodeReport;
@@ -62,7 +65,13 @@ impl Status {
             ..Self::default()
         };
         let known = facts.resources.iter().flatten().map(|stored| (stored.resource.id(), stored.clone()));
-        let of_versions = versions::findings(&known.collect(), now);
+        let known = known.collect();
+        let of_resources = [
+            versions::findings(&known, now),
+            tls::findings(&known, now),
+            domains::findings(&known, &status.hosts),
+        ]
+        .concat();
         let add = |resources| {
             status.add_resources(resources, facts.reports.as_deref(), &facts.servers, &facts.views)
         };
@@ -72,7 +81,7 @@ impl Status {
             && voters.usage_leader.is_some()
             && status.regions.as_ref().is_some_and(|all| !all.iter().any(|region| region.state.is_fault()));
         status.findings = findings::all(&status, &explained, now);
-        status.findings.extend(of_reach.into_iter().chain(of_versions));
+        status.findings.extend(of_reach.into_iter().chain(of_resources));
         status
     }
 

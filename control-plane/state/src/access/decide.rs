@@ -197,7 +197,10 @@ impl Access {
                 vec![Edit::Delete(found.clone())]
             }
             Order::RemoveHost(name) => {
-                let holders = Role::OF_HOSTS.map(|role| Holder::Process(role, name.clone()));
+                // Only if it has that role, so that old logs lead to the same state as before.
+                let dns = self.host(name).and_then(|host| host.roles.get(&Role::Dns).copied());
+                let roles = Role::USUAL.into_iter().chain(dns);
+                let holders = Vec::from_iter(roles.map(|role| Holder::Process(role, name.clone())));
                 let known = self.host(name).cloned().map(Record::Host).map(Edit::Delete);
                 let group = self.host(name).and_then(|host| self.invitation(host.token.as_ref()?));
                 let freed = group.filter(|it| !it.is_reusable()).map(|it| {

@@ -108,8 +108,11 @@ impl Sections<'_> {
             Content::Answer { set, .. } if question.kind == kind::RRSIG => {
                 counts.answer = self.records(&[], QUESTION_AT, &set.signatures)?;
             }
-            Content::Answer { set, .. } => {
-                counts.answer = self.set(&[], QUESTION_AT, set)?;
+            Content::Answer { set, first, .. } => {
+                let (wrapped, leading) = set.records.split_at(*first);
+                for records in [leading, wrapped, if self.with_dnssec { &set.signatures } else { &[] }] {
+                    counts.answer += self.records(&[], QUESTION_AT, records)?;
+                }
                 if question.kind == kind::NS {
                     counts.additional = zone.glue().iter().map_while(|set| self.optional(set)).sum();
                 }

@@ -15,6 +15,7 @@ pub enum Role {
     ControlPlane,
     Edge,
     RegionAgent,
+    Dns,
     /// A person, or a program that acts for one.
     Operator,
 }
@@ -40,7 +41,7 @@ pub enum Holder {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("must be control-plane, edge, region-agent or operator")]
+#[error("must be control-plane, edge, region-agent, dns or operator")]
 pub struct BadRole;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -55,6 +56,7 @@ crate::text_enum! { Role {
     ControlPlane: "control-plane",
     Edge: "edge",
     RegionAgent: "region-agent",
+    Dns: "dns",
     Operator: "operator",
 } or BadRole }
 
@@ -65,7 +67,9 @@ crate::text_enum! { Level {
 } or BadLevel }
 
 impl Role {
-    pub const OF_HOSTS: [Self; 3] = [Self::ControlPlane, Self::Edge, Self::RegionAgent];
+    pub const OF_HOSTS: [Self; 4] = [Self::ControlPlane, Self::Edge, Self::RegionAgent, Self::Dns];
+    /// What a host gets unless its roles are named. A name server needs port 53 and a delegation.
+    pub const USUAL: [Self; 3] = [Self::ControlPlane, Self::Edge, Self::RegionAgent];
 
     /// `edge, region-agent`
     pub fn list<'a>(roles: impl IntoIterator<Item = &'a Self>) -> String {

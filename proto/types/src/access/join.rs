@@ -127,6 +127,7 @@ pub fn port(role: Role) -> u16 {
         Role::ControlPlane | Role::Operator => 7001,
         Role::Edge => 8443,
         Role::RegionAgent => 7443,
+        Role::Dns => 53,
     }
 }
 

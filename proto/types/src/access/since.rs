@@ -2,8 +2,12 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use super::{Action, ApiToken, Digest, Enrolment, Idempotency, Order, Permissions, Record, Scope, Standing};
+use super::{
+    Action, ApiToken, Digest, Enrolment, Grant, Holder, Host, Idempotency, Invitation, Order, Permissions,
+    Record, Role, Scope, Standing, Trust,
+};
 use crate::ClusterVersion;
+use std::sync::Arc;
 
 impl Action {
     pub fn since(&self) -> ClusterVersion {
@@ -31,6 +35,10 @@ impl Order {
                 .flatten()
                 .map(|kind| kind.since())
                 .fold(ClusterVersion::CONTROLS_ACCESS, Ord::max),
+            Self::Invite { grant: Grant::Host { roles, .. }, .. } if roles.contains(&Role::Dns) => {
+                ClusterVersion::SERVES_DNS
+            }
+            Self::Revoke(Holder::Process(Role::Dns, _)) => ClusterVersion::SERVES_DNS,
             Self::Invite { standing: Some(Standing { silent_seconds: _ }), .. } => {
                 ClusterVersion::RUNS_UNATTENDED
             }
@@ -56,25 +64,41 @@ impl Order {
 impl Record {
     /// What a client that supports this version can read of it. One record that it cannot parse fails its whole list.
     pub fn as_of(self, client: ClusterVersion) -> Option<Self> {
-        let (since, record) = match self {
-            Self::ApprovalPolicy(mut kinds) => {
-                kinds.retain(|kind| kind.since() <= client);
-                (ClusterVersion::CONTROLS_ACCESS, Self::ApprovalPolicy(kinds))
-            }
-            Self::Invitation(_)
-            | Self::Host(_)
-            | Self::Operator(_)
-            | Self::Readmission { host: _, until_unix_ms: _ }
-            | Self::ApprovalRequest(_)
-            | Self::Trust(_)
-            | Self::Audit(_) => (ClusterVersion::CONTROLS_ACCESS, self),
-            // Only voters may know the salt.
-            Self::ApiToken(token) => (
-                ClusterVersion::ISSUES_API_TOKENS,
-                Self::ApiToken(ApiToken { salt: Digest::default(), ..token }),
-            ),
-            Self::Receipt(_) => return None,
-        };
+        let (since, record) =
+            match if client < ClusterVersion::SERVES_DNS { self.without_name_servers()? } else { self } {
+                Self::ApprovalPolicy(mut kinds) => {
+                    kinds.retain(|kind| kind.since() <= client);
+                    (ClusterVersion::CONTROLS_ACCESS, Self::ApprovalPolicy(kinds))
+                }
+                record @ (Self::Invitation(_)
+                | Self::Host(_)
+                | Self::Operator(_)
+                | Self::Readmission { host: _, until_unix_ms: _ }
+                | Self::ApprovalRequest(_)
+                | Self::Trust(_)
+                | Self::Audit(_)) => (ClusterVersion::CONTROLS_ACCESS, record),
+                // Only voters may know the salt.
+                Self::ApiToken(token) => (
+                    ClusterVersion::ISSUES_API_TOKENS,
+                    Self::ApiToken(ApiToken { salt: Digest::default(), ..token }),
+                ),
+                Self::Receipt(_) => return None,
+            };
         (since <= client).then_some(record)
+    }
+
+    fn without_name_servers(mut self) -> Option<Self> {
+        if let Self::Host(Host { roles, .. })
+        | Self::Invitation(Invitation { grant: Grant::Host { roles, .. }, .. }) = &mut self
+        {
+            roles.remove(&Role::Dns);
+        }
+        if let Self::Trust(trust) = &mut self {
+            let Trust { revoked, .. } = Arc::make_mut(trust);
+            revoked.retain(|holder, _| !matches!(holder, Holder::Process(Role::Dns, _)));
+        }
+        let is_theirs =
+            matches!(&self, Self::Audit(entry) if matches!(entry.by, Holder::Process(Role::Dns, _)));
+        (!is_theirs).then_some(self)
     }
 }

@@ -1,6 +1,8 @@
 //! The kinds of resources and their fields. Numbers are integers, so that all replicas compute the same results.
 
 use super::deployment::Deployment;
+use super::domain::{Domain, Frontend};
+use super::domain_keys::{AcmeState, Certificate, DnsKey};
 use super::is_default;
 use super::limits::Limits;
 use super::node::Node;
@@ -12,6 +14,7 @@ use super::rollout::Rollout;
 use super::split::Split;
 use super::treatment::{EnginePriority, NearLimit, OnStale, PromptCache};
 use super::version::Version;
+use crate::access::Role;
 use crate::api_key::KeyHash;
 use crate::id::KeyId;
 use crate::name::{ModelName, PolicyName, RegionName, TenantName, ZoneName};
@@ -188,6 +191,11 @@ pub enum Resource {
     Split(Box<Split>),
     Rollout(Box<Rollout>),
     Freeze(Freeze),
+    Domain(Box<Domain>),
+    Frontend(Box<Frontend>),
+    DnsKey(Box<DnsKey>),
+    Certificate(Box<Certificate>),
+    Acme(Box<AcmeState>),
 }
 
 /// A resource with the metadata that the control plane adds.
@@ -201,11 +209,27 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// The resource for everyone but edges: without the key of a server.
+    /// The resource without its secret.
     pub fn redacted(self: &Arc<Self>) -> Arc<Self> {
-        let Resource::Node(node) = &self.resource else { return self.clone() };
-        let Some(node) = node.with_key(ServerKey::Hidden) else { return self.clone() };
-        Arc::new(Self { resource: Resource::Node(Box::new(node)), ..**self })
+        let private_key = ServerKey::Hidden;
+        let resource = match &self.resource {
+            Resource::Node(node) => node.with_key(private_key).map(|node| Resource::Node(node.into())),
+            Resource::DnsKey(it) => Some(Resource::DnsKey(DnsKey { private_key, ..*it.clone() }.into())),
+            Resource::Certificate(it) => {
+                Some(Resource::Certificate(Certificate { private_key, ..*it.clone() }.into()))
+            }
+            Resource::Acme(it) => Some(Resource::Acme(AcmeState { account: None, ..*it.clone() }.into())),
+            _ => None,
+        };
+        resource.map_or_else(|| self.clone(), |resource| Arc::new(Self { resource, ..**self }))
+    }
+
+    /// The resource with its secret only if that role uses it.
+    pub fn shown_to(self: &Arc<Self>, role: Role) -> Arc<Self> {
+        match (self.resource.kind(), role) {
+            (Kind::Node | Kind::Certificate, Role::Edge) | (Kind::DnsKey, Role::Dns) => self.clone(),
+            _ => self.redacted(),
+        }
     }
 }
 
@@ -294,6 +318,11 @@ impl Resource {
             Self::Split(split) => ResourceId::Split(split.model.clone()),
             Self::Rollout(rollout) => ResourceId::Rollout(rollout.model.clone()),
             Self::Freeze(_) => ResourceId::Freeze,
+            Self::Domain(domain) => ResourceId::Domain(domain.name.clone()),
+            Self::Frontend(frontend) => ResourceId::Frontend(frontend.host.clone()),
+            Self::DnsKey(key) => ResourceId::DnsKey(key.domain.clone(), key.tag),
+            Self::Certificate(certificate) => ResourceId::Certificate(certificate.name.clone()),
+            Self::Acme(state) => ResourceId::Acme(state.domain.clone()),
         }
     }
 
@@ -313,6 +342,11 @@ impl Resource {
             Self::Split(_) => Kind::Split,
             Self::Rollout(_) => Kind::Rollout,
             Self::Freeze(_) => Kind::Freeze,
+            Self::Domain(_) => Kind::Domain,
+            Self::Frontend(_) => Kind::Frontend,
+            Self::DnsKey(_) => Kind::DnsKey,
+            Self::Certificate(_) => Kind::Certificate,
+            Self::Acme(_) => Kind::Acme,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Ids of resources: `<kind>/<name>`, for example `tenant/acme` or `node/us-east/n1`.
 
+use crate::domain_name::DomainName;
 use crate::id::KeyId;
 use crate::name::{ModelName, NodeName, PolicyName, RegionName, TenantName, ZoneName};
 use crate::text::text_form;
@@ -28,6 +29,11 @@ pub enum Kind {
     Split,
     Rollout,
     Freeze,
+    Domain,
+    Frontend,
+    DnsKey,
+    Certificate,
+    Acme,
 }
 
 /// Names one resource.
@@ -50,6 +56,12 @@ pub enum ResourceId {
     Rollout(ModelName),
     /// There is only `freeze/cluster`.
     Freeze,
+    Domain(DomainName),
+    Frontend(NodeKey),
+    /// With its key tag.
+    DnsKey(DomainName, u16),
+    Certificate(DomainName),
+    Acme(DomainName),
 }
 
 /// The replicas of one model in one region: `<region>/<model>`, with `~<track>` unless that is 0.
@@ -101,12 +113,18 @@ crate::text_enum! { Kind {
     Split: "split",
     Rollout: "rollout",
     Freeze: "freeze",
+    Domain: "domain",
+    Frontend: "frontend",
+    DnsKey: "dnskey",
+    Certificate: "certificate",
+    Acme: "acme",
 } }
 
 impl Kind {
-    /// The kinds that belong into the files of operators. The leader changes the others.
+    /// The kinds that belong into the files of operators. The leader changes the others, or they hold private keys.
     pub fn of_operators() -> impl Iterator<Item = Self> {
-        Self::ALL.into_iter().filter(|kind| !matches!(kind, Self::Pool | Self::Rollout))
+        let others = [Self::Pool, Self::Rollout, Self::Frontend, Self::DnsKey, Self::Certificate, Self::Acme];
+        Self::ALL.into_iter().filter(move |kind| !others.contains(kind))
     }
 
     /// The kind in `<kind>` or `<kind>/<name>`, if this release knows it.
@@ -133,6 +151,11 @@ impl ResourceId {
             Self::Split(_) => Kind::Split,
             Self::Rollout(_) => Kind::Rollout,
             Self::Freeze => Kind::Freeze,
+            Self::Domain(_) => Kind::Domain,
+            Self::Frontend(_) => Kind::Frontend,
+            Self::DnsKey(..) => Kind::DnsKey,
+            Self::Certificate(_) => Kind::Certificate,
+            Self::Acme(_) => Kind::Acme,
         }
     }
 }
@@ -143,7 +166,7 @@ impl fmt::Display for ResourceId {
         match self {
             Self::Region(name) => name.fmt(f),
             Self::Zone(region, zone) => write!(f, "{region}/{zone}"),
-            Self::Node(key) => key.fmt(f),
+            Self::Node(key) | Self::Frontend(key) => key.fmt(f),
             Self::Policy(name) => name.fmt(f),
             Self::Tenant(name) => name.fmt(f),
             Self::Key(id) => id.fmt(f),
@@ -154,6 +177,8 @@ impl fmt::Display for ResourceId {
             Self::Drain(scope) => scope.fmt(f),
             Self::Pool(key) => key.fmt(f),
             Self::Freeze => f.write_str(WHOLE_CLUSTER),
+            Self::Domain(name) | Self::Certificate(name) | Self::Acme(name) => name.fmt(f),
+            Self::DnsKey(domain, tag) => write!(f, "{domain}/{tag}"),
         }
     }
 }
@@ -186,6 +211,14 @@ impl FromStr for ResourceId {
             Kind::Split => parse(name).map(Self::Split),
             Kind::Rollout => parse(name).map(Self::Rollout),
             Kind::Freeze => (name == WHOLE_CLUSTER).then_some(Self::Freeze).ok_or(()),
+            Kind::Domain => parse(name).map(Self::Domain),
+            Kind::Frontend => parse(name).map(Self::Frontend),
+            Kind::DnsKey => name
+                .split_once('/')
+                .ok_or(())
+                .and_then(|(domain, tag)| Ok(Self::DnsKey(parse(domain)?, parse(tag)?))),
+            Kind::Certificate => parse(name).map(Self::Certificate),
+            Kind::Acme => parse(name).map(Self::Acme),
         };
         id.map_err(bad)
     }
@@ -296,6 +329,11 @@ mod tests {
             "split/meta/llama:8b",
             "rollout/meta/llama:8b",
             "freeze/cluster",
+            "domain/api.example.com",
+            "frontend/us-east/h1",
+            "dnskey/api.example.com/65535",
+            "certificate/api.example.com",
+            "acme/api.example.com",
         ];
         for text in texts {
             let id: ResourceId = text.parse().unwrap();

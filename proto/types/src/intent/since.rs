@@ -8,10 +8,11 @@
 
 use super::scaler::{Aws, Keda, Kubernetes, Webhook};
 use super::{
-    Agent, Deployment, Dialect, Drain, DrainScope, EngineKind, EnginePriority, EngineSettings, External,
-    Fault, Finding, Fixed, Freeze, Golden, Hosted, Key, Kind, Launch, Learned, Limits, Location, Milestone,
-    Model, ModelFile, NearAction, NearLimit, Needs, Node, NodeKey, NodeKind, OnStale, OpenAiServer,
-    Operation, Placement, Policy, Pool, PoolKey, PromptCache, Reason, Region, Replica, ReplicaSpec,
+    Acme, AcmeState, Agent, Certificate, Challenge, Deployment, Dialect, DnsKey, DnsRecord, Domain, Drain,
+    DrainScope, EngineKind, EnginePriority, EngineSettings, External, Fault, Finding, Fixed, Freeze,
+    Frontend, Golden, Hosted, Key, Kind, Launch, Learned, Limits, Location, Milestone, Model, ModelFile,
+    NearAction, NearLimit, Needs, Node, NodeKey, NodeKind, OnStale, OpenAiServer, Operation, Placement,
+    Policy, Pool, PoolKey, PromptCache, Proof, Reason, RecordKind, Region, Replica, ReplicaSpec,
     ReplicaState, Resource, ResourceId, Resume, Rollout, RolloutSettings, RolloutState, Scaler, Scaling,
     Share, Split, Supervision, Tenant, Version, VersionEngine, Weights, Zone,
 };
@@ -273,6 +274,62 @@ impl Since {
         self
     }
 
+    fn domain(self, domain: &Domain) -> Self {
+        let Domain {
+            name: _,
+            ttl_seconds: _,
+            shift_seconds: _,
+            residency: _,
+            weights: _,
+            networks: _,
+            records,
+            acme:
+                None
+                | Some(Acme {
+                    directory: _,
+                    contact: _,
+                    challenge: Challenge::Dns | Challenge::TlsAlpn,
+                    directory_ca: _,
+                    eab_key_id: _,
+                    eab_secret: _,
+                }),
+            route53_zone: _,
+            webhook: None | Some(Webhook { url: _, secret: _ }),
+        } = domain;
+        records.iter().fold(self, |since, DnsRecord { name: _, kind, value: _, ttl_seconds: _ }| {
+            let (RecordKind::A | RecordKind::Aaaa | RecordKind::Txt | RecordKind::Caa | RecordKind::Https) =
+                kind;
+            since
+        })
+    }
+
+    fn acme(self, state: &AcmeState) -> Self {
+        let AcmeState {
+            domain: _,
+            settings: _,
+            directory: _,
+            account: _,
+            proofs,
+            failures: _,
+            not_before_unix_ms: _,
+            problem: _,
+        } = state;
+        proofs.iter().fold(self, |since, Proof { name: _, digest: _ }| since)
+    }
+
+    fn certificate(self, certificate: &Certificate) -> Self {
+        let Certificate {
+            name: _,
+            names: _,
+            begins_unix_ms: _,
+            ends_unix_ms: _,
+            directory: _,
+            chain: _,
+            private_key: _,
+        } = certificate;
+        self
+    }
+
     fn pool(self, pool: &Pool) -> Self {
         let Pool {
             key: _,
@@ -323,6 +380,9 @@ impl Kind {
             | Self::Drain => ClusterVersion::FIRST,
             Self::Pool => ClusterVersion::SCALES,
             Self::Split | Self::Rollout | Self::Freeze => ClusterVersion::ROLLS_OUT,
+            Self::Domain | Self::Frontend | Self::DnsKey | Self::Certificate | Self::Acme => {
+                ClusterVersion::SERVES_DNS
+            }
         }
     }
 }
@@ -346,6 +406,11 @@ impl ResourceId {
             | Self::Split(_)
             | Self::Rollout(_)
             | Self::Freeze
+            | Self::Domain(_)
+            | Self::Frontend(_)
+            | Self::DnsKey(_, _)
+            | Self::Certificate(_)
+            | Self::Acme(_)
             | Self::Drain(DrainScope::Region(_) | DrainScope::Node(_)) => since,
         }
     }
@@ -384,6 +449,17 @@ impl Resource {
             Self::Version(version) => since.version(version),
             Self::Deployment(deployment) => since.deployment(deployment),
             Self::Pool(pool) => since.pool(pool),
+            Self::Domain(domain) => since.domain(domain),
+            Self::Certificate(certificate) => since.certificate(certificate),
+            Self::Acme(state) => since.acme(state),
+            Self::Frontend(frontend) => {
+                let Frontend { host: _, edge: _, tls: _, dns: _ } = **frontend;
+                since
+            }
+            Self::DnsKey(key) => {
+                let DnsKey { domain: _, tag: _, ds: _, private_key: _ } = **key;
+                since
+            }
         }
     }
 }

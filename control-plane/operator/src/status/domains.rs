@@ -1,0 +1,69 @@
+//! What keeps clients from using a domain, or soon will. Pure.
+
+use super::Finding;
+use crate::hosts::{Hosts, Row, Running};
+use crate::resources::{Resources, all};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use types::access::Role;
+use types::intent::{Domain, Frontend};
+
+pub(super) fn findings(known: &Resources, hosts: &Hosts) -> Vec<Finding> {
+    let frontends = Vec::from_iter(all::<Frontend>(known).map(|(frontend, _)| frontend));
+    let edges =
+        Vec::from_iter(frontends.iter().flat_map(|it| it.edge.iter().map(|address| (&it.host, *address))));
+    // The leader has not listed them yet.
+    if edges.is_empty() {
+        return Vec::new();
+    }
+    let mut found = Vec::new();
+    for (name, allowed) in all::<Domain>(known).flat_map(|(domain, _)| domain.names()) {
+        let own =
+            edges.iter().filter(|(host, _)| allowed.is_none_or(|allowed| allowed.contains(&host.region)));
+        match Vec::from_iter(BTreeSet::from_iter(own.map(|(_, address)| address.port())))[..] {
+            [] => found.push(Finding::fault(
+                format!("{name} has no address, because its regions have no edge"),
+                "add an edge there, or change the name with `rhumb domain setup --residency`",
+            )),
+            [_] => {}
+            ref ports => found.push(Finding::fault(
+                format!("{name} leads to edges with different ports, {ports:?}, but a client's URL has one"),
+                "`rhumb domain show` lists them; give all the same `tls.listen` or `public_port`",
+            )),
+        }
+    }
+    let servers = Vec::from_iter(frontends.iter().filter(|it| !it.dns.is_empty()));
+    // That of a sandbox is on loopback.
+    if let [only] = servers[..]
+        && !only.dns.iter().all(|address| address.ip().is_loopback())
+    {
+        let next = "add another in a different region, with `rhumb invite --roles dns`";
+        found.push(Finding::warning(format!("the only name server is that on {}", only.host), next));
+    }
+    for (row, edge) in hosts.processes().filter(|(_, process)| process.role == Role::Edge) {
+        let is_taken = |(host, address): &&(&types::NodeKey, SocketAddr)| {
+            host.region != row.name.region && claims(row, edge, *address)
+        };
+        found.extend(edges.iter().find(is_taken).map(|(other, address)| {
+            let problem = format!(
+                "no name leads to the edge on {} at {}, because {other} has that address",
+                row.name,
+                address.ip()
+            );
+            Finding::fault(
+                problem,
+                "correct `public_addresses` of one of them; an address belongs to one region",
+            )
+        }));
+    }
+    found
+}
+
+fn claims(row: &Row, edge: &Running, address: SocketAddr) -> bool {
+    let of_host = row.public_address.or_else(|| row.address.parse().ok());
+    let mut own = edge
+        .public_addresses
+        .iter()
+        .map(|own| if own.ip().is_unspecified() { of_host } else { Some(own.ip()) });
+    own.any(|own| own == Some(address.ip()))
+}

@@ -1,0 +1,146 @@
+//! The pages for operators: health, metrics, the edges as this name server sees them, and where it sends a client.
+
+use crate::inputs::Inputs;
+use crate::metrics;
+use crate::steer::Courses;
+use arc_swap::ArcSwap;
+use axum::Router;
+use axum::extract::{Query, State};
+use axum::http::{StatusCode, header};
+use axum::response::IntoResponse;
+use axum::routing::get;
+use client::{Dialer, FollowerState};
+use nameserver::Counters;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use steering::{Check, Edge, Family, Situation};
+use tokio::sync::watch;
+use types::Network;
+use types::admin::dns::{DomainLookup, EdgeSeen, Lookup, OnMap};
+
+pub(crate) struct Pages {
+    pub(crate) inputs: watch::Receiver<Inputs>,
+    pub(crate) courses: Arc<ArcSwap<Courses>>,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) follower: watch::Receiver<FollowerState>,
+    pub(crate) dialer: Dialer,
+}
+
+#[derive(Deserialize)]
+struct Client {
+    address: IpAddr,
+}
+
+type Shared = State<Arc<Pages>>;
+
+pub(crate) fn routes(pages: Arc<Pages>) -> Router {
+    let json = |text: String| ([(header::CONTENT_TYPE, "application/json")], text).into_response();
+    let lookup = move |State(pages): Shared, Query(Client { address }): Query<Client>| async move {
+        json(proto::json::text(&pages.lookup(address.to_canonical())))
+    };
+    Router::new()
+        .route("/livez", get(|| async { "ok\n" }))
+        .route("/readyz", get(ready))
+        .route("/metrics", get(async |State(pages): Shared| metrics::text(&pages)))
+        .route(
+            "/edges",
+            get(move |State(pages): Shared| async move { json(proto::json::text(&pages.edges())) }),
+        )
+        .route("/geo", get(lookup))
+        .with_state(pages)
+}
+
+/// Edges do not count, because it fails open. Nor does the control plane, because it serves without it.
+async fn ready(State(pages): Shared) -> (StatusCode, &'static str) {
+    let missing = match pages.inputs.borrow().intent {
+        _ if pages.dialer.identity().current().is_revoked() => "its certificate is revoked\n",
+        None => "waiting for the zones: none on disk, and none received from the control plane\n",
+        Some(_) => return (StatusCode::OK, "ok\n"),
+    };
+    (StatusCode::SERVICE_UNAVAILABLE, missing)
+}
+
+impl Pages {
+    /// What an operator should mend, for `rhumb doctor`.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let Inputs { intent, health, map_problem, .. } = self.inputs.borrow().clone();
+        let mut down =
+            Vec::from_iter(health.lasting_problems().map(|(at, why)| format!("edge {at} is down: {why}")));
+        if intent.is_some_and(|intent| (1..=down.len()).contains(&intent.fleet.edges.len())) {
+            down = vec![format!("it reaches no edge, so it answers as if all were up; {}", down[0])];
+        }
+        let zones = Vec::from_iter(self.courses.load().values().filter_map(|course| course.problem.clone()));
+        zones.into_iter().chain(map_problem).chain(down).collect()
+    }
+
+    pub(crate) fn edges(&self) -> Vec<EdgeSeen> {
+        let (Inputs { intent, health, .. }, courses) = (self.inputs.borrow().clone(), self.courses.load());
+        let Some(intent) = intent else { return Vec::new() };
+        let seen = |(address, edge): (&SocketAddr, &Edge)| {
+            let check = health.of(*address);
+            let state = match check {
+                Some(Check::Serving | Check::Isolated) if edge.is_drained => "drained",
+                Some(Check::Serving) => "serving",
+                Some(Check::Isolated) => "isolated",
+                Some(Check::Misplaced(_)) => "misplaced",
+                Some(Check::NotReady | Check::Failed(_)) | None => "down",
+            };
+            let percent = courses
+                .iter()
+                .map(|(name, it)| (name.clone(), (it.levels.of(*address) * 100.0).round() as u8));
+            let (hosts, problem) = (edge.hosts.clone(), check.and_then(Check::problem));
+            EdgeSeen { address: *address, hosts, state: state.into(), problem, percent: percent.collect() }
+        };
+        intent.fleet.edges.iter().map(seen).collect()
+    }
+
+    fn lookup(&self, address: IpAddr) -> Lookup {
+        let (Inputs { intent, health, atlas, measured, .. }, courses) =
+            (self.inputs.borrow().clone(), self.courses.load());
+        let mut domains = Vec::new();
+        for (intent, domain) in intent.iter().flat_map(|it| it.domains.iter().map(move |domain| (it, domain)))
+        {
+            let Some(course) = courses.get(&domain.name) else { continue };
+            let situation =
+                Situation { domain, fleet: &intent.fleet, health: &health, levels: &course.levels };
+            let (area, scope) = course.locator.table.locate(address);
+            let nearest = course.locator.areas.get(usize::from(area)).cloned().unwrap_or_default();
+            let answers = domain.names().map(|(name, allowed)| {
+                let shares =
+                    [Family::V4, Family::V6].map(|family| situation.shares(allowed, &nearest, family));
+                (
+                    name,
+                    shares
+                        .into_iter()
+                        .flatten()
+                        .map(|(ip, share)| (ip, (share * 1e3).round() / 10.0))
+                        .collect(),
+                )
+            });
+            let (answers, by) = (answers.collect(), course.locator.reason(address).into());
+            domains.push(DomainLookup { domain: domain.name.clone(), by, nearest, scope, answers });
+        }
+        let measured = measured.of(Network::around(address)).into_iter();
+        let round_trips_ms: BTreeMap<_, _> =
+            measured.map(|(region, us)| (region, f64::from(us) / 1e3)).collect();
+        Lookup { round_trips_ms, domains, ..on_map(&atlas, address) }
+    }
+}
+
+/// What the map alone says about an address.
+pub fn on_map(atlas: &geo::Atlas, address: IpAddr) -> Lookup {
+    let found = atlas.find(address).map(|geo::Found { country, place, network }| OnMap {
+        network: network.to_string(),
+        country,
+        place,
+    });
+    Lookup {
+        address,
+        map: atlas.source().to_owned(),
+        found,
+        round_trips_ms: BTreeMap::new(),
+        domains: Vec::new(),
+    }
+}

@@ -1,0 +1,126 @@
+//! Judges the health checks of edges. They go to the address that clients use, so they fail when clients would.
+
+use crate::fleet::{Edge, Fleet};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+use types::admin::dns::Readiness;
+
+/// The result of one health check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Check {
+    Serving,
+    /// It is ready, but no node responds to it.
+    Isolated,
+    /// It says so itself, as before a shutdown.
+    NotReady,
+    /// An edge of this other region responds.
+    Misplaced(String),
+    Failed(String),
+}
+
+/// The check that counts for each address. One that has none yet is taken to be down.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Health(BTreeMap<SocketAddr, Seen>);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Seen {
+    check: Check,
+    /// Whether the last check contradicted it.
+    is_doubted: bool,
+    /// Checks since it was last up, as far as [`LASTING`].
+    rounds_down: u8,
+}
+
+/// Between the starts of two rounds of checks.
+pub const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// Allows three round trips to the other side of the Earth. An edge that hangs is out after at most three of these.
+pub const CHECK_TIMEOUT: Duration = Duration::from_millis(1_400);
+/// An edge that is down for fewer rounds may only be starting.
+const LASTING: u8 = 10;
+
+impl Check {
+    /// `response` is the status and the body, or why there is none.
+    pub fn of(edge: &Edge, response: Result<(u16, &[u8]), String>) -> Self {
+        let (status, body) = match response {
+            Ok(response) => response,
+            Err(why) => return Self::Failed(why),
+        };
+        match serde_json::from_slice::<Readiness>(body) {
+            // A cloud may have given the address to another customer.
+            Err(_) => Self::Failed(format!("the response, with status {status}, is not that of an edge")),
+            Ok(it) if it.region != edge.region => Self::Misplaced(it.region.into()),
+            Ok(Readiness { ready: false, .. }) => Self::NotReady,
+            Ok(Readiness { reaches_nodes: false, .. }) => Self::Isolated,
+            Ok(_) => Self::Serving,
+        }
+    }
+
+    pub fn is_up(&self) -> bool {
+        matches!(self, Self::Serving | Self::Isolated)
+    }
+
+    pub fn problem(&self) -> Option<String> {
+        match self {
+            Self::Serving | Self::Isolated => None,
+            Self::NotReady => Some("it is not ready".to_owned()),
+            Self::Misplaced(region) => Some(format!("an edge in {region} responds there")),
+            Self::Failed(why) => Some(why.clone()),
+        }
+    }
+}
+
+impl Health {
+    /// For a process that starts: all are up but those that were down when it stopped.
+    pub fn assumed(fleet: &Fleet, down: &BTreeSet<SocketAddr>) -> Self {
+        let was_down = || Check::Failed("it was down when this process last ran".to_owned());
+        let check = |address| if down.contains(address) { was_down() } else { Check::Serving };
+        Self(fleet.edges.keys().map(|address| (*address, Seen::new(check(address)))).collect())
+    }
+
+    /// Takes a round of checks, and forgets the addresses that are not in it.
+    pub fn record(&mut self, round: impl IntoIterator<Item = (SocketAddr, Check)>) {
+        let mut before = std::mem::take(&mut self.0);
+        for (address, check) in round {
+            let seen = match before.remove(&address) {
+                Some(seen) => seen.then(check),
+                None => Seen::new(check),
+            };
+            self.0.insert(address, seen);
+        }
+    }
+
+    pub fn of(&self, address: SocketAddr) -> Option<&Check> {
+        self.0.get(&address).map(|seen| &seen.check)
+    }
+
+    pub fn down(&self) -> BTreeSet<SocketAddr> {
+        self.0.iter().filter(|(_, seen)| !seen.check.is_up()).map(|(address, _)| *address).collect()
+    }
+
+    /// The addresses that have been down for longer than a restart takes.
+    pub fn lasting_problems(&self) -> impl Iterator<Item = (SocketAddr, String)> {
+        let lasting = self.0.iter().filter(|(_, seen)| seen.rounds_down >= LASTING);
+        lasting.filter_map(|(address, seen)| Some((*address, seen.check.problem()?)))
+    }
+}
+
+impl Seen {
+    fn new(check: Check) -> Self {
+        Self { check, is_doubted: false, rounds_down: 0 }
+    }
+
+    /// One lost packet must not move a region's clients, nor one lucky check bring them back. So a change needs two
+    /// checks in a row, unless it is the edge itself that says whether it is ready.
+    fn then(self, check: Check) -> Self {
+        let is_change = check.is_up() != self.check.is_up() || check.is_up() && check != self.check;
+        let is_certain =
+            matches!(check, Check::NotReady | Check::Misplaced(_)) || self.check == Check::NotReady;
+        let is_doubted = is_change && !is_certain && !self.is_doubted;
+        // Silence does not show that the address leads to the right region again.
+        let stays_misplaced = matches!((&self.check, &check), (Check::Misplaced(_), Check::Failed(_)));
+        let check = if is_doubted || stays_misplaced { self.check } else { check };
+        let rounds_down = if check.is_up() { 0 } else { LASTING.min(self.rounds_down + 1) };
+        Self { check, is_doubted, rounds_down }
+    }
+}
