@@ -17,7 +17,7 @@ use std::fmt;
 /// | 7 | 0fe9383 | deployments of any engine, with `needs` and `scaling`; pools |
 /// | 8 | 48f7a08 | names, files and engines of versions; rollouts, splits and freezes; fallback models |
 /// | 9 | 9dbe3eb | public addresses of hosts, agents that dial out, hosts that move or expire, reusable tokens, endorsements of CAs |
-/// | 10 | VERSION10 | domains with their frontends, DNSSEC keys and certificates; the role `dns` |
+/// | 10 | 49cf4e8 | domains with their frontends, DNSSEC keys and certificates; the role `dns` |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
