@@ -16,7 +16,7 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 RHUMB := $(TARGET)/debug/rhumb
 
 .DEFAULT_GOAL := help
-.PHONY: help up test check-all lint ruff deny test-long clients engines fleets stores drills hosts edge-speed api upgrade packages program prepare
+.PHONY: help up test check-all lint ruff deny test-long clients engines fleets stores dns drills hosts edge-speed api upgrade packages program prepare
 # The suites measure time, so they do not run concurrently.
 .NOTPARALLEL:
 
@@ -36,7 +36,7 @@ test: prepare ## Run the tests, except those of the features that only some clus
 	fi
 	@$(if $(findstring no-default,$(BUILD)),echo "Not tested: $(LEFT_OUT). To test them too: make test BUILD=")
 
-check-all: lint deny test-long clients engines fleets stores drills edge-speed api upgrade hosts ## Run the following twelve, which takes about an hour
+check-all: lint deny test-long clients engines fleets stores dns drills edge-speed api upgrade hosts ## Run the following thirteen, which takes about an hour
 
 lint: prepare ruff ## Run rustfmt, clippy and ruff
 	cargo fmt --all --check
@@ -69,6 +69,10 @@ fleets: program ## Scale llama.cpp under agents and in Kubernetes, and break fak
 
 stores: program ## Fetch models from emulators of S3, GCS and Azure, and from Hugging Face
 	tests/fleets/run --binary $(RHUMB) --stores
+
+dns: program ## Test the global name with a validating resolver, an ACME CA, moto and OpenAI's SDK
+	@scripts/prepare dig=bind9-dnsutils pebble faketime ip=iproute2 openssl curl
+	tests/dns/run --binary $(RHUMB)
 
 drills: program ## Run three and five voters under random faults, and check that they forget nothing
 	printf '%s\n' 3 5 | xargs --max-args 1 --max-procs 2 $(RHUMB)-drill --seconds 150 --voters

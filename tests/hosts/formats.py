@@ -50,7 +50,7 @@ def image(root: Path, packages: Path, folder: Path) -> None:
 
 
 def units(_root: Path, _packages: Path, _folder: Path) -> None:
-    for role, exposure_max in (("control-plane", 15), ("edge", 18), ("region-agent", 27)):
+    for role, exposure_max in (("control-plane", 15), ("edge", 18), ("dns", 18), ("region-agent", 27)):
         unit = REPOSITORY / f"packaging/systemd/rhumb-{role}.service"
         report = call("systemd-analyze", "security", "--offline=true", f"--threshold={exposure_max}", unit)
         print(f"    {role}: exposure {re.findall(r'level for .*: (.*) ', report)[0]}")

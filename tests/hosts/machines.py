@@ -132,6 +132,12 @@ class Host:
         for cgroup in self.cgroups():
             subprocess.run(["find", cgroup, "-depth", "-type", "d", "-delete"], check=False, capture_output=True)
 
+    def shut_down(self, how: str) -> None:
+        """In good order. After `reboot` too, it stays off until `boot`."""
+        self.attempt(f"sudo systemctl {how}")
+        self.machine.wait(120)
+        self.power_off()
+
     def command(self, line: str) -> list[str]:
         enter = ["nsenter", "--target", str(self.init), "--mount", "--uts", "--ipc", "--net", "--pid", "--cgroup"]
         user = ["setpriv", "--reuid", USER, "--regid", USER, "--init-groups", "--reset-env"]

@@ -29,7 +29,7 @@ class Year:
         if not is_short:
             steps += [self.change_authority, self.hang, self.disk_full, self.clock_wrong, self.certificate_expired,
                       self.disk_lost, self.host_moved, self.host_lost, self.two_voters_lost, self.lost_certificate,
-                      self.take_out, self.copied_host]
+                      self.take_out, self.copied_host, self.name_server]
         try:
             for name, host in self.hosts.items():
                 self.network.plug(name, ADDRESSES[name])
@@ -243,3 +243,24 @@ class Year:
         eventually("the copy is found", is_reported)
         self.eu1.run("sudo rhumb leave --local")
         eventually("the copy is gone", lambda: not is_reported())
+
+    def name_server(self) -> None:
+        """It joins, is upgraded, stays over a reboot, and leaves when its host powers off."""
+        join = self.laptop.run("rhumb invite --region eu-west --roles dns").splitlines()[-1]
+        self.eu1.run(f"{join} --name ns1 --leave-at-shutdown")
+        self.laptop.run("rhumb domain setup api.rhumb.test --no-check")
+        check = "rhumb domain check --resolver 127.0.0.1:1"
+
+        def until_it_responds() -> None:
+            words = f"at {ADDRESSES['eu1']}:53 responds over UDP and TCP"
+            eventually("the name server responds", lambda: words in self.laptop.attempt(check).stdout)
+
+        until_it_responds()
+        self.laptop.run("rhumb upgrade 0.1.0 --host eu-west/ns1")
+        assert "name server started" in self.laptop.run("rhumb logs dns eu-west")
+        self.eu1.shut_down("reboot")
+        self.eu1.boot()
+        self.eu1.until_booted()
+        until_it_responds()
+        self.eu1.shut_down("poweroff")
+        eventually("it has left", lambda: "ns1" not in self.laptop.run("rhumb host list; rhumb domain show"))
