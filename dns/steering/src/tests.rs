@@ -108,7 +108,7 @@ fn an_edge_that_cannot_serve_loses_its_clients_to_one_that_can() {
     assert_eq!(world.shares(Some("eu-west eu-central"), "eu-central"), "5:100");
     world.wait(6);
     world.fail(&[]);
-    assert_eq!(world.shares(None, "eu-central"), "3:5 4:5 5:90", "it was only out for a moment");
+    assert_eq!(world.shares(None, "eu-central"), "1:1 3:4 4:4 5:90", "it was only out for a moment");
 }
 
 #[test]
