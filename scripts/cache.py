@@ -101,6 +101,18 @@ def conda(name: str, package: str) -> Path:
     return cached(name, package, create)
 
 
+def debian(name: str, packages: list[str]) -> Path:
+    """The files of these Debian packages. They are only unpacked, since installing a server would start it."""
+
+    def unpack(entry: Path) -> None:
+        subprocess.run(["apt-get", "download", "-qq", *packages], check=True, cwd=entry, stdout=sys.stderr)
+        for package in entry.glob("*.deb"):
+            run("dpkg", "-x", package, entry)
+            package.unlink()
+
+    return cached(name, packages, unpack)
+
+
 def run(*command: object) -> None:
     subprocess.run(list(map(str, command)), check=True, stdout=sys.stderr)
 

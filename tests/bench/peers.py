@@ -53,14 +53,7 @@ def build():
 
 def debian():
     """The directory with Debian's nginx, haproxy and wrk, which the first call downloads."""
-
-    def unpack(directory):
-        subprocess.run(["apt-get", "download", "-qq", *DEBIAN_PACKAGES], check=True, cwd=directory,
-                       stdout=sys.stderr, stderr=subprocess.DEVNULL)
-        for package in directory.glob("*.deb"):
-            cache.run("dpkg", "-x", package, directory)
-
-    return cache.cached("bench-debian", DEBIAN_PACKAGES, unpack)
+    return cache.debian("bench-debian", DEBIAN_PACKAGES)
 
 
 def pypi(name):

@@ -30,12 +30,7 @@ def needs(*installs: Callable) -> Callable:
 
 
 def unbound() -> Path:
-    def unpack(directory: Path) -> None:
-        subprocess.run(["apt-get", "download", "-qq", *UNBOUND], check=True, cwd=directory, capture_output=True)
-        for package in directory.glob("*.deb"):
-            cache.run("dpkg", "-x", package, directory)
-
-    return cache.cached("unbound", UNBOUND, unpack)
+    return cache.debian("unbound", UNBOUND)
 
 
 def output(*command: object) -> str:

@@ -41,15 +41,8 @@ KERNEL_SETTINGS = {"vm/overcommit_memory": 1, "vm/panic_on_oom": 0, "kernel/pani
 
 def install() -> list[Path]:
     """The directories with the programs; the last has the CNI plugins. Raises `cache.NoConda`."""
-
-    def unpack(directory: Path) -> None:
-        subprocess.run(["apt-get", "download", "-qq", *DEBIAN], check=True, cwd=directory, stdout=sys.stderr)
-        for package in directory.glob("*.deb"):
-            cache.run("dpkg", "-x", package, directory)
-            package.unlink()
-
     conda = [cache.conda(name, f"{name}={version}") / "bin" for name, version in CONDA.items()]
-    debian = cache.cached("containerd", DEBIAN, unpack)
+    debian = cache.debian("containerd", DEBIAN)
     return [*conda, *(debian / path for path in ["bin", "usr/bin", "usr/sbin", "usr/lib/cni"])]
 
 
