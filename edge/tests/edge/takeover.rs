@@ -1,12 +1,12 @@
 //! Replacing and stopping edges under load, without errors for clients.
 
+#[cfg(feature = "export")]
 use crate::export::{exported, exporting};
 use crate::node::Act;
 use crate::raw::{Connection, request};
 use crate::world::{Running, SOON, Scene, World, got, run};
 use bytes::Bytes;
 use edge::{File, StartError};
-#[cfg(feature = "export")]
 use kit::{eventually, eventually_within};
 use std::io;
 use std::net::SocketAddr;
