@@ -1,0 +1,10 @@
+terraform {
+  # Write-only arguments, which keep secrets out of the state.
+  required_version = ">= 1.11"
+
+  required_providers {
+    # Since version 6, one configuration serves all regions.
+    aws   = { source = "hashicorp/aws", version = "~> 6.20" }
+    rhumb = { source = "terraform.local/rhumb/rhumb", version = ">= 0.1" }
+  }
+}

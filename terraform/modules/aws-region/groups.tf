@@ -1,0 +1,233 @@
+# Auto Scaling groups: one of edges, which AWS scales, and those of agents, which Rhumb scales. Neither has an instance
+# refresh, because Rhumb upgrades running hosts itself.
+data "aws_ami" "agent" {
+  for_each = { for name, it in var.agent_groups : name => it.ami_id if it.gpu || it.ami_id != null }
+
+  region      = var.region
+  most_recent = true
+  owners      = each.value == null ? ["amazon"] : null
+
+  filter {
+    name   = each.value == null ? "name" : "image-id"
+    values = [coalesce(each.value, "Deep Learning Base OSS Nvidia Driver GPU AMI (Ubuntu 24.04) *")]
+  }
+}
+
+locals {
+  groups = merge(
+    { for name, it in var.agent_groups : name => merge(it, {
+      kind     = "agent"
+      role     = "region-agent"
+      min_size = 0
+      image    = lookup(data.aws_ami.agent, name, data.aws_ami.plain)
+      engine   = it.gpu ? it.engine : null
+      settings = { for label, value in it.labels : "region-agent.labels.${jsonencode(label)}" => value }
+    }) },
+    { edge = merge(var.edges, {
+      kind   = "edge"
+      role   = "edge"
+      spot   = false
+      image  = data.aws_ami.plain
+      engine = null
+      settings = merge(
+        {
+          "edge.public_addresses" = local.public_addresses
+          "edge.public_port"      = 443
+          # The balancer needs two failed checks.
+          "edge.notice_seconds"   = 15
+          "edge.usage.export.url" = "s3://${aws_s3_bucket.this["usage"].id}/${var.name}"
+        },
+        var.edges.settings,
+      )
+    }) },
+  )
+  group_names = setunion(["edge"], keys(var.agent_groups))
+  group_zones = { for name, it in data.aws_ec2_instance_type_offerings.group : name => setintersection(local.zones, it.locations) }
+}
+
+# GPUs are often missing from some zones.
+data "aws_ec2_instance_type_offerings" "group" {
+  for_each = merge({ for name, it in var.agent_groups : name => it.instance_type }, { edge = var.edges.instance_type })
+
+  region        = var.region
+  location_type = "availability-zone"
+
+  filter {
+    name   = "instance-type"
+    values = [each.value]
+  }
+
+  lifecycle {
+    postcondition {
+      condition     = length(setintersection(local.zones, self.locations)) > 0
+      error_message = "AWS offers ${each.value} in none of the zones ${join(", ", local.zones)}."
+    }
+  }
+}
+
+resource "aws_secretsmanager_secret" "group" {
+  for_each = local.group_names
+
+  region      = var.region
+  name_prefix = "${var.name}/${each.key}-"
+  description = "The join tokens of a group of Rhumb hosts"
+  kms_key_id  = aws_kms_key.this.arn
+  # It can be derived again.
+  recovery_window_in_days = 0
+  tags                    = local.tags
+}
+
+resource "aws_secretsmanager_secret_version" "group" {
+  for_each = local.group_names
+
+  region                   = var.region
+  secret_id                = aws_secretsmanager_secret.group[each.key].id
+  secret_string_wo         = module.group[each.key].secret
+  secret_string_wo_version = module.group[each.key].secret_version
+}
+
+module "group" {
+  source   = "../host"
+  for_each = local.group_names
+
+  cluster    = var.cluster
+  cluster_id = var.cluster_id
+  region     = var.region
+  zones      = local.group_zones[each.key]
+  roles      = [local.groups[each.key].role]
+  group      = each.key
+  # Hosts that vanish count for another hour.
+  group_size   = 3 * local.groups[each.key].max_size + 10
+  token_serial = var.token_serial
+  engine       = local.groups[each.key].engine
+  settings     = local.groups[each.key].settings
+  environment  = { AWS_REGION = each.key == "edge" ? var.region : local.weights_bucket.region }
+  apt_packages = ["python3-boto3"]
+  join_options = local.join_options
+
+  commands = {
+    secret  = concat(local.helper, ["secret", aws_secretsmanager_secret.group[each.key].arn])
+    package = local.packages
+    # The scaler knows a host by the id of its instance.
+    name = concat(local.helper, ["metadata", "instance-id"])
+    zone = concat(local.helper, ["metadata", "placement/availability-zone"])
+  }
+
+  files = merge(local.helper_files, {
+    "/etc/systemd/system/rhumb-drain.service" = templatefile("${path.module}/files/rhumb-drain.service", {
+      command = join(" ", concat(local.helper, ["drain", "${var.name}-${each.key}"]))
+    })
+  })
+}
+
+resource "aws_launch_template" "group" {
+  for_each = local.group_names
+
+  region                 = var.region
+  name                   = "${var.name}-${each.key}"
+  image_id               = local.groups[each.key].image.id
+  instance_type          = local.groups[each.key].instance_type
+  vpc_security_group_ids = [aws_security_group.this[local.groups[each.key].kind].id]
+  user_data              = base64gzip(module.group[each.key].user_data)
+  tags                   = local.tags
+
+  iam_instance_profile {
+    arn = aws_iam_instance_profile.this[local.groups[each.key].kind].arn
+  }
+
+  block_device_mappings {
+    device_name = local.groups[each.key].image.root_device_name
+
+    ebs {
+      volume_type = "gp3"
+      volume_size = local.groups[each.key].disk_gib
+      # An engine reads all of its weights before it serves.
+      throughput            = each.key == "edge" ? 125 : 750
+      encrypted             = true
+      kms_key_id            = aws_kms_key.this.arn
+      delete_on_termination = true
+    }
+  }
+
+  dynamic "instance_market_options" {
+    for_each = local.groups[each.key].spot ? ["spot"] : []
+
+    content {
+      market_type = instance_market_options.value
+    }
+  }
+
+  metadata_options {
+    http_tokens                 = "required"
+    http_put_response_hop_limit = 1
+  }
+
+  tag_specifications {
+    resource_type = "volume"
+    tags          = local.tags
+  }
+}
+
+resource "aws_autoscaling_group" "this" {
+  for_each = local.group_names
+
+  region              = var.region
+  name                = "${var.name}-${each.key}"
+  min_size            = local.groups[each.key].min_size
+  max_size            = local.groups[each.key].max_size
+  vpc_zone_identifier = [for zone in local.group_zones[each.key] : local.network.private_subnet_ids[zone]]
+
+  target_group_arns = each.key == "edge" ? [aws_lb_target_group.this["edge"].arn] : []
+  # Not the balancer's checks: if all edges failed them during an outage of the voters, none could replace them.
+  health_check_type         = "EC2"
+  min_elb_capacity          = each.key == "edge" ? var.edges.min_size : null
+  wait_for_capacity_timeout = "20m"
+  # It would end instances that Rhumb has not drained.
+  suspended_processes = each.key == "edge" ? [] : ["AZRebalance"]
+
+  launch_template {
+    id      = aws_launch_template.group[each.key].id
+    version = aws_launch_template.group[each.key].latest_version
+  }
+
+  # `rhumb-drain.service` completes it as soon as the last request has ended.
+  initial_lifecycle_hook {
+    name                 = "drain"
+    lifecycle_transition = "autoscaling:EC2_INSTANCE_TERMINATING"
+    heartbeat_timeout    = 420
+    default_result       = "CONTINUE"
+  }
+
+  dynamic "tag" {
+    for_each = merge(local.tags, { Name = "${var.name}-${each.key}" }, each.key == "edge" ? {} : { "rhumb:scaled-by" = var.name })
+
+    content {
+      key                 = tag.key
+      value               = tag.value
+      propagate_at_launch = true
+    }
+  }
+
+  timeouts {
+    delete = "20m"
+  }
+
+  depends_on = [aws_secretsmanager_secret_version.group, aws_lb_listener.this]
+}
+
+resource "aws_autoscaling_policy" "edge" {
+  region                    = var.region
+  name                      = "cpu"
+  autoscaling_group_name    = aws_autoscaling_group.this["edge"].name
+  policy_type               = "TargetTrackingScaling"
+  estimated_instance_warmup = 180
+
+  target_tracking_configuration {
+    # Enough is left for the clients of a region that fails.
+    target_value = 40
+
+    predefined_metric_specification {
+      predefined_metric_type = "ASGAverageCPUUtilization"
+    }
+  }
+}

@@ -1,0 +1,105 @@
+locals {
+  is_voter = contains(var.roles, "control-plane")
+  engine   = "/opt/rhumb-engine"
+  # Groups with the same roles must not share a token.
+  serial = var.host != null ? var.token_serial : parseint(substr(sha256("${var.group} ${var.token_serial}"), 0, 7), 16)
+
+  settings = merge(
+    { for engine in var.engine[*] : "region-agent.commands.${jsonencode(engine.kind)}" =>
+      concat(["${local.engine}/bin/${engine.command[0]}"], slice(engine.command, 1, length(engine.command)))
+    },
+    var.settings,
+  )
+
+  boot = {
+    version      = var.cluster.version
+    voters       = var.cluster.voters[*].address
+    roles        = var.roles
+    host         = var.host
+    zone         = var.zones[0]
+    commands     = var.commands
+    disk         = var.disk
+    environment  = var.environment
+    apt_packages = concat(var.apt_packages, var.engine == null ? [] : ["python3-venv"])
+    engine       = var.engine == null ? null : { directory = local.engine, pip = var.engine.pip }
+    options = concat(
+      flatten([for name, value in local.settings : ["--set", "${name}=${jsonencode(value)}"]]),
+      var.host == null ? ["--leave-at-shutdown"] : [],
+      var.join_options,
+    )
+  }
+
+  files = merge(
+    {
+      "/usr/local/sbin/rhumb-boot"             = file("${path.module}/files/boot.py")
+      "/etc/systemd/system/rhumb-boot.service" = file("${path.module}/files/rhumb-boot.service")
+      "/etc/rhumb-boot.json"                   = jsonencode(local.boot)
+      "/etc/apt/keyrings/rhumb.asc"            = var.cluster.packages.key
+      "/etc/apt/sources.list.d/rhumb.list" = (
+        "deb [signed-by=/etc/apt/keyrings/rhumb.asc] ${coalesce(var.packages_url, "file:/var/cache/rhumb-packages")} ./\n"
+      )
+      # Only `rhumb upgrade` changes the version.
+      "/etc/apt/preferences.d/rhumb" = "Package: rhumb\nPin: version *\nPin-Priority: 50\n"
+    },
+    # apt cannot sign in to a private bucket, so it reads a copy. It checks the signature all the same.
+    var.commands.package == null ? {} : {
+      "/etc/apt/apt.conf.d/50rhumb" = "APT::Update::Pre-Invoke { \"/usr/local/sbin/rhumb-boot mirror || true\"; };\n"
+    },
+    var.files,
+  )
+
+  cloud_config = {
+    write_files = [
+      for path, content in local.files :
+      { path = path, content = content, permissions = startswith(content, "#!") ? "0755" : "0644" }
+    ]
+    runcmd = [concat(
+      ["systemctl", "enable", "--now", "--no-block"],
+      [for path in keys(local.files) : basename(path) if dirname(path) == "/etc/systemd/system"],
+    )]
+  }
+}
+
+# The module `cluster` registers those of voters, because it waits for them.
+resource "rhumb_join_token" "this" {
+  for_each = toset(local.is_voter ? [] : var.zones)
+
+  region = var.region
+  zone   = each.key
+  roles  = var.roles
+  host   = var.host
+  serial = local.serial
+  uses   = var.host == null ? var.group_size : null
+
+  lifecycle {
+    precondition {
+      condition     = var.cluster_id != null
+      error_message = "A host that is not a voter needs `cluster_id`."
+    }
+  }
+}
+
+ephemeral "rhumb_join_token" "this" {
+  for_each = toset(var.zones)
+
+  authority = var.cluster.ca_certificate
+  region    = var.region
+  zone      = each.key
+  roles     = var.roles
+  host      = var.host
+  serial    = local.serial
+}
+
+ephemeral "rhumb_founding" "this" {
+  count = local.is_voter ? 1 : 0
+
+  authority = var.cluster.ca_certificate
+  voters    = local.founders
+}
+
+locals {
+  founders = [
+    for voter in var.cluster.voters :
+    { region = voter.region, zone = voter.zone, host = voter.host, roles = voter.roles, serial = voter.serial }
+  ]
+}

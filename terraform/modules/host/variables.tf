@@ -1,0 +1,140 @@
+variable "cluster" {
+  description = "The output `cluster` of the module `cluster` or `aws-global`."
+  type = object({
+    version        = string
+    ca_certificate = string
+    packages       = object({ key = string })
+    voters = list(object({
+      region  = string
+      zone    = string
+      host    = string
+      roles   = set(string)
+      serial  = number
+      address = string
+    }))
+  })
+}
+
+variable "cluster_id" {
+  description = "The output `cluster_id` of the same module, so that hosts start after the founding. Voters leave it out."
+  type        = string
+  default     = null
+}
+
+variable "region" {
+  description = "The region in Rhumb."
+  type        = string
+}
+
+variable "zones" {
+  description = "The zones in which such hosts may run. Each has its own token; with several, set `commands.zone`."
+  type        = list(string)
+  default     = ["a"]
+
+  validation {
+    condition     = length(var.zones) == 1 || length(var.zones) > 1 && var.commands.zone != null
+    error_message = "Give one zone, or several and `commands.zone`."
+  }
+}
+
+variable "roles" {
+  description = "Any of `control-plane`, `edge`, `region-agent` and `dns`."
+  type        = set(string)
+
+  validation {
+    condition     = length(var.roles) > 0 && length(setsubtract(var.roles, ["control-plane", "edge", "region-agent", "dns"])) == 0
+    error_message = "Roles must be one or more of control-plane, edge, region-agent and dns."
+  }
+}
+
+variable "host" {
+  description = "The name of one host, which its replacements take over. Without it, this is a group of hosts."
+  type        = string
+  default     = null
+
+  validation {
+    condition     = var.host != null || !contains(var.roles, "control-plane")
+    error_message = "A voter needs a name."
+  }
+}
+
+variable "group" {
+  description = "A name that tells this group from others with the same region and roles."
+  type        = string
+  default     = ""
+}
+
+variable "group_size" {
+  description = "The most hosts that a group has in one zone, including those that have vanished in the last hour."
+  type        = number
+  default     = 100
+}
+
+variable "token_serial" {
+  description = "Raise it to withdraw the token and issue another. Hosts that have joined stay."
+  type        = number
+  default     = 0
+}
+
+variable "commands" {
+  description = "How a host learns what only its cloud knows. Each prints to standard output: `secret` the output `secret` of this module; `package` the file of the package source that its last argument names; `name` and `zone` those of the host."
+  type = object({
+    secret  = list(string)
+    package = optional(list(string))
+    name    = optional(list(string))
+    zone    = optional(list(string))
+  })
+}
+
+variable "packages_url" {
+  description = "Where you serve the files of `cluster.packages`, if there is no `commands.package`."
+  type        = string
+  default     = null
+
+  validation {
+    condition     = (var.packages_url == null) != (var.commands.package == null)
+    error_message = "Give either `packages_url` or `commands.package`."
+  }
+}
+
+variable "disk" {
+  description = "A block device for Rhumb's data and settings, which outlasts the instance. It is formatted only if it is blank."
+  type        = string
+  default     = null
+}
+
+variable "engine" {
+  description = "An engine for an agent: its `kind`, what pip installs, and its command, below `bin` of that environment."
+  type        = object({ kind = string, pip = list(string), command = list(string) })
+  default     = null
+}
+
+variable "settings" {
+  description = "Settings of the roles, such as `{ \"edge.idle_seconds\" = 900 }`: strings, numbers, booleans and lists of them."
+  type        = any
+  default     = {}
+}
+
+variable "join_options" {
+  description = "More options for `rhumb join`, such as `[\"--dial-out\"]`."
+  type        = list(string)
+  default     = []
+}
+
+variable "environment" {
+  description = "Environment variables of the roles. They are part of the user data, so they must not be secret."
+  type        = map(string)
+  default     = {}
+}
+
+variable "apt_packages" {
+  description = "Packages that `commands` need."
+  type        = list(string)
+  default     = []
+}
+
+variable "files" {
+  description = "More files, by path. Those that begin with `#!` are executable, and units in `/etc/systemd/system` are started."
+  type        = map(string)
+  default     = {}
+}
