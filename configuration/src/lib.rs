@@ -3,13 +3,12 @@
 //!
 //! In reading order: [`Site`] holds what all roles share; [`voter`] the voters of the control plane; [`edge`],
 //! [`region_agent`], [`dns`] and [`control_plane`] the file of each role; [`settings`] the comment for each setting;
-//! [`annotated`] writes a file as commented TOML; [`read()`] reads one; [`places`] puts regions on the map.
+//! [`annotated`] writes a file as commented TOML; [`read()`] reads one.
 
 pub mod annotated;
 pub mod control_plane;
 pub mod dns;
 pub mod edge;
-pub mod places;
 mod read;
 pub mod region_agent;
 pub mod settings;

@@ -1,7 +1,7 @@
 //! The voters of the control plane: how they are given on the command line and listed in configurations.
 
-use crate::places;
 use client::VoterAddress;
+use operator::places;
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::str::FromStr;

@@ -1,8 +1,9 @@
 //! The admin API: JSON over HTTPS, for programs with an API token.
 //!
 //! A request passes [`server`], then [`caller`] checks its token and [`input`] reads it. Handlers have one file per noun:
-//! [`tenants`], [`keys`], [`usage`], [`resources`], [`drains`], [`diagnosis`]. They page through this voter's state, and
-//! make changes with the package `operator`, as the command line does. [`once`] makes creates safe to repeat.
+//! [`tenants`], [`keys`], [`usage`], [`resources`], [`drains`], [`join_tokens`], [`hosts`], [`diagnosis`]. They page
+//! through this voter's state, and make changes with the package `operator`, as the command line does. [`once`] makes
+//! creates safe to repeat.
 //!
 //! The OpenAPI [`description`] is generated from [`routes`] and the signatures of the handlers.
 
@@ -12,7 +13,9 @@ mod description;
 mod diagnosis;
 mod drains;
 mod error;
+mod hosts;
 mod input;
+mod join_tokens;
 mod keys;
 mod once;
 mod output;
@@ -145,6 +148,21 @@ fn routes() -> ApiRouter<Arc<Api>> {
             get_with "/v1/drains/{*scope}" drains::get, "getDrain", "Get a drain, and the requests that still run";
             put_with "/v1/drains/{*scope}" drains::begin, "drain", "Stop new requests to a region or node";
             delete_with "/v1/drains/{*scope}" drains::end, "undrain", "End a drain";
+        }
+        "join-tokens" {
+            get_with "/v1/join-tokens" join_tokens::list, "listJoinTokens", "List the tokens with which hosts join";
+            post_with "/v1/join-tokens" join_tokens::create, "createJoinToken", "Register a token by its digest, unless it exists";
+            get_with "/v1/join-tokens/{id}" join_tokens::get, "getJoinToken", "Get a token, without its secret";
+            put_with "/v1/join-tokens/{id}" join_tokens::renew, "renewJoinToken", "Replace the terms of a token";
+            delete_with "/v1/join-tokens/{id}" join_tokens::withdraw, "withdrawJoinToken", "Withdraw a token; its hosts stay";
+        }
+        "hosts" {
+            get_with "/v1/hosts" hosts::list, "listHosts", "Get all hosts, with the versions of their processes";
+            get_with "/v1/voters" hosts::voters, "listVoters", "Get the voters with their health, and the cluster version";
+            get_with "/v1/upgrades" hosts::plan_upgrade, "planUpgrade", "Get the hosts that run another version, in order";
+            post_with "/v1/upgrades" hosts::start_upgrade, "startUpgrade", "Ask one host to install a version";
+            post_with "/v1/upgrades/check" hosts::check_upgrade, "checkUpgrade", "Get how far a host's upgrade is";
+            post_with "/v1/cluster-version/raise" hosts::raise_version, "raiseVersion", "Raise the cluster version, irreversibly";
         }
         "diagnosis" {
             get_with "/v1/status" diagnosis::status, "getStatus", "Get the health of the cluster";

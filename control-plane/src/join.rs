@@ -58,9 +58,14 @@ impl Cluster {
             denied => refused(denied),
         })?;
         let is_again = self.raft.state().access().claimant(&token, &claim).is_some();
+        // A token that was renewed has forgotten its uses, but its hosts remember it.
+        let hosts = self.raft.state().access().hosts().filter(|host| host.token == Some(token)).count();
+        if !invitation.is_reusable() && hosts >= invitation.uses as usize && !is_again {
+            return Err(Status::unavailable(Denied::GroupFull(invitation.uses).to_string()));
+        }
         if let Grant::Host { region, name: Some(node), .. } = invitation.grant.clone()
             && invitation.is_reusable()
-            && invitation.last_use.is_some()
+            && (invitation.last_use.is_some() || hosts > 0)
             && !is_again
         {
             let host = NodeKey { region, node };

@@ -4,7 +4,7 @@
 //! only. In region *i*, `127.N.i.(10 + j)` is the address of the emulated link to region *j*.
 
 use chaos::network::{self, Anycast, AnycastEdge, Forward, distance};
-use configuration::places;
+use operator::places;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -6,8 +6,8 @@ mod model;
 
 use crate::layout::{Host, Layout, Role};
 use crate::served_model::ServedModel;
-use configuration::places;
 use operator::Resources;
+use operator::places;
 use operator::resources::all;
 use std::collections::BTreeMap;
 use types::intent::{

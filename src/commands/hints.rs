@@ -136,6 +136,7 @@ fn for_unknown(unknown: &Unknown) -> Option<String> {
         Unknown::Edge => "`rhumb host list` shows all hosts; `explain --edge` asks an edge directly",
         Unknown::Joined(_) => "`rhumb host list` shows all hosts, and --roles sets the roles of a new one",
         Unknown::Request(_) => "`rhumb approval list` shows all requests",
+        Unknown::JoinToken(_) => "`rhumb token list` shows all tokens",
         Unknown::AtEdges(_) => return None,
     }))
 }

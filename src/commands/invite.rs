@@ -4,9 +4,10 @@ use crate::commands::prepared::Prepared;
 use crate::commands::{ClusterOptions, change, pending};
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
-use configuration::places;
 use identity::Role;
 use operator::invitation::{self, Invited, NewInvitation, Terms};
+use operator::join_token::{SILENT_SECONDS, SILENT_SECONDS_MIN};
+use operator::places;
 use operator::seed::Seed;
 use operator::{Cluster, cluster_version, moment};
 use serde::Serialize;
@@ -239,7 +240,3 @@ pub fn locate(name: &RegionName) -> Region {
 
 const LASTS: Duration = Duration::from_secs(600);
 pub const YEAR: Duration = Duration::from_secs(365 * 86_400);
-/// Longer than a reboot with a new driver.
-const SILENT_SECONDS: u64 = 3_600;
-/// A process needs about this long to turn from a lost voter to another.
-const SILENT_SECONDS_MIN: u64 = 20;

@@ -221,11 +221,62 @@ def bad_bodies_get_typed_errors(sandbox):
         assert b"use https://" in plain.makefile("rb").read()
 
 
+def new_join_token(digit, **fields):
+    return {"digest": digit * 64, "region": "sa-east-1", "zone": "b", "roles": ["region-agent"],
+            "terms": {"valid_seconds": 600, "uses": 5}, **fields}
+
+
+def join_tokens_are_created_renewed_and_withdrawn(sandbox):
+    api, path = Api(sandbox, "inviter", "--level", "admin", "--scope", "cluster"), "/join-tokens/" + "a" * 12
+    first = api.ok("POST", "/join-tokens", new_join_token("a"))
+    assert (first["reusable"], first["uses"], first["expire_after_seconds"]) == (True, 5, 3600), first
+    assert api.ok("GET", "/resources/region/sa-east-1")["resource"]["region"]["latitude_e6"] == -23_550_000
+    assert api.ok("POST", "/join-tokens", new_join_token("a", terms={"valid_seconds": 1, "uses": 1}), voter=1) == first
+    api.fails(409, "conflict", "POST", "/join-tokens", new_join_token("a", zone="c"))
+    api.fails(409, "conflict", "POST", "/join-tokens", new_join_token("b", roles=["control-plane"]))
+    api.fails(409, "conflict", "PUT", path, {"valid_seconds": 10**9, "uses": 5})
+    api.fails(422, "invalid_value", "PUT", path, {"valid_seconds": 60, "uses": 5, "expire_after_seconds": 1})
+    assert api.ok("GET", path, voter=2) == first, "a rejected renewal leaves the token alone"
+    renewed = api.ok("PUT", path, {"valid_seconds": 6000, "uses": 9, "expire_after_seconds": None})
+    assert (renewed["uses"], renewed["expire_after_seconds"]) == (9, None), renewed
+    assert renewed["expires_unix_ms"] > first["expires_unix_ms"] + 5_000_000
+    once = json.loads(sandbox.rhumb("invite", "--region", sandbox.name, "--json"))["id"]
+    api.fails(409, "conflict", "PUT", f"/join-tokens/{once}", {"valid_seconds": 60, "uses": 1})
+    assert [token["id"] for token in api.all("/join-tokens?limit=1")] == sorted([first["id"], once])
+    api.ok("DELETE", path)
+    api.fails(404, "not_found", "PUT", path, {"valid_seconds": 60, "uses": 5})
+    last = json.loads(sandbox.rhumb("audit", "list", "--json"))[-1]
+    assert (last["by"], last["what"]) == ("operator/api-inviter", f"withdraw token {first['id']}"), last
+    api.ok("POST", "/writes", {"changes": [{"delete": {"id": it}} for it in ["zone/sa-east-1/b", "region/sa-east-1"]]})
+
+
+def only_admins_manage_hosts(sandbox):
+    api = Api(sandbox, "upgrader", "--level", "admin", "--scope", "cluster")
+    voters, hosts = api.ok("GET", "/voters"), api.ok("GET", "/hosts")
+    assert [(it["votes"], it["healthy"]) for it in voters["members"]] == [(True, True)] * 3, voters
+    assert api.ok("POST", "/cluster-version/raise")["now"] == voters["supported_version"]
+    upgrade = {"host": hosts[0]["name"], "version": "99.0"}
+    assert api.ok("GET", f"/upgrades?version={hosts[0]['processes'][0]['release']}")["upgraded"] == []
+    assert "package" in api.fails(409, "conflict", "POST", "/upgrades", upgrade)["message"]
+    api.fails(404, "not_found", "POST", "/upgrades", {**upgrade, "host": "no/where"})
+    api.fails(422, "invalid_value", "POST", "/upgrades", {**upgrade, "version": "latest"})
+    operations = [(method.upper(), path.removeprefix("/v1").replace("{id}", "a"))
+                  for path, methods in api.ok("GET", "/openapi.json")["paths"].items()
+                  for method, operation in methods.items() if operation["tags"][0] in ("hosts", "join-tokens")]
+    assert len(operations) == 11, operations
+    for level, scope in [("operator", "cluster"), ("admin", "tenants")]:
+        lesser = Api(sandbox, f"{level}-{scope}", "--level", level, "--scope", scope)
+        for operation in operations:
+            lesser.fails(403, "permission_denied", *operation)
+
+
 def approvals_apply_to_tokens(sandbox):
     api, context = Api(sandbox, "approved", "--level", "operator"), f"{sandbox.data}/grace.toml"
     invitation = json.loads(sandbox.rhumb("operator", "invite", "grace", "--level", "admin", "--json"))
     grace = lambda *words: subprocess.run([RHUMB, *words, "--context", context], check=True, capture_output=True)
     grace("login", invitation["voter"], invitation["token"])
+    admin = Api(sandbox, "approved-admin", "--level", "admin", "--scope", "cluster")
+    token = admin.ok("POST", "/join-tokens", new_join_token("c", region=sandbox.name))
     sandbox.rhumb("approval", "require", "key")
     create = "POST", "/keys", {"tenant": sandbox.facts["tenant"]}
     try:
@@ -238,6 +289,13 @@ def approvals_apply_to_tokens(sandbox):
         key = api.ok(*create, voter=1, idempotency_key="a")
         last = json.loads(sandbox.rhumb("audit", "list", "--json"))[-1]
         assert (last["by"], last["what"]) == ("operator/api-approved", f"put key/{key['id']}"), last
+        admin.fails(409, "approval_required", "POST", "/cluster-version/raise")
+        admin.fails(409, "approval_required", "POST", "/join-tokens", new_join_token("d"))
+        renew = "PUT", f"/join-tokens/{token['id']}", {"valid_seconds": 60, "uses": 2}
+        request = admin.fails(409, "approval_required", *renew)["approval"]
+        assert admin.ok("GET", renew[1]) == token, "the token works while its renewal waits"
+        grace("approval", "give", request, "--yes")
+        assert admin.ok(*renew)["uses"] == 2
     finally:
         with subprocess.Popen([RHUMB, "approval", "off", "--data", sandbox.data], stdout=subprocess.DEVNULL,
                               stderr=subprocess.PIPE) as off:
@@ -265,4 +323,5 @@ def a_voter_without_a_majority_changes_nothing(sandbox):
 
 
 ALL = [tokens_are_checked, a_token_sees_only_its_tenants, a_repeated_create_gets_the_first_result, revisions_guard_changes,
-       null_restores_each_default, bad_bodies_get_typed_errors, approvals_apply_to_tokens, a_voter_without_a_majority_changes_nothing]
+       null_restores_each_default, bad_bodies_get_typed_errors, join_tokens_are_created_renewed_and_withdrawn,
+       only_admins_manage_hosts, approvals_apply_to_tokens, a_voter_without_a_majority_changes_nothing]

@@ -2,10 +2,12 @@
 
 use crate::Result;
 use crate::cluster::{Cluster, call};
+use schemars::JsonSchema;
 use serde::Serialize;
 use types::ClusterVersion;
 
-#[derive(Debug, Serialize)]
+/// The cluster version before and after it was raised.
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct Raised {
     pub before: u32,
     pub now: u32,
@@ -23,6 +25,12 @@ pub struct Restored {
 /// False also if no voter responds.
 pub async fn is_at_least(cluster: &Cluster, version: ClusterVersion) -> bool {
     cluster.operator().status().await.iter().flatten().any(|status| status.version >= version.number())
+}
+
+/// The newest version that all voters support. `None` unless all respond.
+pub async fn supported(cluster: &Cluster) -> Option<u32> {
+    let all = cluster.operator().status().await;
+    all.iter().map(|status| Some(status.as_ref().ok()?.newest_version)).min()?
 }
 
 /// Makes the cluster use the newest version that all voters support.

@@ -74,6 +74,8 @@ pub enum Unknown {
     AtEdges(String),
     #[error("no request {0} waits for approval")]
     Request(String),
+    #[error("no join token has the id {0}")]
+    JoinToken(String),
 }
 
 /// The input is wrong or incomplete.
@@ -169,6 +171,8 @@ pub enum Conflict {
     NotPackaged(NodeKey),
     #[error("a voter is missing or behind, so the one on {0} must not restart")]
     VoterBehind(NodeKey),
+    #[error("nothing runs on {0} any more; run this again")]
+    NothingRuns(NodeKey),
 }
 
 /// Neither the input nor the state of the cluster is at fault.

@@ -8,9 +8,9 @@
 //! - [`resources`], [`difference`], [`plan`]: what exists, and what would change; [`document`]: resources as TOML
 //! - [`apply`]: gets and applies resources of any kind
 //! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`usage`]
-//! - [`model`], [`price`], [`deployment`]; [`region`], [`node`], [`drain`]
+//! - [`model`], [`price`], [`deployment`]; [`region`], with [`places`]; [`node`], [`drain`]
 //! - [`domain`]: the global name, with its keys and certificates
-//! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`api_token`], [`audit`]
+//! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`join_token`], [`api_token`], [`audit`]
 //! - [`status`], with [`hosts`]; [`explain`]; [`fleet`]
 //! - [`moment`]: the clock, and times as text
 
@@ -32,6 +32,7 @@ pub mod fleet;
 pub mod freeze;
 pub mod hosts;
 pub mod invitation;
+pub mod join_token;
 pub mod key;
 pub mod limits;
 pub mod member;
@@ -39,6 +40,7 @@ pub mod model;
 pub mod moment;
 pub mod node;
 pub mod patch;
+pub mod places;
 pub mod plan;
 pub mod price;
 pub mod region;

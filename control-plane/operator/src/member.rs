@@ -5,6 +5,7 @@ use crate::error::{Changed, Result, Unknown};
 pub use client::operator::members::{AddMember, Change, Issued};
 use client::operator::members::{ClusterMember, VotersReply};
 use identity::{Name, Role};
+use schemars::JsonSchema;
 use serde::Serialize;
 use types::NodeKey;
 
@@ -16,7 +17,7 @@ pub struct Members {
 }
 
 /// A voter or a learner.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Member {
     pub id: u64,
     pub region: String,
@@ -47,6 +48,11 @@ impl Members {
 impl Member {
     pub fn is_on(&self, host: &NodeKey) -> bool {
         self.region == host.region.as_str() && self.name == host.node.as_str()
+    }
+
+    /// Whether it responds, and has caught up.
+    pub fn is_healthy(&self) -> bool {
+        self.lag.is_some_and(|lag| lag < LAG_MAX)
     }
 }
 
@@ -83,3 +89,6 @@ pub async fn issue(cluster: &Cluster, NodeKey { region, node }: &NodeKey) -> Res
     let name = Name { region: region.clone(), role: Role::ControlPlane, name: node.clone(), ..own };
     call(cluster.operator().issue(&name)).await
 }
+
+/// A voter receives this many entries in a moment.
+const LAG_MAX: u64 = 1_000;

@@ -3,22 +3,56 @@
 use crate::cluster::{Cluster, call};
 use crate::error::{Conflict, Failure, Result, Unknown};
 use crate::key::random;
-use crate::member;
+use crate::member::{self, Member};
 use client::operator::processes::Process;
 use identity::Role;
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use types::NodeKey;
 use types::access::Record;
 
-#[derive(Debug, Serialize)]
+/// What an upgrade has to do.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "UpgradePlan")]
 pub struct Upgrade {
     pub version: String,
-    /// The hosts that run another version, in the order in which to [`install`] it.
+    /// The hosts that run another version, in the order in which to install it.
     pub upgraded: Vec<NodeKey>,
     /// Hosts on which nothing runs.
     pub skipped: Vec<NodeKey>,
+}
+
+/// An upgrade that a host has accepted.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "StartedUpgrade")]
+pub struct Started {
+    pub id: u64,
+    pub host: NodeKey,
+    pub version: String,
+    /// Those that ran before, and so must come back.
+    pub roles: BTreeSet<Role>,
+}
+
+/// How far the upgrade of a host is.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "UpgradeProgress")]
+pub struct Progress {
+    pub state: State,
+    /// Why it has failed, and whether the host has rolled back; null in other states.
+    pub reason: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(rename = "UpgradeState")]
+pub enum State {
+    /// Also while the host does not report.
+    Installing,
+    Done,
+    Failed,
 }
 
 /// `only` selects hosts; all if it is empty.
@@ -46,23 +80,30 @@ pub async fn plan(cluster: &Cluster, version: &str, only: &[NodeKey]) -> Result<
 
 /// Returns when all roles of the host run the version.
 pub async fn install(cluster: &Cluster, host: &NodeKey, version: &str) -> Result<()> {
-    let on_host = || async {
-        cluster.operator().processes().await.into_iter().filter(|it| it.host == *host).collect::<Vec<_>>()
+    let started = start(cluster, host, version, SETTLE_TIMEOUT).await?;
+    let ended = || async { Some(started.progress(cluster).await).filter(|it| it.state != State::Installing) };
+    let why = match until(INSTALL_TIMEOUT, ended).await {
+        Some(Progress { reason: None, .. }) => return Ok(()),
+        Some(Progress { reason: Some(why), .. }) => why,
+        None => format!("has not reported for {} minutes", INSTALL_TIMEOUT.as_secs() / 60),
     };
+    Err(Failure::Upgrade { host: host.clone(), why }.into())
+}
+
+/// Asks the host to install the version. Waits for up to `settle` for its processes, and as long for the other voters.
+pub async fn start(cluster: &Cluster, host: &NodeKey, version: &str, settle: Duration) -> Result<Started> {
     // Processes whose voter was restarted a moment ago are on their way to another one.
-    let before =
-        until(SETTLE_TIMEOUT, || async { Some(on_host().await).filter(|found| !found.is_empty()) }).await;
+    let before = until(settle, || async { Some(on(cluster, host).await).filter(|it| !it.is_empty()) }).await;
     let roles: BTreeSet<Role> = before.iter().flatten().map(|process| process.role).collect();
     if roles.contains(&Role::ControlPlane) {
-        let is_whole = || async {
-            let members = member::list(cluster).await.ok()?;
-            members.voters().all(|voter| voter.lag.is_some_and(|lag| lag < LAG_MAX)).then_some(())
-        };
-        until(SETTLE_TIMEOUT, is_whole).await.ok_or_else(|| Conflict::VoterBehind(host.clone()))?;
+        let is_whole =
+            || async { member::list(cluster).await.ok()?.voters().all(Member::is_healthy).then_some(()) };
+        until(settle, is_whole).await.ok_or_else(|| Conflict::VoterBehind(host.clone()))?;
     }
-    let asked = on_host().await.into_iter().find(|process| process.status.upgrade.is_some());
+    // A voter that has only just appeared was not checked above.
+    let mut now = on(cluster, host).await.into_iter().filter(|it| roles.contains(&it.role));
     let asked =
-        asked.ok_or_else(|| Failure::Other(format!("nothing runs on {host} any more; run this again")))?;
+        now.find(|it| it.status.upgrade.is_some()).ok_or_else(|| Conflict::NothingRuns(host.clone()))?;
     // Readable by all JSON parsers and shells, and never 0.
     let id = (u64::from_le_bytes(random()?) >> 14).max(1);
     let response = call(asked.upgrade(id, version)).await?;
@@ -70,20 +111,27 @@ pub async fn install(cluster: &Cluster, host: &NodeKey, version: &str) -> Result
         let why = String::from_utf8_lossy(&response.body);
         return Err(Failure::Other(format!("{host} rejects the upgrade: {why}")).into());
     }
-    let outcome = || async {
-        let processes = on_host().await;
+    Ok(Started { id, host: host.clone(), version: version.to_owned(), roles })
+}
+
+impl Started {
+    pub async fn progress(&self, cluster: &Cluster) -> Progress {
+        let processes = on(cluster, &self.host).await;
         let mut upgrades = processes.iter().filter_map(|it| it.status.upgrade.as_ref());
-        let outcome =
-            upgrades.find(|upgrade| upgrade.id == id && upgrade.outcome != "installing")?.outcome.clone();
         let is_back =
-            |role: &Role| processes.iter().any(|it| it.role == *role && it.status.release == version);
-        (outcome != "done" || roles.iter().all(is_back)).then_some(outcome)
-    };
-    let silent = || format!("has not reported for {} minutes", INSTALL_TIMEOUT.as_secs() / 60);
-    match until(INSTALL_TIMEOUT, outcome).await.unwrap_or_else(silent) {
-        outcome if outcome == "done" => Ok(()),
-        why => Err(Failure::Upgrade { host: host.clone(), why }.into()),
+            |role: &Role| processes.iter().any(|it| it.role == *role && it.status.release == self.version);
+        let ended = upgrades.find(|upgrade| upgrade.id == self.id && upgrade.outcome != "installing");
+        let (state, reason) = match ended.map(|upgrade| upgrade.outcome.as_str()) {
+            Some("done") if self.roles.iter().all(is_back) => (State::Done, None),
+            Some("done") | None => (State::Installing, None),
+            Some(why) => (State::Failed, Some(why.to_owned())),
+        };
+        Progress { state, reason }
     }
+}
+
+async fn on(cluster: &Cluster, host: &NodeKey) -> Vec<Process> {
+    cluster.operator().processes().await.into_iter().filter(|it| it.host == *host).collect()
 }
 
 /// Polls until there is a result, or the time is up.
@@ -103,5 +151,3 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// As `TimeoutStartSec` of the unit.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// A voter receives this many entries in a moment.
-const LAG_MAX: u64 = 1_000;

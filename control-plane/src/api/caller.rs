@@ -60,6 +60,8 @@ permissions! {
     ReadCluster: Viewer, Cluster, true;
     ChangeCluster: Operator, Cluster, true;
     Diagnose: Viewer, Cluster, false;
+    Administer: Admin, Cluster, true;
+    Survey: Admin, Cluster, false;
 }
 
 impl<P> Caller<P> {

@@ -1,6 +1,7 @@
 //! Places of regions on the map. Known names are at the cities where clouds have them; other names have a random but
 //! constant place.
 
+use types::access::Digest;
 use types::{Place, RegionName};
 
 /// The place of a region. `us-east-1` is at the place of `us-east`.
@@ -19,8 +20,7 @@ pub fn known(region: &RegionName) -> Option<Place> {
 
 /// Follows from the name, so that a region stays in its place.
 fn anywhere(name: &str) -> Place {
-    let hash = blake3::hash(name.as_bytes());
-    let [a, b, c, d, ..] = *hash.as_bytes();
+    let Digest([a, b, c, d, ..]) = Digest::of(name.as_bytes());
     let share = |high, low| f64::from(u16::from_be_bytes([high, low])) / f64::from(u16::MAX);
     let (south, north) = INHABITED_LATITUDES;
     // Two digits are about a kilometre, which is exact enough.
