@@ -1,13 +1,16 @@
 //! `rhumb api-token`: tokens with which programs call the admin API.
 
+use crate::commands::prepared::Prepared;
 use crate::commands::{ClusterOptions, change, context};
 use clap::Subcommand;
 use control_plane::ApiFile;
-use operator::api_token::{self, NewToken, Row};
+use operator::api_token::{self, LIFE_MAX, NewToken, Row};
 use operator::moment;
+use operator::seed::Seed;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
+use terminal::failure::WrongUsage;
 use terminal::table::table;
 use terminal::{duration, say, stdout};
 use types::TenantName;
@@ -20,7 +23,7 @@ pub enum ApiToken {
     Create {
         /// Name of the program that will use it
         name: TokenName,
-        /// viewer reads, operator also changes, admin also erases usage
+        /// viewer reads, operator also changes, admin also erases usage, invites hosts and upgrades them
         #[arg(long, default_value = "viewer")]
         level: Level,
         /// What it may change: keys, tenants (with their keys) or cluster (everything). With each, it reads tenants, keys
@@ -33,6 +36,9 @@ pub enum ApiToken {
         /// Lifetime, up to five years
         #[arg(long, value_name = "TIME", default_value = "90d", value_parser = duration::parse_some)]
         expires_in: Duration,
+        /// Make the token before the cluster exists, for the CA in this directory, which is created if necessary
+        #[arg(long, value_name = "DIR", conflicts_with_all = ["context", "data", "tenants"])]
+        offline: Option<PathBuf>,
         #[command(flatten)]
         at: ClusterOptions,
     },
@@ -64,15 +70,28 @@ impl ApiToken {
     #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Create { name, level, scope, tenants, expires_in, at } => {
+            Self::Create { name, level, scope, tenants, expires_in, offline, at } => {
                 let permissions = Permissions { level, scope, tenants: tenants.map(FromIterator::from_iter) };
-                let (cluster, ca_file) =
-                    (at.connect().await?, context::clients_authority(&at.context.file()?)?);
-                let create = async |seed: &_| {
-                    let new = NewToken::new(name.clone(), permissions.clone(), expires_in, seed);
-                    new.create(&cluster).await.map(|()| new)
+                let make = |seed: &_| NewToken::new(name.clone(), permissions.clone(), expires_in, seed);
+                let (new, ca_file) = match offline {
+                    // The founding would fail.
+                    Some(_) if expires_in > LIFE_MAX => {
+                        return Err(WrongUsage("--expires-in: must be at most five years".to_owned()).into());
+                    }
+                    Some(dir) => {
+                        let new = make(&Seed::new()?);
+                        (Prepared::put(&dir, |_| Ok((new.order.clone(), new)))?, dir.join("ca.pem"))
+                    }
+                    None => {
+                        let (cluster, ca_file) =
+                            (at.connect().await?, context::clients_authority(&at.context.file()?)?);
+                        let create = async |seed: &_| {
+                            let new = make(seed);
+                            new.create(&cluster).await.map(|()| new)
+                        };
+                        (super::pending::approved_with(&at, create).await?, ca_file)
+                    }
                 };
-                let new = super::pending::approved_with(&at, create).await?;
                 if at.output.json {
                     stdout::print_json(&Created { name, token: new.bearer.reveal(), ca_file })?;
                     return Ok(());

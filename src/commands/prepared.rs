@@ -38,6 +38,14 @@ impl Prepared {
         if terms.lasts.as_secs() > LASTS_SECONDS_MAX {
             return Err(WrongUsage("--for: must be at most 366d".to_owned()).into());
         }
+        Self::put(dir, |pin| {
+            let new = NewInvitation::new(pin, terms, &Seed::new()?);
+            Ok((new.order(), new))
+        })
+    }
+
+    /// Adds an order, in place of one for the same holder. `make` gets the pin of the CA.
+    pub fn put<T>(dir: &Path, make: impl FnOnce(Digest) -> anyhow::Result<(Order, T)>) -> anyhow::Result<T> {
         let opened = std::fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -49,13 +57,10 @@ impl Prepared {
             .with_context(|| format!("cannot use {}", dir.display()))?;
         Authority::open(dir, "rhumb", OffsetDateTime::now_utc())?;
         let pin = pin_of(external(dir)?.certificate()).context("the CA is malformed")?;
-        let (new, Self(mut orders)) = (NewInvitation::new(pin, terms, &Seed::new()?), Self::read(dir)?);
-        let same = orders
-            .iter_mut()
-            .find(|it| matches!(it, Order::Invite { grant, .. } if is_same(grant, &new.terms.grant)));
-        match same {
-            Some(earlier) => *earlier = new.order(),
-            None => orders.push(new.order()),
+        let ((order, new), Self(mut orders)) = (make(pin)?, Self::read(dir)?);
+        match orders.iter_mut().find(|it| is_same(it, &order)) {
+            Some(earlier) => *earlier = order,
+            None => orders.push(order),
         }
         let path = dir.join(FILE);
         let written = write_atomically(&path, serde_json::to_string_pretty(&orders)?, Readers::Owner);
@@ -76,9 +81,16 @@ impl Prepared {
     }
 }
 
-/// Whether both are for the same host or operator.
-fn is_same(one: &Grant, other: &Grant) -> bool {
-    match (one, other) {
+/// Whether both are for the same host, operator or program.
+fn is_same(one: &Order, other: &Order) -> bool {
+    let grants = match (one, other) {
+        (Order::Invite { grant, .. }, Order::Invite { grant: other, .. }) => (grant, other),
+        (Order::CreateApiToken { name, .. }, Order::CreateApiToken { name: other, .. }) => {
+            return name == other;
+        }
+        _ => return false,
+    };
+    match grants {
         (Grant::Operator { name, .. }, Grant::Operator { name: other, .. }) => name == other,
         (Grant::Host { region, name, .. }, Grant::Host { region: its_region, name: other, .. }) => {
             name.is_some() && (region, name) == (its_region, other)

@@ -11,7 +11,8 @@ use types::access::{ApiToken, Bearer, Digest, Holder, Order, Permissions, Record
 /// A token that is not stored yet.
 pub struct NewToken {
     pub bearer: Bearer,
-    order: Order,
+    /// What makes it valid.
+    pub order: Order,
 }
 
 /// An API token, without its secret.
@@ -56,3 +57,6 @@ pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
     };
     Ok(cluster.access().await?.into_iter().filter_map(row).collect())
 }
+
+/// As voters allow it.
+pub const LIFE_MAX: Duration = Duration::from_secs(5 * 366 * 86_400);
