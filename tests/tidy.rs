@@ -90,15 +90,17 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     // It founds clusters and connects to them as operators and edges do.
     ("drills", "chaos/drills", false, &["types", "identity", "client", "control-plane", "chaos", "history"]),
     ("terminal", "terminal", false, &["types"]),
-    // Each role declares its own file.
+    // Each role declares its own file. Voters are listed by the distance between the places of their regions.
     (
         "configuration",
         "configuration",
         false,
-        &["types", "identity", "client", "control-plane", "edge", "region-agent", "dns"],
+        &["types", "identity", "client", "control-plane", "edge", "region-agent", "dns", "operator"],
     ),
     // It is a client like any other, and knows nothing of clusters.
     ("load", "load", false, &["types", "openai", "terminal"]),
+    // It plans changes as the command line does, and reads durations like it.
+    ("terraform-provider", "terraform/provider", false, &["types", "operator", "terminal"]),
     // It configures all roles, and connects regions through the emulated network.
     (
         "sandbox",

@@ -1,0 +1,92 @@
+//! The resources that operators write.
+//!
+//! A [`Kind`] says which changes make the cluster match some attributes. The rest follows from that, in [`lifecycle`]:
+//! a state has drifted exactly if it would cause a change, however its values are spelled.
+//!
+//! - [`fields`]: attributes from the types of the intent; [`drift`]: the state that is true; [`store`]: reads and writes
+//! - [`plain`] and the other modules: the kinds
+
+mod drift;
+mod fields;
+mod lifecycle;
+mod plain;
+mod store;
+
+use crate::protocol::{Catalog, Diagnostic, Plan, Result, Schema, Value};
+use crate::provider::Provider;
+use async_trait::async_trait;
+use lifecycle::{Lookup, Managed};
+use operator::Resources;
+use types::intent::{self, Resource, ResourceId};
+
+pub fn add_to(catalog: Catalog) -> Catalog {
+    fn add<K: Kind>(catalog: Catalog, name: &'static str) -> Catalog {
+        catalog.resource(name, Managed::<K>::new()).data_source(name, Lookup(Managed::<K>::new()))
+    }
+    let catalog = add::<intent::Tenant>(catalog, "rhumb_tenant");
+    add::<intent::Policy>(catalog, "rhumb_policy")
+}
+
+/// In each method, `known` has the resource itself if it exists, and all of the kinds in `CONTEXT`.
+#[async_trait]
+trait Kind: Send + Sync + 'static {
+    const KIND: intent::Kind;
+    const CONTEXT: &[intent::Kind] = &[];
+    /// The attributes by which a data source finds it. The first is the name in its id.
+    const NAMED_BY: &[&str] = &["name"];
+    /// The attributes that only tell the provider what to do. A data source lacks them.
+    const SETTINGS: &[&str] = &[];
+
+    fn schema() -> Schema;
+
+    /// The write that makes the cluster match the attributes; empty if it does.
+    fn changes(value: &Value, known: &Resources) -> Result<operator::Plan>;
+
+    /// The attributes of what exists, with the computed ones.
+    fn attributes(resource: &Resource, _known: &Resources) -> Value {
+        operator::difference::inner(resource).into()
+    }
+
+    fn id(value: &Value, _known: &Resources) -> Result<ResourceId> {
+        id(Self::KIND, Self::NAMED_BY[0], value)
+    }
+
+    /// The attributes that the id of an import stands for.
+    fn import(id: &str) -> Value {
+        Value::object([(Self::NAMED_BY[0], id.into())])
+    }
+
+    /// Checks a configuration whose values are all known, apart from what needs the cluster.
+    fn validate(config: &Value) -> Result<()> {
+        Self::changes(config, &Resources::new()).map(drop)
+    }
+
+    async fn plan(_provider: &Provider, _plan: &mut Plan) -> Result<()> {
+        Ok(())
+    }
+
+    /// Waits until a write has had its effect, and keeps `known` current.
+    async fn settle(_provider: &Provider, _value: &Value, _known: &mut Resources) -> Result<()> {
+        Ok(())
+    }
+
+    /// The write that removes it, with all that cannot exist without it.
+    fn removal(id: &ResourceId, known: &Resources) -> Result<operator::Plan> {
+        Ok(operator::Plan::remove(known.get(id)))
+    }
+
+    async fn before_removal(_provider: &Provider, _state: &Value) -> Result<()> {
+        Ok(())
+    }
+}
+
+fn id(kind: intent::Kind, attribute: &str, value: &Value) -> Result<ResourceId> {
+    let name = value[attribute].as_str().unwrap_or_default();
+    format!("{kind}/{name}").parse().map_err(|error| Diagnostic::invalid(attribute, error))
+}
+
+impl From<operator::Error> for Diagnostic {
+    fn from(error: operator::Error) -> Self {
+        Self::new("the cluster does not allow this change", error)
+    }
+}

@@ -1,0 +1,94 @@
+//! The provider block, and the environment variables that stand in for what it leaves out.
+//!
+//! The same apply may create the cluster, so any setting may be unknown or absent. That is only an error once a call
+//! needs the cluster.
+
+use crate::protocol::{Attribute, Diagnostic, Result, Schema, Type, Value};
+use reqwest::Url;
+use std::net::Ipv6Addr;
+use std::time::Duration;
+
+pub struct Settings {
+    /// Those that are known, each as `https://HOST:PORT/`.
+    pub addresses: Vec<Url>,
+    pub token: Option<String>,
+    /// In PEM. Absent: the system's CAs.
+    pub ca_certificate: Option<String>,
+    pub secret: Option<String>,
+    pub approval_timeout: Duration,
+    /// True if a connection needs a value that is only known after apply.
+    pub is_pending: bool,
+}
+
+pub fn schema() -> Schema {
+    let text = |name, description| Attribute::optional(name, Type::String, description);
+    let addresses =
+        "Of voters, tried in turn: `HOST`, `HOST:PORT` or a URL. Default: `RHUMB_API_ADDRESS`, with commas.";
+    Schema::new(
+        "Manages a Rhumb cluster through its admin API.",
+        [
+            Attribute::optional("addresses", Type::list(Type::String), addresses),
+            text("token", "An API token with the scope `cluster`. Default: `RHUMB_API_TOKEN`.").sensitive(),
+            text(
+                "ca_certificate",
+                "In PEM. Default: the file `RHUMB_API_CA_FILE`, or else the system's CAs.",
+            ),
+            text("secret", "The cluster's secret. Default: `RHUMB_CLUSTER_SECRET`.").sensitive(),
+            text(
+                "approval_timeout",
+                "How long a change waits for approval. Default: `RHUMB_APPROVAL_TIMEOUT`, or `10m`.",
+            ),
+        ],
+    )
+}
+
+impl Settings {
+    pub fn new(config: &Value, environment: impl Fn(&str) -> Option<String>) -> Result<Self> {
+        // A variable must not stand in for an unknown value: it may name another cluster.
+        let variable =
+            |name, variable| environment(variable).filter(|it| config[name].is_null() && !it.is_empty());
+        let given = |name| config[name].as_str().map(str::to_owned);
+        let text = |name, fallback| given(name).or_else(|| variable(name, fallback));
+        let listed = variable("addresses", "RHUMB_API_ADDRESS");
+        let known = config["addresses"].items().iter().filter_map(Value::as_str);
+        let addresses = known.chain(listed.iter().flat_map(|listed| listed.split(',')));
+        let addresses = addresses.map(url).collect::<Result<Vec<_>>>()?;
+        let read = |path: String| {
+            std::fs::read_to_string(&path)
+                .map_err(|error| Diagnostic::new("cannot read RHUMB_API_CA_FILE", format!("{path}: {error}")))
+        };
+        let ca_file = variable("ca_certificate", "RHUMB_API_CA_FILE").map(read).transpose()?;
+        let timeout = text("approval_timeout", "RHUMB_APPROVAL_TIMEOUT");
+        let timeout = timeout.as_deref().map_or(Ok(APPROVAL_TIMEOUT), terminal::duration::parse);
+        Ok(Self {
+            is_pending: addresses.is_empty() && !config["addresses"].is_known()
+                || ["token", "ca_certificate", "secret"].iter().any(|name| !config[name].is_known()),
+            addresses,
+            token: text("token", "RHUMB_API_TOKEN"),
+            ca_certificate: given("ca_certificate").or(ca_file),
+            secret: text("secret", "RHUMB_CLUSTER_SECRET"),
+            approval_timeout: timeout.map_err(|why| Diagnostic::invalid("approval_timeout", why))?,
+        })
+    }
+}
+
+fn url(address: &str) -> Result<Url> {
+    let address = address.trim();
+    let text = match address.parse::<Ipv6Addr>() {
+        Ok(_) => format!("https://[{address}]:{PORT}"),
+        Err(_) if address.contains("://") => address.to_owned(),
+        Err(_) if address.contains(':') && !address.ends_with(']') => format!("https://{address}"),
+        Err(_) => format!("https://{address}:{PORT}"),
+    };
+    let is_plain = |url: &Url| url.scheme() == "https" && matches!(url.path(), "/" | "/v1" | "/v1/");
+    let url = Url::parse(&text)
+        .ok()
+        .filter(is_plain)
+        .and_then(|url| url.origin().ascii_serialization().parse().ok());
+    url.ok_or_else(|| {
+        Diagnostic::invalid("addresses", format!("{address:?} is not HOST, HOST:PORT or https://HOST:PORT"))
+    })
+}
+
+const PORT: u16 = 7000;
+const APPROVAL_TIMEOUT: Duration = Duration::from_secs(600);
