@@ -36,11 +36,11 @@ def eventually(what: str, is_so: Callable[[], object], seconds: float = 60) -> N
         time.sleep(0.2)
 
 
-def clean_root() -> Path:
+def clean_root(name: str = "debian", packages: str = PACKAGES) -> Path:
     """Installs the tools and Debian once."""
 
     def install(root: Path) -> None:
-        call("debootstrap", "--variant=minbase", f"--include={PACKAGES}", RELEASE, root)
+        call("debootstrap", "--variant=minbase", f"--include={packages}", RELEASE, root)
         # Hosts have their own names, and no network but the test's.
         for path in ("etc/hostname", "etc/machine-id", "etc/apt/sources.list"):
             (root / path).unlink(missing_ok=True)
@@ -49,7 +49,7 @@ def clean_root() -> Path:
         (root / "etc/sudoers.d/test").write_text(f"Defaults !fqdn\n{USER} ALL=(ALL) NOPASSWD: ALL\n")
 
     subprocess.run([REPOSITORY / "scripts/prepare", *TOOLS], check=True)
-    return cache.cached("debian", (RELEASE, PACKAGES, inspect.getsource(install)), install)
+    return cache.cached(name, (RELEASE, packages, inspect.getsource(install)), install)
 
 
 def overlay(root: Path, folder: Path) -> Path:
