@@ -99,8 +99,13 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ),
     // It is a client like any other, and knows nothing of clusters.
     ("load", "load", false, &["types", "openai", "terminal"]),
-    // It plans changes as the command line does, and reads durations like it.
-    ("terraform-provider", "terraform/provider", false, &["types", "operator", "terminal"]),
+    // It plans changes as the command line does, and reads durations and versions like it. Tokens name their CA.
+    (
+        "terraform-provider",
+        "terraform/provider",
+        false,
+        &["types", "operator", "terminal", "daemon", "identity"],
+    ),
     // It configures all roles, and connects regions through the emulated network.
     (
         "sandbox",

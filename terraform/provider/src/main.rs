@@ -4,8 +4,10 @@
 //! - [`protocol`]: how Terraform calls a provider
 //! - [`settings`]: the provider block; [`provider`]: what each call gets; [`api`]: the client of the admin API
 //! - [`intent`]: tenants, models and the other resources that operators write
+//! - [`cluster`]: what founds and runs a cluster
 
 mod api;
+mod cluster;
 mod intent;
 mod protocol;
 mod provider;
@@ -15,7 +17,7 @@ use protocol::Catalog;
 use std::process::ExitCode;
 
 fn catalog() -> Catalog {
-    intent::add_to(Catalog::default())
+    cluster::add_to(intent::add_to(Catalog::default()))
 }
 
 #[tokio::main(flavor = "current_thread")]

@@ -3,6 +3,7 @@
 //! The same apply may create the cluster, so any setting may be unknown or absent. That is only an error once a call
 //! needs the cluster.
 
+use crate::cluster::Secret;
 use crate::protocol::{Attribute, Diagnostic, Result, Schema, Type, Value};
 use reqwest::Url;
 use std::net::Ipv6Addr;
@@ -14,7 +15,7 @@ pub struct Settings {
     pub token: Option<String>,
     /// In PEM. Absent: the system's CAs.
     pub ca_certificate: Option<String>,
-    pub secret: Option<String>,
+    pub secret: Option<Secret>,
     pub approval_timeout: Duration,
     /// True if a connection needs a value that is only known after apply.
     pub is_pending: bool,
@@ -33,7 +34,11 @@ pub fn schema() -> Schema {
                 "ca_certificate",
                 "In PEM. Default: the file `RHUMB_API_CA_FILE`, or else the system's CAs.",
             ),
-            text("secret", "The cluster's secret. Default: `RHUMB_CLUSTER_SECRET`.").sensitive(),
+            text(
+                "secret",
+                "Founds a cluster, and yields `token` and `ca_certificate`. Default: `RHUMB_CLUSTER_SECRET`.",
+            )
+            .sensitive(),
             text(
                 "approval_timeout",
                 "How long a change waits for approval. Default: `RHUMB_APPROVAL_TIMEOUT`, or `10m`.",
@@ -60,13 +65,16 @@ impl Settings {
         let ca_file = variable("ca_certificate", "RHUMB_API_CA_FILE").map(read).transpose()?;
         let timeout = text("approval_timeout", "RHUMB_APPROVAL_TIMEOUT");
         let timeout = timeout.as_deref().map_or(Ok(APPROVAL_TIMEOUT), terminal::duration::parse);
+        let secret = text("secret", "RHUMB_CLUSTER_SECRET").map(|text| text.parse::<Secret>()).transpose();
+        let secret = secret.map_err(|why| Diagnostic::invalid("secret", why))?;
+        let own_ca = || Some(secret.as_ref()?.certificate(time::OffsetDateTime::now_utc()));
         Ok(Self {
             is_pending: addresses.is_empty() && !config["addresses"].is_known()
                 || ["token", "ca_certificate", "secret"].iter().any(|name| !config[name].is_known()),
             addresses,
-            token: text("token", "RHUMB_API_TOKEN"),
-            ca_certificate: given("ca_certificate").or(ca_file),
-            secret: text("secret", "RHUMB_CLUSTER_SECRET"),
+            token: text("token", "RHUMB_API_TOKEN").or_else(|| Some(secret.as_ref()?.api_token().reveal())),
+            ca_certificate: given("ca_certificate").or(ca_file).or_else(own_ca),
+            secret,
             approval_timeout: timeout.map_err(|why| Diagnostic::invalid("approval_timeout", why))?,
         })
     }

@@ -60,6 +60,11 @@ impl From<Error> for Diagnostic {
                 {
                     ("the cluster is too old for this", message, UPGRADE)
                 }
+                "conflict" if message.starts_with("key/") && message.contains("was removed") => (
+                    "this key was revoked",
+                    message,
+                    "It may have leaked, so it stays revoked. Use a new secret.",
+                ),
                 _ => ("the cluster has rejected the request", message, ""),
             },
             Error::Unreadable(cause) => (
@@ -79,5 +84,5 @@ impl From<Error> for Diagnostic {
 }
 
 const NEW_TOKEN: &str = "`rhumb api-token create terraform --level operator --scope cluster` prints a token for \
-                         RHUMB_API_TOKEN.";
+                         RHUMB_API_TOKEN. `rhumb_cluster` and `rhumb_join_token` need `--level admin`.";
 const UPGRADE: &str = "Upgrade it with `rhumb upgrade`, or leave this out of the configuration.";

@@ -61,7 +61,9 @@ pub(super) fn check(Change { replaced, dropped }: &Change, health: Option<&Healt
         [_, _, ..] => Err(Stopped::Several(list(running))),
         [one] if !down.is_empty() => Err(Stopped::OtherIsDown { running: one.clone(), down: list(&down) }),
         [one] if health.len() < 3 => Err(Stopped::TooFew(one.clone())),
-        [] if replaced.len() > 1 && 2 * down.len() >= health.len() => Err(Stopped::NoMajority(list(replaced))),
+        [] if replaced.len() > 1 && 2 * down.len() >= health.len() => {
+            Err(Stopped::NoMajority(list(replaced)))
+        }
         _ => Ok(()),
     }
 }

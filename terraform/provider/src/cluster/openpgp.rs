@@ -15,7 +15,10 @@ impl Key {
     pub(super) fn public(&self) -> String {
         let signed = [&self.framed()[..], &[0xb4], &(USER.len() as u32).to_be_bytes(), USER].concat();
         let certification = self.sign(POSITIVE_CERTIFICATION, CREATED, MAY_CERTIFY_AND_SIGN, &signed);
-        armor("PUBLIC KEY BLOCK", &[packet(PUBLIC_KEY, &self.body()), packet(USER_ID, USER), certification].concat())
+        armor(
+            "PUBLIC KEY BLOCK",
+            &[packet(PUBLIC_KEY, &self.body()), packet(USER_ID, USER), certification].concat(),
+        )
     }
 
     /// No line may begin with a dash or end with a space.
@@ -44,7 +47,10 @@ impl Key {
             more_subpackets,
         ];
         let hashed = [&[VERSION, kind, EDDSA, SHA512_ID][..], &sized(&subpackets.concat())].concat();
-        let hash = digest(&SHA512, &[data, &hashed, &[VERSION, 0xff], &(hashed.len() as u32).to_be_bytes()].concat());
+        let hash = digest(
+            &SHA512,
+            &[data, &hashed, &[VERSION, 0xff], &(hashed.len() as u32).to_be_bytes()].concat(),
+        );
         let signature = self.0.sign(hash.as_ref());
         let (r, s) = signature.as_ref().split_at(32);
         let unhashed = sized(&subpacket(ISSUER_ID, &fingerprint[12..]));

@@ -3,6 +3,9 @@
 //! Each is the HMAC-SHA-256 of its purpose, so it tells nothing about the others, and an apply that is repeated gets the
 //! same ones. Running clusters depend on these bytes: they never change.
 
+use super::openpgp;
+use crate::protocol::{self, Diagnostic, Value};
+use crate::provider::Provider;
 use identity::trusted::pin_of;
 use p256::elliptic_curve::sec1::ToSec1Point;
 use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, KeyPair, KeyUsagePurpose};
@@ -26,6 +29,28 @@ impl FromStr for Secret {
 }
 
 impl Secret {
+    /// That of the provider. `None` while it is unknown.
+    pub(super) fn of(provider: &Provider) -> protocol::Result<Option<Self>> {
+        let advice = "Set `secret` in the provider block, or RHUMB_CLUSTER_SECRET.";
+        match &provider.settings.secret {
+            None if !provider.settings.is_pending => {
+                Err(Diagnostic::new("the provider has no secret", advice))
+            }
+            secret => Ok(secret.clone()),
+        }
+    }
+
+    /// The same, unless the attribute is set.
+    pub(super) fn given(config: &Value, name: &str, provider: &Provider) -> protocol::Result<Option<Self>> {
+        if config[name].is_null() { Self::of(provider) } else { super::parsed(config, name, str::parse) }
+    }
+
+    /// For an apply.
+    pub(super) fn known(secret: Option<Self>) -> protocol::Result<Self> {
+        let advice = "Use `depends_on`, so that this is applied after what stores the secret.";
+        secret.ok_or_else(|| Diagnostic::new("the secret is not known yet", advice))
+    }
+
     /// The token `terraform`, which the founding creates.
     pub fn api_token(&self) -> Bearer {
         let name = "terraform".parse().expect("it is a name");
@@ -59,8 +84,8 @@ impl Secret {
         KeyPair::try_from(pkcs8).expect("it is a key of P-256")
     }
 
-    pub(super) fn package_seed(&self) -> [u8; 32] {
-        self.bytes("packages")
+    pub(super) fn package_key(&self) -> openpgp::Key {
+        openpgp::Key::new(self.bytes("packages"))
     }
 
     pub(super) fn api_token_salt(&self) -> Digest {
@@ -86,3 +111,35 @@ const AUTHORITY_LIFE: Duration = Duration::days(3650);
 const BEFORE_PRIVATE_KEY: &[u8] = b"\x30\x81\x87\x02\x01\x00\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\
     \x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\x04\x6d\x30\x6b\x02\x01\x01\x04\x20";
 const BEFORE_PUBLIC_KEY: &[u8] = b"\xa1\x44\x03\x42\x00";
+
+#[cfg(test)]
+mod tests {
+    use super::super::holder::Holder;
+    use super::*;
+    use data_encoding::HEXLOWER;
+    use serde_json::json;
+
+    const SECRET: &str = "0123456789abcdef0123456789abcdef";
+
+    /// All but the OpenPGP key were computed with Python's `hmac` and OpenSSL.
+    #[test]
+    fn what_follows_from_a_secret_never_changes() {
+        let secret: Secret = SECRET.parse().unwrap();
+        assert_eq!(secret.api_token().reveal(), "rha1_terraform_bd55rpurfupe7i64zbay2a3tf4");
+        let pin = pin_of(&secret.certificate(OffsetDateTime::UNIX_EPOCH)).unwrap();
+        assert_eq!(pin.to_string(), "6006336127baa272b0757cf011c72c2c7c8c8e6f72a18331752e2772131efe44");
+        let token = |holder: serde_json::Value| {
+            HEXLOWER.encode(&Holder::read(&holder.into()).unwrap().unwrap().token(&secret).0)
+        };
+        let voter = json!({"region": "eu", "zone": "a", "roles": ["edge", "control-plane"], "host": "eu1"});
+        assert_eq!(token(voter), "f84866d39f257ee7a1689b10e999d94d");
+        let group = json!({"region": "us", "zone": "b", "roles": ["region-agent", "dns"], "serial": 2});
+        assert_eq!(token(group), "fa31f993da374f09aec0877df1f87e71");
+        assert_eq!(Digest::of(secret.package_key().public().as_bytes()).short(), "GOLDEN");
+    }
+
+    #[test]
+    fn a_short_secret_is_rejected() {
+        assert!(SECRET[1..].parse::<Secret>().is_err());
+    }
+}

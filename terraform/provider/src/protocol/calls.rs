@@ -33,7 +33,10 @@ impl Calls {
             "ConfigureProvider" => checked(self.configure(named()?)),
             "ValidateResourceConfig" => checked(self.validate(named()?)),
             "UpgradeResourceState" => state(self.upgrade(Message::decode(request).ok()?)),
-            "ReadResource" => state(self.read(named()?).await),
+            "ReadResource" => match self.read(named()?).await {
+                Ok(read) => read.encode_to_vec(),
+                Err(error) => state(Err(error)),
+            },
             "PlanResourceChange" => {
                 let planned = self.plan(Message::decode(request).ok()?).await;
                 let failed = |error| wire::Planned { diagnostics: errors(Some(error)), ..Default::default() };
@@ -98,13 +101,20 @@ impl Calls {
         Ok(encode(&state.map_err(|error| Diagnostic::new("cannot read the state", error))?, schema))
     }
 
-    async fn read(&self, request: Named) -> Result<Encoded> {
+    async fn read(&self, request: Named) -> Result<wire::State> {
         let ((schema, resource), provider) = (self.resource(&request.name)?, self.provider()?);
-        let state = decode(&request.value, schema)?;
-        if provider.settings.is_pending {
-            return Ok(encode(&state, schema));
+        let (mut state, mut warning) = (decode(&request.value, schema)?, None);
+        if !provider.settings.is_pending {
+            match resource.read(provider, &state).await {
+                Ok(now) => state = now,
+                Err(error) if resource.outlasts_the_cluster() => warning = Some(error),
+                Err(error) => return Err(error),
+            }
         }
-        Ok(encode(&resource.read(provider, &state).await?, schema))
+        Ok(wire::State {
+            state: Some(encode(&state, schema)),
+            diagnostics: diagnostics(wire::WARNING, warning),
+        })
     }
 
     async fn plan(&self, request: wire::Transition) -> Result<wire::Planned> {
@@ -254,6 +264,7 @@ fn type_json(kind: &Type) -> serde_json::Value {
         Type::Number => json!("number"),
         Type::String => json!("string"),
         Type::List(element) => json!(["list", type_json(element)]),
+        Type::Set(element) => json!(["set", type_json(element)]),
         Type::Map(element) => json!(["map", type_json(element)]),
         Type::Object(attributes) => {
             json!([

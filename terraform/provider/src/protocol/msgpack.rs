@@ -62,8 +62,11 @@ fn write(value: &Value, shape: Shape<'_>, out: &mut Vec<u8>) {
         (Value::Number(text) | Value::String(text), _) => write_text(text, out),
         (Value::List(items), _) => {
             write_head(0xdd, items.len(), out);
-            let element =
-                if let Shape::Other(Type::List(element)) = shape { (&**element).into() } else { shape };
+            let element = if let Shape::Other(Type::List(element) | Type::Set(element)) = shape {
+                (&**element).into()
+            } else {
+                shape
+            };
             items.iter().for_each(|item| write(item, element, out));
         }
         (Value::Map(_), Shape::Object(attributes)) => {
@@ -141,7 +144,7 @@ fn read_text(bytes: &mut &[u8], length: u64, shape: Shape<'_>) -> Result<Value, 
 }
 
 fn read_list(bytes: &mut &[u8], length: u64, shape: Shape<'_>) -> Result<Value, Malformed> {
-    let Shape::Other(Type::List(element)) = shape else { return Err(Malformed) };
+    let Shape::Other(Type::List(element) | Type::Set(element)) = shape else { return Err(Malformed) };
     (0..length).map(|_| read(bytes, (&**element).into())).collect()
 }
 
@@ -167,7 +170,7 @@ fn read_json(json: &RawValue, shape: Shape<'_>) -> serde_json::Result<Value> {
             serde_json::from_str::<f64>(text).map(|_| Value::Number(text.to_owned()))
         }
         Shape::Other(Type::String) => serde_json::from_str(text).map(Value::String),
-        Shape::Other(Type::List(element)) => {
+        Shape::Other(Type::List(element) | Type::Set(element)) => {
             let items: Vec<&RawValue> = serde_json::from_str(text)?;
             items.into_iter().map(|item| read_json(item, (&**element).into())).collect()
         }

@@ -34,6 +34,11 @@ pub trait Resource: Send + Sync {
     /// The current state, or null if the resource is gone. Not called while the provider's settings are unknown.
     async fn read(&self, provider: &Provider, state: &Value) -> Result<Value>;
 
+    /// If true, a read that fails is a warning and keeps the state, so that a plan can repair a cluster that is down.
+    fn outlasts_the_cluster(&self) -> bool {
+        false
+    }
+
     async fn create(&self, provider: &Provider, change: &mut Change) -> Result<()>;
 
     async fn update(&self, provider: &Provider, change: &mut Change) -> Result<()>;

@@ -12,6 +12,8 @@ pub enum Type {
     Number,
     String,
     List(Box<Type>),
+    /// Of strings or numbers. Its value is a list.
+    Set(Box<Type>),
     Map(Box<Type>),
     Object(Vec<Attribute>),
 }
@@ -39,6 +41,10 @@ impl Schema {
 impl Type {
     pub fn list(element: Self) -> Self {
         Self::List(element.into())
+    }
+
+    pub fn set(element: Self) -> Self {
+        Self::Set(element.into())
     }
 
     pub fn map(element: Self) -> Self {
