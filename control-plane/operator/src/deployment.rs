@@ -74,7 +74,8 @@ pub async fn plan_remove(cluster: &Cluster, model: &ModelName) -> Result<Plan> {
 }
 
 impl Planned {
-    fn new(known: &Resources, deployment: Deployment) -> Self {
+    /// Writes this deployment, with the model and the price that it needs.
+    pub fn new(known: &Resources, deployment: Deployment) -> Self {
         let before = deployed(known, &deployment.model).into_iter().flat_map(Deployment::regions);
         let emptied =
             before.filter(|region| deployment.regions().all(|stays| stays != *region)).cloned().collect();

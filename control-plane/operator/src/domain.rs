@@ -51,6 +51,15 @@ pub fn select<'a>(known: &'a Resources, name: Option<&DomainName>) -> Result<&'a
     }
 }
 
+/// The URL of a CA's directory, from its short name or that URL.
+pub fn directory_of(ca: String) -> String {
+    match ca.as_str() {
+        "letsencrypt" => "https://acme-v02.api.letsencrypt.org/directory".to_owned(),
+        "letsencrypt-staging" => "https://acme-staging-v02.api.letsencrypt.org/directory".to_owned(),
+        _ => ca,
+    }
+}
+
 pub fn plan_put(known: &Resources, domain: Domain) -> Plan {
     Plan::put(known, [Resource::Domain(domain.into())])
 }

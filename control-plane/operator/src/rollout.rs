@@ -59,7 +59,8 @@ impl NewRollout {
         )
     }
 
-    fn plan_from(&self, known: &Resources, now: UnixMs) -> Result<Plan> {
+    /// The same without a cluster.
+    pub fn plan_from(&self, known: &Resources, now: UnixMs) -> Result<Plan> {
         let model = &self.model;
         require::<Model>(known, &ResourceId::Model(model.clone()))?;
         let (from, to) = (version::current(known, model), version::find(known, model, &self.version)?);
@@ -134,7 +135,8 @@ impl Order {
         self.plan_from(&cluster.read(&["rollout", "freeze"]).await?, model, now)
     }
 
-    fn plan_from(&self, known: &Resources, model: &ModelName, now: UnixMs) -> Result<Plan> {
+    /// The same without a cluster.
+    pub fn plan_from(&self, known: &Resources, model: &ModelName, now: UnixMs) -> Result<Plan> {
         use RolloutState::{Aborted, Paused, Promoted, RolledBack, Running};
         let mut rollout = require::<Rollout>(known, &ResourceId::Rollout(model.clone()))?.0.clone();
         let step = rollout.step().map(|(region, percent)| format!("{region} at {percent} %"));

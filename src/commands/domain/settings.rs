@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use clap::Args;
+use operator::domain::directory_of;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -112,14 +113,6 @@ fn seconds(text: &str) -> Result<u32, &'static str> {
         .filter(|time| time.subsec_nanos() == 0)
         .ok_or("must be whole seconds")?;
     Ok(u32::try_from(time.as_secs()).unwrap_or(u32::MAX))
-}
-
-fn directory_of(ca: String) -> String {
-    match ca.as_str() {
-        "letsencrypt" => "https://acme-v02.api.letsencrypt.org/directory".to_owned(),
-        "letsencrypt-staging" => "https://acme-staging-v02.api.letsencrypt.org/directory".to_owned(),
-        _ => ca,
-    }
 }
 
 fn assignment<T: FromStr<Err: Display>>(text: &str) -> Result<(T, Vec<RegionName>), String> {

@@ -4,13 +4,19 @@
 //! a state has drifted exactly if it would cause a change, however its values are spelled.
 //!
 //! - [`fields`]: attributes from the types of the intent; [`drift`]: the state that is true; [`store`]: reads and writes
-//! - [`plain`] and the other modules: the kinds
+//! - [`plain`], [`key`], [`region`], [`node`], [`version`], [`deployment`], [`domain`]: the kinds
 
+mod deployment;
+mod domain;
 mod drift;
 mod fields;
+mod key;
 mod lifecycle;
+mod node;
 mod plain;
+mod region;
 mod store;
+mod version;
 
 use crate::protocol::{Catalog, Diagnostic, Plan, Result, Schema, Value};
 use crate::provider::Provider;
@@ -24,7 +30,15 @@ pub fn add_to(catalog: Catalog) -> Catalog {
         catalog.resource(name, Managed::<K>::new()).data_source(name, Lookup(Managed::<K>::new()))
     }
     let catalog = add::<intent::Tenant>(catalog, "rhumb_tenant");
-    add::<intent::Policy>(catalog, "rhumb_policy")
+    let catalog = add::<intent::Policy>(catalog, "rhumb_policy");
+    let catalog = add::<intent::Key>(catalog, "rhumb_key");
+    let catalog = add::<intent::Region>(catalog, "rhumb_region");
+    let catalog = add::<intent::Node>(catalog, "rhumb_node");
+    let catalog = add::<intent::Model>(catalog, "rhumb_model");
+    let catalog = add::<intent::Version>(catalog, "rhumb_model_version");
+    let catalog = add::<intent::Deployment>(catalog, "rhumb_deployment");
+    let catalog = add::<intent::Domain>(catalog, "rhumb_domain");
+    catalog.ephemeral("rhumb_key", key::FullKey)
 }
 
 /// In each method, `known` has the resource itself if it exists, and all of the kinds in `CONTEXT`.
@@ -71,8 +85,8 @@ trait Kind: Send + Sync + 'static {
     }
 
     /// The write that removes it, with all that cannot exist without it.
-    fn removal(id: &ResourceId, known: &Resources) -> Result<operator::Plan> {
-        Ok(operator::Plan::remove(known.get(id)))
+    fn removal(id: &ResourceId, known: &Resources) -> operator::Plan {
+        operator::Plan::remove(known.get(id))
     }
 
     async fn before_removal(_provider: &Provider, _state: &Value) -> Result<()> {

@@ -24,9 +24,9 @@ impl<K: Kind> Managed<K> {
         Self { schema: K::schema(), listing: Listing::default(), kind: PhantomData }
     }
 
-    /// Reads the resource and its context. A write must not start from the listing, which may be old.
+    /// Reads the resource and its context. A write must not start from a listing, which may be old.
     async fn load(api: &Api, value: &Value, listing: Option<&Listing>) -> Result<(ResourceId, Resources)> {
-        let mut known = store::read(api, K::CONTEXT).await?;
+        let mut known = listing.unwrap_or(&Listing::default()).all(api, K::CONTEXT).await?;
         let id = K::id(value, &known)?;
         let stored = match listing {
             _ if K::CONTEXT.contains(&K::KIND) => None,
@@ -139,10 +139,7 @@ impl<K: Kind> Resource for Managed<K> {
 
     async fn delete(&self, provider: &Provider, change: &mut Change) -> Result<()> {
         K::before_removal(provider, &change.prior).await?;
-        let decide = |id: &ResourceId, known: &Resources| match known.contains_key(id) {
-            true => K::removal(id, known),
-            false => Ok(operator::Plan::default()),
-        };
+        let decide = |id: &ResourceId, known: &Resources| Ok(K::removal(id, known));
         Self::write(provider.api()?, &change.prior, &mut change.warnings, decide).await.map(drop)
     }
 

@@ -3,7 +3,8 @@
 use super::{Kind, fields};
 use crate::protocol::{Result, Schema, Value};
 use operator::{Plan, Resources};
-use types::intent::{self, Policy, Resource, Tenant};
+use types::ModelVersion;
+use types::intent::{self, Model, Policy, Resource, ResourceId, Tenant};
 
 impl Kind for Tenant {
     const KIND: intent::Kind = intent::Kind::Tenant;
@@ -26,5 +27,25 @@ impl Kind for Policy {
 
     fn changes(value: &Value, known: &Resources) -> Result<Plan> {
         Ok(Plan::put(known, [Resource::Policy(fields::parse(value.to_json())?)]))
+    }
+}
+
+impl Kind for Model {
+    const KIND: intent::Kind = intent::Kind::Model;
+    const CONTEXT: &[intent::Kind] = &[intent::Kind::Version];
+
+    fn schema() -> Schema {
+        fields::of::<Self>().replaced_by(&["name"])
+    }
+
+    fn changes(value: &Value, known: &Resources) -> Result<Plan> {
+        Ok(Plan::put(known, [Resource::Model(fields::parse(value.to_json())?)]))
+    }
+
+    /// A rollout or a price adds a version for the servers that state none, and no configuration has that.
+    fn removal(id: &ResourceId, known: &Resources) -> Plan {
+        let ResourceId::Model(name) = id else { return Plan::default() };
+        let unnamed = ResourceId::Version(ModelVersion::of_servers(name));
+        Plan::remove(known.get(&unnamed).into_iter().chain(known.get(id)))
     }
 }

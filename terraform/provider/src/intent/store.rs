@@ -6,13 +6,22 @@ use http::Method;
 use operator::{Plan, Resources};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::OnceCell;
 use types::intent::{Change, Expect, Kind, Operation, ResourceId, Stored};
 
-/// The resources of one kind, read once for all that Terraform refreshes, and again after a change.
+/// Lists each kind once for all the resources that Terraform refreshes, and again after a change.
 #[derive(Default)]
-pub struct Listing(Mutex<(u64, Arc<OnceCell<Result<Page, Error>>>)>);
+pub struct Listing(Mutex<(u64, BTreeMap<Kind, Arc<Listed>>)>);
+
+type Listed = OnceCell<Result<(Resources, Completeness), Error>>;
+
+#[derive(Clone)]
+enum Completeness {
+    All,
+    Part,
+}
 
 #[derive(Deserialize)]
 struct Page {
@@ -21,25 +30,29 @@ struct Page {
 }
 
 impl Listing {
-    pub async fn find(&self, api: &Api, id: &ResourceId) -> Result<Option<Stored>, Error> {
-        let cell = {
-            let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            if cached.0 != api.changes() {
-                *cached = (api.changes(), Arc::default());
-            }
-            cached.1.clone()
-        };
-        let listed = cell.get_or_init(|| async {
-            let mut listed = list(api, id.kind(), LISTED_MAX).await?;
-            listed.items.sort_by_cached_key(|stored| stored.resource.id());
-            Ok(listed)
-        });
-        let Page { items, next } = listed.await.as_ref().map_err(Error::clone)?;
-        match items.binary_search_by_key(id, |stored| stored.resource.id()) {
-            Ok(at) => Ok(Some(items[at].clone())),
-            Err(_) if next.is_none() => Ok(None),
-            Err(_) => find(api, id).await,
+    pub async fn all(&self, api: &Api, kinds: &[Kind]) -> Result<Resources, Error> {
+        let mut known = Resources::new();
+        for kind in kinds {
+            let cell = self.cell(api, *kind);
+            known.extend(cell.get_or_init(|| list(api, *kind, usize::MAX)).await.clone()?.0);
         }
+        Ok(known)
+    }
+
+    pub async fn find(&self, api: &Api, id: &ResourceId) -> Result<Option<Stored>, Error> {
+        match self.cell(api, id.kind()).get_or_init(|| list(api, id.kind(), LISTED_MAX)).await {
+            Ok((listed, Completeness::Part)) if !listed.contains_key(id) => find(api, id).await,
+            Ok((listed, _)) => Ok(listed.get(id).cloned()),
+            Err(error) => Err(error.clone()),
+        }
+    }
+
+    fn cell(&self, api: &Api, kind: Kind) -> Arc<Listed> {
+        let mut cells = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if cells.0 != api.changes() {
+            *cells = (api.changes(), BTreeMap::new());
+        }
+        cells.1.entry(kind).or_default().clone()
     }
 }
 
@@ -48,11 +61,7 @@ pub async fn find(api: &Api, id: &ResourceId) -> Result<Option<Stored>, Error> {
 }
 
 pub async fn read(api: &Api, kinds: &[Kind]) -> Result<Resources, Error> {
-    let mut known = Resources::new();
-    for kind in kinds {
-        known.extend(list(api, *kind, usize::MAX).await?.items.into_iter().map(|it| (it.resource.id(), it)));
-    }
-    Ok(known)
+    Listing::default().all(api, kinds).await
 }
 
 /// Makes all changes or none. Returns a warning if edges lag behind.
@@ -89,20 +98,22 @@ fn body(plan: &Plan) -> Json {
     json!({"changes": Json::from_iter(plan.changes().into_iter().map(edit)), "expect_shrink": plan.expects_shrink})
 }
 
-/// Joins pages until the last, or until it has `most` items.
-async fn list(api: &Api, kind: Kind, most: usize) -> Result<Page, Error> {
-    let path = format!("/resources?kind={kind}&limit=1000");
-    let mut all: Page = match api.get(&path).await {
-        // A cluster that does not know the kind has none of it.
-        Err(error) if error.code() == "invalid_request" => Page { items: Vec::new(), next: None },
-        other => other?,
-    };
-    while let Some(after) = all.next.as_ref().filter(|_| all.items.len() < most) {
-        let page: Page = api.get(&format!("{path}&after={}", escaped(after))).await?;
-        all.items.extend(page.items);
-        all.next = page.next;
+/// Reads pages until the last, or until it has `most` resources.
+async fn list(api: &Api, kind: Kind, most: usize) -> Result<(Resources, Completeness), Error> {
+    let (mut listed, mut after) = (Resources::new(), String::new());
+    while listed.len() < most {
+        let Page { items, next } = match api.get(&format!("/resources?kind={kind}&limit=1000{after}")).await {
+            // A cluster that does not know the kind has none of it.
+            Err(error) if error.code() == "invalid_request" && after.is_empty() => {
+                Page { items: vec![], next: None }
+            }
+            page => page?,
+        };
+        listed.extend(items.into_iter().map(|stored| (stored.resource.id(), stored)));
+        let Some(next) = next else { return Ok((listed, Completeness::All)) };
+        after = format!("&after={}", escaped(&next));
     }
-    Ok(all)
+    Ok((listed, Completeness::Part))
 }
 
 /// The name of a model may have any character that means something in a URL.
