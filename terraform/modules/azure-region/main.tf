@@ -1,0 +1,38 @@
+data "azurerm_client_config" "this" {}
+
+resource "azurerm_resource_group" "this" {
+  location = var.region
+  name     = "${var.name}-${var.region}"
+  tags     = local.tags
+}
+
+# A random part for names that are global, or stay taken after `terraform destroy`.
+resource "terraform_data" "unique" {}
+
+locals {
+  resource_group = azurerm_resource_group.this.name
+  # Vaults and storage accounts have at most 24 letters and digits.
+  unique_name = substr(replace("${var.name}${terraform_data.unique.id}", "-", ""), 0, 24)
+  tags        = merge(var.tags, { "rhumb:cluster" = var.name })
+
+  # Each has its own network security group and managed identity.
+  kinds = toset(["voter", "edge", "agent"])
+}
+
+# What all hosts of this region have in common.
+locals {
+  helper_path  = "/usr/local/sbin/rhumb-azure"
+  helper_files = { (local.helper_path) = file("${path.module}/files/azure.py") }
+  join_options = ["--admin-address", "0.0.0.0"]
+  admin        = { username = "azureuser", public_key = trimspace(azurerm_key_vault_key.ssh.public_key_openssh) }
+
+  # With the identity, because a policy of the subscription may give hosts a second one.
+  package_commands = {
+    for kind, it in azurerm_user_assigned_identity.this :
+    kind => [local.helper_path, "blob", it.client_id, "${azurerm_storage_account.this.primary_blob_endpoint}packages"]
+  }
+  secret_commands = {
+    for name, kind in local.secret_readers :
+    name => [local.helper_path, "secret", azurerm_user_assigned_identity.this[kind].client_id, "${azurerm_key_vault.this.vault_uri}secrets/${name}"]
+  }
+}

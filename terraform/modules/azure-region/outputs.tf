@@ -1,0 +1,61 @@
+output "region" {
+  description = "For `regions` of the module `aws-global` or `cluster`."
+  value = {
+    name             = var.rhumb_region
+    cidr_block       = var.cidr_block
+    egress_addresses = local.network.egress_addresses
+    public_addresses = local.public_addresses
+    voters = [
+      for host, zone in local.voters : {
+        host    = host
+        zone    = "zone-${zone}"
+        address = azurerm_network_interface.voter[host].private_ip_address
+        roles   = local.voter_roles
+        serial  = var.token_serial
+      }
+    ]
+  }
+}
+
+output "voter_instances" {
+  description = "For `voter_instances` of the same module."
+  value       = { for host, it in azurerm_linux_virtual_machine.voter : "${var.rhumb_region}/${host}" => it.virtual_machine_id }
+
+  # Terraform reaches the cluster through these, until it has destroyed all that is in it.
+  depends_on = [azurerm_virtual_machine_data_disk_attachment.voter, azurerm_lb_rule.this]
+}
+
+output "api_addresses" {
+  description = "The address of the admin API, if this region has a voter."
+  value       = [for address in local.public_addresses : "${address}:7000" if var.voters.count > 0]
+}
+
+output "edge_address" {
+  description = "The address at which clients reach this region's edges."
+  value       = azurerm_public_ip.balancer.ip_address
+}
+
+output "resource_group_name" {
+  description = "The resource group that has all of this region."
+  value       = local.resource_group
+}
+
+output "virtual_network_id" {
+  description = "The virtual network, for a VPN or a peering with other regions."
+  value       = local.network.virtual_network_id
+}
+
+output "weights_bucket" {
+  description = "The container `weights` that agents may read. Pass it to the other regions on Azure."
+  value       = local.weights_bucket
+}
+
+output "security_group_names" {
+  description = "By kind of host, for rules of your own, such as from edges to your servers. Give those a priority below 1000."
+  value       = { for kind, it in azurerm_network_security_group.this : kind => it.name }
+}
+
+output "principal_ids" {
+  description = "The managed identities by kind of host, for roles of your own."
+  value       = { for kind, it in azurerm_user_assigned_identity.this : kind => it.principal_id }
+}

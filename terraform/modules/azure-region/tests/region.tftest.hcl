@@ -1,0 +1,260 @@
+mock_provider "azurerm" {
+  mock_data "azurerm_location" {
+    defaults = { zone_mappings = [for zone in ["2", "3", "1"] : { logical_zone = zone, physical_zone = "" }] }
+  }
+
+  mock_data "azurerm_client_config" {
+    defaults = { tenant_id = "00000000-0000-0000-0000-000000000000" }
+  }
+
+  # The provider rejects IDs that are not well-formed.
+  mock_resource "azurerm_resource_group" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g" }
+  }
+
+  mock_resource "azurerm_virtual_network" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Network/virtualNetworks/n" }
+  }
+
+  mock_resource "azurerm_subnet" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Network/virtualNetworks/n/subnets/s" }
+  }
+
+  mock_resource "azurerm_nat_gateway" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Network/natGateways/n" }
+  }
+
+  mock_resource "azurerm_public_ip" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Network/publicIPAddresses/a" }
+  }
+
+  mock_resource "azurerm_network_security_group" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Network/networkSecurityGroups/g" }
+  }
+
+  mock_resource "azurerm_network_interface" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Network/networkInterfaces/i" }
+  }
+
+  mock_resource "azurerm_lb" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Network/loadBalancers/b" }
+  }
+
+  mock_resource "azurerm_lb_backend_address_pool" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Network/loadBalancers/b/backendAddressPools/p" }
+  }
+
+  mock_resource "azurerm_lb_probe" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Network/loadBalancers/b/probes/p" }
+  }
+
+  mock_resource "azurerm_user_assigned_identity" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.ManagedIdentity/userAssignedIdentities/i" }
+  }
+
+  mock_resource "azurerm_key_vault" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.KeyVault/vaults/v" }
+  }
+
+  mock_resource "azurerm_key_vault_key" {
+    defaults = {
+      versionless_id     = "https://v.vault.azure.net/keys/k"
+      public_key_openssh = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
+    }
+  }
+
+  mock_resource "azurerm_key_vault_secret" {
+    defaults = { resource_versionless_id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.KeyVault/vaults/v/secrets/voter" }
+  }
+
+  mock_resource "azurerm_storage_account" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Storage/storageAccounts/a" }
+  }
+
+  mock_resource "azurerm_storage_container" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Storage/storageAccounts/a/blobServices/default/containers/c" }
+  }
+
+  mock_resource "azurerm_disk_encryption_set" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Compute/diskEncryptionSets/s" }
+  }
+
+  mock_resource "azurerm_managed_disk" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Compute/disks/d" }
+  }
+
+  mock_resource "azurerm_linux_virtual_machine" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Compute/virtualMachines/m" }
+  }
+
+  mock_resource "azurerm_linux_virtual_machine_scale_set" {
+    defaults = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Compute/virtualMachineScaleSets/s" }
+  }
+}
+
+provider "rhumb" {
+  secret = "only for this test, but long enough"
+}
+
+# There is no cluster to register them.
+override_resource {
+  target = module.group["edge"].rhumb_join_token.this
+}
+
+override_resource {
+  target = module.group["gpus"].rhumb_join_token.this
+}
+
+override_resource {
+  target = azurerm_key_vault_secret.group["edge"]
+  values = { resource_versionless_id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.KeyVault/vaults/v/secrets/edge" }
+}
+
+override_resource {
+  target = azurerm_key_vault_secret.group["gpus"]
+  values = { resource_versionless_id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.KeyVault/vaults/v/secrets/gpus" }
+}
+
+variables {
+  region       = "centralus"
+  rhumb_region = "us-central-azure"
+  cidr_block   = "10.2.0.0/16"
+  voters       = { count = 3 }
+  agent_groups = { gpus = { size = 2, zones = ["1", "3"] } }
+  cluster_id   = "1"
+  cluster = {
+    version          = "0.1.0"
+    ca_certificate   = file("../host/tests/ca.pem")
+    voters           = [for i in range(3) : { region = "r${i}", zone = "a", host = "v", roles = ["control-plane"], serial = 0, address = "10.${i}.0.4" }]
+    cidr_blocks      = { us-central-azure = "10.2.0.0/16", us-east-1 = "10.1.0.0/16" }
+    egress_addresses = ["198.51.100.9"]
+    packages         = { key = "", directory = "files", files = { "azure.py" = "" }, index = { Packages = "p", InRelease = "r" } }
+  }
+}
+
+run "a_network_of_yours_without_voters_and_with_few_clients" {
+  command = plan
+
+  variables {
+    network            = { virtual_network_id = "n", subnet_id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Network/virtualNetworks/n/subnets/s" }
+    voters             = { count = 0 }
+    client_cidr_blocks = ["192.0.2.0/24"]
+    weights_bucket     = { account = "theirs", container_id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Storage/storageAccounts/theirs/blobServices/default/containers/weights" }
+  }
+
+  assert {
+    condition     = length(azurerm_virtual_network.this) + length(azurerm_nat_gateway.this) == 0 && keys(azurerm_storage_container.this) == ["packages"]
+    error_message = "It makes a network or a container although there is one."
+  }
+
+  assert {
+    condition = toset(flatten([
+      for it in azurerm_network_security_rule.allow : it.source_address_prefixes if contains(it.destination_port_ranges, "8443") && it.source_address_prefix != "AzureLoadBalancer"
+    ])) == toset(["192.0.2.0/24", "198.51.100.9/32"])
+    error_message = "Only clients and the cluster's own checks may reach the edges."
+  }
+
+  assert {
+    condition     = length(output.api_addresses) == 0 && keys(azurerm_lb_rule.this) == ["edge"]
+    error_message = "Without voters, there is no admin API and no name server."
+  }
+}
+
+run "fewer_zones_than_asked_for_are_rejected" {
+  command = plan
+
+  override_data {
+    target = data.azurerm_location.this
+    values = { zone_mappings = [] }
+  }
+
+  expect_failures = [data.azurerm_location.this]
+}
+
+run "bad_input_is_rejected" {
+  command = plan
+
+  variables {
+    region               = "Central US"
+    cidr_block           = "10.2.0.0/28"
+    operator_cidr_blocks = ["203.0.113.7"]
+    voters               = { instance_type = "Standard_D2s_v6" }
+    agent_groups         = { gpus = { size = 1, zones = ["a"] } }
+    image                = "Ubuntu2404"
+  }
+
+  expect_failures = [var.region, var.cidr_block, var.operator_cidr_blocks, var.voters, var.agent_groups, var.image]
+}
+
+run "a_region" {
+  assert {
+    condition = toset(flatten([
+      for it in azurerm_network_security_rule.allow : formatlist("${it.network_security_group_name} ${it.protocol}/%s", it.destination_port_ranges)
+      if it.direction == "Inbound" && (it.source_address_prefix == "*" || try(contains(it.source_address_prefixes, "0.0.0.0/0"), false))
+    ])) == toset(["rhumb-edge Tcp/8443", "rhumb-voter Tcp/53", "rhumb-voter Udp/53"])
+    error_message = "Only edges and name servers may be open to the world."
+  }
+
+  assert {
+    condition = toset([
+      for it in azurerm_network_security_rule.deny : it.network_security_group_name if it.direction == "Inbound" && it.access == "Deny"
+    ]) == toset(["rhumb-voter", "rhumb-edge", "rhumb-agent"])
+    error_message = "All else must be denied, or SSH is open to the virtual network."
+  }
+
+  assert {
+    condition = toset(flatten([
+      for kind, identity in azurerm_user_assigned_identity.this : [
+        for it in merge(azurerm_role_assignment.voter_secret, azurerm_role_assignment.group_secret) :
+        "${basename(it.scope)} ${kind}" if it.principal_id == identity.principal_id
+      ]
+    ])) == toset(["voter voter", "edge edge", "gpus agent"])
+    error_message = "Each kind of host may read only its own secrets. Those of voters have the CA's key."
+  }
+
+  assert {
+    condition     = alltrue([for it in merge(azurerm_key_vault_secret.voter, azurerm_key_vault_secret.group) : it.value == null])
+    error_message = "A secret is in the state."
+  }
+
+  assert {
+    condition     = !azurerm_storage_account.this.shared_access_key_enabled
+    error_message = "The keys of the storage account are in the state, so they must not work."
+  }
+
+  assert {
+    condition     = values(azurerm_linux_virtual_machine.voter)[*].zone == ["1", "2", "3"] && length(azurerm_linux_virtual_machine_scale_set.this["edge"].zones) == 3
+    error_message = "Voters and edges must be spread over the zones."
+  }
+
+  assert {
+    condition     = azurerm_linux_virtual_machine_scale_set.this["gpus"].zones == toset(["1", "3"])
+    error_message = "A group may only use the zones that it names."
+  }
+
+  assert {
+    condition = alltrue([
+      for name, it in azurerm_linux_virtual_machine_scale_set.this :
+      one(it.termination_notification[*].enabled) == true && strcontains(module.group[name].user_data, "rhumb-drain.service")
+    ])
+    error_message = "Hosts must get notice, and drain."
+  }
+}
+
+run "changes_leave_voters_alone" {
+  command = plan
+
+  variables {
+    image  = "Debian:debian-13:13-gen2:latest"
+    voters = { count = 3, instance_type = "Standard_D4s_v5", disk_gib = 99, settings = { "dns.responses_per_second" = 9 } }
+  }
+
+  assert {
+    condition = alltrue([
+      for host, it in azurerm_linux_virtual_machine.voter :
+      it.size == "Standard_D2s_v5" && it.source_image_reference[0].publisher == "Canonical" &&
+      it.custom_data != base64gzip(module.voter[host].user_data) && azurerm_managed_disk.voter[host].disk_size_gb == 50
+    ])
+    error_message = "Terraform would restart or replace voters."
+  }
+}
