@@ -27,7 +27,12 @@ def tflint() -> Path:
     return cache.conda("tflint", "tflint=0.62.1") / "bin/tflint"
 
 
-def environment(folder: Path, provider: Path, *clouds: str) -> dict[str, str]:
+def clouds(*names: str) -> list[Path]:
+    """Filesystem mirrors with these providers."""
+    return [cache.conda(f"terraform-{it}", f"terraform-provider-{it}={PROVIDERS[it]}") / "plugins" for it in names]
+
+
+def environment(folder: Path, provider: Path, *others: str) -> dict[str, str]:
     """The variables with which `init` finds Rhumb's provider and those of the clouds, and nothing of the user's."""
     system = f"linux_{dict(x86_64='amd64', aarch64='arm64')[platform.machine()]}"
     own = folder / "plugins/terraform.local/rhumb/rhumb" / VERSION / system / f"terraform-provider-rhumb_v{VERSION}"
@@ -35,8 +40,7 @@ def environment(folder: Path, provider: Path, *clouds: str) -> dict[str, str]:
     if not own.exists():
         # A copy, because a build in the meantime would invalidate the checksum in the lock file.
         cache.run("cp", "--reflink=auto", provider, own)
-    mirrors = [folder / "plugins"]
-    mirrors += [cache.conda(f"terraform-{it}", f"terraform-provider-{it}={PROVIDERS[it]}") / "plugins" for it in clouds]
+    mirrors = [folder / "plugins", *clouds(*others)]
     listed = "".join(f'  filesystem_mirror {{ path = "{mirror}" }}\n' for mirror in mirrors)
     (folder / "terraformrc").write_text(f"disable_checkpoint = true\nprovider_installation {{\n{listed}}}\n")
     foreign = ("AWS_", "GOOGLE_", "CLOUDSDK_", "ARM_", "TF_", "RHUMB_API_", "RHUMB_CLUSTER_")

@@ -1,6 +1,6 @@
 # Each region is peered with each other one, so no path leads through a third.
 locals {
-  peered = { for it in var.regions : it.name => it if length(try(it.aws.route_table_ids, [])) > 0 }
+  peered = { for it in var.regions : it.name => it if(it.aws == null ? false : length(it.aws.route_table_ids) > 0) }
 
   pairs = merge([
     for i, one in keys(local.peered) : {

@@ -5,5 +5,7 @@ terraform {
   required_providers {
     # Since version 6, one configuration serves all regions.
     aws = { source = "hashicorp/aws", version = "~> 6.20" }
+    # tflint-ignore: terraform_unused_required_providers # The module `host` uses it, and tests configure it.
+    rhumb = { source = "terraform.local/rhumb/rhumb", version = ">= 0.1" }
   }
 }

@@ -27,6 +27,7 @@ resource "rhumb_join_token" "voter" {
   roles  = each.value.roles
   serial = each.value.serial
 
+  # This also makes it wait for the instances.
   lifecycle {
     precondition {
       condition     = contains(keys(var.voter_instances), each.key)

@@ -130,7 +130,6 @@ def set_up(boot: Boot) -> int:
     if used.exists() and used.read_text() != options:
         # A new instance on an earlier one's disk. Another join keeps the data and applies the settings.
         receipt.unlink(missing_ok=True)
-        status = LATER
         try:
             status = join(boot, "3m")
         finally:
@@ -138,6 +137,9 @@ def set_up(boot: Boot) -> int:
     else:
         start(boot)
         status = join(boot, "30m")
+        if status != LATER and used.exists():
+            # Such as a token that was replaced since. The roles run, so trying again is of no use.
+            return 0
     if status == 0:
         used.write_text(options)
     return status

@@ -1,0 +1,36 @@
+"""Checks all modules and examples without a cloud: fmt, tflint, validate, and `terraform test` with mock providers."""
+
+import re
+import shutil
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import tools
+
+
+def run(binary: Path, folder: Path, is_short: bool) -> None:
+    """`terraform test` validates too. The short form leaves out what only has `validate`, at 15 s each."""
+    tree = folder / "terraform"
+    shutil.copytree(tools.REPOSITORY / "terraform", tree, ignore=shutil.ignore_patterns("provider", ".terraform*"))
+    env = tools.environment(folder, binary.with_name("terraform-provider-rhumb"), *tools.PROVIDERS)
+
+    def call(directory: Path, *command: object) -> str:
+        done = subprocess.run(command, cwd=directory, env=env, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, f"{directory.name}$ {' '.join(map(str, command[1:]))}\n{done.stdout}{done.stderr}"
+        return done.stdout
+
+    def check(directory: Path) -> None:
+        began, verb = time.monotonic(), "test" if list(directory.glob("tests/*.tftest.hcl")) else "validate"
+        call(directory, tools.tflint(), "--config", tree / ".tflint.hcl", "--call-module-type=none")
+        if verb == "validate" and is_short:
+            return
+        call(directory, tools.terraform(), "init", "-no-color")
+        printed = call(directory, tools.terraform(), verb, "-no-color")
+        assert "Warning" not in printed and not re.search(r"\b0 passed|skipped", printed), printed
+        print(f"{directory.relative_to(tree)}: {printed.strip().splitlines()[-1]} ({time.monotonic() - began:.0f} s)", flush=True)
+
+    call(tree, tools.terraform(), "fmt", "-check", "-recursive", "-diff")
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(check, sorted([*tree.glob("modules/*"), *tree.glob("examples/*")])))
