@@ -62,6 +62,8 @@ module "group" {
   engine       = local.groups[each.key].engine
   settings     = local.groups[each.key].settings
   join_options = local.join_options
+  # vLLM compiles kernels when it starts.
+  apt_packages = local.groups[each.key].gpu ? ["build-essential", "python3-dev"] : []
 
   environment = each.key == "edge" ? {} : {
     AZURE_STORAGE_ACCOUNT_NAME = local.weights_bucket.account

@@ -66,6 +66,8 @@ module "group" {
   settings     = local.group_settings[each.key]
   files        = local.helper_files
   join_options = local.join_options
+  # vLLM compiles kernels when it starts.
+  apt_packages = local.groups[each.key].gpu ? ["build-essential", "python3-dev"] : []
   commands     = { secret = local.secret_commands[each.key], package = local.packages, zone = [local.helper, "zone"] }
 }
 
