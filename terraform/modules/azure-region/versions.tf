@@ -4,8 +4,7 @@ terraform {
 
   required_providers {
     azurerm = { source = "hashicorp/azurerm", version = "~> 4.74" }
-    # The tests configure it for the module `host`.
-    # tflint-ignore: terraform_unused_required_providers
+    # tflint-ignore: terraform_unused_required_providers # The module `host` uses it, and tests configure it.
     rhumb = { source = "terraform.local/rhumb/rhumb", version = ">= 0.1" }
   }
 }

@@ -4,8 +4,7 @@ terraform {
 
   required_providers {
     google = { source = "hashicorp/google", version = "~> 7.33" }
-    # The tests configure it for the module `host`.
-    # tflint-ignore: terraform_unused_required_providers
+    # tflint-ignore: terraform_unused_required_providers # The module `host` uses it, and tests configure it.
     rhumb = { source = "terraform.local/rhumb/rhumb", version = ">= 0.1" }
   }
 }
