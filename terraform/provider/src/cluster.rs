@@ -44,5 +44,7 @@ fn parsed<T, E: Display>(
     object[name].as_str().map(parse).transpose().map_err(|why| Diagnostic::invalid(name, why))
 }
 
+/// Otherwise Terraform makes an ordinary plan first, which a provider cannot tell from any other.
+const TO_DESTROY: &str = "To destroy everything instead, run `terraform destroy -refresh=false`.";
 /// Certificates and signatures are dated back by this much, for hosts whose clock is behind that of Terraform.
 const CLOCK_SKEW: Duration = Duration::from_secs(3_600);

@@ -1,5 +1,6 @@
 //! `rhumb_cluster`: who votes and which version runs. Hosts found, join and upgrade on their own; this waits for them.
 
+use super::TO_DESTROY;
 use super::guard::{self, Health};
 use super::upgrade::{self, Host};
 use super::wait::{TIMEOUT, Wait};
@@ -100,7 +101,8 @@ impl Resource for Cluster {
             cause.iter().map(|cause| Diagnostic::new("cannot check that the other voters run", cause)),
         );
         guard::check(&change, health.as_ref().ok()).map_err(|why| {
-            let detail = format!("This plan is stopped: {why}.\n\n{}", cause.unwrap_or_default());
+            let detail =
+                format!("This plan is stopped: {why}. {TO_DESTROY}\n\n{}", cause.unwrap_or_default());
             Diagnostic::new("the control plane could lose its majority", detail.trim_end()).at("voters")
         })
     }
@@ -200,12 +202,13 @@ async fn token_expires(provider: &Provider) -> Option<Diagnostic> {
     struct Token {
         expires_unix_ms: UnixMs,
     }
+    // Without a secret, the token is the user's own, and may be short-lived on purpose.
+    provider.settings.secret.as_ref()?;
     let Token { expires_unix_ms } = provider.api().ok()?.get("/token").await.ok()?;
     let advice = "Create another with `rhumb api-token create NAME --level admin --scope cluster --expires-in 1825d`, \
                   and set it as the provider's `token`.";
     let summary = format!("the provider's API token expires at {}", moment::shown(expires_unix_ms));
-    (provider.settings.secret.is_some() && expires_unix_ms < moment::from_now(TOKEN_NOTICE))
-        .then(|| Diagnostic::new(summary, advice))
+    (expires_unix_ms < moment::from_now(TOKEN_NOTICE)).then(|| Diagnostic::new(summary, advice))
 }
 
 fn names(object: &Value) -> BTreeSet<String> {

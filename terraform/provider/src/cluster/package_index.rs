@@ -1,6 +1,6 @@
 //! `rhumb_package_index`: the two files that turn a directory of packages into a signed, flat apt source.
 
-use super::{CLOCK_SKEW, Secret, deb};
+use super::{CLOCK_SKEW, Secret, TO_DESTROY, deb};
 use crate::protocol::{Attribute, Change, Diagnostic, Plan, Resource, Result, Schema, Type, Value};
 use crate::provider::Provider;
 use async_trait::async_trait;
@@ -93,7 +93,7 @@ impl Resource for PackageIndex {
 
 /// Ordered by the names of their files.
 fn read_all(directory: &Path) -> std::result::Result<Vec<Package>, String> {
-    let advice = "copy the .deb files there that `make packages` builds";
+    let advice = format!("copy the .deb files there that `make packages` builds. {TO_DESTROY}");
     let listed = directory.read_dir().and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
     let listed = listed.map_err(|error| format!("cannot read {}: {error}; {advice}", directory.display()))?;
     let names = listed.iter().filter_map(|entry| entry.file_name().into_string().ok());

@@ -135,7 +135,7 @@ mod tests {
         assert_eq!(token(voter), "f84866d39f257ee7a1689b10e999d94d");
         let group = json!({"region": "us", "zone": "b", "roles": ["region-agent", "dns"], "serial": 2});
         assert_eq!(token(group), "fa31f993da374f09aec0877df1f87e71");
-        assert_eq!(Digest::of(secret.package_key().public().as_bytes()).short(), "GOLDEN");
+        assert_eq!(Digest::of(secret.package_key().public().as_bytes()).short(), "e9bb5553fedc");
     }
 
     #[test]
