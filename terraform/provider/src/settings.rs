@@ -100,3 +100,37 @@ fn url(address: &str) -> Result<Url> {
 
 const PORT: u16 = 7000;
 const APPROVAL_TIMEOUT: Duration = Duration::from_secs(600);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_has_port_7000_unless_it_is_a_url() {
+        for (address, expected) in [
+            ("10.0.0.1", "https://10.0.0.1:7000/"),
+            (" voter:8000", "https://voter:8000/"),
+            ("fd00::1", "https://[fd00::1]:7000/"),
+            ("[fd00::1]", "https://[fd00::1]:7000/"),
+            ("[fd00::1]:443", "https://[fd00::1]/"),
+            ("https://rhumb.example.com/v1", "https://rhumb.example.com/"),
+        ] {
+            assert_eq!(url(address).unwrap().as_str(), expected);
+        }
+        for address in ["", "http://voter:7000", "voter:port", "https://voter/other"] {
+            assert!(url(address).is_err(), "{address}");
+        }
+    }
+
+    #[test]
+    fn the_environment_stands_in_for_what_is_absent_and_not_for_what_is_unknown() {
+        let environment = |name: &str| (name == "RHUMB_API_ADDRESS").then(|| "a,b".to_owned());
+        let with = |addresses| {
+            let settings = Settings::new(&Value::object([("addresses", addresses)]), environment).unwrap();
+            (settings.addresses.len(), settings.is_pending)
+        };
+        assert_eq!(with(Value::Null), (2, false));
+        assert_eq!(with(Value::Unknown), (0, true));
+        assert_eq!(with(Value::List(vec![Value::Unknown, "c".into()])), (1, false));
+    }
+}

@@ -81,3 +81,24 @@ impl Kind for Domain {
 /// The name that the AWS provider uses.
 const ZONE: &str = "route53_zone_id";
 const LISTED_WITHIN: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::UnixMs;
+    use types::intent::Revision;
+
+    #[test]
+    fn short_forms_are_expanded_and_are_no_drift() {
+        let acme = json!({"directory": "letsencrypt", "contact": "sre@example.com"});
+        let value = json!({"name": "api.example.com", "acme": acme, ZONE: "/hostedzone/Z1"}).into();
+        let changes = Domain::changes(&value, &Resources::new()).unwrap();
+        let known = changes.applied_to(Resources::new(), Revision(1), UnixMs(1));
+        let actual = Domain::attributes(&known.values().next().unwrap().resource, &known);
+        assert_eq!(actual[ZONE], "Z1".into());
+        assert_eq!(actual["acme"]["challenge"], "tls-alpn-01".into());
+        assert!(actual["acme"]["directory"].as_str().unwrap().starts_with("https://acme-v02."));
+        assert!(Domain::changes(&value, &known).unwrap().is_empty());
+        assert!(Domain::changes(&actual, &known).unwrap().is_empty());
+    }
+}

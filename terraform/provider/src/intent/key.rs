@@ -130,3 +130,20 @@ const SECRET: &str = "secret_wo";
 const VERSION: &str = "secret_wo_version";
 /// The id is public and the hash is fast, so a short secret could be guessed.
 const SECRET_CHARS_MIN: usize = 32;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_stands_for_the_same_key_in_every_release() {
+        let key =
+            |secret: &str| key_of(&Value::object([(SECRET, secret.into())]), SECRET).map(|it| it.reveal());
+        let derived = key("0123456789abcdef0123456789abcdef\n").unwrap();
+        assert_eq!(derived, "rk_qfvwq2h3w7p7uoj7_c70DPkgb0INPuP3BKzVDv2KfKjqogSZtASG0DkfhyeK");
+        assert_eq!(key(&derived), Ok(derived));
+        for bad in ["hunter2", "rk_hunter2hunter2hunter2hunter2hunter2"] {
+            assert!(!format!("{:?}", key(bad).unwrap_err()).contains("hunter2"));
+        }
+    }
+}

@@ -183,3 +183,101 @@ fn read_json(json: &RawValue, shape: Shape<'_>) -> serde_json::Result<Value> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::collection::{btree_map, vec};
+    use proptest::prelude::*;
+
+    fn attributes() -> Vec<Attribute> {
+        let optional = |name, kind| Attribute::optional(name, kind, "");
+        let inner =
+            Type::Object(vec![optional("flag", Type::Bool), optional("texts", Type::map(Type::String))]);
+        vec![optional("number", Type::Number), optional("objects", Type::list(inner))]
+    }
+
+    /// Values of a type, with null and `other` at any depth.
+    fn values(kind: &Type, other: &Value) -> BoxedStrategy<Value> {
+        let present = match kind {
+            Type::Bool => any::<bool>().prop_map(Value::Bool).boxed(),
+            Type::Number => r"-?(0|[1-9][0-9]{0,30})(\.[0-9]{1,150})?".prop_map(Value::Number).boxed(),
+            Type::String => any::<String>().prop_map(Value::String).boxed(),
+            Type::List(element) | Type::Set(element) => {
+                vec(values(element, other), 0..4).prop_map(Value::List).boxed()
+            }
+            Type::Map(element) => {
+                btree_map(any::<String>(), values(element, other), 0..4).prop_map(Value::Map).boxed()
+            }
+            Type::Object(attributes) => {
+                let entries = attributes.iter().map(|it| (Just(it.name.clone()), values(&it.kind, other)));
+                Vec::from_iter(entries).prop_map(|entries| Value::Map(entries.into_iter().collect())).boxed()
+            }
+        };
+        prop_oneof![6 => present, 1 => Just(Value::Null), 1 => Just(other.clone())].boxed()
+    }
+
+    /// As Terraform writes a state.
+    fn json(value: &Value) -> String {
+        let entry = |(key, value)| format!("{}: {}", serde_json::json!(key), json(value));
+        match value {
+            Value::Number(digits) => digits.clone(),
+            Value::List(items) => format!("[{}]", Vec::from_iter(items.iter().map(json)).join(", ")),
+            Value::Map(_) => format!("{{{}}}", Vec::from_iter(value.entries().map(entry)).join(", ")),
+            _ => value.to_json().to_string(),
+        }
+    }
+
+    fn number(bytes: &[u8]) -> Result<Value, Malformed> {
+        Ok(decode(&[b"\x81\xa6number", bytes].concat(), &attributes())?["number"].clone())
+    }
+
+    proptest! {
+        #[test]
+        fn a_value_survives_and_no_part_of_it_does(value in values(&Type::Object(attributes()), &Value::Unknown)) {
+            let bytes = encode(&value, &attributes());
+            prop_assert_eq!(decode(&bytes, &attributes()), Ok(value));
+            prop_assert!((0..bytes.len()).all(|end| decode(&bytes[..end], &attributes()).is_err()));
+        }
+
+        #[test]
+        fn a_state_keeps_every_digit(value in values(&Type::Object(attributes()), &Value::Null)) {
+            prop_assert_eq!(decode_json(json(&value).as_bytes(), &attributes()), Ok(value));
+        }
+
+        #[test]
+        fn damaged_bytes_cause_no_panic(value in values(&Type::Object(attributes()), &Value::Unknown), at: usize, byte: u8) {
+            let mut bytes = encode(&value, &attributes());
+            let at = at % bytes.len();
+            bytes[at] = byte;
+            let _ = decode(&bytes, &attributes());
+        }
+
+        #[test]
+        fn numbers_are_read_in_each_width(small: i8, medium: i32, large: u64, float in -1e9..1e9_f64) {
+            for (marker, bytes, text) in [
+                (0xd0, &small.to_be_bytes()[..], small.to_string()),
+                (0xd2, &medium.to_be_bytes(), medium.to_string()),
+                (0xd3, &i64::from(medium).to_be_bytes(), medium.to_string()),
+                (0xcf, &large.to_be_bytes(), large.to_string()),
+                (0xcb, &float.to_be_bytes(), float.to_string()),
+            ] {
+                prop_assert_eq!(number(&[&[marker], bytes].concat()), Ok(Value::Number(text)));
+            }
+        }
+    }
+
+    #[test]
+    fn the_short_forms_of_terraform_are_read() {
+        assert_eq!(number(b"\xff"), Ok(Value::Number("-1".into())));
+        assert_eq!(number(b"\xa539.04"), Ok(Value::Number("39.04".into())));
+        assert_eq!(number(b"\xc7\x03\x0c\x81\x01\xc2"), Ok(Value::Unknown), "refined as not null");
+    }
+
+    #[test]
+    fn a_write_only_value_is_never_sent() {
+        let attributes = [Attribute::optional("secret", Type::String, "").write_only()];
+        let sent = encode(&Value::object([("secret", "hunter2".into())]), &attributes);
+        assert_eq!(decode(&sent, &attributes), Ok(Value::object([("secret", Value::Null)])));
+    }
+}

@@ -1,0 +1,376 @@
+"""The life of each kind of resource."""
+
+import json
+import os
+import re
+import resource
+import runpy
+import secrets
+import shutil
+import subprocess
+import threading
+import urllib.request
+from pathlib import Path
+
+import tools
+from admin_cases import chat_status
+from world import RHUMB, eventually
+
+from .servers import Server
+from .workspace import Workspace, case
+
+EVERYTHING = """
+resource "rhumb_region" "north" {
+  name      = "eu-north"
+  latitude  = 59.3293235
+  longitude = 18.0686
+}
+resource "rhumb_model" "chat" {
+  name                = "meta/chat:8b"
+  first_token_seconds = 20
+}
+resource "rhumb_model_version" "v1" {
+  model  = rhumb_model.chat.name
+  name   = "v1"
+  engine = { kind = "vllm", args = ["meta/chat", "--max-model-len", "8192"], gpus = 1 }
+  price  = { input = "0.150", output = "0.60" }
+}
+resource "rhumb_deployment" "chat" {
+  model   = rhumb_model.chat.name
+  version = rhumb_model_version.v1.version
+  engine  = { slots = 64 }
+  scaling = { max = 4, budget_per_hour = "12.50", weights = { price = 10 } }
+  placements = [
+    { region = rhumb_region.north.name, price_per_hour = "2.50" },
+    { region = "us-east", price_per_hour = "3", scaler = { kind = "keda" } },
+  ]
+}
+resource "rhumb_model" "small" {
+  name = "small"
+}
+resource "rhumb_node" "small" {
+  node      = "${rhumb_region.north.name}/small"
+  zone      = "b"
+  kind      = "openai"
+  base_url  = "http://127.0.0.1:SERVER/v1"
+  models    = [rhumb_model.small.name]
+  served_as = { small = "/data/small" }
+}
+resource "rhumb_policy" "gold" {
+  name       = "gold"
+  regions    = ["us-east", rhumb_region.north.name]
+  priority   = "interactive"
+  near_limit = { from_percent = 80, action = "cap-output", max_tokens = 256 }
+}
+resource "rhumb_tenant" "acme" {
+  name         = "acme"
+  policy       = rhumb_policy.gold.name
+  limits       = { requests_per_minute = 600, budget_per_month = "250.00" }
+  model_limits = { (rhumb_model.chat.name) = { tokens_per_day = 1000000000000 } }
+}
+resource "rhumb_domain" "api" {
+  name    = "api.example.com"
+  records = [{ name = "@", type = "TXT", value = "hello" }]
+}
+"""
+IDS = {
+    "rhumb_region.north": "eu-north",
+    "rhumb_model.chat": "meta/chat:8b",
+    "rhumb_model_version.v1": "meta/chat:8b/v1",
+    "rhumb_deployment.chat": "meta/chat:8b",
+    "rhumb_model.small": "small",
+    "rhumb_node.small": "eu-north/small",
+    "rhumb_policy.gold": "gold",
+    "rhumb_tenant.acme": "acme",
+    "rhumb_domain.api": "api.example.com",
+}
+
+
+def written(w: Workspace) -> list[str]:
+    """What operators have written, with its revisions."""
+    by_leader = ("pool/", "frontend/", "rollout/")
+    return [f"{it['id']} {it['revision']}" for it in w.api.all("/resources?limit=1000") if not it["id"].startswith(by_leader)]
+
+
+@case(short=True)
+def every_kind_is_applied_changed_imported_and_destroyed(w: Workspace) -> None:
+    before = written(w)
+    w.write(EVERYTHING.replace("SERVER", str(w.enter_context(Server()).port)))
+    w.apply()
+    assert w.stored("tenant/acme")["limits"] == {"requests_per_minute": 600, "budget_per_month": "250"}
+    assert w.stored("region/eu-north")["latitude_e6"] == 59329324
+    assert w.stored("node/eu-north/small")["models"] == [{"name": "small", "served_as": "/data/small"}]
+    engine = w.stored("deployment/meta/chat:8b")["engine"]
+    assert (engine["kind"], engine["slots"], engine["args"][0]) == ("vllm", 64, "meta/chat"), engine
+    assert w.state()["rhumb_domain.api"]["name_servers"], "the sandbox has one"
+    w.has_no_drift()
+
+    w.edit("max = 4", "max = 6")
+    w.edit('priority   = "interactive"', 'priority   = "batch"')
+    assert w.plan() == {"rhumb_deployment.chat": ["scaling"], "rhumb_policy.gold": ["priority"]}
+    w.run("apply", "plan")
+    assert (w.stored("deployment/meta/chat:8b")["scaling"]["max"], w.stored("policy/gold")["priority"]) == (6, "batch")
+
+    w.rhumb("tenant", "set", "acme", "--requests-per-minute", "5")
+    w.api.ok("DELETE", "/resources/node/eu-north/small")
+    # These two are for incidents, and no drift.
+    w.rhumb("deployment", "pause", "meta/chat:8b")
+    w.rhumb("domain", "weight", "us-east", "50", "--domain", "api.example.com")
+    assert w.plan() == {"rhumb_tenant.acme": ["limits"], "rhumb_node.small": ["create"]}
+    assert "requests_per_minute = 5 -> 600" in w.output() and "budget_per_month" not in w.output(), w.output()
+    w.edit("max = 6", "max = 8")
+    w.edit('"hello"', '"bye"')
+    w.apply()
+    assert w.stored("tenant/acme")["limits"]["requests_per_minute"] == 600
+    assert w.stored("deployment/meta/chat:8b")["scaling"]["paused"]
+    assert w.stored("domain/api.example.com")["weights"] == {"us-east": 50}
+
+    w.forget()
+    applied = written(w)
+    (w.folder / "imports.tf").write_text("".join(f'import {{\n  to = {to}\n  id = "{id}"\n}}\n' for to, id in IDS.items()))
+    # Only what the configuration spells otherwise than the cluster differs, and that causes no write.
+    assert w.plan() == {
+        "rhumb_region.north": ["latitude"],
+        "rhumb_model_version.v1": ["price"],
+        "rhumb_deployment.chat": ["placements", "scaling"],
+        "rhumb_tenant.acme": ["limits"],
+    }
+    w.run("apply", "plan")
+    assert written(w) == applied
+    w.has_no_drift()
+    (w.folder / "imports.tf").unlink()
+    w.destroy()
+    assert written(w) == before
+
+
+@case()
+def a_domain_has_names_for_residency(w: Workspace) -> None:
+    w.write('resource "rhumb_domain" "it" {\n  name      = "example.org"\n  residency = { us = ["us-east"] }\n}\n')
+    w.apply()
+    assert w.stored("domain/example.org")["residency"] == {"us": ["us-east"]}
+    w.has_no_drift()
+    w.destroy()
+
+
+@case(short=True)
+def a_key_works_and_its_secret_is_stored_nowhere(w: Workspace) -> None:
+    first, second, edge = secrets.token_hex(16), secrets.token_hex(16), w.cluster.sandbox.edge
+    w.environment["TF_VAR_secret"] = first
+    w.write("""
+variable "secret" { ephemeral = true }
+resource "rhumb_tenant" "shop" { name = "shop" }
+ephemeral "rhumb_key" "shop" { secret = var.secret }
+resource "rhumb_key" "shop" {
+  tenant            = rhumb_tenant.shop.name
+  limits            = { concurrent_requests = 4 }
+  secret_wo         = ephemeral.rhumb_key.shop.key
+  secret_wo_version = 1
+  # It stands for a secret store.
+  provisioner "local-exec" {
+    command     = "echo $KEY > key"
+    environment = { KEY = ephemeral.rhumb_key.shop.key }
+  }
+}
+""")
+    w.plan()
+    w.run("apply", "plan")
+    key = (w.folder / "key").read_text().strip()
+    assert chat_status(edge, key) == 200
+    w.edit("concurrent_requests = 4", "concurrent_requests = 8")
+    assert w.plan() == {"rhumb_key.shop": ["limits"]}
+    w.run("apply", "plan")
+    id = w.state()["rhumb_key.shop"]["id"]
+    assert key.startswith(f"rk_{id}_") and w.has_stored(id)
+    assert not any(map(w.has_stored, [first, key.rsplit("_", 1)[1], w.api.token, w.stored(f"key/{id}")["hash"]]))
+
+    w.edit("secret_wo_version = 1", "secret_wo_version = 2")
+    w.fails("replacing a key needs a new secret")
+    assert chat_status(edge, key) == 200
+    w.environment["TF_VAR_secret"] = second
+    w.apply()
+    rotated = (w.folder / "key").read_text().strip()
+    assert (chat_status(edge, key), chat_status(edge, rotated)) == (401, 200)
+
+    w.rhumb("key", "revoke", w.state()["rhumb_key.shop"]["id"])
+    w.fails("this key was revoked")
+    assert chat_status(edge, rotated) == 401
+    w.destroy()
+
+
+@case()
+def an_imported_key_is_kept_and_a_random_one_works(w: Workspace) -> None:
+    tenant, edge = w.cluster.sandbox.facts["tenant"], w.cluster.sandbox.edge
+    old = w.api.ok("POST", "/keys", {"tenant": tenant})
+    w.write(f"""
+resource "rhumb_key" "old" {{
+  tenant            = "{tenant}"
+  secret_wo_version = 1
+}}
+ephemeral "rhumb_key" "new" {{}}
+resource "rhumb_key" "new" {{
+  tenant            = "{tenant}"
+  secret_wo         = ephemeral.rhumb_key.new.key
+  secret_wo_version = 1
+  provisioner "local-exec" {{
+    command     = "echo $KEY > key"
+    environment = {{ KEY = ephemeral.rhumb_key.new.key }}
+  }}
+}}
+""")
+    w.fails("A new key needs a whole key", "plan")
+    w.run("import", "rhumb_key.old", old["id"])
+    w.apply()
+    w.has_no_drift()
+    keys = old["key"], (w.folder / "key").read_text().strip()
+    assert [chat_status(edge, key) for key in keys] == [200, 200]
+    w.destroy()
+    assert [chat_status(edge, key) for key in keys] == [401, 401]
+
+
+@case()
+def an_imported_server_keeps_its_stored_key(w: Workspace) -> None:
+    server = w.enter_context(Server())
+    (w.folder / "key").write_text("sk-of-the-server")
+    w.rhumb("node", "add", server.url, "--name", "keyed", "--model", "keyed=m", "--key-file", str(w.folder / "key"))
+    w.write(f"""
+resource "rhumb_model" "it" {{ name = "keyed" }}
+resource "rhumb_node" "it" {{
+  node      = "us-east/keyed"
+  zone      = "a"
+  kind      = "openai"
+  base_url  = "{server.url}"
+  models    = [rhumb_model.it.name]
+  served_as = {{ keyed = "m" }}
+  slots     = 7
+}}
+""")
+    w.fails("Cannot import non-existent remote object", "import", "rhumb_node.it", "us-east/other")
+    w.run("import", "rhumb_node.it", "us-east/keyed")
+    w.apply()
+    assert {"slots": 7, "key": "stored"}.items() <= w.stored("node/us-east/keyed").items()
+    w.destroy()
+
+
+@case(short=True)
+def data_sources_read_what_exists(w: Workspace) -> None:
+    sandbox = w.cluster.sandbox
+    w.write(f"""
+data "rhumb_region" "it" {{ name = "us-east" }}
+data "rhumb_node" "it" {{ node = "us-east/n1" }}
+data "rhumb_tenant" "it" {{ name = "{sandbox.facts["tenant"]}" }}
+data "rhumb_key" "it" {{ id = "{sandbox.key.split("_")[1]}" }}
+data "rhumb_deployment" "it" {{ model = "{sandbox.model}" }}
+data "rhumb_model_version" "it" {{
+  model = "{sandbox.model}"
+  name  = data.rhumb_deployment.it.version
+}}
+""")
+    w.apply()
+    found = {name.removeprefix("data.rhumb_").removesuffix(".it"): it for name, it in w.state().items()}
+    assert (found["region"]["latitude"], found["node"]["kind"]) == (39.04, "agent"), found
+    assert found["key"]["tenant"] == found["tenant"]["name"] and "hash" not in found["key"], found
+    assert len(found["deployment"]["placements"]) == 1 and found["model_version"]["source"].startswith("file://"), found
+    w.edit('"us-east" }', '"nowhere" }')
+    w.fails("region/nowhere does not exist", "plan")
+
+
+@case()
+def a_region_is_drained_before_it_is_removed(w: Workspace) -> None:
+    server = w.enter_context(Server())
+    w.write("""
+resource "rhumb_region" "it" {
+  name          = "ca-central"
+  drain_timeout = "1s"
+}
+""")
+    w.apply()
+    w.api.ok("POST", "/writes", {"changes": [
+        {"create": {"zone": {"region": "ca-central", "name": "a"}}},
+        {"create": {"model": {"name": "slow"}}},
+        {"create": {"node": {"node": "ca-central/s", "zone": "a", "kind": "openai", "base_url": server.url, "models": ["slow"]}}},
+        {"restore": {"policy": {"name": "canada", "regions": ["ca-central"]}}},
+    ]})
+    w.callback(w.api.ok, "DELETE", "/resources/model/slow")
+    w.fails("is used by policy/canada", "destroy", "-auto-approve")
+    assert not w.stored("drain/ca-central")
+    w.api.ok("DELETE", "/resources/policy/canada")
+
+    sandbox, statuses = w.cluster.sandbox, []
+    eventually("the edge routes to the server", 30, lambda: chat(sandbox, "slow") == 200)
+    server.may_finish.clear()
+    client = threading.Thread(target=lambda: statuses.append(chat(sandbox, "slow")), daemon=True)
+    client.start()
+    w.fails("1 requests still run", "destroy", "-auto-approve")
+    assert w.stored("drain/ca-central") and w.state()
+    server.may_finish.set()
+    client.join()
+    w.destroy()
+    assert statuses == [200] and not w.stored("region/ca-central") and not w.stored("node/ca-central/s")
+
+
+@case(short=True)
+def the_last_region_is_not_destroyed(w: Workspace) -> None:
+    w.write('resource "rhumb_region" "it" { name = "us-east" }')
+    assert "adopted an existing resource" in w.apply()
+    w.api.ok("POST", "/resources", {"region": {"name": "drained", "latitude_e6": 0, "longitude_e6": 0}})
+    w.callback(w.api.ok, "DELETE", "/resources/region/drained")
+    w.api.ok("PUT", "/drains/drained", {})
+    w.callback(w.api.ok, "DELETE", "/drains/drained")
+    w.fails("cannot destroy us-east: it is the last region", "plan", "-destroy")
+
+
+@case()
+def a_thousand_tenants_are_planned_within_15_seconds(w: Workspace) -> None:
+    w.write("""
+resource "rhumb_tenant" "many" {
+  count  = 1000
+  name   = "tenant-${count.index}"
+  limits = { requests_per_minute = 600, budget_per_month = "250.00" }
+}
+""")
+    applied = w.timed("apply", "-auto-approve")
+    used = lambda: sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+    before, seconds = used(), w.timed("plan", "-detailed-exitcode")
+    print(f"      1,000 tenants: apply {applied:.1f} s, plan {seconds:.1f} s with {used() - before:.1f} s of CPU time, "
+          f"at a load of {os.getloadavg()[0]:.1f}")
+    w.api.ok("POST", "/writes", {"changes": [{"delete": {"id": f"tenant/tenant-{at}"}} for at in range(1000)], "expect_shrink": True})
+    assert seconds <= 15
+
+
+@case()
+def the_examples_of_the_page_apply(w: Workspace) -> None:
+    page = (tools.REPOSITORY / "docs/terraform-provider.md").read_text()
+    w.write("\n".join(re.findall(r"```hcl\n(.*?)```", page.split("## Resources")[1].split("## Approvals")[0], re.S)))
+    w.environment["TF_VAR_acme_secret"] = secrets.token_hex(16)
+    w.apply()
+    w.has_no_drift()
+    w.edit('"2"]', '"4"]')
+    assert w.plan()["rhumb_model_version.v1"] == ["delete", "create"]
+    w.fails("is used by deployment/qwen")
+    w.destroy()
+
+
+@case()
+def the_zip_installs_without_any_setting(w: Workspace) -> None:
+    pack = runpy.run_path(tools.REPOSITORY / "packaging/build")["provider"]
+    archive = pack(Path(RHUMB).with_name("terraform-provider-rhumb"), tools.VERSION, w.folder, 1)
+    (plugins := w.folder / "home/.terraform.d/plugins").mkdir(parents=True)
+    subprocess.run(["unzip", "-q", archive, "-d", plugins], check=True)
+    del w.environment["TF_CLI_CONFIG_FILE"]
+    w.environment |= {"HOME": str(w.folder / "home"), "CHECKPOINT_DISABLE": "1"}
+    shutil.rmtree(w.folder / ".terraform")
+    (w.folder / ".terraform.lock.hcl").unlink()
+    w.write('data "rhumb_region" "it" { name = "us-east" }')
+    w.run("init")
+    w.apply()
+
+
+def chat(sandbox, model: str) -> int:
+    body = json.dumps({"model": model, "messages": [{"role": "user", "content": "Hello"}]}).encode()
+    headers = {"authorization": f"Bearer {sandbox.key}", "content-type": "application/json"}
+    try:
+        with urllib.request.urlopen(urllib.request.Request(f"{sandbox.edge}/chat/completions", body, headers)) as response:
+            response.read()
+            return response.status
+    except urllib.error.HTTPError as error:
+        return error.status
