@@ -92,12 +92,13 @@ hosts: program ## Install each package format, and follow docs/operations.md on 
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/run --binary $(RHUMB)
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/unattended --binary $(RHUMB)
 
-packages: ## Build a Debian package, a tarball, a wheel and a Dockerfile, in target/packages
+packages: ## Build a Debian package, a tarball, a wheel, a Dockerfile and the Terraform provider, in target/packages
 	@scripts/prepare python3
-	cargo build --locked --profile dist --package rhumb
+	cargo build --locked --profile dist --package rhumb --package rhumb-terraform-provider
 	rm -rf $(TARGET)/packages
 	strip -o $(TARGET)/dist/rhumb-stripped $(TARGET)/dist/rhumb
-	packaging/build $(TARGET)/dist/rhumb-stripped $(TARGET)/packages
+	strip -o $(TARGET)/dist/provider-stripped $(TARGET)/dist/terraform-provider-rhumb
+	packaging/build $(TARGET)/dist/rhumb-stripped $(TARGET)/packages --provider $(TARGET)/dist/provider-stripped
 
 program: prepare
 	cargo build --workspace --bins $(ALL)
