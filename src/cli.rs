@@ -229,6 +229,9 @@ enum Command {
         /// As `nvidia-smi -L` shows it
         uuid: String,
     },
+    /// What the pods of the Helm chart run
+    #[command(hide = true, subcommand)]
+    Pod(host::pod::Pod),
     /// Print a completion script for a shell
     ///
     /// For bash: `source <(rhumb completion bash)`
@@ -377,6 +380,7 @@ impl Cli {
             Command::Invite(invite) => invite.run()?,
             Command::Join(join) => join.run()?,
             Command::Leave(leave) => leave.run()?,
+            Command::Pod(pod) => pod.run()?,
             Command::Login(login) => login.run()?,
             Command::Doctor(doctor) => return doctor.run(),
             Command::Upgrade(upgrade) => upgrade.run()?,

@@ -3,7 +3,7 @@
 //! [`init`] and [`join`] take the host's [`options`]. They [`found`] a cluster or [`enrol`] in one, and leave a
 //! [`receipt`], by which they can be run again. [`waiting`] decides whether a cluster may be founded unattended, and
 //! [`leave`] removes the host. [`layout`] says where files are, [`install`] writes and [`place`]s them, and [`units`]
-//! runs the roles.
+//! runs the roles. In Kubernetes, a [`pod`] joins and runs its role in one process.
 
 pub mod enrol;
 pub mod found;
@@ -14,6 +14,7 @@ pub mod layout;
 pub mod leave;
 pub mod options;
 mod place;
+pub mod pod;
 pub mod receipt;
 pub mod units;
 mod waiting;

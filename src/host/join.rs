@@ -34,26 +34,26 @@ pub struct Join {
     #[command(flatten)]
     token: TokenOptions,
     #[command(flatten)]
-    own: OwnOptions,
+    pub(super) own: OwnOptions,
     /// Accept no connections: the agent opens them to the edges itself
     #[arg(long, conflicts_with = "public_address")]
     dial_out: bool,
     /// Fail unless the token is for exactly these roles
     #[arg(long, value_name = "ROLES", value_delimiter = ',')]
-    roles: Option<Vec<Role>>,
+    pub(super) roles: Option<Vec<Role>>,
     /// Keep trying for this long, for example until a voter has booted; then exit with 75
     #[arg(long, value_name = "TIME", value_parser = duration::parse_some)]
     wait: Option<Duration>,
     /// Directory of `rhumb invite --offline`. The host of its first voter founds the cluster, if all others wait to join
     #[arg(long, value_name = "DIR", requires = "wait")]
-    authority: Option<PathBuf>,
+    pub(super) authority: Option<PathBuf>,
     /// Leave the cluster when this host powers off, but not when it reboots
     #[arg(long)]
-    leave_at_shutdown: bool,
+    pub(super) leave_at_shutdown: bool,
     #[command(flatten)]
     output: Output,
     #[command(flatten)]
-    layout: Layout,
+    pub(super) layout: Layout,
 }
 
 /// What the voters' addresses have led to.
@@ -67,6 +67,12 @@ impl Join {
     #[tokio::main]
     pub async fn run(mut self) -> anyhow::Result<()> {
         self.own.dial_out = self.dial_out;
+        let (member, new) = self.set_up(false).await?;
+        self.start(&member, new.as_ref()).await
+    }
+
+    /// Returns the setup too if it is new. A host that `was_removed` may join under another name.
+    pub(super) async fn set_up(&self, was_removed: bool) -> anyhow::Result<(Member, Option<Setup>)> {
         let (layout, token) = (&self.layout, self.token.read()?);
         layout.require_rights()?;
         Founding::clear_unfinished(layout)?;
@@ -79,16 +85,17 @@ impl Join {
             if !matches!(membership(&layout.configured(receipt.member.roles[0])?).await, Membership::Revoked)
             {
                 say!("nothing to do: this host has joined as {}", receipt.member.host);
-                return self.start(&receipt.member, None).await;
+                return Ok((receipt.member.clone(), None));
             }
             say!("note: {} is no longer part of the cluster, so this host joins again", receipt.member.host);
         }
         let until = self.wait.and_then(|wait| Instant::now().checked_add(wait));
-        let setup = token::patiently(self.wait, || self.attempt(token, before.is_some(), until)).await?;
+        let was_removed = was_removed || before.is_some();
+        let setup = token::patiently(self.wait, || self.attempt(token, was_removed, until)).await?;
         let receipt = Receipt::new(asked, &setup);
         setup.install(layout, Some(&receipt))?;
         step("joined", format!("{}: {}", setup.host, Role::list(&receipt.member.roles)));
-        self.start(&receipt.member, Some(&setup)).await
+        Ok((receipt.member, Some(setup)))
     }
 
     async fn attempt(

@@ -37,6 +37,10 @@ pub(super) enum Membership {
 }
 
 impl Leave {
+    pub(super) fn unasked(layout: Layout) -> Self {
+        Self { local: false, yes: true, output: Output { json: false }, layout }
+    }
+
     #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         let (layout, roles) = (&self.layout, self.layout.roles());

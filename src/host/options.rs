@@ -74,7 +74,7 @@ impl OwnOptions {
     }
 }
 
-fn merge(table: &mut Table, changes: &Table) {
+pub(super) fn merge(table: &mut Table, changes: &Table) {
     for (name, change) in changes {
         match (table.get_mut(name), change) {
             (Some(Value::Table(inner)), Value::Table(changes)) => merge(inner, changes),
