@@ -4,7 +4,8 @@
     with kubernetes.Cluster() as cluster:
         cluster.deployment("web", ["/busybox", "httpd", "-f", "-p", "8000"], replicas=1)
 
-It has no Services, no DNS and no cgroups, so limits are not enforced. It changes no kernel setting of the host.
+It has Services and DNS only on request, enforces no NetworkPolicy, and has no cgroups, so limits are not enforced either.
+It changes no kernel setting of the host.
 """
 
 import hashlib
@@ -26,10 +27,11 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "bench"))
 import peers
 from peers import cache
 
-CONDA = {"kubernetes-server": "1.34.3", "kubernetes-client": "1.34.3", "etcd": "3.4.16"}
+CONDA = {"kubernetes-server": "1.34.3", "kubernetes-client": "1.34.3", "etcd": "3.4.16", "coredns": "1.8.4"}
 # Unpacked, since installing them would start services.
 DEBIAN = ["containerd", "runc", "containernetworking-plugins", "busybox-static"]
 NODE = "10.244.0.1"
+SERVICES = "10.96.0.0/24"
 IMAGE = "rhumb.test/host:1"
 ISOLATED = "RHUMB_TEST_ISOLATED"
 # When this command dies, even by SIGKILL, so does every process that it has started.
@@ -65,6 +67,10 @@ class Cluster:
     """A context manager; one at a time. `admin` and `kubeconfig` are the paths of kubeconfigs for the namespace `default`.
     The second has only the rights of packaging/kubernetes/rbac.yaml."""
 
+    def __init__(self, images: Iterable[Path] = (), has_services: bool = False) -> None:
+        """`images` are archives, for pods with `imagePullPolicy: Never`. Services need `nft`, and take more CPU time."""
+        self.options = [*map(str, images), *["--services"] * has_services]
+
     def __enter__(self) -> "Cluster":
         assert ISOLATED in os.environ, "call kubernetes.isolate() first"
         self.env = os.environ | {"PATH": os.pathsep.join([*map(str, install()), os.environ["PATH"]])}
@@ -73,7 +79,8 @@ class Cluster:
         (self.folder / "tokens.csv").write_text(f"{token},admin,1,system:masters\n")
         self.admin = self.write_kubeconfig("admin", token)
         shell(f"ip link add cni0 address 02:00:00:00:00:01 type bridge; ip address add {NODE}/24 dev cni0; ip link set cni0 up")
-        self.node = subprocess.Popen([*UNSHARE, sys.executable, "-B", __file__], cwd=self.folder, env=self.env)
+        shell(f"ip route add {SERVICES} dev cni0")
+        self.node = subprocess.Popen([*UNSHARE, sys.executable, "-B", __file__, *self.options], cwd=self.folder, env=self.env)
         try:
             peers.eventually("the node is ready", self.is_ready, 300)
             self.kubectl("apply", "-f", peers.ROOT / "packaging/kubernetes/rbac.yaml")
@@ -155,13 +162,13 @@ def pod_spec(command: list, mounts: Iterable[Path] = (), **container: object) ->
                             **container}]}
 
 
-def run_node() -> None:
+def run_node(images: list[str], has_services: bool) -> None:
     """Process 1 of the cluster's own namespaces, in its directory. Everything ends with it."""
     assert os.getpid() == 1, "only Cluster starts this"
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     here = Path.cwd()
     protect_host()
-    configure(here)
+    configure(here, has_services)
 
     def start(command: str) -> int:
         with open(f"{command.split()[0]}.log", "w") as log:
@@ -175,12 +182,13 @@ def run_node() -> None:
     servers = [
         start(f"etcd --data-dir etcd --listen-client-urls {etcd} --advertise-client-urls {etcd} --listen-peer-urls http://{NODE}:2380"),
         start(f"""kube-apiserver --etcd-servers {etcd} --cert-dir certs --bind-address {NODE} --advertise-address {NODE}
-              --token-auth-file tokens.csv --authorization-mode RBAC --service-cluster-ip-range 10.96.0.0/24
+              --token-auth-file tokens.csv --authorization-mode RBAC --service-cluster-ip-range {SERVICES}
               --service-account-key-file accounts.key --service-account-signing-key-file accounts.key
               --service-account-issuer https://localhost --kubelet-preferred-address-types InternalIP"""),
         start("containerd --config containerd.toml"),
     ]
-    peers.eventually("the image is imported", lambda: succeeds("ctr -n k8s.io images import --snapshotter native image.tar"))
+    for image in ["image.tar", *images]:
+        peers.eventually(f"{image} is imported", lambda: succeeds(f"ctr -n k8s.io images import {image}"))
     peers.eventually("the API server is ready", lambda: succeeds(f"kubectl {admin} --cache-dir cache get --raw /readyz"), 240)
     servers += [
         start(f"""kube-controller-manager {admin} --secure-port 0 --leader-elect=false --flex-volume-plugin-dir flex
@@ -188,6 +196,12 @@ def run_node() -> None:
         start(f"kube-scheduler {admin} --secure-port 0 --leader-elect=false"),
         start(f"kubelet {admin} --config kubelet.json --node-ip {NODE} --hostname-override node"),
     ]
+    if has_services:
+        servers += [
+            start(f"""kube-proxy {admin} --proxy-mode nftables --hostname-override node --oom-score-adj 0 --conntrack-max-per-core 0
+                  --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0"""),
+            start("coredns"),
+        ]
     Path("started").touch()
     while os.wait()[0] not in servers:
         pass
@@ -207,7 +221,7 @@ def protect_host() -> None:
     shell("mount --make-rshared /")
 
 
-def configure(here: Path) -> None:
+def configure(here: Path, has_services: bool) -> None:
     # Only in this mode does runc accept read-only cgroups.
     (here / "runc").write_text(f'#!/bin/sh\nexec {shutil.which("runc")} --rootless true "$@"\n')
     (here / "runc").chmod(0o755)
@@ -221,14 +235,23 @@ def configure(here: Path) -> None:
         restrict_oom_score_adj = true
         sandbox_image = "{IMAGE}"
         cni = {{ bin_dir = "{install()[-1]}", conf_dir = "{here}/cni" }}
-        containerd.snapshotter = "native"
         containerd.runtimes.runc = {{ runtime_type = "io.containerd.runc.v2", options.BinaryName = "{here}/runc" }}
     """)
     (here / "cni").mkdir()
     addresses = {"type": "host-local", "subnet": "10.244.0.0/24", "routes": [{"dst": "0.0.0.0/0"}]}
-    bridge = {"type": "bridge", "bridge": "cni0", "isGateway": True, "ipam": addresses}
+    bridge = {"type": "bridge", "bridge": "cni0", "isGateway": True, "hairpinMode": True, "ipam": addresses}
     write(here / "cni/pods.conflist", {"cniVersion": "0.4.0", "name": "pods", "plugins": [bridge]})
+    # With the times of kubeadm, so that names lead to old addresses for as long as they usually do.
+    (here / "Corefile").write_text(f""". {{
+        bind {NODE}
+        kubernetes cluster.local {{
+            kubeconfig admin.kubeconfig test
+            ttl 30
+        }}
+        cache 30
+    }}""")
     write(here / "kubelet.json", {
+        "clusterDomain": "cluster.local", "clusterDNS": [NODE] * has_services,
         "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration", "address": NODE, "healthzPort": 0,
         "cgroupsPerQOS": False, "enforceNodeAllocatable": [], "oomScoreAdj": 0, "makeIPTablesUtilChains": False,
         "failSwapOn": False, "localStorageCapacityIsolation": False, "evictionHard": {"memory.available": "1Mi"},
@@ -269,4 +292,4 @@ def shell(script: str) -> None:
 
 
 if __name__ == "__main__":
-    run_node()
+    run_node([it for it in sys.argv[1:] if it != "--services"], "--services" in sys.argv)
