@@ -1,0 +1,71 @@
+{{- /* What the schema cannot say, or not in plain words. This file renders nothing. */ -}}
+{{- $voters := .Values.controlPlane }}
+{{- $count := int $voters.replicaCount }}
+{{- $edge := .Values.edge }}
+{{- $_ := required "region: name the region of this release, such as us-east" .Values.region }}
+{{- $_ := required "image.repository: name the repository to which you have pushed the image" .Values.image.repository }}
+
+{{- if and $voters.enabled (not (has $count (list 1 3 5))) }}
+{{- fail (printf "controlPlane.replicaCount: must be 3 or 5, or 1 with join.voters, not %d; an even number of voters survives no more losses than one less" $count) }}
+{{- end }}
+{{- if .Values.join.voters }}
+{{- $_ := required "secret.existingSecret: with join.voters, name the Secret with the tokens from `rhumb invite`" .Values.secret.existingSecret }}
+{{- else if or (not $voters.enabled) (eq $count 1) }}
+{{- fail "controlPlane: a release that founds its cluster needs 3 or 5 voters; to join another one, set join.voters" }}
+{{- end }}
+{{- if not (or .Values.rbac.create .Values.secret.existingSecret) }}
+{{- fail "secret.existingSecret: without rbac.create, the chart has no right to create the Secret; name one of yours" }}
+{{- end }}
+{{- if and $voters.enabled .Values.rbac.create (not .Values.serviceAccount.create) (not .Values.serviceAccount.name) }}
+{{- fail "serviceAccount.name: name an account, or every pod with the default one gets the rights of voters" }}
+{{- end }}
+{{- if and $edge.ingress.enabled (not $edge.ingress.hosts) }}
+{{- fail "edge.ingress.hosts: an Ingress needs at least one" }}
+{{- end }}
+{{- if and $edge.tls.secretName $edge.tls.hostname }}
+{{- fail "edge.tls: hostname is for the certificate from the cluster's CA; leave it out with secretName" }}
+{{- end }}
+{{- if gt (int $edge.autoscaling.minReplicas) (int $edge.autoscaling.maxReplicas) }}
+{{- fail "edge.autoscaling: minReplicas is above maxReplicas" }}
+{{- end }}
+{{- if and $edge.service.externalTrafficPolicy (eq $edge.service.type "ClusterIP") }}
+{{- fail "edge.service.externalTrafficPolicy: needs the type LoadBalancer or NodePort" }}
+{{- end }}
+{{- if and .Values.serviceMonitor.enabled .Values.networkPolicy.enabled (not .Values.networkPolicy.metricsFrom) }}
+{{- fail "networkPolicy.metricsFrom: name the pods of Prometheus, or the NetworkPolicy keeps it from the metrics" }}
+{{- end }}
+{{- $own := list "region" "zone" "name" "node" "id" "members" "control_plane" "identity" "data" "authority" "admin" "listen" "ingress" "tls" "notice_seconds" "drain_seconds" }}
+{{- range $block := list "controlPlane" "edge" "agent" }}
+{{- range $name, $_ := (get $.Values $block).settings }}
+{{- if has $name $own }}
+{{- fail (printf "%s.settings.%s: the chart sets this; values.yaml shows what you can choose" $block $name) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* `lookup` finds nothing in `helm template`. */}}
+{{- $name := printf "%s-control-plane" (include "rhumb.fullname" .) }}
+{{- $running := and .Release.IsUpgrade (not .Values.skipUpgradeChecks) (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- with $running }}
+{{- $place := printf "%s at %s" $.Values.region (include "rhumb.voterDomain" $) }}
+{{- $was := get .metadata.annotations "rhumb/place" }}
+{{- if ne $was $place }}
+{{- fail (printf "region and controlPlane.domain cannot change: the voters are in %s, not in %s" $was $place) }}
+{{- end }}
+{{- if or (not $voters.enabled) (ne (int .spec.replicas) $count) }}
+{{- fail (printf "controlPlane: this release has %d voters; add the tokens of new ones to the Secret, or take others out with `rhumb host remove`, and then upgrade with skipUpgradeChecks=true" (int .spec.replicas)) }}
+{{- end }}
+{{- /* A StatefulSet replaces its last pod first, whatever the state of the others. If that is the broken one, fine. */}}
+{{- $down := list }}
+{{- range until $count }}
+{{- $pod := printf "%s-%d" $name . }}
+{{- $isReady := false }}
+{{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "conditions" list }}
+{{- if and (eq .type "Ready") (eq .status "True") }}{{ $isReady = true }}{{ end }}
+{{- end }}
+{{- if not $isReady }}{{ $down = append $down $pod }}{{ end }}
+{{- end }}
+{{- if and $down (not (has (printf "%s-%d" $name (sub $count 1)) $down)) }}
+{{- fail (printf "voter %s is not ready, so an upgrade could cost the majority; repair it first, or set skipUpgradeChecks=true" (join " and " $down)) }}
+{{- end }}
+{{- end }}
