@@ -92,13 +92,14 @@ hosts: program ## Install each package format, and follow docs/operations.md on 
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/run --binary $(RHUMB)
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/unattended --binary $(RHUMB)
 
-packages: ## Build a Debian package, a tarball, a wheel, a Dockerfile and the Terraform provider, in target/packages
+packages: ## Build a Debian package, a tarball, a wheel, a Dockerfile, the Helm chart and the Terraform provider, in target/packages
 	@scripts/prepare python3
 	cargo build --locked --profile dist --package rhumb --package rhumb-terraform-provider
 	rm -rf $(TARGET)/packages
 	strip -o $(TARGET)/dist/rhumb-stripped $(TARGET)/dist/rhumb
 	strip -o $(TARGET)/dist/provider-stripped $(TARGET)/dist/terraform-provider-rhumb
 	packaging/build $(TARGET)/dist/rhumb-stripped $(TARGET)/packages --provider $(TARGET)/dist/provider-stripped
+	tar -C packaging/helm -czf $(TARGET)/packages/rhumb-chart.tgz rhumb
 
 program: prepare
 	cargo build --workspace --bins $(ALL)
