@@ -31,9 +31,8 @@ async fn open_connections_go_on_and_new_ones_show_the_new_certificate() {
     let mut shown = voter.server.clients();
     shown.dedup();
     assert!(shown.len() >= 3, "{} certificates were shown", shown.len());
-    let kept = Identity::load(&dir).unwrap();
-    assert_eq!(kept.not_after(), world.live.current().not_after());
-    assert!(kept.not_after() > first);
+    // Not always the newest one, since the stop may come between its use and its write.
+    assert!(Identity::load(&dir).unwrap().not_after() > first);
     watched.stop().await;
 }
 
