@@ -1,6 +1,6 @@
 //! Tokens for hosts that come and go, whose secret the caller has made: the cluster only ever gets its digest.
 
-use crate::error::{Conflict, Invalid, Result, Unknown};
+use crate::error::{Conflict, Error, Invalid, Result, Unknown};
 use crate::{Cluster, invitation, patch, places, region};
 use identity::Role;
 use schemars::JsonSchema;
@@ -112,7 +112,17 @@ pub async fn create(cluster: &Cluster, new: &New) -> Result<Row> {
         Some(other) => return Err(Conflict::State(format!("token {id} is for {}", other.grant)).into()),
     }
     let locate = |name: &RegionName| Region::at(name.clone(), places::of(name));
-    cluster.commit(&region::plan_zone(cluster, &new.region, &new.zone, locate).await?).await?;
+    let add_zone = || async {
+        cluster.commit(&region::plan_zone(cluster, &new.region, &new.zone, locate).await?).await.map(drop)
+    };
+    // Terraform creates tokens concurrently, so another one may add the region first, and a third the zone.
+    let mut added = add_zone().await;
+    for _ in 0..2 {
+        if matches!(added, Err(Error::Rejected(_))) {
+            added = add_zone().await;
+        }
+    }
+    added?;
     Ok(find(cluster, &id).await?.1)
 }
 
