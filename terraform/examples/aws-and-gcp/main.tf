@@ -60,11 +60,10 @@ module "aws" {
 module "gcp" {
   source = "../../modules/gcp-region"
 
-  region       = local.gcp_region
-  rhumb_region = "eu-central-gcp"
-  cidr_block   = "10.2.0.0/16"
-  cluster      = module.global.cluster
-  cluster_id   = module.global.cluster_id
+  region     = local.gcp_region
+  cidr_block = "10.2.0.0/16"
+  cluster    = module.global.cluster
+  cluster_id = module.global.cluster_id
 
   voters       = { count = 0 }
   agent_groups = { gpus = { size = 1 } }

@@ -52,7 +52,7 @@ module "group" {
 
   cluster    = var.cluster
   cluster_id = var.cluster_id
-  region     = var.rhumb_region
+  region     = var.region
   zones      = [for zone in local.groups[each.key].zones : "zone-${zone}"]
   roles      = [local.groups[each.key].role]
   group      = each.key
@@ -62,8 +62,6 @@ module "group" {
   engine       = local.groups[each.key].engine
   settings     = local.groups[each.key].settings
   join_options = local.join_options
-  # vLLM compiles kernels when it starts.
-  apt_packages = local.groups[each.key].gpu ? ["build-essential", "python3-dev"] : []
 
   environment = each.key == "edge" ? {} : {
     AZURE_STORAGE_ACCOUNT_NAME = local.weights_bucket.account

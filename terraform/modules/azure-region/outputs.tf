@@ -1,7 +1,7 @@
 output "region" {
   description = "For `regions` of the module `aws-global` or `cluster`."
   value = {
-    name             = var.rhumb_region
+    name             = var.region
     cidr_block       = var.cidr_block
     egress_addresses = local.network.egress_addresses
     public_addresses = local.public_addresses
@@ -19,7 +19,7 @@ output "region" {
 
 output "voter_instances" {
   description = "For `voter_instances` of the same module."
-  value       = { for host, it in azurerm_linux_virtual_machine.voter : "${var.rhumb_region}/${host}" => it.virtual_machine_id }
+  value       = { for host, it in azurerm_linux_virtual_machine.voter : "${var.region}/${host}" => it.virtual_machine_id }
 
   # Terraform reaches the cluster through these, until it has destroyed all that is in it.
   depends_on = [azurerm_virtual_machine_data_disk_attachment.voter, azurerm_lb_rule.this]

@@ -63,7 +63,7 @@ module "voter" {
   for_each = local.voters
 
   cluster      = var.cluster
-  region       = var.rhumb_region
+  region       = var.region
   zones        = ["zone-${each.value}"]
   roles        = local.voter_roles
   host         = each.key

@@ -54,7 +54,7 @@ module "group" {
 
   cluster    = var.cluster
   cluster_id = var.cluster_id
-  region     = var.rhumb_region
+  region     = var.region
   # All, because a group keeps its zones when `zone_count` changes.
   zones = local.offered
   roles = [local.groups[each.key].role]
@@ -66,8 +66,6 @@ module "group" {
   settings     = local.group_settings[each.key]
   files        = local.helper_files
   join_options = local.join_options
-  # vLLM compiles kernels when it starts.
-  apt_packages = local.groups[each.key].gpu ? ["build-essential", "python3-dev"] : []
   commands     = { secret = local.secret_commands[each.key], package = local.packages, zone = [local.helper, "zone"] }
 }
 

@@ -1,7 +1,7 @@
 output "region" {
   description = "For `regions` of the module `aws-global` or `cluster`."
   value = {
-    name             = var.rhumb_region
+    name             = var.region
     cidr_block       = var.cidr_block
     egress_addresses = local.network.egress_addresses
     # Those of its name servers.
@@ -22,7 +22,7 @@ output "voter_instances" {
   description = "For `voter_instances` of the same module."
   value = {
     for host, it in google_compute_instance.voter :
-    "${var.rhumb_region}/${host}" => "${it.instance_id} ${google_compute_disk.voter[host].disk_id}"
+    "${var.region}/${host}" => "${it.instance_id} ${google_compute_disk.voter[host].disk_id}"
   }
 
   # Terraform reaches the cluster through these, until it has destroyed all that is in it.

@@ -14,16 +14,6 @@ variable "region" {
   type        = string
 }
 
-variable "rhumb_region" {
-  description = "Its name in Rhumb, such as `eu-central-gcp`. Rhumb puts a region on the map by how its name begins, and does not know Google's names."
-  type        = string
-
-  validation {
-    condition     = can(regex("^[a-z][a-z0-9-]{0,31}$", var.rhumb_region))
-    error_message = "The name must have at most 32 lower-case letters, digits and hyphens, and begin with a letter."
-  }
-}
-
 variable "cluster" {
   description = "The output `cluster` of the module `aws-global` or `cluster`."
   type        = any

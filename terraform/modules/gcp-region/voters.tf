@@ -55,7 +55,7 @@ module "voter" {
   for_each = local.voters
 
   cluster      = var.cluster
-  region       = var.rhumb_region
+  region       = var.region
   zones        = [each.value]
   roles        = local.voter_roles
   host         = each.key

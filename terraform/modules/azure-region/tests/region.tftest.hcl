@@ -117,7 +117,6 @@ override_resource {
 
 variables {
   region       = "centralus"
-  rhumb_region = "us-central-azure"
   cidr_block   = "10.2.0.0/16"
   voters       = { count = 3 }
   agent_groups = { gpus = { size = 2, zones = ["1", "3"] } }
@@ -126,7 +125,7 @@ variables {
     version          = "0.1.0"
     ca_certificate   = file("../host/tests/ca.pem")
     voters           = [for i in range(3) : { region = "r${i}", zone = "a", host = "v", roles = ["control-plane"], serial = 0, address = "10.${i}.0.4" }]
-    cidr_blocks      = { us-central-azure = "10.2.0.0/16", us-east-1 = "10.1.0.0/16" }
+    cidr_blocks      = { centralus = "10.2.0.0/16", us-east-1 = "10.1.0.0/16" }
     egress_addresses = ["198.51.100.9"]
     packages         = { key = "", directory = "files", files = { "azure.py" = "" }, index = { Packages = "p", InRelease = "r" } }
   }

@@ -42,7 +42,6 @@ override_data {
 
 variables {
   region       = "us-central1"
-  rhumb_region = "us-central-gcp"
   cidr_block   = "10.2.0.0/16"
   voters       = { count = 3 }
   agent_groups = { gpus = { size = 2 } }
@@ -51,7 +50,7 @@ variables {
     version          = "0.1.0"
     ca_certificate   = file("../host/tests/ca.pem")
     voters           = [for i in range(3) : { region = "r${i}", zone = "a", host = "v", roles = ["control-plane"], serial = 0, address = "10.${i}.0.4" }]
-    cidr_blocks      = { us-central-gcp = "10.2.0.0/16", us-east-1 = "10.1.0.0/16" }
+    cidr_blocks      = { us-central1 = "10.2.0.0/16", us-east-1 = "10.1.0.0/16" }
     egress_addresses = ["198.51.100.9"]
     packages         = { key = "", directory = "files", files = { "gcp.py" = "" }, index = { Packages = "p", InRelease = "r" } }
   }
@@ -97,13 +96,12 @@ run "bad_input_is_rejected" {
   command = plan
 
   variables {
-    rhumb_region         = "US Central"
     cidr_block           = "10.2.0.1/16"
     operator_cidr_blocks = ["203.0.113.7"]
     agent_groups         = { voter-1 = { size = 1 } }
   }
 
-  expect_failures = [var.rhumb_region, var.cidr_block, var.operator_cidr_blocks, var.agent_groups]
+  expect_failures = [var.cidr_block, var.operator_cidr_blocks, var.agent_groups]
 }
 
 run "a_region" {
