@@ -35,6 +35,6 @@ module "us" {
   agent_groups = { cpus = { gpu = false, instance_type = "c7i.large", max_size = 2, disk_gib = 20 } }
 
   operator_cidr_blocks = var.operator_cidr_blocks
-  single_nat_gateway   = true
+  nat_gateway_count    = 1
   deletion_protection  = false
 }

@@ -142,7 +142,7 @@ resource "aws_launch_template" "group" {
       volume_type = "gp3"
       volume_size = local.groups[each.key].disk_gib
       # An engine reads all of its weights before it serves.
-      throughput            = each.key == "edge" ? 125 : 750
+      throughput            = local.groups[each.key].engine == null ? 125 : 750
       encrypted             = true
       kms_key_id            = aws_kms_key.this.arn
       delete_on_termination = true

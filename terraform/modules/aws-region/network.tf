@@ -1,6 +1,6 @@
+# In any state, or an outage of one zone would move subnets and voters to another.
 data "aws_availability_zones" "this" {
   region = var.region
-  state  = "available"
   # It has none of the current instance types.
   exclude_zone_ids = ["use1-az3"]
 
@@ -20,7 +20,7 @@ data "aws_availability_zones" "this" {
 locals {
   offered   = sort(data.aws_availability_zones.this.names)
   new_zones = var.network == null ? slice(local.offered, 0, min(var.zone_count, length(local.offered))) : []
-  nat_zones = var.single_nat_gateway ? slice(local.new_zones, 0, min(1, length(local.new_zones))) : local.new_zones
+  nat_zones = slice(local.new_zones, 0, min(var.nat_gateway_count, length(local.new_zones)))
   zones     = var.network == null ? local.new_zones : keys(var.network.private_subnet_ids)
 
   network = var.network != null ? var.network : {
@@ -126,7 +126,7 @@ resource "aws_route" "private" {
   region                 = var.region
   route_table_id         = each.value.id
   destination_cidr_block = "0.0.0.0/0"
-  nat_gateway_id         = aws_nat_gateway.this[var.single_nat_gateway ? local.nat_zones[0] : each.key].id
+  nat_gateway_id         = aws_nat_gateway.this[element(local.nat_zones, index(local.new_zones, each.key))].id
 }
 
 resource "aws_route_table_association" "private" {

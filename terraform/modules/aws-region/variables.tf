@@ -69,10 +69,15 @@ variable "zone_count" {
   }
 }
 
-variable "single_nat_gateway" {
-  description = "One NAT gateway instead of one in each zone. While its zone is down, no new host can start."
-  type        = bool
-  default     = false
+variable "nat_gateway_count" {
+  description = "How many zones have a NAT gateway. While one is down, no new host can start behind it. With three zones, a third exceeds a new account's quota of five Elastic IP addresses."
+  type        = number
+  default     = 2
+
+  validation {
+    condition     = contains([1, 2, 3, 4, 5, 6], var.nat_gateway_count)
+    error_message = "A VPC has 1 to 6 NAT gateways."
+  }
 }
 
 variable "client_cidr_blocks" {

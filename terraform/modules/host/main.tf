@@ -12,15 +12,16 @@ locals {
   )
 
   boot = {
-    version      = var.cluster.version
-    voters       = var.cluster.voters[*].address
-    roles        = var.roles
-    host         = var.host
-    zone         = var.zones[0]
-    commands     = var.commands
-    disk         = var.disk
-    environment  = var.environment
-    apt_packages = concat(var.apt_packages, var.engine == null ? [] : ["python3-venv"])
+    version     = var.cluster.version
+    voters      = var.cluster.voters[*].address
+    roles       = var.roles
+    host        = var.host
+    zone        = var.zones[0]
+    commands    = var.commands
+    disk        = var.disk
+    environment = var.environment
+    # Engines compile kernels when they start.
+    apt_packages = concat(var.apt_packages, var.engine == null ? [] : ["python3-venv", "python3-dev", "build-essential"])
     engine       = var.engine == null ? null : { directory = local.engine, pip = var.engine.pip }
     options = concat(
       flatten([for name, value in local.settings : ["--set", "${name}=${jsonencode(value)}"]]),

@@ -37,6 +37,8 @@ def mount(device: str) -> None:
             run("mkfs.ext4", "-q", "-L", "rhumb", device)
         STATE.mkdir(exist_ok=True)
         run("mount", device, STATE)
+        # The disk may have grown. If this fails, the old size still works.
+        subprocess.run(["resize2fs", device], check=False)
     if not os.path.ismount(SETTINGS):
         (STATE / "etc").mkdir(exist_ok=True)
         SETTINGS.mkdir(exist_ok=True)
