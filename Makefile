@@ -16,12 +16,12 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 RHUMB := $(TARGET)/debug/rhumb
 
 .DEFAULT_GOAL := help
-.PHONY: help up test check-all lint ruff deny test-long clients engines fleets stores dns drills hosts edge-speed api upgrade packages program prepare
+.PHONY: help up test check-all lint ruff mypy deny test-long clients engines fleets stores dns drills hosts edge-speed api upgrade test-terraform packages program prepare
 # The suites measure time, so they do not run concurrently.
 .NOTPARALLEL:
 
 help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 up: prepare ## Build Rhumb and start a sandbox with three regions (MODEL=… for another model, Ctrl-C to stop)
 	@[ -x $(RHUMB) ] || echo "The first build takes about $(BUILD_MINUTES) minutes on $$(nproc) cores. Later ones take seconds."
@@ -36,9 +36,9 @@ test: prepare ## Run the tests, except those of the features that only some clus
 	fi
 	@$(if $(findstring no-default,$(BUILD)),echo "Not tested: $(LEFT_OUT). To test them too: make test BUILD=")
 
-check-all: lint deny test-long clients engines fleets stores dns drills edge-speed api upgrade hosts ## Run the following thirteen, which takes about an hour
+check-all: lint deny test-long clients engines fleets stores dns drills edge-speed api upgrade hosts test-terraform ## Run the following fourteen, which takes about two hours
 
-lint: prepare ruff ## Run rustfmt, clippy and ruff
+lint: prepare ruff mypy ## Run rustfmt, clippy, ruff and mypy
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets $(ALL) -- -D warnings
 	cargo clippy --package rhumb --no-default-features -- -D warnings
@@ -46,6 +46,11 @@ lint: prepare ruff ## Run rustfmt, clippy and ruff
 ruff:
 	ruff=$$(scripts/cache.py --pip ruff ruff==0.17.8)/bin/ruff && \
 	{ git ls-files '*.py'; git grep --files-with-matches '^#!/usr/bin/env python3'; } | xargs "$$ruff" check --no-cache --select E9,F
+
+# For the scripts that run on hosts.
+mypy:
+	mypy=$$(scripts/cache.py --pip mypy mypy==2.5.0)/bin/mypy && \
+	"$$mypy" --strict --ignore-missing-imports --cache-dir=/dev/null terraform/modules/*/files/*.py
 
 deny: prepare ## Check the licences, bans and sources of dependencies
 	tool=$$(scripts/cache.py --conda cargo-deny cargo-deny=$(DENY) || \
@@ -91,6 +96,9 @@ upgrade: program ## Run earlier releases alongside this one, upgrade, and roll b
 hosts: program ## Install each package format, and follow docs/operations.md on hosts with systemd (needs root)
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/run --binary $(RHUMB)
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/unattended --binary $(RHUMB)
+
+test-terraform: program ## Test the Terraform modules against moto and on booted hosts, the provider and the Helm chart (needs root)
+	$$([ $$(id -u) = 0 ] || echo sudo) tests/terraform/run --binary $(RHUMB)
 
 packages: ## Build a Debian package, a tarball, a wheel, a Dockerfile, the Helm chart and the Terraform provider, in target/packages
 	@scripts/prepare python3

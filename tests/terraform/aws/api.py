@@ -1,0 +1,143 @@
+"""The API of AWS: moto in this process, with the gaps filled that the modules would fall into."""
+
+import io
+import itertools
+import json
+import logging
+import os
+import re
+import threading
+from fnmatch import fnmatchcase
+from functools import cache
+from pathlib import Path
+from urllib.parse import parse_qsl
+
+ADDRESS = "198.51.100.2"
+# Hosts may only connect to port 443 of the internet.
+URL = f"http://{ADDRESS}:443"
+ACCOUNT = "123456789012"
+IMAGES = {
+    "ubuntu/images/hvm-ssd-gp3/ubuntu-noble-24.04-amd64-server-20261201": ("ami-0000000000000b0b0", "099720109477"),
+    "Deep Learning Base OSS Nvidia Driver GPU AMI (Ubuntu 24.04) 20261201": ("ami-0000000000000c0da", "898082745236"),
+}
+CREDENTIALS = {"AWS_ACCESS_KEY_ID": "operator", "AWS_SECRET_ACCESS_KEY": "test", "AWS_ENDPOINT_URL": URL}
+
+
+@cache
+def client(service, region="us-east-1"):
+    import boto3
+
+    return boto3.Session("operator", "test").client(service, region_name=region, endpoint_url=URL)
+
+
+class Api:
+    """An instance signs with its id as the access key, and may do what the policy of its role allows."""
+
+    def __init__(self, folder: Path, is_healthy):
+        listed = [{"name": name, "ami_id": id, "owner_id": owner, "public": True, "architecture": "x86_64",
+                   "creation_date": "2026-12-01T00:00:00.000Z"} for name, (id, owner) in IMAGES.items()]
+        (folder / "images.json").write_text(json.dumps(listed))
+        os.environ["MOTO_AMIS_PATH"] = str(folder / "images.json")
+        from moto.moto_server.werkzeug_app import DomainDispatcherApplication, create_backend_app
+        from werkzeug.serving import make_server
+
+        fill_gaps()
+        self.is_healthy, self.moto = is_healthy, DomainDispatcherApplication(create_backend_app)
+        self.changed, self.one_at_a_time = threading.Event(), threading.Lock()
+        self.roles, self.drained, self.allowed, self.denied = {}, set(), set(), []
+        logging.getLogger("werkzeug").setLevel(logging.ERROR)
+        threading.Thread(target=make_server(ADDRESS, 443, self.serve, threaded=True).serve_forever, daemon=True).start()
+
+    def serve(self, request, respond):
+        from werkzeug import Response
+
+        length = request.get("CONTENT_LENGTH")
+        body = request["wsgi.input"].read(int(length)) if length else request["wsgi.input"].read() if request.get(
+            "wsgi.input_terminated") else b""
+        request["wsgi.input"] = io.BytesIO(body)
+        key, _, _, service, *_ = [*request.get("HTTP_AUTHORIZATION", "").partition("Credential=")[2].split("/"), "", "", ""]
+        form = dict(parse_qsl(body.decode())) if "urlencoded" in request.get("CONTENT_TYPE", "") else {}
+        if refusal := self.refusal(key, service, request, form, body):
+            respond("403 Forbidden", [("Content-Type", "text/xml")])
+            return [f"<ErrorResponse><Error><Code>{refusal}</Code><Message>no</Message></Error></ErrorResponse>".encode()]
+        if form.get("Action") == "CompleteLifecycleAction":
+            self.drained.add(form["InstanceId"])
+            respond("200 OK", [("Content-Type", "text/xml")])
+            return [b"<CompleteLifecycleActionResponse><CompleteLifecycleActionResult/></CompleteLifecycleActionResponse>"]
+        # moto's state has no locks.
+        with self.one_at_a_time:
+            response = Response.from_app(self.moto, request, buffered=True)
+        if form:
+            response.set_data(self.amended(form.get("Action"), response.get_data(as_text=True)))
+        # moto ignores the tags of a new bucket.
+        if b"<CreateBucketConfiguration" in body[:100]:
+            tags = [{"Key": key, "Value": value} for key, value in re.findall("<Key>(.*?)</Key><Value>(.*?)</Value>", body.decode())]
+            client("s3").put_bucket_tagging(Bucket=request["PATH_INFO"].strip("/"), Tagging={"TagSet": tags})
+        if service in ("ec2", "autoscaling", "elasticloadbalancing") and not form["Action"].startswith(("Describe", "Get")):
+            self.changed.set()
+        return response(request, respond)
+
+    def amended(self, action, text):
+        """Where moto's responses differ from those of AWS."""
+        if action == "DescribePolicies":
+            return text.replace("<PredictiveScalingConfiguration/>", "<Enabled>true</Enabled>")
+        if action == "DescribeLaunchTemplateVersions":
+            return re.sub("<item><resourceType>launch-template<.*?</tagSet></item>", "", text)
+        if action == "DescribeTargetHealth":
+            return re.sub("(<Id>(.*?)</Id>.*?<State>)healthy", lambda it: it[0] if self.is_healthy(it[2]) else f"{it[1]}initial", text)
+        return text
+
+    def refusal(self, key, service, request, form, body):
+        if key == "operator":
+            return None
+        if key not in self.roles:
+            return "InvalidClientTokenId"
+        role, (action, resource) = self.roles[key], as_iam_sees(service, request, form, body)
+        policy = client("iam").get_role_policy(RoleName=role, PolicyName="rhumb")["PolicyDocument"]
+        for statement in policy["Statement"]:
+            if action in statement["Action"] and any(fnmatchcase(resource, it) for it in statement["Resource"]):
+                self.allowed.add(action)
+                return None
+        self.denied.append((role, action, resource))
+        return "AccessDenied"
+
+
+def as_iam_sees(service, request, form, body):
+    if service == "secretsmanager":
+        return f"secretsmanager:{request['HTTP_X_AMZ_TARGET'].split('.')[1]}", json.loads(body)["SecretId"]
+    if service == "s3":
+        path = request["PATH_INFO"].strip("/")
+        verb = {"GET": "Get", "HEAD": "Get", "DELETE": "Delete"}.get(request["REQUEST_METHOD"], "Put")
+        return f"s3:{verb}Object" if "/" in path else "s3:ListBucket", f"arn:aws:s3:::{path}"
+    if service == "route53":
+        method, (_, _, kind, *rest) = request["REQUEST_METHOD"], request["PATH_INFO"].split("/")
+        if kind == "hostedzone":
+            return f"route53:{'List' if method == 'GET' else 'Change'}ResourceRecordSets", f"arn:aws:route53:::hostedzone/{rest[0]}"
+        return "route53:" + {"GET": "ListHealthChecks", "POST": "CreateHealthCheck", "DELETE": "DeleteHealthCheck"}[method], "*"
+    group = form.get("AutoScalingGroupName", "rhumb-gpus")
+    return f"{service}:{form.get('Action')}", f"arn:aws:{service}:r:{ACCOUNT}:autoScalingGroup:id:autoScalingGroupName/{group}"
+
+
+def fill_gaps():
+    from moto.ec2.models import elastic_ip_addresses, launch_templates
+    from moto.elbv2 import models as elb
+
+    # It would hand out loopback addresses.
+    numbers = itertools.count(1)
+    elastic_ip_addresses.random_ip = lambda: f"203.0.113.{next(numbers)}"
+
+    # It cannot launch a later version of a template that has user data. `Instance` reads the template itself.
+    launch_templates.LaunchTemplateVersion.user_data = None
+
+    create = elb.ELBv2Backend.create_load_balancer
+
+    def with_addresses(self, **given):
+        balancer = create(self, **given)
+        balancer.allocations = [self.ec2_backend.address_by_allocation([it["AllocationId"]])[0] for it in given["subnet_mappings"]]
+        return balancer
+
+    elb.ELBv2Backend.create_load_balancer = with_addresses
+    elb.FakeLoadBalancer.availability_zones = property(lambda self: [
+        {"SubnetId": subnet.id, "ZoneName": subnet.availability_zone,
+         "LoadBalancerAddresses": [{"AllocationId": address.allocation_id, "IpAddress": address.public_ip}]}
+        for subnet, address in zip(self.subnets, self.allocations)])
