@@ -50,23 +50,25 @@ def a_change_waits_for_its_approval(w: Workspace) -> None:
     w.rhumb("approval", "require", "tenant")
     w.callback(w.destroy)
     w.callback(turn_off)
-    w.write(TENANT)
+    # An approval lasts for an hour, so each tool asks for another change.
+    first = 100 + len(w.program.name)
+    w.write(TENANT.replace("10", str(first)))
     w.fails("A second operator has to run", RHUMB_APPROVAL_TIMEOUT="0")
     assert not w.stored("tenant/initech") and not w.state()
     approve()
     w.run("apply", "-auto-approve", RHUMB_APPROVAL_TIMEOUT="0")
 
-    w.edit("= 10", "= 20")
+    w.edit(f"= {first}", "= 20")
     in_terminal = sys.executable, "-c", "import os, pty, sys; sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[1:])))"
     apply = w.start("apply", "-auto-approve", before=in_terminal, PYTHONUNBUFFERED="1")
     w.until_output("waiting for a second operator")
-    assert limit(w) == 10
+    assert limit(w) == first
     approve()
     w.finish(apply)
     assert limit(w) == 20
 
 
-@case(short=True)
+@case()
 def wrong_settings_are_explained(w: Workspace) -> None:
     other_ca = w.enter_context(Proxy(w, None)).variables["RHUMB_API_CA_FILE"]
     viewer = w.rhumb("api-token", "create", f"viewer-{w.program.name}", "--scope", "cluster").strip()

@@ -308,7 +308,7 @@ resource "rhumb_region" "it" {
     assert statuses == [200] and not w.stored("region/ca-central") and not w.stored("node/ca-central/s")
 
 
-@case(short=True)
+@case()
 def the_last_region_is_not_destroyed(w: Workspace) -> None:
     w.write('resource "rhumb_region" "it" { name = "us-east" }')
     assert "adopted an existing resource" in w.apply()
