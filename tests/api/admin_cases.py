@@ -247,7 +247,11 @@ def join_tokens_are_created_renewed_and_withdrawn(sandbox):
     api.fails(404, "not_found", "PUT", path, {"valid_seconds": 60, "uses": 5})
     last = json.loads(sandbox.rhumb("audit", "list", "--json"))[-1]
     assert (last["by"], last["what"]) == ("operator/api-inviter", f"withdraw token {first['id']}"), last
-    api.ok("POST", "/writes", {"changes": [{"delete": {"id": it}} for it in ["zone/sa-east-1/b", "region/sa-east-1"]]})
+    with ThreadPoolExecutor(6) as pool:
+        create = lambda at: api.ok("POST", "/join-tokens", new_join_token(str(at), region="af-south", zone="ab"[at % 2]))
+        assert len(list(pool.map(create, range(6)))) == 6, "all of them may add the region"
+    added = ["zone/sa-east-1/b", "region/sa-east-1", "zone/af-south/a", "zone/af-south/b", "region/af-south"]
+    api.ok("POST", "/writes", {"changes": [{"delete": {"id": it}} for it in added], "expect_shrink": True})
 
 
 def only_admins_manage_hosts(sandbox):
