@@ -311,6 +311,8 @@ def run(folder: Path, options: argparse.Namespace, configuration: str, cases: li
                 case(world)
             except (AssertionError, OSError, subprocess.SubprocessError):
                 print(f"FAIL  {case.__name__}\n{traceback.format_exc()}", flush=True)
+                for log in world.folder.glob("*/*/log"):
+                    print(f"{log.parent.name}:", *log.read_text().splitlines()[-30:], sep="\n  ")
                 return passed
             print(f"ok    {case.__name__} ({time.monotonic() - began:.0f} s)", flush=True)
         return len(cases)
