@@ -1,5 +1,6 @@
 """Bad input, approvals, and applies that fail half-way or get in each other's way."""
 
+import re
 import socket
 import subprocess
 import sys
@@ -42,7 +43,9 @@ def a_change_waits_for_its_approval(w: Workspace) -> None:
     def turn_off() -> None:
         command = [RHUMB, "approval", "off", "--data", w.cluster.sandbox.data]
         with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as off:
-            w.cluster.as_second_admin("approval", "give", off.stderr.readline().split("give ")[1][:12], "--yes")
+            if request := re.search(r"approval give (\w+)", off.stderr.readline()):
+                w.cluster.as_second_admin("approval", "give", request[1], "--yes")
+        assert off.returncode == 0
 
     def approve() -> None:
         w.cluster.as_second_admin("approval", "give", w.until_output(r"`rhumb approval give (\w+)`")[1], "--yes")
