@@ -43,7 +43,7 @@ pub struct Join {
     pub(super) roles: Option<Vec<Role>>,
     /// Keep trying for this long, for example until a voter has booted; then exit with 75
     #[arg(long, value_name = "TIME", value_parser = duration::parse_some)]
-    wait: Option<Duration>,
+    pub(super) wait: Option<Duration>,
     /// Directory of `rhumb invite --offline`. The host of its first voter founds the cluster, if all others wait to join
     #[arg(long, value_name = "DIR", requires = "wait")]
     pub(super) authority: Option<PathBuf>,

@@ -11,7 +11,7 @@ use super::layout::Layout;
 use super::leave::{Leave, Membership, membership};
 use super::options::{OwnOptions, merge};
 use super::receipt::Receipt;
-use crate::role;
+use crate::{role, token};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use disk::{Readers, write_atomically};
@@ -22,7 +22,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
-use terminal::failure::WrongUsage;
+use terminal::failure::{TryLater, WrongUsage};
 use toml::Table;
 use tracing::warn;
 
@@ -106,7 +106,12 @@ async fn join_unless_member(join: &Join, role: Role) -> anyhow::Result<()> {
     }
     // The options of an earlier pod do not bind this one.
     let _ = fs::remove_file(layout.receipt());
-    join.set_up(layout.config(role).exists()).await.map(drop)
+    // Here every failure may pass: DNS learns the name of a new pod late, and a Secret can be corrected.
+    let attempt = async || {
+        let joined = join.set_up(layout.config(role).exists()).await;
+        joined.map_err(|error| if error.is::<TryLater>() { error } else { TryLater(error).into() })
+    };
+    token::patiently(join.wait, attempt).await.map(drop)
 }
 
 /// A host that was removed, as after an hour without contact, is alive but never ready. Its next container joins again.

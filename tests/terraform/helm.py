@@ -406,6 +406,7 @@ class World:
         eu.kubectl("create", "secret", "tls", "tls", "--cert", certificate, "--key", key)
         eu.authority = certificate.read_text()
         eu.deploy("install")
+        assert not any(pod["status"]["containerStatuses"][0]["restartCount"] for pod in eu.pods().values()), "a join has not waited"
         self.until_answered(eu, "m")
         us.rhumb("member", "list")
 
