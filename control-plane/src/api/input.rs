@@ -156,24 +156,30 @@ pub(super) fn parse_with_value<T: DeserializeOwned + JsonSchema>(bytes: &[u8]) -
     let parsed = parsed.map_err(|bad| Code::InvalidValue.because(bad))?;
     // Serde also reads an array as a struct, by position, so `"limits": [5]` would set some limit.
     let schema = LazyCell::new(|| schemars::schema_for!(T).to_value());
-    let is_misplaced = |name: &str, field: &Value| {
-        let is_list = |other: &str, schema: &Value| other == name && schema.get("items").is_some();
+    let is_misplaced = |parent: &str, name: &str, field: &Value| {
+        let is_list = |_: &str, other: &str, schema: &Value| match schema.get("properties") {
+            // The keys of a map are the user's own, so the schema only knows the name of the map.
+            None if other == parent && schema["type"] == "object" => {
+                find("", schema, &|_, keyword, _| keyword == "items").is_some()
+            }
+            _ => other == name && schema.get("items").is_some(),
+        };
         field
             .as_array()
-            .is_some_and(|items| items.iter().any(Value::is_array) || find(&schema, &is_list).is_none())
+            .is_some_and(|items| items.iter().any(Value::is_array) || find("", &schema, &is_list).is_none())
     };
-    match find(&value, &is_misplaced) {
+    match find("", &value, &is_misplaced) {
         Some(name) => Err(Code::InvalidValue.because(format!("{name}: has an array in place of an object"))),
         None => Ok((parsed, value)),
     }
 }
 
-/// The name of the first field, at any depth, that fits.
-fn find<'a>(value: &'a Value, fits: &dyn Fn(&str, &Value) -> bool) -> Option<&'a str> {
+/// The name of the first field, at any depth, that fits. `fits` gets the name of the field around it first.
+fn find<'a>(parent: &str, value: &'a Value, fits: &dyn Fn(&str, &str, &Value) -> bool) -> Option<&'a str> {
     match value {
-        Value::Array(items) => items.iter().find_map(|item| find(item, fits)),
+        Value::Array(items) => items.iter().find_map(|item| find(parent, item, fits)),
         Value::Object(fields) => fields.iter().find_map(|(name, field)| {
-            fits(name, field).then_some(name.as_str()).or_else(|| find(field, fits))
+            fits(parent, name, field).then_some(name.as_str()).or_else(|| find(name, field, fits))
         }),
         _ => None,
     }
@@ -186,3 +192,22 @@ fn parse<T: DeserializeOwned + JsonSchema>(bytes: &[u8]) -> Result<T> {
 /// Some thousands of resources in one write.
 const BODY_BYTES_MAX: usize = 1 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::intent::Resource;
+
+    #[test]
+    fn arrays_are_accepted_only_where_lists_are() {
+        let is_accepted = |body: &str| parse::<Resource>(body.as_bytes()).is_ok();
+        assert!(is_accepted(
+            r#"{"domain": {"name": "a.example", "residency": {"eu": ["eu-west"], "limits": ["x"]}}}"#
+        ));
+        assert!(is_accepted(
+            r#"{"tenant": {"name": "a", "model_limits": {"m": {"requests_per_minute": 5}}}}"#
+        ));
+        assert!(!is_accepted(r#"{"tenant": {"name": "a", "model_limits": {"m": [5]}}}"#));
+        assert!(!is_accepted(r#"{"tenant": {"name": "a", "limits": [5]}}"#));
+    }
+}
