@@ -16,7 +16,8 @@ use raft::{Raft, Unavailable};
 use state::State;
 use tonic::{Request, Response, Status};
 use tracing::info;
-use types::ClusterVersion;
+use types::access::Holder;
+use types::{ClusterVersion, NodeKey};
 
 #[derive(Clone)]
 pub(crate) struct Cluster {
@@ -213,7 +214,15 @@ impl v1::cluster_server::Cluster for Cluster {
 
     async fn edges(&self, _request: Request<v1::EdgesRequest>) -> Result<Response<v1::EdgesReply>, Status> {
         let hour = u32::try_from(raft::now().0 / MS_AN_HOUR).unwrap_or(u32::MAX);
-        let edges = self.edges.status(self.metering.state().logs().iter(), hour);
+        let mut edges = self.edges.status(self.metering.state().logs().iter(), hour);
+        let state = self.raft.state();
+        // Groups lose edges all the time. The removal of a host always revokes its voter.
+        edges.retain(|it| {
+            let host = NodeKey { region: it.edge.region.clone(), node: it.edge.name.clone() };
+            let revoked = state.access().trust().map(|trust| &trust.revoked);
+            state.access().host(&host).is_some()
+                || !revoked.is_some_and(|it| it.contains_key(&Holder::Process(Role::ControlPlane, host)))
+        });
         Ok(Response::new(v1::EdgesReply { edges: edges.iter().map(Into::into).collect() }))
     }
 }

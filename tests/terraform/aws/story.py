@@ -39,6 +39,7 @@ provider "aws" {
 }
 module "global" {
   acme = { directory = "https://%s/dir", directory_ca = file("pebble.pem") }
+  residency = { eu = ["eu-central-1"] }
 }
 module "eu" { edges = { min_size = 1 } }
 module "ap" { edges = { min_size = 1 } }
@@ -291,6 +292,8 @@ class Story:
             client("autoscaling").terminate_instance_in_auto_scaling_group(InstanceId=edge.id, ShouldDecrementDesiredCapacity=False)
             eventually("it has ended", lambda: edge.id in self.cloud.ended, 180)
         assert edge.id in self.cloud.api.drained and edge.id not in self.rhumb("host list")
+        changed = self.rhumb("tenant create later --json")
+        assert "unconfirmed_edges" in changed and edge.id not in changed, changed
         eventually("another has joined", lambda: all(it.id in self.rhumb("host list") for it in self.cloud.running("rhumb-edge")), 240)
 
     def reboot_without_aws(self):
