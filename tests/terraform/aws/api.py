@@ -119,8 +119,9 @@ def as_iam_sees(service, request, form, body):
 
 
 def fill_gaps():
-    from moto.ec2.models import elastic_ip_addresses, launch_templates
+    from moto.ec2.models import elastic_ip_addresses, instances, launch_templates
     from moto.elbv2 import models as elb
+    from moto.s3 import models as s3
 
     # It would hand out loopback addresses.
     numbers = itertools.count(1)
@@ -128,6 +129,19 @@ def fill_gaps():
 
     # It cannot launch a later version of a template that has user data. `Instance` reads the template itself.
     launch_templates.LaunchTemplateVersion.user_data = None
+
+    s3.FakeDeleteMarker.dispose = lambda *_: None
+
+    # An interface that an instance was launched with is free again when it has ended.
+    terminate = instances.Instance.terminate
+
+    def and_detach(self):
+        terminate(self)
+        for interface in list(self.nics.values()):
+            if not interface.delete_on_termination:
+                self.detach_eni(interface)
+
+    instances.Instance.terminate = and_detach
 
     create = elb.ELBv2Backend.create_load_balancer
 

@@ -89,7 +89,7 @@ class Balancer:
         self.address = str(ipaddress.ip_network(subnet["CidrBlock"])[-2])
         self.public = [one["IpAddress"] for zone in described["AvailabilityZones"] for one in zone["LoadBalancerAddresses"]]
         # For each protocol and port: the target group, and the addresses in it.
-        self.listeners, self.region, self.healthy = {}, None, {}
+        self.listeners, self.region, self.healthy, self.failures = {}, None, {}, {}
         network.plug(self.name, self.address)
         for address in self.public:
             call("ip", "-n", self.name, "address", "add", f"{address}/32", "dev", "eth0")
@@ -103,13 +103,18 @@ class Balancer:
         for name, value in (("ip_forward", "1"), ("conf/all/send_redirects", "0"), ("conf/eth0/send_redirects", "0")):
             Path(f"/proc/sys/net/ipv4/{name}").write_text(value)
         while True:
-            self.healthy = {key: [it for it in targets if self.is_healthy(group, it)]
+            self.healthy = {key: [it for it in targets if self.judge(group, it)]
                             for key, (group, targets) in self.listeners.items()}
             if self.region:
                 load(self.name, self.rules())
             time.sleep(1)
 
-    def is_healthy(self, group, address):
+    def judge(self, group, address):
+        key, limit = (group["Port"], address), group["UnhealthyThresholdCount"]
+        self.failures[key] = 0 if self.responds(group, address) else self.failures.get(key, limit) + 1
+        return self.failures[key] < limit
+
+    def responds(self, group, address):
         try:
             with socket.create_connection((address, group["Port"]), group["HealthCheckTimeoutSeconds"], (self.address, 0)) as plain:
                 if group["HealthCheckProtocol"] == "TCP":
@@ -124,13 +129,15 @@ class Balancer:
 
     def rules(self):
         def forward(protocols, port):
-            group, _ = self.listeners[protocols, port]
-            targets = self.healthy[protocols, port]
+            group, targets = listeners[protocols, port]
+            # Without a healthy target, it uses all.
+            targets = self.healthy.get((protocols, port)) or targets
             choice = ", ".join(f"{number}: {address}" for number, address in enumerate(targets))
             return [f"{protocol} dport {port} dnat to numgen inc mod {len(targets)} map {{ {choice} }} : {group['Port']}"
                     for protocol in protocols.lower().split("_") if targets]
 
-        forwarded = [rule for key in self.healthy if key in self.listeners for rule in forward(*key)]
+        listeners = self.listeners
+        forwarded = [rule for key in listeners for rule in forward(*key)]
         inbound, outbound = (list(self.region.allowed(self.groups, is_egress)) for is_egress in (False, True))
         return table(
             chain("prerouting", "filter", "drop", "ct state established accept", *inbound, priority=-150),
