@@ -18,7 +18,7 @@ output "secret" {
 }
 
 output "secret_arn" {
-  description = "Where that secret is. Whoever reads it controls the cluster."
+  description = "Where that secret is. Anyone who reads it controls the cluster."
   value       = aws_secretsmanager_secret.this.arn
 }
 

@@ -194,7 +194,7 @@ variable "weights_bucket" {
 }
 
 variable "deployer_id" {
-  description = "The object ID of whoever runs Terraform, which may write this region's secrets and blobs. By default, the caller. If there are several, give a group."
+  description = "The object ID of the identity that runs Terraform, which may write this region's secrets and blobs. By default, the caller. If there are several, give a group."
   type        = string
   default     = null
 }
