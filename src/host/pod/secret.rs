@@ -65,7 +65,7 @@ impl Create {
         match call(Method::POST, "", &secret).await? {
             StatusCode::CREATED => step("created", format!("Secret {}", self.name)),
             StatusCode::CONFLICT => {
-                step("kept", format!("Secret {}, from an earlier installation", self.name))
+                step("kept", format!("Secret {}, from an earlier installation", self.name));
             }
             status => bail!("Kubernetes does not create the Secret {}: {status}", self.name),
         }
