@@ -41,7 +41,7 @@ check-all: lint deny test-long clients engines fleets stores dns drills edge-spe
 lint: prepare ruff mypy ## Run rustfmt, clippy, ruff and mypy
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets $(ALL) -- -D warnings
-	cargo clippy --package rhumb --no-default-features -- -D warnings
+	cargo clippy --workspace --all-targets --no-default-features -- -D warnings
 
 ruff:
 	ruff=$$(scripts/cache.py --pip ruff ruff==0.17.8)/bin/ruff && \
