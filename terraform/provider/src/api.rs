@@ -84,6 +84,13 @@ impl Api {
         }
     }
 
+    /// A POST that changes nothing.
+    pub async fn ask<T: DeserializeOwned>(&self, path: &str, body: &Json) -> Result<T, Error> {
+        let request =
+            Request { method: Method::POST, path, body: Some(body.to_string()), idempotency_key: None };
+        self.stop.run_until_cancelled(self.persist(&request)).await.unwrap_or(Err(Error::Interrupted))
+    }
+
     /// Makes a change, and waits for its approval if it needs one. A POST gets an `Idempotency-Key`; other methods
     /// must be safe to repeat. An interruption does not cancel a request in flight, so its result reaches the state.
     pub async fn send<T: DeserializeOwned>(

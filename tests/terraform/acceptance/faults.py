@@ -32,9 +32,36 @@ def a_half_failure_leaves_a_true_state(w: Workspace) -> None:
     assert list(w.state()) == ["rhumb_tenant.it"] and not w.stored("tenant/hooli")
     w.edit('policy = "missing"', "")
     w.edit("requests_per_minute = 10", "requests_per_minute = 0")
-    w.fails("to refuse all requests, revoke the keys")
+    w.fails("to refuse all requests, revoke the keys", "plan")
+    w.edit("requests_per_minute = 0 }", 'requests_per_minute = 5 }\n  policy = "missing"')
+    w.fails("policy/missing does not exist")
     assert w.state()["rhumb_tenant.it"]["limits"]["requests_per_minute"] == limit(w) == 10
-    assert w.plan() == {"rhumb_tenant.it": ["limits"]}
+    assert w.plan() == {"rhumb_tenant.it": ["limits", "policy"]}
+    w.destroy()
+
+
+@case()
+def a_new_address_or_spelling_takes_nothing_away(w: Workspace) -> None:
+    w.write(TENANT.replace("\n}", "\n  lifecycle { create_before_destroy = true }\n}") + f"""
+resource "rhumb_domain" "it" {{ name = "API.Example.com." }}
+resource "rhumb_key" "one" {{
+  tenant            = rhumb_tenant.it.name
+  secret_wo         = "{w.folder.name * 4}"
+  secret_wo_version = 1
+}}
+""")
+    w.apply()
+    key = f"key/{w.state()['rhumb_key.one']['id']}"
+    for kind, name in (("rhumb_key", "one"), ("rhumb_domain", "it")):
+        w.edit(f'"{kind}" "{name}"', f'"{kind}" "renamed"')
+        w.fails("add a `moved` block")
+        w.edit(f'"{kind}" "renamed"', f'"{kind}" "{name}"')
+    w.run("apply", "-auto-approve", "-replace=rhumb_tenant.it", "-replace=rhumb_domain.it")
+    assert w.stored("tenant/initech") and w.stored(key) and w.stored("domain/api.example.com")
+    w.edit("API.Example.com.", "api.example.com")
+    assert w.plan() == {"rhumb_domain.it": ["name"]}
+    w.apply()
+    w.has_no_drift()
     w.destroy()
 
 

@@ -191,6 +191,15 @@ resource "rhumb_key" "shop" {
     rotated = (w.folder / "key").read_text().strip()
     assert (chat_status(edge, key), chat_status(edge, rotated)) == (401, 200)
 
+    # A replacement that the cluster would reject must not revoke the key that works.
+    w.edit("secret_wo_version = 2", "secret_wo_version = 3")
+    w.fails("this key was revoked", TF_VAR_secret=first)
+    w.edit("concurrent_requests = 8", "concurrent_requests = 0")
+    w.fails("to refuse all requests", TF_VAR_secret=first[::-1])
+    assert chat_status(edge, rotated) == 200
+    w.edit("concurrent_requests = 0", "concurrent_requests = 8")
+    w.edit("secret_wo_version = 3", "secret_wo_version = 2")
+
     w.rhumb("key", "revoke", w.state()["rhumb_key.shop"]["id"])
     w.fails("this key was revoked")
     assert chat_status(edge, rotated) == 401

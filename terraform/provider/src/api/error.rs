@@ -23,6 +23,9 @@ pub struct Rejection {
     pub code: String,
     pub message: String,
     pub approval: Option<String>,
+    /// As JSON, since a newer cluster may have more reasons.
+    #[serde(default)]
+    pub faults: Vec<serde_json::Value>,
 }
 
 impl Error {
@@ -64,6 +67,12 @@ impl From<Error> for Diagnostic {
                     "this key was revoked",
                     message,
                     "It may have leaked, so it stays revoked. Use a new secret.",
+                ),
+                "conflict" if message.contains("is used by") => (
+                    "this is still in use",
+                    message,
+                    "Terraform destroys before it updates. Keep this resource, and add its successor next to it; remove \
+                     it in a second apply.",
                 ),
                 _ => ("the cluster has rejected the request", message, ""),
             },

@@ -2,18 +2,31 @@
 
 use super::store::{self, Listing};
 use super::{Kind, drift};
-use crate::api::Api;
+use crate::api::{Api, Error};
 use crate::protocol::{Attribute, Change, Diagnostic, Plan, Resource, Result, Schema, Source, Value};
 use crate::provider::Provider;
 use async_trait::async_trait;
 use operator::Resources;
+use std::collections::BTreeSet;
 use std::marker::PhantomData;
-use types::intent::ResourceId;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use types::intent::{Fault, Reason, ResourceId};
 
 pub struct Managed<K> {
     schema: Schema,
     listing: Listing,
+    seen: Mutex<Seen>,
     kind: PhantomData<K>,
+}
+
+/// What this run of Terraform does. A create adopts what exists, so a destroy of the same resource under another
+/// address would take it away unnoticed.
+#[derive(Default)]
+struct Seen {
+    /// Until it is done, because an apply plans both halves of a replacement again, one after the other.
+    to_create: BTreeSet<ResourceId>,
+    to_destroy: BTreeSet<ResourceId>,
+    adopted: BTreeSet<ResourceId>,
 }
 
 /// The data source of a kind.
@@ -21,7 +34,54 @@ pub struct Lookup<K>(pub Managed<K>);
 
 impl<K: Kind> Managed<K> {
     pub fn new() -> Self {
-        Self { schema: K::schema(), listing: Listing::default(), kind: PhantomData }
+        Self { schema: K::schema(), listing: Listing::default(), seen: Mutex::default(), kind: PhantomData }
+    }
+
+    fn seen(&self) -> MutexGuard<'_, Seen> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Fails at the second of a create and a destroy of the same resource.
+    fn check_addresses(&self, Plan { prior, config, planned, .. }: &Plan) -> Result<()> {
+        let value =
+            if prior.is_null() { with_write_only(&self.schema, planned, config) } else { prior.clone() };
+        let Ok(id) = K::id(&value, &Resources::new()) else { return Ok(()) };
+        let Seen { to_create, to_destroy, .. } = &mut *self.seen();
+        let (own, others) = match (prior.is_null(), config.is_null()) {
+            (true, _) => (to_create, to_destroy),
+            (_, true) => (to_destroy, to_create),
+            _ => return Ok(()),
+        };
+        if others.contains(&id) {
+            let advice = "If you have renamed its block or its key in `for_each`, add a `moved` block.";
+            return Err(Diagnostic::new(format!("this plan both destroys and creates {id}"), advice));
+        }
+        own.insert(id);
+        Ok(())
+    }
+
+    /// Asks the cluster about a change or a replacement, since the latter destroys first. It fails only for what no
+    /// other resource of the plan could mend.
+    async fn check_values(provider: &Provider, plan: &Plan) -> Result<()> {
+        let Plan { prior, config, planned, replaced_by, .. } = plan;
+        if prior.is_null() || config.is_null() || planned == prior || !config.is_known() {
+            return Ok(());
+        }
+        let Ok(api) = provider.api() else { return Ok(()) };
+        let is_replaced = !replaced_by.is_empty();
+        let value = if is_replaced { config } else { planned };
+        let Ok((_, known)) = Self::load(api, value, None).await else { return Ok(()) };
+        let Ok(changes) = K::changes(value, &known) else { return Ok(()) };
+        let Err(Error::Rejected(rejection)) = store::check(api, &changes).await else { return Ok(()) };
+        let is_final = |fault: Fault| match fault.reason {
+            Reason::OutOfRange { .. } | Reason::Zero | Reason::Duplicate | Reason::Removed { .. } => true,
+            Reason::Immutable => !is_replaced,
+            _ => false,
+        };
+        match rejection.faults.iter().filter_map(|it| serde_json::from_value(it.clone()).ok()).any(is_final) {
+            true => Err(Error::Rejected(rejection).into()),
+            false => Ok(()),
+        }
     }
 
     /// Reads the resource and its context. A write must not start from a listing, which may be old.
@@ -77,10 +137,8 @@ impl<K: Kind> Managed<K> {
     }
 
     async fn put(&self, provider: &Provider, change: &mut Change) -> Result<()> {
-        let (api, prior, mut value) = (provider.api()?, &change.prior, change.planned.clone());
-        for Attribute { name, .. } in self.schema.attributes.iter().filter(|it| it.is_write_only) {
-            value.set(name, change.config[name].clone());
-        }
+        let (api, prior) = (provider.api()?, &change.prior);
+        let value = with_write_only(&self.schema, &change.planned, &change.config);
         let decide = |id: &ResourceId, known: &Resources| {
             let changes = K::changes(&value, known)?;
             match (prior.is_null(), known.contains_key(id)) {
@@ -92,11 +150,13 @@ impl<K: Kind> Managed<K> {
             }
         };
         let (id, known, changes) = Self::write(api, &value, &mut change.warnings, decide).await?;
+        self.seen().to_create.remove(&id);
         // It was created by an apply that was killed, or that ran at the same time, or by a host that joined.
         if prior.is_null() && changes.is_empty() {
             let detail =
                 format!("{id} existed with the same settings. Terraform manages it now, and can destroy it.");
             change.warnings.push(Diagnostic::new("adopted an existing resource", detail));
+            self.seen().adopted.insert(id.clone());
         }
         let mut known = changes.applied_to(known, Default::default(), operator::moment::now());
         let settled = K::settle(provider, &value, &mut known).await;
@@ -121,7 +181,16 @@ impl<K: Kind> Resource for Managed<K> {
     }
 
     async fn plan(&self, provider: &Provider, plan: &mut Plan) -> Result<()> {
-        K::plan(provider, plan).await
+        K::plan(provider, plan).await?;
+        // Another spelling of the same name replaces nothing.
+        let id = |value| K::id(value, &Resources::new()).ok();
+        if let [name] = K::NAMED_BY
+            && id(&plan.prior).is_some_and(|prior| id(&plan.planned) == Some(prior))
+        {
+            plan.replaced_by.retain(|it| it != name);
+        }
+        self.check_addresses(plan)?;
+        Self::check_values(provider, plan).await
     }
 
     async fn read(&self, provider: &Provider, state: &Value) -> Result<Value> {
@@ -138,9 +207,15 @@ impl<K: Kind> Resource for Managed<K> {
     }
 
     async fn delete(&self, provider: &Provider, change: &mut Change) -> Result<()> {
+        // With `create_before_destroy`, the successor is this very resource.
+        if K::id(&change.prior, &Resources::new()).is_ok_and(|id| self.seen().adopted.contains(&id)) {
+            return Ok(());
+        }
         K::before_removal(provider, &change.prior).await?;
         let decide = |id: &ResourceId, known: &Resources| Ok(K::removal(id, known));
-        Self::write(provider.api()?, &change.prior, &mut change.warnings, decide).await.map(drop)
+        let (id, ..) = Self::write(provider.api()?, &change.prior, &mut change.warnings, decide).await?;
+        self.seen().to_destroy.remove(&id);
+        Ok(())
     }
 
     fn import(&self, id: &str) -> Result<Value> {
@@ -170,6 +245,14 @@ impl<K: Kind> Source for Lookup<K> {
         K::NAMED_BY.iter().for_each(|name| state.set(name, config[name].clone()));
         Ok(state)
     }
+}
+
+fn with_write_only(schema: &Schema, planned: &Value, config: &Value) -> Value {
+    let mut value = planned.clone();
+    for Attribute { name, .. } in schema.attributes.iter().filter(|it| it.is_write_only) {
+        value.set(name, config[name].clone());
+    }
+    value
 }
 
 fn exists(id: &ResourceId) -> Diagnostic {

@@ -79,7 +79,7 @@ pub async fn write(api: &Api, plan: &Plan) -> Result<Option<Diagnostic>, Error> 
 
 /// Fails as the write would.
 pub async fn check(api: &Api, plan: &Plan) -> Result<(), Error> {
-    api.send(Method::POST, "/writes/check", Some(&body(plan))).await
+    api.ask("/writes/check", &body(plan)).await
 }
 
 fn body(plan: &Plan) -> Json {
