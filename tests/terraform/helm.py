@@ -63,7 +63,10 @@ BAD = {
     "edge.drainSeconds=0": "drainSeconds", "edge.ingress.enabled=true": "at least one", "agent.kind=Job": "DaemonSet",
     "edge.tls.secretName=a,edge.tls.hostname=a": "leave it out", "edge.autoscaling.minReplicas=11": "above maxReplicas",
     "edge.service.externalTrafficPolicy=Local": "needs the type", "serviceMonitor.enabled=true": "name the pods of Prometheus",
-    "edge.settings.identity=/a": "the chart sets this"}
+    "edge.settings.identity=/a": "the chart sets this", r"edge.podLabels.app\.kubernetes\.io/name=a": "the chart sets",
+    "serviceAccount.name=s,workerServiceAccount.name=s": "of their own", "serviceAccount.name=default": "of their own",
+    "image.repository=example.com:5000/rhumb:1": "has a tag", "agent.image.repository=a@sha256:0": "has a tag",
+    "edge.http.enabled=true,edge.service.httpPort=443": "must differ", "fullnameOverride=a.b": "fullnameOverride"}
 # For a busy machine.
 PATIENCE_SECONDS = 600
 is_shown = False

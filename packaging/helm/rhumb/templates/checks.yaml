@@ -19,6 +19,21 @@
 {{- if and $voters.enabled .Values.rbac.create (not .Values.serviceAccount.create) (not .Values.serviceAccount.name) }}
 {{- fail "serviceAccount.name: name an account, or every pod with the default one gets the rights of voters" }}
 {{- end }}
+{{- $account := include "rhumb.account" (list . "control-plane") }}
+{{- if and $voters.enabled .Values.rbac.create (has $account (list "default" (include "rhumb.account" (list . "worker")))) }}
+{{- fail "serviceAccount.name: voters need an account of their own, since it may read the CA's key" }}
+{{- end }}
+{{- if not (regexMatch "^[a-z][a-z0-9-]*$" (include "rhumb.fullname" .)) }}
+{{- fail "fullnameOverride: the names of Services must begin with a letter and have no dots; set this, or rename the release" }}
+{{- end }}
+{{- range list .Values.image.repository (dig "image" "repository" "" .Values.agent) }}
+{{- if regexMatch "[:@]" (base .) }}
+{{- fail (printf "image.repository: %s has a tag or a digest; put that into image.tag or image.digest" .) }}
+{{- end }}
+{{- end }}
+{{- if and $edge.http.enabled (eq (int $edge.service.httpPort) (int $edge.service.port)) }}
+{{- fail "edge.service.httpPort: must differ from edge.service.port" }}
+{{- end }}
 {{- if and $edge.ingress.enabled (not $edge.ingress.hosts) }}
 {{- fail "edge.ingress.hosts: an Ingress needs at least one" }}
 {{- end }}
@@ -36,6 +51,11 @@
 {{- end }}
 {{- $own := list "region" "zone" "name" "node" "id" "members" "control_plane" "identity" "data" "authority" "admin" "listen" "ingress" "tls" "notice_seconds" "drain_seconds" }}
 {{- range $block := list "controlPlane" "edge" "agent" }}
+{{- range $name, $_ := (get $.Values $block).podLabels }}
+{{- if hasKey (include "rhumb.labels" (list $ "any") | fromYaml) $name }}
+{{- fail (printf "%s.podLabels: the chart sets %s" $block $name) }}
+{{- end }}
+{{- end }}
 {{- range $name, $_ := (get $.Values $block).settings }}
 {{- if has $name $own }}
 {{- fail (printf "%s.settings.%s: the chart sets this; values.yaml shows what you can choose" $block $name) }}
