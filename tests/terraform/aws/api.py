@@ -1,5 +1,6 @@
 """The API of AWS: moto in this process, with the gaps filled that the modules would fall into."""
 
+import copy
 import io
 import itertools
 import json
@@ -119,7 +120,7 @@ def as_iam_sees(service, request, form, body):
 
 
 def fill_gaps():
-    from moto.ec2.models import elastic_ip_addresses, instances, launch_templates
+    from moto.ec2.models import elastic_ip_addresses, instances, launch_templates, security_groups
     from moto.elbv2 import models as elb
     from moto.s3 import models as s3
 
@@ -130,16 +131,20 @@ def fill_gaps():
     # It cannot launch a later version of a template that has user data. `Instance` reads the template itself.
     launch_templates.LaunchTemplateVersion.user_data = None
 
+    # It cannot empty a bucket with versions, and forgets the description of a rule between groups.
     s3.FakeDeleteMarker.dispose = lambda *_: None
+    security_groups.SecurityGroupRule.description = property(lambda self: (self.ip_range or self.source_group).get("Description"))
 
     # An interface that an instance was launched with is free again when it has ended.
     terminate = instances.Instance.terminate
 
     def and_detach(self):
         terminate(self)
-        for interface in list(self.nics.values()):
+        for index, interface in list(self.nics.items()):
             if not interface.delete_on_termination:
+                as_it_was = copy.copy(interface)
                 self.detach_eni(interface)
+                self.nics[index] = as_it_was
 
     instances.Instance.terminate = and_detach
 

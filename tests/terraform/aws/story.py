@@ -109,6 +109,16 @@ class Story:
     def apply(self, *options):
         return self.terraform("apply", "-auto-approve", *options)
 
+    def interrupt(self, at):
+        """An apply meets a second one, and then Ctrl-C."""
+        with self.start("apply", "-auto-approve") as first:
+            assert any(at in line for line in first.stdout)
+            assert "Error acquiring the state lock" in self.terraform("apply", "-auto-approve", status=1)
+            first.send_signal(signal.SIGINT)
+            first.communicate()
+        assert first.returncode == 1
+        print("the first one is interrupted")
+
     def edit(self, name, old, new):
         assert old in (text := (self.directory / name).read_text())
         (self.directory / name).write_text(text.replace(old, new))
@@ -139,19 +149,6 @@ class Story:
         assert "InvalidClientTokenId" in self.terraform("plan", status=1, AWS_ACCESS_KEY_ID="wrong")
 
     def found(self):
-        """The first apply is interrupted halfway, and meets a second one."""
-        with self.start("apply", "-auto-approve") as first:
-            lines = iter(first.stdout)
-            printed = []
-            while "aws_secretsmanager_secret_version.voter" not in "".join(printed[-1:]) or "Creation complete" not in printed[-1]:
-                printed.append(next(lines, None))
-                assert printed[-1], "".join(printed[-80:-1])
-            reading = threading.Thread(target=list, args=[lines])
-            reading.start()
-            assert "Error acquiring the state lock" in self.terraform("apply", "-auto-approve", status=1)
-            first.send_signal(signal.SIGINT)
-            reading.join()
-        print(f"interrupted, with status {first.returncode}")
         threading.Thread(target=self.start_pebble, daemon=True).start()
         self.apply()
         self.terraform("plan", "-detailed-exitcode", "-out=plan")
@@ -280,6 +277,7 @@ class Story:
         self.package("0.2.0")
         self.edit("terraform.tfvars", f'"{tools.VERSION}"', '"0.2.0"')
         with self.under_load():
+            self.interrupt(at="rhumb_cluster.this: Still modifying")
             self.apply()
         hosts = json.loads(self.rhumb("host list --json"))
         assert {it["release"] for host in hosts for it in host["processes"]} == {"0.2.0"}, hosts
