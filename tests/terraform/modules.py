@@ -11,7 +11,7 @@ import tools
 
 
 def run(binary: Path, folder: Path, is_short: bool) -> None:
-    """`terraform test` validates too. The short form leaves out what only has `validate`, at 15 s each."""
+    """`terraform test` validates too. The short form validates only one example, since each takes 15 s."""
     tree = folder / "terraform"
     shutil.copytree(tools.REPOSITORY / "terraform", tree, ignore=shutil.ignore_patterns("provider", ".terraform*"))
     env = tools.environment(folder, binary.with_name("terraform-provider-rhumb"), *tools.PROVIDERS)
@@ -24,7 +24,8 @@ def run(binary: Path, folder: Path, is_short: bool) -> None:
     def check(directory: Path) -> None:
         began, verb = time.monotonic(), "test" if list(directory.glob("tests/*.tftest.hcl")) else "validate"
         call(directory, tools.tflint(), "--config", tree / ".tflint.hcl", "--call-module-type=none")
-        if verb == "validate" and is_short:
+        # With its ephemeral output it cannot be a root module, so the examples validate it.
+        if directory.name == "aws-global" or is_short and verb == "validate" and directory.name != "aws-three-regions":
             return
         call(directory, tools.terraform(), "init", "-no-color")
         printed = call(directory, tools.terraform(), verb, "-no-color")
