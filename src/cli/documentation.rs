@@ -68,13 +68,15 @@ fn pages() -> Vec<PathBuf> {
 /// The words of each command, and whether it is an example in a code block. Commands in running text can be partial.
 fn commands(page: &str) -> Vec<(Vec<String>, bool)> {
     let mut commands = Vec::new();
-    let (mut is_code, mut begun) = (false, String::new());
+    let (mut is_code, mut is_shell, mut begun) = (false, false, String::new());
     for line in page.lines() {
-        if line.starts_with("```") {
-            is_code = !is_code;
+        if let Some(language) = line.strip_prefix("```") {
+            (is_code, is_shell) = (!is_code, !["hcl", "yaml"].contains(&language));
         } else if !is_code {
             let inline = line.split('`').skip(1).step_by(2).filter(|code| code.starts_with("rhumb "));
             commands.extend(inline.flat_map(rhumb_commands).map(|words| (words, false)));
+        } else if !is_shell || line.starts_with("rhumb() {") {
+            continue;
         } else if let Some(start) = line.strip_suffix('\\') {
             begun += start;
         } else {
@@ -104,7 +106,13 @@ fn rhumb_commands(line: &str) -> Vec<Vec<String>> {
     }
     let rhumb = |words: Vec<String>| {
         let words: Vec<String> = words.into_iter().filter(|word| !word.is_empty()).collect();
-        let start = words.iter().position(|word| word == "rhumb" || word == "target/debug/rhumb")?;
+        // To these, `rhumb` is a release or a namespace, unless it follows `--`.
+        let own = match words.iter().any(|word| word == "helm" || word == "kubectl") {
+            true => words.iter().position(|word| word == "--")?,
+            false => 0,
+        };
+        let is_rhumb = |word: &String| word == "rhumb" || word == "target/debug/rhumb";
+        let start = own + words[own..].iter().position(is_rhumb)?;
         Some(words[start..].to_vec())
     };
     commands.into_iter().filter_map(rhumb).collect()
@@ -149,6 +157,7 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
     ("MODEL", "name"),
     ("NAME", "name"),
     ("NUMBER", "1"),
+    ("REGION/NAME", "us-east/c1"),
     ("ROLE", "edge"),
     ("URL", "file:///usage"),
     ("file://$PWD/.rhumb/usage", "file:///usage"),

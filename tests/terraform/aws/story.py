@@ -290,7 +290,8 @@ class Story:
             client("autoscaling").terminate_instance_in_auto_scaling_group(InstanceId=edge.id, ShouldDecrementDesiredCapacity=False)
             eventually("it has ended", lambda: edge.id in self.cloud.ended, 180)
         assert edge.id in self.cloud.api.drained and edge.id not in self.rhumb("host list")
-        changed = self.rhumb("tenant create later --json")
+        changed = self.rhumb("region drain ap-south-1 --json")
+        self.rhumb("region undrain ap-south-1")
         assert "unconfirmed_edges" in changed and edge.id not in changed, changed
         eventually("another has joined", lambda: all(it.id in self.rhumb("host list") for it in self.cloud.running("rhumb-edge")), 240)
 
