@@ -88,7 +88,12 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     // Only a dev-dependency. Tests of the packages that it uses do without it.
     ("kit", "tests/kit", false, &["types", "identity", "proto"]),
     // It founds clusters and connects to them as operators and edges do.
-    ("drills", "chaos/drills", false, &["types", "identity", "client", "control-plane", "chaos", "history"]),
+    (
+        "consistency",
+        "chaos/consistency",
+        false,
+        &["types", "identity", "client", "control-plane", "chaos", "history"],
+    ),
     ("terminal", "terminal", false, &["types"]),
     // Each role declares its own file. Voters are listed by the distance between the places of their regions.
     (

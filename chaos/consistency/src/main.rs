@@ -4,7 +4,7 @@
 
 use anyhow::{Context, bail};
 use clap::Parser;
-use drills::{Kind, Plan, run};
+use consistency::{Kind, Plan, run};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;

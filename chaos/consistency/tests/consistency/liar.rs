@@ -1,8 +1,8 @@
 //! Proxies in front of the voters, which tell clients one lie.
 
 use client::{Dialer, VoterAddress};
-use drills::Cluster;
-use drills::cluster::name;
+use consistency::Cluster;
+use consistency::cluster::name;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use identity::Role;
 use kit::grpc::Server;

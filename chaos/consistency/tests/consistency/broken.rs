@@ -4,7 +4,7 @@
 
 use crate::liar::{Lie, Proxies};
 use crate::rhumb;
-use drills::{Cluster, DiskFaults, Equipment, Fault, Kind, Load, finish};
+use consistency::{Cluster, DiskFaults, Equipment, Fault, Kind, Load, finish};
 use history::{Broken, Contradiction, History, Part, Verdict, check};
 use kit::blocking::eventually;
 use std::time::Duration;
