@@ -82,7 +82,10 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("models", "models", false, &["types", "engine", "terminal", "weights"]),
     ("usage", "usage", false, &["types"]),
     // Its simulator tries the routing that edges run, not a copy.
-    ("chaos", "chaos", false, &["types", "routing"]),
+    ("chaos", "chaos", false, &["types", "routing", "quota", "planner", "scenario"]),
+    // Files write durations as the command line does.
+    ("scenario", "chaos/scenario", true, &["types", "terminal"]),
+    ("report", "chaos/report", true, &["types", "scenario"]),
     ("history", "chaos/history", true, &["types"]),
     ("fleet-simulator", "chaos/fleet", false, &["types", "planner", "routing"]),
     // Only a dev-dependency. Tests of the packages that it uses do without it.

@@ -1,0 +1,1 @@
+//! The results of drills as JUnit and as an HTML page.

@@ -1,0 +1,129 @@
+//! What clients and operators saw during a drill. All times count from the start of the load.
+
+use crate::fault::Fault;
+use crate::report::Check;
+use crate::target::Victim;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use types::RegionName;
+
+/// A result, or why this run cannot have it.
+pub type Known<T> = Result<T, String>;
+
+#[derive(Debug, Clone)]
+pub struct Observation {
+    pub requests: Vec<Request>,
+    pub faults: Vec<Applied>,
+    /// Why responses cannot be compared with undisturbed ones, if they cannot.
+    pub comparison: Known<()>,
+    /// For each tenant of the drill, in their order.
+    pub ledger: Known<Vec<Billed>>,
+    pub lookups: Known<Lookups>,
+    /// The logs that contain a key or a prompt.
+    pub leaks: Known<Vec<String>>,
+    /// When all was first healthy after the last fault; `None` if it never was.
+    pub healthy_at: Option<Duration>,
+    /// For each second, the requests that each region's nodes got.
+    pub work: Vec<BTreeMap<RegionName, u64>>,
+    /// Results of the drill's expectations, and of other checks that only the runner can make.
+    pub more_checks: Vec<Check>,
+    pub aborted: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Request {
+    /// Its position in the drill.
+    pub tenant: usize,
+    /// The region of its edge; `None` through anycast.
+    pub edge: Option<RegionName>,
+    pub sent: Duration,
+    pub first_token: Option<Duration>,
+    pub ended: Duration,
+    /// The longest time between two events.
+    pub pause: Duration,
+    pub end: End,
+    /// It was served, with other text or usage than without faults.
+    pub differs: bool,
+    /// What the edge called it.
+    pub id: Option<String>,
+    pub prompt_tokens: u64,
+    pub tokens: Tokens,
+}
+
+/// The texts are status and error code.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum End {
+    Served,
+    /// Its tenant's limit was used up.
+    Limited,
+    /// An error in place of the response, or at its end.
+    Error(String),
+    /// No response in time, or a connection that failed or ended without saying why.
+    Lost(String),
+}
+
+/// Output tokens that the client has received. Some tokens have no text, so only a complete stream gives an exact
+/// number.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Tokens {
+    pub least: u64,
+    pub most: u64,
+    /// At least this many came so long before the end that an edge has them on disk.
+    pub durable: u64,
+}
+
+/// One occurrence of a fault.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Applied {
+    pub fault: Fault,
+    pub victims: Vec<Victim>,
+    pub began: Duration,
+    /// When it was reverted, and processes were ready again.
+    pub ended: Duration,
+    pub outcome: Outcome,
+}
+
+/// What a fault reports after its end.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Outcome {
+    /// How it is known to have had an effect, such as "broke 12 responses". `None`: it never bit.
+    pub bite: Option<String>,
+    /// Rhumb did what it must not, such as accept a command, or serve from a drained region.
+    pub violation: Option<String>,
+    /// What is left of it.
+    pub not_reverted: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Billed {
+    pub requests: u64,
+    pub prompt_tokens: u64,
+    pub tokens: u64,
+    /// The regions that served the tenant.
+    pub regions: Vec<RegionName>,
+}
+
+/// Queries for the global name.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Lookups {
+    pub answered: u64,
+    /// Answers without an address.
+    pub empty: u64,
+    /// Queries without an answer, although no fault had hit a name server.
+    pub lost: u64,
+}
+
+impl Tokens {
+    pub fn exactly(tokens: u64) -> Self {
+        Self { least: tokens, most: tokens, durable: tokens }
+    }
+}
+
+impl End {
+    pub fn cause(&self) -> Option<&str> {
+        match self {
+            Self::Served | Self::Limited => None,
+            Self::Error(cause) | Self::Lost(cause) => Some(cause),
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Finds everything in a drill that is well formed and still makes no sense.
+
+use crate::drill::{Command, Drill, Tenant};
+use crate::fault::{Fault, Flood, Hits, Step};
+use crate::target::{Inventory, Process, Regions, Role, Target, Victim};
+use crate::time::Time;
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+pub fn problems(drill: &Drill) -> Vec<String> {
+    let mut found = Vec::new();
+    let mut at = |place: &str, problems: Vec<String>| {
+        found.extend(problems.into_iter().map(|problem| format!("{place}: {problem}")));
+    };
+    at("regions", within("their number", drill.regions.len(), 1..=REGIONS_MAX));
+    at("regions", twice(drill.regions.iter().map(ToString::to_string)));
+    at("load", within("rate", drill.load.rate, 1..=RATE_MAX));
+    at("load", within("tokens", drill.load.tokens, 8..=TOKENS_MAX));
+    at("load", within("then", drill.load.then, Time::seconds(1)..=LASTS_MAX));
+    at("objectives", within("recovery", drill.objectives.recovery, Time::seconds(1)..=LASTS_MAX));
+    at("tenant", within("their number", drill.tenants.len(), 1..=TENANTS_MAX));
+    at("tenant", twice(drill.tenants.iter().map(|it| it.name.clone())));
+    at("tenant", unless(drill.tenants.iter().any(|it| it.weight > 0), "one must have a weight above 0"));
+    for (tenant, number) in drill.tenants.iter().zip(1..) {
+        at(&format!("tenant {number}"), of_tenant(tenant, drill));
+    }
+    at("fault", within("their number", drill.steps.len(), 1..=STEPS_MAX));
+    for (step, number) in drill.steps.iter().zip(1..) {
+        at(
+            &format!("fault {number}"),
+            [of_times(step), of_targets(step, drill), of_settings(step, drill)].concat(),
+        );
+    }
+    for (it, number) in drill.expectations.iter().zip(1..) {
+        let place = format!("expect {number}");
+        at(&place, unless(it.from <= it.until, "`from` is after `until`"));
+        at(&place, within("until", it.until, Time::default()..=LASTS_MAX));
+    }
+    for command in drill.commands() {
+        at(&format!("`{command}`"), of_command(command));
+    }
+    if let Some(incident) = &drill.incident {
+        at("incident", unless(incident.source.starts_with("https://"), "source must begin with https://"));
+    }
+    if found.is_empty() { overlaps(drill) } else { found }
+}
+
+fn of_tenant(tenant: &Tenant, drill: &Drill) -> Vec<String> {
+    let is_plain = (1..=NAME_BYTES_MAX).contains(&tenant.name.len())
+        && tenant.name.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit());
+    let mut problems = unless(is_plain, "its name must be 1 to 16 lower-case letters and digits");
+    problems.extend(within("weight", tenant.weight, 0..=RATE_MAX));
+    problems.extend(within("requests_per_minute", tenant.requests_per_minute.unwrap_or(12), 12..=u32::MAX));
+    problems.extend(tenant.regions.iter().flat_map(|region| known(region, drill)));
+    problems
+}
+
+fn of_times(step: &Step) -> Vec<String> {
+    let mut problems = within("at", step.at, QUIET_MIN..=LASTS_MAX);
+    problems.extend(within("for", step.lasts, Time::millis(1)..=FAULT_MAX));
+    if let Some(repeat) = step.repeat {
+        problems.extend(within("repeat.times", repeat.times, 1..=REPEATS_MAX));
+        problems.extend(unless(repeat.every > step.lasts, "it is repeated before it has ended"));
+        problems.extend(within("the end of its last repetition", Time(step.end()), QUIET_MIN..=LASTS_MAX));
+    }
+    problems
+}
+
+fn of_targets(step: &Step, drill: &Drill) -> Vec<String> {
+    let (hits, kind) = (step.fault.hits(), step.fault.kind());
+    if step.targets.is_empty() {
+        return unless(hits == Hits::Nothing, &format!("{kind} needs `targets`"));
+    }
+    let mut problems = Vec::new();
+    for target in &step.targets {
+        let needs = match (hits, target) {
+            (Hits::Links, Target::Links { .. }) => None,
+            (Hits::Processes(roles), Target::Processes { role, .. })
+                if role.map_or(roles.len() > 1, |role| roles.contains(&role)) =>
+            {
+                None
+            }
+            (Hits::Processes(roles), _) => {
+                Some(roles.iter().map(|it| format!("{it}/REGION")).collect::<Vec<_>>().join(" or "))
+            }
+            (Hits::Links, _) => Some("links, such as `us-east <-> *`".to_owned()),
+            (Hits::Nothing, _) => Some("no targets".to_owned()),
+        };
+        problems.extend(needs.map(|needs| format!("{kind} takes {needs}, not `{target}`")));
+        for regions in target.regions() {
+            if let Regions::Named(region) = regions {
+                problems.extend(known(region, drill));
+            }
+        }
+    }
+    problems
+}
+
+fn of_settings(step: &Step, drill: &Drill) -> Vec<String> {
+    match &step.fault {
+        Fault::Kill { engines: Some(engines) } => within("engines", *engines, 1..=u32::MAX),
+        Fault::CpuLimit { percent } | Fault::Loss { percent } => within("percent", *percent, 1..=99),
+        Fault::Engine { percent, .. } => within("percent", *percent, 1..=100),
+        Fault::MemoryLimit { mib } => within("mib", *mib, 1..=u32::MAX),
+        Fault::Delay { by } | Fault::DiskSlow { by } => {
+            within("by", *by, Time::millis(1)..=Time::seconds(60))
+        }
+        Fault::Clock { by, .. } => within("by", *by, Time::seconds(5)..=Time::seconds(3_650 * 86_400)),
+        Fault::Flood { of, rate, tenant } => {
+            let is_known = |name: &String| drill.tenants.iter().any(|it| it.name == *name);
+            let mut problems = within("rate", *rate, 1..=FLOOD_MAX);
+            problems.extend(match of {
+                Flood::Requests => {
+                    unless(tenant.as_ref().is_some_and(is_known), "`tenant` must name one of this file")
+                }
+                _ => unless(tenant.is_none(), "only a flood of requests has a `tenant`"),
+            });
+            problems
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// A file from elsewhere must not reach hosts, credentials or other clusters.
+fn of_command(command: &Command) -> Vec<String> {
+    let is_allowed = command.words().next().is_some_and(|first| COMMANDS.split(' ').any(|it| it == first));
+    let mut problems = unless(is_allowed, &format!("a drill can only run these commands: {COMMANDS}"));
+    let leaves = |word: &str| ["--data", "--context"].contains(&word.split('=').next().unwrap_or_default());
+    problems.extend(unless(!command.words().any(leaves), "a drill cannot choose the cluster"));
+    problems
+}
+
+/// Pairs of faults that could have the same victim at the same time.
+fn overlaps(drill: &Drill) -> Vec<String> {
+    let host: types::NodeName = "any".parse().expect("the name fits its pattern");
+    let of_region = |region: &types::RegionName| {
+        Role::ALL.map(|role| Process { role, region: region.clone(), host: host.clone() })
+    };
+    let processes: Vec<Process> = drill.regions.iter().flat_map(of_region).collect();
+    let victims = |step: &Step| -> BTreeSet<Victim> {
+        // The leader, and what a seed picks, can be any region.
+        let possible = drill.regions.iter().flat_map(|region| {
+            let (leader, any) = (Some(region.clone()), region.clone());
+            Inventory { processes: processes.clone(), leader, any }.resolve(&step.targets).unwrap_or_default()
+        });
+        possible.collect()
+    };
+    let spans = |step: &Step| -> Vec<(Duration, Duration)> {
+        step.begins().map(|at| (at, at + step.lasts.0)).collect()
+    };
+    let steps: Vec<_> = drill.steps.iter().map(|it| (it.fault.group(), victims(it), spans(it), it)).collect();
+    let mut problems = Vec::new();
+    for (later, (group, victims, spans, step)) in steps.iter().enumerate() {
+        for (earlier, (their_group, their_victims, their_spans, _)) in steps[..later].iter().enumerate() {
+            let is_shared = step.targets.is_empty() || !victims.is_disjoint(their_victims);
+            let meets = |(begin, end): &(Duration, Duration)| {
+                their_spans.iter().any(|it| it.0 < *end && *begin < it.1)
+            };
+            if group.is_some() && group == their_group && is_shared && spans.iter().any(meets) {
+                let (later, earlier) = (later + 1, earlier + 1);
+                problems.push(format!(
+                    "fault {later}: it can hit the same target as fault {earlier} at the same time"
+                ));
+            }
+        }
+    }
+    problems
+}
+
+fn known(region: &types::RegionName, drill: &Drill) -> Vec<String> {
+    unless(drill.regions.contains(region), &format!("{region} is not among the `regions` of this file"))
+}
+
+fn twice(names: impl Iterator<Item = String>) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    names.filter(|name| !seen.insert(name.clone())).map(|name| format!("{name} is given twice")).collect()
+}
+
+fn within<T: PartialOrd + std::fmt::Display>(name: &str, value: T, range: RangeInclusive<T>) -> Vec<String> {
+    unless(
+        range.contains(&value),
+        &format!("{name} must be {} to {}, not {value}", range.start(), range.end()),
+    )
+}
+
+fn unless(is_fine: bool, problem: &str) -> Vec<String> {
+    Vec::from_iter((!is_fine).then(|| problem.to_owned()))
+}
+
+/// The longest that one fault can last, also at the hosts of a cluster.
+pub const FAULT_MAX: Time = Time::seconds(3_600);
+const LASTS_MAX: Time = Time::seconds(4 * 3_600);
+/// The load before the first fault shows what is usual.
+const QUIET_MIN: Time = Time::seconds(1);
+const COMMANDS: &str = "apply capacity deployment domain freeze get headroom key logs model node plan region rollout route split status tenant unfreeze usage";
+/// The runner keeps each request in memory.
+const RATE_MAX: u32 = 1_000;
+const FLOOD_MAX: u32 = 20_000;
+const TOKENS_MAX: u32 = 4_096;
+const REGIONS_MAX: usize = 64;
+const TENANTS_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 16;
+const STEPS_MAX: usize = 100;
+const REPEATS_MAX: u32 = 100;
