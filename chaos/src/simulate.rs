@@ -9,6 +9,7 @@
 //! runs the events, [`tally`] has the results, and [`plot`] draws them.
 
 pub mod arrivals;
+pub mod drill;
 mod edge;
 mod node;
 pub mod plan;
