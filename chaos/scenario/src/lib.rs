@@ -28,6 +28,3 @@ pub const BUILT_IN: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/built_
 pub fn schema() -> serde_json::Value {
     schemars::schema_for!(Drill).into()
 }
-
-#[cfg(test)]
-mod tests;

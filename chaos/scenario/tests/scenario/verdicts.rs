@@ -1,0 +1,180 @@
+//! Every check can fail, and every verdict is reached.
+
+use crate::world::{World, ms, region};
+use scenario::Verdict;
+use scenario::fault::Repeat;
+use scenario::observation::{End, Lookups, Request};
+use scenario::report::{Check, CheckResult};
+use std::collections::BTreeSet;
+
+type Change = fn(&mut World);
+
+const RESPONSES: &str = "one response per request";
+const LEDGER: &str = "ledger equals the clients' count";
+
+/// All checks apply to it.
+fn world() -> World {
+    World::new(&[
+        "kind='kill', targets=['engine/us-east']",
+        "kind='drain', targets=['region-agent/ap-south']",
+        "kind='command', run='apply', rejected='no'",
+        "kind='kill', targets=['edge/eu-west']",
+    ])
+}
+
+fn failed(world: &World) -> Vec<String> {
+    let checks = world.report().checks.into_iter();
+    checks.filter(|it| it.result == CheckResult::Failed).map(|it| it.name).collect()
+}
+
+fn text() -> Option<String> {
+    Some("why".to_owned())
+}
+
+#[test]
+fn each_check_fails_alone() {
+    let spoilers: &[(&str, Change)] = &[
+        (RESPONSES, |it| it.seen.requests[11].end = End::Error("503".into())),
+        (RESPONSES, |it| it.seen.requests[1].id = it.seen.requests[2].id.clone()),
+        ("streams equal undisturbed ones", |it| it.seen.requests[11].differs = true),
+        (LEDGER, |it| it.billed().requests -= 1),
+        (LEDGER, |it| it.billed().requests += 1),
+        (LEDGER, |it| it.billed().tokens -= 1),
+        (LEDGER, |it| it.billed().tokens += 1),
+        (LEDGER, |it| it.billed().prompt_tokens -= 1),
+        (LEDGER, |it| it.billed().prompt_tokens += 1),
+        (LEDGER, |it| it.seen.ledger = Ok(Vec::new())),
+        ("limits held", |it| it.drill.tenants[0].requests_per_minute = Some(40)),
+        ("no forbidden region served", |it| it.billed().regions.push(region("eu-west"))),
+        ("no drained region served", |it| it.seen.faults[1].outcome.violation = text()),
+        ("mistakes were rejected", |it| it.seen.faults[2].outcome.violation = text()),
+        ("the name resolved", |it| it.seen.lookups = Ok(Lookups { answered: 9, empty: 1, lost: 0 })),
+        ("the name resolved", |it| it.seen.lookups = Ok(Lookups { answered: 9, empty: 0, lost: 1 })),
+        ("no key or prompt in a log", |it| it.seen.leaks = Ok(vec!["edge.log".into()])),
+        ("all faults reverted", |it| it.seen.faults[0].outcome.not_reverted = text()),
+        ("back to normal", |it| it.seen.healthy_at = None),
+        ("back to normal", |it| it.seen.healthy_at = Some(ms(20_001))),
+        ("back to normal", |it| {
+            it.drill.objectives.failed = 1;
+            it.seen.requests[21].end = End::Error("503".into());
+        }),
+        ("failover", |it| it.seen.requests[11].first_token = Some(ms(12_101))),
+        ("longest pause in a stream", |it| it.seen.requests[11].pause = ms(1_001)),
+        ("longest time without service", |it| {
+            it.seen.requests[12..15].iter_mut().for_each(|it| it.first_token = None);
+        }),
+    ];
+    for (row, (check, spoil)) in spoilers.iter().enumerate() {
+        let mut world = world();
+        spoil(&mut world);
+        assert_eq!(failed(&world), [*check], "row {row}");
+    }
+    let checks = world().report().checks;
+    assert!(checks.iter().all(|it| it.result == CheckResult::Passed), "{checks:#?}");
+    let names = BTreeSet::from_iter(checks.iter().map(|it| it.name.as_str()));
+    assert_eq!(names, spoilers.iter().map(|(name, _)| *name).collect(), "each check needs a row");
+}
+
+#[test]
+fn the_most_alarming_verdict_wins() {
+    let mut world = world();
+    let changes: [(Verdict, Change); 5] = [
+        (Verdict::Passed, |it| it.seen.ledger = Err("no ledger here".into())),
+        (Verdict::Invalid, |it| it.seen.faults[1].outcome.bite = None),
+        (Verdict::Failed, |it| it.seen.more_checks.push(Check::new("expected", false, String::new()))),
+        (Verdict::Aborted, |it| it.seen.aborted = text()),
+        (Verdict::NotReverted, |it| it.seen.faults[1].outcome.not_reverted = text()),
+    ];
+    for (verdict, change) in changes {
+        change(&mut world);
+        let report = world.report();
+        assert_eq!((report.verdict, report.reason.is_none()), (verdict, verdict == Verdict::Passed));
+    }
+    assert_eq!(Verdict::ALL.map(Verdict::exit_code), [0, 5, 4, 3, 1, 6]);
+}
+
+#[test]
+fn a_drill_passes_only_if_it_shows_something() {
+    let changes: [(Verdict, Change); 5] = [
+        (Verdict::Failed, |it| (it.seen.requests, it.seen.ledger) = (Vec::new(), Err(String::new()))),
+        (Verdict::Failed, |it| it.seen.faults[0].outcome.violation = text()),
+        (Verdict::Invalid, |it| drop(it.seen.faults.pop())),
+        // The other kill bit, but has other victims.
+        (Verdict::Invalid, |it| it.seen.faults[3].outcome.bite = None),
+        (Verdict::Passed, |it| {
+            it.drill.steps[1].repeat = Some(Repeat { every: scenario::Time::seconds(6), times: 2 });
+            it.seen.faults.push(it.seen.faults[1].clone());
+            it.seen.faults[1].outcome.bite = None;
+        }),
+    ];
+    for (row, (verdict, change)) in changes.into_iter().enumerate() {
+        let mut world = world();
+        change(&mut world);
+        assert_eq!(world.report().verdict, verdict, "row {row}");
+    }
+}
+
+#[test]
+fn a_lost_request_is_excused_only_by_the_death_of_its_edge() {
+    for (kind, target, second, is_excused) in [
+        ("kill", "edge/us-east", 9, true),
+        ("kill", "edge/us-east", 17, true),
+        ("kill", "edge/us-east", 8, false),
+        ("kill", "edge/us-east", 18, false),
+        ("kill", "edge/eu-west", 11, false),
+        ("kill", "engine/us-east", 11, false),
+        ("pause", "edge/us-east", 11, false),
+        ("terminate", "edge/us-east", 11, false),
+    ] {
+        let mut world = World::new(&[&format!("kind='{kind}', targets=['{target}']")]);
+        world.seen.requests[second].end = End::Lost("reset".into());
+        let report = world.report();
+        let counts = report.seconds[second].requests;
+        let expected = if is_excused { (Verdict::Passed, 1, 0) } else { (Verdict::Failed, 0, 1) };
+        assert_eq!((report.verdict, counts.edge_lost, counts.failed), expected, "{kind} {target} {second}");
+        assert_eq!(report.causes["reset"], 1);
+    }
+}
+
+#[test]
+fn only_errors_during_a_fault_are_tolerated() {
+    let (error, lost) = (End::Error("503".into()), End::Lost("reset".into()));
+    for (second, end, tolerated) in [(11, error.clone(), 1), (3, error, 0), (11, lost, 0)] {
+        let mut world = world();
+        world.drill.tenants[0].may_fail = true;
+        world.seen.requests[second].end = end;
+        let counts = world.report().requests;
+        assert_eq!((counts.tolerated, counts.failed), (tolerated, 1 - tolerated));
+    }
+}
+
+#[test]
+fn after_an_edges_death_the_ledger_may_be_short_but_never_higher() {
+    for (kind, target, durable, requests, tokens, holds) in [
+        ("kill", "edge/us-east", 4, 30, 294, true),
+        ("kill", "edge/us-east", 4, 30, 300, true),
+        ("kill", "edge/us-east", 4, 30, 293, false),
+        ("kill", "edge/us-east", 4, 30, 301, false),
+        ("kill", "edge/us-east", 4, 31, 300, false),
+        ("kill", "edge/eu-west", 4, 30, 299, false),
+        ("kill", "edge/us-east", 0, 29, 290, false),
+        ("power-loss", "edge/us-east", 0, 29, 290, true),
+        ("power-loss", "edge/us-east", 4, 29, 294, false),
+    ] {
+        let mut world = World::new(&[&format!("kind='{kind}', targets=['{target}']")]);
+        world.seen.requests[9].tokens.durable = durable;
+        (world.billed().requests, world.billed().tokens) = (requests, tokens);
+        assert_eq!(failed(&world), Vec::from_iter((!holds).then_some(LEDGER)), "{kind} {requests} {tokens}");
+    }
+}
+
+#[test]
+fn an_idle_tenant_saves_no_more_than_two_bursts() {
+    for (count, holds) in [(10, true), (11, false)] {
+        let mut world = world();
+        let late = Request { id: None, ..world.seen.requests[29].clone() };
+        world.seen.requests = vec![late; count];
+        world.seen.ledger = Err(String::new());
+        assert_eq!(failed(&world), Vec::from_iter((!holds).then_some("limits held")));
+    }
+}
