@@ -95,6 +95,9 @@ enum Command {
         #[command(flatten)]
         load: Box<load::Load>,
     },
+    /// Break things on purpose, and check that the promises hold
+    #[command(subcommand)]
+    Drill(runner::cli::Command),
     /// Create, change, list and remove tenants and their limits
     #[command(subcommand)]
     Tenant(commands::tenant::Tenant),
@@ -328,6 +331,9 @@ struct Engine {
     /// Minimum time of one step, such as 20ms; 0 for full speed
     #[arg(long, value_name = "TIME", default_value = "0", value_parser = duration::parse)]
     step_time: Duration,
+    /// Misbehave as a file in this directory says; drills use it
+    #[arg(long, value_name = "DIR", hide = true)]
+    faults: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -410,6 +416,7 @@ impl Cli {
                 link.run(&data.paths()?, &output)?;
             }
             Command::Load { destination, load } => return load.run(destination.resolve()?),
+            Command::Drill(drill) => return drill.run(),
             Command::Tenant(tenant) => tenant.run()?,
             Command::Key(key) => key.run()?,
             Command::Model(model) => model.run()?,
@@ -492,8 +499,13 @@ impl Engine {
             cores.min(THREADS_MAX)
         };
         let threads = NonZeroUsize::new(self.threads.unwrap_or_else(cores));
+        let version = self.version.map(|it| it.to_string()).unwrap_or_default();
+        let listen = match self.faults {
+            Some(directory) => runner::misbehave::stand_before_engine(self.listen, version, directory)?,
+            None => self.listen,
+        };
         Ok(engine::Config {
-            listen: self.listen,
+            listen,
             model_dir: folder,
             version: self.version,
             replica: self.replica,

@@ -86,6 +86,25 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     // Files write durations as the command line does.
     ("scenario", "chaos/scenario", true, &["types", "terminal"]),
     ("report", "chaos/report", true, &["types", "scenario"]),
+    // It is a client, an operator and a resolver of the sandbox that it breaks.
+    (
+        "runner",
+        "chaos/runner",
+        false,
+        &[
+            "types",
+            "chaos",
+            "scenario",
+            "report",
+            "sandbox",
+            "load",
+            "openai",
+            "operator",
+            "delegation",
+            "daemon",
+            "terminal",
+        ],
+    ),
     ("history", "chaos/history", true, &["types"]),
     ("fleet-simulator", "chaos/fleet", false, &["types", "planner", "routing"]),
     // Only a dev-dependency. Tests of the packages that it uses do without it.
@@ -171,6 +190,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "terminal",
             "configuration",
             "load",
+            "runner",
             "sandbox",
         ],
     ),

@@ -5,11 +5,13 @@
 //! - [`lifeline`]: exits when the parent process is gone
 //! - [`package`]: the installed package, and how to ask for another version
 //! - [`recent_log`]: the last lines of the log, for `rhumb logs`
+//! - [`sabotage`]: turns safeguards off, for drills
 
 pub mod handover;
 pub mod lifeline;
 pub mod package;
 pub mod recent_log;
+pub mod sabotage;
 pub mod systemd;
 
 use rustix::process::{Resource, getrlimit, setrlimit};

@@ -30,6 +30,7 @@ use crate::request::stop::Stop;
 use crate::rollouts::Observed;
 use crate::tenant_table::Residency;
 use bytes::Bytes;
+use daemon::sabotage;
 use openai::ErrorObject;
 use openai::reply::ServerError;
 use resume::Resumed;
@@ -196,7 +197,8 @@ impl<'a> Attempts<'a> {
         let outcome = self.round.failed(stage, replica, &mut edge.budgets(), edge.clock.now());
         self.remember(failed);
         let Err(gave_up) = outcome else {
-            return if self.has_stand_in() { Err(self.exhausted().into()) } else { Ok(()) };
+            let is_last = self.has_stand_in() || sabotage::is_off("retries");
+            return if is_last { Err(self.exhausted().into()) } else { Ok(()) };
         };
         if gave_up == GaveUp::Budget {
             edge.metrics.budget_refused.with_label_values(&["retry"]).inc();
@@ -310,7 +312,7 @@ impl<'a> Attempts<'a> {
             // The table only changes under this lock, so both belong together.
             let mut health = edge.health();
             let table = edge.routing_table()?;
-            let regions = allowed(&table, admitted, &residency);
+            let regions = allowed(&table, admitted, &residency).filter(|_| !sabotage::is_off("residency"));
             let request = route_request(
                 admitted,
                 regions.as_deref(),

@@ -347,7 +347,7 @@ mod tests {
                 target,
                 scheduled: at(0),
                 sent: Some(at(1)),
-                seen: Received { first_token, gaps, output_tokens, prompt_tokens: 10, request_id: None },
+                seen: Received { first_token, gaps, output_tokens, prompt_tokens: 10, ..Received::default() },
                 end: at(100),
                 outcome,
             });

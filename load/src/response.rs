@@ -109,6 +109,9 @@ impl Stream {
             let choices = event.choices.unwrap_or_default();
             if choices.iter().any(Choice::has_text) {
                 self.count_text(seen, now);
+                let texts = choices.iter().filter_map(|it| it.delta.as_ref()?.content.as_deref());
+                let mix = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
+                seen.text_hash = texts.flat_map(str::bytes).fold(seen.text_hash, mix);
             }
             if let Some(code) = choices.iter().find_map(Choice::failure) {
                 return Step::Ended(code);
@@ -202,6 +205,7 @@ pub fn word(text: &str) -> String {
 
 /// In longer streams, later gaps are not measured.
 const GAPS_MAX: usize = 1 << 16;
+const FNV_PRIME: u64 = 0x100_0000_01b3;
 const WORD_CHARS_MAX: usize = 64;
 
 #[cfg(test)]

@@ -61,10 +61,22 @@ struct Watched {
 impl Client {
     /// `began`: the start of the run. Returns what was received, even if the run is stopped.
     pub async fn send(&self, arrival: Arrival, began: Instant, stop: &CancellationToken) -> Record {
+        self.post(arrival.target, arrival.at, self.body(&arrival), began, stop).await
+    }
+
+    /// The same for the body of any chat.
+    pub async fn post(
+        &self,
+        target: usize,
+        scheduled: Duration,
+        body: Bytes,
+        began: Instant,
+        stop: &CancellationToken,
+    ) -> Record {
         let sent = began.elapsed();
         let mut watched = Watched { began, seen: Received::default(), status: None, ended: None };
         let outcome = tokio::select! {
-            exchanged = timeout(self.timeout, self.exchange(&arrival, &mut watched)) => exchanged.ok(),
+            exchanged = timeout(self.timeout, self.exchange(&self.targets[target], body, &mut watched)) => exchanged.ok(),
             () = stop.cancelled() => Some(Outcome::Abandoned),
         };
         let Watched { seen, status, ended, .. } = watched;
@@ -72,12 +84,11 @@ impl Client {
         let (end, outcome) = ended.unwrap_or_else(|| {
             (began.elapsed(), outcome.unwrap_or_else(|| Outcome::of_end(&seen, status, "timeout")))
         });
-        Record { target: arrival.target, scheduled: arrival.at, sent: Some(sent), end, outcome, seen }
+        Record { target, scheduled, sent: Some(sent), end, outcome, seen }
     }
 
-    async fn exchange(&self, arrival: &Arrival, watched: &mut Watched) -> Outcome {
-        let target = &self.targets[arrival.target];
-        let request = self.request(target, arrival);
+    async fn exchange(&self, target: &Target, body: Bytes, watched: &mut Watched) -> Outcome {
+        let request = self.request(target, body);
         let (connection, response) = match answered(target, request).await {
             Ok(answered) => answered,
             Err(code) => return Outcome::of_end(&watched.seen, None, code),
@@ -102,7 +113,7 @@ impl Client {
         outcome
     }
 
-    fn request(&self, target: &Target, arrival: &Arrival) -> Request<Full<Bytes>> {
+    fn body(&self, arrival: &Arrival) -> Bytes {
         let content = arrival.prompt.text();
         let body = Body {
             model: &self.model,
@@ -112,7 +123,10 @@ impl Client {
             stream: self.streams,
             stream_options: self.streams.then_some(StreamOptions { include_usage: true }),
         };
-        let body = serde_json::to_vec(&body).expect("plain data serialises");
+        serde_json::to_vec(&body).expect("plain data serialises").into()
+    }
+
+    fn request(&self, target: &Target, body: Bytes) -> Request<Full<Bytes>> {
         let mut request = Request::post(&target.path)
             .header(HOST, &target.server.authority)
             .header(USER_AGENT, concat!("rhumb-load/", env!("CARGO_PKG_VERSION")))
@@ -120,7 +134,7 @@ impl Client {
         if let Some(authorization) = &self.authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
-        request.body(Full::new(body.into())).expect("host and path come from a URL")
+        request.body(Full::new(body)).expect("host and path come from a URL")
     }
 }
 

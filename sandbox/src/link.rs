@@ -65,6 +65,7 @@ impl Links {
     /// None = only show the links.
     fn faults(&self) -> Option<Faults> {
         let faults = Faults {
+            resets: false,
             is_cut: self.partition,
             delay_ms: self.delay.map_or(0, |delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)),
             loss_per_million: self.loss.unwrap_or(0),
@@ -100,6 +101,9 @@ pub fn state(faults: &Faults) -> String {
     let mut words = Vec::new();
     if faults.is_cut {
         words.push("cut".to_owned());
+    }
+    if faults.resets {
+        words.push("resets".to_owned());
     }
     if faults.delay_ms > 0 {
         words.push(format!("+{} ms", faults.delay_ms));

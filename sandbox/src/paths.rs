@@ -68,6 +68,16 @@ impl Paths {
         self.role_dir(instance).join(format!("{}.toml", instance.role))
     }
 
+    /// Settings that replace those in [`Self::config`], if the file exists.
+    pub fn overrides(&self, instance: &Instance) -> PathBuf {
+        self.role_dir(instance).join("override.toml")
+    }
+
+    /// Lines of NAME=VALUE for the role's process, if the file exists.
+    pub fn environment(&self, instance: &Instance) -> PathBuf {
+        self.role_dir(instance).join("override.env")
+    }
+
     pub fn identity(&self, instance: &Instance) -> PathBuf {
         self.role_dir(instance).join("identity")
     }

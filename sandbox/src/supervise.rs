@@ -50,6 +50,8 @@ pub struct Process {
 pub enum SpawnError {
     #[error("cannot write {}", path.display())]
     Log { path: PathBuf, source: io::Error },
+    #[error("cannot read {}", path.display())]
+    Environment { path: PathBuf, source: io::Error },
     #[error("cannot run {}", program.display())]
     Spawn { program: PathBuf, source: io::Error },
 }
@@ -75,10 +77,17 @@ impl Supervisor {
     pub fn start(&mut self, instance: &Instance) -> Result<u32, SpawnError> {
         let log_path = self.paths.log(instance);
         let (out, err) = open_log(&log_path).map_err(|source| SpawnError::Log { path: log_path, source })?;
+        let path = self.paths.environment(instance);
+        let environment = match disk::files::read_text(&path, ENVIRONMENT_BYTES_MAX) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            read => read.map_err(|source| SpawnError::Environment { path, source })?,
+        };
+        let variables = environment.lines().filter(|line| !line.starts_with('#'));
         let spawn = Command::new(&self.program)
             .arg(instance.role.as_str())
             .arg("--config")
             .arg(self.paths.config(instance))
+            .envs(variables.filter_map(|line| line.split_once('=')))
             .env(lifeline::VARIABLE, lifeline::STDIN)
             .stdin(Stdio::piped())
             .stdout(out)
@@ -183,3 +192,4 @@ const STOP_MAX: Duration = Duration::from_secs(8);
 /// Each process exits at most once between two starts, and the receiving loop is fast.
 const EXITS_MAX: usize = 64;
 const SIGNALS_MAX: usize = 4;
+const ENVIRONMENT_BYTES_MAX: u64 = 64 << 10;

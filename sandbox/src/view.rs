@@ -10,7 +10,7 @@ mod frame;
 mod lines;
 mod links;
 pub mod measure;
-mod metrics;
+pub mod metrics;
 #[cfg(test)]
 mod samples;
 pub mod screen;

@@ -48,11 +48,11 @@ pub fn everything(
     for instance in layout.instances() {
         let host = layout.host(&instance.region).expect("instances come from the layout");
         authority.issue(&host.name(instance.role, &cluster), &paths.identity(&instance), life, now)?;
-        let config = paths.config(&instance);
+        let config = (paths, &instance);
         match instance.role {
             Role::ControlPlane => {
                 let file = control_plane_file(&instance, &host, layout, paths, life);
-                write_config(&config, &file, &configuration::control_plane::settings())?;
+                write_config(config, &file, &configuration::control_plane::settings())?;
                 if is_new {
                     create_voter(&file.data, &cluster, file.id)?;
                 }
@@ -62,16 +62,16 @@ pub fn everything(
                 let dir = paths.public_certificate(&instance);
                 authority.issue_public(&PUBLIC_NAMES, &addresses, &dir, PUBLIC_LIFE, now)?;
                 let file = edge_file(&instance, &host, layout, paths);
-                write_config(&config, &file, &configuration::edge::settings())?;
+                write_config(config, &file, &configuration::edge::settings())?;
             }
             Role::Dns => write_config(
-                &config,
+                config,
                 &dns_file(&instance, &host, layout, paths),
                 &configuration::dns::settings(),
             )?,
             Role::RegionAgent => {
                 let file = agent_file(&instance, &host, layout, paths, program);
-                write_config(&config, &file, &configuration::region_agent::settings())?;
+                write_config(config, &file, &configuration::region_agent::settings())?;
             }
         }
     }
@@ -162,7 +162,7 @@ fn write_operator(
     let control_plane = voters_from(layout, first).iter().map(Voter::listed).collect();
     let file = context::File { identity: paths::OPERATOR.into(), control_plane };
     let text = toml::to_string(&file).context("a context file is plain data")?;
-    write_text(&paths.context(), &format!("# {HEADER}\n\n{text}"))
+    write_text(&paths.context(), &format!("# Written by `rhumb up` at each start.\n\n{text}"))
 }
 
 /// All voters, nearest first.
@@ -257,10 +257,20 @@ fn agent_file(
     }
 }
 
-fn write_config(path: &Path, file: &impl Serialize, settings: &[Setting]) -> anyhow::Result<()> {
-    let text = annotated::toml(HEADER, file, settings)
-        .with_context(|| format!("cannot write {} as TOML", path.display()))?;
-    write_text(path, &text)
+fn write_config(
+    (paths, instance): (&Paths, &Instance),
+    file: &impl Serialize,
+    settings: &[Setting],
+) -> anyhow::Result<()> {
+    let (path, overrides) = (paths.config(instance), paths.overrides(instance));
+    let cannot = || format!("cannot write {} as TOML", path.display());
+    let mut table = toml::Table::try_from(file).with_context(cannot)?;
+    if overrides.exists() {
+        let read =
+            || anyhow::Ok(disk::files::read_text(&overrides, OVERRIDES_BYTES_MAX)?.parse::<toml::Table>()?);
+        table.extend(read().with_context(|| format!("cannot read {}", overrides.display()))?);
+    }
+    write_text(&path, &annotated::toml(HEADER, &table, settings).with_context(cannot)?)
 }
 
 pub(crate) fn write_text(path: &Path, text: &str) -> anyhow::Result<()> {
@@ -271,7 +281,8 @@ pub(crate) fn write_text(path: &Path, text: &str) -> anyhow::Result<()> {
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-const HEADER: &str = "Written by `rhumb up` at each start; changes will be lost.";
+const HEADER: &str = "Written by `rhumb up` at each start; put your changes into override.toml.";
+const OVERRIDES_BYTES_MAX: u64 = 1 << 20;
 /// The names in the sandbox's own zone, and the usual name of this host.
 const PUBLIC_NAMES: [&str; 3] = [crate::seed::DOMAIN, "*.api.rhumb.test", "localhost"];
 /// Commands are too short-lived to renew a certificate, and each `up` issues a new one. The option for certificate

@@ -4,24 +4,22 @@
 //! blocks: faults must be able to end while a test panics.
 
 mod addresses;
-pub mod disk;
-pub mod equipment;
 mod guardian;
 mod operating;
 mod page;
 mod voter;
 
-pub use disk::{Disk, DiskFaults};
-pub use equipment::Equipment;
+pub use chaos::disk::{Disk, DiskFaults};
+pub use chaos::equipment::Equipment;
 pub(crate) use operating::Operating;
 pub use voter::{Standing, Voter};
 
 use addresses::Addresses;
 use anyhow::{Context, bail};
 use chaos::Network;
+use chaos::equipment::Libraries;
 use client::{Dialer, Operator, VoterAddress};
 use control_plane::{File, VoterEntry};
-use equipment::Libraries;
 use guardian::Guardian;
 use identity::{Authority, Identity, Live, Name, Role};
 use std::path::{Path, PathBuf};

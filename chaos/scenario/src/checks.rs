@@ -3,7 +3,7 @@
 use crate::drill::{Drill, Tenant};
 use crate::fault::Fault;
 use crate::observation::{Applied, Billed, End, Known, Observation, Request};
-use crate::report::{Check, CheckResult};
+use crate::report::Check;
 use crate::target::{Role, Victim};
 use crate::time::Time;
 use std::collections::BTreeSet;
@@ -49,7 +49,7 @@ pub fn all(drill: &Drill, seen: &Observation) -> Vec<Check> {
     );
     let check = |(name, finding): (&str, Finding)| match finding {
         Ok((holds, detail)) => Check::new(name, holds, detail),
-        Err(detail) => Check { name: name.to_owned(), result: CheckResult::NotApplicable, detail },
+        Err(detail) => Check::not_applicable(name, detail),
     };
     findings.into_iter().map(check).chain(seen.more_checks.iter().cloned()).collect()
 }
@@ -129,7 +129,8 @@ pub fn billable(tenant: usize, requests: &[Request], faults: &[Applied]) -> [Bil
 
 fn ledger(drill: &Drill, seen: &Observation) -> Finding {
     let ledger = seen.ledger.as_ref()?;
-    for (at, (tenant, billed)) in drill.tenants.iter().zip(ledger).enumerate() {
+    for (at, tenant) in drill.tenants.iter().enumerate() {
+        let billed = ledger.get(at).cloned().unwrap_or_default();
         let [least, most] = billable(at, &seen.requests, &seen.faults);
         for (what, billed, least, most) in [
             ("requests", billed.requests, least.requests, most.requests),

@@ -87,6 +87,8 @@ pub struct Load {
     /// Of each response.
     pub tokens: u32,
     pub through: Entrance,
+    /// In a sandbox, use HTTPS.
+    pub tls: bool,
     /// How long it goes on after the last fault, at least.
     pub then: Time,
 }
@@ -250,7 +252,7 @@ impl fmt::Display for Command {
 
 impl Default for Load {
     fn default() -> Self {
-        Self { rate: 20, tokens: 30, through: Entrance::EveryEdge, then: Time::seconds(2) }
+        Self { rate: 20, tokens: 30, through: Entrance::EveryEdge, tls: false, then: Time::seconds(2) }
     }
 }
 

@@ -1,14 +1,17 @@
 //! All faults, and their places on a drill's timeline.
 
 use crate::drill::Command;
-use crate::target::{Role, Target};
+use crate::target::{Inventory, NoMatch, Process, Role, Target, Victim};
 use crate::time::Time;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A fault on the timeline.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+// Flattening drops `deny_unknown_fields` from the schema of `Fault`.
+#[schemars(extend("unevaluatedProperties" = false))]
 pub struct Step {
     #[serde(flatten)]
     pub fault: Fault,
@@ -90,7 +93,7 @@ pub enum Fault {
         /// The share of requests that it affects.
         #[serde(default = "all")]
         percent: u8,
-        /// Only replicas of the version with this name.
+        /// Only replicas of the version whose digest begins like this.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         version: Option<String>,
     },
@@ -139,6 +142,8 @@ pub enum File {
     PublicCertificate,
     /// The certificate that a process shows to the cluster.
     Certificate,
+    /// The weights of the sandbox's model, which all its agents share.
+    Weights,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -214,6 +219,28 @@ impl Step {
         (0..times).map(move |turn| at.saturating_add(every.0.saturating_mul(turn)))
     }
 
+    /// With `*` as its role, a target matches only the roles that the fault can hit.
+    pub fn victims(&self, inventory: &Inventory) -> Result<Vec<Victim>, NoMatch> {
+        let mut victims = inventory.resolve(&self.targets)?;
+        if let Hits::Processes(roles) = self.fault.hits() {
+            victims.retain(|victim| victim.process().is_some_and(|it| roles.contains(&it.role)));
+        }
+        Ok(victims)
+    }
+
+    /// Its victims with any leader and any seed.
+    pub fn possible_victims(&self, processes: &[Process]) -> Result<Vec<Victim>, NoMatch> {
+        let (mut possible, mut problem) = (BTreeSet::new(), None);
+        for region in BTreeSet::from_iter(processes.iter().map(|it| &it.region)) {
+            let (leader, any) = (Some(region.clone()), region.clone());
+            match self.victims(&Inventory { processes: processes.to_vec(), leader, any }) {
+                Ok(victims) => possible.extend(victims),
+                Err(unmatched) => problem = Some(unmatched),
+            }
+        }
+        problem.filter(|_| possible.is_empty()).map_or(Ok(Vec::from_iter(possible)), Err)
+    }
+
     /// The end of its last repetition.
     pub fn end(&self) -> Duration {
         let later = self.repeat.map(|it| it.every.0.saturating_mul(it.times.saturating_sub(1)));
@@ -255,7 +282,7 @@ impl Fault {
             Self::Damage { file: File::Certificate, .. } => SERVICES,
             Self::Damage { file: File::Snapshot, .. } => &[Edge, RegionAgent, Dns],
             Self::Damage { file: File::PublicCertificate, .. } => &[Edge],
-            Self::Engine { .. } => &[Engine],
+            Self::Engine { .. } | Self::Damage { file: File::Weights, .. } => &[Engine],
             Self::Gpu { .. } | Self::NoCapacity {} | Self::Drain {} => &[RegionAgent],
             Self::Flood { of: Flood::Requests | Flood::Connections, .. } => &[Edge],
             Self::Flood { of: Flood::Reads | Flood::Writes, .. } => &[ControlPlane],
@@ -273,6 +300,11 @@ impl Fault {
                 | Self::MemoryLimit { .. }
                 | Self::PowerLoss {}
         )
+    }
+
+    /// Whether its victims cannot respond while it lasts.
+    pub fn interrupts(&self) -> bool {
+        self.is_fatal() || matches!(self, Self::Terminate {} | Self::Pause {})
     }
 
     /// Faults of one group cannot have the same victim at the same time, since the end of one would end the other.

@@ -147,6 +147,10 @@ impl Check {
         let result = if holds { CheckResult::Passed } else { CheckResult::Failed };
         Self { name: name.into(), result, detail }
     }
+
+    pub fn not_applicable(name: impl Into<String>, why: impl Into<String>) -> Self {
+        Self { name: name.into(), result: CheckResult::NotApplicable, detail: why.into() }
+    }
 }
 
 impl Counts {
@@ -185,7 +189,7 @@ impl Run<'_> {
 
     pub fn judge(self, seen: &Observation) -> Report {
         let checks = checks::all(self.drill, seen);
-        let (verdict, reason) = verdict(seen, &checks);
+        let (verdict, reason) = verdict(self.drill, seen, &checks);
         let mut report = Report { reason, checks, ..self.unrun(verdict, String::new()) };
         let second_of = |time: Duration| usize::try_from(time.as_secs()).unwrap_or(usize::MAX);
         let count = seen.requests.iter().map(|it| second_of(it.sent) + 1).max().unwrap_or(0);
@@ -220,7 +224,7 @@ impl Run<'_> {
     }
 }
 
-fn verdict(seen: &Observation, checks: &[Check]) -> (Verdict, Option<String>) {
+fn verdict(drill: &Drill, seen: &Observation, checks: &[Check]) -> (Verdict, Option<String>) {
     if let Some(left) = seen.faults.iter().find_map(|it| it.outcome.not_reverted.clone()) {
         return (Verdict::NotReverted, Some(left));
     }
@@ -230,10 +234,22 @@ fn verdict(seen: &Observation, checks: &[Check]) -> (Verdict, Option<String>) {
     if let Some(check) = checks.iter().find(|it| it.result == CheckResult::Failed) {
         return (Verdict::Failed, Some(format!("{}: {}", check.name, check.detail)));
     }
+    // Only drains and mistakes have a check for their violations.
+    if let Some(violation) = seen.faults.iter().find_map(|it| it.outcome.violation.clone()) {
+        return (Verdict::Failed, Some(violation));
+    }
+    if seen.faults.len() < drill.steps.len() {
+        return (
+            Verdict::Invalid,
+            Some(format!("only {} of {} faults began", seen.faults.len(), drill.steps.len())),
+        );
+    }
     // Of a fault that is repeated, one occurrence must bite.
     let has_bitten =
         |fault: &Fault| seen.faults.iter().any(|it| it.fault == *fault && it.outcome.bite.is_some());
-    match seen.faults.iter().find(|it| !has_bitten(&it.fault)) {
+    let is_repeated = |fault: &Fault| drill.steps.iter().any(|it| it.fault == *fault && it.repeat.is_some());
+    let mut idle = seen.faults.iter().filter(|it| it.outcome.bite.is_none());
+    match idle.find(|it| !(is_repeated(&it.fault) && has_bitten(&it.fault))) {
         Some(it) => (Verdict::Invalid, Some(format!("{} had no effect", it.fault.describe()))),
         None => (Verdict::Passed, None),
     }

@@ -149,10 +149,53 @@ impl Target {
         }
     }
 
+    /// Whether both can have the same victim. The leader, and what a seed picks, can be any region.
+    pub(crate) fn may_meet(&self, other: &Self) -> bool {
+        fn agree<T: PartialEq>(a: Option<T>, b: Option<T>) -> bool {
+            a.zip(b).is_none_or(|(a, b)| a == b)
+        }
+        match (self, other) {
+            (
+                Self::Processes { role, regions, host },
+                Self::Processes { role: its_role, regions: its_regions, host: its_host },
+            ) => {
+                agree(*role, *its_role)
+                    && agree(regions.name(), its_regions.name())
+                    && agree(host.as_ref(), its_host.as_ref())
+            }
+            (
+                Self::Links { from, to, is_one_way },
+                Self::Links { from: a, to: b, is_one_way: is_it_one_way },
+            ) => {
+                let [from, to, a, b] = [from, to, a, b].map(Regions::name);
+                let meets = |a, b| {
+                    let is_loop = from.or(a).is_some_and(|from| Some(from) == to.or(b));
+                    agree(from, a) && agree(to, b) && !is_loop
+                };
+                meets(a, b) || !(*is_one_way && *is_it_one_way) && meets(b, a)
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether its victims are known only when the fault begins.
+    pub fn is_open(&self) -> bool {
+        self.regions().iter().any(|it| matches!(it, Regions::Leader | Regions::Any))
+    }
+
     pub(crate) fn regions_mut(&mut self) -> Vec<&mut Regions> {
         match self {
             Self::Processes { regions, .. } => vec![regions],
             Self::Links { from, to, .. } => vec![from, to],
+        }
+    }
+}
+
+impl Regions {
+    fn name(&self) -> Option<&RegionName> {
+        match self {
+            Self::Named(name) => Some(name),
+            Self::All | Self::Leader | Self::Any => None,
         }
     }
 }

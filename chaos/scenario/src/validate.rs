@@ -2,7 +2,7 @@
 
 use crate::drill::{Command, Drill, Tenant};
 use crate::fault::{Fault, Flood, Hits, Step};
-use crate::target::{Inventory, Process, Regions, Role, Target, Victim};
+use crate::target::{NoMatch, Regions, Target};
 use crate::time::Time;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -88,6 +88,7 @@ fn of_targets(step: &Step, drill: &Drill) -> Vec<String> {
             (Hits::Nothing, _) => Some("no targets".to_owned()),
         };
         problems.extend(needs.map(|needs| format!("{kind} takes {needs}, not `{target}`")));
+        problems.extend(unless(target.may_meet(target), &NoMatch(target.clone()).to_string()));
         for regions in target.regions() {
             if let Regions::Named(region) = regions {
                 problems.extend(known(region, drill));
@@ -126,34 +127,26 @@ fn of_settings(step: &Step, drill: &Drill) -> Vec<String> {
 fn of_command(command: &Command) -> Vec<String> {
     let is_allowed = command.words().next().is_some_and(|first| COMMANDS.split(' ').any(|it| it == first));
     let mut problems = unless(is_allowed, &format!("a drill can only run these commands: {COMMANDS}"));
-    let leaves = |word: &str| ["--data", "--context"].contains(&word.split('=').next().unwrap_or_default());
+    let leaves = |word: &str| {
+        let flag = word.split('=').next().unwrap_or_default();
+        // With a region named `data`, `--{data}` becomes `--data`.
+        ["--data", "--context"].contains(&flag) || flag.starts_with('-') && flag.contains('{')
+    };
     problems.extend(unless(!command.words().any(leaves), "a drill cannot choose the cluster"));
     problems
 }
 
 /// Pairs of faults that could have the same victim at the same time.
 fn overlaps(drill: &Drill) -> Vec<String> {
-    let host: types::NodeName = "any".parse().expect("the name fits its pattern");
-    let of_region = |region: &types::RegionName| {
-        Role::ALL.map(|role| Process { role, region: region.clone(), host: host.clone() })
-    };
-    let processes: Vec<Process> = drill.regions.iter().flat_map(of_region).collect();
-    let victims = |step: &Step| -> BTreeSet<Victim> {
-        // The leader, and what a seed picks, can be any region.
-        let possible = drill.regions.iter().flat_map(|region| {
-            let (leader, any) = (Some(region.clone()), region.clone());
-            Inventory { processes: processes.clone(), leader, any }.resolve(&step.targets).unwrap_or_default()
-        });
-        possible.collect()
-    };
     let spans = |step: &Step| -> Vec<(Duration, Duration)> {
         step.begins().map(|at| (at, at + step.lasts.0)).collect()
     };
-    let steps: Vec<_> = drill.steps.iter().map(|it| (it.fault.group(), victims(it), spans(it), it)).collect();
+    let steps: Vec<_> = drill.steps.iter().map(|it| (it.fault.group(), spans(it), it)).collect();
     let mut problems = Vec::new();
-    for (later, (group, victims, spans, step)) in steps.iter().enumerate() {
-        for (earlier, (their_group, their_victims, their_spans, _)) in steps[..later].iter().enumerate() {
-            let is_shared = step.targets.is_empty() || !victims.is_disjoint(their_victims);
+    for (later, (group, spans, step)) in steps.iter().enumerate() {
+        for (earlier, (their_group, their_spans, other)) in steps[..later].iter().enumerate() {
+            let is_theirs = |target: &Target| other.targets.iter().any(|it| it.may_meet(target));
+            let is_shared = step.targets.is_empty() || step.targets.iter().any(is_theirs);
             let meets = |(begin, end): &(Duration, Duration)| {
                 their_spans.iter().any(|it| it.0 < *end && *begin < it.1)
             };

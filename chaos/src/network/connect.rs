@@ -44,7 +44,11 @@ pub(super) async fn connect(
         () = poll_fn(|context| early.poll(context, &client)) => None,
     };
     if let Some((target, ways)) = opened {
-        Connection::new((client, target), ways, early, links.alarm()).await;
+        let reset = links.until_reset([ways.0.link, ways.1.link]);
+        tokio::select! {
+            () = Connection::new((client, target), ways, early, links.alarm()) => {}
+            () = reset => {}
+        }
     }
 }
 
@@ -83,6 +87,10 @@ async fn try_all(
     for route in routes {
         // Checked only now, because a farther target only matters after a nearer one has refused.
         if !leads(route) {
+            continue;
+        }
+        if links.resets([route.there, route.back]) {
+            is_refused = true;
             continue;
         }
         let (there, back) = (links.open(route.there, true), links.open(route.back, false));

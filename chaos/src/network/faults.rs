@@ -9,6 +9,8 @@ use std::num::NonZeroU64;
 pub struct Faults {
     /// Nothing gets through and nothing is lost: everything waits for the end of the cut.
     pub is_cut: bool,
+    /// Connections that use this direction are reset, and new ones refused.
+    pub resets: bool,
     /// One way, in addition to the distance.
     pub delay_ms: u64,
     /// Lost segments per million. TCP hides a loss behind a pause: the segment arrives after a retransmission
@@ -19,6 +21,9 @@ pub struct Faults {
 }
 
 impl Faults {
+    pub const CUT: Self =
+        Self { is_cut: true, resets: false, delay_ms: 0, loss_per_million: 0, bytes_per_second: None };
+
     pub fn is_none(&self) -> bool {
         *self == Self::default()
     }

@@ -318,7 +318,7 @@ mod tests {
         Faults { bytes_per_second: NonZeroU64::new(bytes_per_second), ..Faults::default() }
     }
 
-    const CUT: Faults = Faults { is_cut: true, delay_ms: 0, loss_per_million: 0, bytes_per_second: None };
+    const CUT: Faults = Faults::CUT;
 
     #[test]
     fn segments_arrive_in_order_after_the_distance() {
@@ -487,6 +487,7 @@ mod tests {
                     at(now),
                     Faults {
                         is_cut: rng.bool(),
+                        resets: false,
                         delay_ms: rng.u64(..9),
                         loss_per_million: rng.u32(..50_000),
                         bytes_per_second: NonZeroU64::new(rng.u64(..3) * 100_000),

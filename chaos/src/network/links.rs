@@ -20,6 +20,7 @@ pub(super) struct Links {
     pub(super) alarms: Arc<Alarms>,
     regions: Vec<RegionName>,
     state: Mutex<State>,
+    changes: tokio::sync::Notify,
 }
 
 /// One direction of the link between two regions. A region also has a link to itself, of no length, which is not
@@ -30,7 +31,7 @@ pub(super) struct LinkId(usize);
 /// One direction of a connection. Dropping it ends it.
 pub(super) struct Way {
     links: Arc<Links>,
-    link: LinkId,
+    pub(super) link: LinkId,
     flow: FlowId,
 }
 
@@ -54,6 +55,7 @@ impl Links {
             alarms: Alarms::new(clock)?,
             regions: plan.regions.clone(),
             state: Mutex::new(state),
+            changes: tokio::sync::Notify::new(),
         }))
     }
 
@@ -82,6 +84,22 @@ impl Links {
             here.map(|(_, waker)| waker.clone()).collect()
         };
         woken.into_iter().for_each(Waker::wake);
+        self.changes.notify_waiters();
+    }
+
+    pub(super) fn resets(&self, links: [LinkId; 2]) -> bool {
+        let state = self.state.lock();
+        links.iter().any(|link| state.links[link.0].faults.resets)
+    }
+
+    pub(super) async fn until_reset(&self, links: [LinkId; 2]) {
+        loop {
+            let changed = self.changes.notified();
+            if self.resets(links) {
+                return;
+            }
+            changed.await;
+        }
     }
 
     pub(super) fn report(&self) -> Vec<LinkReport> {

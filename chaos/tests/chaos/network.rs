@@ -62,6 +62,7 @@ fn bytes_arrive_complete_and_in_order_despite_changing_faults() {
     while !carrying.iter().all(|(_, receiver)| receiver.is_finished()) {
         let faults = Faults {
             is_cut: dice.u8(..4) == 0,
+            resets: false,
             delay_ms: dice.u64(..5),
             loss_per_million: [0, 1_000][dice.usize(..2)],
             bytes_per_second: [None, NonZeroU64::new(50_000_000)][dice.usize(..2)],

@@ -13,6 +13,7 @@ mod tests;
 
 use std::net::SocketAddr;
 
+use hickory_proto::rr::RecordType;
 use serde::Serialize;
 
 use self::ask::AskError;
@@ -82,4 +83,11 @@ pub async fn check(expected: &Expected, options: &Options) -> Report {
             Report { findings: vec![finding], parent_ds: None }
         }
     }
+}
+
+/// The IPv4 addresses that one server gives for a name; `None` if it does not answer.
+pub async fn look_up(name: &str, server: SocketAddr) -> Option<Vec<std::net::IpAddr>> {
+    let question = ask::Question::new(&ask::parse_name(name).ok()?, RecordType::A, ask::Mode::Authoritative);
+    let response = question.ask(server).await.ok()?;
+    Some(response.answers.iter().filter_map(|record| record.data.ip_addr()).collect())
 }

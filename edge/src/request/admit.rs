@@ -256,7 +256,7 @@ fn prepare(
         price: table.prices.get(&version).copied(),
         waits: model.waits,
         priority: caller.priority(),
-        resume: caller.resume(),
+        resume: if daemon::sabotage::is_off("resumes") { Resume::Off } else { caller.resume() },
         engine_priority: caller.engine_priority(),
         prompt_cache: caller.prompt_cache(),
         has_policy_fields: parameters.has_policy_fields,

@@ -1,10 +1,10 @@
 //! One voter and its process.
 
 use super::addresses::region;
-use super::disk::Disk;
 use super::guardian::leftovers;
 use super::{CLUSTER, page, wait};
 use anyhow::Context;
+use chaos::disk::Disk;
 use client::VoterAddress;
 use control_plane::{File, VoterEntry};
 use nix::sys::signal::{Signal, kill};

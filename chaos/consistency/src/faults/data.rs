@@ -1,8 +1,8 @@
 //! Faults of operators who replace a voter's data directory.
 
 use super::End;
-use crate::cluster::disk::copy;
 use crate::cluster::{CLUSTER, Cluster, Voter, wait};
+use chaos::disk::copy;
 use std::time::Duration;
 
 /// What a directory is replaced by, if it has less in it.

@@ -75,6 +75,6 @@ fn holds(network: &Network, links: &[Direction]) -> bool {
     network.report().iter().any(|link| link.bytes_in_flight > 0 && is_cut(&link.from, &link.to))
 }
 
-const CUT: Faults = Faults { is_cut: true, delay_ms: 0, loss_per_million: 0, bytes_per_second: None };
+const CUT: Faults = Faults::CUT;
 /// From a moment that a heartbeat survives to one that costs an election.
 const FLAP_MS: RangeInclusive<u64> = 100..=2_500;

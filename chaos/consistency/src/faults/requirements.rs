@@ -2,7 +2,7 @@
 
 use super::Kind;
 use crate::cluster::Equipment;
-use crate::cluster::equipment::{can_mount, has_compiler, libfaketime};
+use chaos::equipment::{can_mount, has_compiler, libfaketime};
 
 /// The faults that can be tried here, what their clusters need, and remarks for people.
 #[derive(Debug, Clone, Default)]

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 use types::RegionName;
 
-pub const CUT: Faults = Faults { is_cut: true, delay_ms: 0, loss_per_million: 0, bytes_per_second: None };
+pub const CUT: Faults = Faults::CUT;
 
 /// Clients in `a` connect to a service in `b`.
 pub struct Pair {

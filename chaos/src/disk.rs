@@ -1,9 +1,9 @@
-//! The disk of one voter, with its faults.
+//! The disk of one process, with its faults.
 //!
-//! `disk.c` runs inside the voter and does what the file `control` says. On a small disk, there is also a file system to
+//! `disk.c` runs inside the process and does what the file `control` says. On a small disk, there is also a file system to
 //! fill.
 
-use super::equipment::Equipment;
+use crate::equipment::Equipment;
 use anyhow::Context;
 use fastrand::Rng;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -31,7 +31,7 @@ pub struct DiskFaults {
 }
 
 impl Disk {
-    pub(super) fn create(home: PathBuf, equipment: Equipment) -> anyhow::Result<Self> {
+    pub fn create(home: PathBuf, equipment: Equipment) -> anyhow::Result<Self> {
         let disk = Self { home, is_small: equipment.small_disks };
         std::fs::create_dir_all(disk.files())?;
         std::fs::create_dir(disk.home.join(UNDO))?;
@@ -44,11 +44,24 @@ impl Disk {
         Ok(disk)
     }
 
-    pub(super) fn home(&self) -> &Path {
+    /// The disk for the files in another directory.
+    pub fn create_for(home: PathBuf, files: &Path) -> anyhow::Result<Self> {
+        std::fs::create_dir_all(files)?;
+        std::fs::create_dir_all(&home)?;
+        std::os::unix::fs::symlink(files, home.join("files"))?;
+        Self::create(home, Equipment::default())
+    }
+
+    /// One that another process has created.
+    pub fn open(home: PathBuf) -> Self {
+        Self { home, is_small: false }
+    }
+
+    pub fn home(&self) -> &Path {
         &self.home
     }
 
-    pub(super) fn files(&self) -> PathBuf {
+    pub fn files(&self) -> PathBuf {
         self.home.join("files")
     }
 
@@ -59,14 +72,14 @@ impl Disk {
     }
 
     /// Makes syncs slow, in addition to other faults.
-    pub(crate) fn slow_down(&self, sync_delay: Duration) -> anyhow::Result<()> {
+    pub fn slow_down(&self, sync_delay: Duration) -> anyhow::Result<()> {
         self.control(&[millis(sync_delay)])
     }
 
     /// Replaces the first numbers of the control file.
     fn control(&self, numbers: &[u32]) -> anyhow::Result<()> {
         let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_ne_bytes()).collect();
-        // The voter sees the same pages, so the file must not be replaced.
+        // The process sees the same pages, so the file must not be replaced.
         let file =
             OpenOptions::new().write(true).create(true).truncate(false).open(self.home.join(CONTROL))?;
         Ok(file.write_all_at(&bytes, 0)?)
@@ -79,7 +92,7 @@ impl Disk {
     }
 
     /// Takes all space that is left on a small disk. Returns false if the disk is not small.
-    pub(crate) fn fill(&self) -> io::Result<bool> {
+    pub fn fill(&self) -> io::Result<bool> {
         if !self.is_small {
             return Ok(false);
         }
@@ -94,16 +107,16 @@ impl Disk {
     }
 
     /// Gives the space back.
-    pub(crate) fn free(&self) -> io::Result<()> {
+    pub fn free(&self) -> io::Result<()> {
         match std::fs::remove_file(self.files().join(FILLER)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
         }
     }
 
-    /// Takes back changes that were not synced, as a power loss does. The voter must be dead. Of each file, the kernel may
+    /// Takes back changes that were not synced, as a power loss does. The process must be dead. Of each file, the kernel may
     /// have written the first changes already, and a part of the next one. Returns the number of changes that are lost.
-    pub(crate) fn lose_unsynced(&self, rng: &mut Rng) -> io::Result<usize> {
+    pub fn lose_unsynced(&self, rng: &mut Rng) -> io::Result<usize> {
         let paths = paths_by_inode(&self.files())?;
         // A disk that only pretends to sync loses its whole cache.
         let is_lying = std::fs::read(self.home.join(CONTROL))?.chunks(4).nth(IGNORES_SYNCS) != Some(&[0; 4]);
@@ -131,14 +144,14 @@ impl Disk {
         Ok(lost)
     }
 
-    /// Takes everything as synced, for files that were copied or replaced. The voter must be dead.
-    pub(crate) fn settle(&self) -> io::Result<()> {
+    /// Takes everything as synced, for files that were copied or replaced. The process must be dead.
+    pub fn settle(&self) -> io::Result<()> {
         let mut undo = std::fs::read_dir(self.home.join(UNDO))?;
         undo.try_for_each(|entry| std::fs::remove_file(entry?.path()))
     }
 
     /// Copies files that would be gone with a small disk, for a look at them.
-    pub(super) fn keep(&self) {
+    pub fn keep(&self) {
         if self.is_small
             && let Err(error) = copy(&self.files(), &self.home.join("files-kept"))
         {
@@ -200,7 +213,7 @@ fn paths_by_inode(folder: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
 }
 
 /// Copies a folder with everything in it.
-pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<()> {
+pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;

@@ -1,4 +1,4 @@
-//! What must be in place before voters start, so that faults can reach their clocks and disks.
+//! What must be in place before processes start, so that faults can reach their clocks and disks.
 
 use anyhow::{Context, bail};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -6,26 +6,26 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Nothing by default: voters then run exactly as in production.
+/// Nothing by default: processes then run exactly as in production.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Equipment {
-    /// The wall clock of each voter can be moved, with libfaketime.
+    /// The wall clock of each process can be moved, with libfaketime.
     pub clocks: bool,
-    /// The disk of each voter can fail, with `disk.c`.
+    /// The disk of each process can fail, with `disk.c`.
     pub disks: bool,
-    /// Each voter's files are on a small file system of their own, which can be filled.
+    /// Each process's files are on a small file system of their own, which can be filled.
     pub small_disks: bool,
 }
 
-/// Libraries to load into each voter.
+/// Libraries to load into each process.
 #[derive(Debug, Default)]
-pub(super) struct Libraries {
+pub struct Libraries {
     pub clock: Option<PathBuf>,
     pub disk: Option<PathBuf>,
 }
 
 impl Libraries {
-    pub(super) fn prepare(equipment: Equipment, home: &Path) -> anyhow::Result<Self> {
+    pub fn prepare(equipment: Equipment, home: &Path) -> anyhow::Result<Self> {
         let clock = match equipment.clocks {
             true => Some(libfaketime().context("libfaketime is missing; install the package `faketime`")?),
             false => None,
@@ -34,7 +34,7 @@ impl Libraries {
         Ok(Self { clock, disk })
     }
 
-    pub(super) fn preload(&self) -> OsString {
+    pub fn preload(&self) -> OsString {
         let libraries: Vec<&OsStr> =
             self.clock.iter().chain(&self.disk).map(|path| path.as_os_str()).collect();
         libraries.join(OsStr::new(":"))

@@ -1,0 +1,112 @@
+//! The commands of `rhumb drill`.
+
+use crate::files::{self, Named};
+use crate::results::Results;
+use crate::stage::Site;
+use crate::{injector, run, simulate};
+use clap::{Args, Subcommand};
+use serde_json::json;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use terminal::options::Output;
+use terminal::stdout;
+use terminal::table::table;
+use types::{ModelName, RegionName};
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// List the built-in drills
+    List(Output),
+    /// Print a drill's file, to read it or to start your own
+    Show {
+        /// Name of a built-in drill, or a file
+        drill: String,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Run drills with real processes, each in a new sandbox unless you name a target
+    ///
+    /// Exits with 0 if all passed, 1 if one failed, 3 if it was aborted, 4 if a fault had no effect, 5 if this host
+    /// cannot make a fault, and 6 if a fault was not reverted. Ctrl-C reverts all faults.
+    Run(Box<Run>),
+    /// Run drills in the simulator, with many seeds
+    Simulate(simulate::Options),
+    /// Print the JSON Schema of drill files, for editors
+    Schema,
+    /// Make one fault, and revert it; `run` starts this
+    #[command(hide = true)]
+    Inject,
+}
+
+#[derive(Debug, Args)]
+pub struct Run {
+    /// Names of built-in drills, files, `incidents` or `all`
+    #[arg(required = true, value_name = "DRILL")]
+    drills: Vec<String>,
+    /// Use the running sandbox in this directory
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Regions in place of those that the drill names, in their order
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub(crate) regions: Vec<RegionName>,
+    /// Model to request [default: the sandbox's]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) model: Option<ModelName>,
+    /// Requests per second [default: the drill's]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub(crate) rate: Option<u32>,
+    /// Repeat the arrivals and choices of an earlier run
+    #[arg(long, value_name = "N")]
+    pub(crate) seed: Option<u64>,
+    /// Show what each fault would hit, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Switch off the safeguard that each drill names, and succeed only if all of them fail; needs a development build
+    #[arg(long, hide = true, conflicts_with_all = ["data", "dry_run"])]
+    pub(crate) sabotage: bool,
+    #[command(flatten)]
+    pub(crate) results: Results,
+}
+
+impl Command {
+    pub fn run(self) -> anyhow::Result<ExitCode> {
+        match self {
+            Self::List(output) => list(&output)?,
+            Self::Show { drill, output } => {
+                let Named { text, drill, .. } = files::one(&drill)?;
+                output.print(&drill, || text)?;
+            }
+            Self::Run(options) => return run::all(files::find(&options.drills)?, &options),
+            Self::Simulate(options) => return options.run(),
+            Self::Schema => drop(stdout::print_json(&scenario::schema())?),
+            Self::Inject => injector::serve()?,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl Run {
+    /// `None` for a new sandbox.
+    pub(crate) fn site(&self) -> anyhow::Result<Option<Site>> {
+        let existing = self.data.as_deref().map(sandbox::existing).transpose()?;
+        Ok(existing.map(|paths| Site::Sandbox { data: paths.data().to_owned() }))
+    }
+}
+
+fn list(output: &Output) -> anyhow::Result<()> {
+    let all = files::built_in()?;
+    let fields = |Named { name, drill, .. }: &Named| {
+        json!({"name": name, "title": drill.title, "promise": drill.promise, "incident": drill.incident,
+               "seconds": drill.lasts().as_secs(), "can_be_simulated": simulate::is_possible(drill)})
+    };
+    let row = |Named { name, drill, .. }: &Named| {
+        [
+            name.clone(),
+            drill.promise.to_string(),
+            format!("{} s", drill.lasts().as_secs()),
+            drill.title.clone(),
+        ]
+    };
+    let text = || table(["NAME", "PROMISE", "LASTS", "WHAT HAPPENS"], all.iter().map(row));
+    output.print(&Vec::from_iter(all.iter().map(fields)), text)
+}

@@ -1,0 +1,295 @@
+//! The clients of a drill: their tenants, their requests, and the responses that they would get without faults.
+
+use crate::run::Running;
+use crate::stage::Stage;
+use anyhow::Context;
+use fastrand::Rng;
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use load::prompt::Prompt;
+use load::record::{Outcome, Received, Record};
+use load::send::Client;
+use scenario::Drill;
+use scenario::checks::UNWRITTEN;
+use scenario::drill::{Command, Tenant};
+use scenario::observation::{End, Known, Request, Tokens};
+use serde_json::{Value, json};
+use std::time::Duration;
+use terminal::say;
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
+use types::TenantName;
+
+pub struct Clients {
+    /// Tells this drill's tenants from those of others.
+    prefix: String,
+    /// What `{NAME}` stands for in commands.
+    placeholders: Vec<(String, String)>,
+    /// Those of the drill, and last the one that asks for undisturbed responses.
+    tenants: Vec<Created>,
+    chats: Vec<Chat>,
+    is_deterministic: bool,
+}
+
+struct Created {
+    name: TenantName,
+    /// Its id and the key itself, and the connections that use it.
+    key: Option<(String, String, Client)>,
+}
+
+struct Chat {
+    prompt: String,
+    body: bytes::Bytes,
+    undisturbed: Received,
+}
+
+impl Clients {
+    /// `file` is the drill before it was moved to the stage's regions.
+    pub fn new(file: &Drill, stage: &Stage) -> Self {
+        let prefix = format!("drill-{:06x}", fastrand::u32(..1 << 24));
+        let tenants = file.tenants.iter().map(|it| (it.name.clone(), format!("{prefix}-{}", it.name)));
+        let regions =
+            file.regions.iter().zip(&stage.regions).map(|(own, real)| (own.to_string(), real.to_string()));
+        let placeholders =
+            tenants.chain(regions).chain([("model".to_owned(), stage.model.to_string())]).collect();
+        Self { prefix, placeholders, tenants: Vec::new(), chats: Vec::new(), is_deterministic: false }
+    }
+
+    /// Creates the tenants, runs the drill's setup, and waits until every edge serves.
+    pub async fn prepare(&mut self, drill: &Drill, stage: &Stage) -> anyhow::Result<()> {
+        for tenant in &drill.tenants {
+            self.create(&format!("{}-{}", self.prefix, tenant.name), &policy(tenant), drill, stage).await?;
+        }
+        self.create(&self.prefix.clone(), "", drill, stage).await?;
+        for command in &drill.setup {
+            stage.site.succeed(&self.fill(command), None).await?;
+        }
+        let deadline = Instant::now() + STEADY_WITHIN;
+        while !drill.setup.is_empty() && !stage.is_healthy().await {
+            anyhow::ensure!(Instant::now() < deadline, "`rhumb status` shows a problem after the setup");
+            sleep(RETRY).await;
+        }
+        self.chats = (0..CHATS).map(|number| Chat::new(number, stage, drill.load.tokens)).collect();
+        let first = self.ask_all(0, deadline).await?;
+        let second = self.ask_all(1, deadline).await?;
+        self.is_deterministic = first.iter().zip(&second).all(|(first, second)| is_same(first, second));
+        self.chats.iter_mut().zip(first).for_each(|(chat, seen)| chat.undisturbed = seen);
+        Ok(())
+    }
+
+    async fn create(&mut self, name: &str, policy: &str, drill: &Drill, stage: &Stage) -> anyhow::Result<()> {
+        stage.site.succeed(&Command(format!("tenant create {name} {policy}")), None).await?;
+        let created = self.tenants.push_mut(Created { name: name.parse()?, key: None });
+        // Should this process be killed, the key ends by itself.
+        let life = (drill.lasts() + drill.objectives.recovery.0 + KEY_MARGIN).as_secs();
+        let expiry = if stage.is_new() { String::new() } else { format!("--expires-in {life}s") };
+        let printed =
+            stage.site.succeed(&Command(format!("key create --tenant {name} {expiry} --json")), None).await?;
+        let key: Value = serde_json::from_str(&printed)?;
+        let (id, key) =
+            key["id"].as_str().zip(key["key"].as_str()).context("`rhumb key create` printed no key")?;
+        let client = Client {
+            targets: stage.entrances(&drill.load)?,
+            authorization: Some(format!("Bearer {key}").try_into()?),
+            model: stage.model.to_string(),
+            streams: true,
+            ignore_eos: true,
+            timeout: TIMEOUT,
+        };
+        created.key = Some((id.to_owned(), key.to_owned(), client));
+        Ok(())
+    }
+
+    /// The undisturbed response to each chat. `turn` decides which edge gets which.
+    async fn ask_all(&self, turn: usize, deadline: Instant) -> anyhow::Result<Vec<Received>> {
+        let client = self.client(self.tenants.len() - 1);
+        let ask = async |(number, chat): (usize, &Chat)| loop {
+            let (edge, never) = ((number + turn) % client.targets.len(), CancellationToken::new());
+            let record = client.post(edge, Duration::ZERO, chat.body.clone(), Instant::now(), &never).await;
+            match end(&record.outcome) {
+                End::Served => return Ok(record.seen),
+                end if Instant::now() > deadline => {
+                    anyhow::bail!("a request fails without any fault: {end:?}")
+                }
+                _ => sleep(RETRY).await,
+            }
+        };
+        join_all(self.chats.iter().enumerate().map(ask)).await.into_iter().collect()
+    }
+
+    pub async fn send_load(&self, running: &Running<'_>) {
+        let weights = running.drill.tenants.iter().enumerate();
+        let lots = Vec::from_iter(weights.flat_map(|(at, it)| std::iter::repeat_n(at, it.weight as usize)));
+        let edges = Vec::from_iter(0..self.client(0).targets.len());
+        let (rate, rng) = (running.drill.load.rate, Rng::with_seed(running.seed));
+        self.send(running, (&lots, &edges), rate, rng, &running.over).await;
+    }
+
+    /// Sends requests of any of these tenants to any of these edges, at random times, until `stop`.
+    pub async fn send(
+        &self,
+        running: &Running<'_>,
+        (tenants, edges): (&[usize], &[usize]),
+        rate: u32,
+        mut rng: Rng,
+        stop: &CancellationToken,
+    ) {
+        let (mut open, mut next) = (FuturesUnordered::new(), running.now());
+        while !stop.is_cancelled() || !open.is_empty() {
+            tokio::select! {
+                () = sleep_until(running.began + next), if !stop.is_cancelled() => {
+                    if open.len() < OPEN_MAX {
+                        let (tenant, edge) = (tenants[rng.usize(..tenants.len())], edges[rng.usize(..edges.len())]);
+                        open.push(self.request(running, tenant, edge, &self.chats[rng.usize(..CHATS)], next));
+                    }
+                    next += Duration::from_secs_f64(-(1.0 - rng.f64()).ln() / f64::from(rate));
+                }
+                Some(request) = open.next() => running.requests.borrow_mut().extend(request),
+                () = stop.cancelled(), if !stop.is_cancelled() => {}
+            }
+        }
+    }
+
+    /// `None` if the drill is aborted meanwhile.
+    async fn request(
+        &self,
+        running: &Running<'_>,
+        tenant: usize,
+        edge: usize,
+        chat: &Chat,
+        at: Duration,
+    ) -> Option<Request> {
+        let (client, Chat { body, undisturbed, .. }) = (self.client(tenant), chat);
+        let Record { seen, end: ended, outcome, .. } =
+            client.post(edge, at, body.clone(), running.began, &running.abort).await;
+        let gaps = || seen.gaps.iter().map(|gap| Duration::from_micros((*gap).into()));
+        let times = seen.first_token.into_iter().chain(gaps()).scan(Duration::ZERO, |at, gap| {
+            *at += gap;
+            Some(*at)
+        });
+        let durable = times.filter(|at| *at + UNWRITTEN <= ended).count() as u64;
+        let all = undisturbed.output_tokens.max(running.drill.load.tokens.into());
+        let without_text =
+            if self.is_deterministic { all.saturating_sub(undisturbed.gaps.len() as u64 + 1) } else { all };
+        let most = if outcome == Outcome::Served {
+            seen.output_tokens
+        } else {
+            all.min(seen.output_tokens + without_text)
+        };
+        (outcome != Outcome::Abandoned).then(|| Request {
+            tenant,
+            edge: client.targets[edge].region.as_ref().and_then(|region| region.parse().ok()),
+            sent: at,
+            first_token: seen.first_token,
+            ended,
+            pause: gaps().max().unwrap_or_default(),
+            end: end(&outcome),
+            differs: outcome == Outcome::Served && self.is_deterministic && !is_same(&seen, undisturbed),
+            id: seen.request_id.clone(),
+            prompt_tokens: undisturbed.prompt_tokens,
+            tokens: Tokens { least: seen.output_tokens, most, durable },
+        })
+    }
+
+    pub fn client(&self, tenant: usize) -> &Client {
+        &self.tenants[tenant].key.as_ref().expect("all tenants have keys after `prepare`").2
+    }
+
+    /// Of a tenant of the drill, or with the next number of the one that has sent the undisturbed requests.
+    pub fn name(&self, tenant: usize) -> &TenantName {
+        &self.tenants[tenant].name
+    }
+
+    pub fn comparison(&self) -> Known<()> {
+        if self.is_deterministic {
+            Ok(())
+        } else {
+            Err("the engine's responses differ without faults too".to_owned())
+        }
+    }
+
+    /// What no log may contain: the secret part of each key, and the start of each prompt.
+    pub fn secrets(&self) -> Vec<String> {
+        let keys =
+            self.tenants.iter().filter_map(|it| Some(it.key.as_ref()?.1.rsplit('_').next()?.to_owned()));
+        keys.chain(self.chats.iter().map(|chat| chat.prompt.trim().chars().take(32).collect())).collect()
+    }
+
+    pub fn fill(&self, command: &Command) -> Command {
+        Command(self.fill_text(&command.0))
+    }
+
+    pub fn fill_text(&self, text: &str) -> String {
+        self.placeholders
+            .iter()
+            .fold(text.to_owned(), |text, (name, real)| text.replace(&format!("{{{name}}}"), real))
+    }
+
+    /// Usage stays in the ledger.
+    pub async fn remove(&self, stage: &Stage) {
+        for Created { name, key } in self.tenants.iter().filter(|_| !stage.is_new()) {
+            let revoke = key.as_ref().map(|(id, ..)| format!("key revoke {id}"));
+            for command in revoke.into_iter().chain([format!("tenant delete {name} --yes")]).map(Command) {
+                if stage.site.succeed(&command, None).await.is_err() {
+                    say!("note: cannot clean up; run `{command}` later");
+                }
+            }
+        }
+    }
+}
+
+impl Chat {
+    /// Greedy, sampled and penalised ones in turn, since each kind is resumed in its own way.
+    fn new(number: usize, stage: &Stage, tokens: u32) -> Self {
+        let prompt =
+            Prompt { tokens: 32, blocks: Vec::new(), block_tokens: 0, seed: 0, number: number as u64 }.text();
+        let mut body = json!({
+            "model": stage.model, "messages": [{"role": "user", "content": prompt}], "max_tokens": tokens,
+            "ignore_eos": true, "seed": number, "temperature": ([0.0, 1.0, 0.8][number % 3]),
+            "stream": true, "stream_options": {"include_usage": true},
+        });
+        if number % 3 == 2 {
+            body["frequency_penalty"] = 0.7.into();
+        }
+        Self { prompt, body: body.to_string().into(), undisturbed: Received::default() }
+    }
+}
+
+fn policy(tenant: &Tenant) -> String {
+    let mut options = format!("--priority {}", tenant.priority);
+    if let Some(limit) = tenant.requests_per_minute {
+        options += &format!(" --requests-per-minute {limit} --burst {}s", Tenant::BURST_SECONDS);
+    }
+    if !tenant.regions.is_empty() {
+        options +=
+            &format!(" --regions {}", Vec::from_iter(tenant.regions.iter().map(|it| it.as_str())).join(","));
+    }
+    options
+}
+
+fn is_same(one: &Received, other: &Received) -> bool {
+    let of = |it: &Received| (it.text_hash, it.output_tokens, it.prompt_tokens);
+    of(one) == of(other)
+}
+
+fn end(outcome: &Outcome) -> End {
+    let Some(cause) = outcome.cause() else { return End::Served };
+    match (cause.status, cause.code.as_str()) {
+        (Some(429), "rate_limit_exceeded") => End::Limited,
+        (None, code) | (_, code @ ("timeout" | "cut" | "no_done" | "bad_event" | "empty")) => {
+            End::Lost(code.to_owned())
+        }
+        (Some(status), code) => End::Error(format!("{status} {code}")),
+    }
+}
+
+/// Enough that their prefixes spread over all replicas of a small fleet.
+const CHATS: usize = 18;
+/// Longer than an edge holds a request.
+const TIMEOUT: Duration = Duration::from_secs(70);
+/// Arrivals beyond it are left out. Each needs a file descriptor.
+const OPEN_MAX: usize = 4_000;
+const STEADY_WITHIN: Duration = Duration::from_secs(60);
+const RETRY: Duration = Duration::from_millis(250);
+const KEY_MARGIN: Duration = Duration::from_secs(15 * 60);

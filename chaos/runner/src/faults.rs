@@ -1,0 +1,118 @@
+//! The library of faults.
+//!
+//! Each is a function that makes the fault, waits with [`Making::hold`], and says how it bit. Before each change it tells
+//! [`Making::undo`] how to take that back, which then happens whether the function succeeds or not.
+
+mod disks;
+mod files;
+mod links;
+mod memory;
+mod operators;
+mod processes;
+mod services;
+
+pub use memory::can_limit_memory;
+pub use processes::until_gone;
+
+use crate::injector::Order;
+use crate::stage::Site;
+use futures_util::future::LocalBoxFuture;
+use scenario::Fault;
+use scenario::observation::Outcome;
+use scenario::target::{Process, Victim};
+use std::cell::RefCell;
+use std::time::Duration;
+use terminal::failure;
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+/// A fault while it is made.
+struct Making<'a> {
+    site: &'a Site,
+    order: &'a Order,
+    deadline: Instant,
+    end: &'a CancellationToken,
+    undo: RefCell<Vec<LocalBoxFuture<'a, anyhow::Result<()>>>>,
+    violation: RefCell<Option<String>>,
+}
+
+/// How the fault is known to have had an effect.
+type Bite = anyhow::Result<Option<String>>;
+
+/// Makes a fault, and reverts it after its time or at `end`. Fails if it could not be made, and nothing is left of it.
+pub async fn make(site: &Site, order: &Order, end: &CancellationToken) -> anyhow::Result<Outcome> {
+    let (undo, violation) = Default::default();
+    let it = &Making { site, order, deadline: Instant::now() + order.lasts.0, end, undo, violation };
+    let bite = match &order.fault {
+        Fault::Kill { engines } => processes::kill(it, *engines).await,
+        Fault::Terminate {} => processes::terminate(it).await,
+        Fault::Pause {} => processes::pause(it).await,
+        Fault::CrashLoop {} => processes::crash_loop(it).await,
+        Fault::SlowStart {} => processes::slow_start(it).await,
+        Fault::CpuLimit { percent } => processes::limit_cpu(it, *percent).await,
+        Fault::MemoryLimit { mib } => memory::limit(it, *mib).await,
+        Fault::Partition {}
+        | Fault::BlackHole {}
+        | Fault::Reset {}
+        | Fault::Delay { .. }
+        | Fault::Loss { .. } => links::disturb(it).await,
+        Fault::Clock { by, back } => files::move_clock(it, by.0, *back).await,
+        Fault::DiskFull {} | Fault::DiskSlow { .. } | Fault::DiskFailing {} => disks::disturb(it).await,
+        Fault::PowerLoss {} => disks::cut_power(it).await,
+        Fault::Damage { file, how } => files::damage(it, *file, *how).await,
+        Fault::Engine { does, percent, version } => {
+            files::misbehave(it, *does, *percent, version.as_deref()).await
+        }
+        Fault::RedisOutage {} => services::stop_redis(it).await,
+        Fault::RedisWipe {} => services::wipe_redis(it).await,
+        Fault::ObjectStoreOutage {} => services::block_object_store(it).await,
+        Fault::Drain {} => operators::drain(it).await,
+        Fault::Command { run, input, undo, rejected } => {
+            operators::command(it, run, input.as_deref(), undo.as_ref(), rejected.as_deref()).await
+        }
+        Fault::Gpu { .. } | Fault::NoCapacity {} => {
+            Err(anyhow::anyhow!("only the simulator makes this fault"))
+        }
+        Fault::Flood { .. } => Err(anyhow::anyhow!("the runner makes floods itself")),
+    };
+    let mut left = Vec::new();
+    for undo in it.undo.take().into_iter().rev() {
+        left.extend(undo.await.err().map(|error| failure::chain(&error).join(": ")));
+    }
+    let not_reverted = (!left.is_empty()).then(|| left.join("; "));
+    let bite = bite.or_else(|error| if not_reverted.is_some() { Ok(None) } else { Err(error) })?;
+    Ok(Outcome { bite, violation: it.violation.take(), not_reverted })
+}
+
+impl<'a> Making<'a> {
+    fn processes(&self) -> impl Iterator<Item = &'a Process> + use<'a> {
+        self.order.victims.iter().filter_map(Victim::process)
+    }
+
+    /// The last one runs first.
+    fn undo(&self, undo: impl Future<Output = anyhow::Result<()>> + 'a) {
+        self.undo.borrow_mut().push(Box::pin(undo));
+    }
+
+    /// Waits for the end of the fault.
+    async fn hold(&self) {
+        self.end.run_until_cancelled(sleep_until(self.deadline)).await;
+    }
+
+    /// Waits, and returns whether the fault still lasts.
+    async fn lasts_after(&self, wait: Duration) -> bool {
+        tokio::select! {
+            biased;
+            () = self.hold() => false,
+            () = sleep(wait) => true,
+        }
+    }
+}
+
+/// The bite of a fault that has affected `count` things, such as "killed 3 processes".
+fn counted(verb: &str, count: impl TryInto<u64>, (one, many): (&str, &str)) -> Bite {
+    let count = count.try_into().unwrap_or(0);
+    Ok((count > 0).then(|| format!("{verb} {count} {}", if count == 1 { one } else { many })))
+}
+
+const PROCESSES: (&str, &str) = ("process", "processes");

@@ -1,0 +1,38 @@
+//! Faults of disks, through the library that `chaos::disk` describes.
+
+use super::{Bite, Making, counted, processes};
+use crate::stage::DISK;
+use chaos::disk::{Disk, DiskFaults};
+use nix::sys::signal::SIGKILL;
+use scenario::Fault;
+
+pub async fn disturb(it: &Making<'_>) -> Bite {
+    let healthy = DiskFaults::default();
+    let faults = match it.order.fault {
+        Fault::DiskSlow { by } => DiskFaults { sync_delay: by.0, ..healthy },
+        Fault::DiskFailing {} => DiskFaults { syncs_fail: true, ..healthy },
+        _ => DiskFaults { is_full: true, ..healthy },
+    };
+    // A voter exits when it cannot write.
+    processes::revive_at_end(it);
+    let disturbed = disks(it);
+    it.undo(async move { disturbed.iter().try_for_each(|disk| disk.set(healthy)) });
+    disks(it).iter().try_for_each(|disk| disk.set(faults))?;
+    it.hold().await;
+    counted("affected", disks(it).iter().map(Disk::hits).sum::<u32>(), ("write or sync", "writes and syncs"))
+}
+
+pub async fn cut_power(it: &Making<'_>) -> Bite {
+    let (pids, mut rng) = (processes::find(it, None).await?, fastrand::Rng::with_seed(it.order.seed));
+    processes::revive_at_end(it);
+    let killed = processes::signal(&pids, SIGKILL);
+    processes::until_gone(&pids).await;
+    let lost = disks(it).iter().map(|disk| disk.lose_unsynced(&mut rng)).sum::<std::io::Result<usize>>()?;
+    it.hold().await;
+    Ok(counted("killed", killed, super::PROCESSES)?
+        .map(|bite| format!("{bite}; {lost} writes were not synced")))
+}
+
+fn disks(it: &Making<'_>) -> Vec<Disk> {
+    it.processes().map(|process| Disk::open(it.site.equipment(process).join(DISK))).collect()
+}

@@ -1,0 +1,146 @@
+//! Faults of processes, by signals.
+
+use super::{Bite, Making, PROCESSES, counted};
+use crate::stage::Site;
+use anyhow::Context;
+use futures_util::future::try_join_all;
+use nix::sys::signal::{SIGCONT, SIGKILL, SIGSTOP, SIGTERM, Signal, kill as send};
+use nix::unistd::Pid;
+use outbound::probe;
+use scenario::target::{Process, Role};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+pub async fn kill(it: &Making<'_>, engines: Option<u32>) -> Bite {
+    let pids = find(it, engines).await?;
+    revive_at_end(it);
+    let killed = signal(&pids, SIGKILL);
+    it.hold().await;
+    until_gone(&pids).await;
+    counted("killed", killed, PROCESSES)
+}
+
+pub async fn terminate(it: &Making<'_>) -> Bite {
+    let pids = find(it, None).await?;
+    revive_at_end(it);
+    let stopped = signal(&pids, SIGTERM);
+    it.hold().await;
+    until_gone(&pids).await;
+    counted("stopped", stopped, PROCESSES)
+}
+
+pub async fn pause(it: &Making<'_>) -> Bite {
+    pause_all(it, find(it, None).await?).await
+}
+
+pub async fn pause_all(it: &Making<'_>, pids: Vec<Pid>) -> Bite {
+    continue_at_end(it, &pids);
+    let paused = signal(&pids, SIGSTOP);
+    it.hold().await;
+    counted("paused", paused, PROCESSES)
+}
+
+/// Each life is of another length, so that it ends in another part of the start.
+pub async fn crash_loop(it: &Making<'_>) -> Bite {
+    let (mut rng, mut killed) = (fastrand::Rng::with_seed(it.order.seed), 0);
+    revive_at_end(it);
+    loop {
+        killed += kill_and_restart(it).await?;
+        if !it.lasts_after(Duration::from_millis(rng.u64(LIFE_MS))).await {
+            return counted("killed", killed, PROCESSES);
+        }
+    }
+}
+
+pub async fn slow_start(it: &Making<'_>) -> Bite {
+    revive_at_end(it);
+    kill_and_restart(it).await?;
+    limit_cpu(it, 1).await
+}
+
+/// As `cpulimit` does it, which needs no privileges.
+pub async fn limit_cpu(it: &Making<'_>, percent: u8) -> Bite {
+    let (pids, runs) = (find(it, None).await?, PERIOD * u32::from(percent) / 100);
+    continue_at_end(it, &pids);
+    loop {
+        let throttled = signal(&pids, SIGSTOP);
+        let goes_on = it.lasts_after(PERIOD - runs).await;
+        signal(&pids, SIGCONT);
+        if !goes_on || !it.lasts_after(runs).await {
+            return counted("throttled", throttled, PROCESSES);
+        }
+    }
+}
+
+async fn kill_and_restart(it: &Making<'_>) -> anyhow::Result<usize> {
+    let pids = find(it, None).await?;
+    let killed = signal(&pids, SIGKILL);
+    until_gone(&pids).await;
+    it.processes().try_for_each(|process| it.site.start(process))?;
+    Ok(killed)
+}
+
+/// All are found before the first one is hit, since only their agents know the engines.
+pub async fn find(it: &Making<'_>, engines: Option<u32>) -> anyhow::Result<Vec<Pid>> {
+    let found = try_join_all(it.processes().map(|process| it.site.pids(process))).await?;
+    let most = engines.map_or(usize::MAX, |most| most as usize);
+    Ok(found.into_iter().flat_map(|pids| pids.into_iter().take(most)).collect())
+}
+
+/// Returns how many were there to get it.
+pub fn signal(pids: &[Pid], signal: Signal) -> usize {
+    pids.iter().filter(|pid| send(**pid, signal).is_ok()).count()
+}
+
+fn continue_at_end(it: &Making<'_>, pids: &[Pid]) {
+    let pids = pids.to_vec();
+    it.undo(async move {
+        signal(&pids, SIGCONT);
+        Ok(())
+    });
+}
+
+/// A process that has ended counts as gone before its parent has noticed.
+pub async fn until_gone(pids: &[Pid]) {
+    let runs = |pid: &Pid| {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        status.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with('Z'))
+    };
+    let deadline = Instant::now() + GONE_WITHIN;
+    while pids.iter().any(runs) && Instant::now() < deadline {
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Does what systemd would do.
+pub fn revive_at_end<'a>(it: &Making<'a>) {
+    let services = it.processes().filter(|process| process.role != Role::Engine);
+    let site = it.site;
+    it.undo(async move { try_join_all(services.map(|process| revive(site, process))).await.map(drop) });
+}
+
+/// Clients come back to an edge when it is ready. Other roles need only run, since their readiness can depend on faults
+/// that still last.
+async fn revive(site: &Site, process: &Process) -> anyhow::Result<()> {
+    let (began, admin) = (Instant::now(), site.admin(process)?);
+    loop {
+        site.start(process)?;
+        let is_front = matches!(process.role, Role::Edge | Role::Dns) && began.elapsed() < READY_WITHIN;
+        match probe::get(admin, "/readyz").await {
+            Ok((status, _)) if status.is_success() || !is_front => return Ok(()),
+            Err(error) if began.elapsed() > RUNS_WITHIN => {
+                return Err(error)
+                    .with_context(|| format!("{}/{} does not start", process.role, process.region));
+            }
+            _ => sleep(Duration::from_millis(100)).await,
+        }
+    }
+}
+
+/// That of the kernel's own CPU limits.
+const PERIOD: Duration = Duration::from_millis(100);
+const LIFE_MS: std::ops::Range<u64> = 50..1_000;
+/// Longer than a role of a sandbox drains.
+const GONE_WITHIN: Duration = Duration::from_secs(10);
+const READY_WITHIN: Duration = Duration::from_secs(10);
+const RUNS_WITHIN: Duration = Duration::from_secs(30);

@@ -1,0 +1,115 @@
+//! Each fault is made by a process of its own, which reverts it when its time is over, when it gets a signal, or when its
+//! standard input closes. So a fault ends also if the runner is killed.
+//!
+//! The two talk in lines of JSON: the runner sends the site, the injector says that it is ready, the runner sends the
+//! order, and the injector reports the outcome.
+
+use crate::faults;
+use crate::stage::Site;
+use anyhow::Context;
+use scenario::observation::Outcome;
+use scenario::target::Victim;
+use scenario::{Fault, Time};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::io::Write;
+use std::process::Stdio;
+use terminal::failure;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{ChildStdin, ChildStdout, Command};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Order {
+    pub fault: Fault,
+    pub victims: Vec<Victim>,
+    pub lasts: Time,
+    /// For what the fault leaves open.
+    pub seed: u64,
+}
+
+/// The runner's end.
+pub struct Injector {
+    orders: ChildStdin,
+    reports: BufReader<ChildStdout>,
+}
+
+impl Injector {
+    /// It is started ahead, so that the time of its start is not taken for that of the fault.
+    pub async fn start(site: &Site) -> anyhow::Result<Self> {
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(["drill", "inject"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut child = command.spawn().context("cannot start the injector")?;
+        let (orders, reports) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
+        let mut injector = Self { orders, reports: BufReader::new(reports) };
+        injector.orders.write_all(&line(site)).await?;
+        receive::<()>(&mut injector.reports).await?.map_err(anyhow::Error::msg)?;
+        Ok(injector)
+    }
+
+    /// Returns when the fault is reverted. Fails if it could not be made.
+    pub async fn carry_out(self, order: Order, abort: &CancellationToken) -> anyhow::Result<Outcome> {
+        let Self { mut orders, mut reports } = self;
+        orders.write_all(&line(&order)).await?;
+        let hold = async move {
+            abort.cancelled().await;
+            drop(orders);
+            std::future::pending().await
+        };
+        let reported = tokio::select! {
+            reported = receive(&mut reports) => reported,
+            never = hold => never,
+        };
+        let lost = |_| {
+            let left = format!("the process that made {} has died", order.fault.describe());
+            Ok(Outcome { not_reverted: Some(left), ..Outcome::default() })
+        };
+        reported.unwrap_or_else(lost).map_err(anyhow::Error::msg)
+    }
+}
+
+/// The injector's end.
+#[tokio::main(flavor = "current_thread")]
+pub async fn serve() -> anyhow::Result<()> {
+    // Neither Ctrl-C nor the end of the runner's terminal may stop it halfway.
+    nix::unistd::setsid().context("cannot start a new session")?;
+    let (end, mut terminated) = (CancellationToken::new(), signal(SignalKind::terminate())?);
+    let site: Site = read()?;
+    let lock = site.lock_for_fault();
+    report(lock.as_ref().map(drop));
+    let order: Order = read()?;
+    let (closed, signalled) = (end.clone(), end.clone());
+    std::thread::spawn(move || {
+        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+        closed.cancel();
+    });
+    tokio::spawn(async move { terminated.recv().await.map(|()| signalled.cancel()) });
+    let outcome = faults::make(&site, &order, &end).await;
+    drop(lock);
+    report(outcome.as_ref());
+    Ok(())
+}
+
+fn read<T: DeserializeOwned>() -> anyhow::Result<T> {
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line)?;
+    Ok(serde_json::from_str(&line)?)
+}
+
+fn report(result: Result<impl Serialize, &anyhow::Error>) {
+    // The runner may be gone.
+    let _ = std::io::stdout().write_all(&line(&result.map_err(|error| failure::chain(error).join(": "))));
+}
+
+async fn receive<T: DeserializeOwned>(
+    reports: &mut BufReader<ChildStdout>,
+) -> anyhow::Result<Result<T, String>> {
+    let mut line = String::new();
+    reports.read_line(&mut line).await?;
+    serde_json::from_str(&line).context("the injector has died")
+}
+
+fn line(value: &impl Serialize) -> Vec<u8> {
+    [serde_json::to_vec(value).expect("plain data serialises"), vec![b'\n']].concat()
+}

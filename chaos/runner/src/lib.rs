@@ -1,0 +1,24 @@
+//! `rhumb drill`: runs the drills of [`scenario`] with real processes.
+//!
+//! In reading order:
+//! - [`cli`]: the commands; `files`: finds drills; `results`: prints and saves reports
+//! - `run`: one drill from start to end, on a `stage`
+//! - `clients` send the load, `timeline` starts the faults, `watch` looks on, and `live` shows it
+//! - [`injector`]: the process that makes one fault and reverts it, with the library in `faults`
+//! - `floods`: faults that the runner makes itself; [`misbehave`]: the faults of engines
+//! - `simulate`: the same files in the simulator
+
+pub mod cli;
+mod clients;
+mod faults;
+mod files;
+mod floods;
+pub mod injector;
+mod live;
+pub mod misbehave;
+mod results;
+mod run;
+mod simulate;
+mod stage;
+mod timeline;
+mod watch;
