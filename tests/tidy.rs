@@ -47,7 +47,12 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("scalers", "control-plane/scalers", false, &["types"]),
     ("gpu", "region-agent/gpu", false, &[]),
     // Voters connect to each other and renew their certificates with the client, like edges and agents.
-    ("raft", "control-plane/raft", false, &["types", "proto", "identity", "client", "state", "metering"]),
+    (
+        "raft",
+        "control-plane/raft",
+        false,
+        &["types", "proto", "identity", "client", "state", "metering", "daemon"],
+    ),
     (
         "control-plane",
         "control-plane",
@@ -81,8 +86,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     // It asks the hub as agents do.
     ("models", "models", false, &["types", "engine", "terminal", "weights"]),
     ("usage", "usage", false, &["types"]),
-    // Its simulator tries the routing that edges run, not a copy.
-    ("chaos", "chaos", false, &["types", "routing", "quota", "planner", "scenario"]),
+    ("chaos", "chaos", false, &["types", "daemon", "simulator"]),
     // Files write durations as the command line does.
     ("scenario", "chaos/scenario", true, &["types", "terminal"]),
     ("report", "chaos/report", true, &["types", "scenario"]),
@@ -96,6 +100,9 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "chaos",
             "scenario",
             "report",
+            "consistency",
+            "client",
+            "identity",
             "sandbox",
             "load",
             "openai",
@@ -105,17 +112,14 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "terminal",
         ],
     ),
+    // It tries the decisions that edges and voters make, not copies. Only `growth` reads a clock.
+    ("simulator", "chaos/simulator", false, &["types", "routing", "quota", "planner", "scenario"]),
     ("history", "chaos/history", true, &["types"]),
-    ("fleet-simulator", "chaos/fleet", false, &["types", "planner", "routing"]),
+    ("fleet-simulator", "chaos/fleet", false, &["types", "planner", "routing", "simulator"]),
     // Only a dev-dependency. Tests of the packages that it uses do without it.
     ("kit", "tests/kit", false, &["types", "identity", "proto"]),
-    // It founds clusters and connects to them as operators and edges do.
-    (
-        "consistency",
-        "chaos/consistency",
-        false,
-        &["types", "identity", "client", "control-plane", "chaos", "history"],
-    ),
+    // It connects to voters as operators and edges do.
+    ("consistency", "chaos/consistency", false, &["types", "client", "history"]),
     ("terminal", "terminal", false, &["types"]),
     // Each role declares its own file. Voters are listed by the distance between the places of their regions.
     (

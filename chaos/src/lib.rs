@@ -1,11 +1,10 @@
 //! Tests how Rhumb copes with faults.
 //!
-//! [`network`] emulates the links between regions, and their faults. [`simulate`] runs a whole system in one thread, with
-//! the real decisions of edges.
+//! [`network`] emulates the links between regions, and their faults. [`simulate`] is the package `simulator`.
 
 pub mod disk;
 pub mod equipment;
 pub mod network;
-pub mod simulate;
 
 pub use network::Network;
+pub use simulator as simulate;

@@ -1,11 +1,9 @@
-//! The simulator, and the programs that `tests/bench` runs. The first argument names one of them.
+//! The programs that `tests/bench` runs. The first argument names one of them.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a measurement fails by panicking, and prints")]
 
-mod bad_worker;
 mod canned_worker;
 mod network_bench;
-mod simulate;
 mod sse_client;
 
 use bytes::BytesMut;
@@ -14,12 +12,10 @@ use tokio::net::TcpStream;
 
 fn main() -> anyhow::Result<()> {
     match std::env::args().nth(1).as_deref() {
-        Some("bad-worker") => bad_worker::main(),
         Some("canned-worker") => canned_worker::main(),
         Some("network-bench") => network_bench::main(),
-        Some("simulate") => simulate::main()?,
         Some("sse-client") => sse_client::main(),
-        _ => anyhow::bail!("usage: tools bad-worker|canned-worker|network-bench|simulate|sse-client …"),
+        _ => anyhow::bail!("usage: tools canned-worker|network-bench|sse-client …"),
     }
     Ok(())
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`load`] | the requests: a trace, shifted over five regions and over days that differ |
 //! | [`world`] | one run: the clock, and the way of each request |
-//! | [`store`] | the intent, written as a voter would |
+//! | [`store`] | the intent that a run begins with |
 //! | [`agents`] | replicas that start, queue and drain, and the reports about them |
 //! | [`edge`] | the real routing, and the reports of an edge |
 //! | [`baselines`] | the autoscalers to compare with |
@@ -26,6 +26,7 @@ mod world;
 pub use tally::{Figures, Minute, Tally};
 pub use world::{Autoscaler, Settings, simulate};
 
+use simulator::name;
 use types::Monotonic;
 
 /// The regions, with their latitude and longitude. Each has its day by its longitude.
@@ -39,8 +40,4 @@ const REGIONS: [(&str, i32, i32); 5] = [
 
 fn clock(ms: u32) -> Monotonic {
     Monotonic::from_micros(u64::from(ms) * 1000)
-}
-
-fn name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
-    text.parse().expect("the simulator's own names are valid")
 }

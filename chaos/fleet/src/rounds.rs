@@ -2,7 +2,7 @@
 
 use crate::agents::Agents;
 use crate::edge::Edge;
-use crate::store::Store;
+use crate::store::{self, deployment};
 use crate::{REGIONS, clock, name};
 use planner::{Facts, Intent, Planner};
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ pub struct Timed {
 /// Each model has requests in all regions. The first round places all replicas. In the last but one, one model grows,
 /// and in the last all do.
 pub fn time(nodes: u32, models: u32, replicas_per_model: u32, rounds: u32) -> Vec<Timed> {
-    let mut store = Store::new(nodes / REGIONS.len() as u32);
+    let mut store = store::with_nodes(nodes / REGIONS.len() as u32);
     let models: Vec<ModelName> = (0..models).map(|number| name(&format!("model-{number}"))).collect();
     let (mut agents, mut planner) = (Agents::new(&store, 0), Planner::default());
     let round = |number: u32| {
@@ -36,7 +36,7 @@ pub fn time(nodes: u32, models: u32, replicas_per_model: u32, rounds: u32) -> Ve
             _ => (0, 0),
         };
         for model in models.iter().take(changed) {
-            store.deploy(model, SLOTS, Scaling { min, ..Scaling::up_to(2 * min) });
+            store.deploy(deployment(model, SLOTS, Scaling { min, ..Scaling::up_to(2 * min) }));
         }
         // Requests take a second, and keep half of the slots busy.
         let open = replicas_per_model * SLOTS / 2 / REGIONS.len() as u32;

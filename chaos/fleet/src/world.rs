@@ -7,7 +7,7 @@ use crate::agents::{Agents, GPUS};
 use crate::baselines::{Foresight, Rule, resize};
 use crate::edge::Edge;
 use crate::load::Arrival;
-use crate::store::Store;
+use crate::store::{self, Store};
 use crate::tally::Tally;
 use crate::{REGIONS, clock, name};
 use planner::{Facts, Intent, Planner};
@@ -72,8 +72,9 @@ pub fn simulate(load: &[Arrival], settings: Settings) -> Tally {
             Decider::Foresight(Foresight::new(load, slots, busy, start_ms + round_seconds * 1000))
         }
     };
-    let mut store = Store::new(scaling.max.div_ceil(2 * GPUS));
-    let deployment = store.deploy(&name("model"), slots, scaling);
+    let mut store = store::with_nodes(scaling.max.div_ceil(2 * GPUS));
+    let deployment = store::deployment(&name("model"), slots, scaling);
+    store.deploy(deployment.clone());
     let agents = Agents::new(&store, start_ms);
     let edges = (0..REGIONS.len()).map(|region| Edge::new(region, &deployment.model)).collect();
     let (intent, table, tally) = Default::default();

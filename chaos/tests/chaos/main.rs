@@ -1,6 +1,5 @@
-//! The emulated network and the simulator.
+//! The emulated network.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod network;
-mod simulate;

@@ -2,39 +2,40 @@
 
 use std::collections::BTreeMap;
 use std::time::Duration;
-use types::Priority;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Tally {
-    pub seed: u64,
     pub seconds: Vec<Second>,
-    pub failures: Vec<Failure>,
+    /// The number of failures by cause.
+    pub causes: BTreeMap<&'static str, u64>,
     pub attempts: u64,
     pub retries: u64,
-    /// Second attempts beside a late one.
-    pub hedges: u64,
     /// Answers that continued on another node.
     pub resumes: u64,
-    /// The longest time between the last token before a break and the first one after it.
-    pub gap_max: Duration,
     pub blocks: u64,
     pub blocks_hit: u64,
+    pub work: Work,
+    regions: usize,
 }
 
-#[derive(Debug, Clone)]
-pub struct Failure {
-    pub at: Duration,
-    pub class: Priority,
-    pub why: &'static str,
+/// What Rhumb's processes have done beside relaying tokens.
+#[derive(Debug, Clone, Default)]
+pub struct Work {
+    pub probes: u64,
+    /// One for each node in what an edge gets from its voter.
+    pub reports_delivered: u64,
+    pub quota_messages: u64,
+    /// How long each of these took on this host. Only with [`crate::Plan::sample`].
+    pub routes: Vec<Duration>,
+    pub tables_followed: Vec<Duration>,
+    pub planner_rounds: Vec<Duration>,
 }
 
-/// Counts are by class, in the order of [`Priority`]: batch, standard, interactive.
+/// Counts are by class, in the order of [`types::Priority`]: batch, standard, interactive.
 #[derive(Debug, Clone, Default)]
 pub struct Second {
     pub arrived: [u32; 3],
-    /// Requests are counted in the second in which they arrived.
-    pub served: [u32; 3],
-    /// Told at once that there is no room.
+    /// Told at once that there is no room. Requests are counted in the second in which they arrived.
     pub shed: [u32; 3],
     pub failed: [u32; 3],
     /// Prompt tokens of requests whose first token came in this second.
@@ -43,31 +44,19 @@ pub struct Second {
     pub sent: Vec<u32>,
     /// The longest queue of any node, by region.
     pub queued_max: Vec<u32>,
-    /// Times to the first token of requests that arrived in this second.
-    pub first_tokens: Vec<Duration>,
 }
 
 impl Tally {
-    pub fn new(seed: u64, seconds: usize, regions: usize) -> Self {
-        let second = Second { sent: vec![0; regions], queued_max: vec![0; regions], ..Second::default() };
-        Self {
-            seed,
-            seconds: vec![second; seconds],
-            failures: Vec::new(),
-            attempts: 0,
-            retries: 0,
-            hedges: 0,
-            resumes: 0,
-            gap_max: Duration::ZERO,
-            blocks: 0,
-            blocks_hit: 0,
-        }
+    pub fn new(regions: usize) -> Self {
+        Self { regions, ..Self::default() }
     }
 
-    /// The last second also counts everything after the end.
     pub fn second(&mut self, at: Duration) -> &mut Second {
-        let last = self.seconds.len() - 1;
-        &mut self.seconds[(at.as_secs() as usize).min(last)]
+        let (at, zeros) = (at.as_secs() as usize, || vec![0; self.regions]);
+        while self.seconds.len() <= at {
+            self.seconds.push(Second { sent: zeros(), queued_max: zeros(), ..Second::default() });
+        }
+        &mut self.seconds[at]
     }
 
     pub fn sum(&self, count: impl Fn(&Second) -> [u32; 3]) -> [u64; 3] {
@@ -84,25 +73,12 @@ impl Tally {
         self.sum(|second| second.arrived).iter().sum()
     }
 
-    pub fn served(&self) -> u64 {
-        self.sum(|second| second.served).iter().sum()
-    }
-
     pub fn shed(&self) -> [u64; 3] {
         self.sum(|second| second.shed)
     }
 
     pub fn failed(&self) -> u64 {
-        self.failures.len() as u64
-    }
-
-    /// The number of failures by cause.
-    pub fn causes(&self) -> BTreeMap<&'static str, u64> {
-        let mut causes = BTreeMap::new();
-        for failure in &self.failures {
-            *causes.entry(failure.why).or_default() += 1;
-        }
-        causes
+        self.causes.values().sum()
     }
 
     /// Prompt tokens per second.
@@ -139,17 +115,6 @@ impl Tally {
             }
         }
         turns
-    }
-
-    /// A percentile of the time to the first token, for requests that arrived in some seconds. Zero if there are
-    /// none.
-    pub fn first_token(&self, percent: usize, seconds: std::ops::Range<usize>) -> Duration {
-        let seconds = &self.seconds[seconds];
-        let mut all: Vec<Duration> =
-            seconds.iter().flat_map(|second| &second.first_tokens).copied().collect();
-        all.sort_unstable();
-        let at = (all.len() * percent / 100).min(all.len().saturating_sub(1));
-        all.get(at).copied().unwrap_or_default()
     }
 
     pub fn queued_max(&self, region: usize, seconds: std::ops::Range<usize>) -> u32 {

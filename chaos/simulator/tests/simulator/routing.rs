@@ -1,13 +1,26 @@
 //! What edges guarantee under faults and load, checked in simulations. A failure prints its seed.
 
-use chaos::simulate::arrivals::{ideal_hits, invented_trace, read_trace};
-use chaos::simulate::{Arrivals, Fault, Plan, Settings, Tally, run};
+use scenario::fault::Misbehaviour;
+use simulator::arrivals::{Traced, ideal_hits, invented_trace, read_trace};
+use simulator::{Arrivals, Fault, Life, LinkState, Plan, Process, Settings, Tally, run};
 use std::time::Duration;
 
 /// Arbitrary seeds. A seed that has failed once stays in the list.
 const SEEDS: [u64; 4] = [1, 2, 3, 4];
 
-const REGION_DIES: Fault = Fault::RegionDies { region: 0 };
+/// The power fails, and no node of the first region responds any more. The region's edge stays up.
+const REGION_DIES: [Fault; 3] = first_region(Life::Powerless);
+const NODE_DIES: [Fault; 1] = [Fault::Becomes(Process::Node(0), Life::Down)];
+
+const fn first_region(life: Life) -> [Fault; 3] {
+    use {Fault::Becomes, Process::Node};
+    [Becomes(Node(0), life), Becomes(Node(1), life), Becomes(Node(2), life)]
+}
+
+/// Every request fails, but the node responds to probes as if it were healthy.
+fn sick(node: usize) -> Fault {
+    Fault::Misbehaves { node, how: Some((Misbehaviour::HeadersOnly, 100)) }
+}
 
 fn with(mut plan: Plan, change: impl Fn(&mut Settings)) -> Plan {
     change(&mut plan.settings);
@@ -27,7 +40,7 @@ fn losing_a_region_at_half_load_fails_no_request() {
     for seed in SEEDS {
         let plan = Plan::three_regions(seed, 50).with(60, REGION_DIES);
         let tally = run(&plan);
-        assert_eq!((tally.failed(), tally.shed()), (0, [0; 3]), "seed {seed}: {:?}", tally.causes());
+        assert_eq!((tally.failed(), tally.shed()), (0, [0; 3]), "seed {seed}: {:?}", tally.causes);
         assert!(tally.resumes > 0, "seed {seed}");
         let without = run(&with(plan, |settings| settings.resume = false));
         assert!(without.failed() > 0, "seed {seed}: without the protection");
@@ -43,7 +56,7 @@ fn losing_a_region_at_high_load_only_affects_the_lower_classes() {
         assert!(goodput >= 0.95, "seed {seed}: {goodput:.3} of the remaining capacity");
         let failed = tally.sum(|second| second.failed);
         let [batch, standard, interactive] = tally.shed();
-        assert!(interactive + failed[2] == 0, "seed {seed}: {:?}", tally.causes());
+        assert!(interactive + failed[2] == 0, "seed {seed}: {:?}", tally.causes);
         assert!(batch > 10 * (standard + failed[1]), "seed {seed}: {batch} batch, {standard} standard");
     }
 }
@@ -51,11 +64,10 @@ fn losing_a_region_at_high_load_only_affects_the_lower_classes() {
 #[test]
 fn a_recovered_region_gets_its_traffic_back_without_oscillation() {
     for seed in SEEDS {
-        let mut plan =
-            Plan::three_regions(seed, 55).with(40, REGION_DIES).with(80, Fault::RegionReturns { region: 0 });
+        let mut plan = Plan::three_regions(seed, 55).with(40, REGION_DIES).with(80, first_region(Life::Up));
         plan.lasts = Duration::from_secs(480);
         let tally = run(&plan);
-        assert_eq!((tally.failed(), tally.shed()), (0, [0; 3]), "seed {seed}: {:?}", tally.causes());
+        assert_eq!((tally.failed(), tally.shed()), (0, [0; 3]), "seed {seed}: {:?}", tally.causes);
         let share = |from: usize| tally.share(0, from..from + 10);
         assert!(share(60) < 0.01, "seed {seed}");
         assert!(share(80) < 0.12, "seed {seed}: {:.2} in the first ten seconds", share(80));
@@ -85,11 +97,10 @@ fn the_queue_for_resumes_saves_streams_of_a_lost_region() {
 
 #[test]
 fn a_failing_node_that_answers_probes_is_ejected() {
-    let plan =
-        |seed| Plan::three_regions(seed, 40).with(30, Fault::NodeSick { region: 0, node: 0, sick: true });
+    let plan = |seed| Plan::three_regions(seed, 40).with(30, [sick(0)]);
     for seed in SEEDS {
         let tally = run(&plan(seed));
-        assert_eq!(tally.failed(), 0, "seed {seed}: {:?}", tally.causes());
+        assert_eq!(tally.failed(), 0, "seed {seed}: {:?}", tally.causes);
         let without = run(&with(plan(seed), |settings| settings.breakers = false));
         assert!(
             tally.retries * 10 < without.retries,
@@ -102,20 +113,18 @@ fn a_failing_node_that_answers_probes_is_ejected() {
 
 #[test]
 fn retries_do_not_triple_the_load_of_an_outage() {
-    let sick = |seed| {
-        let nodes =
-            (0..3).flat_map(|region| (0..20).map(move |node| Fault::NodeSick { region, node, sick: true }));
+    let outage = |seed| {
         // Without breakers, because they would hide the retries.
         let mut plan = with(Plan::three_regions(seed, 50), |settings| settings.breakers = false);
         // Large enough that the retries that every edge may always make do not matter.
         plan.regions.iter_mut().for_each(|region| region.nodes = 20);
         plan.lasts = Duration::from_secs(30);
-        nodes.fold(plan, |plan, fault| plan.with(0, fault))
+        plan.with(0, (0..60).map(sick))
     };
     for seed in SEEDS {
         let load = |tally: Tally| tally.attempts as f64 / tally.arrived() as f64;
-        let bounded = load(run(&sick(seed)));
-        let unbounded = load(run(&with(sick(seed), |settings| settings.retry_budget = false)));
+        let bounded = load(run(&outage(seed)));
+        let unbounded = load(run(&with(outage(seed), |settings| settings.retry_budget = false)));
         // The budget is a tenth of the tokens. Short prompts still fit when long ones do not.
         assert!(bounded < 1.3, "seed {seed}: {bounded:.2} attempts for a request");
         assert!(unbounded > 2.9, "seed {seed}: {unbounded:.2}, without the protection");
@@ -125,8 +134,8 @@ fn retries_do_not_triple_the_load_of_an_outage() {
 #[test]
 fn requests_are_served_without_any_signals() {
     for seed in SEEDS {
-        let tally = run(&Plan::three_regions(seed, 50).with(60, Fault::Signals { stopped: true }));
-        assert_eq!((tally.failed(), tally.shed()), (0, [0; 3]), "seed {seed}: {:?}", tally.causes());
+        let tally = run(&Plan::three_regions(seed, 50).with(60, [Fault::SignalsStop]));
+        assert_eq!((tally.failed(), tally.shed()), (0, [0; 3]), "seed {seed}: {:?}", tally.causes);
     }
 }
 
@@ -134,33 +143,31 @@ fn requests_are_served_without_any_signals() {
 fn faults_of_single_nodes_and_links_fail_no_request() {
     let flaps = |plan: Plan| {
         (4..20).fold(plan, |plan, turn| match turn % 2 {
-            0 => plan.with(turn * 10, Fault::NodeDies { region: 0, node: 0 }),
-            _ => plan.with(turn * 10, Fault::NodeReturns { region: 0, node: 0 }),
+            0 => plan.with(turn * 10, NODE_DIES),
+            _ => plan.with(turn * 10, [Fault::Becomes(Process::Node(0), Life::Up)]),
         })
     };
     for seed in SEEDS {
         let world = || Plan::three_regions(seed, 50);
+        let cut = LinkState { is_cut: true, ..LinkState::default() };
         for (name, plan) in [
-            ("dies", world().with(60, Fault::NodeDies { region: 0, node: 0 })),
+            ("dies", world().with(60, NODE_DIES)),
             ("flaps", flaps(world())),
-            ("is slow", world().with(60, Fault::NodeSlow { region: 0, node: 0, times: 10 })),
-            (
-                "is silent towards one edge",
-                world().with(60, Fault::OneWay { edge: 1, region: 0, silent: true }),
-            ),
+            ("is slow", world().with(60, [Fault::Speed { node: 0, percent: 10 }])),
+            ("is silent towards one edge", world().with(60, [Fault::Link { from: 0, to: 1, state: cut }])),
         ] {
             let tally = run(&plan);
             assert_eq!(
                 (tally.failed(), tally.shed()),
                 (0, [0; 3]),
                 "{name}, seed {seed}: {:?}",
-                tally.causes()
+                tally.causes
             );
         }
     }
 }
 
-fn trace_plan(lines: std::rc::Rc<[chaos::simulate::arrivals::Traced]>, nodes: usize) -> Plan {
+fn trace_plan(lines: std::rc::Rc<[Traced]>, nodes: usize) -> Plan {
     let mut plan = Plan::three_regions(1, 0);
     plan.regions.truncate(1);
     plan.regions[0].nodes = nodes;
@@ -177,8 +184,11 @@ fn hits(plan: &Plan) -> [f64; 4] {
     [
         rate(plan.clone()),
         rate(with(plan.clone(), |settings| settings.affinity = false)),
-        rate(plan.clone().with(half, Fault::EdgeRestarts { region: 0 })),
-        rate(plan.clone().with(half, Fault::NodeDies { region: 0, node: 0 })),
+        rate(
+            plan.clone()
+                .with(half, [Life::Down, Life::Up].map(|life| Fault::Becomes(Process::Edge(0), life))),
+        ),
+        rate(plan.clone().with(half, NODE_DIES)),
     ]
 }
 

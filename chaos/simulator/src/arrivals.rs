@@ -1,20 +1,21 @@
 //! Random requests, and those of a recorded trace.
 
-use super::plan::{Arrivals, Plan};
+use crate::plan::{Arrivals, Plan};
 use fastrand::Rng;
+use scenario::drill::Entrance;
 use std::collections::HashSet;
 use std::rc::Rc;
 use std::time::Duration;
-use types::Priority;
 
 /// One request of a client.
 #[derive(Debug, Clone)]
-pub(super) struct Arrival {
-    pub(super) edge: usize,
-    pub(super) class: Priority,
-    pub(super) prompt_tokens: u64,
-    pub(super) output_tokens: u64,
-    pub(super) blocks: Rc<[u64]>,
+pub(crate) struct Arrival {
+    /// `None` through anycast.
+    pub(crate) edge: Option<usize>,
+    pub(crate) tenant: usize,
+    pub(crate) prompt_tokens: u64,
+    pub(crate) output_tokens: u64,
+    pub(crate) blocks: Rc<[u64]>,
 }
 
 /// One line of a trace, in the format that Mooncake published.
@@ -80,20 +81,16 @@ pub fn ideal_hits(trace: &[Traced]) -> f64 {
 }
 
 /// The next request, and the time until it arrives.
-pub(super) fn next(plan: &Plan, count: usize, now: Duration, rng: &mut Rng) -> Option<(Duration, Arrival)> {
-    let (wait, arrival) = match &plan.arrivals {
+pub(crate) fn next(plan: &Plan, count: usize, now: Duration, rng: &mut Rng) -> Option<(Duration, Arrival)> {
+    Some(match &plan.arrivals {
         Arrivals::Poisson { percent, output_tokens_mean } => {
             let capacity = plan.capacity(0..plan.regions.len());
             let per_second = capacity * f64::from(*percent) / 100.0 / PROMPT_TOKENS_MEAN;
-            let wait = Duration::from_secs_f64(exponential(rng) / per_second);
+            let wait = wait(per_second, rng);
             let prompt_tokens = 50 + (exponential(rng) * (PROMPT_TOKENS_MEAN - 50.0)) as u64;
             let arrival = Arrival {
-                edge: rng.usize(0..plan.regions.len()),
-                class: match rng.u32(0..10) {
-                    0..3 => Priority::Interactive,
-                    3..7 => Priority::Standard,
-                    _ => Priority::Batch,
-                },
+                edge: Some(rng.usize(0..plan.edges())),
+                tenant: tenant(plan, rng),
                 prompt_tokens: prompt_tokens.min(8_000),
                 output_tokens: 1 + (exponential(rng) * f64::from(*output_tokens_mean)) as u64,
                 blocks: [].into(),
@@ -105,22 +102,42 @@ pub(super) fn next(plan: &Plan, count: usize, now: Duration, rng: &mut Rng) -> O
             // The first block is the shared system prompt.
             let conversation = line.hash_ids.get(1).or(line.hash_ids.first()).copied().unwrap_or(0);
             let arrival = Arrival {
-                edge: (Rng::with_seed(conversation).u64(..) % plan.regions.len() as u64) as usize,
-                class: Priority::Standard,
+                edge: Some(Rng::with_seed(conversation).usize(0..plan.edges())),
+                tenant: 0,
                 prompt_tokens: line.input_length.max(1),
                 output_tokens: line.output_length.max(1),
                 blocks: line.hash_ids.as_slice().into(),
             };
             (Duration::from_millis(line.timestamp).saturating_sub(now), arrival)
         }
-    };
-    (now + wait <= plan.lasts).then_some((wait, arrival))
+        Arrivals::Chats { per_second, output_tokens, through } => {
+            let edge = (*through == Entrance::EveryEdge).then(|| rng.usize(0..plan.edges()));
+            (wait(f64::from(*per_second), rng), chat(edge, tenant(plan, rng), *output_tokens, rng))
+        }
+    })
+}
+
+pub(crate) fn chat(edge: Option<usize>, tenant: usize, output_tokens: u32, rng: &mut Rng) -> Arrival {
+    let prompt_tokens = rng.u64(CHAT_PROMPT_TOKENS);
+    Arrival { edge, tenant, prompt_tokens, output_tokens: output_tokens.into(), blocks: [].into() }
+}
+
+/// The time between two independent arrivals.
+pub(crate) fn wait(per_second: f64, rng: &mut Rng) -> Duration {
+    Duration::from_secs_f64(exponential(rng) / per_second)
+}
+
+fn tenant(plan: &Plan, rng: &mut Rng) -> usize {
+    let weights = || plan.tenants.iter().map(|tenant| tenant.weight);
+    let drawn = rng.u32(0..weights().sum());
+    weights().scan(drawn, |left, weight| left.checked_sub(weight).inspect(|rest| *left = *rest)).count()
 }
 
 /// An exponentially distributed number with mean 1.
-pub(super) fn exponential(rng: &mut Rng) -> f64 {
+fn exponential(rng: &mut Rng) -> f64 {
     -(1.0 - rng.f64()).ln()
 }
 
 pub const BLOCK_TOKENS: u64 = 512;
 const PROMPT_TOKENS_MEAN: f64 = 1_000.0;
+const CHAT_PROMPT_TOKENS: std::ops::Range<u64> = 20..80;
