@@ -1,7 +1,7 @@
 //! Commands that read and change a cluster. They parse, call the `operator` library, and render; one file per noun.
 //!
-//! What they share: [`context`] says which cluster, [`confirm`] asks before a change, [`change`] writes it, and
-//! [`hints`] adds to an error what to do next.
+//! What they share: [`context`] says which cluster, [`change`] writes a change, and [`hints`] adds to an error what to do
+//! next.
 
 pub mod api_token;
 pub mod apply;
@@ -11,7 +11,6 @@ pub mod backup;
 pub mod certificate;
 pub mod change;
 pub mod cluster_version;
-pub mod confirm;
 pub mod context;
 pub mod deployment;
 pub mod dnssec;

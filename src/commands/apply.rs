@@ -1,6 +1,5 @@
 //! `rhumb apply`: changes resources to what a file says, after showing the changes.
 
-use crate::commands::confirm::confirm;
 use crate::commands::{ClusterOptions, change};
 use anyhow::Context;
 use clap::Args;
@@ -10,6 +9,7 @@ use operator::difference::{Action, Difference};
 use operator::document::Document;
 use operator::{Applied, Cluster, Plan};
 use std::path::{Path, PathBuf};
+use terminal::confirm::confirm;
 use terminal::failure::Problems;
 use terminal::{say, stdout};
 use types::intent::{CHANGES_MAX, Revision};

@@ -1,10 +1,10 @@
 //! `rhumb approval`: changes that take two operators.
 
-use crate::commands::confirm::confirm;
 use crate::commands::{ClusterOptions, change};
 use clap::Subcommand;
 use operator::access;
 use std::collections::BTreeSet;
+use terminal::confirm::confirm;
 use terminal::say;
 use types::access::{ApprovalRequest, Order};
 use types::intent::Kind;

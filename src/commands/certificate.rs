@@ -1,7 +1,6 @@
 //! `rhumb certificate`: revokes certificates, and changes the authority that signs them.
 
 use crate::commands::change::approved;
-use crate::commands::confirm::confirm;
 use crate::commands::{ClusterOptions, context};
 use crate::host::found::external;
 use anyhow::{Context, bail};
@@ -16,6 +15,7 @@ use operator::{Cluster, access, api_token, cluster_version, invitation, member, 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use terminal::confirm::confirm;
 use terminal::failure::Problems;
 use terminal::say;
 use time::OffsetDateTime;

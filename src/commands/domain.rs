@@ -5,7 +5,6 @@ mod settings;
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Removed};
-use crate::commands::confirm::confirm;
 use clap::{Args, Subcommand};
 use operator::domain::{self, CheckOptions, Described, Severity, dnssec};
 use operator::resources::all;
@@ -15,6 +14,7 @@ use settings::Settings;
 use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
+use terminal::confirm::confirm;
 use terminal::failure::Problems;
 use terminal::say;
 use types::DomainName;

@@ -2,12 +2,12 @@
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, approved};
-use crate::commands::confirm::confirm;
 use clap::Subcommand;
 use operator::hosts::{Hosts, Row};
 use operator::resources::find;
 use operator::{Error, access, moment};
 use std::collections::BTreeSet;
+use terminal::confirm::confirm;
 use terminal::say;
 use types::access::Order;
 use types::intent::{Frontend, ResourceId};

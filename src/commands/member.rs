@@ -4,7 +4,6 @@ mod folder;
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::approved;
-use crate::commands::confirm::confirm;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use configuration::voter::Voter;
@@ -13,6 +12,7 @@ use operator::Cluster;
 use operator::member::{self, AddMember, Change, Member as Row, Members};
 use serde::Serialize;
 use std::path::PathBuf;
+use terminal::confirm::confirm;
 use terminal::table::table;
 use types::HostPort;
 use types::intent::NodeKey;

@@ -5,9 +5,9 @@ mod test;
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Removed};
-use crate::commands::confirm::confirm;
 use crate::commands::drain::{self, DrainOptions};
 use clap::Subcommand;
+use terminal::confirm::confirm;
 use terminal::say;
 use types::intent::{DrainScope, NodeKey, ResourceId};
 

@@ -1,7 +1,6 @@
 //! `rhumb tenant`: tenants, their limits and their policies.
 
 use crate::commands::change::{self, Confirmed, Removed};
-use crate::commands::confirm::confirm;
 use crate::commands::limits::{self, RemovedLimits};
 use crate::commands::{ClusterOptions, key};
 use clap::{Args, Subcommand};
@@ -12,6 +11,7 @@ use operator::tenant::{self, NewTenant, Row, TenantChange};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::str::FromStr;
+use terminal::confirm::confirm;
 use terminal::table::table;
 use terminal::{say, stdout};
 use types::intent::{BadNearLimit, EnginePriority, NearLimit, OnStale, PromptCache, ResourceId, Resume};

@@ -1,10 +1,10 @@
 //! `rhumb upgrade`: has one host after another install a version of the package.
 
-use crate::commands::confirm::confirm;
 use crate::commands::{ClusterOptions, change};
 use clap::Args;
 use operator::upgrade;
 use std::time::Instant;
+use terminal::confirm::confirm;
 use terminal::say;
 use types::NodeKey;
 

@@ -3,7 +3,6 @@
 #[cfg(feature = "export")]
 mod reconcile;
 
-use crate::commands::confirm::confirm;
 use crate::commands::{ClusterOptions, change, key};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
@@ -11,6 +10,7 @@ use operator::moment::{self, Hour};
 use operator::usage::{Amounts, Query, Report, erase, report, total};
 use serde::Serialize;
 use std::process::ExitCode;
+use terminal::confirm::confirm;
 use terminal::table::aligned;
 use terminal::{say, stdout};
 use types::roll_up::Dimension;

@@ -2,13 +2,13 @@
 
 use super::layout::{Configured, Layout};
 use super::units;
-use crate::commands::confirm::confirm;
 use anyhow::anyhow;
 use clap::Args;
 use client::join::{JoinError, ask_as};
 use client::{Dialer, Operator, VoterList};
 use identity::refusal::REVOKED;
 use identity::{Identity, Live, Role};
+use terminal::confirm::confirm;
 use terminal::failure::{Problems, TryLater};
 use terminal::options::Output;
 use terminal::say;

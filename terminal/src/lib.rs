@@ -1,8 +1,9 @@
 //! How commands read their input, and print results and errors.
 //!
-//! - Input: [`options`] that many commands have, and a [`duration`]
+//! - Input: [`options`] that many commands have, a [`duration`], and the answer to [`confirm`]
 //! - Output: data on [`stdout`], often as a [`table`]; messages with [`say!`]; a [`failure`] and its exit status
 
+pub mod confirm;
 pub mod duration;
 pub mod failure;
 pub mod options;

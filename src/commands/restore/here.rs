@@ -3,7 +3,6 @@
 
 use super::former::{self, Alive};
 use super::{Restore, VOID, new_voter};
-use crate::commands::confirm::confirm;
 use crate::host::install::{self, OwnVoter, Setup};
 use crate::host::options::OwnOptions;
 use crate::host::units;
@@ -18,6 +17,7 @@ use operator::invitation::ZONE;
 use std::io::IsTerminal;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use terminal::confirm::confirm;
 use terminal::failure::{Problems, WrongUsage};
 use terminal::say;
 use time::OffsetDateTime;

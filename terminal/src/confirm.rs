@@ -1,8 +1,8 @@
 //! Asks for confirmation before a change.
 
+use crate::failure::WrongUsage;
+use crate::say;
 use std::io::{IsTerminal, Write};
-use terminal::failure::WrongUsage;
-use terminal::say;
 
 /// Whether to go on: because of `--yes`, or because of the answer at the terminal.
 pub fn confirm(question: &str, yes: bool) -> anyhow::Result<bool> {
