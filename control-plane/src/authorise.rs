@@ -93,6 +93,10 @@ const TABLE: &[Rule] = &[
     // It spends tokens.
     rule("Processes/TestServer", NONE, Some(Operator)),
     rule("Processes/Upgrade", NONE, Some(Admin)),
+    rule("Processes/HoldDrill", NONE, Some(Admin)),
+    rule("Processes/Fault", NONE, Some(Admin)),
+    // Only for the host in the certificate.
+    rule("Processes/FollowFault", ALL, None),
     rule("Watch/Subscribe", SUBSCRIBERS, Some(Viewer)),
     // Only for the node in the certificate.
     rule("Signal/Report", &[Role::RegionAgent], None),

@@ -13,7 +13,7 @@
 //! - [`access`]: hosts, operators and the audit log; [`join`] receives those without a certificate
 //! - [`hosts`]: where they are, and whether they are still there
 //! - [`renew`]: signs new certificates
-//! - [`processes`]: lets operators reach what runs on hosts
+//! - [`processes`]: lets operators reach what runs on hosts; [`drills`]: lets admins break it
 //! - [`cluster`]: changes to the control plane itself, [`members`] to who belongs to it, and what [`edges`] remembers
 //!   of its subscribers
 //! - [`mod@backup`] of the control plane, and what to do when it was [`restored`]
@@ -33,6 +33,7 @@ pub mod backup;
 mod cluster;
 pub mod config;
 mod domains;
+mod drills;
 mod edges;
 mod fleet;
 mod guard;

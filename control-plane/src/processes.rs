@@ -2,6 +2,7 @@
 
 use crate::authorise::{caller, peer};
 use crate::cluster::Cluster;
+use crate::drills::Drills;
 use crate::listener::shutting_down;
 use crate::restored;
 use identity::Name;
@@ -27,6 +28,7 @@ type Question = (to_process::Message, oneshot::Sender<v1::ProcessAnswer>);
 #[derive(Clone)]
 pub(crate) struct Processes {
     attending: Arc<Mutex<Attending>>,
+    drills: Drills,
     cluster: Cluster,
     stop: CancellationToken,
 }
@@ -41,7 +43,7 @@ struct Attending {
 
 impl Processes {
     pub(crate) fn new(cluster: Cluster, stop: CancellationToken) -> Self {
-        Self { attending: Arc::default(), cluster, stop }
+        Self { attending: Arc::default(), drills: Drills::new(cluster.clone()), cluster, stop }
     }
 
     pub(crate) fn service(self) -> v1::processes_server::ProcessesServer<Self> {
@@ -232,6 +234,36 @@ impl v1::processes_server::Processes for Processes {
         self.cluster.guard.record(&caller, format!("upgrade the host of {holder} to {version}")).await?;
         self.ask(upgrade.run, to_process::Message::Upgrade(upgrade)).await
     }
+
+    async fn hold_drill(&self, request: Request<v1::DrillLease>) -> Answered {
+        let lease = parse(&request.get_ref().json, LEASE_BYTES_MAX)?;
+        as_json(&self.drills.hold(&caller(&request)?, lease).await?)
+    }
+
+    async fn fault(&self, request: Request<v1::FaultRequest>) -> Answered {
+        let asked = request.into_inner();
+        let is_ordered = |holder| matches!(holder, Holder::Process(_, host) if self.drills.order(&host, asked.fault).is_some());
+        if asked.fault != 0 && !self.find(asked.run).is_some_and(|(holder, _)| is_ordered(holder)) {
+            return Err(Status::unavailable("this voter has no such fault for that process"));
+        }
+        self.ask(asked.run, to_process::Message::Fault(asked)).await
+    }
+
+    async fn follow_fault(&self, request: Request<v1::FaultProgress>) -> Answered {
+        let v1::FaultProgress { fault, json } = request.get_ref();
+        as_json(&self.drills.follow(caller(&request)?.host(), *fault, parse(json, STATUS_BYTES_MAX)?))
+    }
+}
+
+fn parse<T: serde::de::DeserializeOwned>(json: &str, bytes_max: usize) -> Result<T, Status> {
+    if json.len() > bytes_max {
+        return Err(Status::invalid_argument("json: is too large"));
+    }
+    proto::json::parse("json", json.as_bytes()).map_err(|bad| Status::invalid_argument(bad.to_string()))
+}
+
+fn as_json(value: &impl serde::Serialize) -> Answered {
+    Ok(Response::new(v1::ProcessAnswer { status: 200, body: proto::json::text(value).into(), next: 0 }))
 }
 
 /// Processes send their status every two seconds.
@@ -245,3 +277,5 @@ const QUEUED_MAX: usize = 8;
 /// One that hands over, and copies of its host, which operators should see.
 const SAME_NAME_MAX: usize = 8;
 const STATUS_BYTES_MAX: usize = 4 << 10;
+/// About 10,000 targets.
+const LEASE_BYTES_MAX: usize = 1 << 20;

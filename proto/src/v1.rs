@@ -8257,6 +8257,28 @@ pub struct TestServerRequest {
     #[prost(uint64, tag = "4")]
     pub id: u64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FaultRequest {
+    #[prost(uint64, tag = "1")]
+    pub run: u64,
+    /// Its id in the lease. 0 only asks which faults the host accepts: the answer is a client::drill::Offer as JSON.
+    #[prost(uint64, tag = "2")]
+    pub fault: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DrillLease {
+    /// A client::drill::Lease.
+    #[prost(string, tag = "1")]
+    pub json: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FaultProgress {
+    #[prost(uint64, tag = "1")]
+    pub fault: u64,
+    /// A client::drill::Progress.
+    #[prost(string, tag = "2")]
+    pub json: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProcessAnswer {
     /// As in HTTP.
@@ -8291,7 +8313,7 @@ pub mod from_process {
 pub struct ToProcess {
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    #[prost(oneof = "to_process::Message", tags = "2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "to_process::Message", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
     pub message: ::core::option::Option<to_process::Message>,
 }
 /// Nested message and enum types in `ToProcess`.
@@ -8315,6 +8337,8 @@ pub mod to_process {
         /// After a restore. The body of the answer is the types::access::Trust of the process, as JSON.
         #[prost(message, tag = "8")]
         Recall(super::RecallRequest),
+        #[prost(message, tag = "9")]
+        Fault(super::FaultRequest),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8549,6 +8573,69 @@ pub mod processes_client {
                 .insert(GrpcMethod::new("rhumb.v1.Processes", "TestServer"));
             self.inner.unary(req, path, codec).await
         }
+        /// Takes, renews or returns the lease of a drill at this voter. The body is a list of client::drill::Heard as JSON.
+        pub async fn hold_drill(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DrillLease>,
+        ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/rhumb.v1.Processes/HoldDrill",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("rhumb.v1.Processes", "HoldDrill"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Asks the host of a process to follow a fault of that lease.
+        pub async fn fault(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FaultRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/rhumb.v1.Processes/Fault");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Processes", "Fault"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// For that host. The body is a client::drill::Order as JSON, or null.
+        pub async fn follow_fault(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FaultProgress>,
+        ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/rhumb.v1.Processes/FollowFault",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("rhumb.v1.Processes", "FollowFault"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -8596,6 +8683,21 @@ pub mod processes_server {
         async fn test_server(
             &self,
             request: tonic::Request<super::TestServerRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status>;
+        /// Takes, renews or returns the lease of a drill at this voter. The body is a list of client::drill::Heard as JSON.
+        async fn hold_drill(
+            &self,
+            request: tonic::Request<super::DrillLease>,
+        ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status>;
+        /// Asks the host of a process to follow a fault of that lease.
+        async fn fault(
+            &self,
+            request: tonic::Request<super::FaultRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status>;
+        /// For that host. The body is a client::drill::Order as JSON, or null.
+        async fn follow_fault(
+            &self,
+            request: tonic::Request<super::FaultProgress>,
         ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status>;
     }
     #[derive(Debug)]
@@ -8924,6 +9026,135 @@ pub mod processes_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TestServerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rhumb.v1.Processes/HoldDrill" => {
+                    #[allow(non_camel_case_types)]
+                    struct HoldDrillSvc<T: Processes>(pub Arc<T>);
+                    impl<T: Processes> tonic::server::UnaryService<super::DrillLease>
+                    for HoldDrillSvc<T> {
+                        type Response = super::ProcessAnswer;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DrillLease>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Processes>::hold_drill(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HoldDrillSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rhumb.v1.Processes/Fault" => {
+                    #[allow(non_camel_case_types)]
+                    struct FaultSvc<T: Processes>(pub Arc<T>);
+                    impl<T: Processes> tonic::server::UnaryService<super::FaultRequest>
+                    for FaultSvc<T> {
+                        type Response = super::ProcessAnswer;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FaultRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Processes>::fault(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FaultSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rhumb.v1.Processes/FollowFault" => {
+                    #[allow(non_camel_case_types)]
+                    struct FollowFaultSvc<T: Processes>(pub Arc<T>);
+                    impl<T: Processes> tonic::server::UnaryService<super::FaultProgress>
+                    for FollowFaultSvc<T> {
+                        type Response = super::ProcessAnswer;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FaultProgress>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Processes>::follow_fault(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FollowFaultSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,8 +1,9 @@
 //! Keeps a stream open to a voter. Through it, operators see this process and reach its pages, its log and its host's
-//! upgrades, and the process learns which certificates to accept.
+//! upgrades and faults, and the process learns which certificates to accept.
 
 use crate::addresses::{Tour, VoterAddress, random};
 use crate::dial::Dialer;
+use crate::drill::{Contact, Offer};
 use crate::own_address::Joined;
 use crate::voter_list::VoterList;
 use bytes::Bytes;
@@ -31,6 +32,7 @@ pub struct Process {
     page: Box<dyn Fn(Request<Empty<Bytes>>) -> Page + Send + Sync>,
     test_server: Option<TestServer>,
     data: PathBuf,
+    identity: PathBuf,
     complete: Box<dyn Fn(&mut v1::ProcessStatus) + Send + Sync>,
     run: u64,
     joined: Option<Joined>,
@@ -61,7 +63,16 @@ impl Process {
         };
         let run = u64::from(random()) << 32 | u64::from(random());
         let (page, complete, joined) = (Box::new(page), Box::new(|_: &mut _| {}), Joined::read(identity));
-        Self { page, test_server: None, data, complete, run, joined, edges: None }
+        Self {
+            page,
+            test_server: None,
+            data,
+            identity: identity.to_owned(),
+            complete,
+            run,
+            joined,
+            edges: None,
+        }
     }
 
     /// `edges` gets those to which an agent is to dial out.
@@ -90,10 +101,10 @@ impl Process {
         stop: CancellationToken,
     ) -> BoxFuture<'static, ()> {
         let attending = async move {
-            let mut tour = Tour::new(voters);
+            let mut tour = Tour::new(voters.clone());
             while let Some(voter) = tour.voter() {
                 let began = Instant::now();
-                let Err(ended) = self.attend_one(&dialer, &voter).await;
+                let Err(ended) = self.attend_one(&dialer, &voter, &voters).await;
                 tracing::debug!(voter = %voter.address, %ended, "not attending this voter");
                 let pause = tour.ended(began.elapsed(), random());
                 sleep(if ended.code() == Code::Unimplemented { OLDER_RELEASE_PAUSE } else { pause }).await;
@@ -102,7 +113,12 @@ impl Process {
         Box::pin(async move { stop.run_until_cancelled(attending).await.unwrap_or_default() })
     }
 
-    async fn attend_one(&self, dialer: &Dialer, voter: &VoterAddress) -> Result<Infallible, Status> {
+    async fn attend_one(
+        &self,
+        dialer: &Dialer,
+        voter: &VoterAddress,
+        voters: &VoterList,
+    ) -> Result<Infallible, Status> {
         let (send, sent) = mpsc::channel(QUEUED_MAX);
         let send = |number, message| {
             let sent = send.try_send(v1::FromProcess { number, message: Some(message) });
@@ -117,7 +133,7 @@ impl Process {
                 _ = tick.tick() => send(0, from_process::Message::Status(self.status(dialer).await))?,
                 next = received.message() => {
                     let v1::ToProcess { number, message } = next?.ok_or_else(|| Status::unavailable("the voter closed the stream"))?;
-                    if let Some(answer) = self.answer(dialer, message).await {
+                    if let Some(answer) = self.answer(dialer, voters, message).await {
                         send(number, from_process::Message::Answer(answer))?;
                     }
                 }
@@ -128,6 +144,7 @@ impl Process {
     async fn answer(
         &self,
         dialer: &Dialer,
+        voters: &VoterList,
         message: Option<to_process::Message>,
     ) -> Option<v1::ProcessAnswer> {
         let mut next = 0;
@@ -155,6 +172,16 @@ impl Process {
             }
             Some(to_process::Message::Upgrade(upgrade)) => {
                 match package::request_upgrade(upgrade.id, &upgrade.version) {
+                    Ok(()) => (StatusCode::OK, Bytes::new()),
+                    Err(error) => (StatusCode::CONFLICT, error.to_string().into()),
+                }
+            }
+            Some(to_process::Message::Fault(v1::FaultRequest { fault: 0, .. })) => {
+                (StatusCode::OK, proto::json::text(&Offer::read()).into())
+            }
+            Some(to_process::Message::Fault(v1::FaultRequest { fault, .. })) => {
+                let contact = Contact { identity: self.identity.clone(), voters: voters.now().to_vec() };
+                match contact.leave(fault) {
                     Ok(()) => (StatusCode::OK, Bytes::new()),
                     Err(error) => (StatusCode::CONFLICT, error.to_string().into()),
                 }

@@ -17,12 +17,14 @@
 //! - [`operator`]: reads and writes for operators
 //! - `versions`: requests that are safe with voters of an older release
 //! - [`attend`]: lets operators reach a process through a voter; [`own_address`]: tells it where the host is now
+//! - [`drill`]: faults that an admin orders and hosts make
 //! - [`join`]: gets the first certificate; [`renew`]: renews it
 
 pub mod addresses;
 pub mod attend;
 mod certificates;
 pub mod dial;
+pub mod drill;
 pub mod follow;
 pub mod interest;
 pub mod join;

@@ -107,9 +107,15 @@ impl Process {
         let request = v1::UpgradeRequest { run: self.status.run, id, version: version.to_owned() };
         answered(self.client.clone().upgrade(request)).await
     }
+
+    /// Asks its host to follow a fault of a drill, or with 0 which faults it accepts. The status is 404 if it is too old
+    /// for that.
+    pub async fn fault(&self, fault: u64) -> Result<ProcessAnswer, OperatorError> {
+        answered(self.client.clone().fault(v1::FaultRequest { run: self.status.run, fault })).await
+    }
 }
 
-async fn answered(
+pub(crate) async fn answered(
     call: impl Future<Output = Result<Response<ProcessAnswer>, Status>>,
 ) -> Result<ProcessAnswer, OperatorError> {
     let asked = timeout(ANSWERED_WITHIN, call).await.unwrap_or_else(|_| Err(too_late()));
