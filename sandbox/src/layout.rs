@@ -27,6 +27,10 @@ pub enum BadRegions {
     Count(usize),
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("a sandbox has 1, 3 or 5 voters and a region for each, so not {0}")]
+pub struct BadVoters(u8);
+
 /// Roles that `up` starts. Region agents start the engines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -153,6 +157,13 @@ impl Layout {
         let count = if regions.0.len() >= VOTERS { VOTERS } else { 1 };
         let voters = regions.0[..count].to_vec();
         Self { subnet, regions, voters }
+    }
+
+    /// With a voter in each of the first `count` regions, if a number is given.
+    pub fn with_voters(self, count: Option<u8>) -> Result<Self, BadVoters> {
+        let Some(count) = count else { return Ok(self) };
+        let voters = self.regions.0.get(..count.into()).filter(|_| [1, 3, 5].contains(&count));
+        Ok(Self { voters: voters.ok_or(BadVoters(count))?.to_vec(), ..self })
     }
 
     pub fn hosts(&self) -> impl Iterator<Item = Host> {
@@ -465,6 +476,13 @@ mod tests {
         let control_planes = two.instances().filter(|instance| instance.role == Role::ControlPlane);
         assert_eq!(control_planes.count(), 1);
         assert!(!two.has(&Instance { region: "b".parse().unwrap(), role: Role::ControlPlane }));
+    }
+
+    #[test]
+    fn each_voter_needs_a_region() {
+        let voters = |regions, count| layout(0, regions).with_voters(Some(count)).map(|it| it.voters.len());
+        assert_eq!((voters("6", 5), voters("3", 1)), (Ok(5), Ok(1)));
+        assert_eq!((voters("4", 5), voters("4", 2)), (Err(BadVoters(5)), Err(BadVoters(2))));
     }
 
     #[test]

@@ -84,7 +84,13 @@ pub async fn everything(begun: Started, steps: mpsc::Sender<Step>) -> Result<(),
     };
     let [voters, agents, edges, name_server] = Role::ALL.map(wait);
     joined(voters).await?;
-    let known = write_intent(&paths, &layout, &seed).await.map_err(|error| NotReady {
+    let mut known = write_intent(&paths, &layout, &seed).await;
+    for _ in 0..WRITE_RETRIES_MAX {
+        if known.is_err() {
+            known = write_intent(&paths, &layout, &seed).await;
+        }
+    }
+    let known = known.map_err(|error| NotReady {
         instance: Instance { region: first(&layout.voters), role: Role::ControlPlane },
         problem: format!("cannot write the cluster's resources: {}", failure::chain(&error).join(": ")),
     })?;
@@ -288,6 +294,8 @@ fn first_line(body: &[u8]) -> String {
 const TOKEN_MAX: Duration = Duration::from_secs(30);
 /// A start takes about a second, and much longer with a cold disk or a busy host.
 const START_MAX: Duration = Duration::from_secs(60);
+/// On a busy host, the first leader can lose its majority while all processes start.
+const WRITE_RETRIES_MAX: u32 = 3;
 const NAMED_MAX: Duration = Duration::from_secs(10);
 const ASK_EVERY: Duration = Duration::from_millis(100);
 const LINE_SHOWN_MAX: usize = 120;

@@ -40,6 +40,10 @@ pub struct Options {
     /// of the last start, or us-east,eu-west,ap-south]
     #[arg(long, value_name = "NAMES|N")]
     regions: Option<Regions>,
+    /// Number of voters, in the first regions: 1, 3 or 5; only the first start can choose it [default: 3, or 1 in fewer
+    /// than three regions]
+    #[arg(long, value_name = "N")]
+    voters: Option<u8>,
     /// The model to serve: a directory, or a name on Hugging Face such as HuggingFaceTB/SmolLM2-135M-Instruct;
     /// rhumb-house is built in [default: the model of the last start, or rhumb-house]
     #[arg(long, value_name = "MODEL")]
@@ -170,7 +174,7 @@ impl Sandbox {
         let paths = make_data(&options.data.dir)?;
         let data = claim::data(&paths)?;
         let kept = kept_layout_if_any(&paths)?;
-        let wanted = wanted_layout(kept.as_ref(), options.regions.as_ref(), &paths)?;
+        let wanted = wanted_layout(kept.as_ref(), options.regions.as_ref(), options.voters, &paths)?;
         let at = |subnet| Layout { subnet, ..wanted.clone() };
         let (subnet, _subnet) = claim::subnet(options.subnet, kept.as_ref().map(|kept| kept.subnet), at)?;
         let layout = at(subnet);
@@ -367,16 +371,30 @@ impl Sandbox {
 }
 
 /// The layout to run: the saved one with the regions that were asked for. Voters cannot move.
-fn wanted_layout(kept: Option<&Layout>, wished: Option<&Regions>, paths: &Paths) -> anyhow::Result<Layout> {
+fn wanted_layout(
+    kept: Option<&Layout>,
+    wished: Option<&Regions>,
+    voters: Option<u8>,
+    paths: &Paths,
+) -> anyhow::Result<Layout> {
     let regions =
         || wished.cloned().unwrap_or_else(|| REGIONS_DEFAULT.parse().expect("the default is well formed"));
-    let Some(kept) = kept else { return Ok(Layout::new(0, regions())) };
+    let Some(kept) = kept else {
+        return Ok(Layout::new(0, regions())
+            .with_voters(voters)
+            .map_err(|bad| WrongUsage(bad.to_string()))?);
+    };
     let data = paths.data().display();
     if kept.voters.is_empty() {
         bail!(
             "{data} belongs to an older version of Rhumb without a control plane; remove it (with its API key), or choose \
              another directory with `--data`"
         );
+    }
+    if voters.is_some_and(|voters| usize::from(voters) != kept.voters.len()) {
+        let problem =
+            format!("the number of voters in {data} is fixed; choose another directory with `--data`");
+        return Err(WrongUsage(problem).into());
     }
     let layout = Layout { regions: wished.unwrap_or(&kept.regions).clone(), ..kept.clone() };
     let missing: Vec<&str> =
@@ -453,7 +471,7 @@ mod tests {
     fn wanted(kept: Option<&str>, wished: Option<&str>) -> anyhow::Result<Layout> {
         let kept = kept.map(|regions| Layout::new(3, regions.parse().unwrap()));
         let wished = wished.map(|regions| regions.parse().unwrap());
-        wanted_layout(kept.as_ref(), wished.as_ref(), &Paths::below("/tmp/x".into()))
+        wanted_layout(kept.as_ref(), wished.as_ref(), None, &Paths::below("/tmp/x".into()))
     }
 
     #[test]
@@ -469,7 +487,7 @@ mod tests {
     #[test]
     fn an_older_sandbox_is_rejected() {
         let older: Layout = serde_json::from_str(r#"{"subnet":0,"regions":["a"]}"#).unwrap();
-        let rejected = wanted_layout(Some(&older), None, &Paths::below("/tmp/x".into())).unwrap_err();
+        let rejected = wanted_layout(Some(&older), None, None, &Paths::below("/tmp/x".into())).unwrap_err();
         assert!(rejected.to_string().contains("`--data`"), "{rejected}");
     }
 }
