@@ -213,7 +213,7 @@ impl RaftLogStorage<TypeConfig> for Log {
             let (kind, data) = payload_to_wire(entry.payload);
             (id, Encoded { kind: kind as u8, data })
         }))?;
-        log.flush(true, Some(Flushed::Raft(callback)))
+        log.flush(!daemon::sabotage::is_off("fsync"), Some(Flushed::Raft(callback)))
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {

@@ -141,7 +141,8 @@ impl Members {
         }
         let learners = self.all.iter().filter(|(id, _)| !self.is_voter(**id));
         let mut joining = learners.filter(|(_, member)| member.joins != Joins::AsLearner);
-        let (id, member) = joining.find(|(id, _)| has_caught_up(**id))?;
+        let (id, member) =
+            joining.find(|(id, _)| has_caught_up(**id) && !daemon::sabotage::is_off("promotion"))?;
         let instead_of = match member.joins {
             Joins::InPlaceOf(replaced) => Some(replaced).filter(|replaced| self.is_voter(*replaced)),
             Joins::AsVoter | Joins::AsLearner => None,

@@ -117,7 +117,8 @@ impl Starts {
         let before = {
             let mut known = self.known.lock();
             let before = known.file.others.get(&voter.to_string()).copied();
-            if let Some(newest) = before.filter(|newest| !is_in(newest, starts)) {
+            let missing = before.filter(|newest| !is_in(newest, starts));
+            if let Some(newest) = missing.filter(|_| !daemon::sabotage::is_off("data-check")) {
                 return Ok(Some(newest));
             }
             if before != Some(*current) {
