@@ -23,7 +23,6 @@
 struct control {
     _Atomic uint32_t delay_ms;  // each sync takes this much longer
     _Atomic uint32_t fail;      // syncs fail
-    _Atomic uint32_t ignore;    // syncs of data do nothing, and report success
     _Atomic uint32_t full;      // there is no space left
     _Atomic uint32_t hits;      // calls that one of these has changed
 };
@@ -98,7 +97,15 @@ static ssize_t change(int fd, const struct iovec *parts, int count, off_t offset
     if (!is_ours(fd, &file)) {
         return is_positioned ? syscall(SYS_pwritev, fd, parts, count, offset, 0) : syscall(SYS_writev, fd, parts, count);
     }
-    if (is_full()) return -1;
+    // As on a real disk, a part of the first write still fits.
+    struct iovec half;
+    int is_first = !atomic_load(&control->hits);
+    if (is_full()) {
+        if (!is_first || !count || parts->iov_len < 2) return -1;
+        half = (struct iovec){parts->iov_base, parts->iov_len / 2};
+        parts = &half;
+        count = 1;
+    }
     uint64_t bytes = 0;
     for (int part = 0; part < count; part++) bytes += parts[part].iov_len;
     pthread_mutex_lock(&lock);
@@ -146,11 +153,8 @@ static int sync_file(int fd, long call) {
         struct timespec time = {delay / 1000, delay % 1000 * 1000000L};
         nanosleep(&time, NULL);
     }
-    // The log uses fdatasync. Without their other files, voters would notice the loss by themselves and stop.
-    int is_ignored = call == SYS_fdatasync && atomic_load(&control->ignore);
-    if (atomic_load(&control->fail) || is_ignored) {
+    if (atomic_load(&control->fail)) {
         atomic_fetch_add(&control->hits, 1);
-        if (!atomic_load(&control->fail)) return 0;
         errno = EIO;
         return -1;
     }

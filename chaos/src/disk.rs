@@ -1,22 +1,17 @@
 //! The disk of one process, with its faults.
 //!
-//! `disk.c` runs inside the process and does what the file `control` says. On a small disk, there is also a file system to
-//! fill.
+//! `disk.c` runs inside the process and does what the file `control` says.
 
-use crate::equipment::Equipment;
-use anyhow::Context;
 use fastrand::Rng;
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
+use std::fs::OpenOptions;
+use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub struct Disk {
     home: PathBuf,
-    is_small: bool,
 }
 
 /// What happens on a disk. The default is nothing.
@@ -25,50 +20,33 @@ pub struct DiskFaults {
     /// Each sync takes this much longer.
     pub sync_delay: Duration,
     pub syncs_fail: bool,
-    /// Syncs report success without doing anything, like a disk that lies.
-    pub syncs_are_ignored: bool,
     pub is_full: bool,
 }
 
 impl Disk {
-    pub fn create(home: PathBuf, equipment: Equipment) -> anyhow::Result<Self> {
-        let disk = Self { home, is_small: equipment.small_disks };
-        std::fs::create_dir_all(disk.files())?;
-        std::fs::create_dir(disk.home.join(UNDO))?;
-        disk.set(DiskFaults::default())?;
-        if disk.is_small {
-            let tmpfs = Some("tmpfs");
-            mount(tmpfs, &disk.files(), tmpfs, MsFlags::empty(), Some(SIZE))
-                .context("cannot mount a small file system")?;
-        }
-        Ok(disk)
-    }
-
     /// The disk for the files in another directory.
     pub fn create_for(home: PathBuf, files: &Path) -> anyhow::Result<Self> {
         std::fs::create_dir_all(files)?;
-        std::fs::create_dir_all(&home)?;
-        std::os::unix::fs::symlink(files, home.join("files"))?;
-        Self::create(home, Equipment::default())
+        std::fs::create_dir_all(home.join(UNDO))?;
+        let disk = Self { home };
+        std::os::unix::fs::symlink(files, disk.files())?;
+        disk.set(DiskFaults::default())?;
+        Ok(disk)
     }
 
     /// One that another process has created.
     pub fn open(home: PathBuf) -> Self {
-        Self { home, is_small: false }
+        Self { home }
     }
 
-    pub fn home(&self) -> &Path {
-        &self.home
-    }
-
-    pub fn files(&self) -> PathBuf {
+    fn files(&self) -> PathBuf {
         self.home.join("files")
     }
 
     /// Replaces all faults.
     pub fn set(&self, faults: DiskFaults) -> anyhow::Result<()> {
-        let DiskFaults { sync_delay, syncs_fail, syncs_are_ignored, is_full } = faults;
-        self.control(&[millis(sync_delay), syncs_fail.into(), syncs_are_ignored.into(), is_full.into(), 0])
+        let DiskFaults { sync_delay, syncs_fail, is_full } = faults;
+        self.control(&[millis(sync_delay), syncs_fail.into(), is_full.into(), 0])
     }
 
     /// Makes syncs slow, in addition to other faults.
@@ -91,35 +69,10 @@ impl Disk {
         control.last_chunk().map_or(0, |hits| u32::from_ne_bytes(*hits))
     }
 
-    /// Takes all space that is left on a small disk. Returns false if the disk is not small.
-    pub fn fill(&self) -> io::Result<bool> {
-        if !self.is_small {
-            return Ok(false);
-        }
-        let mut filler = File::create(self.files().join(FILLER))?;
-        loop {
-            match filler.write(&[0; 1 << 16]) {
-                Ok(_) => {}
-                Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(true),
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    /// Gives the space back.
-    pub fn free(&self) -> io::Result<()> {
-        match std::fs::remove_file(self.files().join(FILLER)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
-    }
-
     /// Takes back changes that were not synced, as a power loss does. The process must be dead. Of each file, the kernel may
     /// have written the first changes already, and a part of the next one. Returns the number of changes that are lost.
     pub fn lose_unsynced(&self, rng: &mut Rng) -> io::Result<usize> {
         let paths = paths_by_inode(&self.files())?;
-        // A disk that only pretends to sync loses its whole cache.
-        let is_lying = std::fs::read(self.home.join(CONTROL))?.chunks(4).nth(IGNORES_SYNCS) != Some(&[0; 4]);
         let mut lost = 0;
         for entry in std::fs::read_dir(self.home.join(UNDO))? {
             let entry = entry?;
@@ -129,7 +82,7 @@ impl Disk {
             let inode = entry.file_name().to_string_lossy().parse().ok();
             if let Some(path) = inode.and_then(|inode: u64| paths.get(&inode)) {
                 let file = OpenOptions::new().write(true).open(path)?;
-                let written = if is_lying || rng.bool() { 0 } else { rng.usize(..=changes.len()) };
+                let written = if rng.bool() { 0 } else { rng.usize(..=changes.len()) };
                 for (at, change) in changes.iter().enumerate().skip(written).rev() {
                     let Change { offset, size_before, replaced } = *change;
                     file.write_all_at(replaced, offset)?;
@@ -146,27 +99,9 @@ impl Disk {
 
     /// Takes everything as synced, for files that were copied or replaced. The process must be dead.
     pub fn settle(&self) -> io::Result<()> {
-        let mut undo = std::fs::read_dir(self.home.join(UNDO))?;
+        // A process without this equipment has no such directory.
+        let mut undo = std::fs::read_dir(self.home.join(UNDO)).into_iter().flatten();
         undo.try_for_each(|entry| std::fs::remove_file(entry?.path()))
-    }
-
-    /// Copies files that would be gone with a small disk, for a look at them.
-    pub fn keep(&self) {
-        if self.is_small
-            && let Err(error) = copy(&self.files(), &self.home.join("files-kept"))
-        {
-            eprintln!("cannot keep {}: {error}", self.files().display());
-        }
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        if self.is_small
-            && let Err(error) = umount2(&self.files(), MntFlags::MNT_DETACH)
-        {
-            eprintln!("cannot unmount {}: {error}", self.files().display());
-        }
     }
 }
 
@@ -228,12 +163,7 @@ pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 const CONTROL: &str = "control";
-/// The number in the control file that makes syncs do nothing.
-const IGNORES_SYNCS: usize = 2;
 const UNDO: &str = "undo";
-const FILLER: &str = "filler";
-/// Several times what a voter needs.
-const SIZE: &str = "size=256m";
 
 #[cfg(test)]
 mod tests {
@@ -243,7 +173,7 @@ mod tests {
     #[test]
     fn unsynced_changes_are_lost_as_a_kernel_may_lose_them() {
         let home = tempfile::tempdir().unwrap();
-        let disk = Disk::create(home.path().join("disk"), Equipment::default()).unwrap();
+        let disk = Disk::create_for(home.path().join("disk"), &home.path().join("data")).unwrap();
         // "abc" was synced. Then its "b" was replaced twice, and "de" was appended.
         let path = disk.files().join("log");
         std::fs::write(&path, "aYcde").unwrap();
@@ -256,7 +186,7 @@ mod tests {
         let mut found = BTreeSet::new();
         for seed in 0..100 {
             std::fs::write(&path, "aYcde").unwrap();
-            std::fs::write(disk.home().join(UNDO).join(inode.to_string()), &changes).unwrap();
+            std::fs::write(disk.home.join(UNDO).join(inode.to_string()), &changes).unwrap();
             let lost = disk.lose_unsynced(&mut Rng::with_seed(seed)).unwrap();
             found.insert((lost, std::fs::read_to_string(&path).unwrap()));
             assert_eq!(disk.lose_unsynced(&mut Rng::with_seed(seed)).unwrap(), 0);

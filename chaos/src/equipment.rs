@@ -1,8 +1,6 @@
 //! What must be in place before processes start, so that faults can reach their clocks and disks.
 
 use anyhow::{Context, bail};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -13,8 +11,6 @@ pub struct Equipment {
     pub clocks: bool,
     /// The disk of each process can fail, with `disk.c`.
     pub disks: bool,
-    /// Each process's files are on a small file system of their own, which can be filled.
-    pub small_disks: bool,
 }
 
 /// Libraries to load into each process.
@@ -33,20 +29,13 @@ impl Libraries {
         let disk = equipment.disks.then(|| compile(home)).transpose()?;
         Ok(Self { clock, disk })
     }
-
-    pub fn preload(&self) -> OsString {
-        let libraries: Vec<&OsStr> =
-            self.clock.iter().chain(&self.disk).map(|path| path.as_os_str()).collect();
-        libraries.join(OsStr::new(":"))
-    }
 }
 
-/// Containers refuse it even to root.
-pub fn can_mount() -> bool {
-    let tmpfs = Some("tmpfs");
-    let Ok(folder) = tempfile::tempdir() else { return false };
-    mount(tmpfs, folder.path(), tmpfs, MsFlags::empty(), Some("size=64k")).is_ok()
-        && umount2(folder.path(), MntFlags::MNT_DETACH).is_ok()
+/// Removes what libfaketime leaves behind when its process is killed.
+pub fn remove_leftovers(pid: u32) {
+    for name in ["faketime_shm_", "sem.faketime_sem_"] {
+        let _ = std::fs::remove_file(format!("/dev/shm/{name}{pid}"));
+    }
 }
 
 /// Where Debian and others install it.

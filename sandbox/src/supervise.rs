@@ -174,6 +174,7 @@ async fn hold(
         }
     };
     drop(lifeline);
+    chaos::equipment::remove_leftovers(pid);
     let status = status.expect("a child that nobody else waits for can be waited for");
     // Without the supervisor nobody needs to know.
     let _ = exits.send(Exit { instance, pid, status }).await;

@@ -97,6 +97,33 @@ pub fn identity(
     Ok(authority.issue(&name, &paths.identity(instance), life(certificate_life)?, now)?)
 }
 
+/// The id that a voter starts with.
+pub fn voter_id(paths: &Paths, instance: &Instance) -> anyhow::Result<u64> {
+    Ok(voter_file(paths, instance)?.id)
+}
+
+/// Replaces the data of a dead voter by that of its first start.
+pub fn empty_voter(paths: &Paths, instance: &Instance) -> anyhow::Result<()> {
+    create_voter(&paths.role_data(instance), &cluster_name(paths)?, voter_id(paths, instance)?)
+}
+
+/// Turns a dead voter into a new member without data, as `rhumb member replace` would on a new host. The next
+/// `rhumb up` does not know of it.
+pub fn new_member(paths: &Paths, instance: &Instance, id: u64) -> anyhow::Result<()> {
+    let mut file = control_plane::File { id, ..voter_file(paths, instance)? };
+    for entry in &mut file.voters {
+        let other = Instance { region: entry.region.clone(), ..*instance };
+        entry.id = if other == *instance { id } else { voter_id(paths, &other)? };
+    }
+    write_config((paths, instance), &file, &configuration::control_plane::settings())?;
+    std::fs::remove_dir_all(&file.data)?;
+    Ok(control_plane::create_joining(&file.data, &cluster_name(paths)?, id)?)
+}
+
+fn voter_file(paths: &Paths, instance: &Instance) -> anyhow::Result<control_plane::File> {
+    Ok(toml::from_str(&std::fs::read_to_string(paths.config(instance))?)?)
+}
+
 fn life(wished: Option<Duration>) -> anyhow::Result<time::Duration> {
     match wished {
         Some(life) => time::Duration::try_from(life).context("--certificate-life is too long"),

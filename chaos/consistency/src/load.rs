@@ -1,24 +1,25 @@
 //! Writers, readers and subscribers, all with the client code of operators and edges.
 
-use crate::cluster::{CLUSTER, Cluster};
 use crate::record::Record;
-use crate::resources::{observed, to_wire};
+use crate::resources::{PREFIX, observed, own, to_wire};
 use anyhow::Context;
 use client::{Changed, Dialer, Event, Follower, Interest, Operator, OperatorError, Snapshot, VoterAddress};
 use fastrand::Rng;
-use history::{Call, Change, Content, Key, Observed, Operation, Outcome, Selection, Update};
-use identity::Role;
-use std::path::PathBuf;
+use history::{Call, Change, Content, History, Key, Operation, Outcome, Selection, Update, VoterState};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::Runtime;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use types::intent::{Expect, Kind};
+use types::intent::{Expect, Kind, Revision};
 
-/// Running clients. Their order of voters differs, so that each voter has some that ask it first.
+/// Running clients, which end when this is dropped. Their order of voters differs, so that each voter has some that ask
+/// it first.
 pub struct Load {
-    runtime: Runtime,
+    dialer: Dialer,
+    voters: Vec<VoterAddress>,
     record: Arc<Record>,
     /// Ends writers and readers.
     stop: CancellationToken,
@@ -32,88 +33,124 @@ pub struct Load {
 struct Client {
     number: u32,
     operator: Operator,
-    /// The voter that it asks first.
-    voter: u64,
     record: Arc<Record>,
     rng: Rng,
     pause: Duration,
 }
 
+/// What a voter has at the end.
+struct Read {
+    state: VoterState,
+    revision: Revision,
+    /// That of the last write of this load.
+    written: Revision,
+}
+
 impl Load {
-    /// Connects to voters at these addresses. `lasts` keeps the number of writes, and so of resources, within bounds.
+    /// Subscribers keep their files in `home`. `lasts` keeps the number of writes, and so of resources, within bounds.
     pub fn start(
-        cluster: &Cluster,
-        voters: &[VoterAddress],
+        dialer: Dialer,
+        voters: Vec<VoterAddress>,
+        home: &Path,
         seed: u64,
         lasts: Duration,
     ) -> anyhow::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        let record = Arc::new(Record::new(voters.len()));
+        let (stop, clients, unsubscribe, subscribers) = Default::default();
+        let load =
+            Self { dialer, voters, record: Arc::new(Record::new()), stop, clients, unsubscribe, subscribers };
+        let Self { dialer, voters, record, .. } = &load;
         let mut rng = Rng::with_seed(seed);
-        let (stop, clients) = (CancellationToken::new(), TaskTracker::new());
-        let (unsubscribe, subscribers) = (CancellationToken::new(), TaskTracker::new());
-        let operator = cluster.dialer(Role::Operator)?;
         let from = |first: usize| {
             let (before, rest) = voters.split_at(first % voters.len());
             [rest, before].concat()
         };
         for number in 0..WRITERS + READERS {
             let is_writer = number < WRITERS;
-            let first = number as usize % voters.len();
             let client = Client {
                 number,
-                operator: Operator::new(operator.clone(), from(first)),
-                voter: first as u64 + 1,
+                operator: Operator::new(dialer.clone(), from(number as usize)),
                 record: record.clone(),
                 rng: rng.fork(),
                 pause: if is_writer { PAUSE.max(lasts * WRITERS / WRITES_MAX) } else { PAUSE },
             };
-            clients.spawn_on(client.run(is_writer, stop.clone()), runtime.handle());
+            load.clients.spawn(client.run(is_writer, load.stop.clone()));
         }
-        let edge = cluster.dialer(Role::Edge)?;
         for first in 0..voters.len().max(SUBSCRIBERS) {
-            let keep = cluster.home().join(format!("subscriber-{first}"));
-            let follow = follow(record.clone(), keep, edge.clone(), from(first), unsubscribe.clone());
-            subscribers.spawn_on(follow.context("cannot start a subscriber")?, runtime.handle());
+            let keep = home.join(format!("subscriber-{first}"));
+            let follow = follow(record.clone(), keep, dialer.clone(), from(first), load.unsubscribe.clone());
+            load.subscribers.spawn(follow.context("cannot start a subscriber")?);
         }
-        Ok(Self { runtime, record, stop, clients, unsubscribe, subscribers })
+        Ok(load)
     }
 
-    pub fn record(&self) -> &Arc<Record> {
+    pub fn record(&self) -> &Record {
         &self.record
     }
 
-    /// Ends writers and readers once they have their answers. Subscribers continue.
-    pub fn stop(&self) {
+    /// Ends all clients. Also returns whether voters and subscribers have reached the same revision within `patience`.
+    pub async fn finish(&self, patience: Duration) -> (History, anyhow::Result<Revision>) {
         self.stop.cancel();
         self.clients.close();
-        self.runtime.block_on(self.clients.wait());
-    }
-
-    pub fn unsubscribe(&self) {
+        self.clients.wait().await;
+        let (deadline, mut voters) = (Instant::now() + patience, Vec::new());
+        let converged = loop {
+            let converged = self.compare(&mut voters).await;
+            if converged.is_ok() || Instant::now() > deadline {
+                break converged;
+            }
+            sleep(COMPARE_EVERY).await;
+        };
         self.unsubscribe.cancel();
         self.subscribers.close();
-        self.runtime.block_on(self.subscribers.wait());
+        self.subscribers.wait().await;
+        let (operations, subscribers) = self.record.take();
+        (History { operations, subscribers, voters }, converged)
     }
 
-    /// Reads everything from one voter, and returns the index of that read and all fields as text.
-    pub fn read_all(&self, dialer: Dialer, voter: &VoterAddress) -> Result<Read, OperatorError> {
-        let operator = Operator::new(dialer, vec![voter.clone()]);
+    /// Replaces `states` by those of the voters that respond.
+    async fn compare(&self, states: &mut Vec<VoterState>) -> anyhow::Result<Revision> {
+        let (mut revisions, mut written, mut silent) = (BTreeSet::new(), Revision::default(), Ok(()));
+        states.clear();
+        for (voter, number) in self.voters.iter().zip(1..) {
+            match self.read_all(voter, number).await {
+                Ok(read) => {
+                    revisions.insert(read.revision);
+                    written = written.max(read.written);
+                    states.push(read.state);
+                }
+                Err(error) => {
+                    silent = Err(error).with_context(|| format!("cannot read from {}", voter.server_name))
+                }
+            }
+        }
+        silent?;
+        anyhow::ensure!(revisions.len() == 1, "the voters are at different revisions");
+        for (subscriber, has) in self.record.subscribers().into_iter().enumerate() {
+            anyhow::ensure!(has >= written, "subscriber {subscriber} stays at revision {has} of {written}");
+        }
+        Ok(written)
+    }
+
+    async fn read_all(&self, voter: &VoterAddress, number: u64) -> Result<Read, OperatorError> {
+        let operator = Operator::new(self.dialer.clone(), vec![voter.clone()]);
         let began = self.record.now();
-        let (position, stored) = self.runtime.block_on(operator.read(&["tenant"]))?;
-        let resources: Vec<Observed> = stored.iter().map(observed).collect();
-        let text = |(seen, stored): (&Observed, _)| (seen.key.clone(), format!("{stored:?}"));
-        let texts = resources.iter().zip(&stored).map(text).collect();
+        let (position, stored) = operator.read(&["tenant"]).await?;
+        let resources = Vec::from_iter(stored.iter().filter_map(observed));
+        let written = resources.iter().map(|it| it.revision).max().unwrap_or_default();
+        let texts = stored.iter().map(|it| (it.resource.id().to_string().into(), format!("{it:?}")));
         let call = Call::Read { selection: Selection::Everything, position, resources };
-        let operation = Operation { client: WRITERS + READERS, began, ended: self.record.now(), call };
-        Ok(Read { operation: self.record.add(operation), texts })
+        let read =
+            self.record.add(Operation { client: WRITERS + READERS, began, ended: self.record.now(), call });
+        let state = VoterState { voter: number, read, resources: texts.collect() };
+        Ok(Read { state, revision: position.revision, written })
     }
 }
 
-/// A read of everything.
-pub struct Read {
-    pub operation: usize,
-    pub texts: std::collections::BTreeMap<Key, String>,
+impl Drop for Load {
+    fn drop(&mut self) {
+        self.stop.cancel();
+        self.unsubscribe.cancel();
+    }
 }
 
 impl Client {
@@ -125,7 +162,7 @@ impl Client {
             } else {
                 self.read().await;
             }
-            stop.run_until_cancelled(tokio::time::sleep(self.pause.mul_f64(2.0 * self.rng.f64()))).await;
+            stop.run_until_cancelled(sleep(self.pause.mul_f64(2.0 * self.rng.f64()))).await;
         }
     }
 
@@ -140,19 +177,19 @@ impl Client {
         };
         // Never deleted: a tenant that was removed comes back only on purpose.
         let put = Some(value);
-        let own = format!("tenant/w{}-{value}", self.number).into();
+        let own = format!("{PREFIX}w{}-{value}", self.number).into();
         let changes = vec![
             Change { key: shared, put, expect },
             Change { key: own, put: Some(value), expect: Expect::Anything },
         ];
         let wire = changes.iter().map(to_wire).collect();
         let began = self.record.now();
-        self.record.write_began(self.voter);
+        self.record.write_began();
         // Some clients give up early, as if they were killed. Their writes may still be applied.
         let gives_up = self.rng.u8(..8) == 0;
         let patience = if gives_up { Duration::from_millis(self.rng.u64(1..300)) } else { PATIENCE };
         let answer = tokio::time::timeout(patience, self.operator.write(wire, false)).await;
-        self.record.write_ended(self.voter);
+        self.record.write_ended();
         let outcome = match answer {
             Ok(Ok(position)) => Outcome::Written(position),
             Ok(Err(OperatorError::Refused(faults))) => Outcome::Refused(faults),
@@ -169,13 +206,13 @@ impl Client {
         let what: Vec<&str> = keys.iter().map(|key| &**key).collect();
         let began = self.record.now();
         let Ok((position, stored)) = self.operator.read(&what).await else { return };
-        let resources = stored.iter().map(observed).collect();
+        let resources = stored.iter().filter_map(observed).collect();
         let call = Call::Read { selection: Selection::These(keys), position, resources };
         self.record.add(Operation { client: self.number, began, ended: self.record.now(), call });
     }
 
     fn shared(&mut self) -> Key {
-        format!("tenant/shared-{}", self.rng.u32(..SHARED)).into()
+        format!("{PREFIX}shared-{}", self.rng.u32(..SHARED)).into()
     }
 }
 
@@ -191,16 +228,16 @@ fn follow(
     let consumer = move |snapshot: &Snapshot, changed: Changed<'_>| {
         let content = match changed {
             Changed::Whole => {
-                Content::Snapshot(snapshot.resources().map(|stored| observed(stored)).collect())
+                Content::Snapshot(snapshot.resources().filter_map(|stored| observed(stored)).collect())
             }
             Changed::These(events) => {
                 let put = events.iter().filter_map(|event| match event {
-                    Event::Put(stored) => Some(observed(stored)),
+                    Event::Put(stored) => observed(stored),
                     Event::Delete(_) => None,
                 });
                 let deleted = events.iter().filter_map(|event| match event {
                     Event::Put(_) => None,
-                    Event::Delete(id) => Some(id.to_string().into()),
+                    Event::Delete(id) => own(id),
                 });
                 Content::Changes { put: put.collect(), deleted: deleted.collect() }
             }
@@ -210,7 +247,7 @@ fn follow(
     };
     let interest = Interest {
         name: "drill",
-        cluster: CLUSTER.to_owned(),
+        cluster: dialer.identity().current().name().cluster.clone(),
         kinds: vec![Kind::Tenant],
         region: None,
         keep,
@@ -226,6 +263,7 @@ const SUBSCRIBERS: usize = 4;
 const SHARED: u32 = 8;
 /// Between two operations of a client, on average. Two cores carry that with five voters.
 const PAUSE: Duration = Duration::from_millis(40);
+const COMPARE_EVERY: Duration = Duration::from_millis(200);
 /// More than the client code takes to give up by itself.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Each write leaves one resource behind, which every voter and subscriber holds.

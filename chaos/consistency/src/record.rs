@@ -11,8 +11,7 @@ use types::intent::Revision;
 pub struct Record {
     began: Instant,
     seen: Mutex<Seen>,
-    /// Writes without an answer yet, by the voter that their client prefers.
-    in_flight: Vec<AtomicUsize>,
+    in_flight: AtomicUsize,
     acknowledged: AtomicU64,
     next_value: AtomicU64,
 }
@@ -26,11 +25,11 @@ struct Seen {
 }
 
 impl Record {
-    pub fn new(voters: usize) -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             began: Instant::now(),
             seen: Mutex::default(),
-            in_flight: (0..=voters).map(|_| AtomicUsize::new(0)).collect(),
+            in_flight: AtomicUsize::new(0),
             acknowledged: AtomicU64::new(0),
             next_value: AtomicU64::new(1),
         }
@@ -45,17 +44,17 @@ impl Record {
         self.next_value.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub fn write_began(&self, voter: u64) {
-        self.in_flight[voter as usize].fetch_add(1, Ordering::SeqCst);
+    pub fn write_began(&self) {
+        self.in_flight.fetch_add(1, Ordering::SeqCst);
     }
 
-    pub fn write_ended(&self, voter: u64) {
-        self.in_flight[voter as usize].fetch_sub(1, Ordering::SeqCst);
+    pub fn write_ended(&self) {
+        self.in_flight.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// Writes without an answer yet from clients that prefer these voters.
-    pub fn in_flight(&self, voters: impl IntoIterator<Item = u64>) -> usize {
-        voters.into_iter().map(|voter| self.in_flight[voter as usize].load(Ordering::SeqCst)).sum()
+    /// Writes without an answer yet.
+    pub fn in_flight(&self) -> usize {
+        self.in_flight.load(Ordering::SeqCst)
     }
 
     /// How many writes were acknowledged so far.

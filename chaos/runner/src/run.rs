@@ -3,6 +3,7 @@
 use crate::cli::Run as Options;
 use crate::clients::Clients;
 use crate::files::Named;
+use crate::history::History;
 use crate::live::Live;
 use crate::stage::{Stage, Unable};
 use crate::{timeline, watch};
@@ -10,6 +11,7 @@ use futures_util::future::join_all;
 use scenario::checks::{self, Class};
 use scenario::observation::{Applied, Request};
 use scenario::report::{Counts, Run};
+use scenario::validate::LASTS_MAX;
 use scenario::{Drill, Observation, Report, Verdict};
 use std::cell::{OnceCell, RefCell};
 use std::process::ExitCode;
@@ -26,6 +28,7 @@ pub struct Running<'a> {
     pub drill: &'a Drill,
     pub stage: &'a Stage,
     pub clients: &'a Clients,
+    pub history: Option<&'a History>,
     pub seed: u64,
     pub began: Instant,
     pub live: Live,
@@ -39,10 +42,16 @@ pub struct Running<'a> {
     why_aborted: OnceCell<String>,
 }
 
-#[tokio::main(flavor = "current_thread")]
+// The workers carry connections, and the clients of a history.
+#[tokio::main(worker_threads = 2)]
 pub async fn all(mut drills: Vec<Named>, options: &Options) -> anyhow::Result<ExitCode> {
     if options.sabotage && !cfg!(debug_assertions) {
         return Err(WrongUsage("only development builds can switch safeguards off".to_owned()).into());
+    }
+    if options.duration.is_some_and(|it| it > LASTS_MAX.0 || drills.iter().any(|it| !it.drill.shuffle)) {
+        return Err(
+            WrongUsage(format!("--duration is for drills with `shuffle`, and at most {LASTS_MAX}")).into()
+        );
     }
     daemon::raise_open_files();
     let interrupted = interruption()?;
@@ -50,12 +59,14 @@ pub async fn all(mut drills: Vec<Named>, options: &Options) -> anyhow::Result<Ex
     options.results.save(&reports)?;
     for Named { name, drill, .. } in &mut drills {
         drill.load.rate = options.rate.unwrap_or(drill.load.rate);
+        let seed = options.seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
+        *drill = drill.drawn(seed, options.duration);
         if options.dry_run {
             stdout::print(&Stage::rehearse(name, drill, options).await?)?;
             continue;
         }
         say!("{}: {}", printable(name), printable(&drill.title));
-        let report = one(name, drill, options, &interrupted).await?;
+        let report = one(name, drill, seed, options, &interrupted).await?;
         options.results.print_one(&report)?;
         let is_last =
             interrupted.is_cancelled() || report.verdict == Verdict::NotReverted && options.site()?.is_some();
@@ -86,10 +97,10 @@ pub async fn all(mut drills: Vec<Named>, options: &Options) -> anyhow::Result<Ex
 async fn one(
     name: &str,
     file: &Drill,
+    seed: u64,
     options: &Options,
     interrupted: &CancellationToken,
 ) -> anyhow::Result<Report> {
-    let seed = options.seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
     let run = Run { name, drill: file, stage: Stage::kind(options), seed };
     let never_began = || run.unrun(Verdict::Aborted, INTERRUPTED.to_owned());
     let (stage, drill) = match interrupted.run_until_cancelled(Stage::open(file, options)).await {
@@ -98,9 +109,13 @@ async fn one(
         None => return Ok(never_began()),
     };
     let mut clients = Clients::new(file, &stage);
-    let report = match interrupted.run_until_cancelled(clients.prepare(&drill, &stage)).await {
-        Some(Ok(())) => {
-            let running = Running::new(&drill, &stage, &clients, seed, interrupted);
+    let prepared = async {
+        clients.prepare(&drill, &stage).await?;
+        History::start(&drill, &stage, seed).await
+    };
+    let report = match interrupted.run_until_cancelled(prepared).await {
+        Some(Ok(history)) => {
+            let running = Running::new(&drill, &stage, &clients, history.as_ref(), seed, interrupted);
             Run { drill: &drill, ..run }.judge(&running.observe().await)
         }
         Some(Err(error)) => run.unrun(
@@ -123,21 +138,25 @@ impl<'a> Running<'a> {
         drill: &'a Drill,
         stage: &'a Stage,
         clients: &'a Clients,
+        history: Option<&'a History>,
         seed: u64,
         stop: &CancellationToken,
     ) -> Self {
         let (requests, faults, over, why_aborted) = Default::default();
         let (began, live, abort) = (Instant::now(), Live::new(drill), stop.child_token());
-        Self { drill, stage, clients, seed, began, live, requests, faults, abort, over, why_aborted }
+        Self { drill, stage, clients, history, seed, began, live, requests, faults, abort, over, why_aborted }
     }
 
     async fn observe(self) -> Observation {
         let course = async {
             let expectations = join_all(self.drill.expectations.iter().map(|it| watch::expect(&self, it)));
             let ((), expectations) = tokio::join!(timeline::play(&self), expectations);
-            let healthy_at = self.abort.run_until_cancelled(watch::recovery(&self)).await.flatten();
+            let of_history =
+                join_all(self.history.map(|it| self.abort.run_until_cancelled(it.checks(&self))));
+            let (healthy_at, of_history) =
+                tokio::join!(self.abort.run_until_cancelled(watch::recovery(&self)), of_history);
             self.over.cancel();
-            (healthy_at, expectations)
+            (healthy_at.flatten(), of_history.into_iter().flatten().flatten().chain(expectations).collect())
         };
         let ((healthy_at, more_checks), (), work, lookups, ()) = tokio::join!(
             course,

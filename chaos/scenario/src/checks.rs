@@ -37,6 +37,9 @@ pub fn all(drill: &Drill, seen: &Observation) -> Vec<Check> {
         ("all faults reverted", reverted(seen)),
         ("back to normal", recovery(drill, seen)),
     ];
+    if seen.more_checks.iter().all(|it| it.name != HISTORY) {
+        findings.push((HISTORY, Err("no history of the voters was recorded".to_owned())));
+    }
     let within = |limit: Time, measured: Option<Duration>| {
         let measured = measured.ok_or("no request was served then")?;
         Ok((measured <= limit.0, format!("{} ms, of at most {limit}", measured.as_millis())))
@@ -279,6 +282,8 @@ pub(crate) fn percentile(values: &mut [Duration], percent: usize) -> Option<Dura
     values.get((values.len() * percent).div_ceil(100).saturating_sub(1)).copied()
 }
 
+/// The check that the runner makes of the load `history`.
+pub const HISTORY: &str = "no write lost, no read stale";
 /// Edges notice within two rounds of probes that a fault has ended.
 const AFTERMATH: Duration = Duration::from_secs(2);
 /// An edge has tokens on disk after 250 ms. The rest is for their way to the client, and for a busy host.

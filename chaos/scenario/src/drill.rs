@@ -22,6 +22,16 @@ pub struct Drill {
     /// The regions that this file names.
     #[serde(default = "three_regions")]
     pub regions: Vec<RegionName>,
+    /// How many of the first regions have a voter in a new sandbox: 1, 3 or 5. The default is 3 if there is room.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub voters: Option<u8>,
+    /// Between any two regions of a new sandbox. The default depends on their distance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub round_trip: Option<Time>,
+    /// The faults have no `at`. They come one after the other, in an order that the seed draws, and last from a quarter
+    /// of their `for` to all of it. Each comes once, unless `rhumb drill run` gets a `--duration`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shuffle: bool,
     /// Commands that prepare a new sandbox.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub setup: Vec<Command>,
@@ -89,6 +99,9 @@ pub struct Load {
     pub through: Entrance,
     /// In a sandbox, use HTTPS.
     pub tls: bool,
+    /// Other clients write, read and subscribe at the voters, and all that they see must be linearizable. Needs a new
+    /// sandbox.
+    pub history: bool,
     /// How long it goes on after the last fault, at least.
     pub then: Time,
 }
@@ -160,6 +173,7 @@ pub struct Objectives {
 #[serde(deny_unknown_fields)]
 pub struct Expectation {
     pub run: Command,
+    /// Any white space in the output counts as one space.
     pub shows: String,
     /// The first try, counted from the start of the load.
     pub from: Time,
@@ -168,7 +182,7 @@ pub struct Expectation {
 }
 
 /// Arguments of `rhumb`, separated by spaces. No shell is involved. `{model}` is the model of the load, and `{NAME}`
-/// the real name of a tenant or a region of this file.
+/// the real name of a tenant or a region of this file. In a new sandbox, `{other_weights}` has a second version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Command(pub String);
@@ -198,9 +212,9 @@ impl Drill {
         if problems.is_empty() { Ok(drill) } else { Err(BadDrill::Problems(problems)) }
     }
 
-    /// When the last fault is reverted.
+    /// When the last fault is reverted. With `shuffle`, that of a typical run.
     pub fn faults_end(&self) -> Duration {
-        self.steps.iter().map(Step::end).max().unwrap_or_default()
+        self.drawn(0, None).steps.iter().map(Step::end).max().unwrap_or_default()
     }
 
     /// How long the load runs, unless recovery takes longer.
@@ -252,7 +266,14 @@ impl fmt::Display for Command {
 
 impl Default for Load {
     fn default() -> Self {
-        Self { rate: 20, tokens: 30, through: Entrance::EveryEdge, tls: false, then: Time::seconds(2) }
+        Self {
+            rate: 18,
+            tokens: 16,
+            through: Entrance::EveryEdge,
+            tls: false,
+            history: false,
+            then: Time::seconds(2),
+        }
     }
 }
 

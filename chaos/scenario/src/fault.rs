@@ -17,7 +17,8 @@ pub struct Step {
     pub fault: Fault,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub targets: Vec<Target>,
-    /// When it begins, counted from the start of the load.
+    /// When it begins, counted from the start of the load. Required, unless the drill has `shuffle`.
+    #[serde(default)]
     pub at: Time,
     /// When it is reverted, counted from its begin.
     #[serde(rename = "for")]
@@ -87,19 +88,27 @@ pub enum Fault {
     /// A file of the process is damaged, and restored at the end.
     Damage { file: File, how: Damage },
 
+    /// The voter is killed, and its data directory is swapped.
+    SwapData { with: Data },
+    /// The voter loses its disk, and a new member takes its place.
+    ReplaceMember {},
+    /// The voter that leads is told to hand over to another one.
+    MoveLead {},
+
     /// The engines misbehave.
     Engine {
         does: Misbehaviour,
         /// The share of requests that it affects.
         #[serde(default = "all")]
         percent: u8,
-        /// Only replicas of the version whose digest begins like this.
+        /// Only replicas of the version with this name.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         version: Option<String>,
     },
     /// The first GPU of the agent fails, through a fake NVML. Needs a C compiler.
     Gpu { problem: GpuProblem },
-    /// The cloud of these agents' region accepts no wish for more replicas.
+    /// The cloud of these agents' region rejects all wishes for replicas. In a sandbox, it is a webhook at `{cloud}`
+    /// with the secret RHUMB_SECRET_DRILL.
     NoCapacity {},
     /// The Redis that edges share stops responding. Needs redis-server.
     RedisOutage {},
@@ -155,6 +164,19 @@ pub enum Damage {
     Garbled,
 }
 
+/// With less than a copy, all other voters are killed too, so that only a voter that rejects its directory saves the
+/// latest writes. It then gets its own directory back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Data {
+    /// A copy that was made after the voter last ran.
+    Copy,
+    /// A copy from before the latest writes.
+    Older,
+    /// A new directory.
+    Empty,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Misbehaviour {
@@ -172,7 +194,7 @@ pub enum Misbehaviour {
     Hang,
     /// Sends five events, and then bytes that are not JSON.
     Garbage,
-    /// Takes ten times as long for each token.
+    /// Takes 200 ms longer for each token.
     SlowTokens,
     /// Sends other tokens than its version would.
     WrongWeights,
@@ -286,6 +308,7 @@ impl Fault {
             Self::Gpu { .. } | Self::NoCapacity {} | Self::Drain {} => &[RegionAgent],
             Self::Flood { of: Flood::Requests | Flood::Connections, .. } => &[Edge],
             Self::Flood { of: Flood::Reads | Flood::Writes, .. } => &[ControlPlane],
+            Self::SwapData { .. } | Self::ReplaceMember {} | Self::MoveLead {} => &[ControlPlane],
             Self::Flood { of: Flood::Queries, .. } => &[Dns],
         })
     }
@@ -299,6 +322,8 @@ impl Fault {
                 | Self::SlowStart {}
                 | Self::MemoryLimit { .. }
                 | Self::PowerLoss {}
+                | Self::SwapData { .. }
+                | Self::ReplaceMember {}
         )
     }
 

@@ -2,6 +2,7 @@
 //!
 //! In reading order:
 //! - [`drill`]: the file; its [`fault`]s, their [`target`]s, and [`time`]s; [`validate`]: what makes no sense
+//! - `shuffle`: draws the timeline of a drill that leaves it to the seed
 //! - [`observation`]: what clients and operators saw in a run
 //! - [`checks`]: the questions that every drill asks; [`report`]: the results, and the verdict
 
@@ -10,6 +11,7 @@ pub mod drill;
 pub mod fault;
 pub mod observation;
 pub mod report;
+mod shuffle;
 pub mod target;
 pub mod time;
 pub mod validate;

@@ -15,6 +15,8 @@ pub fn problems(drill: &Drill) -> Vec<String> {
     };
     at("regions", within("their number", drill.regions.len(), 1..=REGIONS_MAX));
     at("regions", twice(drill.regions.iter().map(ToString::to_string)));
+    at("voters", drill.voters.map(|voters| of_voters(voters, drill)).unwrap_or_default());
+    at("round_trip", within("it", drill.round_trip.unwrap_or_default(), Time::default()..=Time::seconds(1)));
     at("load", within("rate", drill.load.rate, 1..=RATE_MAX));
     at("load", within("tokens", drill.load.tokens, 8..=TOKENS_MAX));
     at("load", within("then", drill.load.then, Time::seconds(1)..=LASTS_MAX));
@@ -29,7 +31,7 @@ pub fn problems(drill: &Drill) -> Vec<String> {
     for (step, number) in drill.steps.iter().zip(1..) {
         at(
             &format!("fault {number}"),
-            [of_times(step), of_targets(step, drill), of_settings(step, drill)].concat(),
+            [of_times(step, drill), of_targets(step, drill), of_settings(step, drill)].concat(),
         );
     }
     for (it, number) in drill.expectations.iter().zip(1..) {
@@ -43,7 +45,12 @@ pub fn problems(drill: &Drill) -> Vec<String> {
     if let Some(incident) = &drill.incident {
         at("incident", unless(incident.source.starts_with("https://"), "source must begin with https://"));
     }
-    if found.is_empty() { overlaps(drill) } else { found }
+    if found.is_empty() && !drill.shuffle { overlaps(drill) } else { found }
+}
+
+fn of_voters(voters: u8, drill: &Drill) -> Vec<String> {
+    let fits = [1, 3, 5].contains(&voters) && usize::from(voters) <= drill.regions.len();
+    unless(fits, "their number must be 1, 3 or 5, and at most that of the regions")
 }
 
 fn of_tenant(tenant: &Tenant, drill: &Drill) -> Vec<String> {
@@ -56,8 +63,11 @@ fn of_tenant(tenant: &Tenant, drill: &Drill) -> Vec<String> {
     problems
 }
 
-fn of_times(step: &Step) -> Vec<String> {
-    let mut problems = within("at", step.at, QUIET_MIN..=LASTS_MAX);
+fn of_times(step: &Step, drill: &Drill) -> Vec<String> {
+    let mut problems = match drill.shuffle {
+        true => unless(step.at == Time::default(), "with `shuffle`, the seed draws `at`"),
+        false => within("at", step.at, QUIET_MIN..=LASTS_MAX),
+    };
     problems.extend(within("for", step.lasts, Time::millis(1)..=FAULT_MAX));
     if let Some(repeat) = step.repeat {
         problems.extend(within("repeat.times", repeat.times, 1..=REPEATS_MAX));
@@ -183,7 +193,7 @@ fn unless(is_fine: bool, problem: &str) -> Vec<String> {
 
 /// The longest that one fault can last, also at the hosts of a cluster.
 pub const FAULT_MAX: Time = Time::seconds(3_600);
-const LASTS_MAX: Time = Time::seconds(4 * 3_600);
+pub const LASTS_MAX: Time = Time::seconds(4 * 3_600);
 /// The load before the first fault shows what is usual.
 const QUIET_MIN: Time = Time::seconds(1);
 const COMMANDS: &str = "apply capacity deployment domain freeze get headroom key logs model node plan region rollout route split status tenant unfreeze usage";

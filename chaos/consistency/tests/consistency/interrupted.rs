@@ -1,9 +1,9 @@
 //! A drill that is killed leaves nothing behind.
 
-use crate::rhumb;
+use crate::drill;
 use kit::blocking::{eventually, eventually_within};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 /// The processes whose command line contains this folder, with their states.
@@ -22,13 +22,8 @@ fn processes(folder: &Path) -> Vec<(u32, char)> {
 #[test]
 fn killed_drill_ends_its_voters_even_if_they_are_paused() {
     let folder = tempfile::tempdir().unwrap();
-    let mut drill = Command::new(env!("CARGO_BIN_EXE_rhumb-drill"))
-        .args(["--faults", "pause-leader", "--seconds", "60", "--binary"])
-        .arg(rhumb())
-        .env("TMPDIR", folder.path())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
+    let mut drill = drill(folder.path(), "kind='pause', targets=['control-plane/leader'], at='1s', for='5m'");
+    let mut drill = drill.stderr(Stdio::null()).spawn().unwrap();
     eventually_within("a voter is paused", Duration::from_secs(60), || {
         assert!(drill.try_wait().unwrap().is_none(), "the drill has ended");
         processes(folder.path()).iter().any(|(_, state)| *state == 'T')

@@ -1,10 +1,8 @@
-//! Proxies in front of the voters, which tell clients one lie.
+//! A proxy in front of a voter, which tells clients one lie.
 
 use client::{Dialer, VoterAddress};
-use consistency::Cluster;
-use consistency::cluster::name;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use identity::Role;
+use identity::{Identity, Live};
 use kit::grpc::Server;
 use proto::v1;
 use proto::v1::intent_client::IntentClient;
@@ -13,13 +11,11 @@ use proto::v1::update::Content;
 use proto::v1::watch_client::WatchClient;
 use proto::v1::watch_server::{Watch, WatchServer};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use tokio::runtime::Runtime;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
-use types::HostPort;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lie {
@@ -29,46 +25,26 @@ pub enum Lie {
     DroppedEvent,
 }
 
-/// One proxy for each voter. They end when this is dropped.
-pub struct Proxies {
-    _servers: Vec<Server>,
-    _runtime: Runtime,
-    addresses: Vec<VoterAddress>,
+/// It ends when this is dropped.
+pub struct Proxy {
+    pub address: VoterAddress,
     has_lied: Arc<AtomicBool>,
+    _server: Server,
 }
 
-impl Proxies {
-    pub fn start(cluster: &Cluster, lie: Lie) -> Self {
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let has_lied = Arc::new(AtomicBool::new(false));
-        let (mut addresses, mut servers) = (Vec::new(), Vec::new());
-        for voter in cluster.voters() {
-            let between = Arc::new(Between {
-                dialer: cluster.dialer(Role::Operator).unwrap(),
-                voter: voter.address().clone(),
-                lie,
-                has_lied: has_lied.clone(),
-                reads: Mutex::default(),
-            });
-            let routes = Routes::new(IntentServer::from_arc(between.clone()))
-                .add_service(WatchServer::from_arc(between))
-                .prepare();
-            let tls = cluster.identity(&name(voter.id())).unwrap().server_config();
-            let HostPort::Address(of_voter) = &voter.address().address else {
-                panic!("drills use addresses")
-            };
-            let address = SocketAddr::new(of_voter.ip(), 0);
-            let listener = runtime.block_on(tokio::net::TcpListener::bind(address)).unwrap();
-            let address = listener.local_addr().unwrap().into();
-            addresses.push(VoterAddress { address, server_name: voter.address().server_name.clone() });
-            servers.push(runtime.block_on(async { Server::start(listener, tls, routes) }));
-        }
-        Self { _servers: servers, _runtime: runtime, addresses, has_lied }
-    }
-
-    pub fn addresses(&self) -> &[VoterAddress] {
-        &self.addresses
+impl Proxy {
+    /// `identity` is the directory with the voter's certificate.
+    pub async fn start(dialer: Dialer, voter: &VoterAddress, identity: &Path, lie: Lie) -> Self {
+        let (has_lied, reads) = (Arc::new(AtomicBool::new(false)), Mutex::default());
+        let between =
+            Arc::new(Between { dialer, voter: voter.clone(), lie, has_lied: has_lied.clone(), reads });
+        let routes = Routes::new(IntentServer::from_arc(between.clone()))
+            .add_service(WatchServer::from_arc(between))
+            .prepare();
+        let tls = Live::new(Identity::load(identity).unwrap()).server_config();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = VoterAddress { address: listener.local_addr().unwrap().into(), ..voter.clone() };
+        Self { address, has_lied, _server: Server::start(listener, tls, routes) }
     }
 
     pub fn has_lied(&self) -> bool {

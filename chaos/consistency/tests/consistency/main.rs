@@ -1,5 +1,5 @@
-//! Tests of the drills themselves, with real voters. `RHUMB` names the program to test; the default is the one that was
-//! built with these tests.
+//! Tests that the load and the checker catch real voters that break a promise. `RHUMB` names the binary to test; the
+//! default is the one that was built with these tests.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -7,9 +7,25 @@ mod broken;
 mod interrupted;
 mod liar;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
-fn rhumb() -> PathBuf {
-    let built = || PathBuf::from(env!("CARGO_BIN_EXE_rhumb-drill")).with_file_name("rhumb");
-    std::env::var_os("RHUMB").map_or_else(built, PathBuf::from).canonicalize().unwrap()
+/// It keeps its files in `home`.
+fn rhumb(home: &Path) -> Command {
+    let built = || std::env::current_exe().unwrap().parent().unwrap().with_file_name("rhumb");
+    let binary = std::env::var_os("RHUMB").map_or_else(built, PathBuf::from);
+    let mut command = Command::new(binary.canonicalize().unwrap());
+    command.current_dir(home).env("TMPDIR", home);
+    command
+}
+
+/// `rhumb drill run` with one fault in one region. `fault` is the inside of an inline table.
+fn drill(home: &Path, fault: &str) -> Command {
+    let head =
+        "title='t'\npromise='no-write-lost'\nhypothesis='h'\nfails_without='fsync'\nregions=['us-east']";
+    let rest = format!("load={{history=true, rate=1}}\nobjectives={{recovery='10s'}}\nfault=[{{{fault}}}]");
+    std::fs::write(home.join("drill.toml"), format!("{head}\n{rest}")).unwrap();
+    let mut command = rhumb(home);
+    command.args(["drill", "run"]).arg(home.join("drill.toml"));
+    command
 }

@@ -5,6 +5,8 @@ use crate::stage::DISK;
 use chaos::disk::{Disk, DiskFaults};
 use nix::sys::signal::SIGKILL;
 use scenario::Fault;
+use scenario::target::{Process, Role};
+use std::time::Duration;
 
 pub async fn disturb(it: &Making<'_>) -> Bite {
     let healthy = DiskFaults::default();
@@ -25,6 +27,14 @@ pub async fn disturb(it: &Making<'_>) -> Bite {
 pub async fn cut_power(it: &Making<'_>) -> Bite {
     let (pids, mut rng) = (processes::find(it, None).await?, fastrand::Rng::with_seed(it.order.seed));
     processes::revive_at_end(it);
+    // A voter syncs so quickly that it would often have nothing to lose.
+    let voters =
+        Vec::from_iter(it.processes().filter(|it| it.role == Role::ControlPlane).map(|voter| of(it, voter)));
+    if !voters.is_empty() {
+        voters.iter().try_for_each(|disk| disk.slow_down(2 * LOSS_WINDOW))?;
+        it.undo(async move { voters.iter().try_for_each(|disk| disk.slow_down(Duration::ZERO)) });
+        tokio::time::sleep(LOSS_WINDOW).await;
+    }
     let killed = processes::signal(&pids, SIGKILL);
     processes::until_gone(&pids).await;
     let lost = disks(it).iter().map(|disk| disk.lose_unsynced(&mut rng)).sum::<std::io::Result<usize>>()?;
@@ -34,5 +44,12 @@ pub async fn cut_power(it: &Making<'_>) -> Bite {
 }
 
 fn disks(it: &Making<'_>) -> Vec<Disk> {
-    it.processes().map(|process| Disk::open(it.site.equipment(process).join(DISK))).collect()
+    it.processes().map(|process| of(it, process)).collect()
 }
+
+pub fn of(it: &Making<'_>, process: &Process) -> Disk {
+    Disk::open(it.site.equipment(process).join(DISK))
+}
+
+/// Longer than a write needs to reach the disks.
+const LOSS_WINDOW: Duration = Duration::from_millis(200);

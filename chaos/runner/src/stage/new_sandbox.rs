@@ -28,10 +28,15 @@ impl NewSandbox {
             tempfile::Builder::new().prefix("rhumb-drill-").tempdir().context("cannot create a directory")?;
         let paths = sandbox::up::make_data(directory.path())?;
         let _services = equipment::install(drill, layout, &paths).context("cannot prepare the faults")?;
+        // For the commands of the drill.
+        sabotage.map(|it| std::fs::write(paths.data().join(daemon::sabotage::VARIABLE), it)).transpose()?;
         let log = paths.data().join("up.log");
         let regions = Vec::from_iter(layout.regions.names().iter().map(RegionName::as_str)).join(",");
         let mut up = Command::new(std::env::current_exe()?);
-        up.args(["up", "--json", "--subnet", "auto", "--regions", &regions, "--data"]).arg(paths.data());
+        up.args(["up", "--json", "--subnet", "auto", "--step-time", "40ms", "--regions", &regions, "--data"])
+            .arg(paths.data());
+        up.arg(format!("--voters={}", layout.voters.len()))
+            .args(drill.round_trip.map(|it| format!("--rtt={it}")));
         up.env(lifeline::VARIABLE, lifeline::STDIN).envs(sabotage.map(|it| (daemon::sabotage::VARIABLE, it)));
         up.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(std::fs::File::create(&log)?).process_group(0);
         let mut up = up.kill_on_drop(true).spawn().context("cannot start a sandbox")?;
@@ -40,6 +45,7 @@ impl NewSandbox {
             || sandbox::control::ask(&paths, &sandbox::control::Question::Processes).is_err()
         {
             up.wait().await?;
+            say!("  logs and data are kept in {}", directory.keep().display());
             anyhow::bail!("the sandbox does not start:\n{}", sandbox::logs::last_lines(&log, 20).join("\n"));
         }
         Ok(Self { paths, up, _services, directory })

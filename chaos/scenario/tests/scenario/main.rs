@@ -4,6 +4,7 @@
 
 mod built_in;
 mod files;
+mod shuffle;
 mod targets;
 mod verdicts;
 mod world;

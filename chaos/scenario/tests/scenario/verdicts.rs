@@ -2,6 +2,7 @@
 
 use crate::world::{World, ms, region};
 use scenario::Verdict;
+use scenario::checks::HISTORY;
 use scenario::fault::Repeat;
 use scenario::observation::{End, Lookups, Request};
 use scenario::report::{Check, CheckResult};
@@ -58,6 +59,7 @@ fn each_check_fails_alone() {
             it.drill.objectives.failed = 1;
             it.seen.requests[21].end = End::Error("503".into());
         }),
+        (HISTORY, |it| it.seen.more_checks = vec![Check::new(HISTORY, false, String::new())]),
         ("failover", |it| it.seen.requests[11].first_token = Some(ms(12_101))),
         ("longest pause in a stream", |it| it.seen.requests[11].pause = ms(1_001)),
         ("longest time without service", |it| {

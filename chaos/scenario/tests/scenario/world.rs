@@ -1,7 +1,7 @@
 //! An invented run in which all goes well, for tests to spoil.
 
 use scenario::observation::{Applied, Billed, End, Lookups, Outcome, Request, Tokens};
-use scenario::report::{Run, Stage};
+use scenario::report::{Check, Run, Stage};
 use scenario::target::{Inventory, Process, Role};
 use scenario::{Drill, Observation, Report};
 use std::time::Duration;
@@ -51,7 +51,7 @@ impl World {
             leaks: Ok(Vec::new()),
             healthy_at: Some(ms(16_000)),
             work: Vec::new(),
-            more_checks: Vec::new(),
+            more_checks: vec![Check::new(scenario::checks::HISTORY, true, String::new())],
             aborted: None,
         };
         Self { drill, seen }
