@@ -193,6 +193,7 @@ mod tests {
                 output_tokens: 2,
                 prompt_tokens: 9,
                 request_id: Some("ab".to_owned()),
+                ..Received::default()
             },
             end: Duration::from_millis(170),
             outcome: Outcome::Broken(Cause { status: Some(200), code: "stream_interrupted".to_owned() }),
