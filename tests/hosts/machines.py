@@ -19,7 +19,7 @@ import cache
 RELEASE = "bookworm"
 PACKAGES = "systemd,dbus,ca-certificates,curl,sudo,faketime"
 TOOLS = ["debootstrap", "systemd-nspawn=systemd-container", "ip=iproute2", "apt-ftparchive=apt-utils", "gpg",
-         "gpg-agent", "buildah", "faketime", "openssl"]
+         "gpg-agent", "buildah", "faketime", "openssl", "nft=nftables"]
 USER = "ada"
 
 
@@ -95,12 +95,12 @@ class Host:
         self.state, self.init = state, 0
         self.machine: subprocess.Popen[bytes] | None = None
 
-    def boot(self) -> None:
+    def boot(self, *options: str) -> None:
         with (self.folder / "console").open("ab") as console:
             self.machine = subprocess.Popen(
                 ["systemd-nspawn", "--directory", self.disk, f"--machine={self.name}", "--register=no", "--keep-unit",
                  f"--network-namespace-path=/run/netns/{self.name}", "--console=pipe", "--link-journal=no",
-                 "--resolv-conf=off", "--boot"],
+                 "--resolv-conf=off", *options, "--boot"],
                 stdin=subprocess.DEVNULL, stdout=console, stderr=console, env=os.environ | {"SYSTEMD_NSPAWN_LOCK": "0"},
                 preexec_fn=self.enter_cgroup,  # noqa: PLW1509
             )

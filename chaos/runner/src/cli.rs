@@ -3,7 +3,7 @@
 use crate::files::{self, Named};
 use crate::results::Results;
 use crate::stage::Site;
-use crate::{injector, run, simulate};
+use crate::{host, injector, run, simulate};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use std::path::PathBuf;
@@ -36,6 +36,12 @@ pub enum Command {
     /// Make one fault, and revert it; `run` starts this
     #[command(hide = true)]
     Inject,
+    /// The same on a host of a cluster; rhumb-fault@.service starts this
+    #[command(hide = true)]
+    Host { fault: u64 },
+    /// Ask the voters about a fault; `host` starts this
+    #[command(hide = true)]
+    Follow,
 }
 
 #[derive(Debug, Args)]
@@ -46,6 +52,21 @@ pub struct Run {
     /// Use the running sandbox in this directory
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+    /// Use the real cluster of this context file; RHUMB_CONTEXT and the saved context never count
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["data", "sabotage"], requires = "model", help_heading = CLUSTER)]
+    pub(crate) context: Option<PathBuf>,
+    /// Allow faults in several regions at once, or at a majority of voters, if the hosts do
+    #[arg(long, requires = "context", help_heading = CLUSTER)]
+    pub(crate) wide: bool,
+    /// Send the load to this base URL [default: to each edge, at the address of its host]
+    #[arg(long, value_name = "URL", requires = "context", help_heading = CLUSTER)]
+    pub(crate) url: Option<String>,
+    /// PEM file of CAs to trust for the load, besides this host's [default: the cluster's own]
+    #[arg(long, value_name = "FILE", requires = "context", help_heading = CLUSTER)]
+    pub(crate) cacert: Option<PathBuf>,
+    /// Do not ask for confirmation
+    #[arg(long, help_heading = CLUSTER)]
+    pub(crate) yes: bool,
     /// Regions in place of those that the drill names, in their order
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(crate) regions: Vec<RegionName>,
@@ -55,6 +76,9 @@ pub struct Run {
     /// Requests per second [default: the drill's]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) rate: Option<u32>,
+    /// For drills with `shuffle`: draw faults for this long [default: each fault once]
+    #[arg(long, value_name = "TIME", value_parser = terminal::duration::parse_some)]
+    pub(crate) duration: Option<std::time::Duration>,
     /// Repeat the arrivals and choices of an earlier run
     #[arg(long, value_name = "N")]
     pub(crate) seed: Option<u64>,
@@ -80,6 +104,8 @@ impl Command {
             Self::Simulate(options) => return options.run(),
             Self::Schema => drop(stdout::print_json(&scenario::schema())?),
             Self::Inject => injector::serve()?,
+            Self::Host { fault } => host::serve(fault)?,
+            Self::Follow => host::follower::serve()?,
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -88,6 +114,9 @@ impl Command {
 impl Run {
     /// `None` for a new sandbox.
     pub(crate) fn site(&self) -> anyhow::Result<Option<Site>> {
+        if let Some(context) = self.context.clone() {
+            return Ok(Some(Site::Cluster { context }));
+        }
         let existing = self.data.as_deref().map(sandbox::existing).transpose()?;
         Ok(existing.map(|paths| Site::Sandbox { data: paths.data().to_owned() }))
     }
@@ -110,3 +139,5 @@ fn list(output: &Output) -> anyhow::Result<()> {
     let text = || table(["NAME", "PROMISE", "LASTS", "WHAT HAPPENS"], all.iter().map(row));
     output.print(&Vec::from_iter(all.iter().map(fields)), text)
 }
+
+const CLUSTER: &str = "Cluster";

@@ -5,11 +5,14 @@
 
 mod disks;
 mod files;
+mod firewall;
+mod fleet;
 mod links;
 mod memory;
 mod operators;
 mod processes;
 mod services;
+mod voters;
 
 pub use memory::can_limit_memory;
 pub use processes::until_gone;
@@ -63,6 +66,9 @@ pub async fn make(site: &Site, order: &Order, end: &CancellationToken) -> anyhow
         Fault::Engine { does, percent, version } => {
             files::misbehave(it, *does, *percent, version.as_deref()).await
         }
+        Fault::SwapData { with } => voters::swap_data(it, *with).await,
+        Fault::ReplaceMember {} => voters::replace(it).await,
+        Fault::MoveLead {} => voters::move_lead(it).await,
         Fault::RedisOutage {} => services::stop_redis(it).await,
         Fault::RedisWipe {} => services::wipe_redis(it).await,
         Fault::ObjectStoreOutage {} => services::block_object_store(it).await,
@@ -70,9 +76,8 @@ pub async fn make(site: &Site, order: &Order, end: &CancellationToken) -> anyhow
         Fault::Command { run, input, undo, rejected } => {
             operators::command(it, run, input.as_deref(), undo.as_ref(), rejected.as_deref()).await
         }
-        Fault::Gpu { .. } | Fault::NoCapacity {} => {
-            Err(anyhow::anyhow!("only the simulator makes this fault"))
-        }
+        Fault::Gpu { problem } => fleet::break_gpu(it, *problem).await,
+        Fault::NoCapacity {} => fleet::reject_wishes(it).await,
         Fault::Flood { .. } => Err(anyhow::anyhow!("the runner makes floods itself")),
     };
     let mut left = Vec::new();

@@ -5,7 +5,7 @@
 //! order, and the injector reports the outcome.
 
 use crate::faults;
-use crate::stage::Site;
+use crate::stage::{Permit, Site};
 use anyhow::Context;
 use scenario::observation::Outcome;
 use scenario::target::Victim;
@@ -30,27 +30,34 @@ pub struct Order {
 }
 
 /// The runner's end.
-pub struct Injector {
-    orders: ChildStdin,
-    reports: BufReader<ChildStdout>,
+pub enum Injector<'a> {
+    Child {
+        orders: ChildStdin,
+        reports: BufReader<ChildStdout>,
+    },
+    /// Those of [`crate::host`].
+    Hosts(&'a Permit<'a>),
 }
 
-impl Injector {
+impl Injector<'_> {
     /// It is started ahead, so that the time of its start is not taken for that of the fault.
     pub async fn start(site: &Site) -> anyhow::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["drill", "inject"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().context("cannot start the injector")?;
-        let (orders, reports) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
-        let mut injector = Self { orders, reports: BufReader::new(reports) };
-        injector.orders.write_all(&line(site)).await?;
-        receive::<()>(&mut injector.reports).await?.map_err(anyhow::Error::msg)?;
-        Ok(injector)
+        let (mut orders, reports) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
+        let mut reports = BufReader::new(reports);
+        orders.write_all(&line(site)).await?;
+        receive::<()>(&mut reports).await?.map_err(anyhow::Error::msg)?;
+        Ok(Self::Child { orders, reports })
     }
 
     /// Returns when the fault is reverted. Fails if it could not be made.
     pub async fn carry_out(self, order: Order, abort: &CancellationToken) -> anyhow::Result<Outcome> {
-        let Self { mut orders, mut reports } = self;
+        let (mut orders, mut reports) = match self {
+            Self::Child { orders, reports } => (orders, reports),
+            Self::Hosts(permit) => return permit.carry_out(order.lasts.0, abort).await,
+        };
         orders.write_all(&line(&order)).await?;
         let hold = async move {
             abort.cancelled().await;
@@ -91,7 +98,7 @@ pub async fn serve() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn read<T: DeserializeOwned>() -> anyhow::Result<T> {
+pub(crate) fn read<T: DeserializeOwned>() -> anyhow::Result<T> {
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
     Ok(serde_json::from_str(&line)?)
@@ -110,6 +117,6 @@ async fn receive<T: DeserializeOwned>(
     serde_json::from_str(&line).context("the injector has died")
 }
 
-fn line(value: &impl Serialize) -> Vec<u8> {
+pub(crate) fn line(value: &impl Serialize) -> Vec<u8> {
     [serde_json::to_vec(value).expect("plain data serialises"), vec![b'\n']].concat()
 }

@@ -1,38 +1,36 @@
-//! Where a drill runs, and what the runner can see of it.
+//! Where a drill runs, and what the runner can see of it: `in_sandbox`, or `in_cluster` with a `plan` and a `lease`.
 
 mod equipment;
+mod in_cluster;
+mod in_sandbox;
+mod lease;
 mod new_sandbox;
+mod plan;
 mod site;
 
-pub use equipment::{CLOCK, DISK, REDIS, directory as equipment_of};
+pub use equipment::{
+    CLOCK, DISK, GPUS, OTHER_WEIGHTS, REDIS, cloud, copy_weights, directory as equipment_of,
+};
+pub use lease::Permit;
 pub use site::{Site, instance};
 
 use crate::cli::Run as Options;
 use crate::injector::{Injector, Order};
-use crate::timeline::names;
-use anyhow::Context;
-use futures_util::future::join_all;
+use in_cluster::InCluster;
+use in_sandbox::{InSandbox, processes};
 use load::target::Target;
-use new_sandbox::NewSandbox;
 use operator::Cluster;
-use outbound::Trust;
-use outbound::probe::Probe;
-use sandbox::control::{self, Question};
-use sandbox::layout::{Host, Instance, Layout, Role as Started};
-use sandbox::paths::Paths;
-use sandbox::view::metrics;
-use scenario::Drill;
-use scenario::drill::{Command, Entrance, Load};
+use scenario::drill::{Command, Load};
 use scenario::observation::Known;
-use scenario::target::{Inventory, Process, Role};
+use scenario::target::{Inventory, Process, Role, Victim};
+use scenario::{Drill, Step};
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::net::SocketAddr;
 use std::time::Duration;
 use terminal::failure::WrongUsage;
 use terminal::table::printable;
 use tokio::time::{Instant, sleep};
-use types::{ModelName, NodeKey, RegionName};
+use types::{ModelName, NodeKey, RegionName, access};
 
 pub struct Stage {
     pub site: Site,
@@ -40,11 +38,12 @@ pub struct Stage {
     pub regions: Vec<RegionName>,
     pub model: ModelName,
     pub cluster: Cluster,
-    layout: Layout,
-    paths: Paths,
-    /// If this drill has started it.
-    new: Option<NewSandbox>,
-    _lock: File,
+    place: Place,
+}
+
+enum Place {
+    Sandbox(Box<InSandbox>),
+    Cluster(Box<InCluster>),
 }
 
 /// Why a drill cannot run here, which makes it skipped.
@@ -52,29 +51,21 @@ pub struct Stage {
 pub struct Unable(pub String);
 
 impl Stage {
-    pub fn kind(_: &Options) -> scenario::report::Stage {
-        scenario::report::Stage::Sandbox
+    pub fn kind(options: &Options) -> scenario::report::Stage {
+        match options.context {
+            Some(_) => scenario::report::Stage::Cluster,
+            None => scenario::report::Stage::Sandbox,
+        }
     }
 
     /// Also returns the drill with the regions of this stage.
     pub async fn open(file: &Drill, options: &Options) -> anyhow::Result<(Self, Drill)> {
-        let (layout, regions, drill) = cast(file, options)?;
-        let (site, new) = match options.site()? {
-            Some(site) => (site, None),
-            None => {
-                let sabotage = options
-                    .sabotage
-                    .then(|| drill.fails_without.as_deref().context("it has no `fails_without`"));
-                let new = NewSandbox::start(&drill, &layout, sabotage.transpose()?).await?;
-                (Site::Sandbox { data: new.paths.data().to_owned() }, Some(new))
-            }
+        let (stage, drill) = match &options.context {
+            Some(context) => InCluster::open(context, file, options).await?,
+            None => InSandbox::open(file, options).await?,
         };
-        let paths = site.paths();
-        let _lock = site.lock_for_drill()?;
-        let model = options.model.clone().map_or_else(|| sandbox::served_model::name(&paths), Ok)?;
-        let (cluster, layout) = (operator::context::open(&paths.context())?, sandbox::kept_layout(&paths)?);
-        let stage = Self { site, regions, model, cluster, layout, paths, new, _lock };
         if !stage.is_new() && !stage.is_healthy().await {
+            stage.close(false).await;
             anyhow::bail!("a drill needs a healthy start; `rhumb status` shows what is wrong");
         }
         Ok((stage, drill))
@@ -82,30 +73,21 @@ impl Stage {
 
     /// What each fault would hit.
     pub async fn rehearse(name: &str, file: &Drill, options: &Options) -> anyhow::Result<String> {
-        let (layout, _, drill) = match cast(file, options) {
-            Ok(cast) => cast,
-            Err(error) => {
-                return error.downcast().map(|Unable(why)| format!("{}: skipped: {why}\n", printable(name)));
-            }
+        let text = match &options.context {
+            Some(context) => InCluster::rehearse(context, file, options).await,
+            None => InSandbox::rehearse(file, options),
         };
-        let mut text = format!("{}: {}\n", printable(name), printable(&drill.title));
-        for step in &drill.steps {
-            let times = step.repeat.map(|it| format!(", {} times", it.times)).unwrap_or_default();
-            let victims = names(&possible_victims(step, &processes(&layout))?);
-            let some = if step.targets.iter().any(scenario::Target::is_open) { "some of " } else { "" };
-            let fault = printable(&step.fault.describe());
-            text += &format!("  at {:>4} for {:>4}{times}  {fault}  {some}{victims}\n", step.at, step.lasts);
-        }
-        Ok(text)
+        let text = text.or_else(|error| error.downcast().map(|Unable(why)| format!("skipped: {why}\n")))?;
+        Ok(format!("{}: {text}", printable(name)))
     }
 
     pub fn is_new(&self) -> bool {
-        self.new.is_some()
+        matches!(&self.place, Place::Sandbox(sandbox) if sandbox.new.is_some())
     }
 
     /// Requests that may fail before a drill without its own limit is aborted.
     pub fn failed_max(&self) -> Option<u64> {
-        None
+        matches!(self.place, Place::Cluster(_)).then_some(FAILED_IN_CLUSTER_MAX)
     }
 
     pub async fn is_healthy(&self) -> bool {
@@ -113,111 +95,96 @@ impl Stage {
     }
 
     pub fn entrances(&self, load: &Load) -> anyhow::Result<Vec<Target>> {
-        let authority =
-            self.paths.public_certificate(&Instance { region: self.regions[0].clone(), role: Started::Edge });
-        let entrance = |[plain, tls]: [SocketAddr; 2], region| match load.tls {
-            true => Target::new(&format!("https://{tls}/v1"), region, Trust::Only(&authority.join("ca.pem"))),
-            false => Target::new(&format!("http://{plain}/v1"), region, Trust::System),
-        };
-        let edge = |host: Host| entrance([host.edge_plain(), host.edge_tls()], Some(host.region.to_string()));
-        match load.through {
-            Entrance::EveryEdge => self.layout.hosts().map(edge).collect(),
-            Entrance::Anycast => Ok(vec![entrance(self.layout.anycast(), None)?]),
+        match &self.place {
+            Place::Sandbox(sandbox) => sandbox.entrances(load, &self.regions[0]),
+            Place::Cluster(cluster) => cluster.entrances(),
         }
     }
 
     pub fn name_server(&self) -> Known<(&str, SocketAddr)> {
-        Ok((sandbox::seed::DOMAIN, self.layout.name_server().name_server()))
+        match &self.place {
+            Place::Sandbox(sandbox) => {
+                Ok((sandbox::seed::DOMAIN, sandbox.layout.name_server().name_server()))
+            }
+            Place::Cluster(cluster) => {
+                cluster.name_server.as_ref().map(|(name, at)| (&**name, *at)).map_err(String::clone)
+            }
+        }
     }
 
     pub async fn inventory(&self, needs_leader: bool, seed: u64) -> anyhow::Result<Inventory> {
         let any = self.regions[fastrand::Rng::with_seed(seed).usize(..self.regions.len())].clone();
         let (deadline, mut leader) = (Instant::now() + ELECTED_WITHIN, None);
-        while needs_leader && leader.is_none() {
-            anyhow::ensure!(Instant::now() < deadline, "no voter leads");
-            let leading = self.metric(Started::ControlPlane, "rhumb_control_plane_leader").await;
-            match Vec::from_iter(leading.into_iter().filter(|(_, leads)| *leads == 1))[..] {
-                [(ref voter, _)] => leader = Some(voter.region.clone()),
-                _ => sleep(METRIC_WITHIN).await,
+        while needs_leader {
+            leader = match &self.place {
+                Place::Sandbox(sandbox) => sandbox.leader().await,
+                Place::Cluster(_) => in_cluster::leader(&self.cluster).await,
+            };
+            if leader.is_some() {
+                break;
             }
+            anyhow::ensure!(Instant::now() < deadline, "no voter leads");
+            sleep(ASK_AGAIN_AFTER).await;
         }
-        Ok(Inventory { processes: processes(&self.layout), leader, any })
+        let processes = match &self.place {
+            Place::Sandbox(sandbox) => processes(&sandbox.layout),
+            Place::Cluster(cluster) => cluster.roster.processes.clone(),
+        };
+        Ok(Inventory { processes, leader, any })
     }
 
-    pub async fn injector(&self, _: &Order) -> anyhow::Result<Injector> {
-        Injector::start(&self.site).await
+    /// In a cluster, each fault needs one for as long as it lasts.
+    pub async fn permit(&self, step: &Step, victims: &[Victim]) -> anyhow::Result<Option<Permit<'_>>> {
+        match &self.place {
+            Place::Sandbox(_) => Ok(None),
+            Place::Cluster(cluster) => cluster.permit(step, victims).await.map(Some),
+        }
+    }
+
+    pub async fn injector<'a>(
+        &self,
+        order: &Order,
+        permit: Option<&'a Permit<'a>>,
+    ) -> anyhow::Result<Injector<'a>> {
+        match permit.filter(|_| !plan::is_local(&order.fault)) {
+            Some(permit) => Ok(Injector::Hosts(permit)),
+            None => Injector::start(&self.site).await,
+        }
     }
 
     /// The requests that each agent has finished since its start.
     pub async fn work(&self) -> BTreeMap<NodeKey, u64> {
-        self.metric(Started::RegionAgent, "rhumb_agent_requests_total").await
-    }
-
-    /// Of those processes of a role that respond.
-    async fn metric(&self, role: Started, name: &str) -> BTreeMap<NodeKey, u64> {
-        let read = async |host: Host| {
-            let page = Probe { timeout: METRIC_WITHIN, ..Probe::new("/metrics") }
-                .send(host.admin(role))
-                .await
-                .ok()?;
-            let total = metrics::total(&String::from_utf8_lossy(page.body()), name).unwrap_or(0);
-            Some((NodeKey { node: host.process(role), region: host.region }, total))
-        };
-        join_all(self.layout.hosts().filter(|host| host.has(role)).map(read))
-            .await
-            .into_iter()
-            .flatten()
-            .collect()
+        match &self.place {
+            Place::Sandbox(sandbox) => sandbox.work().await,
+            Place::Cluster(cluster) => cluster.work().await,
+        }
     }
 
     /// The logs that contain any of these texts.
     pub async fn logs_with(&self, secrets: &[String]) -> Known<Vec<String>> {
-        let mut found = Vec::new();
-        for region in self.layout.regions.names() {
-            for log in std::fs::read_dir(self.paths.region_logs(region))
-                .map_err(|error| error.to_string())?
-                .flatten()
-            {
-                let text = std::fs::read(log.path()).map_err(|error| error.to_string())?;
-                let text = String::from_utf8_lossy(&text);
-                if secrets.iter().any(|secret| text.contains(secret)) {
-                    found.push(format!("{region}/{}", log.file_name().display()));
-                }
-            }
+        match &self.place {
+            Place::Sandbox(sandbox) => sandbox.logs_with(secrets).await,
+            Place::Cluster(cluster) => cluster.logs_with(secrets).await,
         }
-        Ok(found)
     }
 
     pub async fn close(self, keeps_files: bool) {
-        if let Some(new) = self.new {
-            new.end(keeps_files).await;
+        match self.place {
+            Place::Sandbox(sandbox) => sandbox.close(keeps_files).await,
+            Place::Cluster(cluster) => cluster.close().await,
         }
     }
 }
 
-/// The sandbox's layout, the regions that stand for the drill's, and the drill with them. Checks all that can be known
-/// before anything changes.
-fn cast(file: &Drill, options: &Options) -> anyhow::Result<(Layout, Vec<RegionName>, Drill)> {
-    let wished = Some(options.regions.clone()).filter(|it| !it.is_empty());
-    let layout = match options.site()? {
-        Some(site) => {
-            // If it does not run, another sandbox may use its addresses.
-            control::ask(&site.paths(), &Question::Processes)?;
-            sandbox::kept_layout(&site.paths())?
-        }
-        None => {
-            let regions = wished.clone().unwrap_or_else(|| file.regions.clone()).try_into();
-            Layout::new(0, regions.map_err(|bad| WrongUsage(format!("{bad}")))?)
-        }
-    };
-    let regions = choose(&file.regions, wished, layout.regions.names())?;
-    let mut drill = file.clone();
-    drill.move_to(&regions);
-    for step in &drill.steps {
-        possible_victims(step, &processes(&layout))?;
-    }
-    equipment::check(&drill, options.site()?.is_none())?;
-    Ok((layout, regions, drill))
+/// `None` for an operator.
+pub fn process_of(role: access::Role, host: &NodeKey) -> Option<Process> {
+    let role = Role::ALL.into_iter().find(|it| access_role(*it) == Some(role))?;
+    Some(Process { role, region: host.region.clone(), host: host.node.clone() })
+}
+
+/// `None` for engines.
+fn access_role(role: Role) -> Option<access::Role> {
+    role.as_str().parse().ok()
 }
 
 fn choose(
@@ -245,16 +212,6 @@ fn possible_victims(
     step.possible_victims(processes).map_err(|bad| WrongUsage(bad.to_string()).into())
 }
 
-fn processes(layout: &Layout) -> Vec<Process> {
-    let of_host = |host: Host| {
-        let roles = Role::ALL.into_iter().filter(|role| host.has(site::started(*role)));
-        let process =
-            |role| Process { role, region: host.region.clone(), host: host.process(site::started(role)) };
-        Vec::from_iter(roles.map(process))
-    };
-    layout.hosts().flat_map(of_host).collect()
-}
-
 impl std::fmt::Display for Unable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
@@ -265,4 +222,6 @@ impl std::error::Error for Unable {}
 
 /// Several elections.
 const ELECTED_WITHIN: Duration = Duration::from_secs(30);
-const METRIC_WITHIN: Duration = Duration::from_millis(400);
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(400);
+/// The requests of real tenants probably fail too.
+const FAILED_IN_CLUSTER_MAX: u64 = 10;

@@ -1,5 +1,6 @@
 //! Starts each fault at its time, and records what came of it.
 
+use crate::history::History;
 use crate::run::Running;
 use crate::{floods, injector};
 use anyhow::Context;
@@ -33,7 +34,7 @@ pub async fn play(running: &Running<'_>) {
             _ = due => {}
             _ = async { while active.next().await.is_some() {}; std::future::pending::<()>().await } => {}
         }
-        if running.abort.is_cancelled() {
+        if running.abort.is_cancelled() || running.history.is_some_and(History::has_stalled) {
             break;
         }
         let (end, ends, seed) = (at + step.lasts.0, &planned_ends, rng.u64(..));
@@ -46,6 +47,9 @@ pub async fn play(running: &Running<'_>) {
                     failure::chain(&error).join(": ")
                 ));
             }
+            if let Some(history) = running.history.filter(|_| end == step.end() && ends.borrow().len() == 1) {
+                running.abort.run_until_cancelled(history.recover_from(&step.fault)).await;
+            }
             let place = ends.borrow().iter().position(|it| *it == end);
             place.map(|place| ends.borrow_mut().swap_remove(place));
         });
@@ -57,11 +61,14 @@ async fn apply(running: &Running<'_>, step: &Step, seed: u64) -> anyhow::Result<
     let needs_leader = step.targets.iter().flat_map(|it| it.regions()).any(|it| *it == Regions::Leader);
     let inventory = running.stage.inventory(needs_leader, seed).await.context("cannot find its targets")?;
     let victims = step.victims(&inventory)?;
+    let permit = running.abort.run_until_cancelled(running.stage.permit(step, &victims)).await;
+    let Some(permit) = permit.transpose()? else { return Ok(()) };
     let fault = filled(running, &step.fault);
     let order = injector::Order { fault, victims: victims.clone(), lasts: step.lasts, seed };
     let began = |began| {
         let what = [step.fault.describe(), names(&victims)].join("  ");
         running.tell(&what);
+        running.history.inspect(|history| history.fault_begins());
         let (fault, victims, outcome) = (step.fault.clone(), victims.clone(), Outcome::default());
         running.faults.borrow_mut().push(Applied { fault, victims, began, ended: NOT_YET, outcome });
         running.faults.borrow().len() - 1
@@ -69,7 +76,7 @@ async fn apply(running: &Running<'_>, step: &Step, seed: u64) -> anyhow::Result<
     let (number, outcome) = match step.fault {
         Fault::Flood { .. } => (began(running.now()), floods::flood(running, &order).await?),
         _ => {
-            let injector = running.stage.injector(&order).await?;
+            let injector = running.stage.injector(&order, permit.as_ref()).await?;
             let number = began(running.now());
             (number, injector.carry_out(order, &running.abort).await?)
         }

@@ -1,6 +1,6 @@
 //! Faults of the emulated links between regions.
 
-use super::{Bite, Making, counted};
+use super::{Bite, Making, counted, firewall};
 use crate::stage::Site;
 use chaos::network::{Faults, LinkReport};
 use sandbox::control::{Answer, Question};
@@ -10,6 +10,9 @@ use scenario::time::millis;
 use std::time::Duration;
 
 pub async fn disturb(it: &Making<'_>) -> Bite {
+    if let Site::Host { fault, peers } = it.site {
+        return firewall::disturb(it, *fault, peers).await;
+    }
     let (site, before) = (it.site, links(it)?);
     let resets = Faults { resets: true, ..Faults::default() };
     let faults = match it.order.fault {

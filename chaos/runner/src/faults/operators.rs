@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use types::RegionName;
 use types::access::Role;
+use types::intent::{DrainScope, ResourceId};
 
 pub async fn command<'a>(
     it: &Making<'a>,
@@ -36,6 +37,14 @@ pub async fn command<'a>(
 /// Once no request runs there, the agents' counts must stand still.
 pub async fn drain(it: &Making<'_>) -> Bite {
     let regions = BTreeSet::from_iter(it.processes().map(|agent| &agent.region));
+    let drains = operator::context::open(&it.site.context())?.read(&["drain"]).await?;
+    for region in &regions {
+        let id = ResourceId::Drain(DrainScope::Region((*region).clone()));
+        anyhow::ensure!(
+            !drains.contains_key(&id),
+            "{region} is already drained, and the drill would end that"
+        );
+    }
     // It expires by itself, should even this process die.
     let lasts = (it.order.lasts.0 + UNDONE_WITHIN).as_secs();
     for region in &regions {

@@ -12,21 +12,29 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 pub async fn kill(it: &Making<'_>, engines: Option<u32>) -> Bite {
-    let pids = find(it, engines).await?;
-    revive_at_end(it);
-    let killed = signal(&pids, SIGKILL);
-    it.hold().await;
-    until_gone(&pids).await;
-    counted("killed", killed, PROCESSES)
+    counted("killed", end_with(it, SIGKILL, engines).await?, PROCESSES)
 }
 
 pub async fn terminate(it: &Making<'_>) -> Bite {
-    let pids = find(it, None).await?;
+    counted("stopped", end_with(it, SIGTERM, None).await?, PROCESSES)
+}
+
+async fn end_with(it: &Making<'_>, how: Signal, engines: Option<u32>) -> anyhow::Result<usize> {
+    let found = find_each(it, engines).await?;
     revive_at_end(it);
-    let stopped = signal(&pids, SIGTERM);
+    let ended = signal(&found.concat(), how);
+    let keep_down = async |(process, pids): (&Process, &Vec<Pid>)| {
+        while pids.iter().any(runs) {
+            if !it.lasts_after(LOOK_EVERY).await {
+                return Ok(());
+            }
+        }
+        it.site.keep_down(process)
+    };
+    try_join_all(it.processes().zip(&found).map(keep_down)).await?;
     it.hold().await;
-    until_gone(&pids).await;
-    counted("stopped", stopped, PROCESSES)
+    until_gone(&found.concat()).await;
+    Ok(ended)
 }
 
 pub async fn pause(it: &Making<'_>) -> Bite {
@@ -76,15 +84,23 @@ async fn kill_and_restart(it: &Making<'_>) -> anyhow::Result<usize> {
     let pids = find(it, None).await?;
     let killed = signal(&pids, SIGKILL);
     until_gone(&pids).await;
+    // Until their parent has noticed, it would not start others.
+    while find(it, None).await?.iter().any(|pid| pids.contains(pid)) && it.lasts_after(PERIOD / 10).await {}
+    // Otherwise systemd would wait before it starts them.
+    it.processes().try_for_each(|process| it.site.keep_down(process))?;
     it.processes().try_for_each(|process| it.site.start(process))?;
     Ok(killed)
 }
 
-/// All are found before the first one is hit, since only their agents know the engines.
 pub async fn find(it: &Making<'_>, engines: Option<u32>) -> anyhow::Result<Vec<Pid>> {
-    let found = try_join_all(it.processes().map(|process| it.site.pids(process))).await?;
-    let most = engines.map_or(usize::MAX, |most| most as usize);
-    Ok(found.into_iter().flat_map(|pids| pids.into_iter().take(most)).collect())
+    Ok(find_each(it, engines).await?.concat())
+}
+
+/// All are found before the first one is hit, since only their agents know the engines.
+async fn find_each(it: &Making<'_>, engines: Option<u32>) -> anyhow::Result<Vec<Vec<Pid>>> {
+    let mut found = try_join_all(it.processes().map(|process| it.site.pids(process))).await?;
+    found.iter_mut().for_each(|pids| pids.truncate(engines.map_or(usize::MAX, |most| most as usize)));
+    Ok(found)
 }
 
 /// Returns how many were there to get it.
@@ -101,33 +117,32 @@ fn continue_at_end(it: &Making<'_>, pids: &[Pid]) {
 }
 
 /// A process that has ended counts as gone before its parent has noticed.
+fn runs(pid: &Pid) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    status.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with('Z'))
+}
+
 pub async fn until_gone(pids: &[Pid]) {
-    let runs = |pid: &Pid| {
-        let status = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        status.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with('Z'))
-    };
     let deadline = Instant::now() + GONE_WITHIN;
     while pids.iter().any(runs) && Instant::now() < deadline {
-        sleep(Duration::from_millis(10)).await;
+        sleep(LOOK_EVERY).await;
     }
 }
 
-/// Does what systemd would do.
 pub fn revive_at_end<'a>(it: &Making<'a>) {
     let services = it.processes().filter(|process| process.role != Role::Engine);
     let site = it.site;
     it.undo(async move { try_join_all(services.map(|process| revive(site, process))).await.map(drop) });
 }
 
-/// Clients come back to an edge when it is ready. Other roles need only run, since their readiness can depend on faults
-/// that still last.
+/// Waits a while for readiness, which can depend on faults that still last. A voter's always does.
 async fn revive(site: &Site, process: &Process) -> anyhow::Result<()> {
     let (began, admin) = (Instant::now(), site.admin(process)?);
     loop {
         site.start(process)?;
-        let is_front = matches!(process.role, Role::Edge | Role::Dns) && began.elapsed() < READY_WITHIN;
+        let waits = process.role != Role::ControlPlane && began.elapsed() < READY_WITHIN;
         match probe::get(admin, "/readyz").await {
-            Ok((status, _)) if status.is_success() || !is_front => return Ok(()),
+            Ok((status, _)) if status.is_success() || !waits => return Ok(()),
             Err(error) if began.elapsed() > RUNS_WITHIN => {
                 return Err(error)
                     .with_context(|| format!("{}/{} does not start", process.role, process.region));
@@ -139,6 +154,7 @@ async fn revive(site: &Site, process: &Process) -> anyhow::Result<()> {
 
 /// That of the kernel's own CPU limits.
 const PERIOD: Duration = Duration::from_millis(100);
+const LOOK_EVERY: Duration = Duration::from_millis(10);
 const LIFE_MS: std::ops::Range<u64> = 50..1_000;
 /// Longer than a role of a sandbox drains.
 const GONE_WITHIN: Duration = Duration::from_secs(10);

@@ -1,5 +1,6 @@
 //! How faults reach processes, their files and the command line.
 
+use crate::host::units;
 use anyhow::{Context, bail};
 use nix::unistd::Pid;
 use sandbox::control::{self, Answer, Question};
@@ -13,13 +14,26 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
+use terminal::say;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
+use types::RegionName;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Site {
-    Sandbox { data: PathBuf },
+    Sandbox {
+        data: PathBuf,
+    },
+    /// Seen from the operator's machine, which only runs commands.
+    Cluster {
+        context: PathBuf,
+    },
+    /// One of a cluster, for one fault. `peers` are the addresses at the other ends of its links.
+    Host {
+        fault: u64,
+        peers: Vec<(RegionName, String)>,
+    },
 }
 
 /// What a command has printed.
@@ -30,8 +44,10 @@ pub struct Printed {
 }
 
 impl Site {
+    /// # Panics
+    /// Outside of a sandbox, where the faults that need this are refused before they begin.
     pub fn paths(&self) -> Paths {
-        let Self::Sandbox { data } = self;
+        let Self::Sandbox { data } = self else { panic!("only a sandbox has these files") };
         Paths::below(data.clone())
     }
 
@@ -44,6 +60,9 @@ impl Site {
 
     /// Of the process, or of all engines of its host. Empty if it does not run.
     pub async fn pids(&self, process: &Process) -> anyhow::Result<Vec<Pid>> {
+        if self.is_host() {
+            return units::pids(process.role).await;
+        }
         let pids = match (process.role, self.ask(&Question::Processes)?) {
             (Role::Engine, _) => {
                 let replicas = sandbox::replicas::of(&self.host(process)?).await.map(|it| it.replicas);
@@ -61,14 +80,27 @@ impl Site {
 
     /// Starts it unless it runs. Engines are left to their agents.
     pub fn start(&self, process: &Process) -> anyhow::Result<()> {
-        if process.role != Role::Engine {
-            self.ask(&Question::Start(instance(process)))?;
+        match process.role {
+            Role::Engine => Ok(()),
+            role if self.is_host() => units::start(role),
+            _ => self.ask(&Question::Start(instance(process))).map(drop),
         }
-        Ok(())
+    }
+
+    /// Keeps systemd from restarting a process that has ended.
+    pub fn keep_down(&self, process: &Process) -> anyhow::Result<()> {
+        if self.is_host() && process.role != Role::Engine { units::stop(process.role) } else { Ok(()) }
+    }
+
+    fn is_host(&self) -> bool {
+        matches!(self, Self::Host { .. })
     }
 
     /// Its port for metrics and health; for engines, that of their agent.
     pub fn admin(&self, process: &Process) -> anyhow::Result<SocketAddr> {
+        if self.is_host() {
+            return units::admin(process.role);
+        }
         Ok(self.host(process)?.admin(started(process.role)))
     }
 
@@ -83,7 +115,10 @@ impl Site {
     }
 
     pub fn context(&self) -> PathBuf {
-        self.paths().context()
+        match self {
+            Self::Cluster { context } => context.clone(),
+            _ => self.paths().context(),
+        }
     }
 
     /// Runs a command of this binary against the site.
@@ -91,7 +126,13 @@ impl Site {
         let words = Vec::from_iter(command.words());
         let (own, rest) = words.split_at(words.iter().position(|word| *word == "--").unwrap_or(words.len()));
         let mut process = tokio::process::Command::new(std::env::current_exe()?);
-        process.args(own).arg("--data").arg(self.paths().data()).args(rest);
+        if let Self::Cluster { context } = self {
+            process.args(own).arg("--context").arg(context).args(rest);
+        } else {
+            process.args(own).arg("--data").arg(self.paths().data()).args(rest);
+            let sabotage = std::fs::read_to_string(self.paths().data().join(daemon::sabotage::VARIABLE));
+            process.envs(sabotage.map(|it| (daemon::sabotage::VARIABLE, it)));
+        }
         // In a group of its own, so that Ctrl-C does not end what reverts a fault.
         process
             .stdin(Stdio::piped())
@@ -102,10 +143,22 @@ impl Site {
         let mut child = process.spawn().with_context(|| format!("cannot run `{command}`"))?;
         let mut stdin = child.stdin.take().expect("standard input is a pipe");
         let feed = async move { stdin.write_all(input.unwrap_or_default().as_bytes()).await };
-        let ended = timeout(COMMAND_MAX, async { tokio::join!(feed, child.wait_with_output()).1 }).await;
-        let output = ended.with_context(|| format!("`{command}` does not end"))??;
-        let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
-        Ok(Printed { succeeded: output.status.success(), out, err })
+        let mut lines = BufReader::new(child.stderr.take().expect("standard error is a pipe")).lines();
+        let listen = async move {
+            let mut err = String::new();
+            while let Ok(Some(line)) = lines.next_line().await {
+                if line.contains("`rhumb approval give ") {
+                    say!("  `{command}`: {line}");
+                }
+                err += &(line + "\n");
+            }
+            err
+        };
+        let ended =
+            timeout(COMMAND_MAX, async { tokio::join!(feed, listen, child.wait_with_output()) }).await;
+        let (_, err, output) = ended.with_context(|| format!("`{command}` does not end"))?;
+        let (succeeded, out) = output.map(|it| (it.status.success(), it.stdout))?;
+        Ok(Printed { succeeded, out: String::from_utf8_lossy(&out).into_owned(), err })
     }
 
     /// The same, if it must succeed. Returns its standard output.
@@ -124,11 +177,12 @@ impl Site {
         Ok(drill)
     }
 
-    /// Held by each injector.
-    pub fn lock_for_fault(&self) -> anyhow::Result<File> {
+    /// Held by each injector of a sandbox.
+    pub fn lock_for_fault(&self) -> anyhow::Result<Option<File>> {
+        let Self::Sandbox { .. } = self else { return Ok(None) };
         let faults = self.lock_file("faults.lock")?;
         faults.lock_shared()?;
-        Ok(faults)
+        Ok(Some(faults))
     }
 
     fn lock_file(&self, name: &str) -> anyhow::Result<File> {
