@@ -119,7 +119,7 @@ impl Load {
                     states.push(read.state);
                 }
                 Err(error) => {
-                    silent = Err(error).with_context(|| format!("cannot read from {}", voter.server_name))
+                    silent = Err(error).with_context(|| format!("cannot read from {}", voter.server_name));
                 }
             }
         }
