@@ -211,7 +211,7 @@ mod tests {
 
     fn lease(drill: u32, hosts: &[&str]) -> Lease {
         let hit = |host: &&str| Hit { host: host.parse().unwrap(), part: Part::Engines };
-        let possible_hits = ["a/1", "b/1"].iter().map(hit).collect();
+        let possible_hits = ["a/n1", "b/n1"].iter().map(hit).collect();
         let step = Step { fault: "{}".to_owned(), when: "at 1s".to_owned(), lasts_ms: 1, possible_hits };
         let plan = Plan { title: "t".to_owned(), is_wide: false, steps: vec![step], notes: Vec::new() };
         let fault = |(host, id)| Fault { id, step: 0, hits: [hit(host)].into(), phase: Phase::Make };
@@ -221,27 +221,27 @@ mod tests {
     /// With a fault that its host is making.
     fn held() -> (Holder, Option<Held>) {
         let (by, lease, now): (Holder, _, _) =
-            ("operator/ada".parse().unwrap(), lease(1, &["a/1"]), Instant::now());
-        let heard = [((1, "a/1".parse().unwrap()), (now, Progress::Ready, lease.faults[0].clone()))].into();
+            ("operator/ada".parse().unwrap(), lease(1, &["a/n1"]), Instant::now());
+        let heard = [((1, "a/n1".parse().unwrap()), (now, Progress::Ready, lease.faults[0].clone()))].into();
         (by.clone(), Some(Held { by, lease, renewed: now, heard }))
     }
 
     #[test]
     fn a_fault_must_be_in_the_plan() {
-        assert!(check(&lease(1, &["a/1"])).is_ok());
-        assert!(check(&lease(1, &["c/1"])).is_err());
-        assert!(check(&lease(1, &["a/1"; FAULTS_MAX + 1])).is_err());
+        assert!(check(&lease(1, &["a/n1"])).is_ok());
+        assert!(check(&lease(1, &["c/n1"])).is_err());
+        assert!(check(&lease(1, &["a/n1"; FAULTS_MAX + 1])).is_err());
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_radius_includes_faults_that_the_runner_has_dropped() {
         let (by, mut held) = held();
-        assert!(admit(&mut None, &by, &lease(1, &["a/1", "b/1"]), &[]).is_err());
+        assert!(admit(&mut None, &by, &lease(1, &["a/n1", "b/n1"]), &[]).is_err());
         assert!(
-            admit(&mut held, &by, &lease(1, &["b/1"]), &[]).unwrap_err().message().contains("blast radius")
+            admit(&mut held, &by, &lease(1, &["b/n1"]), &[]).unwrap_err().message().contains("blast radius")
         );
         tokio::time::advance(LEASE).await;
-        assert_eq!(admit(&mut held, &by, &lease(1, &["b/1"]), &[]).unwrap(), Some(Vec::new()));
+        assert_eq!(admit(&mut held, &by, &lease(1, &["b/n1"]), &[]).unwrap(), Some(Vec::new()));
     }
 
     #[tokio::test(start_paused = true)]

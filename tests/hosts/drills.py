@@ -211,7 +211,7 @@ class GameDay:
             with self.drill(file, NOT_REVERTED, "it no longer reports"):
                 eventually("all three are made", lambda: self.is_paused(self.eu1) and self.states(self.eu1)[1] != "active"
                            and self.eu1.run("sudo nft list tables"))
-                self.eu1.run(f"sudo systemctl kill --kill-whom main --signal {how} 'rhumb-fault@*'")
+                self.eu1.run(f"sudo sh -c 'kill -{how} $(systemctl show --value --property MainPID rhumb-fault@*)'")
                 self.until_reverted(25)
 
     def host_decides(self) -> None:

@@ -115,7 +115,7 @@ fn accept(seed: u64, wish: &drill::Order) -> anyhow::Result<Order> {
         Part::From(region) => Some(Victim::Link { from: region.clone(), to: host.region.clone() }),
     };
     let victims = Vec::from_iter(wish.hits.iter().filter_map(victim));
-    // The end of a fault must not start what somebody else has stopped.
+    // The end of a fault must not start what an operator has stopped.
     for process in victims.iter().filter_map(Victim::process).filter(|it| it.role != Role::Engine) {
         anyhow::ensure!(units::is_wanted(process.role)?, "its {} is stopped", process.role);
     }

@@ -1,4 +1,4 @@
-//! Starts each fault at its time, and records what came of it.
+//! Starts each fault at its time, and records its result.
 
 use crate::history::History;
 use crate::run::Running;

@@ -252,15 +252,15 @@ mod tests {
     fn the_radius_is_one_region_and_a_minority_of_voters() {
         let hit = |host: &str, part| Hit { host: host.parse().unwrap(), part };
         let [voter, edge] = [Role::ControlPlane, Role::Edge].map(Part::Process);
-        let voters = ["a/1", "a/2", "b/1"].map(|host| host.parse().unwrap());
-        assert_eq!(radius(&[hit("a/1", voter.clone()), hit("a/2", edge.clone())], &voters), Ok(()));
-        let cut = hit("a/2", Part::To("b".parse().unwrap()));
+        let voters = ["a/n1", "a/n2", "b/n1"].map(|host| host.parse().unwrap());
+        assert_eq!(radius(&[hit("a/n1", voter.clone()), hit("a/n2", edge.clone())], &voters), Ok(()));
+        let cut = hit("a/n2", Part::To("b".parse().unwrap()));
         assert_eq!(
-            radius(&[hit("a/1", voter.clone()), cut], &voters),
+            radius(&[hit("a/n1", voter.clone()), cut], &voters),
             Err(TooWide::Voters { hit: 2, all: 3 })
         );
-        assert!(radius(&[hit("a/1", voter)], &voters[..2]).is_err());
-        let spread = radius(&[hit("a/1", edge), hit("b/1", Part::Engines)], &voters);
+        assert!(radius(&[hit("a/n1", voter)], &voters[..2]).is_err());
+        let spread = radius(&[hit("a/n1", edge), hit("b/n1", Part::Engines)], &voters);
         assert_eq!(spread.unwrap_err().to_string(), "it hits a and b at the same time");
     }
 }
