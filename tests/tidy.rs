@@ -86,7 +86,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     // It asks the hub as agents do.
     ("models", "models", false, &["types", "engine", "terminal", "weights"]),
     ("usage", "usage", false, &["types"]),
-    ("chaos", "chaos", false, &["types", "daemon", "simulator"]),
+    ("chaos", "chaos", false, &["types", "daemon"]),
     // Files write durations as the command line does.
     ("scenario", "chaos/scenario", true, &["types", "terminal"]),
     ("report", "chaos/report", true, &["types", "scenario"]),
@@ -101,6 +101,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "scenario",
             "report",
             "consistency",
+            "simulator",
             "client",
             "identity",
             "sandbox",

@@ -1,7 +1,7 @@
 //! The clients of a drill: their tenants, their requests, and the responses that they would get without faults.
 
 use crate::run::Running;
-use crate::stage::Stage;
+use crate::stage::{self, OTHER_WEIGHTS, Stage};
 use anyhow::Context;
 use fastrand::Rng;
 use futures_util::StreamExt;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use terminal::say;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
-use types::TenantName;
+use types::{RegionName, TenantName};
 
 pub struct Clients {
     /// Tells this drill's tenants from those of others.
@@ -40,7 +40,7 @@ struct Created {
 
 struct Chat {
     prompt: String,
-    body: bytes::Bytes,
+    body: Value,
     undisturbed: Received,
 }
 
@@ -62,6 +62,14 @@ impl Clients {
             self.create(&format!("{}-{}", self.prefix, tenant.name), &policy(tenant), drill, stage).await?;
         }
         self.create(&self.prefix.clone(), "", drill, stage).await?;
+        if stage.is_new() {
+            let paths = stage.site.paths();
+            self.placeholders.push(("cloud".to_owned(), format!("http://{}/scale", stage::cloud(&paths)?)));
+            if drill.commands().any(|command| command.0.contains(OTHER_WEIGHTS)) {
+                self.placeholders
+                    .push((OTHER_WEIGHTS.to_owned(), stage::copy_weights(&paths)?.display().to_string()));
+            }
+        }
         for command in &drill.setup {
             stage.site.succeed(&self.fill(command), None).await?;
         }
@@ -106,7 +114,8 @@ impl Clients {
         let client = self.client(self.tenants.len() - 1);
         let ask = async |(number, chat): (usize, &Chat)| loop {
             let (edge, never) = ((number + turn) % client.targets.len(), CancellationToken::new());
-            let record = client.post(edge, Duration::ZERO, chat.body.clone(), Instant::now(), &never).await;
+            let record =
+                client.post(edge, Duration::ZERO, chat.body.to_string().into(), Instant::now(), &never).await;
             match end(&record.outcome) {
                 End::Served => return Ok(record.seen),
                 end if Instant::now() > deadline => {
@@ -161,8 +170,11 @@ impl Clients {
         at: Duration,
     ) -> Option<Request> {
         let (client, Chat { body, undisturbed, .. }) = (self.client(tenant), chat);
+        // Each is a conversation of its own, to routing and to the judge of rollouts.
+        let mut body = body.clone();
+        body["prompt_cache_key"] = at.as_nanos().to_string().into();
         let Record { seen, end: ended, outcome, .. } =
-            client.post(edge, at, body.clone(), running.began, &running.abort).await;
+            client.post(edge, at, body.to_string().into(), running.began, &running.abort).await;
         let gaps = || seen.gaps.iter().map(|gap| Duration::from_micros((*gap).into()));
         let times = seen.first_token.into_iter().chain(gaps()).scan(Duration::ZERO, |at, gap| {
             *at += gap;
@@ -252,7 +264,7 @@ impl Chat {
         if number % 3 == 2 {
             body["frequency_penalty"] = 0.7.into();
         }
-        Self { prompt, body: body.to_string().into(), undisturbed: Received::default() }
+        Self { prompt, body, undisturbed: Received::default() }
     }
 }
 
@@ -262,8 +274,10 @@ fn policy(tenant: &Tenant) -> String {
         options += &format!(" --requests-per-minute {limit} --burst {}s", Tenant::BURST_SECONDS);
     }
     if !tenant.regions.is_empty() {
-        options +=
-            &format!(" --regions {}", Vec::from_iter(tenant.regions.iter().map(|it| it.as_str())).join(","));
+        options += &format!(
+            " --regions {}",
+            Vec::from_iter(tenant.regions.iter().map(RegionName::as_str)).join(",")
+        );
     }
     options
 }
@@ -284,7 +298,7 @@ fn end(outcome: &Outcome) -> End {
     }
 }
 
-/// Enough that their prefixes spread over all replicas of a small fleet.
+/// Six of each kind.
 const CHATS: usize = 18;
 /// Longer than an edge holds a request.
 const TIMEOUT: Duration = Duration::from_secs(70);

@@ -25,7 +25,7 @@ use tokio::time::sleep;
 pub struct Plan {
     pub does: Misbehaviour,
     pub percent: u8,
-    /// Only engines of the version whose digest begins like this.
+    /// Only engines of the version with this digest.
     pub version: Option<String>,
     /// Only the engine that listens here.
     pub address: Option<SocketAddr>,
@@ -106,7 +106,7 @@ impl Proxy {
     fn draw(&self) -> Option<Misbehaviour> {
         let plan: Plan = serde_json::from_slice(&std::fs::read(self.directory.join(PLAN)).ok()?).ok()?;
         let is_meant = plan.address.is_none_or(|address| address == self.listen)
-            && plan.version.is_none_or(|version| self.version.starts_with(&version));
+            && plan.version.is_none_or(|version| self.version == version);
         let number = self.requests.fetch_add(1, Ordering::Relaxed) << 16 | u64::from(self.listen.port());
         if !is_meant || fastrand::Rng::with_seed(plan.seed ^ number).u8(..100) >= plan.percent {
             return None;
@@ -141,7 +141,7 @@ fn spoil(body: Incoming, does: Misbehaviour) -> Body {
                     sleep(SLOW_STEP).await;
                     event
                 }
-                (Misbehaviour::WrongWeights, _) => shout(&event),
+                (Misbehaviour::WrongWeights, _) => misspell(&event),
                 (Misbehaviour::HeadersOnly, _) => return break_off().await,
                 (_, std::cmp::Ordering::Less) => event,
                 (Misbehaviour::Hang, _) => std::future::pending().await,
@@ -155,12 +155,12 @@ fn spoil(body: Incoming, does: Misbehaviour) -> Body {
     BodyExt::boxed_unsync(StreamBody::new(spoilt))
 }
 
-/// The text of an event in capitals.
-fn shout(event: &[u8]) -> Vec<u8> {
+/// The text of an event, with other vowels.
+fn misspell(event: &[u8]) -> Vec<u8> {
     let event = String::from_utf8_lossy(event);
     let Some((before, rest)) = event.split_once(r#""content":""#) else { return event.into_owned().into() };
     let (text, after) = rest.split_at(rest.find(['"', '\\']).unwrap_or(0));
-    format!(r#"{before}"content":"{}{after}"#, text.to_ascii_uppercase()).into()
+    format!(r#"{before}"content":"{}{after}"#, text.replace(['a', 'e', 'i'], "u")).into()
 }
 
 /// Gives the client time to read first: some discard what they have received when a reset arrives.
@@ -183,5 +183,5 @@ pub const PLAN: &str = "engine-fault.json";
 const HITS: &str = "engine-hits";
 const ERROR: &str = r#"{"error":{"message":"the engine failed","type":"server_error","code":null}}"#;
 const EVENTS_BEFORE: usize = 5;
-/// Ten steps of a sandbox's engine.
+/// Several steps of a sandbox's engine.
 const SLOW_STEP: Duration = Duration::from_millis(200);

@@ -2,9 +2,9 @@
 
 use crate::files::{self, Named};
 use crate::results::Results;
-use chaos::simulate::drill::{self as simulator, Size};
 use clap::Args;
 use scenario::{Drill, Report, Verdict};
+use simulator::drill::{self as simulation, Size};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use terminal::table::printable;
@@ -40,7 +40,7 @@ impl Options {
         self.results.save(&reports)?;
         for Named { name, drill, .. } in &drills {
             if self.growth && is_possible(drill) {
-                let growth = simulator::growth(name, drill, self.seed);
+                let growth = simulation::growth(name, drill, self.seed);
                 self.results.output.print(&growth, || growth.to_string())?;
                 continue;
             }
@@ -56,7 +56,7 @@ impl Options {
 
     /// The report of the first seed that fails, or else of the first in which all faults bit.
     fn explore(&self, name: &str, drill: &Drill) -> Report {
-        let options = simulator::Options {
+        let options = simulation::Options {
             duration: self.duration,
             rate: self.rate,
             size: Size::default(),
@@ -64,14 +64,14 @@ impl Options {
         };
         let (began, mut best) = (Instant::now(), None::<Report>);
         for seed in (0..self.seeds).map(|number| self.seed.wrapping_add(number)) {
-            let report = simulator::run(name, drill, &options, seed);
+            let report = simulation::run(name, drill, &options, seed);
             match report.verdict {
                 Verdict::Skipped => return report,
                 Verdict::Passed | Verdict::Invalid => {
-                    best = best.into_iter().chain([report]).min_by_key(|it| it.verdict)
+                    best = best.into_iter().chain([report]).min_by_key(|it| it.verdict);
                 }
                 Verdict::Failed | Verdict::Aborted | Verdict::NotReverted => {
-                    let shrunk = simulator::shrink(drill, &options, seed);
+                    let shrunk = simulation::shrink(drill, &options, seed);
                     say!("{} fails with seed {seed}. So does this file:\n\n{shrunk}", printable(name));
                     return report;
                 }
@@ -88,7 +88,7 @@ impl Options {
 }
 
 pub fn is_possible(drill: &Drill) -> bool {
-    simulator::unsupported(drill).is_none()
+    simulation::unsupported(drill).is_none()
 }
 
 fn simulated_time(text: &str) -> Result<Duration, &'static str> {

@@ -115,16 +115,15 @@ impl Stage {
     pub async fn inventory(&self, needs_leader: bool, seed: u64) -> anyhow::Result<Inventory> {
         let any = self.regions[fastrand::Rng::with_seed(seed).usize(..self.regions.len())].clone();
         let (deadline, mut leader) = (Instant::now() + ELECTED_WITHIN, None);
-        while needs_leader {
+        while needs_leader && leader.is_none() {
             leader = match &self.place {
                 Place::Sandbox(sandbox) => sandbox.leader().await,
                 Place::Cluster(_) => in_cluster::leader(&self.cluster).await,
             };
-            if leader.is_some() {
-                break;
+            if leader.is_none() {
+                anyhow::ensure!(Instant::now() < deadline, "no voter leads");
+                sleep(ASK_AGAIN_AFTER).await;
             }
-            anyhow::ensure!(Instant::now() < deadline, "no voter leads");
-            sleep(ASK_AGAIN_AFTER).await;
         }
         let processes = match &self.place {
             Place::Sandbox(sandbox) => processes(&sandbox.layout),

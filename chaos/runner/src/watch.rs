@@ -57,8 +57,9 @@ pub async fn expect(running: &Running<'_>, Expectation { run, shows, from, until
         sleep_until(running.began + from.0).await;
         loop {
             let is_last = running.now() >= until.0;
-            let printed = running.stage.site.run(&command, None).await.map(|it| it.all()).unwrap_or_default();
-            if printed.contains(&words) {
+            let printed =
+                running.stage.site.run(&command, None).await.map_or(String::new(), |it| it.out + &it.err);
+            if Vec::from_iter(printed.split_whitespace()).join(" ").contains(&words) {
                 return (true, format!("at {:.1} s", running.now().as_secs_f64()));
             } else if is_last {
                 return (false, format!("not until {until}; it ends with: {}", tail(&printed)));

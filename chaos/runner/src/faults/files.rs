@@ -37,8 +37,11 @@ async fn has_faked_clock(it: &Making<'_>, process: &Process) -> bool {
 
 pub async fn misbehave(it: &Making<'_>, does: Misbehaviour, percent: u8, version: Option<&str>) -> Bite {
     let homes = Vec::from_iter(it.processes().map(|process| it.site.equipment(process)));
-    let plan =
-        Plan { does, percent, version: version.map(str::to_owned), address: None, seed: it.order.seed };
+    let version = match version {
+        Some(name) => Some(digest(it, name).await?),
+        None => None,
+    };
+    let plan = Plan { does, percent, version, address: None, seed: it.order.seed };
     let before: u64 = homes.iter().map(|home| misbehave::hits(home)).sum();
     for home in homes.clone() {
         let path = home.join(misbehave::PLAN);
@@ -51,6 +54,13 @@ pub async fn misbehave(it: &Making<'_>, does: Misbehaviour, percent: u8, version
         homes.iter().map(|home| misbehave::hits(home)).sum::<u64>() - before,
         ("request", "requests"),
     )
+}
+
+async fn digest(it: &Making<'_>, name: &str) -> anyhow::Result<String> {
+    let known = operator::context::open(&it.site.context())?.read(&["version"]).await?;
+    let mut versions = operator::resources::all::<types::intent::Version>(&known);
+    let found = versions.find(|(it, _)| it.name.as_ref().is_some_and(|it| it.as_str() == name));
+    Ok(found.with_context(|| format!("no version is named {name:?}"))?.0.version.to_string())
 }
 
 /// The file is replaced and not changed, because engines map theirs into memory.

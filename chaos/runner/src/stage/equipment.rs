@@ -22,6 +22,10 @@ enum Need {
     Disk,
     MisbehavingEngines,
     Redis,
+    /// So that a run of a minute includes several snapshots and purges of the log.
+    Snapshots,
+    Gpus,
+    Cloud,
     /// Nothing is installed, but the fault is too much for a sandbox that is in use.
     NewSandbox,
 }
@@ -38,13 +42,17 @@ pub fn check(drill: &Drill, is_new: bool) -> Result<(), Unable> {
     if !is_new && !drill.setup.is_empty() {
         return Err(Unable("its `setup` needs a new sandbox".to_owned()));
     }
+    if !is_new && (drill.load.history || drill.voters.is_some()) {
+        return Err(Unable("`history` and `voters` need a new sandbox".to_owned()));
+    }
     for fault in drill.steps.iter().map(|step| &step.fault) {
         let missing = match (need(fault), fault) {
             (Some(_), _) if !is_new => Some("a new sandbox"),
             (Some(Need::Clock), _) if libfaketime().is_none() => {
                 Some("libfaketime; install the package faketime")
             }
-            (Some(Need::Disk), _) if !has_compiler() => Some("a C compiler (cc)"),
+            (Some(Need::Disk | Need::Gpus), _) if !has_compiler() => Some("a C compiler (cc)"),
+            (Some(Need::Gpus), _) if !cfg!(feature = "gpu") => Some("a build with the feature `gpu`"),
             (Some(Need::Redis), _) if !cfg!(feature = "redis") => Some("a build with the feature `redis`"),
             (Some(Need::Redis), _) if !is_installed("redis-server") => Some("redis-server"),
             (_, Fault::ObjectStoreOutage {}) if !cfg!(feature = "export") => {
@@ -70,6 +78,9 @@ fn need(fault: &Fault) -> Option<Need> {
         }
         Fault::Engine { .. } => Need::MisbehavingEngines,
         Fault::RedisOutage {} | Fault::RedisWipe {} => Need::Redis,
+        Fault::Gpu { .. } => Need::Gpus,
+        Fault::NoCapacity {} => Need::Cloud,
+        Fault::SwapData { .. } | Fault::ReplaceMember {} | Fault::MoveLead {} => Need::NewSandbox,
         Fault::Damage { file: File::Weights, .. } => Need::NewSandbox,
         _ => return None,
     })
@@ -78,18 +89,23 @@ fn need(fault: &Fault) -> Option<Need> {
 /// Returns the servers that it has started.
 pub fn install(drill: &Drill, layout: &Layout, paths: &Paths) -> anyhow::Result<Vec<Child>> {
     let mut needs: BTreeMap<Instance, BTreeSet<Need>> = BTreeMap::new();
+    let all = |role| Vec::from_iter(layout.instances().filter(|it| it.role == role));
     for step in &drill.steps {
         let instances = match need(&step.fault) {
-            Some(Need::Redis) => layout.instances().filter(|it| it.role == Role::Edge).collect(),
+            Some(Need::Redis) => all(Role::Edge),
+            Some(Need::Gpus) => all(Role::RegionAgent),
+            Some(Need::Cloud) => all(Role::ControlPlane),
             _ => Vec::from_iter(
                 possible_victims(step, &processes(layout))?.iter().filter_map(Victim::process).map(instance),
             ),
         };
         instances.into_iter().for_each(|it| needs.entry(it).or_default().extend(need(&step.fault)));
     }
+    for voter in layout.instances().filter(|it| drill.load.history && it.role == Role::ControlPlane) {
+        needs.entry(voter).or_default().insert(Need::Snapshots);
+    }
     let is_needed = |need| needs.values().any(|needs| needs.contains(&need));
-    let wanted =
-        Equipment { clocks: is_needed(Need::Clock), disks: is_needed(Need::Disk), small_disks: false };
+    let wanted = Equipment { clocks: is_needed(Need::Clock), disks: is_needed(Need::Disk) };
     let (libraries, mut servers) = (Libraries::prepare(wanted, paths.data())?, Vec::new());
     for (instance, needs) in &needs {
         let (home, mut added) = (directory(paths, instance), Additions::default());
@@ -112,8 +128,20 @@ pub fn install(drill: &Drill, layout: &Layout, paths: &Paths) -> anyhow::Result<
                     preloaded.extend(&libraries.disk);
                     added.environment.push(("RHUMB_DRILL_DISK", home.join(DISK).display().to_string()));
                 }
-                Need::MisbehavingEngines => added.set("program", engine_script(&home)?),
+                Need::MisbehavingEngines => added.set("program", script(&home, "engine", ENGINE)?),
                 Need::Redis => servers.push(redis(&home, &mut added)?),
+                Need::Gpus => {
+                    ["0", "1"]
+                        .iter()
+                        .try_for_each(|gpu| std::fs::create_dir_all(home.join(GPUS).join(gpu)))?;
+                    added.environment.push(("FAKE_GPUS", home.join(GPUS).display().to_string()));
+                    added.environment.push(("LD_LIBRARY_PATH", fake_driver(paths)?));
+                    added.set("commands", BTreeMap::from([("vllm", vec![script(&home, "vllm", VLLM)?])]));
+                }
+                Need::Cloud => {
+                    added.environment.push(("RHUMB_SECRET_DRILL", format!("whsec_{}", "A".repeat(32))))
+                }
+                Need::Snapshots => added.set("snapshot_every", 500),
                 Need::NewSandbox => {}
             }
         }
@@ -136,11 +164,13 @@ impl Additions {
     }
 }
 
-/// Starts engines with `--faults`. It finds binary and directory by its own path, so no path needs quotes.
-fn engine_script(home: &Path) -> anyhow::Result<String> {
-    let script = home.join("engine");
-    std::os::unix::fs::symlink(std::env::current_exe()?, home.join("rhumb"))?;
-    std::fs::write(&script, "#!/bin/sh\nexec \"${0%/*}/rhumb\" \"$@\" --faults \"${0%/*}\"\n")?;
+/// Returns its path. It finds the binary and its directory by that, so no path needs quotes.
+fn script(home: &Path, name: &str, text: &str) -> anyhow::Result<String> {
+    let (script, binary) = (home.join(name), home.join("rhumb"));
+    if !binary.exists() {
+        std::os::unix::fs::symlink(std::env::current_exe()?, binary)?;
+    }
+    std::fs::write(&script, format!("#!/bin/sh\nhome=${{0%/*}}\n{text}\n"))?;
     std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755))?;
     Ok(script.display().to_string())
 }
@@ -165,11 +195,59 @@ fn redis(home: &Path, added: &mut Additions) -> anyhow::Result<Child> {
     Ok(server)
 }
 
+/// The directory of its libraries.
+fn fake_driver(paths: &Paths) -> anyhow::Result<String> {
+    macro_rules! sources {
+        ($($name:literal)*) => { [$(($name, include_str!(concat!("../../../../region-agent/gpu/tests/fake/", $name)))),*] };
+    }
+    let directory = paths.data().join("driver");
+    if std::fs::create_dir(&directory).is_ok() {
+        for (name, text) in sources!("build" "state.h" "nvml.c" "cuda.c") {
+            std::fs::write(directory.join(name), text)?;
+        }
+        let built = std::process::Command::new("sh").args(["build", "."]).current_dir(&directory).output()?;
+        anyhow::ensure!(
+            built.status.success(),
+            "cannot compile the fake NVML: {}",
+            String::from_utf8_lossy(&built.stderr)
+        );
+    }
+    Ok(directory.display().to_string())
+}
+
+/// Where the webhook of `no-capacity` listens: next to the sandbox's one address for clients.
+pub fn cloud(paths: &Paths) -> anyhow::Result<std::net::SocketAddr> {
+    Ok((sandbox::kept_layout(paths)?.anycast()[0].ip(), CLOUD_PORT).into())
+}
+
+/// Makes a second version of the sandbox's model, which differs only in white space. Returns its directory.
+pub fn copy_weights(paths: &Paths) -> anyhow::Result<PathBuf> {
+    let original =
+        std::fs::read_dir(paths.models())?.next().context("the sandbox has no model of its own")??;
+    let copy = paths.data().join(OTHER_WEIGHTS);
+    chaos::disk::copy(&original.path(), &copy)?;
+    std::fs::remove_file(copy.join("manifest.json"))?;
+    let config = copy.join("config.json");
+    std::fs::write(&config, std::fs::read_to_string(&config)? + "\n")?;
+    Ok(copy)
+}
+
 fn is_installed(program: &str) -> bool {
     std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).any(|dir| dir.join(program).exists())
 }
 
+const ENGINE: &str = r#"exec "$home/rhumb" "$@" --faults "$home""#;
+/// Only stock engines get GPUs, so the built-in one stands in for vLLM.
+const VLLM: &str = r#"while [ $# -gt 1 ]; do
+    case $1 in --host) host=$2 ;; --port) port=$2 ;; --served-model-name) name=$2 ;; esac
+    shift
+done
+exec "$home/rhumb" engine --model "$home"/../../../../models/* --listen "$host:$port" --served-name "$name" \
+    --threads 1 --step-time 40ms --faults "$home""#;
+const CLOUD_PORT: u16 = 7900;
+pub const OTHER_WEIGHTS: &str = "other_weights";
 /// Files in the [`directory`] of a process.
 pub const CLOCK: &str = "clock";
 pub const DISK: &str = "disk";
+pub const GPUS: &str = "gpus";
 pub const REDIS: &str = "redis.json";

@@ -191,12 +191,6 @@ impl Site {
     }
 }
 
-impl Printed {
-    pub fn all(self) -> String {
-        self.out + &self.err
-    }
-}
-
 /// The role that `rhumb up` starts for it.
 pub fn started(role: Role) -> Started {
     match role {
