@@ -109,7 +109,7 @@ where
                     _ = terminate.recv() => {}
                     _ = interrupt.recv() => {}
                 }
-                if stop.is_cancelled() {
+                if stop.is_cancelled() || daemon::sabotage::is_off("graceful-stop") {
                     warn!("second signal; stopping immediately");
                     std::process::exit(1);
                 }

@@ -5,6 +5,7 @@ use crate::intent::Intent;
 use crate::locator::Locator;
 use crate::zone;
 use arc_swap::ArcSwap;
+use daemon::sabotage;
 use nameserver::{Catalog, Locate, Signatures, Zone};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,11 +64,10 @@ impl Steering {
         };
         let courses: Courses = intent.domains.iter().map(course).collect();
         // Resolvers that are refused ask a name server whose edges and keys are current.
-        let zones = courses
-            .values()
-            .filter(|_| !inputs.is_revoked)
-            .filter_map(|course| course.zone.clone())
-            .collect();
+        let is_silent =
+            inputs.is_revoked || sabotage::is_off("fail-open") && !inputs.health.down().is_empty();
+        let zones =
+            courses.values().filter(|_| !is_silent).filter_map(|course| course.zone.clone()).collect();
         self.catalog.store(Arc::new(Catalog::new(zones)));
         self.courses.store(Arc::new(courses));
     }

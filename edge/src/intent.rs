@@ -8,6 +8,7 @@ use crate::config::Config;
 use crate::network::tls::Certificates;
 use client::follow::OpenError;
 use client::{Changed, Dialer, Follower, FollowerState, Interest, Snapshot, VoterList};
+use daemon::sabotage;
 use parking_lot::{Mutex, MutexGuard};
 use routing::from_intent;
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use types::intent::Kind;
+use types::intent::Stored;
 
 /// The followers of both tables, before they connect to the control plane.
 pub(crate) struct Followers {
@@ -50,18 +52,28 @@ pub(crate) fn open(
     let routing = consumer(edge, ROUTING, move |edge, snapshot, _| {
         // First, so that a rejected routing table does not keep a certificate from being renewed.
         certificates.iter().for_each(|it| it.follow(snapshot.resources().map(|stored| &stored.resource)));
-        let table = from_intent::build(snapshot.resources().map(AsRef::as_ref), &edge.region)?;
+        let counts = |it: &&Stored| !(sabotage::is_off("drains") && it.resource.id().kind() == Kind::Drain);
+        let table = from_intent::build(snapshot.resources().map(AsRef::as_ref).filter(counts), &edge.region)?;
         edge.follow(table);
         Ok(())
     });
     let tenants = consumer(edge, TENANTS, |edge, snapshot, changed| edge.tenants.take(snapshot, changed));
-    Ok(Followers {
+    let followers = Followers {
         routing: Follower::open(
             interest(ROUTING, &[&from_intent::KINDS[..], &Certificates::KINDS].concat()),
             routing,
         )?,
         tenants: Follower::open(interest(TENANTS, &[Kind::Policy, Kind::Tenant, Kind::Key]), tenants)?,
-    })
+    };
+    if sabotage::is_off("static-stability") {
+        let (edge, mut state) = (edge.clone(), followers.routing.state());
+        tokio::spawn(async move {
+            while state.changed().await.is_ok() {
+                edge.is_revoked.store(!state.borrow().is_live, std::sync::atomic::Ordering::Relaxed);
+            }
+        });
+    }
+    Ok(followers)
 }
 
 impl Followers {

@@ -21,6 +21,7 @@ use client::attend::Process;
 use client::responses::remote::Remote;
 use client::{Dialer, VoterList};
 use daemon::handover::{HandoverError, ListeningSockets, READY_MAX, SocketKind};
+use daemon::sabotage;
 use identity::Live;
 use proto::signal::NodeReport;
 use std::io;
@@ -102,7 +103,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let admin =
         tokio::spawn(axum::serve(AdminPort::new(admin, config.balancers), pages.clone()).into_future())
             .abort_handle();
-    if let Some(public) = &public {
+    if let Some(public) = public.as_ref().filter(|_| !sabotage::is_off("certificate-checks")) {
         background.spawn(stop.clone().run_until_cancelled_owned(public.files.clone().follow_files()));
     }
     let reporter = edge.clone();
@@ -170,6 +171,9 @@ async fn open_usage_log(
     let current = identity.current();
     let name = current.name();
     let edge = usage::EdgeId { region: name.region.clone(), name: name.name.clone() };
+    if sabotage::is_off("usage-log") {
+        let _ = std::fs::remove_dir_all(&config.usage_dir);
+    }
     let spool = Spool::new(config.usage_dir.clone(), edge.clone(), config.usage);
     let opened = tokio::task::spawn_blocking({
         let config = config.clone();

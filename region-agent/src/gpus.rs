@@ -55,7 +55,11 @@ impl Gpus {
     }
 
     pub(crate) fn reading(&self) -> Reading {
-        self.0.hardware.get().map(gpu::Gpus::reading).unwrap_or_default()
+        let mut reading = self.0.hardware.get().map(gpu::Gpus::reading).unwrap_or_default();
+        if daemon::sabotage::is_off("gpu-checks") {
+            reading.gpus.iter_mut().for_each(|gpu| gpu.fault = None);
+        }
+        reading
     }
 
     /// The worst of these GPUs.

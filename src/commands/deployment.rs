@@ -121,7 +121,10 @@ impl Target {
     async fn remove(self, yes: bool) -> anyhow::Result<()> {
         let (Self { model, at }, cluster) = (&self, self.at.connect().await?);
         let plan = deployment::plan_remove(&cluster, model).await?;
-        if !confirm(&format!("This removes all replicas of {model}. Continue?"), yes || daemon::sabotage::is_off("confirmations"))? {
+        if !confirm(
+            &format!("This removes all replicas of {model}. Continue?"),
+            yes || daemon::sabotage::is_off("confirmations"),
+        )? {
             return Ok(());
         }
         let revision = change::write(&cluster, &plan).await?;

@@ -96,7 +96,8 @@ where
         let last_good = LastGood::open(&interest.keep, &interest).map_err(unusable)?;
         let found =
             load(&last_good, interest.name, |snapshot| offer(&mut consumer, snapshot, Changed::Whole));
-        let (snapshot, trial) = found.map_err(unusable)?.unzip();
+        let (snapshot, trial) =
+            found.map_err(unusable)?.filter(|_| !daemon::sabotage::is_off("saved-state")).unzip();
         let position = snapshot.as_ref().map(Snapshot::position);
         Ok(Self {
             interest,

@@ -38,6 +38,7 @@ pub(crate) fn load(
             }
             Err(bad) => chain(&bad),
         };
+        assert!(!daemon::sabotage::is_off("damaged-state"), "{reason}");
         newest.get_or_insert(path);
         tracing::warn!(interest, file = %path.display(), reason, "saved snapshot skipped");
     }

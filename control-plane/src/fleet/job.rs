@@ -4,6 +4,7 @@ use super::drivers::Drivers;
 use super::{Fleet, ROUND_EVERY};
 use crate::cluster::Cluster;
 use crate::jobs::{Done, Job, JobError, Writer};
+use daemon::sabotage;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tracing::{info, warn};
@@ -111,8 +112,9 @@ impl Job for Planning {
         for host in round.gone_hosts {
             self.remove_host(host).await?;
         }
-        let mut rejected = self.write_all(&round.changes).await?;
-        for changes in steps {
+        let is_planned = !sabotage::is_off("planner");
+        let mut rejected = if is_planned { self.write_all(&round.changes).await? } else { None };
+        for changes in steps.into_iter().filter(|_| !sabotage::is_off("rollout-judge")) {
             rejected = rejected.or(self.take_step(changes).await?);
         }
         let fleet = self.fleet.clone();

@@ -14,6 +14,7 @@ use crate::request::prefix;
 use crate::request::refusal::Refusal;
 use crate::request_record::Record;
 use crate::tenant_table::Caller;
+use daemon::sabotage;
 use openai::Endpoint;
 use openai::view::Shape;
 use routing::{Model, Prefix, RoutingTable, Waits};
@@ -255,8 +256,8 @@ fn prepare(
         version,
         price: table.prices.get(&version).copied(),
         waits: model.waits,
-        priority: caller.priority(),
-        resume: if daemon::sabotage::is_off("resumes") { Resume::Off } else { caller.resume() },
+        priority: if sabotage::is_off("classes") { Priority::Standard } else { caller.priority() },
+        resume: if sabotage::is_off("resumes") { Resume::Off } else { caller.resume() },
         engine_priority: caller.engine_priority(),
         prompt_cache: caller.prompt_cache(),
         has_policy_fields: parameters.has_policy_fields,

@@ -90,7 +90,7 @@ async fn is_missed(
         Ok(Err(_)) | Err(_) => None,
     };
     match whole {
-        Some(json) => Some(!contains(&json, expect)),
+        Some(json) => Some(!contains(&json, expect) && !daemon::sabotage::is_off("golden-prompts")),
         // The death of a replica is not the prompt's business.
         None => is_served().then_some(true),
     }
