@@ -16,7 +16,7 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 RHUMB := $(TARGET)/debug/rhumb
 
 .DEFAULT_GOAL := help
-.PHONY: help up test check-all lint ruff mypy deny test-long clients engines fleets stores dns drills hosts edge-speed api upgrade test-terraform packages program prepare
+.PHONY: help up test check-all lint ruff mypy deny test-long clients engines fleets stores dns drills sabotage hosts edge-speed api upgrade test-terraform packages program prepare
 # The suites measure time, so they do not run concurrently.
 .NOTPARALLEL:
 
@@ -36,7 +36,7 @@ test: prepare ## Run the tests, except those of the features that only some clus
 	fi
 	@$(if $(findstring no-default,$(BUILD)),echo "Not tested: $(LEFT_OUT). To test them too: make test BUILD=")
 
-check-all: lint deny test-long clients engines fleets stores dns drills edge-speed api upgrade hosts test-terraform ## Run the following fourteen, which takes about two hours
+check-all: lint deny test-long clients engines fleets stores dns drills sabotage edge-speed api upgrade hosts test-terraform ## Run the following fifteen, which takes about four hours
 
 lint: prepare ruff mypy ## Run rustfmt, clippy, ruff and mypy
 	cargo fmt --all --check
@@ -79,8 +79,15 @@ dns: program ## Test the global name with a validating resolver, an ACME CA, mot
 	@scripts/prepare dig=bind9-dnsutils pebble faketime ip=iproute2 openssl curl
 	tests/dns/run --binary $(RHUMB)
 
-drills: program ## Run three and five voters under random faults, and check that they forget nothing
-	printf '%s\n' 3 5 | xargs --max-args 1 --max-procs 2 $(RHUMB)-drill --seconds 150 --voters
+drills: program ## Run all drills, also with the imitation of vLLM, and for longer under random faults
+	@scripts/prepare faketime redis-server jq
+	RHUMB=$(RHUMB) tests/drills all
+	RHUMB=$(RHUMB) tests/drills vllm
+	$(RHUMB) drill run voters-under-random-faults five-voters-under-random-faults --duration 150s
+
+sabotage: program ## Check that each drill fails without its safeguard
+	@scripts/prepare faketime redis-server jq
+	RHUMB=$(RHUMB) tests/drills sabotage
 
 edge-speed: program ## Compare what a request costs an edge with the recorded figures
 	@scripts/prepare valgrind
@@ -95,6 +102,7 @@ upgrade: program ## Run earlier releases alongside this one, upgrade, and roll b
 
 hosts: program ## Install each package format, and follow docs/operations.md on hosts with systemd (needs root)
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/run --binary $(RHUMB)
+	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/run drills --binary $(RHUMB)
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/unattended --binary $(RHUMB)
 
 test-terraform: program ## Test the Terraform modules against moto and on booted hosts, the provider and the Helm chart (needs root)

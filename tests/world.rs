@@ -148,11 +148,6 @@ impl World {
         address(&self.facts["regions"][region]["edge"])
     }
 
-    /// The address that leads to the nearest edge that is ready.
-    pub fn front(&self) -> SocketAddr {
-        address(&self.facts["endpoint"])
-    }
-
     pub fn region(&self, region: usize) -> &str {
         self.facts["regions"][region]["name"].as_str().unwrap()
     }
@@ -178,16 +173,6 @@ impl World {
         eventually("who is killed is gone", Duration::from_secs(5), is_gone);
     }
 
-    /// Pauses the processes of a role, as if the host hung.
-    pub fn freeze(&self, role: &str, region: &str) -> Frozen {
-        let pids = self.pids(role, region);
-        assert!(!pids.is_empty(), "no {role} runs in {region}");
-        for pid in &pids {
-            signal::kill(Pid::from_raw(*pid), Signal::SIGSTOP).unwrap();
-        }
-        Frozen { pids }
-    }
-
     /// Restarts a dead role and waits until it is ready.
     pub fn revive(&self, role: &str, region: &str) {
         self.done(&["sandbox", "start", role, region]);
@@ -201,11 +186,6 @@ impl World {
     /// Waits until `rhumb status` reports a healthy sandbox.
     pub fn until_healthy(&self, deadline: Duration) {
         eventually("all is well", deadline, || self.run(&["status"]).status.success());
-    }
-
-    /// The region of the control plane's leader.
-    pub fn leader(&self) -> Option<String> {
-        self.json(&["status", "--json"])["leader"].as_str().map(str::to_owned)
     }
 
     /// A metric of an edge, summed over all series whose labels contain `part`.
@@ -288,17 +268,17 @@ impl World {
         Some(events)
     }
 
-    /// Sends chats at once to the first region's edge. Something happens when `count` of them have `events` events.
+    /// Sends requests at once to the first region's edge. Something happens when `count` of them have `events` events.
     pub fn streams_while(
         &self,
-        bodies: impl Iterator<Item = String>,
+        requests: impl Iterator<Item = (&'static str, String)>,
         count: usize,
         events: usize,
         happens: impl FnOnce(),
     ) -> Vec<Events> {
         let (begun, has_begun) = mpsc::channel();
-        let stream = |body: String| {
-            self.stream_with(0, CHAT, &body, |so_far| {
+        let stream = |(path, body): (&'static str, String)| {
+            self.stream_with(0, path, &body, |so_far| {
                 if so_far.data.len() == events {
                     let _ = begun.send(());
                 }
@@ -306,7 +286,7 @@ impl World {
             })
         };
         std::thread::scope(|scope| {
-            let streams: Vec<_> = bodies.map(|body| scope.spawn(move || stream(body))).collect();
+            let streams: Vec<_> = requests.map(|request| scope.spawn(move || stream(request))).collect();
             for _ in 0..count {
                 has_begun.recv_timeout(Duration::from_secs(30)).expect("streams begin");
             }
@@ -344,20 +324,6 @@ impl Drop for World {
             eprintln!("kept for a look: {}", self.data.path().display());
         } else {
             assert!(left.is_empty(), "outlived their world: {left:?}");
-        }
-    }
-}
-
-/// Processes that are paused until this is dropped.
-pub struct Frozen {
-    pids: Vec<i32>,
-}
-
-impl Drop for Frozen {
-    fn drop(&mut self) {
-        for pid in &self.pids {
-            // It may have been killed in the meantime.
-            let _ = signal::kill(Pid::from_raw(*pid), Signal::SIGCONT);
         }
     }
 }

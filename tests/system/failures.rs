@@ -7,22 +7,6 @@ fn long(tokens: usize) -> String {
     format!(r#","stream":true,"temperature":0,"max_tokens":{tokens},"ignore_eos":true"#)
 }
 
-#[test]
-fn a_region_without_engines_costs_no_request() {
-    let world = World::start(&["--step-time", "20ms"]);
-    // Looked up first, so that the kill happens while requests run.
-    let engines = world.pids("engine", world.region(0));
-    let streams = run_streams_and(&world, 50, || engines.into_iter().for_each(crate::world::kill));
-    for stream in &streams {
-        assert!(stream.status == 200 && stream.is_complete(), "{stream:?}");
-    }
-    let resumed = world.edge_metric(0, "rhumb_edge_resumes_total", "exact");
-    assert!(resumed > 0.0, "the kill came too late to matter");
-    eventually("engines are restarted by their agent", Duration::from_secs(20), || {
-        world.json(&["status", "--json"])["healthy"] == true
-    });
-}
-
 /// All requests at once, on an edge that has almost no connections to its node yet.
 #[test]
 fn a_burst_is_answered_by_its_own_region() {
@@ -114,6 +98,6 @@ fn a_stopping_edge_finishes_its_streams(world: &World) {
 /// Runs streams through the first region's edge, and breaks something after half of the possible ones have started.
 fn run_streams_and(world: &World, count: usize, break_something: impl FnOnce()) -> Vec<Events> {
     // With different lengths, so that some are always running.
-    let body = |number| world.chat("Tell me about Rhumb.", &long(40 + 7 * number % 41));
-    world.streams_while((0..count).map(body), count.min(16) / 2, 3, break_something)
+    let request = |number| (CHAT, world.chat("Tell me about Rhumb.", &long(40 + 7 * number % 41)));
+    world.streams_while((0..count).map(request), count.min(16) / 2, 3, break_something)
 }

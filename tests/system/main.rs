@@ -15,7 +15,6 @@ mod limits;
 mod load;
 mod node_add;
 mod refusals;
-mod region_loss;
 mod resume;
 mod sandbox;
 #[path = "../world.rs"]

@@ -1,46 +1,22 @@
-//! Streams whose engine, node or region dies: all of them are completed, with the same content as without the failure.
+//! A resumed stream has the bytes that it would have had without the failure. Drills compare only text and usage.
 
-use crate::world::{Events, World};
+use crate::world::{CHAT, Events, World};
 use serde_json::Value;
-use std::time::Instant;
 
 const STREAMS: usize = 24;
 
 #[test]
-fn an_engine_dies() {
-    no_stream_is_lost_when(|world, region| crate::world::kill(world.pids("engine", region)[0]));
-}
-
-#[test]
-fn all_engines_of_a_region_die() {
-    no_stream_is_lost_when(|world, region| {
-        world.pids("engine", region).into_iter().for_each(crate::world::kill);
-    });
-}
-
-#[test]
-fn a_region_dies_except_its_edge() {
-    no_stream_is_lost_when(|world, region| {
-        world.kill("region-agent", region);
-        world.kill("control-plane", region);
-    });
-}
-
-/// A new sandbox for each failure, because nodes that failed get fewer requests for a while.
-fn no_stream_is_lost_when(something_dies: impl FnOnce(&World, &str)) {
+fn resumed_streams_have_the_same_events() {
     let world = World::start(&["--step-time", "20ms"]);
     let wanted = streams_while(&world, || {});
-    let began = Instant::now();
-    let found = streams_while(&world, || something_dies(&world, world.region(0)));
-    let took = began.elapsed();
+    let found = streams_while(&world, || world.kill("region-agent", world.region(0)));
     for (wanted, found) in wanted.iter().zip(&found) {
-        assert!(found.is_complete(), "{found:?}");
+        assert!(found.status == 200 && found.is_complete(), "{found:?}");
         assert_eq!(content(found), content(wanted));
     }
     let resumed = world.edge_metric(0, "rhumb_edge_resumes_total", "exact");
     assert!(resumed > 0.0, "too late to matter");
     assert_eq!(world.edge_metric(0, "rhumb_edge_streams_broken_total", ""), 0.0);
-    eprintln!("{resumed} of {STREAMS} streams resumed, all done in {took:?}");
 }
 
 /// The content of a stream, without the ids of the request.
@@ -57,13 +33,19 @@ fn content(stream: &Events) -> Vec<Value> {
 /// Sends streams of different lengths, kinds and seeds through the first region's edge; something happens after some of
 /// them have started.
 fn streams_while(world: &World, happens: impl FnOnce()) -> Vec<Events> {
-    let body = |number: usize| {
-        let usage = if number.is_multiple_of(2) { r#","stream_options":{"include_usage":true}"# } else { "" };
+    let request = |number: usize| {
+        let usage = if number.is_multiple_of(3) { "" } else { r#","stream_options":{"include_usage":true}"# };
         let more = format!(
-            r#","stream":true,"seed":{number},"temperature":0.9,"max_tokens":{},"ignore_eos":true{usage}"#,
+            r#","stream":true,"seed":{number},"max_tokens":{},"ignore_eos":true{usage}"#,
             60 + number
         );
-        world.chat("Tell me about Rhumb.", &more)
+        let chat = |sampling| (CHAT, world.chat("Tell me about Rhumb.", &format!("{more},{sampling}")));
+        match number % 4 {
+            0 => chat(r#""temperature":0"#),
+            1 => chat(r#""temperature":1.3,"logprobs":true"#),
+            2 => chat(r#""temperature":0.8,"frequency_penalty":0.7"#),
+            _ => ("/v1/completions", format!(r#"{{"model":"{}","prompt":"Rhumb is"{more}}}"#, world.model())),
+        }
     };
-    world.streams_while((0..STREAMS).map(body), STREAMS / 4, 5, happens)
+    world.streams_while((0..STREAMS).map(request), STREAMS / 4, 5, happens)
 }

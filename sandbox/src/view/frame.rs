@@ -339,7 +339,8 @@ mod tests {
         });
         assert_eq!(json["regions"][0], region);
         let link = serde_json::json!({
-            "from": "us-east", "to": "eu-west", "round_trip_us": 80_000, "is_cut": false, "delay_ms": 0,
+            "from": "us-east", "to": "eu-west", "round_trip_us": 80_000, "is_cut": false,
+        "resets": false, "delay_ms": 0,
             "loss_per_million": 0, "bytes_per_second": null, "carried_per_second": 1590.0, "connections": 2, "connections_total": 9,
             "bytes_total": 31_800, "segments_total": 0, "lost_total": 0, "bytes_in_flight": 0,
         });
