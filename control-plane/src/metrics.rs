@@ -131,7 +131,7 @@ impl Metrics {
         let seconds = |name: &str, help: &str| {
             register_histogram_with_registry!(full(name), help, SECONDS.to_vec(), registry).expect(UNIQUE)
         };
-        Self {
+        let metrics = Self {
             term: gauge("term", "Current Raft term of the intent group."),
             leader: gauge("leader", "1 if this voter leads the intent group."),
             revision: gauge("revision", "Newest intent revision that this voter has applied."),
@@ -234,7 +234,12 @@ impl Metrics {
             .expect(UNIQUE),
             newest_backup: Mutex::new(None),
             registry,
+        };
+        // `rate` misses the first event of a series that begins with it.
+        for outcome in RollUpOutcome::ALL {
+            metrics.roll_ups.with_label_values(&[outcome.as_str()]).reset();
         }
+        metrics
     }
 
     pub(crate) fn count_write(&self, outcome: WriteOutcome, took: Duration) {

@@ -6,6 +6,7 @@ use prometheus::{
     register_int_counter_with_registry, register_int_gauge_vec_with_registry,
     register_int_gauge_with_registry,
 };
+use types::intent::Limit;
 
 pub(crate) struct Metrics {
     registry: Registry,
@@ -144,7 +145,7 @@ impl Metrics {
         let seconds = |name: &str, help: &str, buckets: &[f64]| {
             register_histogram_with_registry!(name, help, buckets.to_vec(), registry).expect(UNIQUE)
         };
-        Self {
+        let metrics = Self {
             requests: counters("rhumb_edge_requests_total", "Requests by outcome.", "outcome"),
             requests_in_flight: Gauge(gauge("rhumb_edge_requests_in_flight", "Requests in progress.")),
             attempts: counters(
@@ -385,7 +386,16 @@ impl Metrics {
                 &QUOTA_TAKE_SECONDS,
             ),
             registry,
+        };
+        // `rate` misses the first event of a series that begins with it.
+        for (counters, labels) in [
+            (&metrics.over_limit, &Limit::ALL.map(Limit::as_str)[..]),
+            (&metrics.degraded, &["lower-class", "cap-output"]),
+            (&metrics.usage.roll_ups, &["applied", "repeated", "out-of-order", "refused", "unanswered"]),
+        ] {
+            labels.iter().for_each(|label| counters.with_label_values(&[label]).reset());
         }
+        metrics
     }
 
     /// Shows which quota store is in use now.
