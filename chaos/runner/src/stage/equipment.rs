@@ -139,7 +139,7 @@ pub fn install(drill: &Drill, layout: &Layout, paths: &Paths) -> anyhow::Result<
                     added.set("commands", BTreeMap::from([("vllm", vec![script(&home, "vllm", VLLM)?])]));
                 }
                 Need::Cloud => {
-                    added.environment.push(("RHUMB_SECRET_DRILL", format!("whsec_{}", "A".repeat(32))))
+                    added.environment.push(("RHUMB_SECRET_DRILL", format!("whsec_{}", "A".repeat(32))));
                 }
                 Need::Snapshots => added.set("snapshot_every", 500),
                 Need::NewSandbox => {}
