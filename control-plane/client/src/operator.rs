@@ -6,6 +6,7 @@ pub mod access;
 mod delegate;
 pub mod edges;
 mod fleet;
+mod hedge;
 pub mod members;
 pub mod metering;
 pub mod processes;
@@ -26,12 +27,11 @@ use proto::v1;
 use proto::v1::cluster_client::ClusterClient;
 use proto::v1::intent_client::IntentClient;
 pub use proto::v1::{ConfirmRestoreReply, RaiseVersionReply};
-use std::error::Error;
 use std::future::Future;
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tonic::{Code, Status, Streaming};
+use tokio::time::timeout;
+use tonic::{Status, Streaming};
 use types::ClusterVersion;
 use types::intent::{
     Change, ClientId, Fault, Incarnation, Position, Removal, ResourceId, Revision, Stored, Write,
@@ -53,7 +53,7 @@ pub enum OperatorError {
     /// Nothing was written.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Refused(Vec<Fault>),
-    #[error("{}", if is_from_voter(.0) { UNABLE } else { SILENT })]
+    #[error("{}", if hedge::is_from_voter(.0) { UNABLE } else { SILENT })]
     NoVoter(#[source] tonic::Status),
     /// Another voter would answer the same.
     #[error("the control plane rejected the request")]
@@ -167,53 +167,20 @@ impl Operator {
         reply.map_err(|status| self.dialer.refusal(voter).map_or(status, Status::unauthenticated))
     }
 
-    /// Tries the voters in turn until one answers or the time is up.
+    /// Asks the voters in turn until one answers or the time is up. Each has `patience` before the next is asked too.
     async fn ask<T, F>(
         &self,
-        attempt_max: Duration,
+        patience: Duration,
         mut call: impl FnMut(Channel) -> F,
     ) -> Result<T, OperatorError>
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let deadline = Instant::now() + ASK_MAX;
-        let mut last = None;
-        // Connections are kept for the next round.
         let voters = self.voters.now();
-        let channels: Vec<_> = voters.iter().map(|voter| (voter, self.channel(voter))).collect();
-        while !channels.is_empty() {
-            let (mut refused, mut older) = (0, 0);
-            for (voter, channel) in &channels {
-                let attempt = deadline.min(Instant::now() + attempt_max);
-                match timeout_at(attempt, call(channel.clone())).await {
-                    Ok(Ok(answer)) => return Ok(answer),
-                    Ok(Err(status)) if is_worth_another(status.code()) => keep(&mut last, status),
-                    // This voter runs an older release. Another one may know the call.
-                    Ok(Err(status)) if status.code() == Code::Unimplemented => older += 1,
-                    Ok(Err(status)) => return Err(OperatorError::Denied(status)),
-                    // The last attempt is often cut short. What failed before it says more.
-                    Err(_) if attempt == deadline && last.is_some() => {}
-                    Err(_) => keep(&mut last, too_late()),
-                }
-                if let Some(reason) = self.dialer.refusal(voter) {
-                    refused += 1;
-                    last = Some(Status::unauthenticated(reason));
-                }
-                if Instant::now() >= deadline {
-                    return Err(OperatorError::NoVoter(last.unwrap_or_else(too_late)));
-                }
-            }
-            if older == channels.len() {
-                let why = "all voters run an older release, which does not know it; update them first";
-                return Err(OperatorError::Denied(Status::unimplemented(why)));
-            }
-            // To try again does not change a certificate.
-            if refused == channels.len() {
-                break;
-            }
-            sleep(BETWEEN_ROUNDS).await;
-        }
-        Err(OperatorError::NoVoter(last.unwrap_or_else(|| Status::unavailable("no voters are configured"))))
+        // Connections are kept for retries.
+        let channels: Vec<_> = voters.iter().map(|voter| self.channel(voter)).collect();
+        let (call, refusal) = (|at: usize| call(channels[at].clone()), |at| self.dialer.refusal(&voters[at]));
+        hedge::first_answer(voters.len(), patience, call, refusal).await
     }
 }
 
@@ -241,32 +208,6 @@ async fn all<M: Message>(mut stream: Streaming<M>) -> Result<Vec<M>, Status> {
     Ok(replies)
 }
 
-/// Whether the voter or the connection failed, so that another voter may succeed.
-fn is_worth_another(code: Code) -> bool {
-    matches!(
-        code,
-        Code::Unavailable
-            | Code::DeadlineExceeded
-            | Code::Cancelled
-            | Code::Aborted
-            | Code::ResourceExhausted
-            | Code::Unknown
-            | Code::Internal
-    )
-}
-
-/// Whether a voter sent this. Failed connections have another error as their source.
-fn is_from_voter(status: &Status) -> bool {
-    status.code() == Code::Unavailable && status.source().is_none()
-}
-
-/// Keeps the failure that explains most: what a voter says, not the silence of the others.
-fn keep(last: &mut Option<Status>, status: Status) {
-    if is_from_voter(&status) || !last.as_ref().is_some_and(is_from_voter) {
-        *last = Some(status);
-    }
-}
-
 fn position(incarnation: u64, revision: u64) -> Position {
     Position { incarnation: Incarnation(incarnation), revision: Revision(revision) }
 }
@@ -277,13 +218,10 @@ fn too_late() -> Status {
 
 const SILENT: &str = "no voter of the control plane responded";
 const UNABLE: &str = "the control plane cannot do this now";
-/// Longer than an election takes around the world, even after a split vote.
-const ASK_MAX: Duration = Duration::from_secs(8);
 /// A voter that never answers must leave time for another one.
 const ATTEMPT_MAX: Duration = Duration::from_secs(2);
 /// A voter asks all others first, and waits for those that do not answer.
 const RAISE_MAX: Duration = Duration::from_secs(6);
-const BETWEEN_ROUNDS: Duration = Duration::from_millis(100);
 /// Includes a new connection, which takes three round trips.
 const STATUS_MAX: Duration = Duration::from_secs(2);
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
@@ -291,23 +229,3 @@ const MESSAGE_BYTES_MAX: usize = 16 << 20;
 const READ_IDS_MAX: usize = 1_000;
 const READ_BYTES_MAX: usize = 256 << 20;
 const MESSAGE_COST: usize = 1 << 10;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::io;
-
-    #[test]
-    fn what_a_voter_says_explains_more_than_silence() {
-        let refused = Status::from_error(Box::new(io::Error::from(io::ErrorKind::ConnectionRefused)));
-        let mut last = None;
-        keep(&mut last, refused.clone());
-        assert_eq!(OperatorError::NoVoter(last.clone().unwrap()).to_string(), SILENT);
-        keep(&mut last, Status::unavailable("no leader is known"));
-        keep(&mut last, refused);
-        keep(&mut last, too_late());
-        let last = last.unwrap();
-        assert_eq!(last.message(), "no leader is known");
-        assert_eq!(OperatorError::NoVoter(last).to_string(), UNABLE);
-    }
-}

@@ -1,6 +1,7 @@
 //! Reads and erases usage, for operators.
 
-use super::{ASK_MAX, MESSAGE_BYTES_MAX, Operator, OperatorError, all};
+use super::hedge::ASK_MAX;
+use super::{MESSAGE_BYTES_MAX, Operator, OperatorError, all};
 use proto::v1::metering_client::MeteringClient;
 use proto::{BadMessage, v1};
 use std::str::FromStr;

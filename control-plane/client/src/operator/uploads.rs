@@ -1,6 +1,7 @@
 //! Sends the files of a version to voters.
 
-use super::{Channel, Operator, OperatorError, is_worth_another, too_late};
+use super::hedge::is_worth_another;
+use super::{Channel, Operator, OperatorError, too_late};
 use crate::addresses::VoterAddress;
 use proto::v1::UploadRequest;
 use proto::v1::uploads_client::UploadsClient;
