@@ -159,7 +159,10 @@ impl FromStr for Subnet {
 
 /// None if another sandbox has it. All users of the host share the file; nothing is written to it.
 fn subnet_lock(number: u8) -> Result<Option<Claim>, ClaimError> {
-    let path = std::env::temp_dir().join(format!("rhumb-subnet-{number}.lock"));
+    // Not in TMPDIR, which differs between users and jobs that share the same addresses.
+    let name = format!("rhumb-subnet-{number}.lock");
+    let path = Path::new("/tmp").join(&name);
+    let path = if open_shared(&path).is_ok() { path } else { std::env::temp_dir().join(name) };
     let file = open_shared(&path).map_err(|source| ClaimError::Lock { path: path.clone(), source })?;
     match file.try_lock() {
         Ok(()) => Ok(Some(Claim { lock: file, path })),
