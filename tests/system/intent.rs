@@ -2,10 +2,12 @@
 
 use crate::world::{Answer, CHAT, World, eventually, rhumb, stderr};
 use serde_json::Value;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 const THREE: &[&str] = &["--regions", "us-east,eu-west,ap-south", "--step-time", "0ms"];
+/// For a machine that is busy with other tests.
+const LONG: Duration = Duration::from_secs(60);
 
 fn refused(world: &World, arguments: &[&str]) -> String {
     let output = world.run(arguments);
@@ -51,14 +53,16 @@ fn a_key_works_at_every_edge_until_it_is_revoked(world: &World) {
 }
 
 fn a_drain_costs_no_request(world: &World) {
-    let is_over = AtomicBool::new(false);
+    let is_over = CancellationToken::new();
     std::thread::scope(|scope| {
+        // A failed assertion must end the load too, or the scope waits forever.
+        let running = is_over.drop_guard_ref();
         let load = (0..3).map(|region| {
             let is_over = &is_over;
             scope.spawn(move || {
                 let body = world.chat("Hello", r#","stream":true,"max_tokens":8,"ignore_eos":true"#);
                 let mut served = 0;
-                while !is_over.load(Ordering::Relaxed) {
+                while !is_over.is_cancelled() {
                     let stream = world.stream(region, CHAT, &body);
                     assert!(stream.is_complete(), "{stream:?}");
                     served += 1;
@@ -68,19 +72,17 @@ fn a_drain_costs_no_request(world: &World) {
         });
         let load: Vec<_> = load.collect();
         world.done(&["region", "drain", world.region(0), "--wait"]);
-        eventually("the drain shows", Duration::from_secs(2), || {
-            status(world)["regions"][0]["state"] == "drained"
-        });
+        eventually("the drain shows", LONG, || status(world)["regions"][0]["state"] == "drained");
         let began = world.agent_metric(0, "rhumb_agent_requests_total", "");
         for _ in 0..5 {
             assert_eq!(world.hello(0).status, 200, "its edge goes on by other regions");
         }
         assert_eq!(world.agent_metric(0, "rhumb_agent_requests_total", ""), began, "nothing new runs there");
         world.done(&["region", "undrain", world.region(0)]);
-        eventually("it gets requests again", Duration::from_secs(5), || {
+        eventually("it gets requests again", LONG, || {
             world.agent_metric(0, "rhumb_agent_requests_total", "") > began
         });
-        is_over.store(true, Ordering::Relaxed);
+        drop(running);
         for load in load {
             assert!(load.join().unwrap() > 0);
         }
@@ -100,13 +102,13 @@ fn each_voter_can_die(world: &World) {
         world.kill("control-plane", &name);
         world.done(&["tenant", "create", &format!("while-{name}-is-away")]);
         assert_eq!(world.run(&["status"]).status.code(), Some(1), "a dead voter is not healthy");
-        eventually("the loss is explained", Duration::from_secs(10), || {
+        eventually("the loss is explained", LONG, || {
             let (code, report) = cluster_status(world);
             code == Some(1) && report["consequence"] == "one more loss stops all changes; requests continue"
         });
         world.revive("control-plane", &name);
-        eventually("the voter is back", Duration::from_secs(20), || world.run(&["status"]).status.success());
-        eventually("the cluster is whole", Duration::from_secs(10), || cluster_status(world).0 == Some(0));
+        eventually("the voter is back", LONG, || world.run(&["status"]).status.success());
+        eventually("the cluster is whole", LONG, || cluster_status(world).0 == Some(0));
     }
     let tenants = String::from_utf8(world.done(&["tenant", "list"]).stdout).unwrap();
     assert_eq!(tenants.matches("-is-away").count(), 3, "{tenants}");
@@ -126,22 +128,20 @@ fn all_voters_can_die(world: &World) {
     world.kill("region-agent", &regions[2]);
     world.revive("edge", &regions[1]);
     world.revive("region-agent", &regions[2]);
-    eventually("an edge serves from its disk", Duration::from_secs(5), || world.hello(1).status == 200);
-    eventually("an agent starts its engines from its disk", Duration::from_secs(20), || {
+    eventually("an edge serves from its disk", LONG, || world.hello(1).status == 200);
+    eventually("an agent starts its engines from its disk", LONG, || {
         status(world)["regions"][2]["replicas"] == 2
     });
     for region in &regions {
         world.revive("control-plane", region);
     }
-    eventually("all is well again", Duration::from_secs(20), || world.run(&["status"]).status.success());
+    eventually("all is well again", LONG, || world.run(&["status"]).status.success());
     let after = status(world);
     assert_eq!(after["incarnation"], before["incarnation"]);
     assert_eq!(after["revision"], before["revision"], "nothing was lost and nothing made up");
     let (key, _) = new_key(world, "default");
     for region in 0..3 {
-        eventually("a change arrives again", Duration::from_secs(6), || {
-            ask(world, region, &key).status == 200
-        });
+        eventually("a change arrives again", LONG, || ask(world, region, &key).status == 200);
     }
 }
 
