@@ -34,6 +34,7 @@ pub struct Clients {
 
 struct Created {
     name: TenantName,
+    exists: bool,
     /// Its id and the key itself, and the connections that use it.
     key: Option<(String, String, Client)>,
 }
@@ -58,10 +59,14 @@ impl Clients {
 
     /// Creates the tenants, runs the drill's setup, and waits until every edge serves.
     pub async fn prepare(&mut self, drill: &Drill, stage: &Stage) -> anyhow::Result<()> {
-        for tenant in &drill.tenants {
-            self.create(&format!("{}-{}", self.prefix, tenant.name), &policy(tenant), drill, stage).await?;
+        let own = drill.tenants.iter().map(|it| (format!("{}-{}", self.prefix, it.name), policy(it)));
+        let (names, policies): (Vec<_>, Vec<_>) = own.chain([(self.prefix.clone(), String::new())]).unzip();
+        for name in names {
+            self.tenants.push(Created { name: name.parse()?, exists: false, key: None });
         }
-        self.create(&self.prefix.clone(), "", drill, stage).await?;
+        let creations =
+            self.tenants.iter_mut().zip(&policies).map(|(it, policy)| it.create(policy, drill, stage));
+        join_all(creations).await.into_iter().collect::<anyhow::Result<()>>()?;
         if stage.is_new() {
             let paths = stage.site.paths();
             self.placeholders.push(("cloud".to_owned(), format!("http://{}/scale", stage::cloud(&paths)?)));
@@ -83,29 +88,6 @@ impl Clients {
         let second = self.ask_all(1, deadline).await?;
         self.is_deterministic = first.iter().zip(&second).all(|(first, second)| is_same(first, second));
         self.chats.iter_mut().zip(first).for_each(|(chat, seen)| chat.undisturbed = seen);
-        Ok(())
-    }
-
-    async fn create(&mut self, name: &str, policy: &str, drill: &Drill, stage: &Stage) -> anyhow::Result<()> {
-        stage.site.succeed(&Command(format!("tenant create {name} {policy}")), None).await?;
-        let created = self.tenants.push_mut(Created { name: name.parse()?, key: None });
-        // Should this process be killed, the key ends by itself.
-        let life = (drill.lasts() + drill.objectives.recovery.0 + KEY_MARGIN).as_secs();
-        let expiry = if stage.is_new() { String::new() } else { format!("--expires-in {life}s") };
-        let printed =
-            stage.site.succeed(&Command(format!("key create --tenant {name} {expiry} --json")), None).await?;
-        let key: Value = serde_json::from_str(&printed)?;
-        let (id, key) =
-            key["id"].as_str().zip(key["key"].as_str()).context("`rhumb key create` printed no key")?;
-        let client = Client {
-            targets: stage.entrances(&drill.load)?,
-            authorization: Some(format!("Bearer {key}").try_into()?),
-            model: stage.model.to_string(),
-            streams: true,
-            ignore_eos: true,
-            timeout: TIMEOUT,
-        };
-        created.key = Some((id.to_owned(), key.to_owned(), client));
         Ok(())
     }
 
@@ -240,7 +222,7 @@ impl Clients {
 
     /// Usage stays in the ledger.
     pub async fn remove(&self, stage: &Stage) {
-        for Created { name, key } in self.tenants.iter().filter(|_| !stage.is_new()) {
+        for Created { name, key, .. } in self.tenants.iter().filter(|it| it.exists && !stage.is_new()) {
             let revoke = key.as_ref().map(|(id, ..)| format!("key revoke {id}"));
             for command in revoke.into_iter().chain([format!("tenant delete {name} --yes")]).map(Command) {
                 if stage.site.succeed(&command, None).await.is_err() {
@@ -248,6 +230,32 @@ impl Clients {
                 }
             }
         }
+    }
+}
+
+impl Created {
+    async fn create(&mut self, policy: &str, drill: &Drill, stage: &Stage) -> anyhow::Result<()> {
+        let name = &self.name;
+        stage.site.succeed(&Command(format!("tenant create {name} {policy}")), None).await?;
+        self.exists = true;
+        // Should this process be killed, the key ends by itself.
+        let life = (drill.lasts() + drill.objectives.recovery.0 + KEY_MARGIN).as_secs();
+        let expiry = if stage.is_new() { String::new() } else { format!("--expires-in {life}s") };
+        let printed =
+            stage.site.succeed(&Command(format!("key create --tenant {name} {expiry} --json")), None).await?;
+        let key: Value = serde_json::from_str(&printed)?;
+        let (id, key) =
+            key["id"].as_str().zip(key["key"].as_str()).context("`rhumb key create` printed no key")?;
+        let client = Client {
+            targets: stage.entrances(&drill.load)?,
+            authorization: Some(format!("Bearer {key}").try_into()?),
+            model: stage.model.to_string(),
+            streams: true,
+            ignore_eos: true,
+            timeout: TIMEOUT,
+        };
+        self.key = Some((id.to_owned(), key.to_owned(), client));
+        Ok(())
     }
 }
 

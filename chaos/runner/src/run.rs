@@ -10,7 +10,7 @@ use crate::{timeline, watch};
 use futures_util::future::join_all;
 use scenario::checks::{self, Class};
 use scenario::observation::{Applied, Request};
-use scenario::report::{Counts, Run};
+use scenario::report::Run;
 use scenario::validate::LASTS_MAX;
 use scenario::{Drill, Observation, Report, Verdict};
 use std::cell::{OnceCell, RefCell};
@@ -207,12 +207,6 @@ impl<'a> Running<'a> {
 
     pub fn class(&self, request: &Request) -> Class {
         checks::class(self.drill, &self.faults.borrow(), request)
-    }
-
-    pub fn counts(&self) -> Counts {
-        let mut counts = Counts::default();
-        self.requests.borrow().iter().for_each(|request| counts.add(self.class(request)));
-        counts
     }
 }
 

@@ -3,10 +3,10 @@
 use crate::run::Running;
 use futures_util::future::join_all;
 use operator::usage::{self, Query};
-use scenario::checks::billable;
+use scenario::checks::{UNWRITTEN, billable};
 use scenario::drill::Expectation;
 use scenario::observation::{Applied, Billed, Known, Lookups};
-use scenario::report::Check;
+use scenario::report::{Check, Counts};
 use scenario::target::{Role, Victim};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,8 +17,15 @@ use types::RegionName;
 pub async fn guard(running: &Running<'_>) {
     let conditions = &running.drill.abort;
     let failed_max = conditions.failed.or(running.stage.failed_max());
+    let (mut counts, mut counted) = (Counts::default(), 0);
     while running.over.run_until_cancelled(sleep(LOOK_EVERY)).await.is_some() {
-        let (counts, now) = (running.counts(), running.now());
+        let now = running.now();
+        // A fault that is recorded a moment later can still excuse a request.
+        for request in running.requests.borrow()[counted..].iter().take_while(|it| it.ended + UNWRITTEN < now)
+        {
+            counts.add(running.class(request));
+            counted += 1;
+        }
         running.live.update(now, &counts, &running.requests.borrow());
         if let Some(most) = failed_max.filter(|most| counts.failed > *most) {
             running.give_up(format!("more than {most} requests have failed"));
@@ -39,8 +46,7 @@ pub async fn recovery(running: &Running<'_>) -> Option<Duration> {
         if healthy_at.is_none() && running.stage.is_healthy().await {
             healthy_at = Some(running.now());
         }
-        let failed =
-            running.requests.borrow().iter().filter(|it| it.end.cause().is_some()).map(|it| it.ended).max();
+        let failed = running.requests.borrow().iter().rfind(|it| it.end.cause().is_some()).map(|it| it.ended);
         let calm_from = failed.unwrap_or_default().max(ended) + drill.load.then.0;
         if healthy_at.is_some() && running.now() >= calm_from || running.now() > deadline + drill.load.then.0
         {

@@ -45,6 +45,9 @@ pub fn all(drill: &Drill, seen: &Observation) -> Vec<Check> {
         Ok((measured <= limit.0, format!("{} ms, of at most {limit}", measured.as_millis())))
     };
     findings.extend(objectives.failover.map(|limit| ("failover", within(limit, failover(seen)))));
+    let protected = seen.requests.iter().filter(|it| !drill.tenants[it.tenant].may_fail);
+    let wait = protected.filter_map(|it| Some(it.first_token?.saturating_sub(it.sent))).max();
+    findings.extend(objectives.wait.map(|limit| ("longest wait for a first token", within(limit, wait))));
     let pause = seen.requests.iter().map(|it| it.pause).max();
     findings.extend(objectives.pause.map(|limit| ("longest pause in a stream", within(limit, pause))));
     findings.extend(
@@ -90,7 +93,7 @@ fn responses(drill: &Drill, seen: &Observation) -> Finding {
         Vec::from_iter(seen.requests.iter().filter(|it| class(drill, &seen.faults, it) == Class::Failed));
     let mut detail = format!("{} of {} failed behind living edges", failed.len(), seen.requests.len());
     if let Some(first) = failed.iter().min_by_key(|it| it.sent) {
-        let cause = first.end.cause().unwrap_or("429 without a limit");
+        let cause = first.end.cause().unwrap_or(UNLIMITED);
         detail += &format!(", first at {:.1} s with {cause}", first.sent.as_secs_f64());
     }
     Ok((failed.len() as u64 <= drill.objectives.failed && !seen.requests.is_empty(), detail))
@@ -284,6 +287,8 @@ pub(crate) fn percentile(values: &mut [Duration], percent: usize) -> Option<Dura
 
 /// The check that the runner makes of the load `history`.
 pub const HISTORY: &str = "no write lost, no read stale";
+/// The cause of a request that was limited although its tenant has no limit.
+pub(crate) const UNLIMITED: &str = "429 without a limit";
 /// Edges notice within two rounds of probes that a fault has ended.
 const AFTERMATH: Duration = Duration::from_secs(2);
 /// An edge has tokens on disk after 250 ms. The rest is for their way to the client, and for a busy host.

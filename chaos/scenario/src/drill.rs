@@ -158,6 +158,9 @@ pub struct Objectives {
     /// the first two seconds of a fault.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failover: Option<Time>,
+    /// The longest wait for a first token, of the tenants that may not fail.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait: Option<Time>,
     /// The longest pause in a stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pause: Option<Time>,
@@ -279,7 +282,14 @@ impl Default for Load {
 
 impl Default for Objectives {
     fn default() -> Self {
-        Self { failed: 0, failover: None, pause: None, unserved: None, recovery: Time::seconds(120) }
+        Self {
+            failed: 0,
+            failover: None,
+            wait: None,
+            pause: None,
+            unserved: None,
+            recovery: Time::seconds(120),
+        }
     }
 }
 

@@ -253,8 +253,10 @@ impl Step {
     /// Its victims with any leader and any seed.
     pub fn possible_victims(&self, processes: &[Process]) -> Result<Vec<Victim>, NoMatch> {
         let (mut possible, mut problem) = (BTreeSet::new(), None);
-        for region in BTreeSet::from_iter(processes.iter().map(|it| &it.region)) {
-            let (leader, any) = (Some(region.clone()), region.clone());
+        let regions = BTreeSet::from_iter(processes.iter().map(|it| &it.region));
+        for (leader, any) in regions.iter().flat_map(|leader| regions.iter().map(move |any| (*leader, *any)))
+        {
+            let (leader, any) = (Some(leader.clone()), any.clone());
             match self.victims(&Inventory { processes: processes.to_vec(), leader, any }) {
                 Ok(victims) => possible.extend(victims),
                 Err(unmatched) => problem = Some(unmatched),
@@ -297,6 +299,7 @@ impl Fault {
             Self::Delay { .. } | Self::Loss { .. } => return Hits::Links,
             Self::RedisOutage {} | Self::RedisWipe {} | Self::ObjectStoreOutage {} => return Hits::Nothing,
             Self::Command { .. } => return Hits::Nothing,
+            Self::Kill { engines: Some(_) } => &[Engine],
             Self::Kill { .. } | Self::Terminate {} | Self::Pause {} | Self::CrashLoop {} => &Role::ALL,
             Self::CpuLimit { .. } | Self::MemoryLimit { .. } => &Role::ALL,
             Self::SlowStart {} | Self::Clock { .. } | Self::PowerLoss {} => SERVICES,

@@ -199,7 +199,8 @@ impl Run<'_> {
             let (class, at) = (checks::class(self.drill, &seen.faults, request), second_of(request.sent));
             report.requests.add(class);
             report.seconds[at].requests.add(class);
-            if let Some(cause) = request.end.cause() {
+            if let Some(cause) = request.end.cause().or((class == Class::Failed).then_some(checks::UNLIMITED))
+            {
                 *report.causes.entry(cause.to_owned()).or_default() += 1;
             }
             if let Some(first) = request.first_token {

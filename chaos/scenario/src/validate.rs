@@ -15,6 +15,10 @@ pub fn problems(drill: &Drill) -> Vec<String> {
     };
     at("regions", within("their number", drill.regions.len(), 1..=REGIONS_MAX));
     at("regions", twice(drill.regions.iter().map(ToString::to_string)));
+    for region in &drill.regions {
+        let is_name = matches!(region.as_str().parse(), Ok(Regions::Named(_)));
+        at("regions", unless(is_name, &format!("in targets, `{region}` has another meaning")));
+    }
     at("voters", drill.voters.map(|voters| of_voters(voters, drill)).unwrap_or_default());
     at("round_trip", within("it", drill.round_trip.unwrap_or_default(), Time::default()..=Time::seconds(1)));
     at("load", within("rate", drill.load.rate, 1..=RATE_MAX));
@@ -44,6 +48,8 @@ pub fn problems(drill: &Drill) -> Vec<String> {
     }
     if let Some(incident) = &drill.incident {
         at("incident", unless(incident.source.starts_with("https://"), "source must begin with https://"));
+        let is_date = incident.date.parse().is_ok_and(|it: toml::value::Datetime| it.time.is_none());
+        at("incident", unless(is_date, "date must be YYYY-MM-DD"));
     }
     if found.is_empty() && !drill.shuffle { overlaps(drill) } else { found }
 }
@@ -57,6 +63,9 @@ fn of_tenant(tenant: &Tenant, drill: &Drill) -> Vec<String> {
     let is_plain = (1..=NAME_BYTES_MAX).contains(&tenant.name.len())
         && tenant.name.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit());
     let mut problems = unless(is_plain, "its name must be 1 to 16 lower-case letters and digits");
+    let mut taken = drill.regions.iter().map(types::RegionName::as_str).chain(["model", "cloud"]);
+    let is_free = !taken.any(|it| it == tenant.name);
+    problems.extend(unless(is_free, &format!("in commands, {{{}}} has another meaning", tenant.name)));
     problems.extend(within("weight", tenant.weight, 0..=RATE_MAX));
     problems.extend(within("requests_per_minute", tenant.requests_per_minute.unwrap_or(12), 12..=u32::MAX));
     problems.extend(tenant.regions.iter().flat_map(|region| known(region, drill)));
