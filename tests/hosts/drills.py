@@ -19,7 +19,7 @@ CONTEXT = ".config/rhumb/context.toml"
 RUN = f"rhumb drill run --context {CONTEXT} --model rhumb-house --rate 5"
 KINDS = ["kill", "terminate", "pause", "cpu-limit", "crash-loop", "slow-start", "partition", "black-hole", "reset"]
 UNITS = "rhumb-edge rhumb-region-agent rhumb-control-plane"
-PASSED, ERROR, WRONG_USAGE, ABORTED, SKIPPED, NOT_REVERTED = 0, 1, 2, 3, 5, 6
+PASSED, WRONG_USAGE, ABORTED, SKIPPED, NOT_REVERTED = 0, 2, 3, 5, 6
 
 
 class GameDay:
@@ -144,7 +144,7 @@ class GameDay:
         self.expect(f"{RUN} region-loss </dev/null", WRONG_USAGE, "confirm with --yes")
         self.expect(f"{RUN} {self.file(('memory-limit mib = 1', 'edge/us-east', 1))}", SKIPPED, "hosts cannot make")
         self.expect(f"{RUN} {self.file(('kill', 'edge/us-east/us9', 1))}", WRONG_USAGE, "matches nothing")
-        self.expect(f"{RUN.replace(CONTEXT, self.login('otto', 'operator'))} region-loss", ERROR, "needs level admin")
+        self.expect(f"{RUN.replace(CONTEXT, self.login('otto', 'operator'))} region-loss", ABORTED, "needs level admin")
         assert "us1" not in self.expect(f"RHUMB_CONTEXT={CONTEXT} rhumb drill run region-loss --dry-run", PASSED)
         assert "drill " not in self.audit()
 
@@ -190,7 +190,7 @@ class GameDay:
         """No role is left on the host to hear of it."""
         with self.drill(self.file(("kill", "*/us-east", 600)), ABORTED, "killed 4 processes") as runner:
             self.until_down(self.us1)
-            self.expect(f"{RUN} {self.file(('pause', 'edge/eu-west', 1))}", ERROR, "another drill is running")
+            self.expect(f"{RUN} {self.file(('pause', 'edge/eu-west', 1))}", ABORTED, "another drill is running")
             time.sleep(8)  # Longer than RestartSec, and than the lease.
             assert "active" not in self.states(self.us1)
             os.kill(runner, signal.SIGINT)

@@ -75,7 +75,7 @@ fn a_sandbox_in_use_gets_everything_back() {
     let runner = drill(FOR_AN_HOUR);
     eventually("the faults have begun", LONG, all_begun);
     let second = ends(drill(FOR_AN_HOUR));
-    assert!(stderr(&second).contains("another drill is running"), "{second:?}");
+    assert!(report(&second)["reason"].to_string().contains("another drill is running"), "{second:?}");
     interrupt(runner.id().cast_signed());
     let aborted = ends(runner);
     assert_eq!((aborted.status.code(), &report(&aborted)["reason"]), (Some(3), &json!("interrupted")));
@@ -88,6 +88,20 @@ fn a_sandbox_in_use_gets_everything_back() {
     kill(runner.id().cast_signed());
     ends(runner);
     eventually("the faults have ended by themselves", LONG, all_over);
+}
+
+#[test]
+fn a_report_overwrites_neither_a_drill_nor_another_report() {
+    let directory = TempDir::new().unwrap();
+    let (file, text) = (directory.path().join("mine.toml"), rhumb(&["drill", "show", "residency"]).output());
+    let text = text.unwrap().stdout;
+    std::fs::write(&file, &text).unwrap();
+    for options in ["--junit ./mine.toml", "--html same --junit ./same", "--html missing/page", "--html ."] {
+        let mut command = rhumb(&["drill", "simulate", "mine.toml"]);
+        let output = command.args(options.split(' ')).current_dir(&directory).output().unwrap();
+        assert_eq!(output.status.code(), Some(2), "{options}: {output:?}");
+    }
+    assert_eq!((std::fs::read(file).unwrap(), directory.path().read_dir().unwrap().count()), (text, 1));
 }
 
 const FOR_AN_HOUR: &str = "

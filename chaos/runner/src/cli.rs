@@ -48,7 +48,7 @@ pub enum Command {
 pub struct Run {
     /// Names of built-in drills, files, `incidents` or `all`
     #[arg(required = true, value_name = "DRILL")]
-    drills: Vec<String>,
+    pub(crate) drills: Vec<String>,
     /// Use the running sandbox in this directory
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
@@ -83,7 +83,7 @@ pub struct Run {
     #[arg(long, value_name = "N")]
     pub(crate) seed: Option<u64>,
     /// Show what each fault would hit, and change nothing
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["json", "html", "junit"])]
     pub(crate) dry_run: bool,
     /// Switch off the safeguard that each drill names, and succeed only if all of them fail; needs a development build
     #[arg(long, hide = true, conflicts_with_all = ["data", "dry_run"])]

@@ -84,15 +84,15 @@ impl Clients {
             sleep(RETRY).await;
         }
         self.chats = (0..CHATS).map(|number| Chat::new(number, stage, drill.load.tokens)).collect();
-        let first = self.ask_all(0, deadline).await?;
-        let second = self.ask_all(1, deadline).await?;
+        let first = self.ask_all(0, drill, deadline).await?;
+        let second = self.ask_all(1, drill, deadline).await?;
         self.is_deterministic = first.iter().zip(&second).all(|(first, second)| is_same(first, second));
         self.chats.iter_mut().zip(first).for_each(|(chat, seen)| chat.undisturbed = seen);
         Ok(())
     }
 
     /// The undisturbed response to each chat. `turn` decides which edge gets which.
-    async fn ask_all(&self, turn: usize, deadline: Instant) -> anyhow::Result<Vec<Received>> {
+    async fn ask_all(&self, turn: usize, drill: &Drill, deadline: Instant) -> anyhow::Result<Vec<Received>> {
         let client = self.client(self.tenants.len() - 1);
         let ask = async |(number, chat): (usize, &Chat)| loop {
             let (edge, never) = ((number + turn) % client.targets.len(), CancellationToken::new());
@@ -100,8 +100,12 @@ impl Clients {
                 client.post(edge, Duration::ZERO, chat.body.to_string().into(), Instant::now(), &never).await;
             match end(&record.outcome) {
                 End::Served => return Ok(record.seen),
+                // Only a model that the setup creates can still appear.
+                End::Error(cause) if cause.ends_with("model_not_found") && drill.setup.is_empty() => {
+                    anyhow::bail!("there is no model {}; `rhumb model list` shows all", client.model)
+                }
                 end if Instant::now() > deadline => {
-                    anyhow::bail!("a request fails without any fault: {end:?}")
+                    anyhow::bail!("a request fails without any fault: {}", end.cause().unwrap_or("429"))
                 }
                 _ => sleep(RETRY).await,
             }
@@ -222,7 +226,9 @@ impl Clients {
 
     /// Usage stays in the ledger.
     pub async fn remove(&self, stage: &Stage) {
-        for Created { name, key, .. } in self.tenants.iter().filter(|it| it.exists && !stage.is_new()) {
+        for Created { name, key, .. } in
+            self.tenants.iter().filter(|it| it.exists && !stage.is_new() && !stage.is_gone())
+        {
             let revoke = key.as_ref().map(|(id, ..)| format!("key revoke {id}"));
             for command in revoke.into_iter().chain([format!("tenant delete {name} --yes")]).map(Command) {
                 if stage.site.succeed(&command, None).await.is_err() {

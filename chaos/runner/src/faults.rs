@@ -21,6 +21,7 @@ use crate::injector::Order;
 use crate::stage::Site;
 use futures_util::future::LocalBoxFuture;
 use scenario::Fault;
+use scenario::fault::Hits;
 use scenario::observation::Outcome;
 use scenario::target::{Process, Victim};
 use std::cell::RefCell;
@@ -87,6 +88,20 @@ pub async fn make(site: &Site, order: &Order, end: &CancellationToken) -> anyhow
     let not_reverted = (!left.is_empty()).then(|| left.join("; "));
     let bite = bite.or_else(|error| if not_reverted.is_some() { Ok(None) } else { Err(error) })?;
     Ok(Outcome { bite, violation: it.violation.take(), not_reverted })
+}
+
+/// After the process that made a fault in a sandbox has died. Returns whether nothing else can be left of it.
+pub async fn rescue(site: &Site, order: &Order) -> anyhow::Result<bool> {
+    let (end, undo, violation) = Default::default();
+    let it = &Making { site, order, deadline: Instant::now(), end: &end, undo, violation };
+    match order.fault {
+        _ if !matches!(site, Site::Sandbox { .. }) => return Ok(false),
+        _ if order.fault.hits() == Hits::Links => links::heal(it)?,
+        Fault::Kill { .. } | Fault::Terminate {} | Fault::CrashLoop {} => processes::restore(it).await?,
+        Fault::Pause {} | Fault::SlowStart {} | Fault::CpuLimit { .. } => processes::restore(it).await?,
+        _ => return Ok(false),
+    }
+    Ok(true)
 }
 
 impl<'a> Making<'a> {

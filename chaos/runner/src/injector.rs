@@ -6,6 +6,7 @@
 
 use crate::faults;
 use crate::stage::{Permit, Site};
+use crate::timeline::names;
 use anyhow::Context;
 use scenario::observation::Outcome;
 use scenario::target::Victim;
@@ -32,6 +33,7 @@ pub struct Order {
 /// The runner's end.
 pub enum Injector<'a> {
     Child {
+        site: &'a Site,
         orders: ChildStdin,
         reports: BufReader<ChildStdout>,
     },
@@ -39,9 +41,9 @@ pub enum Injector<'a> {
     Hosts(&'a Permit<'a>),
 }
 
-impl Injector<'_> {
+impl<'a> Injector<'a> {
     /// It is started ahead, so that the time of its start is not taken for that of the fault.
-    pub async fn start(site: &Site) -> anyhow::Result<Self> {
+    pub async fn start(site: &'a Site) -> anyhow::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["drill", "inject"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().context("cannot start the injector")?;
@@ -49,13 +51,13 @@ impl Injector<'_> {
         let mut reports = BufReader::new(reports);
         orders.write_all(&line(site)).await?;
         receive::<()>(&mut reports).await?.map_err(anyhow::Error::msg)?;
-        Ok(Self::Child { orders, reports })
+        Ok(Self::Child { site, orders, reports })
     }
 
     /// Returns when the fault is reverted. Fails if it could not be made.
     pub async fn carry_out(self, order: Order, abort: &CancellationToken) -> anyhow::Result<Outcome> {
-        let (mut orders, mut reports) = match self {
-            Self::Child { orders, reports } => (orders, reports),
+        let (site, mut orders, mut reports) = match self {
+            Self::Child { site, orders, reports } => (site, orders, reports),
             Self::Hosts(permit) => return permit.carry_out(order.lasts.0, abort).await,
         };
         orders.write_all(&line(&order)).await?;
@@ -68,11 +70,16 @@ impl Injector<'_> {
             reported = receive(&mut reports) => reported,
             never = hold => never,
         };
-        let lost = |_| {
-            let left = format!("the process that made {} has died", order.fault.describe());
-            Ok(Outcome { not_reverted: Some(left), ..Outcome::default() })
+        if let Ok(reported) = reported {
+            return reported.map_err(anyhow::Error::msg);
+        }
+        let what = [order.fault.describe(), names(&order.victims)].join(" ");
+        let left = match faults::rescue(site, &order).await {
+            Ok(true) => "its targets run again, and their links are healed",
+            _ => "revert it by hand",
         };
-        reported.unwrap_or_else(lost).map_err(anyhow::Error::msg)
+        let not_reverted = Some(format!("the process that made {} has died; {left}", what.trim_end()));
+        Ok(Outcome { not_reverted, ..Outcome::default() })
     }
 }
 
@@ -86,13 +93,19 @@ pub async fn serve() -> anyhow::Result<()> {
     let lock = site.lock_for_fault();
     report(lock.as_ref().map(drop));
     let order: Order = read()?;
-    let (closed, signalled) = (end.clone(), end.clone());
+    let closed = end.clone();
     std::thread::spawn(move || {
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
         closed.cancel();
     });
-    tokio::spawn(async move { terminated.recv().await.map(|()| signalled.cancel()) });
-    let outcome = faults::make(&site, &order, &end).await;
+    let signalled = end.child_token();
+    let ends = signalled.clone();
+    tokio::spawn(async move { terminated.recv().await.map(|()| ends.cancel()) });
+    let outcome = faults::make(&site, &order, &signalled).await.and_then(|outcome| {
+        let is_cut_short = signalled.is_cancelled() && !end.is_cancelled() && outcome.not_reverted.is_none();
+        anyhow::ensure!(!is_cut_short, "its process got SIGTERM, and has reverted it early");
+        Ok(outcome)
+    });
     drop(lock);
     report(outcome.as_ref());
     Ok(())

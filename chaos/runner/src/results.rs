@@ -4,7 +4,9 @@ use anyhow::Context;
 use clap::Args;
 use scenario::Report;
 use scenario::report::{CheckResult, Counts};
+use std::fs::{self, File};
 use std::path::PathBuf;
+use terminal::failure::WrongUsage;
 use terminal::options::Output;
 use terminal::stdout;
 use terminal::table::{aligned, printable};
@@ -22,13 +24,29 @@ pub struct Results {
 }
 
 impl Results {
-    /// Called before the first drill and after each, so that a wrong path shows early, and no result is lost.
+    /// Finds a wrong path before the first drill, and changes no file. `drills` are the names and paths of all.
+    pub fn check(&self, drills: &[String]) -> Result<(), WrongUsage> {
+        let (mut created, mut problem) = (Vec::new(), None);
+        let mut taken = Vec::from_iter(drills.iter().filter_map(|it| fs::canonicalize(it).ok()));
+        for path in self.html.iter().chain(&self.junit) {
+            created.extend(path.symlink_metadata().is_err().then_some(path));
+            let opened = File::options().append(true).create(true).open(path);
+            match opened.map(|_| fs::canonicalize(path).unwrap_or_else(|_| path.clone())) {
+                Ok(real) if !taken.contains(&real) => taken.push(real),
+                Ok(_) => problem = Some(format!("{} is a drill or another report", path.display())),
+                Err(error) => problem = Some(format!("cannot write {}: {error}", path.display())),
+            }
+        }
+        created.iter().for_each(|path| drop(fs::remove_file(path)));
+        problem.map_or(Ok(()), |problem| Err(WrongUsage(problem)))
+    }
+
+    /// Called after each drill, so that no result is lost.
     pub fn save(&self, reports: &[Report]) -> anyhow::Result<()> {
         let formats = [(&self.html, report::html as fn(&[Report]) -> String), (&self.junit, report::junit)];
         for (path, format) in formats {
             let Some(path) = path else { continue };
-            std::fs::write(path, format(reports))
-                .with_context(|| format!("cannot write {}", path.display()))?;
+            fs::write(path, format(reports)).with_context(|| format!("cannot write {}", path.display()))?;
         }
         Ok(())
     }

@@ -56,7 +56,7 @@ pub async fn all(mut drills: Vec<Named>, options: &Options) -> anyhow::Result<Ex
     daemon::raise_open_files();
     let interrupted = interruption()?;
     let mut reports = Vec::new();
-    options.results.save(&reports)?;
+    options.results.check(&options.drills)?;
     for Named { name, drill, .. } in &mut drills {
         drill.load.rate = options.rate.unwrap_or(drill.load.rate);
         let seed = options.seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
@@ -105,7 +105,11 @@ async fn one(
     let never_began = || run.unrun(Verdict::Aborted, INTERRUPTED.to_owned());
     let (stage, drill) = match interrupted.run_until_cancelled(Stage::open(file, options)).await {
         Some(Ok(opened)) => opened,
-        Some(Err(error)) => return error.downcast().map(|Unable(why)| run.unrun(Verdict::Skipped, why)),
+        Some(Err(error)) if error.is::<WrongUsage>() => return Err(error),
+        Some(Err(error)) => {
+            let verdict = if error.is::<Unable>() { Verdict::Skipped } else { Verdict::Aborted };
+            return Ok(run.unrun(verdict, failure::chain(&error).join(": ")));
+        }
         None => return Ok(never_began()),
     };
     let mut clients = Clients::new(file, &stage);
@@ -170,6 +174,10 @@ impl<'a> Running<'a> {
             .get()
             .cloned()
             .or_else(|| self.abort.is_cancelled().then(|| INTERRUPTED.to_owned()));
+        if self.stage.is_gone() {
+            // Its faults have ended with it.
+            self.faults.borrow_mut().iter_mut().for_each(|it| it.outcome.not_reverted = None);
+        }
         let ledger = match aborted {
             Some(_) => Err("the drill was aborted".to_owned()),
             None => watch::ledger(&self).await,

@@ -37,7 +37,7 @@ pub struct Options {
 impl Options {
     pub fn run(self) -> anyhow::Result<ExitCode> {
         let (drills, mut reports) = (files::find(&self.drills)?, Vec::new());
-        self.results.save(&reports)?;
+        self.results.check(&self.drills)?;
         for Named { name, drill, .. } in &drills {
             if self.growth && is_possible(drill) {
                 let growth = simulation::growth(name, drill, self.seed);
@@ -78,9 +78,10 @@ impl Options {
             }
         }
         say!(
-            "{}: no failure with {} seeds, in {:.1} s",
+            "{}: no failure with {} {}, in {:.1} s",
             printable(name),
             self.seeds,
+            if self.seeds == 1 { "seed" } else { "seeds" },
             began.elapsed().as_secs_f64()
         );
         best.expect("there is at least one seed")

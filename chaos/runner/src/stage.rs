@@ -85,6 +85,12 @@ impl Stage {
         matches!(&self.place, Place::Sandbox(sandbox) if sandbox.new.is_some())
     }
 
+    /// Whether its sandbox was stopped.
+    pub fn is_gone(&self) -> bool {
+        matches!(self.place, Place::Sandbox(_))
+            && matches!(sandbox::claim::holder(&self.site.paths()), Ok(None))
+    }
+
     /// Requests that may fail before a drill without its own limit is aborted.
     pub fn failed_max(&self) -> Option<u64> {
         matches!(self.place, Place::Cluster(_)).then_some(FAILED_IN_CLUSTER_MAX)
@@ -141,7 +147,7 @@ impl Stage {
     }
 
     pub async fn injector<'a>(
-        &self,
+        &'a self,
         order: &Order,
         permit: Option<&'a Permit<'a>>,
     ) -> anyhow::Result<Injector<'a>> {
@@ -197,6 +203,10 @@ fn choose(
         return Ok(chosen);
     }
     let list = |names: &[RegionName]| Vec::from_iter(names.iter().map(RegionName::as_str)).join(",");
+    if real.len() < own.len() {
+        let problem = format!("the drill needs {} regions, and there is only {}", own.len(), list(real));
+        return Err(WrongUsage(problem).into());
+    }
     let (own, real) = (list(own), list(real));
     Err(WrongUsage(format!(
         "the drill is written for {own}; name as many of {real} in their place with `--regions`"

@@ -27,6 +27,9 @@ pub async fn guard(running: &Running<'_>) {
             counted += 1;
         }
         running.live.update(now, &counts, &running.requests.borrow());
+        if running.stage.is_gone() {
+            running.give_up("the sandbox was stopped".to_owned());
+        }
         if let Some(most) = failed_max.filter(|most| counts.failed > *most) {
             running.give_up(format!("more than {most} requests have failed"));
         }

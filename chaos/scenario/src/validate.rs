@@ -44,7 +44,7 @@ pub fn problems(drill: &Drill) -> Vec<String> {
         at(&place, within("until", it.until, Time::default()..=LASTS_MAX));
     }
     for command in drill.commands() {
-        at(&format!("`{command}`"), of_command(command));
+        at(&format!("`{command}`"), of_command(command, drill));
     }
     if let Some(incident) = &drill.incident {
         at("incident", unless(incident.source.starts_with("https://"), "source must begin with https://"));
@@ -63,8 +63,7 @@ fn of_tenant(tenant: &Tenant, drill: &Drill) -> Vec<String> {
     let is_plain = (1..=NAME_BYTES_MAX).contains(&tenant.name.len())
         && tenant.name.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit());
     let mut problems = unless(is_plain, "its name must be 1 to 16 lower-case letters and digits");
-    let mut taken = drill.regions.iter().map(types::RegionName::as_str).chain(["model", "cloud"]);
-    let is_free = !taken.any(|it| it == tenant.name);
+    let is_free = placeholders(drill).all(|it| it != tenant.name);
     problems.extend(unless(is_free, &format!("in commands, {{{}}} has another meaning", tenant.name)));
     problems.extend(within("weight", tenant.weight, 0..=RATE_MAX));
     problems.extend(within("requests_per_minute", tenant.requests_per_minute.unwrap_or(12), 12..=u32::MAX));
@@ -75,6 +74,7 @@ fn of_tenant(tenant: &Tenant, drill: &Drill) -> Vec<String> {
 fn of_times(step: &Step, drill: &Drill) -> Vec<String> {
     let mut problems = match drill.shuffle {
         true => unless(step.at == Time::default(), "with `shuffle`, the seed draws `at`"),
+        false if step.at == Time::default() => vec![format!("it needs an `at` of at least {QUIET_MIN}")],
         false => within("at", step.at, QUIET_MIN..=LASTS_MAX),
     };
     problems.extend(within("for", step.lasts, Time::millis(1)..=FAULT_MAX));
@@ -143,7 +143,7 @@ fn of_settings(step: &Step, drill: &Drill) -> Vec<String> {
 }
 
 /// A file from elsewhere must not reach hosts, credentials or other clusters.
-fn of_command(command: &Command) -> Vec<String> {
+fn of_command(command: &Command, drill: &Drill) -> Vec<String> {
     let is_allowed = command.words().next().is_some_and(|first| COMMANDS.split(' ').any(|it| it == first));
     let mut problems = unless(is_allowed, &format!("a drill can only run these commands: {COMMANDS}"));
     let leaves = |word: &str| {
@@ -152,7 +152,19 @@ fn of_command(command: &Command) -> Vec<String> {
         ["--data", "--context"].contains(&flag) || flag.starts_with('-') && flag.contains('{')
     };
     problems.extend(unless(!command.words().any(leaves), "a drill cannot choose the cluster"));
+    let follows = command.0.starts_with("logs") && command.words().any(|it| ["-f", "--follow"].contains(&it));
+    problems.extend(unless(!follows, "it would never end"));
+    let tenants = drill.tenants.iter().map(|it| it.name.as_str());
+    let known = Vec::from_iter(placeholders(drill).chain(tenants));
+    let named = command.0.split('{').skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
+    let unknown = named.filter(|name| !known.contains(name));
+    problems.extend(unknown.map(|name| format!("{{{name}}} is none of {}", known.join(", "))));
     problems
+}
+
+/// What commands can name in braces, besides tenants.
+fn placeholders(drill: &Drill) -> impl Iterator<Item = &str> {
+    drill.regions.iter().map(types::RegionName::as_str).chain(["model", "cloud", "other_weights"])
 }
 
 /// Pairs of faults that could have the same victim at the same time.

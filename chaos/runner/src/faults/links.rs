@@ -56,6 +56,10 @@ pub async fn disturb(it: &Making<'_>) -> Bite {
     }
 }
 
+pub fn heal(it: &Making<'_>) -> anyhow::Result<()> {
+    set(it.site, &links(it)?, Faults::default())
+}
+
 /// Those that the fault hits.
 fn links(it: &Making<'_>) -> anyhow::Result<Vec<LinkReport>> {
     let Answer::Links { mut links } = it.site.ask(&Question::Links)? else {

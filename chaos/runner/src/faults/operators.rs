@@ -17,7 +17,18 @@ pub async fn command<'a>(
     undo: Option<&Command>,
     rejected: Option<&str>,
 ) -> Bite {
-    let printed = it.site.run(run, input).await?;
+    // Only its result tells whether there is something to undo, so it gets a moment after an abort.
+    let given_up = async {
+        it.end.cancelled().await;
+        sleep(ENDS_WITHIN).await;
+    };
+    let printed = tokio::select! {
+        printed = it.site.run(run, input) => printed?,
+        () = given_up => {
+            undo.into_iter().for_each(|undo| run_at_end(it, undo.clone()));
+            anyhow::bail!("`{run}` does not end");
+        }
+    };
     if printed.succeeded {
         undo.into_iter().for_each(|undo| run_at_end(it, undo.clone()));
     }
@@ -86,4 +97,6 @@ fn run_at_end(it: &Making<'_>, command: Command) {
     });
 }
 
+/// Longer than a command waits for the voters.
+const ENDS_WITHIN: Duration = Duration::from_secs(10);
 const UNDONE_WITHIN: Duration = Duration::from_secs(30);

@@ -135,6 +135,11 @@ pub fn revive_at_end<'a>(it: &Making<'a>) {
     it.undo(async move { try_join_all(services.map(|process| revive(site, process))).await.map(drop) });
 }
 
+pub async fn restore(it: &Making<'_>) -> anyhow::Result<()> {
+    signal(&find(it, None).await?, SIGCONT);
+    it.processes().try_for_each(|process| it.site.start(process))
+}
+
 /// Waits a while for readiness, which can depend on faults that still last. A voter's always does.
 async fn revive(site: &Site, process: &Process) -> anyhow::Result<()> {
     let (began, admin) = (Instant::now(), site.admin(process)?);

@@ -141,7 +141,8 @@ fn cast(file: &Drill, options: &Options) -> anyhow::Result<(Layout, Vec<RegionNa
     let layout = match options.site()? {
         Some(site) => {
             // If it does not run, another sandbox may use its addresses.
-            control::ask(&site.paths(), &Question::Processes)?;
+            control::ask(&site.paths(), &Question::Processes)
+                .map_err(|error| WrongUsage(error.to_string()))?;
             sandbox::kept_layout(&site.paths())?
         }
         None => {

@@ -49,7 +49,7 @@ fn times_and_voters_must_fit() {
     let problem = |fault, rest| Drill::parse(&file(&[fault], rest)).unwrap_err().to_string();
     let timed = "kind='redis-wipe', at='1s', for='1s'";
     assert!(problem(timed, "shuffle=true").contains("the seed draws `at`"));
-    assert!(problem("kind='redis-wipe', for='1s'", "").contains("at must be"));
+    assert!(problem("kind='redis-wipe', for='1s'", "").contains("needs an `at`"));
     assert!(problem(timed, "voters=2").contains("1, 3 or 5"));
     assert!(problem(timed, "voters=5").contains("that of the regions"));
 }
