@@ -229,14 +229,16 @@ fn verdict(drill: &Drill, seen: &Observation, checks: &[Check]) -> (Verdict, Opt
     if let Some(left) = seen.faults.iter().find_map(|it| it.outcome.not_reverted.clone()) {
         return (Verdict::NotReverted, Some(left));
     }
-    if let Some(why) = &seen.aborted {
+    // What Rhumb did wrong stands, also if the next fault cannot be made because of it.
+    let violation = seen.faults.iter().find_map(|it| it.outcome.violation.clone());
+    if let Some(why) = seen.aborted.as_ref().filter(|_| violation.is_none()) {
         return (Verdict::Aborted, Some(why.clone()));
     }
     if let Some(check) = checks.iter().find(|it| it.result == CheckResult::Failed) {
         return (Verdict::Failed, Some(format!("{}: {}", check.name, check.detail)));
     }
     // Only drains and mistakes have a check for their violations.
-    if let Some(violation) = seen.faults.iter().find_map(|it| it.outcome.violation.clone()) {
+    if let Some(violation) = violation {
         return (Verdict::Failed, Some(violation));
     }
     if seen.faults.len() < drill.steps.len() {

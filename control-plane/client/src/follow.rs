@@ -94,10 +94,9 @@ where
         let unusable =
             |source| OpenError::Directory { interest: interest.name, path: interest.keep.clone(), source };
         let last_good = LastGood::open(&interest.keep, &interest).map_err(unusable)?;
-        let found =
-            load(&last_good, interest.name, |snapshot| offer(&mut consumer, snapshot, Changed::Whole));
-        let (snapshot, trial) =
-            found.map_err(unusable)?.filter(|_| !daemon::sabotage::is_off("saved-state")).unzip();
+        let read = || load(&last_good, interest.name, |it| offer(&mut consumer, it, Changed::Whole));
+        let found = (!daemon::sabotage::is_off("saved-state")).then(read).transpose();
+        let (snapshot, trial) = found.map_err(unusable)?.flatten().unzip();
         let position = snapshot.as_ref().map(Snapshot::position);
         Ok(Self {
             interest,

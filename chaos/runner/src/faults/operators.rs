@@ -5,7 +5,7 @@ use sandbox::view::metrics;
 use scenario::drill::Command;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use types::RegionName;
 use types::access::Role;
 use types::intent::{DrainScope, ResourceId};
@@ -61,7 +61,12 @@ pub async fn drain(it: &Making<'_>) -> Bite {
     for region in &regions {
         run_at_end(it, Command(format!("region undrain {region}")));
         let drain = Command(format!("region drain {region} --for {lasts}s --reason drill --wait"));
-        it.end.run_until_cancelled(it.site.succeed(&drain, None)).await.transpose()?;
+        let drained = timeout(Duration::from_secs(lasts), it.site.succeed(&drain, None));
+        let Ok(drained) = it.end.run_until_cancelled(drained).await.transpose() else {
+            *it.violation.borrow_mut() = Some(format!("{region} still had requests after {lasts} s"));
+            return counted("drained", regions.len(), ("region", "regions"));
+        };
+        drained.transpose()?;
     }
     let before = served(it, &regions).await?;
     it.hold().await;

@@ -62,7 +62,9 @@ pub async fn swap_data(it: &Making<'_>, with: Data) -> Bite {
     while !it.site.pids(voter).await?.is_empty() {
         // On a busy host, it takes long to exit.
         let is_ready = probe::get(admin, "/readyz").await.is_ok_and(|(status, _)| status.is_success());
-        if it.end.is_cancelled() || began.elapsed() > if is_ready { ALONE } else { CHANGED_WITHIN } {
+        if it.end.is_cancelled() {
+            return Ok(None);
+        } else if began.elapsed() > if is_ready { ALONE } else { CHANGED_WITHIN } {
             it.violation.replace(Some("a voter runs with a directory that lacks writes".to_owned()));
             return Ok(Some("the voter accepted the directory".to_owned()));
         }
