@@ -180,3 +180,21 @@ fn an_idle_tenant_saves_no_more_than_two_bursts() {
         assert_eq!(failed(&world), Vec::from_iter((!holds).then_some("limits held")));
     }
 }
+
+#[test]
+fn a_violation_outlasts_an_abort() {
+    let mut world = world();
+    world.seen.faults[0].outcome.violation = text();
+    world.seen.aborted = text();
+    assert_eq!(world.report().verdict, Verdict::Failed);
+}
+
+#[test]
+fn only_tenants_that_may_not_fail_must_be_served_in_time() {
+    let mut world = world();
+    world.drill.objectives.wait = Some(scenario::Time::seconds(1));
+    world.seen.requests[20].first_token = Some(ms(21_001));
+    assert_eq!(failed(&world), ["longest wait for a first token"]);
+    world.drill.tenants[0].may_fail = true;
+    assert_eq!(failed(&world), [""; 0]);
+}
