@@ -1,4 +1,4 @@
-//! What must be in place before processes start, so that faults can reach their clocks and disks.
+//! What must be in place before processes start, so that faults can reach their clocks, disks and resolvers.
 
 use anyhow::{Context, bail};
 use std::path::{Path, PathBuf};
@@ -11,6 +11,8 @@ pub struct Equipment {
     pub clocks: bool,
     /// The disk of each process can fail, with `disk.c`.
     pub disks: bool,
+    /// Its lookups of host names can fail, with `resolver.c`.
+    pub resolvers: bool,
 }
 
 /// Libraries to load into each process.
@@ -18,6 +20,7 @@ pub struct Equipment {
 pub struct Libraries {
     pub clock: Option<PathBuf>,
     pub disk: Option<PathBuf>,
+    pub resolver: Option<PathBuf>,
 }
 
 impl Libraries {
@@ -26,8 +29,9 @@ impl Libraries {
             true => Some(libfaketime().context("libfaketime is missing; install the package `faketime`")?),
             false => None,
         };
-        let disk = equipment.disks.then(|| compile(home)).transpose()?;
-        Ok(Self { clock, disk })
+        let disk = equipment.disks.then(|| compile(home, "disk", include_str!("disk.c"))).transpose()?;
+        let resolver = equipment.resolvers.then(|| compile(home, "resolver", include_str!("resolver.c")));
+        Ok(Self { clock, disk, resolver: resolver.transpose()? })
     }
 }
 
@@ -49,11 +53,11 @@ pub fn has_compiler() -> bool {
     Command::new("cc").arg("--version").output().is_ok_and(|output| output.status.success())
 }
 
-fn compile(home: &Path) -> anyhow::Result<PathBuf> {
-    let (source, library) = (home.join("disk.c"), home.join("disk.so"));
-    std::fs::write(&source, include_str!("disk.c"))?;
+fn compile(home: &Path, name: &str, text: &str) -> anyhow::Result<PathBuf> {
+    let (source, library) = (home.join(format!("{name}.c")), home.join(format!("{name}.so")));
+    std::fs::write(&source, text)?;
     let mut compiler = Command::new("cc");
-    compiler.args(["-shared", "-fPIC", "-O2", "-o"]).arg(&library).arg(&source);
+    compiler.args(["-shared", "-fPIC", "-O2", "-o"]).arg(&library).arg(&source).arg("-ldl");
     let output = compiler.output().context("cannot run `cc`; install a C compiler")?;
     if !output.status.success() {
         bail!("cc cannot compile {}:\n{}", source.display(), String::from_utf8_lossy(&output.stderr));

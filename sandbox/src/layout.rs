@@ -57,6 +57,9 @@ pub struct Layout {
     /// first start. Empty for sandboxes that are older than the control plane.
     #[serde(default)]
     pub voters: Vec<RegionName>,
+    /// Whether the files of this start give voters a host name instead of their address.
+    #[serde(skip)]
+    pub voters_by_name: bool,
 }
 
 /// The host of a region. All roles of the region share its address, with the ports of production.
@@ -156,7 +159,7 @@ impl Layout {
     pub fn new(subnet: u8, regions: Regions) -> Self {
         let count = if regions.0.len() >= VOTERS { VOTERS } else { 1 };
         let voters = regions.0[..count].to_vec();
-        Self { subnet, regions, voters }
+        Self { subnet, regions, voters, voters_by_name: false }
     }
 
     /// With a voter in each of the first `count` regions, if a number is given.

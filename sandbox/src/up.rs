@@ -63,6 +63,9 @@ pub struct Options {
     /// Use the addresses 127.N.*.*; `auto` picks a free N, to run several sandboxes concurrently
     #[arg(long, value_name = "N|auto", default_value = "0")]
     subnet: Subnet,
+    /// Set by drills that break the resolver
+    #[arg(long, hide = true)]
+    voters_by_name: bool,
     /// Set by `--detach` for the process that it starts
     #[arg(long, hide = true)]
     detached: bool,
@@ -175,7 +178,7 @@ impl Sandbox {
         let data = claim::data(&paths)?;
         let kept = kept_layout_if_any(&paths)?;
         let wanted = wanted_layout(kept.as_ref(), options.regions.as_ref(), options.voters, &paths)?;
-        let at = |subnet| Layout { subnet, ..wanted.clone() };
+        let at = |subnet| Layout { subnet, voters_by_name: options.voters_by_name, ..wanted.clone() };
         let (subnet, _subnet) = claim::subnet(options.subnet, kept.as_ref().map(|kept| kept.subnet), at)?;
         let layout = at(subnet);
         for region in layout.regions.names().iter().filter(|region| places::known(region).is_none()) {

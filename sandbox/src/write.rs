@@ -19,7 +19,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 use time::OffsetDateTime;
-use types::{ApiKey, DialMap};
+use types::{ApiKey, DialMap, HostPort};
 
 /// What all roles of a sandbox share.
 pub struct Written {
@@ -194,15 +194,16 @@ fn write_operator(
 
 /// All voters, nearest first.
 fn voters_from(layout: &Layout, region: &types::RegionName) -> Vec<Voter> {
-    layout.voters_from(region).into_iter().map(voter).collect()
+    layout.voters_from(region).into_iter().map(|host| voter(layout, host)).collect()
 }
 
-fn voter(host: Host) -> Voter {
-    Voter {
-        name: host.process(Role::ControlPlane),
-        address: host.control_plane().into(),
-        region: host.region,
-    }
+fn voter(layout: &Layout, host: Host) -> Voter {
+    let at = host.control_plane();
+    // To Rhumb, `0x7f.0.1.1` is a name. The C library resolves it without a name server or an entry in /etc/hosts.
+    let name =
+        || HostPort::Name { host: at.ip().to_string().replacen("127", "0x7f", 1).into(), port: at.port() };
+    let address = if layout.voters_by_name { name() } else { at.into() };
+    Voter { name: host.process(Role::ControlPlane), address, region: host.region }
 }
 
 fn site(instance: &Instance, host: &Host, layout: &Layout, paths: &Paths) -> Site {
@@ -224,7 +225,7 @@ fn control_plane_file(
 ) -> control_plane::File {
     let (site, name) = (site(instance, host, layout, paths), host.process(instance.role));
     let id = host.voter.expect("only voters have a control plane here");
-    let voters = layout.hosts().filter_map(|host| Some((host.voter?, voter(host)))).collect();
+    let voters = layout.hosts().filter_map(|host| Some((host.voter?, voter(layout, host)))).collect();
     control_plane::File {
         authority: Some(paths.authority()),
         certificate_life_seconds: life.whole_seconds().unsigned_abs(),

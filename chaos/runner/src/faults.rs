@@ -60,6 +60,7 @@ pub async fn make(site: &Site, order: &Order, end: &CancellationToken) -> anyhow
         | Fault::Reset {}
         | Fault::Delay { .. }
         | Fault::Loss { .. } => links::disturb(it).await,
+        Fault::ResolverOutage { hangs } => files::fail_lookups(it, *hangs).await,
         Fault::Clock { by, back } => files::move_clock(it, by.0, *back).await,
         Fault::DiskFull {} | Fault::DiskSlow { .. } | Fault::DiskFailing {} => disks::disturb(it).await,
         Fault::PowerLoss {} => disks::cut_power(it).await,

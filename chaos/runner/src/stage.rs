@@ -9,7 +9,7 @@ mod plan;
 mod site;
 
 pub use equipment::{
-    CLOCK, DISK, GPUS, OTHER_WEIGHTS, REDIS, cloud, copy_weights, directory as equipment_of,
+    CLOCK, DISK, GPUS, OTHER_WEIGHTS, REDIS, RESOLVER, cloud, copy_weights, directory as equipment_of,
 };
 pub use lease::Permit;
 pub use site::{Site, instance};

@@ -28,6 +28,9 @@ pub struct Drill {
     /// Between any two regions of a new sandbox. The default depends on their distance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub round_trip: Option<Time>,
+    /// Of the certificates of a new sandbox. The default is 7 days.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate_life: Option<Time>,
     /// The faults have no `at`. They come one after the other, in an order that the seed draws, and last from a quarter
     /// of their `for` to all of it. Each comes once, unless `rhumb drill run` gets a `--duration`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

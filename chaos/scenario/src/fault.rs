@@ -70,6 +70,12 @@ pub enum Fault {
     Delay { by: Time },
     /// The link loses this share of its packets.
     Loss { percent: u8 },
+    /// The process cannot look up any host name. The sandbox then knows its voters by name. Needs a C compiler.
+    ResolverOutage {
+        /// Lookups time out after 10 s, instead of finding that the name does not exist.
+        #[serde(default)]
+        hangs: bool,
+    },
 
     /// The wall clock jumps. Needs libfaketime.
     Clock {
@@ -303,6 +309,7 @@ impl Fault {
             Self::Kill { .. } | Self::Terminate {} | Self::Pause {} | Self::CrashLoop {} => &Role::ALL,
             Self::CpuLimit { .. } | Self::MemoryLimit { .. } => &Role::ALL,
             Self::SlowStart {} | Self::Clock { .. } | Self::PowerLoss {} => SERVICES,
+            Self::ResolverOutage { .. } => SERVICES,
             Self::DiskFull {} | Self::DiskSlow { .. } | Self::DiskFailing {} => SERVICES,
             Self::Damage { file: File::Certificate, .. } => SERVICES,
             Self::Damage { file: File::Snapshot, .. } => &[Edge, RegionAgent, Dns],

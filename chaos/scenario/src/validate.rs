@@ -21,6 +21,8 @@ pub fn problems(drill: &Drill) -> Vec<String> {
     }
     at("voters", drill.voters.map(|voters| of_voters(voters, drill)).unwrap_or_default());
     at("round_trip", within("it", drill.round_trip.unwrap_or_default(), Time::default()..=Time::seconds(1)));
+    let life = drill.certificate_life.map(|life| within("it", life, Time::seconds(10)..=LASTS_MAX));
+    at("certificate_life", life.unwrap_or_default());
     at("load", within("rate", drill.load.rate, 1..=RATE_MAX));
     at("load", within("tokens", drill.load.tokens, 8..=TOKENS_MAX));
     at("load", within("then", drill.load.then, Time::seconds(1)..=LASTS_MAX));

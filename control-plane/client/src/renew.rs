@@ -59,6 +59,9 @@ enum RenewError {
 
 /// Renews the certificate of `live`, in memory and in `dir`. Also saves there what it learns to trust.
 pub async fn keep_renewed(signer: Signer, live: Arc<Live>, dir: PathBuf, stop: CancellationToken) {
+    if daemon::sabotage::is_off("renewal") {
+        return stop.cancelled().await;
+    }
     stop.run_until_cancelled(keep(&signer, &live, &dir)).await;
 }
 

@@ -2,8 +2,9 @@
 
 use super::{Bite, Making, PROCESSES, counted};
 use crate::misbehave::{self, Plan};
-use crate::stage::{CLOCK, instance};
+use crate::stage::{CLOCK, RESOLVER, instance};
 use anyhow::Context;
+use chaos::resolver::Resolver;
 use scenario::fault::{Damage, File, Misbehaviour};
 use scenario::target::Process;
 use std::collections::BTreeSet;
@@ -33,6 +34,17 @@ pub async fn move_clock(it: &Making<'_>, by: Duration, back: bool) -> Bite {
 async fn has_faked_clock(it: &Making<'_>, process: &Process) -> bool {
     let maps = |pid| fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
     it.site.pids(process).await.is_ok_and(|pids| pids.iter().any(|pid| maps(*pid).contains("libfaketime")))
+}
+
+pub async fn fail_lookups(it: &Making<'_>, hangs: bool) -> Bite {
+    let resolvers =
+        || it.processes().map(|process| Resolver { outage: it.site.equipment(process).join(RESOLVER) });
+    for resolver in resolvers() {
+        resolver.fail(hangs)?;
+        it.undo(async move { Ok(resolver.restore()?) });
+    }
+    it.hold().await;
+    counted("failed", resolvers().map(|it| it.failed_lookups()).sum::<u64>(), ("lookup", "lookups"))
 }
 
 pub async fn misbehave(it: &Making<'_>, does: Misbehaviour, percent: u8, version: Option<&str>) -> Bite {

@@ -5,6 +5,7 @@ use crate::faults;
 use anyhow::Context;
 use chaos::disk::Disk;
 use chaos::equipment::{Equipment, Libraries, has_compiler, libfaketime};
+use chaos::resolver::Resolver;
 use sandbox::layout::{Instance, Layout, Role};
 use sandbox::paths::Paths;
 use scenario::fault::File;
@@ -20,6 +21,7 @@ use tokio::process::{Child, Command};
 enum Need {
     Clock,
     Disk,
+    Resolver,
     MisbehavingEngines,
     Redis,
     /// So that a run of a minute includes several snapshots and purges of the log.
@@ -42,8 +44,8 @@ pub fn check(drill: &Drill, is_new: bool) -> Result<(), Unable> {
     if !is_new && !drill.setup.is_empty() {
         return Err(Unable("its `setup` needs a new sandbox".to_owned()));
     }
-    if !is_new && (drill.load.history || drill.voters.is_some()) {
-        return Err(Unable("`history` and `voters` need a new sandbox".to_owned()));
+    if !is_new && (drill.load.history || drill.voters.is_some() || drill.certificate_life.is_some()) {
+        return Err(Unable("`history`, `voters` and `certificate_life` need a new sandbox".to_owned()));
     }
     for fault in drill.steps.iter().map(|step| &step.fault) {
         let missing = match (need(fault), fault) {
@@ -51,7 +53,9 @@ pub fn check(drill: &Drill, is_new: bool) -> Result<(), Unable> {
             (Some(Need::Clock), _) if libfaketime().is_none() => {
                 Some("libfaketime; install the package faketime")
             }
-            (Some(Need::Disk | Need::Gpus), _) if !has_compiler() => Some("a C compiler (cc)"),
+            (Some(Need::Disk | Need::Resolver | Need::Gpus), _) if !has_compiler() => {
+                Some("a C compiler (cc)")
+            }
             (Some(Need::Gpus), _) if !cfg!(feature = "gpu") => Some("a build with the feature `gpu`"),
             (Some(Need::Redis), _) if !cfg!(feature = "redis") => Some("a build with the feature `redis`"),
             (Some(Need::Redis), _) if !is_installed("redis-server") => Some("redis-server"),
@@ -76,6 +80,7 @@ fn need(fault: &Fault) -> Option<Need> {
         Fault::DiskFull {} | Fault::DiskSlow { .. } | Fault::DiskFailing {} | Fault::PowerLoss {} => {
             Need::Disk
         }
+        Fault::ResolverOutage { .. } => Need::Resolver,
         Fault::Engine { .. } => Need::MisbehavingEngines,
         Fault::RedisOutage {} | Fault::RedisWipe {} => Need::Redis,
         Fault::Gpu { .. } => Need::Gpus,
@@ -105,7 +110,11 @@ pub fn install(drill: &Drill, layout: &Layout, paths: &Paths) -> anyhow::Result<
         needs.entry(voter).or_default().insert(Need::Snapshots);
     }
     let is_needed = |need| needs.values().any(|needs| needs.contains(&need));
-    let wanted = Equipment { clocks: is_needed(Need::Clock), disks: is_needed(Need::Disk) };
+    let wanted = Equipment {
+        clocks: is_needed(Need::Clock),
+        disks: is_needed(Need::Disk),
+        resolvers: is_needed(Need::Resolver),
+    };
     let (libraries, mut servers) = (Libraries::prepare(wanted, paths.data())?, Vec::new());
     for (instance, needs) in &needs {
         let (home, mut added) = (directory(paths, instance), Additions::default());
@@ -127,6 +136,10 @@ pub fn install(drill: &Drill, layout: &Layout, paths: &Paths) -> anyhow::Result<
                     Disk::create_for(home.join(DISK), &paths.role_data(instance))?;
                     preloaded.extend(&libraries.disk);
                     added.environment.push(("RHUMB_DRILL_DISK", home.join(DISK).display().to_string()));
+                }
+                Need::Resolver => {
+                    preloaded.extend(&libraries.resolver);
+                    added.environment.push((Resolver::VARIABLE, home.join(RESOLVER).display().to_string()));
                 }
                 Need::MisbehavingEngines => added.set("program", script(&home, "engine", ENGINE)?),
                 Need::Redis => servers.push(redis(&home, &mut added)?),
@@ -251,3 +264,4 @@ pub const CLOCK: &str = "clock";
 pub const DISK: &str = "disk";
 pub const GPUS: &str = "gpus";
 pub const REDIS: &str = "redis.json";
+pub const RESOLVER: &str = "resolver-outage";

@@ -5,7 +5,7 @@ use anyhow::Context;
 use daemon::lifeline;
 use sandbox::layout::Layout;
 use sandbox::paths::Paths;
-use scenario::Drill;
+use scenario::{Drill, Fault};
 use std::process::Stdio;
 use tempfile::TempDir;
 use terminal::say;
@@ -36,7 +36,11 @@ impl NewSandbox {
         up.args(["up", "--json", "--subnet", "auto", "--step-time", "40ms", "--regions", &regions, "--data"])
             .arg(paths.data());
         up.arg(format!("--voters={}", layout.voters.len()))
-            .args(drill.round_trip.map(|it| format!("--rtt={it}")));
+            .args(drill.round_trip.map(|it| format!("--rtt={it}")))
+            .args(drill.certificate_life.map(|it| format!("--certificate-life={it}")));
+        if drill.steps.iter().any(|step| matches!(step.fault, Fault::ResolverOutage { .. })) {
+            up.arg("--voters-by-name");
+        }
         up.env(lifeline::VARIABLE, lifeline::STDIN).envs(sabotage.map(|it| (daemon::sabotage::VARIABLE, it)));
         up.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(std::fs::File::create(&log)?).process_group(0);
         let mut up = up.kill_on_drop(true).spawn().context("cannot start a sandbox")?;

@@ -24,6 +24,9 @@ pub(super) fn plan(drill: &Drill, options: &Options, seed: u64) -> Result<Plan, 
     if drill.load.history || drill.shuffle || drill.voters.is_some() || drill.round_trip.is_some() {
         return Err("the simulator knows no `history`, `shuffle`, `voters` or `round_trip`".to_owned());
     }
+    if drill.certificate_life.is_some() {
+        return Err("the simulator has no model of certificates".to_owned());
+    }
     let node = NodePlan { slots: SLOTS, chunk_tokens: CHUNK_TOKENS, ..NodePlan::default() };
     let mut deployed = Deployed { node, scaling: None, regions: None };
     for command in &drill.setup {
