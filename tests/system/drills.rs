@@ -1,6 +1,6 @@
 //! The drills that gate CI, and what the runner promises itself. `make drills` runs all drills.
 
-use crate::world::{World, eventually, interrupt, is_alive, kill, rhumb, stderr};
+use crate::world::{World, eventually, interrupt, is_alive, kill, rhumb, stderr, terminate};
 use serde_json::{Value, json};
 use std::process::{Child, Output, Stdio};
 use std::time::Duration;
@@ -82,12 +82,31 @@ fn a_sandbox_in_use_gets_everything_back() {
     assert!(all_over());
     assert!(!world.json(&["tenant", "list", "--json"]).to_string().contains("drill-"));
 
+    for (signal, code) in [(terminate as fn(i32), 3), (kill, 6)] {
+        world.until_healthy(LONG);
+        let runner = drill("{kind = 'pause', targets = ['region-agent/eu-west'], at = '1s', for = '1h'}");
+        eventually("the agent is paused", LONG, is_paused);
+        signal(injector_of(&runner));
+        let ended = ends(runner);
+        assert!(ended.status.code() == Some(code) && !is_paused(), "{ended:?}");
+    }
+
     world.until_healthy(LONG);
     let runner = drill(FOR_AN_HOUR);
     eventually("the faults have begun again", LONG, all_begun);
     kill(runner.id().cast_signed());
     ends(runner);
     eventually("the faults have ended by themselves", LONG, all_over);
+}
+
+fn injector_of(runner: &Child) -> i32 {
+    let is_injector = |pid: &i32| {
+        let read = |name| std::fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
+        read("status").contains(&format!("PPid:\t{}\n", runner.id())) && read("cmdline").contains("inject")
+    };
+    let pids =
+        std::fs::read_dir("/proc").unwrap().filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok());
+    pids.into_iter().find(is_injector).expect("a fault has an injector")
 }
 
 #[test]
