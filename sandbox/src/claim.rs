@@ -161,9 +161,14 @@ impl FromStr for Subnet {
 fn subnet_lock(number: u8) -> Result<Option<Claim>, ClaimError> {
     // Not in TMPDIR, which differs between users and jobs that share the same addresses.
     let name = format!("rhumb-subnet-{number}.lock");
-    let path = Path::new("/tmp").join(&name);
-    let path = if open_shared(&path).is_ok() { path } else { std::env::temp_dir().join(name) };
-    let file = open_shared(&path).map_err(|source| ClaimError::Lock { path: path.clone(), source })?;
+    let open = |directory: &Path| {
+        let path = directory.join(&name);
+        match open_shared(&path) {
+            Ok(file) => Ok((file, path)),
+            Err(source) => Err(ClaimError::Lock { path, source }),
+        }
+    };
+    let (file, path) = open(Path::new("/tmp")).or_else(|_| open(&std::env::temp_dir()))?;
     match file.try_lock() {
         Ok(()) => Ok(Some(Claim { lock: file, path })),
         Err(TryLockError::WouldBlock) => Ok(None),

@@ -112,7 +112,7 @@ impl Operator {
                 }
             }
         };
-        accepted(self.ask(ATTEMPT_MAX, submit).await?)
+        accepted(self.ask(PATIENCE, submit).await?)
     }
 
     /// Reads from one consistent state. `what` lists `<kind>` or `<kind>/<name>`.
@@ -137,11 +137,8 @@ impl Operator {
 
     async fn replies(&self, what: Vec<String>) -> Result<Vec<v1::ReadReply>, OperatorError> {
         let what = &what;
-        self.ask(
-            ATTEMPT_MAX,
-            |channel| async move { all(versions::read(client(channel), what).await?).await },
-        )
-        .await
+        self.ask(PATIENCE, |channel| async move { all(versions::read(client(channel), what).await?).await })
+            .await
     }
 
     /// Makes the cluster use the newest version that all voters support.
@@ -218,8 +215,8 @@ fn too_late() -> Status {
 
 const SILENT: &str = "no voter of the control plane responded";
 const UNABLE: &str = "the control plane cannot do this now";
-/// A voter that never answers must leave time for another one.
-const ATTEMPT_MAX: Duration = Duration::from_secs(2);
+/// How long a voter is the only one that is asked.
+const PATIENCE: Duration = Duration::from_secs(2);
 /// A voter asks all others first, and waits for those that do not answer.
 const RAISE_MAX: Duration = Duration::from_secs(6);
 /// Includes a new connection, which takes three round trips.
