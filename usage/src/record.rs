@@ -1,12 +1,14 @@
 //! The usage record of a request. Numbers are integers with their unit in the name. Durations begin with the request.
 
 mod wire;
+mod write;
 
 use types::roll_up::EdgeId;
 use types::{KeyId, ModelName, ModelVersion, Price, Priority, RegionName, RequestId, TenantName, UnixMs};
 
 pub use wire::BadRecord;
 pub(crate) use wire::{ClosedBody, RecordBody, ServedBody, TallyBody};
+pub(crate) use write::Fields;
 
 /// The usage of one request. Each admitted request has exactly one record, however it ended.
 ///
@@ -118,7 +120,9 @@ impl Record {
 
     /// The protobuf form, to which newer releases may add fields.
     pub fn encode(&self) -> Vec<u8> {
-        prost::Message::encode_to_vec(&RecordBody::from(self))
+        let mut bytes = Vec::new();
+        Fields(&mut bytes).record(self);
+        bytes
     }
 
     /// # Errors If the bytes are not a valid record, or have a value that this release does not know.

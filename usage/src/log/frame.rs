@@ -7,7 +7,7 @@
 //! Bodies are protobuf messages. Unknown kinds are skipped.
 
 use crate::log::journal_entry::{JournalEntry, JournalEntryBody};
-use crate::record::{BadRecord, Record, RecordBody, TallyBody};
+use crate::record::{BadRecord, Fields, Record, RecordBody, TallyBody};
 use crate::tally::Tally;
 use prost::Message;
 
@@ -116,11 +116,22 @@ pub(crate) fn append_marks(frames: &mut Vec<u8>, marks: &Marks) {
 }
 
 pub(crate) fn append_open(frames: &mut Vec<u8>, number: u64, record: &Record) {
-    append(frames, OPEN, &NumberedRecord { number, sequence: 0, record: Some(record.into()) });
+    append_record(frames, OPEN, number, 0, record);
 }
 
 pub(crate) fn append_close(frames: &mut Vec<u8>, number: u64, sequence: u64, record: &Record) {
-    append(frames, CLOSE, &NumberedRecord { number, sequence, record: Some(record.into()) });
+    append_record(frames, CLOSE, number, sequence, record);
+}
+
+/// As a [`NumberedRecord`].
+fn append_record(frames: &mut Vec<u8>, kind: u8, number: u64, sequence: u64, record: &Record) {
+    let at = frames.len();
+    begin(frames, kind);
+    let mut fields = Fields(frames);
+    fields.number(1, number);
+    fields.number(2, sequence);
+    fields.message(3, |fields| fields.record(record));
+    seal(&mut frames[at..]);
 }
 
 pub(crate) fn append_tallies(frames: &mut Vec<u8>, generation: u64, first_sequence: u64, rows: &[Tally]) {

@@ -1,8 +1,7 @@
 //! Entries of the journal: each is one event in the life of a record.
 
 use crate::log::frame;
-use crate::record::{BadRecord, Closed, ClosedBody, Record, RecordBody, Served, ServedBody};
-use prost::Message;
+use crate::record::{BadRecord, Closed, ClosedBody, Fields, Record, RecordBody, Served, ServedBody};
 
 /// An event of the record with this number.
 #[derive(Debug, Clone, PartialEq)]
@@ -56,21 +55,22 @@ pub(crate) struct Draft(Vec<u8>);
 
 impl Draft {
     pub(crate) fn opened(record: &Record) -> Self {
-        Self::of(&JournalEntryBody { opened: Some(record.into()), ..JournalEntryBody::default() })
+        Self::of(1, |fields| fields.record(record))
     }
 
     pub(crate) fn served(served: &Served) -> Self {
-        Self::of(&JournalEntryBody { served: Some(served.into()), ..JournalEntryBody::default() })
+        Self::of(2, |fields| fields.served(served))
     }
 
     pub(crate) fn closed(closed: &Closed) -> Self {
-        Self::of(&JournalEntryBody { closed: Some(closed.into()), ..JournalEntryBody::default() })
+        Self::of(3, |fields| fields.closed(closed))
     }
 
-    fn of(body: &JournalEntryBody) -> Self {
-        let mut bytes = Vec::with_capacity(frame::HEADER + body.encoded_len() + TAIL);
+    /// `tag` is that of the event in a [`JournalEntryBody`].
+    fn of(tag: u64, write: impl FnOnce(&mut Fields<'_>)) -> Self {
+        let mut bytes = Vec::with_capacity(BYTES_USUAL);
         frame::begin(&mut bytes, frame::JOURNAL);
-        body.encode(&mut bytes).expect("a vector grows as it must");
+        Fields(&mut bytes).message(tag, write);
         bytes.extend([0; TAIL]);
         Self(bytes)
     }
@@ -95,3 +95,4 @@ impl Draft {
 /// Two protobuf fields with a one-byte tag and eight bytes each.
 const TAIL: usize = 2 * 9;
 const FIXED_64: u8 = 1;
+const BYTES_USUAL: usize = 256;

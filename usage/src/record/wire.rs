@@ -1,5 +1,5 @@
 //! The protobuf form of records, tallies and journal entries. Field numbers are never reused. Newer releases may add
-//! fields.
+//! fields. `write` has the same numbers.
 
 use crate::record::{Closed, Outcome, Record, Served};
 use crate::tally::{Tally, TallyOf};
@@ -134,42 +134,6 @@ fn field(field: &'static str) -> BadRecord {
     BadRecord::Field { field }
 }
 
-impl From<&Record> for RecordBody {
-    fn from(record: &Record) -> Self {
-        Self {
-            id: record.id.as_bytes().to_vec(),
-            tenant: record.tenant.to_string(),
-            key: record.key.to_string(),
-            model: record.model.to_string(),
-            version: record.version.digest().to_vec(),
-            edge: record.edge.to_string(),
-            region: record.region.as_ref().map(ToString::to_string),
-            class: match record.class {
-                Priority::Batch => 1,
-                Priority::Standard => 2,
-                Priority::Interactive => 3,
-            },
-            started_unix_ms: record.started_unix_ms.0,
-            first_token_ms: record.first_token_ms,
-            ended_ms: record.ended_ms,
-            prompt_tokens: record.prompt_tokens,
-            cached_tokens: record.cached_tokens,
-            completion_tokens: record.completion_tokens,
-            outcome: number_of(record.outcome),
-            resumed: record.resumed,
-            price: record.price.map(|price| PriceBody {
-                input: price.input.nanos(),
-                input_picos: price.input.picos_beyond(),
-                cached_input: price.cached_input.nanos(),
-                cached_input_picos: price.cached_input.picos_beyond(),
-                output: price.output.nanos(),
-                output_picos: price.output.picos_beyond(),
-            }),
-            witness: record.witness,
-        }
-    }
-}
-
 impl TryFrom<RecordBody> for Record {
     type Error = BadRecord;
 
@@ -206,18 +170,6 @@ impl TryFrom<RecordBody> for Record {
     }
 }
 
-impl From<&Served> for ServedBody {
-    fn from(served: &Served) -> Self {
-        Self {
-            region: served.region.as_ref().map(ToString::to_string),
-            first_token_ms: served.first_token_ms,
-            prompt_tokens: served.prompt_tokens,
-            cached_tokens: served.cached_tokens,
-            resumed: served.resumed,
-        }
-    }
-}
-
 impl TryFrom<ServedBody> for Served {
     type Error = BadRecord;
 
@@ -229,18 +181,6 @@ impl TryFrom<ServedBody> for Served {
             cached_tokens: body.cached_tokens,
             resumed: body.resumed,
         })
-    }
-}
-
-impl From<&Closed> for ClosedBody {
-    fn from(closed: &Closed) -> Self {
-        Self {
-            served: Some((&closed.served).into()),
-            outcome: number_of(closed.outcome),
-            ended_ms: closed.ended_ms,
-            completion_tokens: closed.completion_tokens,
-            witness: closed.witness,
-        }
     }
 }
 
@@ -306,7 +246,7 @@ impl TryFrom<TallyBody> for Tally {
     }
 }
 
-fn number_of(outcome: Outcome) -> u32 {
+pub(super) fn number_of(outcome: Outcome) -> u32 {
     match outcome {
         Outcome::Complete => 1,
         Outcome::CutOff => 2,
