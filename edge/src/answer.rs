@@ -23,10 +23,11 @@ use crate::response::pass_through::relay_pass_through;
 use crate::response::relay::relay;
 use crate::rollouts::shadow;
 use crate::tenant_table::Caller;
+use http::HeaderName;
 use openai::messages::Purpose;
+use openai::pass_through::Summary;
 use openai::view::Shape;
 use openai::{Endpoint, RequestView, pass_through};
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use types::RequestId;
@@ -101,16 +102,21 @@ impl Edge {
             }
         };
         let (mut body, mut held) = receive::body(client, BodyBytes::none(caller.entry.clone())?).await?;
-        let session = prefix::session(client, &target, &body).await;
+        let mut session = None;
         if target == Target::Respond {
-            body = Box::pin(translate::response(self, client, &caller, record.id, &body, &mut held)).await?;
+            (body, session) =
+                Box::pin(translate::response(self, client, &caller, record.id, &body, &mut held)).await?;
         } else if target == Target::Message {
-            body = Box::pin(translate::message(client, record.id, &body, &mut held, Purpose::Answer)).await?;
+            (body, session) =
+                Box::pin(translate::message(client, record.id, &body, &mut held, Purpose::Answer)).await?;
         }
+        let session = prefix::session(client).or(session);
         record.retried_by_client(retries_of(client));
         let traceparent = traceparent_of(client);
-        client.forget_headers();
-        let view = receive::read(&body, RequestView::parse).await?;
+        let mut view = receive::read(&body, RequestView::parse).await?;
+        if view.stream {
+            client.forget_headers();
+        }
         let parameters = Parameters {
             endpoint,
             model: &view.model,
@@ -118,8 +124,9 @@ impl Edge {
             include_usage: view.include_usage,
             answers: view.n,
             max_tokens: view.max_tokens,
-            size: Size::of_json(&body),
+            size: Size::of(&body, view.outline.file_bytes),
             shape: view.shape,
+            fields: Some(std::mem::take(&mut view.outline.fields).into()),
             is_translated: matches!(target, Target::Respond | Target::Message),
             has_policy_fields: view.has_policy_fields,
             prefix: prefix::keys(&caller.tenant, session, &view.outline, &body),
@@ -159,10 +166,9 @@ impl Edge {
     ) -> Result<(), Stop> {
         let content_type = receive::content_type(client)?;
         let (body, held) = receive::body(client, BodyBytes::none(caller.entry.clone())?).await?;
-        let model = {
+        let Summary { model, file_bytes } = {
             let content_type = content_type.clone();
-            receive::read(&body, move |body| pass_through::model(&content_type, body).map(Cow::into_owned))
-                .await?
+            receive::read(&body, move |body| pass_through::read(&content_type, body)).await?
         };
         let parameters = Parameters {
             // Has no effect, because the answer is not parsed.
@@ -172,8 +178,9 @@ impl Edge {
             include_usage: false,
             answers: 1,
             max_tokens: Some(0),
-            size: Size::of(&content_type, &body),
+            size: Size::of(&body, file_bytes),
             shape: Shape::default(),
+            fields: None,
             is_translated: false,
             has_policy_fields: true,
             prefix: routing::Prefix::default(),
@@ -199,13 +206,15 @@ fn traceparent_of(client: &Client) -> Option<String> {
         value.len() <= TRACEPARENT_BYTES_MAX
             && value.iter().all(|byte| byte.is_ascii_hexdigit() || *byte == b'-')
     };
-    let value = client.header("traceparent").filter(is_known)?;
+    let value = client.header(const { HeaderName::from_static("traceparent") }).filter(is_known)?;
     Some(String::from_utf8_lossy(value).into_owned())
 }
 
 /// How often the client has already retried this request, from the header that OpenAI's SDKs send.
 fn retries_of(client: &Client) -> u32 {
-    let retries = client.header("x-stainless-retry-count").and_then(|count| std::str::from_utf8(count).ok());
+    let retries = client
+        .header(const { HeaderName::from_static("x-stainless-retry-count") })
+        .and_then(|count| std::str::from_utf8(count).ok());
     retries.and_then(|count| count.parse().ok()).unwrap_or(0)
 }
 

@@ -370,6 +370,7 @@ impl<'a> Attempts<'a> {
             deadline: Instant::now() + self.round.deadline().since(now),
             path,
             body,
+            is_original: !self.is_unlimited,
             preemptions_left: self.preemptions_left(),
             from,
             interrupted,

@@ -1,5 +1,6 @@
 //! The state that all requests of an edge share: tables, quotas, the health of nodes, connections and metrics.
 
+use crate::alarm;
 use crate::attempts::hold::Held;
 use crate::attempts::resume_buffer::{RESUME_BYTES_MAX, ResumeBuffer};
 use crate::clock::Clock;
@@ -182,7 +183,7 @@ impl Edge {
     /// not have to wait for its own deadline. Without another node, all it can do is wait for this one.
     pub(crate) async fn until_lost(&self, node: &NodeKey, is_elsewhere: impl Fn() -> bool) {
         // An answer is worth more than the result of a probe, so it gets some time to arrive.
-        tokio::time::sleep(DOWN_GRACE).await;
+        alarm::sleep(DOWN_GRACE).await;
         self.until_down(node, is_elsewhere).await;
     }
 

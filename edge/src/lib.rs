@@ -17,9 +17,10 @@
 //! - [`demand`] counts requests for the planner, and [`waking`] starts a replica for those that have none.
 //! - [`ready`] tells load balancers and name servers whether to send clients.
 //! - [`admin`] and [`metrics`] show operators what the edge does.
-//! - [`clock`] and [`random`] are the only sources of time and randomness for decisions.
+//! - [`clock`] and [`random`] are the only sources of time and randomness for decisions; [`alarm`] has cheap timers.
 
 mod admin;
+mod alarm;
 mod answer;
 mod attempts;
 mod clock;

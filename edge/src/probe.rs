@@ -237,7 +237,7 @@ fn down(detail: String) -> Fault {
 
 async fn agent_load(edge: &Edge, node: &Node) -> Result<Frames, String> {
     let headers = [(types::header::PROTOCOL, types::header::PROTOCOL_VERSION)];
-    let sent = edge.upstreams.send(node, "GET", "/rhumb/v1/load", &headers, bytes::Bytes::new(), ANSWER_MAX);
+    let sent = edge.upstreams.send(node, "GET", "/rhumb/v1/load", &headers, &[], ANSWER_MAX);
     let mut answer = sent.await.map_err(|error| chain(&error))?;
     if answer.status() != 200 {
         return Err(format!("status {}", answer.status()));

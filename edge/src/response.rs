@@ -1,6 +1,5 @@
 //! Reads the answers of nodes, and relays them to clients.
 
-pub(crate) mod alarm;
 pub(crate) mod delivery;
 pub(crate) mod keep_alive;
 pub(crate) mod pass_through;

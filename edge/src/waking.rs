@@ -1,7 +1,6 @@
 //! Wakes a replica for requests that have none, and knows how long they would wait. [`routing::wake`] decides which.
 
 use crate::Edge;
-use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use routing::wake::{Awaited, awaited};
@@ -117,8 +116,7 @@ impl Edge {
             [(header::PROTOCOL, header::PROTOCOL_VERSION)],
         );
         let ask = async |agent: &NodeKey| {
-            let sent =
-                self.upstreams.send(table.nodes.get(agent)?, "POST", &path, &headers, Bytes::new(), ASK_MAX);
+            let sent = self.upstreams.send(table.nodes.get(agent)?, "POST", &path, &headers, &[], ASK_MAX);
             let mut answer = sent.await.ok()?;
             let (status, body) = (answer.status(), answer.read_all(ANSWER_BYTES_MAX, ASK_MAX).await.ok()??);
             self.upstreams.release(answer).await;

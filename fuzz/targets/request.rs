@@ -1,10 +1,13 @@
-//! The edge's parsers for request bodies.
+//! The edge's parsers for request bodies, and its scanner against serde_json.
 
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|body: &[u8]| {
+    let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(body).is_ok();
+    let scanned = openai::scan::check(body);
+    assert!(scanned.is_ok() == is_json || scanned == Err(openai::scan::Flaw::TooDeep));
     let earlier = openai::responses::Earlier::default();
     let refusals = [
         openai::RequestView::parse(body).err(),

@@ -3,6 +3,7 @@
 pub(crate) mod pass_through;
 mod server;
 
+use crate::alarm::{self, Alarm};
 use crate::attempts::blame::Suspect;
 use crate::attempts::lease::Lease;
 use crate::attempts::resume::Interrupted;
@@ -37,6 +38,8 @@ pub(crate) struct Attempt<'a> {
     pub(crate) deadline: Instant,
     pub(crate) path: &'static str,
     pub(crate) body: Bytes,
+    /// The body is the one that was admitted.
+    pub(crate) is_original: bool,
     /// How often nodes may preempt the answer for requests of a higher class.
     pub(crate) preemptions_left: u32,
     /// The position at which this attempt continues the answer of an agent.
@@ -183,7 +186,7 @@ impl<'a> Attempt<'a> {
             return std::future::pending().await;
         }
         let began = Instant::now();
-        tokio::time::sleep_until(self.deadline.into()).await;
+        Alarm::default().at(self.deadline.into()).await;
         Box::pin(self.lease.edge.until_stuck(&self.lease.node)).await;
         UpstreamError::Stalled(began.elapsed()).into()
     }
@@ -241,7 +244,7 @@ impl<'a> Attempt<'a> {
         let (sent, head) = self.check_head(self.post().await?).await?;
         let mut stream = Stream::of_agent(sent, head.start);
         let left = self.deadline.saturating_duration_since(Instant::now());
-        let advanced = tokio::time::timeout(left, stream.advance()).await;
+        let advanced = alarm::timeout(left, stream.advance()).await;
         match advanced.unwrap_or(Err(UpstreamError::Stalled(left).into())) {
             Ok(()) => Ok((stream, head)),
             Err(error) => Err(Failed::node(NodeFailed::broken(&error, head.replica))),
@@ -255,7 +258,7 @@ impl<'a> Attempt<'a> {
         let headers = self.headers(left.saturating_sub(ATTEMPT_TIME_MIN / 2));
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
         let Lease { edge, entry, .. } = &self.lease;
-        edge.upstreams.send(entry, "POST", self.path, &headers, self.body.clone(), left).await
+        edge.upstreams.send(entry, "POST", self.path, &headers, std::slice::from_ref(&self.body), left).await
     }
 
     /// The headers of the internal protocol, and for servers without an agent those that name the request.

@@ -2,6 +2,7 @@
 
 use super::resume::{QueuePlace, Resumed};
 use super::{Answering, Attempt, Attempts, Failed};
+use crate::alarm;
 use routing::round::{PaidBy, SECOND_AGAIN_AFTER};
 use routing::{Family, NodeHealth, Turn};
 use std::pin::pin;
@@ -92,7 +93,7 @@ impl<'a> Attempts<'a> {
         while late.is_some() || server.is_some() {
             let until_late = late.and_then(|(after, _)| after.checked_sub(began.elapsed()));
             let pause = until_late.filter(|left| server.is_none() || *left < SECOND_AGAIN_AFTER);
-            tokio::time::sleep(pause.unwrap_or(SECOND_AGAIN_AFTER)).await;
+            alarm::sleep(pause.unwrap_or(SECOND_AGAIN_AFTER)).await;
             let trial_time =
                 server.and_then(|node| edge.health().node(node).and_then(NodeHealth::trial_time));
             let hung = trial_time.map(|after| (after, self.round.rescue_paid_by()));

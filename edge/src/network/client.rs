@@ -1,12 +1,14 @@
 //! One request of a client, and the answer to it.
 
 use super::balancers::Balancers;
+use crate::alarm::timeout;
 use crate::kept_responses::Keeper;
 use crate::quota::headers::RateLimits;
 use crate::request::refusal::{self, Refusal};
 use bytes::Bytes;
 use futures_util::FutureExt;
-use http::HeaderValue;
+use http::header::{self, AsHeaderName};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use openai::sse::write_event;
 use openai::translate::Translation;
 use openai::{BrokenAnswer, ErrorObject};
@@ -80,7 +82,8 @@ impl Client {
         if session.is_http2() {
             session.set_write_timeout(Some(WRITE_STALL_MAX));
         }
-        session.set_read_timeout(Some(READ_STALL_MAX));
+        // `read_part` has a timeout for both protocols.
+        session.set_read_timeout(None);
         Self {
             api: Api::OpenAi,
             session,
@@ -164,7 +167,7 @@ impl Client {
 
     /// Adds a header to the answer, whatever that will be.
     pub(crate) fn add_header(&mut self, name: &'static str, value: &str) {
-        self.more_headers.push((name, HeaderValue::from_str(value).expect("made by us, from visible ASCII")));
+        self.more_headers.push((name, ours(value)));
     }
 
     pub(crate) fn method(&self) -> &str {
@@ -175,7 +178,7 @@ impl Client {
         self.session.req_header().uri.path()
     }
 
-    pub(crate) fn header(&self, name: &str) -> Option<&[u8]> {
+    pub(crate) fn header(&self, name: impl AsHeaderName) -> Option<&[u8]> {
         self.session.req_header().headers.get(name).map(HeaderValue::as_bytes)
     }
 
@@ -184,7 +187,7 @@ impl Client {
     }
 
     /// Whether the request has the header more than once, with different values.
-    pub(crate) fn contradicts_itself(&self, name: &str) -> bool {
+    pub(crate) fn contradicts_itself(&self, name: &HeaderName) -> bool {
         let mut values = self.session.req_header().headers.get_all(name).iter();
         let first = values.next();
         values.any(|value| Some(value) != first)
@@ -193,7 +196,7 @@ impl Client {
     /// Whether the request has a `host` header, as HTTP/1.1 requires.
     pub(crate) fn names_its_host(&self) -> bool {
         let head = self.session.req_header();
-        head.version != http::Version::HTTP_11 || head.headers.contains_key("host")
+        head.version != http::Version::HTTP_11 || head.headers.contains_key(header::HOST)
     }
 
     /// Frees the memory of the request's headers, which a stream would otherwise hold for minutes.
@@ -217,17 +220,22 @@ impl Client {
 
     /// Answers `expect: 100-continue`, for which HTTP/1.1 clients wait before they send the body.
     pub(crate) async fn invite_body(&mut self) -> Result<(), ClientGone> {
-        let waits =
-            self.header("expect").is_some_and(|expected| expected.eq_ignore_ascii_case(b"100-continue"));
+        let waits = self
+            .header(header::EXPECT)
+            .is_some_and(|expected| expected.eq_ignore_ascii_case(b"100-continue"));
         if waits && !self.session.is_http2() {
             self.session.write_continue_response().await.map_err(|_| ClientGone)?;
         }
         Ok(())
     }
 
+    pub(crate) fn has_sent_all(&mut self) -> bool {
+        self.session.is_body_done()
+    }
+
     /// Returns the next part of the body, or `None` at its end. After an error, the connection ends with the answer.
     pub(crate) async fn read_body(&mut self) -> Result<Option<Bytes>, BodyError> {
-        if self.session.is_body_done() {
+        if self.has_sent_all() {
             return Ok(None);
         }
         let read = self.read_part().await;
@@ -240,11 +248,9 @@ impl Client {
 
     async fn read_part(&mut self) -> Result<Option<Bytes>, BodyError> {
         let began = Instant::now();
-        // Pingora's own timeout works only for HTTP/1.
         let left = self.received.left(RECEIVE_WAIT_MAX).min(READ_STALL_MAX);
-        let read = tokio::time::timeout(left, self.session.read_request_body()).await;
+        let read = timeout(left, self.session.read_request_body()).await;
         let read = read.map_err(|_| BodyError::Stalled)?.map_err(|error| match error.etype() {
-            ErrorType::ReadTimedout => BodyError::Stalled,
             ErrorType::ReadError | ErrorType::ConnectionClosed | ErrorType::H2Error => BodyError::Gone,
             _ => BodyError::Malformed,
         })?;
@@ -285,8 +291,10 @@ impl Client {
         more: &[(&'static str, &str)],
         json: Bytes,
     ) -> Result<(), ClientGone> {
-        let headers = [&[JSON, ("x-request-id", request_id)], more].concat();
-        self.answer(status, &headers, json).await
+        let mut headers = headers_of(more);
+        headers.insert(header::CONTENT_TYPE, const { HeaderValue::from_static(JSON.1) });
+        headers.insert(REQUEST_ID, ours(request_id));
+        self.write_whole(status, headers, json).await
     }
 
     pub(crate) async fn answer(
@@ -295,13 +303,20 @@ impl Client {
         headers: &[(&'static str, &str)],
         body: Bytes,
     ) -> Result<(), ClientGone> {
+        self.write_whole(status, headers_of(headers), body).await
+    }
+
+    async fn write_whole(
+        &mut self,
+        status: u16,
+        mut headers: HeaderMap,
+        body: Bytes,
+    ) -> Result<(), ClientGone> {
         // The translation is only for streams.
         self.translation = None;
-        let mut head = response_head(status, headers);
-        let length = body.len().to_string();
+        headers.insert(header::CONTENT_LENGTH, body.len().into());
         let body = if self.is_head_request() { Bytes::new() } else { body };
-        head.insert_header("content-length", length).expect("digits are a header value");
-        self.write_head(head).await?;
+        self.write_head(status, headers).await?;
         self.write(body, true).await
     }
 
@@ -313,18 +328,18 @@ impl Client {
         length: Option<u64>,
         request_id: &str,
     ) -> Result<(), ClientGone> {
-        let mut head = response_head(status, &[("x-request-id", request_id)]);
+        let mut headers = headers_of(&[("x-request-id", request_id)]);
         if let Some(content_type) = content_type {
-            head.insert_header("content-type", content_type).expect("it was a header value before");
+            headers.insert(header::CONTENT_TYPE, content_type.parse().expect("it was a header value before"));
         }
         if status == 204 {
             // Such an answer has no body and must not have a length: RFC 9110, 8.6 and RFC 9112, 6.1.
         } else if let Some(length) = length {
-            head.insert_header("content-length", length.to_string()).expect("digits are a header value");
+            headers.insert(header::CONTENT_LENGTH, length.into());
         } else if self.session.req_header().version == http::Version::HTTP_11 {
-            head.insert_header("transfer-encoding", "chunked").expect("a header value");
+            headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
-        self.write_head(head).await
+        self.write_head(status, headers).await
     }
 
     /// Sends the head of an event stream, unless it has already been sent.
@@ -332,15 +347,13 @@ impl Client {
         if self.has_begun() {
             return Ok(());
         }
-        let mut head = response_head(
-            200,
-            &[EVENTS, ("cache-control", "no-cache"), UNBUFFERED, ("x-request-id", request_id)],
-        );
+        let mut headers =
+            headers_of(&[EVENTS, ("cache-control", "no-cache"), UNBUFFERED, ("x-request-id", request_id)]);
         // HTTP/1.0 has no chunks, so the stream ends with the connection.
         if self.session.req_header().version == http::Version::HTTP_11 {
-            head.insert_header("transfer-encoding", "chunked").expect("a header value");
+            headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
-        self.write_head(head).await
+        self.write_head(200, headers).await
     }
 
     /// Sends a part of a stream.
@@ -360,7 +373,7 @@ impl Client {
             Some(written) => (written.is_ok(), Duration::ZERO),
             None => {
                 let (began, left) = (Instant::now(), self.sent.left(WRITE_STALL_MAX));
-                let written = tokio::time::timeout(left, writing).await;
+                let written = timeout(left, writing).await;
                 (matches!(written, Ok(Ok(_))), began.elapsed())
             }
         };
@@ -436,22 +449,20 @@ impl Client {
         self.state = State::Broken;
     }
 
-    async fn write_head(&mut self, mut head: ResponseHeader) -> Result<(), ClientGone> {
+    async fn write_head(&mut self, status: u16, mut headers: HeaderMap) -> Result<(), ClientGone> {
         self.state = State::Answering;
         if self.api == Api::Anthropic
-            && let Some(id) = head.headers.get("x-request-id").cloned()
+            && let Some(id) = headers.get(REQUEST_ID).cloned()
         {
-            head.insert_header("request-id", id).expect("it was a header value before");
+            headers.insert("request-id", id);
         }
         for (name, value) in std::mem::take(&mut self.more_headers) {
-            head.insert_header(name, value).expect("it is a header value");
+            headers.insert(name, value);
         }
         if let Some(limits) = self.rate_limits.take() {
-            for (name, value) in limits.headers() {
-                head.insert_header(name, value).expect("digits and letters are a header value");
-            }
+            limits.add_to(&mut headers);
         }
-        let written = self.session.write_response_header(Box::new(head)).await;
+        let written = self.session.write_response_header(Box::new(response_head(status, headers))).await;
         written.map_err(|_| {
             self.state = State::Broken;
             ClientGone
@@ -475,18 +486,28 @@ impl Pace {
 pub(super) async fn refuse_unreadable(mut session: Box<ServerSession>) {
     let error = ErrorObject::new("the request is not valid HTTP", "invalid_request_error", "invalid_http");
     let body = Bytes::from(error.to_json());
-    let mut head = response_head(400, &[JSON]);
-    head.insert_header("content-length", body.len().to_string()).expect("digits are a header value");
+    let head = response_head(400, headers_of(&[JSON, ("content-length", &body.len().to_string())]));
     let _ = session.write_error_response(head, body).await;
     session.shutdown().await;
 }
 
-fn response_head(status: u16, headers: &[(&'static str, &str)]) -> ResponseHeader {
-    let mut head = ResponseHeader::build_no_case(status, Some(HEADERS_USUAL)).expect("a status code");
-    for (name, value) in headers {
-        head.insert_header(*name, *value).expect("made by us, from visible ASCII");
+/// Pingora's `insert_header` would parse and copy each name again.
+fn response_head(status: u16, headers: HeaderMap) -> ResponseHeader {
+    let (mut head, ()) = http::Response::new(()).into_parts();
+    (head.status, head.headers) = (StatusCode::from_u16(status).expect("a status code"), headers);
+    head.into()
+}
+
+fn headers_of(listed: &[(&'static str, &str)]) -> HeaderMap {
+    let mut headers = HeaderMap::with_capacity(HEADERS_USUAL);
+    for (name, value) in listed {
+        headers.insert(*name, ours(value));
     }
-    head
+    headers
+}
+
+fn ours(value: &str) -> HeaderValue {
+    HeaderValue::from_str(value).expect("made by us, from visible ASCII")
 }
 
 /// The time in seconds and in milliseconds, which SDKs prefer. It is rounded up, because a client that retries too
@@ -496,7 +517,8 @@ fn retry_after(wait: Duration) -> [String; 2] {
 }
 
 /// Enough for all headers of an answer: six for limits, length, date, connection and others.
-const HEADERS_USUAL: usize = 16;
+const HEADERS_USUAL: usize = 12;
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const EVENTS: (&str, &str) = ("content-type", "text/event-stream");
 /// nginx holds answers back otherwise.
 const UNBUFFERED: (&str, &str) = ("x-accel-buffering", "no");

@@ -3,6 +3,8 @@
 //! The rules are stricter than the standard and than pingora's parser. They refuse everything that two parsers could
 //! understand differently, so that proxies and nodes see the same requests as this edge (no request smuggling).
 
+use std::sync::LazyLock;
+
 /// Why a head is refused. The client gets this message, and its connection ends, because it is unclear where the next
 /// request begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -103,8 +105,9 @@ fn field(line: &[u8]) -> Result<(&[u8], &[u8]), BadHead> {
     let colon = memchr::memchr(b':', line).ok_or(BadHead::Field)?;
     let (name, value) = (&line[..colon], &line[colon + 1..]);
     // Bytes beyond ASCII are harmless here, and old clients send them.
-    let is_control = |byte: &u8| byte.is_ascii_control() && *byte != b'\t';
-    if !is_token(name) || value.iter().any(is_control) {
+    let is_control = |byte: &u8| byte.is_ascii_control() & (*byte != b'\t');
+    // Without an early exit, the compiler checks many bytes at once.
+    if !is_token(name) || value.iter().fold(false, |found, byte| found | is_control(byte)) {
         return Err(BadHead::Field);
     }
     Ok((name, trimmed(value)))
@@ -143,11 +146,13 @@ impl Framing {
 }
 
 fn is_token(text: &[u8]) -> bool {
-    let is_token_byte = |byte: &u8| {
-        matches!(byte, b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'!' | b'#'..=b'\'' | b'*' | b'+' | b'-' | b'.')
-            || matches!(byte, b'^'..=b'`' | b'|' | b'~')
-    };
-    !text.is_empty() && text.iter().all(is_token_byte)
+    static IS_TOKEN: LazyLock<[bool; 256]> = LazyLock::new(|| {
+        std::array::from_fn(|byte| {
+            (byte as u8).is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&(byte as u8))
+        })
+    });
+    let is_token = &*IS_TOKEN;
+    !text.is_empty() && text.iter().all(|byte| is_token[usize::from(*byte)])
 }
 
 /// Removes spaces and tabs around a value.

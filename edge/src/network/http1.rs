@@ -5,13 +5,13 @@ use super::head::{self, BadHead};
 use super::listen::{Answer, Listener};
 use super::socket::read_some;
 use super::{HEAD_BYTES_MAX, HEAD_DEADLINE};
+use crate::alarm::{sleep, timeout};
 use bytes::BytesMut;
 use openai::ErrorObject;
 use pingora_core::protocols::Stream;
 use pingora_core::protocols::http::ServerSession;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio::time::{sleep, timeout};
 
 /// Serves the connection until it ends. `ahead` contains bytes that have already been read.
 pub(super) async fn serve<A: Answer>(listener: &Listener<A>, stream: Stream, ahead: BytesMut) {

@@ -7,19 +7,24 @@ use super::lookup::Lookups;
 use super::plain_body::{BadFraming, Framing, Step};
 use super::upstream::UpstreamError;
 use super::workers;
+use crate::alarm::timeout;
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use flate2::write::MultiGzDecoder;
 use futures_util::FutureExt;
+use httparse::ParserConfig;
+use memchr::memmem::Finder;
 use outbound::Trust;
 use parking_lot::{Mutex, MutexGuard};
 use routing::RoutingTable;
 use rustls::pki_types::ServerName;
 use std::collections::{HashMap, VecDeque};
-use std::io::{self, Write};
+use std::io::{self, IoSlice, Write};
+use std::mem::MaybeUninit;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -79,7 +84,7 @@ struct Connection {
     head_bytes: usize,
     /// The end of the bytes in `read` that have been used.
     taken: usize,
-    /// The buffer for requests. It is kept to reuse its memory.
+    /// The buffer for the heads of requests. It is kept to reuse its memory.
     written: Vec<u8>,
 }
 
@@ -139,7 +144,7 @@ impl Plain {
         method: &str,
         path: &str,
         headers: &[(&'static str, &str)],
-        body: &[u8],
+        body: &[Bytes],
         head_deadline: Duration,
     ) -> Result<Exchange, UpstreamError> {
         let known = self.servers.load().get(&key).cloned();
@@ -159,12 +164,12 @@ impl Plain {
                     Ok(exchange) => return Ok(exchange),
                 }
             }
-            let connected = tokio::time::timeout(CONNECT_MAX, self.connect(&server.url)).await;
+            let connected = timeout(CONNECT_MAX, self.connect(&server.url)).await;
             let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
             let connection = connected.map_err(|error| UpstreamError::Connect(error.into()))?;
             exchange(&server, connection, method, path, headers, body).await.map_err(|failed| failed.error)
         };
-        let answered = tokio::time::timeout(head_deadline, answered).await;
+        let answered = timeout(head_deadline, answered).await;
         answered.unwrap_or(Err(UpstreamError::Stalled(head_deadline)))
     }
 
@@ -181,7 +186,7 @@ impl Plain {
         let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other)?;
         let tls = self.tls.get_or_try_init(|| connector(self.authority.clone())).await?;
         // A server that speaks plain HTTP there waits for more.
-        let stream = tokio::time::timeout(TLS_MAX, tls.connect(name, tcp)).await;
+        let stream = timeout(TLS_MAX, tls.connect(name, tcp)).await;
         let stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let stream = stream.map_err(|error| io::Error::new(error.kind(), NoTls(error)))?;
         Ok(Connection::new(Stream::Tls(Box::new(stream)), peer))
@@ -266,17 +271,17 @@ async fn exchange(
     method: &str,
     path: &str,
     headers: &[(&'static str, &str)],
-    body: &[u8],
+    body: &[Bytes],
 ) -> Result<Exchange, Unanswered> {
     let unsendable =
         |error: NoSecret| Unanswered { error: UpstreamError::Connect(error.into()), has_reply: true };
     let fixed = server.headers.as_ref().map_err(|error| unsendable(error.clone()))?;
-    connection.write_head(server.url.path(), method, path, fixed, headers, body.len());
+    connection.write_head(server.url.path(), method, path, fixed, headers, body.iter().map(Bytes::len).sum());
     let answer = match connection.write(body).await {
         Ok(()) => connection.read_head().await,
         // A server that refuses a request early stops reading, so its answer counts more than the failed write. An
         // answer that comes much later is ignored, because it would be based on half a request.
-        Err(unwritten) => match tokio::time::timeout(EARLY_ANSWER_MAX, connection.read_head()).await {
+        Err(unwritten) => match timeout(EARLY_ANSWER_MAX, connection.read_head()).await {
             Ok(Ok(answer)) if answer.status != 200 => Ok(Answer { keeps: false, ..answer }),
             _ => Err(unwritten.into()),
         },
@@ -343,7 +348,7 @@ impl Exchange {
             Some(false) => {}
             // The end of the body may arrive after `[DONE]`.
             None => drop(tokio::spawn(async move {
-                if tokio::time::timeout(REST_MAX, self.rest()).await == Ok(true) {
+                if timeout(REST_MAX, self.rest()).await == Ok(true) {
                     self.keep();
                 }
             })),
@@ -378,7 +383,7 @@ type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 impl Connection {
     fn new(stream: Stream, peer: IpAddr) -> Self {
-        let (read, written) = (Vec::with_capacity(READ_BYTES), Vec::with_capacity(READ_BYTES));
+        let (read, written) = (Vec::with_capacity(READ_BYTES), Vec::new());
         Self { stream, peer, opened: Instant::now(), read, head_bytes: 0, taken: 0, written }
     }
 
@@ -425,7 +430,6 @@ impl Connection {
         self.read.clear();
         self.read.shrink_to(READ_BYTES);
         self.written.clear();
-        self.written.shrink_to(ONE_WRITE_BYTES_MAX);
         (self.head_bytes, self.taken) = (0, 0);
     }
 
@@ -464,13 +468,15 @@ impl Connection {
         out.extend_from_slice(b"\r\n");
     }
 
-    async fn write(&mut self, body: &[u8]) -> io::Result<()> {
-        if self.written.len() + body.len() <= ONE_WRITE_BYTES_MAX {
-            self.written.extend_from_slice(body);
-            self.stream.write_all(&self.written).await?;
-        } else {
-            self.stream.write_all(&self.written).await?;
-            self.stream.write_all(body).await?;
+    async fn write(&mut self, body: &[Bytes]) -> io::Result<()> {
+        let slices = [&self.written[..]].into_iter().chain(body.iter().map(|slice| &slice[..]));
+        let mut slices = Vec::from_iter(slices.map(IoSlice::new));
+        let mut rest = &mut slices[..];
+        while !rest.is_empty() {
+            match self.stream.write_vectored(rest).await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                written => IoSlice::advance_slices(&mut rest, written),
+            }
         }
         self.stream.flush().await
     }
@@ -478,7 +484,7 @@ impl Connection {
     async fn read_head(&mut self) -> Result<Answer, Cause> {
         let mut scanned = 0;
         loop {
-            let Some(end) = memchr::memmem::find(&self.read[scanned..], b"\r\n\r\n") else {
+            let Some(end) = BLANK_LINE.find(&self.read[scanned..]) else {
                 if self.read.len() > HEAD_BYTES_MAX {
                     return Err(BadAnswer::HeadTooLarge.into());
                 }
@@ -503,19 +509,31 @@ impl Connection {
 
     /// Reads the available bytes, or waits for some. Returns false at the end of the connection.
     async fn fill(&mut self) -> io::Result<bool> {
+        let was_full = self.read.len() == self.read.capacity();
         if self.taken > self.head_bytes {
             self.read.drain(self.head_bytes..self.taken);
             self.taken = self.head_bytes;
         }
-        self.read.reserve(READ_BYTES);
+        // The buffer grows while reads fill it, and does not stay large for the rest of a stream.
+        let room =
+            if was_full { (4 * self.read.capacity()).min(LONG_READ_BYTES_MAX) } else { READ_BYTES / 2 };
+        if !(room..=room + 2 * READ_BYTES).contains(&(self.read.capacity() - self.read.len())) {
+            // Unlike `reserve`, this copies only the bytes in use.
+            let mut read = Vec::with_capacity(self.read.len() + room + READ_BYTES / 2);
+            read.extend_from_slice(&self.read);
+            self.read = read;
+        }
         Ok(self.stream.read_buf(&mut self.read).await? > 0)
     }
 }
 
 fn answer_of(head: &[u8]) -> Result<Answer, BadAnswer> {
-    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut response = httparse::Response::new(&mut headers);
-    if response.parse(head)?.is_partial() {
+    let mut headers = [MaybeUninit::uninit(); HEADERS_MAX];
+    let mut response = httparse::Response::new(&mut []);
+    if ParserConfig::default()
+        .parse_response_with_uninit_headers(&mut response, head, &mut headers)?
+        .is_partial()
+    {
         return Err(httparse::Error::Status.into());
     }
     let status = response.code.unwrap_or_default();
@@ -560,6 +578,17 @@ impl AsyncWrite for Stream {
         }
     }
 
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Tcp(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            Self::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+        }
+    }
+
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_flush(cx),
@@ -575,6 +604,7 @@ impl AsyncWrite for Stream {
     }
 }
 
+static BLANK_LINE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b"\r\n\r\n"));
 /// Enough for a connection with a TLS handshake to the other side of the world, and one lost packet.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// Two round trips and a slow signature.
@@ -588,9 +618,9 @@ const REST_MAX: Duration = Duration::from_secs(1);
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The bound for each worker and server. Each connection needs a socket and some 8 KiB.
 const IDLE_CONNECTIONS_MAX: usize = 1024;
-/// Small bodies are copied to save a write. For long prompts, the copy would cost more.
-const ONE_WRITE_BYTES_MAX: usize = 16 << 10;
 const READ_BYTES: usize = 4096;
+/// vLLM's first event has the ids of the whole prompt.
+const LONG_READ_BYTES_MAX: usize = 128 << 10;
 /// The same bound as for requests of clients.
 const HEAD_BYTES_MAX: usize = super::HEAD_BYTES_MAX;
 const HEADERS_MAX: usize = 100;

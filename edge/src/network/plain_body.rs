@@ -155,9 +155,10 @@ fn line(bytes: &[u8], most: usize) -> Option<Option<&[u8]>> {
 
 /// Parses digits only. Signs, spaces and numbers that do not fit are refused.
 fn number(digits: &[u8], radix: u32) -> Option<u64> {
-    let text = std::str::from_utf8(digits).ok()?;
-    let fits = text.chars().all(|digit| digit.is_digit(radix));
-    if fits { u64::from_str_radix(text, radix).ok() } else { None }
+    let add = |number: u64, digit: &u8| {
+        number.checked_mul(radix.into())?.checked_add(char::from(*digit).to_digit(radix)?.into())
+    };
+    digits.iter().try_fold(0, add).filter(|_| !digits.is_empty())
 }
 
 /// Room for a length and a few extensions.

@@ -4,6 +4,7 @@ use super::agents::{Agents, Opened};
 use super::plain::{self, Plain};
 use super::tunnels::Tunnels;
 use super::workers::Workers;
+use crate::alarm::timeout;
 use bytes::Bytes;
 use identity::Live;
 use openai::sse::{EventTooLong, Framer};
@@ -102,14 +103,14 @@ impl Upstreams {
         &self.agents.tunnels
     }
 
-    /// Sends a request and waits for the head of the answer.
+    /// Sends a request, whose body may be in several slices, and waits for the head of the answer.
     pub(crate) async fn send(
         &self,
         node: &Node,
         method: &str,
         path: &str,
         headers: &[(&'static str, &str)],
-        body: Bytes,
+        body: &[Bytes],
         head_deadline: Duration,
     ) -> Result<Upstream, UpstreamError> {
         let server = match &node.kind {
@@ -123,7 +124,7 @@ impl Upstreams {
             return Box::pin(self.send_via_agent(node, method, path, headers, body, head_deadline)).await;
         };
         let sent =
-            self.plain.send(plain::account(url, server), method, path, headers, &body, head_deadline).await?;
+            self.plain.send(plain::account(url, server), method, path, headers, body, head_deadline).await?;
         Ok(Upstream { way: Way::Plain(Box::new(sent)), framer: Framer::default() })
     }
 
@@ -135,7 +136,7 @@ impl Upstreams {
         method: &str,
         path: &str,
         headers: &[(&'static str, &str)],
-        body: Bytes,
+        body: &[Bytes],
         head_deadline: Duration,
     ) -> Result<Upstream, UpstreamError> {
         let unavailable =
@@ -173,7 +174,7 @@ impl Upstreams {
         method: &str,
         path: &str,
         headers: &[(&'static str, &str)],
-        body: Bytes,
+        body: &[Bytes],
         head_deadline: Duration,
     ) -> Result<Upstream, UpstreamError> {
         // An idle connection may have broken unnoticed. That is no failure of the node, so the request is sent once
@@ -181,9 +182,9 @@ impl Upstreams {
         let mut tried_again = false;
         loop {
             let Opened { mut session, peer, is_reused: reused } = Box::pin(self.agents.open(agent)).await?;
-            let head = request_head(agent, method, path, headers, body.len());
+            let head = request_head(agent, method, path, headers, body.iter().map(Bytes::len).sum());
             // A node reads the body only when an engine is free, so a write may take until the deadline.
-            let answered = tokio::time::timeout(head_deadline, exchange(&mut session, head, body.clone()));
+            let answered = timeout(head_deadline, exchange(&mut session, head, body));
             match answered.await {
                 Ok(Ok(())) => {
                     let way = Way::Agent { peer, session: Box::new(session) };
@@ -228,20 +229,26 @@ fn was_reset(error: &pingora_core::Error) -> bool {
 async fn exchange(
     session: &mut Http2Session,
     head: RequestHeader,
-    body: Bytes,
+    body: &[Bytes],
 ) -> Result<(), Box<pingora_core::Error>> {
     session.write_request_header(Box::new(head), false)?;
-    let written = match body.is_empty() {
-        true => session.finish_request_body(),
-        false => session.write_request_body(body, true).await,
-    };
-    let Err(unwritten) = written else { return session.read_response_header().await };
+    let Err(unwritten) = write(session, body).await else { return session.read_response_header().await };
     // A node that refuses a request early stops reading, so its answer counts more than the failed write. An answer
     // that comes much later is ignored, because it would be based on half a request.
-    match tokio::time::timeout(EARLY_ANSWER_MAX, session.read_response_header()).await {
+    match timeout(EARLY_ANSWER_MAX, session.read_response_header()).await {
         Ok(Ok(())) if session.response_header().is_some_and(|head| head.status != 200) => Ok(()),
         _ => Err(unwritten),
     }
+}
+
+async fn write(session: &mut Http2Session, body: &[Bytes]) -> Result<(), Box<pingora_core::Error>> {
+    let Some(last) = body.iter().rposition(|slice| !slice.is_empty()) else {
+        return session.finish_request_body();
+    };
+    for (at, slice) in body.iter().enumerate().filter(|(_, slice)| !slice.is_empty()) {
+        session.write_request_body(slice.clone(), at == last).await?;
+    }
+    Ok(())
 }
 
 impl Upstream {
@@ -329,7 +336,7 @@ impl Upstream {
             }
             Ok(Some(all))
         };
-        tokio::time::timeout(deadline, read).await.unwrap_or(Err(UpstreamError::Stalled(deadline)))
+        timeout(deadline, read).await.unwrap_or(Err(UpstreamError::Stalled(deadline)))
     }
 }
 

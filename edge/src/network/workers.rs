@@ -57,6 +57,7 @@ impl Workers {
             let (stop, run) = (stop.clone(), run.clone());
             let thread = move || {
                 INDEX.set(index);
+                crate::alarm::share_on_this_thread();
                 runtime.block_on(stop.cancelled());
                 // Does not wait for a DNS lookup that is still running.
                 runtime.shutdown_background();

@@ -174,7 +174,7 @@ impl ServerProbe<'_> {
     ) -> Result<(u16, Bytes), UpstreamError> {
         let (upstreams, method) = (&self.edge.upstreams, if body.is_some() { "POST" } else { "GET" });
         let mut answer =
-            upstreams.send(self.node, method, path, &[], body.unwrap_or_default().into(), within).await?;
+            upstreams.send(self.node, method, path, &[], &[body.unwrap_or_default().into()], within).await?;
         let (status, body) = (answer.status(), answer.read_all(PAGE_BYTES_MAX, within).await?);
         if body.is_some() {
             upstreams.release(answer).await;

@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn an_estimate_alone_is_never_too_large() {
         let (estimates, version) = (Estimates::default(), ModelVersion::from_digest([1; 32]));
-        let size = |bytes| Size::of_json(&vec![b' '; bytes]);
+        let size = |bytes| Size::of(&vec![b' '; bytes], 0);
         estimates.learn(version, size(1_024), 256, Some(16_000));
         let spec = LimitSpec::new(Limit::TokensPerMinute, 2_000, 60);
         let need = |body_bytes, max_tokens| {

@@ -28,38 +28,14 @@ pub(crate) struct Size {
 }
 
 impl Size {
-    pub(crate) fn of(content_type: &str, body: &[u8]) -> Self {
-        match openai::multipart::is_form(content_type) {
-            true => Self { text: 0, files: body.len() },
-            false => Self::of_json(body),
-        }
-    }
-
-    /// In JSON, files are long strings of Base64.
-    pub(crate) fn of_json(body: &[u8]) -> Self {
-        let (mut files, mut begin) = (0, 0);
-        if body.len() >= FILE_BYTES_MIN {
-            for end in memchr::memchr_iter(b'"', body) {
-                let string = &body[begin..end];
-                if string.len() >= FILE_BYTES_MIN && is_base64(&string[string.len() - WORD_MAX..]) {
-                    files += string.len();
-                }
-                begin = end + 1;
-            }
-        }
-        Self { text: body.len() - files, files }
+    pub(crate) fn of(body: &[u8], file_bytes: usize) -> Self {
+        Self { text: body.len() - file_bytes, files: file_bytes }
     }
 
     /// A rough estimate for when the model version is unknown.
     pub(crate) fn tokens(self) -> u64 {
         (self.text / BYTES_PER_TOKEN) as u64 + (self.files as u64 * FILE_TOKENS_PER_KIB).div_ceil(1024)
     }
-}
-
-/// Some clients escape characters of Base64, as `\/` and `\u002B`. Text of other alphabets has many more escapes.
-fn is_base64(end: &[u8]) -> bool {
-    let is_of_it = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=-_\\".contains(byte);
-    end.iter().all(is_of_it) && memchr::memchr_iter(b'\\', end).count() < end.len() / 10
 }
 
 /// What a request may use.
@@ -179,10 +155,6 @@ const BYTES_PER_TOKEN: usize = 4;
 const PROMPT_PER_KIB_MIN: u64 = 16;
 /// Speech takes about ten tokens a second and an image about a thousand, in models that count them.
 const FILE_TOKENS_PER_KIB: u64 = 1;
-/// A shorter string may be text.
-const FILE_BYTES_MIN: usize = 4 << 10;
-/// Text of this length contains a space or a letter of another alphabet.
-const WORD_MAX: usize = 256;
 const MIB: u64 = 1 << 20;
 /// Up to the largest body.
 const MAGNITUDES: usize = 27;
@@ -235,14 +207,14 @@ mod tests {
             { "content": [{ "image_url": { "url": format!("data:image/png;base64,{image}") } }] },
             { "content": [{ "input_audio": { "data": image } }] },
         ] });
-        let size = Size::of("application/json", body.to_string().as_bytes());
+        let size_of = |json: &str| Size::of(json.as_bytes(), openai::Outline::of(json.as_bytes()).file_bytes);
+        let size = size_of(&body.to_string());
         assert_eq!(size.files, 2 * image.len() + "data:image/png;base64,".len());
         assert!((text.len()..text.len() + 300).contains(&size.text), "{size:?}");
         let escaped = body.to_string().replace('/', "\\/");
-        assert_eq!(Size::of_json(escaped.as_bytes()).text, size.text);
+        assert_eq!(size_of(&escaped).text, size.text);
         let foreign = format!(r#"{{"content":"{}"}}"#, r"\u4f60\u597d".repeat(1_000));
-        assert_eq!(Size::of_json(foreign.as_bytes()).files, 0);
-        assert_eq!(Size::of("multipart/form-data; boundary=b", b"0123"), Size { text: 0, files: 4 });
+        assert_eq!(size_of(&foreign).files, 0);
         let (estimates, version) = (Estimates::default(), ModelVersion::from_digest([1; 32]));
         let tokens = estimates.expected(version, size, Some(0), 1);
         assert!((8_000..9_000).contains(&tokens.likely.total()), "{tokens:?}");

@@ -1,6 +1,7 @@
 //! The headers that tell clients what is left of their limits. OpenAI's SDKs read them.
 
 use ::quota::{Credit, LimitSpec, UNIT};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use std::time::Duration;
 use types::intent::{Limit, NearAction, NearLimit};
 
@@ -57,21 +58,20 @@ impl RateLimits {
         100 - left.unwrap_or(1_000_000).min(1_000_000) / 10_000
     }
 
-    pub(crate) fn headers(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let requests = self.requests.map(|left| (REQUESTS, left));
-        let tokens = self.tokens.map(|left| (TOKENS, left));
-        let degraded = self.degraded.map(|action| {
-            let action = match action {
-                NearAction::LowerClass => "lower-class".to_owned(),
-                NearAction::CapOutput { max_tokens } => format!("cap-output={max_tokens}"),
-            };
-            (DEGRADED, action)
-        });
-        let left = [requests, tokens].into_iter().flatten().flat_map(|(names, left)| {
-            let values = [left.limit.to_string(), left.remaining.to_string(), shown(left.reset)];
-            names.into_iter().zip(values)
-        });
-        left.chain(degraded)
+    pub(crate) fn add_to(&self, headers: &mut HeaderMap) {
+        let text = |text: String| HeaderValue::try_from(text).expect("digits and letters are a header value");
+        for ([limit, remaining, reset], left) in [(&REQUESTS, self.requests), (&TOKENS, self.tokens)] {
+            let Some(left) = left else { continue };
+            headers.insert(limit, left.limit.into());
+            headers.insert(remaining, left.remaining.into());
+            headers.insert(reset, text(shown(left.reset)));
+        }
+        let action = match self.degraded {
+            None => return,
+            Some(NearAction::LowerClass) => "lower-class".to_owned(),
+            Some(NearAction::CapOutput { max_tokens }) => format!("cap-output={max_tokens}"),
+        };
+        headers.insert("rhumb-degraded", text(action));
     }
 }
 
@@ -79,17 +79,22 @@ impl RateLimits {
 pub(crate) fn shown(time: Duration) -> String {
     let (minutes, seconds) = (time.as_secs() / 60, time.as_secs() % 60);
     match (minutes, seconds) {
-        (0, 0) => format!("{}ms", time.as_millis()),
+        (0, 0) => format!("{}ms", time.subsec_millis()),
         (0, seconds) => format!("{seconds}s"),
         (minutes, seconds) => format!("{minutes}m{seconds}s"),
     }
 }
 
-const DEGRADED: &str = "rhumb-degraded";
-const REQUESTS: [&str; 3] =
-    ["x-ratelimit-limit-requests", "x-ratelimit-remaining-requests", "x-ratelimit-reset-requests"];
-const TOKENS: [&str; 3] =
-    ["x-ratelimit-limit-tokens", "x-ratelimit-remaining-tokens", "x-ratelimit-reset-tokens"];
+static REQUESTS: [HeaderName; 3] = [
+    HeaderName::from_static("x-ratelimit-limit-requests"),
+    HeaderName::from_static("x-ratelimit-remaining-requests"),
+    HeaderName::from_static("x-ratelimit-reset-requests"),
+];
+static TOKENS: [HeaderName; 3] = [
+    HeaderName::from_static("x-ratelimit-limit-tokens"),
+    HeaderName::from_static("x-ratelimit-remaining-tokens"),
+    HeaderName::from_static("x-ratelimit-reset-tokens"),
+];
 
 #[cfg(test)]
 mod tests {
@@ -104,7 +109,10 @@ mod tests {
         limits.add(Limit::RequestsPerMinute, &wide, units(500));
         limits.add(Limit::RequestsPerMinute, &narrow, units(15));
         limits.add(Limit::TokensPerMinute, &LimitSpec::new(Limit::TokensPerMinute, 1_000, 360), -5);
-        let headers: Vec<String> = limits.headers().map(|(name, value)| format!("{name}: {value}")).collect();
+        let mut headers = HeaderMap::new();
+        limits.add_to(&mut headers);
+        let headers: Vec<String> =
+            headers.iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
         assert_eq!(
             headers,
             [

@@ -16,8 +16,10 @@ use crate::request_record::Record;
 use crate::tenant_table::Caller;
 use daemon::sabotage;
 use openai::Endpoint;
+use openai::outline::Field;
 use openai::view::Shape;
 use routing::{Model, Prefix, RoutingTable, Waits};
+use std::sync::Arc;
 use std::time::Duration;
 use types::intent::{EnginePriority, NearAction, PromptCache, Resume};
 use types::{ModelName, ModelVersion, Price, Priority, RegionName, RequestId, TenantName, UnixMs};
@@ -34,6 +36,7 @@ pub(crate) struct Parameters<'a> {
     pub(crate) max_tokens: Option<u64>,
     pub(crate) size: Size,
     pub(crate) shape: Shape,
+    pub(crate) fields: Option<Arc<Vec<Field>>>,
     /// Whether the edge has written the body for a client of another API.
     pub(crate) is_translated: bool,
     /// Whether the body may have `priority` or `cache_salt`.
@@ -64,6 +67,8 @@ pub(crate) struct Admitted {
     /// Whether the body may have `priority` or `cache_salt`.
     pub(crate) has_policy_fields: bool,
     pub(crate) shape: Shape,
+    /// Where the body has its fields, for edits.
+    pub(crate) fields: Option<Arc<Vec<Field>>>,
     /// Whether the edge has written the body for a client of another API.
     pub(crate) is_translated: bool,
     /// Estimated from the length of the body.
@@ -104,7 +109,7 @@ impl Admitted {
         body: &[u8],
         course: Course,
     ) -> Self {
-        let prompt_tokens = Size::of_json(body).tokens();
+        let prompt_tokens = Size::of(body, 0).tokens();
         Self {
             endpoint: Endpoint::Chat,
             model,
@@ -118,6 +123,7 @@ impl Admitted {
             prompt_cache: PromptCache::default(),
             has_policy_fields: false,
             shape: Shape::default(),
+            fields: None,
             is_translated: true,
             prompt_tokens,
             usual_prompt: prompt_tokens,
@@ -141,7 +147,16 @@ impl Admitted {
     /// Without its place in the demand, and its course.
     pub(crate) fn copy(&self) -> Self {
         let (model, prefix, tenant) = (self.model.clone(), self.prefix.clone(), self.tenant.clone());
-        Self { model, prefix, tenant, traceparent: None, counted: None, course: None, ..*self }
+        Self {
+            model,
+            prefix,
+            tenant,
+            fields: self.fields.clone(),
+            traceparent: None,
+            counted: None,
+            course: None,
+            ..*self
+        }
     }
 
     pub(crate) fn has_alternatives(&self) -> bool {
@@ -262,6 +277,7 @@ fn prepare(
         prompt_cache: caller.prompt_cache(),
         has_policy_fields: parameters.has_policy_fields,
         shape: parameters.shape,
+        fields: parameters.fields,
         is_translated: parameters.is_translated,
         prompt_tokens: parameters.size.tokens(),
         usual_prompt: parameters.size.tokens(),

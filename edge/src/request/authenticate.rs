@@ -3,19 +3,20 @@
 use crate::network::client::Client;
 use crate::request::refusal::Refusal;
 use crate::tenant_table::{Caller, KeyRefused, TenantTable};
+use http::header::{AUTHORIZATION, HeaderName};
 use types::{ApiKey, UnixMs};
 
 pub(crate) fn authenticate(tenants: &TenantTable, client: &Client, now: UnixMs) -> Result<Caller, Refusal> {
     // Anthropic's clients send the second. Some send both, with a placeholder there.
-    let name = if client.header("authorization").is_some() { "authorization" } else { "x-api-key" };
-    let header = client.header(name).ok_or(Refusal::NoKey)?;
+    let name = if client.header(AUTHORIZATION).is_some() { AUTHORIZATION } else { X_API_KEY };
+    let header = client.header(&name).ok_or(Refusal::NoKey)?;
     // A proxy or a log could take the other one for the client's key.
-    if client.contradicts_itself(name) {
+    if client.contradicts_itself(&name) {
         return Err(Refusal::TwoKeys);
     }
     let header = std::str::from_utf8(header).map_err(|_| Refusal::BadKey)?;
     let key = match header.split_once(' ') {
-        _ if name == "x-api-key" => header,
+        _ if name == X_API_KEY => header,
         Some((scheme, key)) if scheme.eq_ignore_ascii_case("bearer") => key,
         _ => return Err(Refusal::NoKey),
     };
@@ -26,3 +27,5 @@ pub(crate) fn authenticate(tenants: &TenantTable, client: &Client, now: UnixMs) 
         KeyRefused::NoTable => Refusal::NotReady { missing: "tenant table" },
     })
 }
+
+const X_API_KEY: HeaderName = HeaderName::from_static("x-api-key");

@@ -6,28 +6,21 @@
 //! could find out by response times what another one had sent.
 
 use crate::network::client::Client;
-use crate::request::receive::{self, Target};
-use bytes::Bytes;
 use openai::Outline;
 use routing::{Cut, Prefix};
 use siphasher::sip::SipHasher13;
+use std::ops::Range;
 use types::TenantName;
 
-/// A hash of the id that the client gives its session, if that is not in the chat: in headers, or in a body that is about
-/// to be translated.
-pub(crate) async fn session(client: &Client, target: &Target, body: &Bytes) -> Option<u64> {
+/// A hash of the id that the client gives its session in headers.
+pub(crate) fn session(client: &Client) -> Option<u64> {
     let named = client.headers().filter(|(name, value)| SESSION_HEADERS.contains(name) && !value.is_empty());
     // Subagents add an id of their own to that of the session.
-    match named.map(|(_, value)| hash_of_id(value)).reduce(u64::wrapping_add) {
-        None if matches!(target, Target::Respond | Target::Message) => {
-            Box::pin(receive::read(body, |body| session_in(body, &Outline::of(body)))).await
-        }
-        session => session,
-    }
+    named.map(|(_, value)| hash_of_id(value)).reduce(u64::wrapping_add)
 }
 
 pub(crate) fn keys(tenant: &TenantName, session: Option<u64>, outline: &Outline, body: &[u8]) -> Prefix {
-    let session = session.or_else(|| session_in(body, outline));
+    let session = session.or_else(|| session_in(body, outline.session.clone()));
     let prompt = body.get(outline.prompt.clone()).filter(|_| body.len() >= BLOCK_BYTES).unwrap_or_default();
     if session.is_none() && prompt.is_empty() {
         return Prefix::default();
@@ -99,8 +92,9 @@ impl Checksum {
     }
 }
 
-fn session_in(body: &[u8], outline: &Outline) -> Option<u64> {
-    body.get(outline.session.clone()?).map(hash_of_id)
+/// A hash of the id at this place of a body.
+pub(crate) fn session_in(body: &[u8], id: Option<Range<usize>>) -> Option<u64> {
+    body.get(id?).map(hash_of_id)
 }
 
 fn hash_of_id(id: &[u8]) -> u64 {

@@ -1,10 +1,12 @@
 //! Receives a request: first the head, then, after authentication, the whole body.
 
+use crate::alarm::timeout;
 use crate::network::client::{Api, Client};
 use crate::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
 use crate::request::refusal::Refusal;
 use crate::request::stop::Stop;
 use bytes::{Bytes, BytesMut};
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, HeaderName, TRANSFER_ENCODING};
 use openai::Endpoint;
 use std::time::Duration;
 
@@ -26,7 +28,9 @@ pub(crate) enum Target {
 /// Finds the operation. Paths are never normalised: only the exact spelling is accepted, so authorisation and routing
 /// cannot read a path in different ways.
 pub(crate) fn head(client: &mut Client) -> Result<Target, Refusal> {
-    let is_served = client.header("anthropic-version").map(openai::messages::is_served);
+    let is_served = client
+        .header(const { HeaderName::from_static("anthropic-version") })
+        .map(openai::messages::is_served);
     let path = client.path();
     // Only the list of models has the same path in both APIs.
     if path.starts_with("/v1/messages") || is_served.is_some() && path.starts_with("/v1/models") {
@@ -102,11 +106,11 @@ pub(crate) fn content_type(client: &Client) -> Result<String, Refusal> {
 
 /// Receives the whole body in one piece, because a later attempt may have to send it again.
 pub(crate) async fn body(client: &mut Client, mut held: BodyBytes) -> Result<(Bytes, BodyBytes), Stop> {
-    if let Some(encoding) = client.header("content-encoding").filter(|encoding| *encoding != b"identity") {
+    if let Some(encoding) = client.header(CONTENT_ENCODING).filter(|encoding| *encoding != b"identity") {
         let encoding = String::from_utf8_lossy(encoding).chars().take(ENCODING_SHOWN_MAX).collect();
         return Err(Refusal::Encoded { encoding }.into());
     }
-    let codings = client.header("transfer-encoding");
+    let codings = client.header(TRANSFER_ENCODING);
     if let Some(codings) = codings.filter(|codings| !codings.eq_ignore_ascii_case(b"chunked")) {
         let encoding = String::from_utf8_lossy(codings).chars().take(ENCODING_SHOWN_MAX).collect();
         return Err(Refusal::Encoded { encoding }.into());
@@ -118,8 +122,14 @@ pub(crate) async fn body(client: &mut Client, mut held: BodyBytes) -> Result<(By
     held.grow(announced)?;
     client.invite_body().await?;
     let receive = async {
-        let mut body = BytesMut::with_capacity(announced.min(FIRST_CAPACITY));
+        let mut body = BytesMut::new();
         while let Some(part) = client.read_body().await? {
+            if body.is_empty() {
+                if part.len() == announced && client.has_sent_all() {
+                    return Ok(part);
+                }
+                body.reserve(announced.min(FIRST_CAPACITY));
+            }
             if body.len() + part.len() > BODY_BYTES_MAX {
                 return Err(Stop::from(TOO_LARGE));
             }
@@ -129,7 +139,7 @@ pub(crate) async fn body(client: &mut Client, mut held: BodyBytes) -> Result<(By
         Ok(body.freeze())
     };
     // Pingora only limits the time between two reads, so a very slow client could hold memory for hours.
-    let body = tokio::time::timeout(BODY_DEADLINE, receive).await;
+    let body = timeout(BODY_DEADLINE, receive).await;
     let body = body.unwrap_or(Err(Refusal::BodyTooSlow(BODY_DEADLINE).into()))?;
     Ok((body, held))
 }
@@ -163,7 +173,7 @@ pub(crate) async fn read_as_large_as<T: Send + 'static>(
 }
 
 fn announced_length(client: &Client) -> usize {
-    let length = client.header("content-length").and_then(|length| std::str::from_utf8(length).ok());
+    let length = client.header(CONTENT_LENGTH).and_then(|length| std::str::from_utf8(length).ok());
     // A length that does not fit into a number is too long in any case.
     length.map_or(0, |length| length.trim().parse().unwrap_or(usize::MAX))
 }
@@ -173,7 +183,7 @@ const TOO_LARGE: Refusal = Refusal::BodyTooLarge { max: BODY_BYTES_MAX };
 const BODY_DEADLINE: Duration = Duration::from_secs(140);
 /// The most memory to reserve for an announced length before the bytes arrive.
 const FIRST_CAPACITY: usize = 1 << 20;
-/// Parsing this takes about half a millisecond.
+/// Scanning this takes a fraction of a millisecond, and translating it about one.
 const READ_AT_ONCE_BYTES: usize = 256 << 10;
 /// The boundary of a form has at most 70 bytes.
 const CONTENT_TYPE_BYTES_MAX: usize = 256;

@@ -7,9 +7,9 @@ use crate::network::client::Client;
 use crate::quota::estimate::Size;
 use crate::request::admit;
 use crate::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
-use crate::request::receive;
 use crate::request::refusal::Refusal;
 use crate::request::stop::Stop;
+use crate::request::{prefix, receive};
 use crate::request_record::Record;
 use crate::tenant_table::Caller;
 use bytes::Bytes;
@@ -20,6 +20,9 @@ use openai::translate::Translated;
 use std::sync::Arc;
 use types::RequestId;
 
+/// Its body, and a hash of the session that the original names.
+type Chat = (Bytes, Option<u64>);
+
 pub(crate) async fn response(
     edge: &Arc<Edge>,
     client: &mut Client,
@@ -27,7 +30,7 @@ pub(crate) async fn response(
     id: RequestId,
     body: &Bytes,
     held: &mut BodyBytes,
-) -> Result<Bytes, Refusal> {
+) -> Result<Chat, Refusal> {
     let owner = caller.owner_of_responses();
     let earlier = match &owner {
         Some(owner) => Some(edge.earlier_responses(owner, receive::read(body, References::of).await?).await?),
@@ -42,7 +45,7 @@ pub(crate) async fn response(
         held.grow(input.len() + translated.chat.len())?;
         client.keep_response(Keeper { edge: edge.clone(), owner, id, input });
     }
-    into_chat(client, translated, held)
+    into_chat(client, body, translated, held)
 }
 
 pub(crate) async fn message(
@@ -51,20 +54,25 @@ pub(crate) async fn message(
     body: &Bytes,
     held: &mut BodyBytes,
     purpose: Purpose,
-) -> Result<Bytes, Refusal> {
+) -> Result<Chat, Refusal> {
     let translated =
         receive::read(body, move |body| messages::translate(body, &id.to_string(), purpose)).await?;
-    into_chat(client, translated, held)
+    into_chat(client, body, translated, held)
 }
 
-fn into_chat(client: &mut Client, translated: Translated, held: &mut BodyBytes) -> Result<Bytes, Refusal> {
-    let Translated { chat, translation } = translated;
+fn into_chat(
+    client: &mut Client,
+    original: &[u8],
+    translated: Translated,
+    held: &mut BodyBytes,
+) -> Result<Chat, Refusal> {
+    let Translated { chat, translation, session } = translated;
     if chat.len() > BODY_BYTES_MAX {
         return Err(Refusal::BodyTooLarge { max: BODY_BYTES_MAX });
     }
     held.grow(chat.len())?;
     client.translate(translation);
-    Ok(chat.into())
+    Ok((chat.into(), prefix::session_in(original, session)))
 }
 
 /// `POST /v1/messages/count_tokens`. Edges have no tokenizers, so this is what engines have counted for prompts of this
@@ -76,10 +84,11 @@ pub(crate) async fn count_tokens(
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     let (body, mut held) = receive::body(client, BodyBytes::none(caller.entry.clone())?).await?;
-    let chat = message(client, record.id, &body, &mut held, Purpose::Count).await?;
+    let (chat, _) = message(client, record.id, &body, &mut held, Purpose::Count).await?;
     let view = receive::read(&chat, RequestView::parse).await?;
     let (_, model) = admit::model(&*edge.routing_table()?, caller, &view.model)?;
-    let tokens = edge.estimates.expected(model.version, Size::of_json(&chat), None, 1).usual_prompt;
+    let size = Size::of(&chat, view.outline.file_bytes);
+    let tokens = edge.estimates.expected(model.version, size, None, 1).usual_prompt;
     client.answer_json(200, record.request_id(), format!(r#"{{"input_tokens":{tokens}}}"#).into()).await?;
     record.complete();
     Ok(())

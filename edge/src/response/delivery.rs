@@ -4,6 +4,7 @@
 //! carries the answer. Streams are never mixed: events are taken over as a whole, and the next stream continues exactly
 //! after the last one.
 
+use crate::alarm::Alarm;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::Answering;
 use crate::attempts::lease::Lease;
@@ -11,7 +12,6 @@ use crate::attempts::patience::Patience;
 use crate::attempts::resume::Unsaved;
 use crate::decision_log::{Decision, Event};
 use crate::request::refusal;
-use crate::response::alarm::Alarm;
 use crate::response::progress::{NotResumable, Progress};
 use crate::response::stream::StreamError;
 use openai::reply::{Cause, ServerError};
@@ -179,7 +179,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
     }
 
     async fn wait(&mut self) -> Next<'a> {
-        let Self { attempts, answering, progress, patience, alarm, .. } = self;
+        let Self { attempts, answering, progress, patience, alarm, waiting_since } = self;
         let Answering { lease, stream, step, replica, .. } = &mut **answering;
         let mut advanced = pin!(stream.advance());
         let stall_max = attempts.admitted.waits.stall;
@@ -193,7 +193,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
             return tokio::select! {
                 biased;
                 advanced = &mut advanced => came(advanced),
-                () = alarm.at(Timer::now() + silence_max) => Next::Stalled,
+                () = alarm.at(Timer::from(*waiting_since) + silence_max) => Next::Stalled,
             };
         }
         let (edge, decision) = (attempts.edge, attempts.decision);
@@ -201,7 +201,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
         tokio::select! {
             biased;
             advanced = &mut advanced => return came(advanced),
-            () = alarm.at(Timer::now() + WATCHED_AFTER) => {}
+            () = alarm.at(Timer::from(*waiting_since) + WATCHED_AFTER) => {}
         }
         let (began, position) = (Instant::now(), progress.completion_tokens());
         let mut waited = WATCHED_AFTER;

@@ -8,8 +8,8 @@
 //! The head is not sent at once, because SDKs only retry by status: after the head, they do not retry a failed request.
 //! Most failures show within the first interval.
 
+use crate::alarm::Alarm;
 use crate::network::client::{Client, ClientGone};
-use crate::response::alarm::Alarm;
 use bytes::Bytes;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -2,6 +2,7 @@
 //!
 //! `stock` writes the bodies and decides what to try. Routing, retries and blame are the caller's business.
 
+use crate::alarm::timeout;
 use crate::decision_log::{Decision, Event};
 use crate::network::upstream::{Upstream, UpstreamError, retry_after};
 use crate::probe::server::ServerProbe;
@@ -77,6 +78,7 @@ impl<'a> Question<'a> {
             choices: view.n,
             shape: view.shape,
             body_bytes: chat.len(),
+            fields: None,
             is_translated: true,
             has_policy_fields: false,
             policy: Adapter { model: None, tenant, class: Priority::Standard, engine_priority, prompt_cache },
@@ -139,9 +141,11 @@ impl<'a> Question<'a> {
     pub(crate) async fn send(&self, call: Call) -> Result<Asked, Unanswered> {
         let ServerProbe { edge, node, .. } = self.to;
         let Call { endpoint, body, response, adjusted, obstacle } = call;
-        let body = body.map_or_else(|| self.body.clone(), Bytes::from);
+        let edited = body.map(|edited| edited.slices(&self.body));
+        let body = edited.as_deref().unwrap_or(std::slice::from_ref(&self.body));
         let sent =
             edge.upstreams.send(node, "POST", endpoint.path(), self.headers, body, self.left()).await?;
+        drop(edited);
         if sent.status() != 200 {
             let (error, retry_after) = Box::pin(error_of(sent)).await;
             return Err(Unanswered::Error { error, has_head: false, retry_after });
@@ -149,7 +153,7 @@ impl<'a> Question<'a> {
         let mut stream = Stream::of_server(sent, response, self.terms.stream, self.to.server.clone());
         let mut wait = self.left();
         loop {
-            let advanced = tokio::time::timeout(wait, stream.advance()).await;
+            let advanced = timeout(wait, stream.advance()).await;
             match advanced.unwrap_or(Err(UpstreamError::Stalled(wait).into())) {
                 Ok(()) if self.terms.stream || stream.is_done() => {
                     return Ok(Asked { stream, adjusted, obstacle, run: None });
@@ -196,7 +200,7 @@ pub(crate) async fn error_of(mut sent: Upstream) -> (Box<ServerError>, Option<Du
     // Validators quote the whole request, so the start of a long body has to do.
     let read =
         async { while body.len() <= ERROR_BYTES_MAX && sent.read_more(&mut body).await.unwrap_or(false) {} };
-    let _ = tokio::time::timeout(within, read).await;
+    let _ = timeout(within, read).await;
     (Box::new(ServerError::new(status, body)), retry_after)
 }
 

@@ -1,8 +1,9 @@
 //! Sets the fields of a request that Rhumb decides: the server's name for the model, the place in its queue, and whose
 //! cached prompts may be used.
 
-use crate::json::{FIELDS_MAX, Object};
+use crate::json::Object;
 use openai::multipart;
+use openai::outline::FIELDS_MAX;
 use types::Engine;
 use types::intent::{EnginePriority, PromptCache};
 use types::{Priority, TenantName};

@@ -26,7 +26,7 @@ pub(crate) struct Editor {
     /// The chunk with the `finish_reason`. It waits for the usage, so that a stream never breaks between the two.
     finish: Option<String>,
     pattern: Option<Pattern>,
-    edited: String,
+    edited: Vec<u8>,
 }
 
 /// How the stream relates to what the client has.
@@ -63,7 +63,7 @@ impl Editor {
             cut_prompt: PromptIds::default(),
             finish: None,
             pattern: None,
-            edited: String::new(),
+            edited: Vec::new(),
         }
     }
 
@@ -75,22 +75,23 @@ impl Editor {
         Self { start, names: transcript.names.clone(), part: Transcript::after(from), ..self }
     }
 
-    /// Reads the data of one event, and calls `emit` for each chunk that results. Errors and other data that is not a
+    /// Reads a chunk if it differs from the last one that was emitted only in its text and its ids. Returns the chunk for
+    /// the client, and the length of its text.
+    pub(crate) fn read_alike(&mut self, data: &[u8]) -> Option<(&[u8], usize)> {
+        let (pattern, ids_before) = (self.pattern.as_ref()?, self.part.ids.len());
+        let text = pattern.apply(data, &mut self.edited, &mut self.part.ids)?;
+        self.add_text(pattern.channel.clone(), &text, self.part.ids.len() == ids_before + 1);
+        Some((&self.edited, text.len()))
+    }
+
+    /// Reads the data of any event, and calls `emit` for each chunk that results. Errors and other data that is not a
     /// chunk are emitted unchanged.
     pub(crate) fn read<E: From<Differs>>(
         &mut self,
         data: &[u8],
         mut emit: impl FnMut(&str) -> Result<(), E>,
     ) -> Result<(), E> {
-        // The lossy conversion is several times slower, even for valid text.
-        let data = str::from_utf8(data).map_or_else(|_| String::from_utf8_lossy(data), Into::into);
-        if let Some(pattern) = &self.pattern
-            && let Some((text, ids)) = pattern.apply(&data, &mut self.edited)
-        {
-            self.part.ids.extend_from_slice(&ids);
-            self.add_text(pattern.channel.clone(), &text, ids.len() == 1);
-            return emit(&self.edited);
-        }
+        let data = openai::reply::as_text(data);
         let cut = PromptIds::cut(&data);
         let Some(chunk) = Object::parse(cut.as_ref().map_or(&data, |(rest, _)| rest)) else {
             return emit(&data);

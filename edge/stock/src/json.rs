@@ -1,5 +1,7 @@
 //! Edits some fields of a JSON object. All others keep their order and their bytes.
 
+use crate::edited::Edited;
+use openai::outline::{FIELDS_MAX, Field};
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -17,6 +19,21 @@ pub(crate) struct Text<'a>(#[serde(borrow)] pub(crate) Cow<'a, str>);
 impl<'a> Object<'a> {
     pub(crate) fn parse(json: &'a str) -> Option<Self> {
         serde_json::from_str(json).ok()
+    }
+
+    /// Of a body whose fields have been found before.
+    pub(crate) fn outlined(json: &'a [u8], fields: &[Field]) -> Option<Self> {
+        let json =
+            simdutf8::basic::from_utf8(json).ok().filter(|_| (1..=FIELDS_MAX).contains(&fields.len()))?;
+        let mut object = Vec::with_capacity(fields.len() + FIELDS_ADDED_USUAL);
+        for Field { name, value } in fields {
+            let name = match json.get(name.clone())? {
+                quoted if quoted.contains('\\') => Cow::Owned(serde_json::from_str(quoted).ok()?),
+                quoted => quoted.strip_prefix('"')?.strip_suffix('"')?.into(),
+            };
+            object.push((name, json.get(value.clone())?.into()));
+        }
+        Some(Self(object))
     }
 
     /// The fields that are not null.
@@ -69,19 +86,30 @@ impl<'a> Object<'a> {
     pub(crate) fn to_json(&self) -> String {
         let length: usize = self.0.iter().map(|(name, json)| name.len() + json.len() + r#""":,"#.len()).sum();
         let mut out = String::with_capacity(length + "{}".len());
-        out.push('{');
+        self.write(|piece| out.push_str(piece));
+        out
+    }
+
+    /// The same for an object that was read from `original`.
+    pub(crate) fn to_edited(&self, original: &[u8]) -> Edited {
+        Edited::of(original, |add| self.write(|piece| add(piece.as_bytes())))
+    }
+
+    fn write(&self, mut add: impl FnMut(&str)) {
+        add("{");
         for (at, (name, json)) in self.0.iter().enumerate() {
             if at > 0 {
-                out.push(',');
+                add(",");
             }
             match name {
                 // Only names without escapes are borrowed.
-                Cow::Borrowed(name) => out.extend(["\"", name, "\""]),
-                Cow::Owned(name) => out.push_str(&to_json(name)),
+                Cow::Borrowed(name) => ["\"", name, "\""].into_iter().for_each(&mut add),
+                Cow::Owned(name) => add(&to_json(name)),
             }
-            out.extend([":", json]);
+            add(":");
+            add(json);
         }
-        out + "}"
+        add("}");
     }
 }
 
@@ -124,5 +152,4 @@ impl<'de> Visitor<'de> for ObjectVisitor {
     }
 }
 
-/// Each edit looks at all fields. A chat request of vLLM has about eighty if all are used.
-pub(crate) const FIELDS_MAX: usize = 512;
+const FIELDS_ADDED_USUAL: usize = 4;

@@ -14,6 +14,7 @@
 //! What any server gets, and what its client gets:
 //!
 //! - [`terms`] writes the request, with the fields that clients must not choose ([`adapt`]), in the server's [`dialect`].
+//!   The result is [`Edited`], not copied.
 //! - [`response`] turns the server's response into the client's.
 //!
 //! How a stream survives its server:
@@ -30,6 +31,7 @@ pub mod checkup;
 mod chunk;
 pub mod condition;
 pub mod dialect;
+mod edited;
 mod editor;
 mod json;
 pub mod listing;
@@ -45,6 +47,7 @@ pub mod sleep;
 pub mod terms;
 pub mod transcript;
 
+pub use edited::Edited;
 pub use listing::{ListedModel, Listing};
 pub use metrics::Gauges;
 pub use replay::Differs;

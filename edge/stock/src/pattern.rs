@@ -40,22 +40,48 @@ impl Pattern {
         })
     }
 
-    /// If the chunk fits, writes it to `edited` and returns its text and ids.
-    pub(crate) fn apply<'a>(&self, chunk: &'a str, edited: &mut String) -> Option<(Cow<'a, str>, Vec<u32>)> {
-        let [before, between, after] = &self.received;
+    /// If the chunk fits, writes it to `edited`, adds its ids to `ids`, and returns its text.
+    pub(crate) fn apply<'a>(
+        &self,
+        chunk: &'a [u8],
+        edited: &mut Vec<u8>,
+        ids: &mut Vec<u32>,
+    ) -> Option<Cow<'a, str>> {
+        let [before, between, after] = self.received.each_ref().map(String::as_bytes);
         let rest = chunk.strip_prefix(before)?.strip_suffix(after)?;
-        let mut values = serde_json::Deserializer::from_str(rest).into_iter();
-        let Text(text) = values.next()?.ok().filter(|Text(text)| !text.is_empty())?;
-        let (text_json, rest) = rest.split_at(values.byte_offset());
-        let ids = match (ids_field(self.engine), rest.strip_prefix(between)?) {
-            (Some(_), json) => parse_ids(self.engine, json)?,
-            (None, "") => Vec::new(),
+        let (text, length) = text_at_start(rest).filter(|(text, _)| !text.is_empty())?;
+        let (text_json, rest) = rest.split_at(length);
+        match (ids_field(self.engine), rest.strip_prefix(between)?) {
+            (Some(_), json) if let (Engine::Vllm, Some(id)) = (self.engine, only_id(json)) => ids.push(id),
+            (Some(_), json) => ids.extend(parse_ids(self.engine, str::from_utf8(json).ok()?)?),
+            (None, []) => {}
             (None, _) => return None,
-        };
+        }
         edited.clear();
-        edited.extend([&self.edited[0], text_json, &self.edited[1]]);
-        Some((text, ids))
+        for part in [self.edited[0].as_bytes(), text_json, self.edited[1].as_bytes()] {
+            edited.extend_from_slice(part);
+        }
+        Some(text)
     }
+}
+
+/// A string, and the length of its JSON.
+fn text_at_start(json: &[u8]) -> Option<(Cow<'_, str>, usize)> {
+    let inside = json.strip_prefix(b"\"")?;
+    let plain = inside.iter().position(|byte| matches!(byte, b'"' | b'\\' | ..b' '))?;
+    if inside[plain] == b'"' {
+        return Some((str::from_utf8(&inside[..plain]).ok()?.into(), plain + 2));
+    }
+    let mut values = serde_json::Deserializer::from_slice(json).into_iter();
+    let Text(text) = values.next()?.ok()?;
+    Some((text, values.byte_offset()))
+}
+
+/// Of a list with one id, as most chunks have it.
+fn only_id(json: &[u8]) -> Option<u32> {
+    let [b'[', digits @ .., b']'] = json else { return None };
+    let add = |id: u32, digit: &u8| id.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?);
+    digits.first().filter(|first| **first != b'0').and_then(|_| digits.iter().try_fold(0, add))
 }
 
 fn text_in(chunk: &str, channel: &Channel) -> Option<Range<usize>> {

@@ -3,6 +3,7 @@
 use crate::editor::Editor;
 use crate::json::Object;
 use openai::Endpoint;
+use openai::view::Shape;
 use serde_json::value::RawValue;
 use types::Engine;
 
@@ -22,9 +23,9 @@ pub(crate) struct Added {
 }
 
 /// What to send to the engine, and the editor for its chunks.
-pub(crate) struct EngineCall {
+pub(crate) struct EngineCall<'a> {
     pub(crate) endpoint: Endpoint,
-    pub(crate) body: String,
+    pub(crate) body: Object<'a>,
     pub(crate) editor: Box<Editor>,
 }
 
@@ -59,17 +60,19 @@ impl<'a> Request<'a> {
     }
 
     /// The call that begins the answer.
-    pub(crate) fn begin(&self) -> EngineCall {
-        EngineCall { endpoint: self.endpoint, body: self.body.to_json(), editor: Box::new(self.editor()) }
+    pub(crate) fn begin(self) -> EngineCall<'a> {
+        EngineCall { endpoint: self.endpoint, editor: Box::new(self.editor()), body: self.body }
     }
 
-    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
+    pub(crate) fn obstacle(&self, shape: Shape) -> Option<Obstacle> {
         let is_plural = |name| self.body.get::<u64>(name).is_some_and(|count| count > 1);
         let is_several = ["n", "best_of", "n_cmpl"].into_iter().any(is_plural);
         if is_several || self.body.is_set("use_beam_search") || self.has_several_prompts() {
             return Some(Obstacle::SeveralAnswers);
         }
-        self.has_media().then_some(Obstacle::Media)
+        let has_media =
+            shape.has_media || ["audio", "prompt_embeds"].into_iter().any(|name| self.body.is_set(name));
+        has_media.then_some(Obstacle::Media)
     }
 
     pub(crate) fn editor(&self) -> Editor {
@@ -80,22 +83,5 @@ impl<'a> Request<'a> {
         let prompts: Vec<&RawValue> = self.body.get("prompt").unwrap_or_default();
         // A list of numbers is one prompt.
         prompts.len() > 1 && prompts[0].get().starts_with(['"', '[', '{'])
-    }
-
-    fn has_media(&self) -> bool {
-        #[derive(serde::Deserialize)]
-        struct Message<'a> {
-            #[serde(borrow)]
-            content: Option<&'a RawValue>,
-        }
-        let is_media = |part: &&RawValue| {
-            let kind = Object::parse(part.get()).map(|part| part.get::<String>("type").unwrap_or_default());
-            kind.is_some_and(|kind| !matches!(&*kind, "text" | "refusal" | "thinking"))
-        };
-        let messages: Vec<Message<'_>> = self.body.get("messages").unwrap_or_default();
-        let contents = messages.iter().filter_map(|message| Some(message.content?.get()));
-        let mut lists = contents.filter(|content| content.starts_with('['));
-        lists.any(|list| serde_json::from_str(list).is_ok_and(|parts: Vec<_>| parts.iter().any(is_media)))
-            || ["audio", "prompt_embeds"].into_iter().any(|name| self.body.is_set(name))
     }
 }

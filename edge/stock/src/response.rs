@@ -54,7 +54,14 @@ impl Response {
         let Self { relay, editor } = self;
         let Some(editor) = editor else { return relay.chunk(data, emit) };
         let (before, mut has_advanced) = (editor.completion_tokens(), false);
-        editor.read(data, |chunk| relay.chunk(chunk.as_bytes(), emit).map(|more| has_advanced |= more))?;
+        if let Some((chunk, text_bytes)) = editor.read_alike(data) {
+            relay.reader.more_text(text_bytes);
+            emit(chunk, false);
+            has_advanced = true;
+        } else {
+            editor
+                .read(data, |chunk| relay.chunk(chunk.as_bytes(), emit).map(|more| has_advanced |= more))?;
+        }
         relay.reader.meter.ids(editor.prompt_tokens(), editor.completion_tokens());
         Ok(editor.has_caught_up() && (has_advanced || editor.completion_tokens() > before))
     }

@@ -27,9 +27,9 @@ pub fn can_pause(engine: Engine, endpoint: Endpoint, body: &[u8]) -> bool {
     serde_json::from_slice(body).is_ok_and(|body| Request::new(engine, endpoint, body, false).can_pause())
 }
 
-impl Request<'_> {
+impl<'a> Request<'a> {
     /// The call that starts the answer over. Its editor checks and skips what the client has.
-    pub(crate) fn replay(&self, transcript: &Transcript) -> EngineCall {
+    pub(crate) fn replay(self, transcript: &Transcript) -> EngineCall<'a> {
         let editor = self.editor().resuming(transcript, Start::Replay(Replay::of(transcript)));
         EngineCall { editor: Box::new(editor), ..self.begin() }
     }
@@ -69,7 +69,7 @@ impl Request<'_> {
         transcript: &Transcript,
         context: Option<u64>,
         post: impl Fn(&'static str, String) -> Reply,
-    ) -> Option<EngineCall> {
+    ) -> Option<EngineCall<'a>> {
         if self.needs_replay(transcript) {
             return None;
         }
@@ -105,7 +105,7 @@ impl Request<'_> {
         }
         let start = Start::ByIds { kept, unsent, is_chat: self.endpoint == Endpoint::Chat };
         let editor = Box::new(self.editor().resuming(transcript, start));
-        Some(EngineCall { endpoint: Endpoint::Completions, body: body.to_json(), editor })
+        Some(EngineCall { endpoint: Endpoint::Completions, body, editor })
     }
 
     /// Finds the last id at which it is safe to cut.

@@ -1,15 +1,18 @@
 //! Writes a client's request for one server: with the tenant's policy, in the server's dialect, and with what the edge
-//! needs to bill and resume the response. The body is parsed at most once.
+//! needs to bill and resume the response. The body is not parsed again for that.
 
 use crate::adapt::{Adapter, Uneditable};
 use crate::dialect::{Adjusted, Dialect, Kind};
+use crate::edited::Edited;
 use crate::json::Object;
 use crate::request::{EngineCall, Obstacle, Request};
 use crate::response::{Response, Shown};
 use crate::transcript::Transcript;
 use openai::Endpoint;
+use openai::outline::Field;
 use openai::reply::{Expected, Meter, Reader};
 use openai::view::{Demand, Shape};
+use std::sync::Arc;
 
 /// What the edge knows of a request without reading its body again.
 #[derive(Debug, Clone)]
@@ -20,6 +23,8 @@ pub struct Terms {
     pub choices: u64,
     pub shape: Shape,
     pub body_bytes: usize,
+    /// Where the body has its fields, if that is known.
+    pub fields: Option<Arc<Vec<Field>>>,
     /// The edge has written the chat for a client of another API.
     pub is_translated: bool,
     /// Whether the body may have `priority` or `cache_salt`.
@@ -37,7 +42,7 @@ pub struct Terms {
 pub struct Call {
     pub endpoint: Endpoint,
     /// `None` if the client's body needs no change.
-    pub body: Option<Vec<u8>>,
+    pub body: Option<Edited>,
     pub response: Box<Response>,
     pub adjusted: Adjusted,
     /// Why no other server could continue the response.
@@ -62,7 +67,8 @@ impl Terms {
             match body.trim_ascii_end().strip_suffix(b"}") {
                 _ if !lacks_usage => return Ok(self.plain(None, dialect)),
                 Some(open) if !self.shape.has_stream_options => {
-                    let asked = [open, br#","stream_options":"#, WITH_USAGE.as_bytes(), b"}"].concat();
+                    let asked = [open, br#","stream_options":"#, WITH_USAGE.as_bytes(), b"}"];
+                    let asked = Edited::of(body, |add| asked.into_iter().for_each(add));
                     return Ok(self.plain(Some(asked), dialect));
                 }
                 _ => {}
@@ -76,12 +82,16 @@ impl Terms {
         };
         if let Some(engine) = engine {
             let request = Request::new(engine, self.endpoint, edited, lacks_usage);
-            let call = replayed.map_or_else(|| request.begin(), |transcript| request.replay(transcript));
-            return Ok(Call { adjusted, obstacle: request.obstacle(), ..self.of_engine(call, dialect) });
+            let obstacle = request.obstacle(self.shape);
+            let call = match replayed {
+                Some(transcript) => request.replay(transcript),
+                None => request.begin(),
+            };
+            return Ok(Call { adjusted, obstacle, ..self.of_engine(call, body, dialect) });
         }
         let shown = Shown { prefill: self.repeated_prefill(&edited, dialect), ..self.shown() };
         let response = Response::new(self.reader(dialect), None, shown);
-        Ok(Call { adjusted, response, ..self.plain(Some(edited.to_json().into_bytes()), dialect) })
+        Ok(Call { adjusted, response, ..self.plain(Some(edited.to_edited(body)), dialect) })
     }
 
     /// The call that continues the response by its token ids, or `None` if it has to be replayed. `post` sends a body to
@@ -95,7 +105,7 @@ impl Terms {
     ) -> Option<Call> {
         let (edited, _) = self.edit(body, dialect).ok()?;
         let request = Request::new(dialect.engine_with_ids()?, self.endpoint, edited, !self.include_usage);
-        Some(self.of_engine(request.by_ids(transcript, dialect.context, post).await?, dialect))
+        Some(self.of_engine(request.by_ids(transcript, dialect.context, post).await?, body, dialect))
     }
 
     pub(crate) fn edit<'a>(
@@ -103,7 +113,10 @@ impl Terms {
         body: &'a [u8],
         dialect: &Dialect,
     ) -> Result<(Object<'a>, Adjusted), Uneditable> {
-        let mut body: Object<'a> = serde_json::from_slice(body).map_err(|_| Uneditable)?;
+        let mut body = match &self.fields {
+            Some(fields) => Object::outlined(body, fields).ok_or(Uneditable)?,
+            None => serde_json::from_slice(body).map_err(|_| Uneditable)?,
+        };
         self.policy.edit(&mut body, dialect.engine);
         if self.stream && !self.include_usage && dialect.accepts_usage() {
             // The client's other options had no effect without this one.
@@ -113,7 +126,7 @@ impl Terms {
         Ok((body, adjusted))
     }
 
-    fn plain(&self, body: Option<Vec<u8>>, dialect: &Dialect) -> Call {
+    fn plain(&self, body: Option<Edited>, dialect: &Dialect) -> Call {
         let response = Response::new(self.reader(dialect), None, self.shown());
         Call {
             endpoint: self.endpoint,
@@ -124,13 +137,19 @@ impl Terms {
         }
     }
 
-    fn of_engine(&self, call: EngineCall, dialect: &Dialect) -> Call {
+    fn of_engine(&self, call: EngineCall<'_>, original: &[u8], dialect: &Dialect) -> Call {
         let EngineCall { endpoint, body, mut editor } = call;
         // It writes each chunk again anyway.
         editor.model.clone_from(&self.shown_model);
         let shown = Shown { model: None, ..self.shown() };
         let response = Response::new(self.reader(dialect), Some(editor), shown);
-        Call { endpoint, body: Some(body.into_bytes()), response, adjusted: Adjusted::new(), obstacle: None }
+        Call {
+            endpoint,
+            body: Some(body.to_edited(original)),
+            response,
+            adjusted: Adjusted::new(),
+            obstacle: None,
+        }
     }
 
     fn reader(&self, dialect: &Dialect) -> Reader {

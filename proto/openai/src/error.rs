@@ -2,6 +2,8 @@
 //!
 //! The SDKs choose the exception by HTTP status. `message` is for people, `code` for programs.
 
+use crate::outline::Outline;
+use crate::scan::{self, Flaw};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -43,7 +45,7 @@ pub enum BadRequest {
     NotJson { reason: String },
     #[error("the body is not a valid multipart form: {reason}")]
     NotForm { reason: &'static str },
-    #[error("the body is nested deeper than {} levels", crate::depth::DEPTH_MAX)]
+    #[error("the body is nested deeper than {} levels", crate::scan::DEPTH_MAX)]
     TooDeep,
     #[error("{param}: {reason}")]
     WrongType { param: String, reason: String },
@@ -121,10 +123,26 @@ impl BadRequest {
 
 /// Parses a body. Only if that fails, it is parsed again with a slower parser that finds the wrong field.
 pub(crate) fn parse<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, BadRequest> {
-    if !crate::depth::is_bounded(json) {
+    parse_scanned(json, scan::check(json).err())
+}
+
+/// The same, and the body's outline from the pass that checks its depth.
+pub(crate) fn parse_outlined<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<(T, Outline), BadRequest> {
+    let outline = Outline::of(json);
+    Ok((parse_scanned(json, outline.flaw)?, outline))
+}
+
+pub(crate) fn parse_scanned<'a, T: Deserialize<'a>>(
+    json: &'a [u8],
+    flaw: Option<Flaw>,
+) -> Result<T, BadRequest> {
+    if flaw == Some(Flaw::TooDeep) {
         return Err(BadRequest::TooDeep);
     }
-    serde_json::from_slice(json).map_err(|error| traced::<T>(json, "", &error))
+    // serde_json would check each string by itself, and more slowly.
+    let parsed =
+        simdutf8::basic::from_utf8(json).map_or_else(|_| serde_json::from_slice(json), serde_json::from_str);
+    parsed.map_err(|error| traced::<T>(json, "", &error))
 }
 
 /// Parses a part of a body, whose depth has been checked as a whole. `root` is its path in the body, for errors.

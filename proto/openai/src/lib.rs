@@ -11,11 +11,10 @@
 //! | [`translate`] | what both need to become chats, and to be answered by them |
 //! | [`pass_through`], [`multipart`] | pass-through endpoints, and the forms that some of them use |
 //! | [`error`], [`models`] | errors, and the list of models |
-//! | [`sse`], [`depth`] | server-sent events, and a limit for the nesting of JSON |
+//! | [`sse`], [`scan`] | server-sent events, and one fast pass over JSON |
 
 pub mod answer;
 pub mod chunk;
-pub mod depth;
 pub mod error;
 pub mod logprobs;
 pub mod messages;
@@ -26,6 +25,7 @@ pub mod pass_through;
 pub mod reply;
 pub mod request;
 pub mod responses;
+pub mod scan;
 pub mod sse;
 pub mod translate;
 pub mod view;

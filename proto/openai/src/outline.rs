@@ -1,7 +1,8 @@
-//! Finds the parts of a request by which it is routed to a cache, in one pass and without parsing it.
+//! Finds in one pass all that the edge needs of the large parts of a request: where its turns end, for routing to a
+//! cache; how much of it is files, for limits; and where its fields are, for edits.
 
-use crate::depth::{self, Token};
 use crate::error::BadRequest;
+use crate::scan::{self, Flaw, Token};
 use std::borrow::Cow;
 use std::ops::Range;
 
@@ -18,55 +19,64 @@ pub struct Outline {
     pub latest_ends: [usize; 4],
     /// The text of `prompt_cache_key`, or else of `session_id`, `metadata.session_id` or `metadata.user_id`.
     pub session: Option<Range<usize>>,
+    /// Those of the request itself. Of more than [`FIELDS_MAX`], it has one more than that.
+    pub fields: Vec<Field>,
+    /// Of long strings of Base64, which are audio and images.
+    pub file_bytes: usize,
+    /// Some message has a part that is not text.
+    pub(crate) has_media: bool,
+    pub(crate) flaw: Option<Flaw>,
     /// A field such as `Model`.
     other_model: Option<String>,
+}
+
+/// Both are JSON, so the name has its quotes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Field {
+    pub name: Range<usize>,
+    pub value: Range<usize>,
+}
+
+/// Each edit looks at all fields. A chat request of vLLM has about eighty if all are used.
+pub const FIELDS_MAX: usize = 512;
+
+/// An outline while its body is read. The fields of the request have depth 1, those of a message 3, and those of a part
+/// of its content 5.
+#[derive(Default)]
+struct Reader<'a> {
+    body: &'a [u8],
+    outline: Outline,
+    within: Within,
+    /// Of the field of the request that is being read.
+    name: Range<usize>,
+    value_begin: usize,
+    /// The latest names at the depths 2, 3 and 5, with their quotes.
+    names: [&'a [u8]; 3],
+    session_rank: u8,
+    message_end: Option<usize>,
+    /// Set inside of a part: whether its type has said that it is text.
+    part_is_text: Option<bool>,
+}
+
+/// The field of the request that a token belongs to.
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+enum Within {
+    Messages,
+    Prompt,
+    Metadata,
+    /// The highest rank counts.
+    Session(u8),
+    #[default]
+    Other,
 }
 
 impl Outline {
     /// Accepts any bytes. The result means something only for a valid request.
     pub fn of(body: &[u8]) -> Self {
-        let mut outline = Self::default();
-        let (mut field, mut inner_name, mut session_rank) = (Cow::Borrowed(""), &b""[..], 0);
-        let mut message_end = None;
-        depth::walk(body, |depth, token| match (depth, token) {
-            (1, Token::Name(name)) => {
-                field = depth::string(&body[name]);
-                if field.eq_ignore_ascii_case("model") && field != "model" {
-                    outline.other_model = Some(field.to_string());
-                }
-            }
-            (2, Token::Name(name)) => inner_name = &body[name],
-            (2, Token::Open(at)) if field == "messages" || field == "prompt" && !outline.is_chat => {
-                (outline.prompt, outline.is_chat) = (at..at, field == "messages");
-            }
-            (3, Token::Close(at)) if field == "messages" => {
-                (message_end, outline.prompt.end) = (Some(at + 1), at + 1);
-                let [_, a, b, c] = outline.latest_ends;
-                outline.latest_ends = [a, b, c, at + 1];
-            }
-            (3, Token::Text(text)) if body[text.clone()] == *b"\"assistant\"" && field == "messages" => {
-                if outline.turn_ends.len() == TURNS_MAX {
-                    outline.turn_ends.remove(1);
-                }
-                outline.turn_ends.extend(message_end.take());
-            }
-            (1, Token::Text(text)) if field == "prompt" && !outline.is_chat => outline.prompt = text,
-            (2, Token::Close(at)) if field == "prompt" && !outline.is_chat => outline.prompt.end = at,
-            (1 | 2, Token::Text(text)) => {
-                let rank = match (depth, &*field, inner_name) {
-                    (1, "prompt_cache_key", _) => 4,
-                    (1, "session_id", _) => 3,
-                    (2, "metadata", b"\"session_id\"") => 2,
-                    (2, "metadata", b"\"user_id\"") => 1,
-                    _ => 0,
-                };
-                if rank > session_rank && text.len() > 2 {
-                    (session_rank, outline.session) = (rank, Some(text.start + 1..text.end - 1));
-                }
-            }
-            _ => {}
-        });
-        outline
+        let mut reader = Reader { body, ..Reader::default() };
+        reader.outline.fields.reserve(FIELDS_USUAL);
+        let flaw = scan::walk(body, |depth, token| reader.read(depth, token)).err();
+        Self { flaw, ..reader.outline }
     }
 
     /// Rejects a body that also has a field such as `Model`. Some servers accept any case, and use the last one.
@@ -78,8 +88,121 @@ impl Outline {
     }
 }
 
+impl Field {
+    pub(crate) fn name<'a>(&self, body: &'a [u8]) -> Cow<'a, [u8]> {
+        scan::string(&body[self.name.clone()])
+    }
+}
+
+impl Reader<'_> {
+    #[inline]
+    fn read(&mut self, depth: usize, token: Token) {
+        if let Token::Text(text) = &token
+            && text.len() >= FILE_BYTES_MIN
+            && is_base64(&self.body[text.end - 1 - WORD_MAX..text.end - 1])
+        {
+            self.outline.file_bytes += text.len() - r#""""#.len();
+        }
+        match (depth, token) {
+            (1, Token::Name(name)) => self.begin_field(name),
+            (1, Token::Text(value) | Token::Word(value)) => self.end_field(value),
+            (2, Token::Open(at)) => self.value_begin = at,
+            (2, Token::Close(at)) => self.end_field(self.value_begin..at + 1),
+            (_, token) if self.within == Within::Messages => self.read_message(depth, token),
+            (2, Token::Name(name)) => self.names[0] = &self.body[name],
+            (2, Token::Text(text)) if self.within == Within::Metadata => match self.names[0] {
+                b"\"session_id\"" => self.name_session(2, text),
+                b"\"user_id\"" => self.name_session(1, text),
+                _ => {}
+            },
+            _ => {}
+        }
+    }
+
+    fn begin_field(&mut self, name: Range<usize>) {
+        self.within = match &*scan::string(&self.body[name.clone()]) {
+            b"messages" => Within::Messages,
+            b"prompt" => Within::Prompt,
+            b"metadata" => Within::Metadata,
+            b"prompt_cache_key" => Within::Session(4),
+            b"session_id" => Within::Session(3),
+            other if other.eq_ignore_ascii_case(b"model") && other != b"model" => {
+                self.outline.other_model = Some(String::from_utf8_lossy(other).into_owned());
+                Within::Other
+            }
+            _ => Within::Other,
+        };
+        self.name = name;
+    }
+
+    fn end_field(&mut self, value: Range<usize>) {
+        let Outline { prompt, is_chat, latest_ends, fields, .. } = &mut self.outline;
+        // The elements of a list have no name.
+        if !self.name.is_empty() && fields.len() <= FIELDS_MAX {
+            fields.push(Field { name: self.name.clone(), value: value.clone() });
+        }
+        match (self.within, self.body[value.start]) {
+            (Within::Messages, b'[' | b'{') => {
+                (*prompt, *is_chat) = (value.start..latest_ends[3].max(value.start), true);
+            }
+            (Within::Prompt, b'[' | b'{') if !*is_chat => *prompt = value.start..value.end - 1,
+            (Within::Prompt, b'"') if !*is_chat => *prompt = value,
+            (Within::Session(rank), b'"') => self.name_session(rank, value),
+            _ => {}
+        }
+    }
+
+    fn name_session(&mut self, rank: u8, text: Range<usize>) {
+        if rank > self.session_rank && text.len() > 2 {
+            (self.session_rank, self.outline.session) = (rank, Some(text.start + 1..text.end - 1));
+        }
+    }
+
+    fn read_message(&mut self, depth: usize, token: Token) {
+        let (body, Outline { turn_ends, latest_ends, has_media, .. }) = (self.body, &mut self.outline);
+        match (depth, token) {
+            (3, Token::Name(name)) => self.names[1] = &body[name],
+            (3, Token::Text(text)) if body[text.clone()] == *b"\"assistant\"" => {
+                if turn_ends.len() == TURNS_MAX {
+                    turn_ends.remove(1);
+                }
+                turn_ends.extend(self.message_end.take());
+            }
+            (3, Token::Close(at)) => {
+                let [_, a, b, c] = *latest_ends;
+                (*latest_ends, self.message_end, self.names[1]) = ([a, b, c, at + 1], Some(at + 1), b"");
+            }
+            (5, Token::Open(at)) if body[at] == b'{' && is_named(self.names[1], b"content") => {
+                self.part_is_text = Some(false);
+            }
+            (5, Token::Name(name)) => self.names[2] = &body[name],
+            (5, Token::Text(kind)) if self.part_is_text.is_some() && is_named(self.names[2], b"type") => {
+                self.part_is_text =
+                    Some(matches!(&*scan::string(&body[kind]), b"text" | b"refusal" | b"thinking"));
+            }
+            (5, Token::Close(_)) => *has_media |= self.part_is_text.take() == Some(false),
+            _ => {}
+        }
+    }
+}
+
+fn is_named(quoted: &[u8], name: &[u8]) -> bool {
+    !quoted.is_empty() && *scan::string(quoted) == *name
+}
+
+/// Some clients escape characters of Base64, as `\/` and `\u002B`. Text of other alphabets has many more escapes.
+fn is_base64(end: &[u8]) -> bool {
+    let is_of_it = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=-_\\".contains(byte);
+    end.iter().all(is_of_it) && memchr::memchr_iter(b'\\', end).count() < end.len() / 10
+}
+
 /// An edge that shares the turns of a conversation with others still finds the last one that it has seen.
 const TURNS_MAX: usize = 12;
+const FIELDS_USUAL: usize = 8;
+/// A shorter string may be text.
+const FILE_BYTES_MIN: usize = 4 << 10;
+/// Text of this length contains a space or a letter of another alphabet.
+const WORD_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {
@@ -117,6 +240,32 @@ mod tests {
             (r#"{"input":[{"prompt_cache_key":"k"}],"tool":{"user_id":"u"},"metadata":"m"}"#, None),
         ] {
             assert_eq!(Outline::of(body.as_bytes()).session.map(|text| &body[text]), session, "{body}");
+        }
+    }
+
+    #[test]
+    fn fields_are_found_whatever_their_values() {
+        let body = r#" { "a" : [{"b":1}] , "\u0063":-1.5e3,"d":"}","e":{ },"f":null } "#;
+        let fields = Outline::of(body.as_bytes()).fields;
+        let found = fields
+            .iter()
+            .map(|it| format!("{}={}", it.name(body.as_bytes()).escape_ascii(), &body[it.value.clone()]));
+        assert_eq!(Vec::from_iter(found), [r#"a=[{"b":1}]"#, "c=-1.5e3", r#"d="}""#, "e={ }", "f=null"]);
+        assert_eq!(Outline::of(br#"["a",{"b":1}]"#).fields, []);
+        let many = format!("{{{}\"z\":0}}", r#""a":0,"#.repeat(9_000));
+        assert_eq!(Outline::of(many.as_bytes()).fields.len(), FIELDS_MAX + 1);
+    }
+
+    #[test]
+    fn only_parts_of_content_are_media() {
+        for (message, has_media) in [
+            (r#"{"content":[{"text":"image_url","type":"text"},{"type":"thinking"},"a"]}"#, false),
+            (r#"{"content":"a","tool_calls":[{"type":"function"}]}"#, false),
+            (r#"{"content":[{"type":"text"},{"type":"image_url","image_url":{"type":"text"}}]}"#, true),
+            (r#"{"\u0063ontent":[{"image_url":"a"}]}"#, true),
+        ] {
+            let body = format!(r#"{{"tools":[{{"content":[{{}}]}}],"messages":[{message}]}}"#);
+            assert_eq!(Outline::of(body.as_bytes()).has_media, has_media, "{message}");
         }
     }
 

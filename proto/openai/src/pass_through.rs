@@ -1,8 +1,7 @@
 //! Pass-through endpoints. The edge reads only the model's name from the request and the usage from the answer.
 
-use crate::error::{BadRequest, parse};
+use crate::error::{BadRequest, parse_outlined};
 use crate::multipart;
-use crate::outline::Outline;
 use serde::Deserialize;
 use std::borrow::Cow;
 
@@ -24,23 +23,31 @@ pub fn path(text: &str) -> Option<&'static str> {
     PATHS.into_iter().find(|path| *path == text)
 }
 
-/// The model's name in a body, which is JSON or a form.
-pub fn model<'a>(content_type: &str, body: &'a [u8]) -> Result<Cow<'a, str>, BadRequest> {
+/// What the edge reads of a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Summary {
+    pub model: String,
+    /// All of a form counts as files.
+    pub file_bytes: usize,
+}
+
+/// Reads a body, which is JSON or a form.
+pub fn read(content_type: &str, body: &[u8]) -> Result<Summary, BadRequest> {
     #[derive(Deserialize)]
     #[serde(expecting = "an object")]
     struct View<'a> {
         #[serde(borrow)]
         model: Option<Cow<'a, str>>,
     }
-    let model = match multipart::is_form(content_type) {
-        true => multipart::field(content_type, body, "model")?.map(Cow::Borrowed),
+    let (model, file_bytes) = match multipart::is_form(content_type) {
+        true => (multipart::field(content_type, body, "model")?.map(Cow::Borrowed), body.len()),
         false => {
-            let view: View<'_> = parse(body)?;
-            Outline::of(body).check_spelling()?;
-            view.model
+            let (view, outline) = parse_outlined::<View<'_>>(body)?;
+            outline.check_spelling()?;
+            (view.model, outline.file_bytes)
         }
     };
-    model.ok_or(BadRequest::NoModel)
+    Ok(Summary { model: model.ok_or(BadRequest::NoModel)?.into_owned(), file_bytes })
 }
 
 #[cfg(test)]
@@ -50,10 +57,10 @@ mod tests {
     #[test]
     fn model_is_found_in_any_body() {
         let json = br#"{"input":["a"],"encoding_format":"base64","model":"m","n":{"odd":1}}"#;
-        assert_eq!(model("application/json", json).unwrap(), "m");
-        let error = model("application/json", br#"{"input":"a"}"#).unwrap_err().to_error();
+        assert_eq!(read("application/json", json).unwrap().model, "m");
+        let error = read("application/json", br#"{"input":"a"}"#).unwrap_err().to_error();
         assert_eq!(error.param.as_deref(), Some("model"));
-        assert!(model("application/json", br#"{"model":"a","model":"b"}"#).is_err());
+        assert!(read("application/json", br#"{"model":"a","model":"b"}"#).is_err());
     }
 
     #[test]

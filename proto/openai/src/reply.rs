@@ -17,6 +17,7 @@ mod pattern;
 mod search;
 mod usage;
 
+pub use chunk::as_text;
 pub use error::{Cause, ServerError};
 pub use finish::Finish;
 pub use search::UsageSearch;
@@ -84,7 +85,7 @@ impl Reader {
     /// Reads the data of one event other than `[DONE]`.
     pub fn chunk(&mut self, data: &[u8]) -> Result<Read, Incomplete> {
         if let Some(bytes) = self.pattern.text_bytes(data) {
-            self.meter.piece(bytes);
+            self.more_text(bytes);
             return Ok(Read { has_content: true, has_choices: true, ..Read::default() });
         }
         let json = chunk::as_text(data);
@@ -96,6 +97,11 @@ impl Reader {
             self.pattern.learn(&json, text);
         }
         Ok(read)
+    }
+
+    /// Stands for a chunk that differs from one that was read only in its text, and has neither a finish reason nor usage.
+    pub fn more_text(&mut self, bytes: usize) {
+        self.meter.piece(bytes);
     }
 
     /// Fails if an event has an error beside its data. SDKs skip those, and would call the response complete.

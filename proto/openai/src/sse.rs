@@ -56,6 +56,9 @@ pub struct Framer {
 impl Framer {
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), EventTooLong> {
         self.held.drain(..self.begin);
+        if self.begin > KEPT_BYTES_MAX {
+            self.held.shrink_to_fit();
+        }
         self.scanned -= self.begin;
         self.begin = 0;
         if self.held.len() + bytes.len() > EVENT_BYTES_MAX + READ_BYTES_MAX {
@@ -92,6 +95,12 @@ impl Framer {
             self.scanned = end;
             if std::mem::take(&mut self.has_several_lines) {
                 join_data(&mut self.held[begin..line_end]);
+            } else if self.held[begin..line_end].starts_with(b"data: ") {
+                let data = &self.held[begin + b"data: ".len()..line_end];
+                return Some(Event {
+                    data: Some(data.strip_suffix(b"\r").unwrap_or(data)),
+                    ..Event::default()
+                });
             }
             return Some(parse(&self.held[begin..line_end]));
         }
@@ -143,6 +152,8 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 const DATA: &[u8] = b"data:";
 /// The event of one token has about 300 bytes, but models that draw send each picture in one, as Base64.
 const EVENT_BYTES_MAX: usize = 32 << 20;
+/// A stream lasts for minutes, and must not keep the memory of a long first event.
+const KEPT_BYTES_MAX: usize = 16 << 10;
 /// How much one read may add before events are taken out.
 const READ_BYTES_MAX: usize = 1 << 20;
 

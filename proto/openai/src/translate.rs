@@ -1,7 +1,7 @@
 //! Answers requests of other APIs with chats. So engines need to support only chats, and admission, retries, resumes and
 //! billing are the same for all.
 //!
-//! A request becomes a [`conversation`] of [`message`]s and its [`functions`], and then a [`chat`]. The [`reader`] takes
+//! A request becomes a [`conversation`] of [`message`]s with their [`text`] and its [`functions`], and then a [`chat`]. The [`reader`] takes
 //! the chat's answer apart, with its [`calls`] and [`attachments`], and the `Writer` of an API puts it together again.
 //! What the server needs back in the next turn travels in a [`carrier`] and in [`call_ids`]. [`names`] translates the
 //! fields that errors speak of.
@@ -17,6 +17,7 @@ pub(crate) mod lists;
 pub(crate) mod message;
 pub(crate) mod names;
 pub(crate) mod reader;
+pub(crate) mod text;
 
 use crate::answer::BrokenAnswer;
 use crate::error::ErrorObject;
@@ -24,12 +25,15 @@ use crate::sse::{DONE, Framer, write_comment};
 use names::FieldNames;
 use reader::{End, Piece, Reader};
 use serde::Serialize;
+use std::ops::Range;
 
 /// A request as a chat, and the way back for its answer.
 pub struct Translated {
     /// The body of the chat request.
     pub chat: Vec<u8>,
     pub translation: Translation,
+    /// Where the request names its session, which the chat does not.
+    pub session: Option<Range<usize>>,
 }
 
 /// Translates the answer to a chat, as events or as one object.

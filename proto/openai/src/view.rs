@@ -2,7 +2,7 @@
 //!
 //! The engine validates all other fields.
 
-use crate::error::{BadRequest, parse};
+use crate::error::{BadRequest, parse_scanned};
 use crate::outline::Outline;
 use crate::reply::lenient::Field;
 use crate::request::StreamOptions;
@@ -41,6 +41,8 @@ pub struct Shape {
     pub demand: Demand,
     /// The model may call a tool or think, and some servers send nothing while it does.
     pub may_pause: bool,
+    /// Some message has a part that is not text.
+    pub has_media: bool,
 }
 
 /// What `tool_choice` demands of the response.
@@ -65,8 +67,13 @@ impl Demand {
 
 impl RequestView {
     pub fn parse(body: &[u8]) -> Result<Self, BadRequest> {
-        let wire: Wire<'_> = parse(body)?;
         let outline = Outline::of(body);
+        let settings = outline.flaw.is_none().then(|| settings(body, &outline));
+        let wire: Wire<'_> = match settings.as_deref().map(serde_json::from_slice) {
+            Some(Ok(wire)) => wire,
+            // An error names its place in the whole body.
+            _ => parse_scanned(body, outline.flaw)?,
+        };
         outline.check_spelling()?;
         let n = wire.n.unwrap_or(1);
         if !(1..=N_MAX).contains(&n) {
@@ -85,6 +92,7 @@ impl RequestView {
             has_stream_options: wire.stream_options.is_some(),
             demand: wire.tool_choice.filter(|_| !wire.tools.is_empty()).map(Demand::of).unwrap_or_default(),
             may_pause: may_think || !wire.tools.is_empty() || !wire.functions.is_empty(),
+            has_media: outline.has_media,
         };
         Ok(Self {
             shape,
@@ -137,6 +145,25 @@ struct Wire<'a> {
     _prompt: Option<IgnoredAny>,
 }
 
+/// The body without its large parts, which the outline has checked, so that serde need not skip them.
+fn settings(body: &[u8], outline: &Outline) -> Vec<u8> {
+    let (mut settings, mut copied) = (Vec::with_capacity(SETTINGS_BYTES_USUAL), 0);
+    for field in &outline.fields {
+        let has_content = match &body[field.value.clone()] {
+            [b'[', inside @ .., b']'] => !inside.trim_ascii_start().is_empty(),
+            [b'"', inside @ .., b'"'] => !inside.is_empty(),
+            _ => false,
+        };
+        if has_content && matches!(&*field.name(body), b"messages" | b"prompt" | b"tools" | b"functions") {
+            settings.extend_from_slice(&body[copied..field.value.start]);
+            settings.extend_from_slice(b"true");
+            copied = field.value.end;
+        }
+    }
+    settings.extend_from_slice(&body[copied..]);
+    settings
+}
+
 /// Tells a field that is null from one that is missing.
 fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Option<T>, D::Error> {
     T::deserialize(from).map(Some)
@@ -144,6 +171,7 @@ fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Op
 
 /// OpenAI's limit.
 const N_MAX: u64 = 128;
+const SETTINGS_BYTES_USUAL: usize = 256;
 
 #[cfg(test)]
 mod tests {

@@ -112,7 +112,7 @@ impl<'a> Attempt<'a> {
             }
             None => self.body.clone(),
         };
-        let sent = edge.upstreams.send(entry, "POST", request.path, &headers, body, left).await;
+        let sent = edge.upstreams.send(entry, "POST", request.path, &headers, &[body], left).await;
         let sent = sent.map_err(Failed::after_sending)?;
         if let NodeKind::Agent(_) = entry.kind {
             edge.update_load(&self.lease.node, self.admitted.version, load_of(&sent));

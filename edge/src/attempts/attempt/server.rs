@@ -82,6 +82,7 @@ impl Attempt<'_> {
             choices: admitted.answers,
             shape: admitted.shape,
             body_bytes: self.body.len(),
+            fields: admitted.fields.clone().filter(|_| self.is_original),
             is_translated: admitted.is_translated,
             has_policy_fields: admitted.has_policy_fields,
             policy,

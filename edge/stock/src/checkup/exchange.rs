@@ -90,7 +90,7 @@ impl Exchange {
             set("temperature", 0.into());
         }
         let parsed = ResponsesRequest::parse(request.to_string().as_bytes(), "test", None);
-        let Translated { chat, translation } = parsed.map_err(Failure::broken)?.translated;
+        let Translated { chat, translation, .. } = parsed.map_err(Failure::broken)?.translated;
         Ok(Self {
             chat: String::from_utf8_lossy(&chat).into(),
             is_stream: request["stream"] == true,

@@ -21,6 +21,7 @@ pub(crate) fn terms(body: &str) -> Terms {
         choices: view.n,
         shape: view.shape,
         body_bytes: body.len(),
+        fields: Some(view.outline.fields.into()),
         is_translated: true,
         has_policy_fields: view.has_policy_fields,
         policy: Adapter { model: None, tenant, class: Priority::Standard, engine_priority, prompt_cache },
@@ -63,7 +64,8 @@ impl<F: FnMut(&Value) -> Option<(u16, String)>> Server<F> {
         let mut sent = Vec::new();
         loop {
             let call = terms.call(body.as_bytes(), &negotiation.dialect(), None).unwrap();
-            sent.push(serde_json::from_slice(call.body.as_deref().unwrap_or(body.as_bytes())).unwrap());
+            let edited = call.body.map(|edited| edited.slices(&body.clone().into()).concat());
+            sent.push(serde_json::from_slice(edited.as_deref().unwrap_or(body.as_bytes())).unwrap());
             let Some((status, message)) = (self.rejects)(sent.last().unwrap()) else {
                 self.lessons.learn(&negotiation, &model, &terms, self.now);
                 return (sent, Ok(call.adjusted));

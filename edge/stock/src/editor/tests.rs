@@ -11,6 +11,9 @@ fn request(engine: Engine) -> Request<'static> {
 }
 
 fn read(editor: &mut Editor, chunk: &str) -> Result<String, Differs> {
+    if let Some((shown, _)) = editor.read_alike(chunk.as_bytes()) {
+        return Ok(String::from_utf8(shown.to_vec()).unwrap());
+    }
     let mut shown = String::new();
     editor.read(chunk.as_bytes(), |chunk| {
         shown += chunk;
@@ -28,12 +31,11 @@ fn vllm(text: &str, ids: &str) -> String {
 
 #[test]
 fn a_replay_must_repeat_both_ids_and_text() {
-    let (request, mut transcript) = (request(Engine::Vllm), Transcript::default());
-    let mut first = request.editor();
+    let (mut first, mut transcript) = (request(Engine::Vllm).editor(), Transcript::default());
     read(&mut first, &vllm("né", "[1,2]")).unwrap();
     first.commit(Some(&mut transcript));
     let replayed = |text, ids| {
-        let mut editor = request.replay(&transcript).editor;
+        let mut editor = request(Engine::Vllm).replay(&transcript).editor;
         let shown = read(&mut editor, &vllm(text, ids))?;
         editor.has_caught_up().then_some(shown).ok_or(Differs)
     };
@@ -54,7 +56,7 @@ proptest! {
             (Engine::Sglang, r#"{"id":"a","choices":[{"delta":{"content":TEXT},"finish_reason":null}]}"#),
         ]),
         text in r#""(a|é|\\n|\\"|\\ud83e|"|\\|","reasoning":"){0,3}"|null"#,
-        ids in r#"[1-9]{1,3}(,7)?|-1|99999999999|1\],"usage":\[1|"#,
+        ids in r#"[1-9]{1,3}(,7)?|0|07|-1|99999999999|1\],"usage":\[1|"#,
     ) {
         let chunk = |text: &str, ids: &str| form.replace("TEXT", text).replace("IDS", ids);
         let [fast, slow] = [true, false].map(|keeps_pattern| {

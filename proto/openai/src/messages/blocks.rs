@@ -2,10 +2,11 @@
 
 use super::tools::{self, Tool};
 use crate::error::{BadRequest, parse_within};
+use crate::scan;
 use crate::translate::carrier::Carrier;
 use crate::translate::conversation::Conversation;
 use crate::translate::functions::{ClientTool, Functions};
-use crate::translate::lists::{PartCount, TextOr, on_one_line};
+use crate::translate::lists::{PartCount, parts_of};
 use crate::translate::message::{File, Image, Part};
 use crate::translate::names::Origin;
 use serde::Deserialize;
@@ -25,7 +26,8 @@ pub(super) struct Blocks<'a> {
 struct Block<'a> {
     #[serde(rename = "type", borrow)]
     kind: Cow<'a, str>,
-    text: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    text: Option<&'a RawValue>,
     thinking: Option<Cow<'a, str>>,
     title: Option<Cow<'a, str>>,
     #[serde(borrow)]
@@ -105,9 +107,9 @@ impl<'a> Blocks<'a> {
                 ("tool_use", true) => {
                     let (id, name) =
                         (block.id.ok_or_else(|| missing("id"))?, block.name.ok_or_else(|| missing("name"))?);
-                    let input = on_one_line(block.input.ok_or_else(|| missing("input"))?);
+                    let input = scan::compact(block.input.ok_or_else(|| missing("input"))?.get());
                     let name = self.functions.name(&ClientTool::function(&name))?;
-                    self.conversation.call(origin, &id, name, input.get().to_owned().into());
+                    self.conversation.call(origin, &id, name, input.into());
                 }
                 ("tool_result", false) => {
                     let id = block.tool_use_id.ok_or_else(|| missing("tool_use_id"))?;
@@ -184,7 +186,9 @@ impl<'a> Blocks<'a> {
     ) -> Result<Vec<Part<'a>>, BadRequest> {
         let missing = |name| BadRequest::missing(field(name));
         Ok(match (&*block.kind, depth) {
-            ("text", _) => vec![Part::text(block.text.ok_or_else(|| missing("text"))?)],
+            ("text", _) => {
+                vec![Part::read_text(block.text.ok_or_else(|| missing("text"))?, || field("text"))?]
+            }
             ("tool_reference", _) => {
                 let tool = ClientTool::function(&block.tool_name.ok_or_else(|| missing("tool_name"))?);
                 vec![Part::text(self.functions.name(&tool)?)]
@@ -213,10 +217,8 @@ impl<'a> Blocks<'a> {
     }
 
     fn read(&mut self, content: &'a RawValue, param: &str) -> Result<Vec<Block<'a>>, BadRequest> {
-        let blocks = match parse_within(content, param)? {
-            TextOr::Text(text) => vec![Block { kind: "text".into(), text: Some(text), ..Block::default() }],
-            TextOr::List(blocks) => blocks,
-        };
+        let as_block = || vec![Block { kind: "text".into(), text: Some(content), ..Block::default() }];
+        let blocks = parts_of(content, param)?.unwrap_or_else(as_block);
         self.count.add(blocks.len(), "messages")?;
         Ok(blocks)
     }

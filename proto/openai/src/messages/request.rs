@@ -3,7 +3,7 @@
 use super::answer::{MessageWriter, Thoughts};
 use super::blocks::Blocks;
 use super::tools::{self, Choice, Tool};
-use crate::error::{BadRequest, parse};
+use crate::error::{BadRequest, parse_outlined};
 use crate::translate::chat::{Chat, Format, Prefill, Sampling, Schema, Stream};
 use crate::translate::conversation::Finished;
 use crate::translate::lists::List;
@@ -24,7 +24,7 @@ pub enum Purpose {
 
 /// `id` is that of the request, and becomes that of the message.
 pub fn translate(body: &[u8], id: &str, purpose: Purpose) -> Result<Translated, BadRequest> {
-    let mut wire: Wire<'_> = parse(body)?;
+    let (mut wire, outline) = parse_outlined::<Wire<'_>>(body)?;
     wire.check(purpose)?;
     let mut blocks = Blocks::default();
     for (at, tool) in wire.tools.take().into_iter().flat_map(|tools| tools.0).enumerate() {
@@ -79,7 +79,7 @@ pub fn translate(body: &[u8], id: &str, purpose: Purpose) -> Result<Translated, 
     let writer = MessageWriter::new(id, &wire.model, thoughts);
     let translation =
         Translation::new(Reader::new(id, names, ids), writer, FieldNames { fields: FIELDS, origins });
-    Ok(Translated { chat: chat.to_body(body), translation })
+    Ok(Translated { chat: chat.to_body(body), translation, session: outline.session })
 }
 
 /// The fields of a request. Unknown fields are ignored, and so are those that concern only caching or billing.

@@ -193,9 +193,9 @@ impl<'a> Choice<'a> {
 }
 
 /// Some servers send incomplete characters. Checking all once is also faster than serde_json's check of each string.
-pub(crate) fn as_text(data: &[u8]) -> Cow<'_, str> {
+pub fn as_text(data: &[u8]) -> Cow<'_, str> {
     // The lossy conversion is several times slower, even for valid text.
-    str::from_utf8(data).map_or_else(|_| String::from_utf8_lossy(data), Into::into)
+    simdutf8::basic::from_utf8(data).map_or_else(|_| String::from_utf8_lossy(data), Into::into)
 }
 
 /// The value if it is a string. Half of a surrogate pair becomes replacement characters.

@@ -1,6 +1,6 @@
 //! Most chunks of a stream differ only in their text, and need not be parsed if they match the last one that was.
 
-use memchr::memchr2;
+use crate::scan;
 use serde_json::value::RawValue;
 use std::ops::Range;
 
@@ -16,15 +16,17 @@ impl Pattern {
     pub(super) fn text_bytes(&self, data: &[u8]) -> Option<usize> {
         let (before, after) = (&self.chunk[..self.text.start], &self.chunk[self.text.end..]);
         let text = data.strip_prefix(before)?.strip_suffix(after)?;
-        (!text.is_empty() && !self.chunk.is_empty() && is_plain(text)).then_some(text.len())
+        let quoted = || &data[before.len() - 1..=before.len() + text.len()];
+        let is_text = || is_plain(text) || scan::check(quoted()).is_ok() && str::from_utf8(text).is_ok();
+        (!text.is_empty() && !self.chunk.is_empty() && is_text()).then_some(text.len())
     }
 
-    /// Makes a chunk the pattern if its text is plain. `value` must be a part of `json`.
+    /// Makes a chunk the pattern if it has a text. `value` must be a part of `json`.
     pub(super) fn learn(&mut self, json: &str, value: &RawValue) {
         let Some(text) = value.get().strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
             return;
         };
-        if text.is_empty() || json.len() > CHUNK_BYTES_MAX || !is_plain(text.as_bytes()) {
+        if text.is_empty() || json.len() > CHUNK_BYTES_MAX {
             return;
         }
         // `text` is borrowed from `json`, so the difference is its offset.
@@ -35,11 +37,9 @@ impl Pattern {
     }
 }
 
-/// Whether the bytes between the quotes of a JSON string are its text, without escapes.
+/// Whether it is ASCII that needs no escape.
 fn is_plain(text: &[u8]) -> bool {
-    memchr2(b'"', b'\\', text).is_none()
-        && text.iter().all(|byte| *byte >= b' ')
-        && std::str::from_utf8(text).is_ok()
+    text.iter().all(|byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\'))
 }
 
 /// Enough for a chunk of one token. Longer chunks are rare, and are always parsed.

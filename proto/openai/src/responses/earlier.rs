@@ -104,6 +104,10 @@ fn reference(item: &RawValue, origin: Origin) -> Result<Option<String>, BadReque
         role: Option<String>,
         id: Option<String>,
     }
+    // Codex begins each item with its type, and only `item_reference` is of interest. That saves a pass.
+    if item.get().strip_prefix(r#"{"type":""#).is_some_and(|kind| !kind.starts_with(['i', '\\'])) {
+        return Ok(None);
+    }
     let Head { kind, role, id } = parse_within(item, &origin.field(""))?;
     match kind.as_deref() {
         Some("item_reference") => id.map(Some).ok_or_else(|| BadRequest::missing(origin.field("id"))),

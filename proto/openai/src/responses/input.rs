@@ -6,10 +6,11 @@
 use super::built_in::BuiltIn;
 use super::tools::{self, custom_arguments};
 use crate::error::{BadRequest, parse_within};
+use crate::scan;
 use crate::translate::carrier::Carrier;
 use crate::translate::conversation::Conversation;
 use crate::translate::functions::{ClientTool, Functions, ToolKind};
-use crate::translate::lists::{PartCount, TextOr, on_one_line};
+use crate::translate::lists::{PartCount, parts_of};
 use crate::translate::message::{File, Image, Part};
 use crate::translate::names::Origin;
 use serde::Deserialize;
@@ -71,7 +72,8 @@ struct Item<'a> {
 struct WirePart<'a> {
     #[serde(rename = "type", borrow)]
     kind: Cow<'a, str>,
-    text: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    text: Option<&'a RawValue>,
     refusal: Option<Cow<'a, str>>,
     image_url: Option<Cow<'a, str>>,
     detail: Option<Cow<'a, str>>,
@@ -162,9 +164,11 @@ impl<'a> Input<'a> {
     fn add_reasoning(&mut self, origin: Origin, item: &Item<'a>) -> Result<(), BadRequest> {
         let mut carrier = Carrier::open(item.encrypted_content).unwrap_or_default();
         if carrier.text.is_empty() && item.content.is_some() {
-            carrier
-                .text
-                .extend(self.parts(origin, item.content, "content")?.iter().filter_map(Part::as_text));
+            for part in self.parts(origin, item.content, "content")? {
+                if let Part::Text { text } = part {
+                    carrier.text += &text.into_plain();
+                }
+            }
         }
         self.conversation.restore(origin, carrier);
         Ok(())
@@ -225,11 +229,10 @@ impl<'a> Input<'a> {
         name: &str,
     ) -> Result<Vec<Part<'a>>, BadRequest> {
         let param = origin.field(name);
-        let parts: Vec<WirePart<'a>> =
-            match parse_within(json.ok_or_else(|| BadRequest::missing(&param))?, &param)? {
-                TextOr::Text(text) => return Ok(vec![Part::text(text)]),
-                TextOr::List(parts) => parts,
-            };
+        let json = json.ok_or_else(|| BadRequest::missing(&param))?;
+        let Some(parts) = parts_of::<WirePart<'a>>(json, &param)? else {
+            return Ok(vec![Part::read_text(json, || param)?]);
+        };
         self.count.add(parts.len(), "input")?;
         parts
             .into_iter()
@@ -247,11 +250,7 @@ impl Item<'_> {
 
 /// The text of a string, or the JSON of anything else.
 fn as_text(json: &RawValue, param: &str) -> Result<String, BadRequest> {
-    if json.get().starts_with('"') {
-        parse_within(json, param)
-    } else {
-        Ok(on_one_line(json).get().to_owned())
-    }
+    if json.get().starts_with('"') { parse_within(json, param) } else { Ok(scan::compact(json.get())) }
 }
 
 fn part<'a>(part: WirePart<'a>, field: &dyn Fn(&str) -> String) -> Result<Part<'a>, BadRequest> {
@@ -259,7 +258,7 @@ fn part<'a>(part: WirePart<'a>, field: &dyn Fn(&str) -> String) -> Result<Part<'
     let refused = |name, reason| BadRequest::not_offered(field(name), reason);
     Ok(match &*part.kind {
         "input_text" | "output_text" | "reasoning_text" | "text" => {
-            Part::text(part.text.ok_or_else(|| missing("text"))?)
+            Part::read_text(part.text.ok_or_else(|| missing("text"))?, || field("text"))?
         }
         "refusal" => Part::text(part.refusal.ok_or_else(|| missing("refusal"))?),
         // Codex passes on what one agent tells another, believing that the provider has encrypted it.

@@ -4,7 +4,7 @@ use super::answer::{Mode, ResponseWriter};
 use super::earlier::{self, Earlier, NOT_KEPT};
 use super::input::Input;
 use super::tools;
-use crate::error::{BadRequest, parse, parse_within};
+use crate::error::{BadRequest, parse_outlined, parse_within};
 use crate::translate::chat::{Chat, Format, Sampling, Schema, Stream};
 use crate::translate::conversation::Finished;
 use crate::translate::functions::constant;
@@ -52,7 +52,7 @@ impl ResponsesRequest {
     /// `id` is that of the request, and all ids of the response contain it. `earlier` is `None` if the tenant keeps no
     /// responses.
     pub fn parse(body: &[u8], id: &str, earlier: Option<&Earlier>) -> Result<Self, BadRequest> {
-        let wire: Wire<'_> = parse(body)?;
+        let (wire, outline) = parse_outlined::<Wire<'_>>(body)?;
         wire.refuse_unsupported(earlier.is_some())?;
         let previous = wire.previous_response_id.as_deref();
         let as_item;
@@ -106,7 +106,7 @@ impl ResponsesRequest {
         let writer = ResponseWriter::new(id, wire.into_echo(store), mode);
         let translation =
             Translation::new(Reader::new(id, names, ids), writer, FieldNames { fields: FIELDS, origins });
-        Ok(Self { translated: Translated { chat, translation }, input_to_keep })
+        Ok(Self { translated: Translated { chat, translation, session: outline.session }, input_to_keep })
     }
 }
 

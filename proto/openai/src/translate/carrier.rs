@@ -113,5 +113,5 @@ const PREFIX: &str = "rhumb1.";
 pub(super) const CARRIED_BYTES_MAX: usize = 1 << 20;
 /// Both of them, with room for escapes and base64.
 const SEALED_BYTES_MAX: usize = 4 * CARRIED_BYTES_MAX;
-/// Far enough below [`crate::depth::DEPTH_MAX`] that the chat around it stays within that.
+/// Far enough below [`crate::scan::DEPTH_MAX`] that the chat around it stays within that.
 const DEPTH_MAX: usize = 32;

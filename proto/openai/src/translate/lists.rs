@@ -1,6 +1,7 @@
 //! Reads the parts of requests, with bounds on their number.
 
-use crate::error::BadRequest;
+use crate::error::{BadRequest, parse_within};
+use crate::scan;
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
@@ -10,20 +11,7 @@ use std::marker::PhantomData;
 
 /// Removes whitespace between tokens, because a line break would end the event's data.
 pub(crate) fn on_one_line(value: &RawValue) -> Box<RawValue> {
-    let mut compact = String::with_capacity(value.get().len());
-    let (mut in_string, mut escaped) = (false, false);
-    for one in value.get().chars() {
-        if in_string {
-            in_string = escaped || one != '"';
-            escaped = !escaped && one == '\\';
-        } else if one.is_ascii_whitespace() {
-            continue;
-        } else {
-            in_string = one == '"';
-        }
-        compact.push(one);
-    }
-    RawValue::from_string(compact).expect("space outside of strings means nothing")
+    RawValue::from_string(scan::compact(value.get())).expect("space outside of strings means nothing")
 }
 
 /// A string or a list.
@@ -56,6 +44,20 @@ impl<'de: 'a, 'a, T: Deserialize<'de>> Deserialize<'de> for TextOr<'a, T> {
         }
         from.deserialize_any(Either(PhantomData))
     }
+}
+
+/// The parts of a message's content; `None` if it is a string instead, which is not decoded.
+pub(crate) fn parts_of<'a, T: Deserialize<'a>>(
+    content: &'a RawValue,
+    param: &str,
+) -> Result<Option<Vec<T>>, BadRequest> {
+    if content.get().starts_with('"') {
+        return Ok(None);
+    }
+    Ok(match parse_within(content, param)? {
+        TextOr::Text(_) => None,
+        TextOr::List(parts) => Some(parts),
+    })
 }
 
 /// A list with at most [`LIST_MAX`] elements.

@@ -1,6 +1,8 @@
 //! A message of a chat, in its plainest form.
 
 use super::carrier::Fields;
+use super::text::Text;
+use crate::error::BadRequest;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -27,7 +29,7 @@ pub(crate) struct Message<'a> {
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(crate) enum Part<'a> {
-    Text { text: Cow<'a, str> },
+    Text { text: Text<'a> },
     ImageUrl { image_url: Image<'a> },
     InputAudio { input_audio: Cow<'a, RawValue> },
     File { file: File<'a> },
@@ -73,11 +75,9 @@ impl<'a> Message<'a> {
 
     /// Adds content. Only what follows the earlier text changes, so engines can reuse what they have cached.
     pub(super) fn extend(&mut self, parts: Vec<Part<'a>>, between_texts: &str) {
-        for part in parts.into_iter().filter(|part| part.as_text() != Some("")) {
+        for part in parts.into_iter().filter(|part| !part.as_text().is_some_and(Text::is_empty)) {
             match (self.content.last_mut(), part) {
-                (Some(Part::Text { text }), Part::Text { text: more }) => {
-                    text.to_mut().extend([between_texts, &more]);
-                }
+                (Some(Part::Text { text }), Part::Text { text: more }) => text.append(between_texts, more),
                 (_, part) => self.content.push(part),
             }
         }
@@ -86,10 +86,15 @@ impl<'a> Message<'a> {
 
 impl<'a> Part<'a> {
     pub(crate) fn text(text: impl Into<Cow<'a, str>>) -> Self {
-        Self::Text { text: text.into() }
+        Self::Text { text: Text::Plain(text.into()) }
     }
 
-    pub(crate) fn as_text(&self) -> Option<&str> {
+    /// `param` is the path of the string in the body.
+    pub(crate) fn read_text(json: &'a RawValue, param: impl FnOnce() -> String) -> Result<Self, BadRequest> {
+        Ok(Self::Text { text: Text::read(json, param)? })
+    }
+
+    pub(crate) fn as_text(&self) -> Option<&Text<'a>> {
         match self {
             Self::Text { text } => Some(text),
             _ => None,
@@ -101,7 +106,7 @@ impl<'a> Part<'a> {
 fn content<S: serde::Serializer>(parts: &[Part<'_>], to: S) -> Result<S::Ok, S::Error> {
     match parts {
         [] => to.serialize_none(),
-        [Part::Text { text }] => to.serialize_str(text),
+        [Part::Text { text }] => text.serialize(to),
         parts => parts.serialize(to),
     }
 }
