@@ -89,9 +89,11 @@ sabotage: program ## Check that each drill fails without its safeguard
 	@scripts/prepare faketime redis-server jq
 	RHUMB=$(RHUMB) tests/drills sabotage
 
-edge-speed: program ## Compare what a request costs an edge with the recorded figures
+edge-speed: program ## Compare what a request costs an edge with the recorded figures, in a development and a release build
 	@scripts/prepare valgrind
-	tests/bench/edge-speed --binary $(RHUMB) --instructions
+	tests/bench/edge-speed --binary $(RHUMB) --short
+	cargo build --release --package rhumb
+	tests/bench/edge-speed --binary $(TARGET)/release/rhumb --instructions
 
 api: program ## Test the admin API with schemathesis and curl
 	@scripts/prepare curl jq

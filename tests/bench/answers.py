@@ -1,12 +1,13 @@
 """Measures whole answers through a proxy: a worker that gives them, wrk as the client, and Rhumb's edge in between."""
 
-import http.client, json, os, statistics, subprocess
+import json, os, re, statistics, subprocess
 
 import peers
 from peers import Process, Sandbox
 
 MODEL = "stub"
 ANSWER_BYTES = 1024
+UNSHIPPED = ["rhumb_edge_usage_open", 'rhumb_edge_usage_unshipped{destination="ledger"']
 WRK = """wrk.method = "POST"
 wrk.body = io.open("%s"):read("*a")
 wrk.headers["content-type"] = "application/json"
@@ -20,26 +21,40 @@ end
 
 
 class Ours(Sandbox):
-    """Rhumb's edge in front of the same workers, which are nodes without an agent."""
+    """Rhumb's edge in front of the same workers, which are nodes without an agent. Its key has limits."""
 
     def __init__(self, name, workers, folder, model, binary=None):
         super().__init__(folder / name, "--regions", "us-east", "--rtt", "0", binary=binary)
         self.address, self.model = self.edge, model
+        self.tls_address = self.on_port(8443)
+        self.add(model, workers)
+        self.run("tenant", "create", "bench", "--requests-per-minute", 10**9, "--tokens-per-minute", 10**12)
+        self.headers = {"authorization": f"Bearer {self.run('key', 'create', '--tenant', 'bench').strip()}"}
+
+    def add(self, model, workers):
         nodes = "".join(f"""
 [[node]]
-node = "us-east/stub{n}"
+node = "us-east/{model}{n}"
 zone = "a"
 kind = "openai"
 base_url = "http://{worker}/v1"
 models = ["{model}"]
 slots = 1024
 """ for n, worker in enumerate(workers))
-        file = folder / "nodes.toml"
+        file = self.data / "nodes.toml"
         file.write_text(f'[[model]]\nname = "{model}"\n{nodes}')
         self.run("apply", "-f", file, "--yes")
 
     def pids(self):
         return [self.pid("edge")]
+
+    def on_port(self, port):
+        return f"{self.address.rsplit(':', 1)[0]}:{port}"
+
+    def metrics(self, *names):
+        """For each name, the sum of the edge's series that begin so."""
+        page = peers.get(self.on_port(9101), "/metrics")[1]
+        return [sum(map(float, re.findall(rf"^{re.escape(name)}\S* (\S+)$", page, re.M))) for name in names]
 
 
 def stub(folder):
@@ -73,26 +88,30 @@ def wrk(one, body, connections, seconds, folder):
             "cpu_us": cpu / max(1, told["requests"]) * 1e6, "bad": told["bad"]}
 
 
-def ask(one, body, count):
-    """Sends `count` requests, one after the other, over one connection. True if all were answered with 200."""
-    connection = http.client.HTTPConnection(one.address, timeout=30)
-    answered = 0
-    for _ in range(count):
-        connection.request("POST", "/v1/chat/completions", body.read_bytes(),
-                           {"content-type": "application/json", **one.headers})
-        answer = connection.getresponse()
-        answer.read()
-        answered += answer.status == 200
-    connection.close()
-    return answered == count
+def h2load(one, body, protocol, seconds):
+    """Like wrk, with 64 requests at once over TLS: on as many connections of HTTP/1.1, or on eight of HTTP/2."""
+    shape = {"HTTP/1.1": ["--h1", "-c64"], "HTTP/2": ["-c8", "-m8"]}[protocol]
+    headers = [f"-H{name}: {value}" for name, value in {"content-type": "application/json", **one.headers}.items()]
+    pids = one.pids()
+    before = peers.cpu_seconds(pids)
+    told = subprocess.check_output([peers.debian() / "usr/bin/h2load", *shape, *headers, f"-D{seconds}", "-d", body,
+                                    f"https://{one.tls_address}/v1/chat/completions"], text=True,
+                                   env={**os.environ, **peers.DEBIAN_LIBRARIES})
+    cpu = peers.cpu_seconds(pids) - before
+    good, bad = map(int, re.search(r"(\d+) succeeded, (\d+) failed", told).groups())
+    return {"rps": good / seconds, "cpu_us": cpu / max(1, good) * 1e6, "bad": bad}
+
+
+def question(size):
+    """A request body of `size` bytes."""
+    body = {"model": MODEL, "messages": [{"role": "user", "content": ""}]}
+    body["messages"][0]["content"] = ("word " * size)[:size - len(json.dumps(body))]
+    return json.dumps(body).encode()
 
 
 def body(folder, size):
-    """Writes a request body of `size` bytes to a file."""
-    question = {"model": MODEL, "messages": [{"role": "user", "content": ""}]}
-    question["messages"][0]["content"] = ("word " * size)[:size - len(json.dumps(question))]
     file = folder / f"body-{size}"
-    file.write_text(json.dumps(question))
+    file.write_bytes(question(size))
     return file
 
 

@@ -6,9 +6,10 @@
 //!
 //! It is a plain OpenAI server. For a region agent it also acts as an engine: it sends positions and hashes if an
 //! annotated stream is requested, and always reports free capacity. Each event has `--tokens` tokens. The bench
-//! `edge-vs-peers` runs it. With `--owned-by vllm`, its events have token ids as those of vLLM do.
+//! `edge-vs-peers` runs it. With `--owned-by vllm`, it sends token ids as vLLM does if it is asked for them, one for
+//! four bytes of the request. The response to a long request has only one token.
 
-use crate::{find, read_head, value};
+use crate::{read_head, value};
 use bytes::BytesMut;
 use std::collections::BTreeMap;
 use std::env;
@@ -30,6 +31,8 @@ struct Worker {
     owned_by: String,
     slots: u32,
     frames: AtomicU64,
+    /// With a comma before each. Those of a prompt are its start, so that a long one does not hold up other streams.
+    ids: String,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -51,6 +54,7 @@ pub async fn main() {
         owned_by: text("--owned-by"),
         slots: number("--slots", 16_384) as u32,
         frames: AtomicU64::new(1),
+        ids: (0..PROMPT_TOKENS_MAX).map(|number| format!(",{}", token_id(number))).collect(),
     });
     let listener = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     listener.set_reuse_address(true).unwrap();
@@ -75,6 +79,7 @@ impl Worker {
         while let Some(mut head) = read_head(&mut client, &mut received).await? {
             head.make_ascii_lowercase();
             let length = value(&head, "content-length").map_or(0, |length| length.parse().unwrap());
+            received.reserve(length);
             while received.len() < length {
                 if client.read_buf(&mut received).await? == 0 {
                     return Ok(());
@@ -83,8 +88,8 @@ impl Worker {
             let body = received.split_to(length);
             let is_annotated = value(&head, header::STREAM).is_some();
             let path = head.split(' ').nth(1).unwrap_or_default();
-            if head.starts_with("post") && (is_annotated || find(&body, b"\"stream\"").is_some()) {
-                self.stream(&mut client, is_annotated).await?;
+            if head.starts_with("post") && (is_annotated || has(&body, "\"stream\"")) {
+                self.stream(&mut client, &body, is_annotated).await?;
             } else {
                 client.write_all(self.whole(path, head.starts_with("post")).as_bytes()).await?;
             }
@@ -127,7 +132,7 @@ impl Worker {
         )
     }
 
-    async fn stream(&self, client: &mut TcpStream, is_annotated: bool) -> io::Result<()> {
+    async fn stream(&self, client: &mut TcpStream, body: &[u8], is_annotated: bool) -> io::Result<()> {
         let prompt = PrefixHash::of_prompt(&[1, 2, 3]);
         let mut position = StreamPosition::start(prompt);
         let mut head =
@@ -144,23 +149,39 @@ impl Worker {
             }
         }
         client.write_all(format!("{head}\r\n").as_bytes()).await?;
+        let has_ids = self.owned_by == "vllm" && has(body, "\"return_token_ids\":true");
+        if !is_annotated {
+            let share = self.ids.len() * (body.len() / 4).min(PROMPT_TOKENS_MAX as usize)
+                / PROMPT_TOKENS_MAX as usize;
+            let ids = if has_ids { &self.ids[1..self.ids[..share].rfind(',').unwrap().max(1)] } else { "" };
+            let (before, after) = if has_ids { ("[", "]") } else { ("null", "") };
+            let choice = r#"{"index":0,"delta":{"role":"assistant","content":""},"logprobs":null,"finish_reason":null}"#;
+            let data = format!(r#"{{{NAMES},"choices":[{choice}],"prompt_token_ids":{before}{ids}{after}}}"#);
+            client.write_all(chunk(None, &data).as_bytes()).await?;
+        }
+        let events = if body.len() > LONG_BYTES_MIN { 1 } else { self.events };
         let mut ticks = interval(self.every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for number in 1..=self.events {
+        for number in 1..=events {
             ticks.tick().await;
             let id = is_annotated.then(|| position.release((0..self.tokens).map(token_id).collect()));
-            let finish = if number == self.events { "\"stop\"" } else { "null" };
+            let finish = if number == events { "\"stop\"" } else { "null" };
             let ids = match &*self.owned_by {
-                "vllm" => format!(r#","token_ids":[{}]"#, token_id(number as u32)),
+                "vllm" if has_ids => format!(r#","token_ids":[{}]"#, token_id(number as u32)),
+                "vllm" => r#","token_ids":null"#.to_owned(),
                 _ => String::new(),
             };
             let data = format!(
-                r#"{{"id":"chatcmpl-0123456789abcdef0123456789abcdef","object":"chat.completion.chunk","created":1700000000,"model":"stub","choices":[{{"index":0,"delta":{{"content":" word"}},"logprobs":null,"finish_reason":{finish}{ids}}}]}}"#
+                r#"{{{NAMES},"choices":[{{"index":0,"delta":{{"content":" word"}},"logprobs":null,"finish_reason":{finish}{ids}}}]}}"#
             );
             client.write_all(chunk(id, &data).as_bytes()).await?;
         }
         client.write_all(format!("{}0\r\n\r\n", chunk(None, "[DONE]")).as_bytes()).await
     }
+}
+
+fn has(body: &[u8], text: &str) -> bool {
+    memchr::memmem::find(body, text.as_bytes()).is_some()
 }
 
 /// Token ids as in real text, where rare tokens mostly have larger ids: half of them are below 358.
@@ -174,3 +195,7 @@ fn chunk(id: Option<EventId>, data: &str) -> String {
     let length = id.len() + data.len() + 8;
     format!("{length:x}\r\n{id}data: {data}\n\n\r\n")
 }
+
+const NAMES: &str = r#""id":"chatcmpl-0123456789abcdef0123456789abcdef","object":"chat.completion.chunk","created":1700000000,"model":"stub""#;
+const PROMPT_TOKENS_MAX: u32 = 300_000;
+const LONG_BYTES_MIN: usize = 32 << 10;

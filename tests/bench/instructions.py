@@ -1,0 +1,213 @@
+"""Counts the instructions of an edge with valgrind, by phase.
+
+Each cost belongs to the innermost frame of its call chain that names a phase. Work that is done every second and not for
+each request is left out, so the counts do not depend on how long valgrind takes.
+"""
+
+import collections, functools, http.client, http.server, json, re, subprocess, threading
+
+import answers, histories, peers
+
+PHASES = {
+    "client's head and body": r"HttpSession::(read_request|read_body|do_read_body|new|validate|reuse)|::v1::body::BodyReader|"
+                              r"edge::network::(head|socket::read_some)|receive::(head|body)|Client::(forget|read_|header|gone)",
+    "response's head and write": r"HttpSession::(write|prepare|finish)|BodyWriter|Client::(write|answer|begin)|client::(response_head|headers_of)",
+    "usage": r"usage::|usage_log",
+    "route and lease": r"routing::|attempts::lease|Attempts::choose|request::prefix",
+    "reading the response": r"openai::(reply|sse)|stock::(response|editor|pattern|prompt_ids|transcript)|response::(stream|progress)",
+    "translation": r"openai::(translate|messages|responses)",
+    "scanning the body": r"openai::(view|outline|scan|depth)|stock::(terms|adapt|request|dialect|edited)|Size::of",
+    "timers": r"tokio::time::sleep|time::(entry|wheel)|process_at|time::source|alarm::(Alarm|sleep)",
+    "upstream": r"network::(plain|upstream)",
+    "admission and limits": r"request::admit|quota::",
+    "authentication": r"authenticate|tenant_table",
+    "id, record, metrics, explain": r"request_record|decision_log|prometheus::|RequestId",
+    "futures": r"edge::(answer|attempts|response|servers|network)",
+    "scheduler": r"scheduler::current_thread",
+}
+EVERY_SECOND = r"edge::probe|edge::admin|axum::|tonic::|rustls::|h2::|hyper::|parquet|client::(quota|follow|signal|attend)|quota::ask"
+CONNECTIONS = 32
+# More than a stream's start costs, by far.
+EVENTS = 1000
+
+
+class Vllm(http.server.BaseHTTPRequestHandler):
+    """Streams as vLLM does when it is asked for token ids. It sends each event when the client has the one before."""
+
+    protocol_version, disable_nagle_algorithm = "HTTP/1.1", True
+    model, turn = "vllm", threading.Semaphore(0)
+
+    def do_GET(self):
+        page = json.dumps({"data": [{"id": self.model, "owned_by": "vllm"}]} if self.path == "/v1/models" else {})
+        self.wfile.write(f"HTTP/1.1 200 OK\r\ncontent-length: {len(page)}\r\n\r\n{page}".encode())
+
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers["content-length"]))
+        asked, prompt = json.loads(body), len(body) // 4
+        if not asked.get("stream"):
+            return self.do_GET()
+        tokens = EVENTS if asked.get("max_tokens") == EVENTS else 1
+        choice = lambda delta, ids, end=None: [{"index": 0, "delta": delta, "logprobs": None, "finish_reason": end, "token_ids": ids}]
+        self.wfile.write(b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n")
+        self.event(choices=choice({"role": "assistant", "content": ""}, None),
+                   prompt_token_ids=[number * 7919 % 128_000 for number in range(prompt)])
+        for number in range(tokens):
+            # Code has a line break in about every tenth token.
+            self.event(choices=choice({"content": "\n" if number % 10 == 9 else " word"}, [number * 7919 % 128_000]))
+            if tokens > 1:
+                self.turn.acquire()
+        self.event(choices=choice({"content": ""}, [], "stop"))
+        self.event(choices=[], usage={"prompt_tokens": prompt, "total_tokens": prompt + tokens, "completion_tokens": tokens})
+        self.wfile.write(b"e\r\ndata: [DONE]\n\n\r\n0\r\n\r\n")
+
+    def event(self, **fields):
+        names = {"id": "chatcmpl-" + "0" * 32, "object": "chat.completion.chunk", "created": 1700000000, "model": self.model}
+        data = f"data: {json.dumps(names | fields, separators=(',', ':'))}\n\n"
+        self.wfile.write(f"{len(data):x}\r\n{data}\r\n".encode())
+
+
+class Refused(Exception):
+    """Under valgrind on a busy host, an edge can be too slow for its quota or its probes."""
+
+
+def post(connection, edge, path, body):
+    connection.request("POST", path, body, {"content-type": "application/json", **edge.headers})
+
+
+def response(connection):
+    answer = connection.getresponse()
+    if answer.status != 200:
+        raise Refused(answer.read())
+    return answer
+
+
+def small(edge, connections, rounds=10):
+    body = answers.question(1024)
+    for _ in range(rounds):
+        for connection in connections:
+            post(connection, edge, histories.PATHS["chat"], body)
+        for connection in connections:
+            response(connection).read()
+    return rounds * len(connections)
+
+
+def history(api, size, edge, connections, rounds=5):
+    body = histories.body(api, histories.SIZES[size], Vllm.model)
+    for _ in range(rounds):
+        post(connections[0], edge, histories.PATHS[api], body)
+        assert histories.TOKEN[api] in response(connections[0]).read()
+    return rounds
+
+
+def event(api, edge, connections, rounds=1):
+    body = {"model": Vllm.model, "stream": True, "max_tokens": EVENTS, "messages": [{"role": "user", "content": "hi"}]}
+    post(connections[0], edge, histories.PATHS[api], json.dumps(body))
+    tokens = 0
+    for line in response(connections[0]):
+        if b'" word"' in line or b'"\\n"' in line:
+            tokens += 1
+            Vllm.turn.release()
+    assert tokens == EVENTS, tokens
+    return tokens
+
+
+CASES = {"1 KB": small, "event": functools.partial(event, "chat"), "event, messages": functools.partial(event, "messages")}
+CASES |= {f"{size} {api}": functools.partial(history, api, size) for size in histories.SIZES for api in histories.PATHS}
+
+
+def count(edge, cases, folder, chains_to=None):
+    """The instructions of each case by phase, for one request or event. Replaces the sandbox's edge."""
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Vllm)
+    server.handle_error = lambda *_: None
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    edge.add(Vllm.model, [f"127.0.0.1:{server.server_port}"])
+    edge.stop("edge")
+    # Its health checks are work for each second. Earlier releases have none.
+    if edge.facts["dns"]:
+        edge.stop("dns", edge.facts["regions"][-1]["name"])
+    out = folder / "callgrind.out"
+    process = peers.Process(["valgrind", "--tool=callgrind", f"--callgrind-out-file={out}", "--instr-atstart=no",
+                             "--separate-callers=40", "--separate-recs=1", "--dump-line=no", edge.binary, "edge",
+                             "--config", edge.data / "regions/us-east/edge/edge.toml"], folder / "valgrind.log")
+    control = lambda *words: subprocess.run(["callgrind_control", *words, str(process.child.pid)], check=True,
+                                            stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    counted = {}
+    try:
+        ask = {"model": Vllm.model, "stream": True, "messages": []}
+        peers.eventually("the edge answers under valgrind",
+                         lambda: peers.status(edge.address, histories.PATHS["chat"], ask, edge.headers) == 200)
+        control("--instr=on")
+        for number, name in enumerate(cases, 1):
+            done = undisturbed(edge, CASES[name], lambda: control("--zero"))
+            control("--dump")
+            costs = chains(out.with_suffix(f".out.{number}"))
+            counted[name] = {phase: round(cost / done) for phase, cost in by_phase(costs).items()}
+            if chains_to:
+                (chains_to / f"{name}.folded").write_text("".join(
+                    f"{';'.join(reversed(chain))} {cost / done:.1f}\n" for chain, cost in costs.items() if phase_of(chain)))
+    finally:
+        process.end()
+        server.shutdown()
+    return counted
+
+
+def undisturbed(edge, case, begin, tries=5):
+    """Runs a case until none of its requests is refused. Returns how many requests or events it has."""
+    connections = [http.client.HTTPConnection(edge.address, timeout=120) for _ in range(CONNECTIONS)]
+    try:
+        case(edge, connections, rounds=2)
+        until_shipped(edge)
+        begin()
+        done = case(edge, connections)
+    except Refused as refused:
+        peers.say(f"counting again after {refused}")
+        if tries == 1:
+            raise
+        for connection in connections:
+            connection.close()
+        until_shipped(edge)
+        return undisturbed(edge, case, begin, tries - 1)
+    until_shipped(edge)
+    return done
+
+
+def until_shipped(edge):
+    """Usage records are written and summed in the background. Their cost counts too."""
+    peers.eventually("all usage is in the ledger", lambda: not any(edge.metrics(*answers.UNSHIPPED)))
+
+
+def chains(dump):
+    """The instructions of each call chain, whose innermost frame comes first."""
+    names, costs, chain, is_call = {}, collections.Counter(), None, False
+    for line in dump.open():
+        if line.startswith(("fn=", "cfn=")):
+            key, _, name = line.rstrip().partition("=")[2].partition(" ")
+            names.setdefault(key, tuple(name.split("'")))
+            chain = names[key] if line[0] == "f" else chain
+        elif line[0] in "0123456789+-*":
+            costs[chain] += 0 if is_call else int(line.split()[-1])
+        is_call = line.startswith("calls=")
+    return costs
+
+
+@functools.cache
+def named_by(frame):
+    if re.search(EVERY_SECOND, frame):
+        return EVERY_SECOND
+    return next((phase for phase, pattern in PHASES.items() if re.search(pattern, frame)), None)
+
+
+def phase_of(chain):
+    phases = [phase for frame in chain if (phase := named_by(frame))]
+    if not phases or EVERY_SECOND in phases:
+        return None
+    # A translation reads and scans too.
+    return "translation" if "translation" in phases else phases[0]
+
+
+def by_phase(costs):
+    phases = dict.fromkeys(PHASES, 0)
+    for chain, cost in costs.items():
+        if phase := phase_of(chain):
+            phases[phase] += cost
+    return phases
