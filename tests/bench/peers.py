@@ -36,6 +36,11 @@ def say(text):
     print(text, file=sys.stderr, flush=True)
 
 
+def exit_on_sigterm():
+    """Peers and sandboxes have sessions of their own, and outlive a bench that ends without its `finally` blocks."""
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+
+
 def inside_environment(name, *packages):
     """Starts this script again in a virtual environment with these packages, unless it runs there already."""
     environment = TARGET / name
