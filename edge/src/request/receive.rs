@@ -138,7 +138,7 @@ pub(crate) async fn body(client: &mut Client, mut held: BodyBytes) -> Result<(By
         }
         Ok(body.freeze())
     };
-    // Pingora only limits the time between two reads, so a very slow client could hold memory for hours.
+    // `read_body` only ends a client that stalls or trickles, so a slow one could still hold memory for long.
     let body = timeout(BODY_DEADLINE, receive).await;
     let body = body.unwrap_or(Err(Refusal::BodyTooSlow(BODY_DEADLINE).into()))?;
     Ok((body, held))
