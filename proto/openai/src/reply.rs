@@ -13,7 +13,7 @@ pub(crate) mod chunk;
 mod error;
 mod finish;
 pub(crate) mod lenient;
-mod pattern;
+pub(crate) mod pattern;
 mod search;
 mod usage;
 

@@ -1,10 +1,10 @@
 //! Answers requests of other APIs with chats. So engines need to support only chats, and admission, retries, resumes and
 //! billing are the same for all.
 //!
-//! A request becomes a [`conversation`] of [`message`]s with their [`text`] and its [`functions`], and then a [`chat`]. The [`reader`] takes
-//! the chat's answer apart, with its [`calls`] and [`attachments`], and the `Writer` of an API puts it together again.
-//! What the server needs back in the next turn travels in a [`carrier`] and in [`call_ids`]. [`names`] translates the
-//! fields that errors speak of.
+//! A request becomes a [`conversation`] of [`message`]s with their [`text`] and its [`functions`], and then a [`chat`].
+//! The [`reader`] takes the chat's answer apart, with its [`calls`] and [`attachments`], and the `Writer` of an API puts
+//! it together again. What the server needs back in the next turn travels in a [`carrier`] and in [`call_ids`].
+//! [`names`] translates the fields that errors speak of.
 
 mod attachments;
 mod call_ids;

@@ -185,7 +185,7 @@ impl<'a> Choice<'a> {
     }
 
     /// Its text, if it has one and no other.
-    pub(super) fn only_text(&self) -> Option<&'a RawValue> {
+    pub(crate) fn only_text(&self) -> Option<&'a RawValue> {
         let Some(turn) = self.turn(false) else { return self.text };
         let is_alone = turn.refusal.is_none() && turn.reasoning.is_none() && turn.tool_calls.is_empty();
         turn.content.or(self.text).filter(|_| is_alone)

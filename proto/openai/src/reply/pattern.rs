@@ -2,10 +2,11 @@
 
 use crate::scan;
 use serde_json::value::RawValue;
+use std::borrow::Cow;
 use std::ops::Range;
 
 #[derive(Debug, Default)]
-pub(super) struct Pattern {
+pub(crate) struct Pattern {
     chunk: Vec<u8>,
     /// The range of the text between its quotes.
     text: Range<usize>,
@@ -21,8 +22,18 @@ impl Pattern {
         (!text.is_empty() && !self.chunk.is_empty() && is_text()).then_some(text.len())
     }
 
+    /// The text itself.
+    pub(crate) fn text<'a>(&self, data: &'a [u8]) -> Option<Cow<'a, str>> {
+        let quoted =
+            &data[self.text_bytes(data).map(|bytes| self.text.start - 1..=self.text.start + bytes)?];
+        match quoted.contains(&b'\\') {
+            true => serde_json::from_slice(quoted).ok().map(Cow::Owned),
+            false => str::from_utf8(&quoted[1..quoted.len() - 1]).ok().map(Cow::Borrowed),
+        }
+    }
+
     /// Makes a chunk the pattern if it has a text. `value` must be a part of `json`.
-    pub(super) fn learn(&mut self, json: &str, value: &RawValue) {
+    pub(crate) fn learn(&mut self, json: &str, value: &RawValue) {
         let Some(text) = value.get().strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
             return;
         };

@@ -7,6 +7,7 @@ use super::carrier::{Attachment, Holder};
 use super::functions::{ClientTool, ToolNames};
 use crate::answer::{BrokenAnswer, TEXT_BYTES_MAX};
 use crate::reply::chunk::{self, Call, Chunk, Turn, text};
+use crate::reply::pattern::Pattern;
 use crate::reply::{Billed, Finish};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -60,6 +61,8 @@ pub(crate) struct Reader {
     bytes: usize,
     finish_reason: Option<String>,
     end: End,
+    /// The last chunk, if it had nothing but text.
+    pattern: Pattern,
 }
 
 pub(super) type Sink<'s> = &'s mut dyn FnMut(Piece<'_>);
@@ -77,11 +80,15 @@ impl Reader {
             bytes: 0,
             finish_reason: None,
             end: End::default(),
+            pattern: Pattern::default(),
         }
     }
 
     pub(super) fn chunk(&mut self, data: &[u8], sink: Sink<'_>) -> Result<(), BrokenAnswer> {
-        self.read(data, false, sink)
+        match self.pattern.text(data) {
+            Some(text) => self.say(&text, &[], sink),
+            None => self.read(data, false, sink),
+        }
     }
 
     pub(super) fn whole(&mut self, data: &[u8], sink: Sink<'_>) -> Result<(), BrokenAnswer> {
@@ -107,6 +114,7 @@ impl Reader {
     }
 
     fn read(&mut self, data: &[u8], is_whole: bool, sink: Sink<'_>) -> Result<(), BrokenAnswer> {
+        self.pattern = Pattern::default();
         let json = chunk::as_text(data);
         let chunk = Chunk::parse(&json).map_err(|_| BrokenAnswer::BadChunk)?;
         self.end.usage = chunk.usage().map(|(usage, _)| usage.read()).or(self.end.usage);
@@ -125,6 +133,10 @@ impl Reader {
             let logprobs = logprobs.and_then(|logprobs: Logprobs<'_>| logprobs.content).unwrap_or_default();
             if let Some(turn) = choice.turn(is_whole) {
                 self.turn(turn, is_whole, &logprobs, sink)?;
+                let is_plain = logprobs.is_empty() && turn.other.is_empty() && self.calls.len() == 0;
+                if let Some(text) = turn.content.and(choice.only_text()).filter(|_| is_plain && !is_whole) {
+                    self.pattern.learn(&json, text);
+                }
             }
             // The last reason counts, as it does for OpenAI's SDKs.
             if let Some(reason) = choice.finish_reason() {
