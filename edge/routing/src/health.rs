@@ -27,6 +27,9 @@ pub struct Health {
     nodes: Vec<Option<NodeHealth>>,
     free: Vec<u32>,
     pub(crate) index: Index,
+    /// A request changes its node when it is sent, when its answer begins and when it ends. The latest such change reaches
+    /// the index only before the next decision or another change.
+    unindexed: Option<(u32, Changed, Monotonic)>,
     pub(crate) affinity: Affinity,
     last_batch_id: BatchId,
     /// Makes this edge's random choices differ from those of other edges.
@@ -54,6 +57,7 @@ impl Health {
 
     /// Applies a new routing table. New nodes start as healthy; removed nodes are forgotten once nothing runs there.
     pub fn follow(&mut self, table: &RoutingTable) {
+        self.index_last_change();
         let is_first = self.slots.is_empty();
         let removed: Vec<NodeKey> =
             self.slots.keys().filter(|key| !table.nodes.contains_key(*key)).cloned().collect();
@@ -126,9 +130,8 @@ impl Health {
             node.liveness.request_sent(now);
             permit = node.breaker.admit(now).ok();
         }
-        match self.slot(slot).is_some_and(|node| node.serves_only.is_some()) {
-            true => self.refresh(slot, now),
-            false => self.refresh_version(slot, cost.version, now),
+        if let Some(node) = self.slot(slot) {
+            self.refresh_later(slot, load_changed(node, cost.version), now);
         }
         InFlight { cost, permit, batch_id, at: now, begun: false }
     }
@@ -150,14 +153,12 @@ impl Health {
     /// Records that the answer to a request has begun.
     pub fn answer_begun(&mut self, key: &NodeKey, held: &mut InFlight, after: Duration, now: Monotonic) {
         let version = held.cost.version;
-        self.change(key, now, |node| {
-            let was_closed = node.breaker.is_closed();
+        self.change_load(key, version, now, |node| {
             if let Some(permit) = &held.permit {
                 node.breaker.begun(permit);
             }
             node.liveness.answer_begun(after);
             held.prefilled(node);
-            changed(node, was_closed, version)
         });
     }
 
@@ -174,8 +175,7 @@ impl Health {
     /// Records the end of a request that [`Self::begin`] counted.
     pub fn end(&mut self, key: &NodeKey, mut held: InFlight, outcome: Outcome, now: Monotonic) {
         let version = held.cost.version;
-        self.change(key, now, |node| {
-            let was_closed = node.breaker.is_closed();
+        self.change_load(key, version, now, |node| {
             node.in_flight = node.in_flight.saturating_sub(1);
             node.classes.end(held.batch_id, now);
             held.prefilled(node);
@@ -185,7 +185,6 @@ impl Health {
             if let Some(permit) = held.permit.take() {
                 node.breaker.record(permit, outcome, now);
             }
-            changed(node, was_closed, version)
         });
         // The node may have left the table while its last stream was still running.
         self.forget_if_done(key);
@@ -283,8 +282,9 @@ impl Health {
 
     /// Removes signals that have become too old, and creates the pools of a version if there are none.
     pub(crate) fn catch_up(&mut self, version: ModelVersion, now: Monotonic) {
+        self.index_last_change();
         while let Some(slot) = self.index.next_expired(now) {
-            self.refresh(slot, now);
+            self.refresh(slot, Changed::Node, now);
         }
         if !self.index.knows(version) {
             self.index.add_version(version, &self.nodes, now);
@@ -311,21 +311,48 @@ impl Health {
     fn change(&mut self, key: &NodeKey, now: Monotonic, change: impl FnOnce(&mut NodeHealth) -> Changed) {
         let Some(slot) = self.find(key) else { return };
         let Some(node) = self.nodes[slot as usize].as_mut() else { return };
-        match change(node) {
-            Changed::Version(version) => self.refresh_version(slot, version, now),
-            Changed::Node => self.refresh(slot, now),
+        let changed = change(node);
+        self.index_last_change();
+        self.refresh(slot, changed, now);
+    }
+
+    fn change_load(
+        &mut self,
+        key: &NodeKey,
+        version: ModelVersion,
+        now: Monotonic,
+        change: impl FnOnce(&mut NodeHealth),
+    ) {
+        let Some(slot) = self.find(key) else { return };
+        let Some(node) = self.nodes[slot as usize].as_mut() else { return };
+        let state = node.state();
+        change(node);
+        let (changed, is_same) = (load_changed(node, version), node.state() == state);
+        self.refresh_later(slot, if is_same { changed } else { Changed::Node }, now);
+        // The index notes when a region is lost.
+        if !is_same {
+            self.index_last_change();
         }
     }
 
-    fn refresh(&mut self, slot: u32, now: Monotonic) {
-        if let Some(node) = self.nodes[slot as usize].as_ref() {
-            self.index.refresh(slot, node, now);
+    fn refresh_later(&mut self, slot: u32, changed: Changed, now: Monotonic) {
+        if self.unindexed.is_some_and(|(last, part, _)| (last, part) != (slot, changed)) {
+            self.index_last_change();
+        }
+        self.unindexed = Some((slot, changed, now));
+    }
+
+    fn index_last_change(&mut self) {
+        if let Some((slot, changed, at)) = self.unindexed.take() {
+            self.refresh(slot, changed, at);
         }
     }
 
-    fn refresh_version(&mut self, slot: u32, version: ModelVersion, now: Monotonic) {
-        if let Some(node) = self.nodes[slot as usize].as_ref() {
-            self.index.refresh_version(slot, node, version, now);
+    fn refresh(&mut self, slot: u32, changed: Changed, now: Monotonic) {
+        let Some(node) = self.nodes[slot as usize].as_ref() else { return };
+        match changed {
+            Changed::Version(version) => self.index.refresh_version(slot, node, version, now),
+            Changed::Node => self.index.refresh(slot, node, now),
         }
     }
 
@@ -352,6 +379,7 @@ impl Health {
         let Some(slot) = self.find(key) else { return };
         let is_done = |node: &NodeHealth| node.kind.is_none() && node.in_flight == 0;
         if self.nodes[slot as usize].as_ref().is_some_and(is_done) {
+            self.index_last_change();
             self.nodes[slot as usize] = None;
             self.slots.remove(key);
             self.free.push(slot);
@@ -377,15 +405,15 @@ impl InFlight {
 }
 
 /// The part of the index that a change affects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Changed {
     Version(ModelVersion),
     Node,
 }
 
 /// A server without an agent has one limit for all its versions, so a change affects all of them.
-fn changed(node: &NodeHealth, was_closed: bool, version: ModelVersion) -> Changed {
-    let is_agent = node.serves_only.is_none();
-    if is_agent && node.breaker.is_closed() == was_closed { Changed::Version(version) } else { Changed::Node }
+fn load_changed(node: &NodeHealth, version: ModelVersion) -> Changed {
+    if node.serves_only.is_none() { Changed::Version(version) } else { Changed::Node }
 }
 
 #[cfg(test)]

@@ -85,16 +85,17 @@ fn without_metrics_the_load_of_a_server_is_this_edges_own_requests() {
             assert_eq!(world.node(request(), probe, random), "us-east/n2");
         }
     }
-    let load = |world: &World| {
+    let load = |world: &mut World| {
+        world.health.catch_up(VERSION, at(4));
         let node = world.health.node(&key("us-east/n1")).unwrap();
         let load = world.health.index.pools(VERSION)[node.region].member(node.position).unwrap().load;
         (load.outstanding, load.queued_tokens, load.slots)
     };
-    assert_eq!(load(&world), (1, 100, 2));
+    assert_eq!(load(&mut world), (1, 100, 2));
     world.health.answer_begun(&key("us-east/n1"), &mut held, Duration::ZERO, at(4));
-    assert_eq!(load(&world), (1, 0, 2));
+    assert_eq!(load(&mut world), (1, 0, 2));
     world.health.end(&key("us-east/n1"), held, Outcome::Served, at(4));
-    assert_eq!(load(&world), (0, 0, 2));
+    assert_eq!(load(&mut world), (0, 0, 2));
 }
 
 #[test]
