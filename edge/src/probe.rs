@@ -244,7 +244,7 @@ async fn agent_load(edge: &Edge, node: &Node) -> Result<Frames, String> {
     }
     let body = answer.read_all(ANSWER_BYTES_MAX, ANSWER_MAX).await.map_err(|error| chain(&error))?;
     let body = body.ok_or("its response is too long")?;
-    edge.upstreams.release(answer).await;
+    answer.release();
     let text = String::from_utf8(body).map_err(|_| "its response is not text")?;
     // A newer agent may write lines that this edge cannot parse. The others are still valid.
     let frames = text.lines().filter_map(|line| {

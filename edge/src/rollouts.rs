@@ -122,7 +122,7 @@ impl Edge {
                 return Ok(None);
             }
         }
-        Ok(Some(delivery.served().await))
+        Ok(Some(delivery.served()))
     }
 }
 

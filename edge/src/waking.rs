@@ -119,7 +119,7 @@ impl Edge {
             let sent = self.upstreams.send(table.nodes.get(agent)?, "POST", &path, &headers, &[], ASK_MAX);
             let mut answer = sent.await.ok()?;
             let (status, body) = (answer.status(), answer.read_all(ANSWER_BYTES_MAX, ASK_MAX).await.ok()??);
-            self.upstreams.release(answer).await;
+            answer.release();
             serde_json::from_slice(&body).ok().filter(|_| status == 200)
         };
         let mut asks = Vec::new();

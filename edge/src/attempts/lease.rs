@@ -117,10 +117,10 @@ impl<'a> Lease<'a> {
 
     /// Returns the lease after a complete answer. Records the load that the node reported last, and keeps the
     /// connection for other requests.
-    pub(crate) async fn served(mut self, upstream: Upstream, load: Option<LoadFrame>) {
+    pub(crate) fn served(mut self, upstream: Upstream, load: Option<LoadFrame>) {
         self.give_back(Outcome::Served);
         self.edge.update_load(&self.node, self.version, load);
-        self.edge.upstreams.release(upstream).await;
+        upstream.release();
     }
 
     /// Says what the attempt shows about its version. Only the first call has an effect.

@@ -1,7 +1,8 @@
 //! Opens streams to agents, over HTTP/2 with mutual TLS.
 //!
-//! Pingora pools the connections, but their handshake is ours, because it cannot check whether a certificate was revoked.
-//! After a renewal or a revocation, new streams use new connections. Those on old ones continue.
+//! Handshake and pool are ours. Pingora cannot check whether a certificate was revoked, and its pool starts a thread that
+//! wakes up a hundred times a second. After a renewal or a revocation, new streams use new connections. Those on old ones
+//! continue.
 
 use super::tunnels::Tunnels;
 use super::upstream::{Cause, UpstreamError};
@@ -9,17 +10,14 @@ use super::workers::{self, Workers};
 use arc_swap::ArcSwap;
 use identity::{Identity, Live};
 use parking_lot::Mutex;
-use pingora_core::connectors::ConnectorOptions;
-use pingora_core::connectors::http::v2::{self, ConnectionRef, Connector, H2HandshakeSettings};
+use pingora_core::connectors::http::v2::{self, ConnectionRef, H2HandshakeSettings};
 use pingora_core::protocols::http::v2::client::Http2Session;
 use pingora_core::protocols::{l4, tls};
-use pingora_core::upstreams::peer::{HttpPeer, Peer};
 use routing::RoutingTable;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -28,45 +26,39 @@ use types::DialMap;
 use types::intent::{Agent, NodeKind};
 
 pub(super) struct Agents {
-    pools: Box<[Pool]>,
+    /// By server name, with a pool for each worker.
+    pools: ArcSwap<HashMap<String, Arc<[Pool]>>>,
     pub(super) tunnels: Arc<Tunnels>,
     identity: Arc<Live>,
-    /// The identity and trust of new connections, and a number that keeps them apart from earlier ones.
-    generation: ArcSwap<(Arc<Identity>, u64)>,
     tls: TlsConnector,
     dial_map: DialMap,
+    workers: usize,
 }
 
-/// The connections of one worker.
+/// The connections of one worker to one agent.
 struct Pool {
-    connector: Connector,
-    /// Bounds simultaneous connection attempts, by server name. There is an entry for each node in the routing table.
-    dials: Mutex<HashMap<String, Arc<Semaphore>>>,
+    /// Streams go to the first with room, so that the others become idle for long enough to be closed.
+    connections: Mutex<Vec<Pooled>>,
+    dials: Semaphore,
+}
+
+struct Pooled {
+    connection: ConnectionRef,
+    address: SocketAddr,
+    identity: Arc<Identity>,
+    used: Instant,
 }
 
 pub(super) struct Opened {
     pub(super) session: Http2Session,
-    /// Names the pool that its connection goes back to; `None` for an agent that dials out.
-    pub(super) peer: Option<Box<HttpPeer>>,
     pub(super) is_reused: bool,
 }
 
 impl Agents {
-    /// `authority` is a PEM file that must have been checked before, because pingora panics on a bad one.
-    pub(super) fn new(authority: &Path, identity: Arc<Live>, dial_map: DialMap, workers: &Workers) -> Self {
-        let mut options = ConnectorOptions::new(IDLE_CONNECTIONS_MAX);
-        // Otherwise it loads all CAs of the system, of which none is needed.
-        options.ca_file = Some(authority.to_string_lossy().into_owned());
-        let pool = || Pool { connector: Connector::new(Some(options.clone())), dials: Mutex::default() };
+    pub(super) fn new(identity: Arc<Live>, dial_map: DialMap, workers: &Workers) -> Self {
         let tls = TlsConnector::from(identity.client_config());
-        Self {
-            pools: std::iter::repeat_with(pool).take(workers.count()).collect(),
-            tunnels: Arc::new(Tunnels::new(tls.clone(), workers.clone())),
-            generation: ArcSwap::from_pointee((identity.current(), 0)),
-            identity,
-            tls,
-            dial_map,
-        }
+        let tunnels = Arc::new(Tunnels::new(tls.clone(), workers.clone()));
+        Self { pools: ArcSwap::default(), tunnels, identity, tls, dial_map, workers: workers.count() }
     }
 
     /// Forgets the agents that are no longer in the routing table.
@@ -76,61 +68,76 @@ impl Agents {
             NodeKind::OpenAi(_) => None,
         });
         self.tunnels.expect(agents.clone().filter(|agent| agent.dials_out).map(|agent| &agent.server_name));
-        let names: HashSet<&String> = agents.map(|agent| &agent.server_name).collect();
-        self.pools.iter().for_each(|pool| pool.dials.lock().retain(|name, _| names.contains(name)));
+        let pools = agents.map(|agent| (agent.server_name.clone(), self.pools_of(agent)));
+        self.pools.store(Arc::new(pools.collect()));
     }
 
     pub(super) async fn open(&self, agent: &Agent) -> Result<Opened, UpstreamError> {
         if agent.dials_out {
             let session = self.tunnels.open(&agent.server_name).await.map_err(UpstreamError::Connect)?;
-            return Ok(Opened { session, peer: None, is_reused: true });
+            return Ok(Opened { session, is_reused: true });
         }
-        let (pool, address) = (&self.pools[workers::index()], self.dial_map.dialled(agent.ingress));
-        let mut peer = Box::new(HttpPeer::new(address, true, agent.server_name.clone()));
-        peer.group_key = self.generation();
-        let dials = pool
-            .dials
-            .lock()
-            .entry(peer.sni.clone())
-            .or_insert_with(|| Semaphore::new(DIALS_AT_ONCE_MAX).into())
-            .clone();
-        // Pingora removes a connection from its pool while it opens a stream. Other requests of a burst would all open
-        // new connections, but if they wait a moment, they find it again. The timeout is for nodes that do not respond:
-        // their requests must not wait one after the other.
-        let dial = timeout(CONNECT_WITH_TLS_MAX, dials.acquire_owned()).await;
+        let (pools, identity) = (self.pools_of(agent), self.identity.current());
+        let (pool, address) = (&pools[workers::index()], self.dial_map.dialled(agent.ingress));
+        if let Some(opened) = pool.reuse(address, &identity).await {
+            return Ok(opened);
+        }
+        // The requests of a burst would all open new connections, but if they wait a moment, they find one. The timeout
+        // is for nodes that do not respond: their requests must not wait one after the other.
+        let dial = timeout(CONNECT_WITH_TLS_MAX, pool.dials.acquire()).await;
         let _dial = dial.map_err(|_| UpstreamError::Undialled(CONNECT_WITH_TLS_MAX))?;
-        if let Ok(Some(session)) = pool.connector.reused_http_session(&*peer).await {
-            return Ok(Opened { session, peer: Some(peer), is_reused: true });
+        let identity = self.identity.current();
+        if let Some(opened) = pool.reuse(address, &identity).await {
+            return Ok(opened);
         }
         // On the heap, because the state of a TLS handshake is large and rarely needed.
-        let dialled = timeout(CONNECT_WITH_TLS_MAX, Box::pin(self.dial(pool, address, &peer))).await;
-        let session = dialled.unwrap_or_else(|_| Err("the TLS handshake took too long".into()));
-        Ok(Opened { session: session.map_err(UpstreamError::Connect)?, peer: Some(peer), is_reused: false })
+        let dialled = timeout(CONNECT_WITH_TLS_MAX, Box::pin(self.dial(address, &agent.server_name))).await;
+        let dialled = dialled.unwrap_or_else(|_| Err("the TLS handshake took too long".into()));
+        let (connection, session) = dialled.map_err(UpstreamError::Connect)?;
+        pool.connections.lock().push(Pooled { connection, address, identity, used: Instant::now() });
+        Ok(Opened { session, is_reused: false })
     }
 
-    /// Keeps the connection of a finished request for the next one.
-    pub(super) fn release(&self, session: Http2Session, peer: &HttpPeer) {
-        self.pools[workers::index()].connector.release_http_session(session, peer, Some(IDLE_MAX));
+    /// An agent of an older routing table gets pools that end with the request.
+    fn pools_of(&self, agent: &Agent) -> Arc<[Pool]> {
+        let pool = || Pool { connections: Mutex::default(), dials: Semaphore::new(DIALS_AT_ONCE_MAX) };
+        let known = self.pools.load().get(&agent.server_name).cloned();
+        known.unwrap_or_else(|| std::iter::repeat_with(pool).take(self.workers).collect())
     }
 
-    async fn dial(&self, pool: &Pool, address: SocketAddr, peer: &HttpPeer) -> Result<Http2Session, Cause> {
+    async fn dial(&self, address: SocketAddr, name: &str) -> Result<(ConnectionRef, Http2Session), Cause> {
         let stream = timeout(CONNECT_MAX, TcpStream::connect(address)).await;
         let stream = stream.map_err(|_| format!("{address} did not respond in time"))?;
         let stream = stream.map_err(|error| format!("{address}: {error}"))?;
-        let connection = handshake(&self.tls, stream, &peer.sni, STREAMS_PER_CONNECTION).await?;
+        let connection = handshake(&self.tls, stream, name, STREAMS_PER_CONNECTION).await?;
         let session = connection.spawn_stream().await?.ok_or("the agent is closing its connections")?;
-        pool.connector.in_use_pool().insert(peer.reuse_hash(), connection);
-        Ok(session)
+        Ok((connection, session))
+    }
+}
+
+impl Pool {
+    async fn reuse(&self, address: SocketAddr, identity: &Arc<Identity>) -> Option<Opened> {
+        loop {
+            let connection = self.with_room(address, identity)?;
+            match connection.spawn_stream().await {
+                Ok(Some(session)) => return Some(Opened { session, is_reused: true }),
+                Ok(None) | Err(_) => connection.mark_shutdown(),
+            }
+        }
     }
 
-    fn generation(&self) -> u64 {
-        let (current, known) = (self.identity.current(), self.generation.load());
-        if Arc::ptr_eq(&known.0, &current) {
-            return known.1;
-        }
-        // Several requests may do this at the same time, with the same result.
-        self.generation.store(Arc::new((current, known.1 + 1)));
-        known.1 + 1
+    /// Also drops outdated connections, which close when their last stream ends. Probes come here often enough for that.
+    fn with_room(&self, address: SocketAddr, identity: &Arc<Identity>) -> Option<ConnectionRef> {
+        let (mut connections, now) = (self.connections.lock(), Instant::now());
+        connections.retain(|pooled| {
+            let Pooled { connection, used, .. } = pooled;
+            let is_unused = connection.is_idle() && now.duration_since(*used) > IDLE_MAX;
+            let has_ended = connection.is_closed() || connection.is_shutting_down();
+            pooled.address == address && Arc::ptr_eq(&pooled.identity, identity) && !is_unused && !has_ended
+        });
+        let pooled = connections.iter_mut().find(|pooled| pooled.connection.can_accept_streams(1))?;
+        pooled.used = now;
+        Some(pooled.connection.clone())
     }
 }
 
@@ -156,7 +163,6 @@ const CONNECT_MAX: Duration = Duration::from_secs(2);
 pub(super) const CONNECT_WITH_TLS_MAX: Duration = Duration::from_secs(3);
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const PING_INTERVAL: Duration = Duration::from_secs(10);
-const IDLE_CONNECTIONS_MAX: usize = 1024;
 /// Few enough that a burst shares connections, and enough that one slow handshake does not block the others.
 const DIALS_AT_ONCE_MAX: usize = 4;
 /// A lost packet delays all streams of its connection, so their number is bounded.

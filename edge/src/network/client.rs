@@ -336,8 +336,8 @@ impl Client {
             // Such an answer has no body and must not have a length: RFC 9110, 8.6 and RFC 9112, 6.1.
         } else if let Some(length) = length {
             headers.insert(header::CONTENT_LENGTH, length.into());
-        } else if self.session.req_header().version == http::Version::HTTP_11 {
-            headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        } else {
+            self.announce_chunks(&mut headers);
         }
         self.write_head(status, headers).await
     }
@@ -349,11 +349,15 @@ impl Client {
         }
         let mut headers =
             headers_of(&[EVENTS, ("cache-control", "no-cache"), UNBUFFERED, ("x-request-id", request_id)]);
-        // HTTP/1.0 has no chunks, so the stream ends with the connection.
+        self.announce_chunks(&mut headers);
+        self.write_head(200, headers).await
+    }
+
+    /// HTTP/1.0 has no chunks, so its body ends with the connection.
+    fn announce_chunks(&self, headers: &mut HeaderMap) {
         if self.session.req_header().version == http::Version::HTTP_11 {
             headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
-        self.write_head(200, headers).await
     }
 
     /// Sends a part of a stream.

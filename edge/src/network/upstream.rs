@@ -9,7 +9,6 @@ use bytes::Bytes;
 use identity::Live;
 use openai::sse::{EventTooLong, Framer};
 use pingora_core::protocols::http::v2::client::Http2Session;
-use pingora_core::upstreams::peer::HttpPeer;
 use pingora_http::RequestHeader;
 use routing::{Node, RoutingTable};
 use std::path::Path;
@@ -33,7 +32,7 @@ pub(crate) struct Upstream {
 
 enum Way {
     /// HTTP/2 to an agent.
-    Agent { peer: Option<Box<HttpPeer>>, session: Box<Http2Session> },
+    Agent(Box<Http2Session>),
     /// HTTP/1.1 to a server that no agent hosts.
     Plain(Box<plain::Exchange>),
 }
@@ -90,7 +89,7 @@ impl UpstreamError {
 impl Upstreams {
     pub(crate) fn new(authority: &Path, identity: Arc<Live>, dial_map: DialMap, workers: &Workers) -> Self {
         let plain = Plain::new(authority, dial_map.clone(), workers.count());
-        Self { plain, agents: Agents::new(authority, identity, dial_map, workers) }
+        Self { plain, agents: Agents::new(identity, dial_map, workers) }
     }
 
     /// Removes nodes that are no longer in the routing table.
@@ -158,7 +157,6 @@ impl Upstreams {
         {
             Some(condition) => {
                 let detail = sent.read_all(DETAIL_BYTES_MAX, head_deadline).await?.unwrap_or_default();
-                self.release(sent).await;
                 Err(unavailable(condition, &String::from_utf8_lossy(&detail)))
             }
             None if sent.header(header::PROTOCOL).is_none() => {
@@ -181,13 +179,13 @@ impl Upstreams {
         // more.
         let mut tried_again = false;
         loop {
-            let Opened { mut session, peer, is_reused: reused } = Box::pin(self.agents.open(agent)).await?;
+            let Opened { mut session, is_reused: reused } = Box::pin(self.agents.open(agent)).await?;
             let head = request_head(agent, method, path, headers, body.iter().map(Bytes::len).sum());
             // A node reads the body only when an engine is free, so a write may take until the deadline.
             let answered = timeout(head_deadline, exchange(&mut session, head, body));
             match answered.await {
                 Ok(Ok(())) => {
-                    let way = Way::Agent { peer, session: Box::new(session) };
+                    let way = Way::Agent(Box::new(session));
                     return Ok(Upstream { way, framer: Framer::default() });
                 }
                 Ok(Err(error)) if reused && !tried_again && !was_reset(&error) => tried_again = true,
@@ -200,15 +198,6 @@ impl Upstreams {
                     return Err(UpstreamError::Stalled(head_deadline));
                 }
             }
-        }
-    }
-
-    /// Keeps the connection of a finished request for the next one.
-    pub(crate) async fn release(&self, upstream: Upstream) {
-        match upstream.way {
-            Way::Agent { peer: Some(peer), session } => self.agents.release(*session, &peer),
-            Way::Agent { peer: None, .. } => {}
-            Way::Plain(exchange) => exchange.release(),
         }
     }
 }
@@ -254,22 +243,29 @@ async fn write(session: &mut Http2Session, body: &[Bytes]) -> Result<(), Box<pin
 impl Upstream {
     pub(crate) fn status(&self) -> u16 {
         match &self.way {
-            Way::Agent { session, .. } => session.response_header().map_or(0, |head| head.status.as_u16()),
+            Way::Agent(session) => session.response_header().map_or(0, |head| head.status.as_u16()),
             Way::Plain(exchange) => exchange.status(),
         }
     }
 
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         match &self.way {
-            Way::Agent { session, .. } => session.response_header()?.headers.get(name)?.to_str().ok(),
+            Way::Agent(session) => session.response_header()?.headers.get(name)?.to_str().ok(),
             Way::Plain(exchange) => exchange.header(name),
+        }
+    }
+
+    /// Keeps the connection of a finished request for the next one. That to an agent has never left its pool.
+    pub(crate) fn release(self) {
+        if let Way::Plain(exchange) = self.way {
+            exchange.release();
         }
     }
 
     /// Tells the node to stop, as dropping does.
     pub(crate) async fn close(&mut self) {
         match &mut self.way {
-            Way::Agent { session, .. } => session.shutdown(),
+            Way::Agent(session) => session.shutdown(),
             Way::Plain(exchange) => exchange.close(),
         }
     }
@@ -277,7 +273,7 @@ impl Upstream {
     /// Reads the next bytes of a stream into its framer. Returns false at the regular end.
     pub(crate) async fn read_events(&mut self) -> Result<bool, UpstreamError> {
         match &mut self.way {
-            Way::Agent { session, .. } => match read(session).await? {
+            Way::Agent(session) => match read(session).await? {
                 Some(bytes) => self.framer.push(&bytes)?,
                 None => return Ok(false),
             },
@@ -293,7 +289,7 @@ impl Upstream {
     pub(crate) async fn read_part(&mut self) -> Result<Option<Bytes>, UpstreamError> {
         loop {
             let part = match &mut self.way {
-                Way::Agent { session, .. } => read(session).await?,
+                Way::Agent(session) => read(session).await?,
                 Way::Plain(exchange) => exchange.read().await?.map(Bytes::copy_from_slice),
             };
             if part.as_ref().is_none_or(|bytes| !bytes.is_empty()) {
@@ -309,7 +305,7 @@ impl Upstream {
     /// Reads the next bytes of an answer that is not a stream. Returns false at its end.
     pub(crate) async fn read_more(&mut self, into: &mut Vec<u8>) -> Result<bool, UpstreamError> {
         match &mut self.way {
-            Way::Agent { session, .. } => match read(session).await? {
+            Way::Agent(session) => match read(session).await? {
                 Some(bytes) => into.extend_from_slice(&bytes),
                 None => return Ok(false),
             },

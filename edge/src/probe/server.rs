@@ -177,7 +177,7 @@ impl ServerProbe<'_> {
             upstreams.send(self.node, method, path, &[], &[body.unwrap_or_default().into()], within).await?;
         let (status, body) = (answer.status(), answer.read_all(PAGE_BYTES_MAX, within).await?);
         if body.is_some() {
-            upstreams.release(answer).await;
+            answer.release();
         }
         Ok((status, body.unwrap_or_default().into()))
     }

@@ -161,12 +161,12 @@ impl<'a, 'b> Delivery<'a, 'b> {
     }
 
     /// Ends the request at the node, and returns the complete answer.
-    pub(crate) async fn served(self) -> Progress {
+    pub(crate) fn served(self) -> Progress {
         let Answering { mut lease, stream, .. } = *self.answering;
         lease.observed.iter_mut().for_each(|observed| observed.completed(&self.progress));
         if stream.is_done() {
             let load = stream.last_load();
-            lease.served(stream.into_upstream(), load).await;
+            lease.served(stream.into_upstream(), load);
         } else {
             // The answer was completed without the end of this stream.
             lease.end(Outcome::Unknown);

@@ -112,7 +112,7 @@ pub(crate) async fn relay_pass_through(
         false if is_empty => End::Empty,
         false => End::Good,
     });
-    lease.served(upstream, None).await;
+    lease.served(upstream, None);
     Ok(())
 }
 

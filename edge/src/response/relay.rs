@@ -85,7 +85,7 @@ async fn relay_events<'a>(
         }
         if is_complete {
             let node = delivery.node().clone();
-            Box::pin(delivery.served()).await;
+            delivery.served();
             record.attempted(attempts.count(), Some(&node));
             return Ok(());
         }
@@ -138,7 +138,7 @@ async fn relay_whole<'a>(
         }
     }
     let node = delivery.node().clone();
-    let progress = delivery.served().await;
+    let progress = delivery.served();
     record.attempted(attempts.count(), Some(&node));
     let delivered = progress.delivered();
     let json = match progress.into_whole() {
