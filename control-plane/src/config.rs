@@ -39,7 +39,8 @@ pub struct File {
     /// Lifetime of the certificates that this voter signs, from 10 seconds to 30 days.
     #[serde(default = "certificate_life_seconds")]
     pub certificate_life_seconds: u64,
-    /// Take a snapshot and shorten the log after this many entries.
+    /// Take a snapshot and shorten the log after this many entries. A snapshot of intent that takes more than 0.1 s
+    /// postpones the next one by 50 times the excess.
     #[serde(default = "snapshot_every")]
     pub snapshot_every: u64,
     /// Address at which KEDA asks for the number of replicas, in plain gRPC. Keep it private. Releases before cluster

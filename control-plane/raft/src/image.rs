@@ -1,7 +1,7 @@
 //! The image: a copy of the state on disk, so that a restart replays only the newest entries of the log.
 //!
-//! Each applied batch is one transaction, which also stores the id of the last applied entry. Transactions become
-//! durable every few seconds, and before the log is purged. A crash falls back to the last durable one.
+//! Applied batches go into one open transaction, so that a page is copied once however often it changes. It is committed
+//! with the id of the last applied entry every few seconds, and before the log is purged. A crash falls back to that.
 
 use crate::checksum::{Checksum, Sum};
 use crate::commands::version_of;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use prost::Message;
 use proto::v1;
 use redb::{
-    Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
+    Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
     WriteTransaction,
 };
 use std::io;
@@ -23,7 +23,11 @@ use types::ClusterVersion;
 
 pub(crate) struct Image {
     path: PathBuf,
+    /// With the head after its last batch.
+    uncommitted: Option<(WriteTransaction, v1::SnapshotHead)>,
     database: Database,
+    /// A transaction has begun, and is not known to be committed.
+    is_incomplete: bool,
     durable_at: Instant,
     /// The version of the cluster that the voter file names.
     format: ClusterVersion,
@@ -77,7 +81,15 @@ impl Image {
         }
         let format = ClusterVersion::FIRST;
         let (path_buf, sum) = (path.to_owned(), Sum::default());
-        let mut image = Self { path: path_buf, database, durable_at: Instant::now(), format, sum };
+        let mut image = Self {
+            path: path_buf,
+            uncommitted: None,
+            database,
+            is_incomplete: false,
+            durable_at: Instant::now(),
+            format,
+            sum,
+        };
         let held: Held<S> = image.read().map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => damaged(path, &error.to_string()),
             _ => OpenError::Io { path: path.to_owned(), source: error },
@@ -152,8 +164,7 @@ impl Image {
         changes: &[(u64, S::Changes)],
         head: &v1::SnapshotHead,
     ) -> io::Result<Vec<Checksum>> {
-        let is_durable = self.durable_at.elapsed() >= DURABLE_EVERY;
-        let transaction = self.begin(is_durable)?;
+        let transaction = self.transaction()?;
         let (mut sum, mut checksums) = (self.sum, Vec::with_capacity(changes.len()));
         {
             let mut rows = Rows::open::<S>(&transaction)?;
@@ -164,8 +175,10 @@ impl Image {
                 checksums.push(Checksum { index: *index, sum });
             }
         }
-        self.finish(transaction, head, is_durable)?;
-        self.sum = sum;
+        self.add(transaction, head, sum)?;
+        if self.durable_at.elapsed() >= DURABLE_EVERY {
+            self.sync()?;
+        }
         Ok(checksums)
     }
 
@@ -175,7 +188,7 @@ impl Image {
         records: impl Iterator<Item = S::Record>,
         head: &v1::SnapshotHead,
     ) -> io::Result<Sum> {
-        let transaction = self.begin(true)?;
+        let transaction = self.transaction()?;
         for table in S::TABLES {
             match table.keys {
                 KeyType::Text => transaction.delete_table(text(table)),
@@ -190,16 +203,25 @@ impl Image {
                 rows.put(Row::of::<S>(RowChange::Put(record)), &mut sum)?;
             }
         }
-        self.finish(transaction, head, true)?;
-        self.sum = sum;
+        self.add(transaction, head, sum)?;
+        self.sync()?;
         Ok(sum)
     }
 
     /// Makes everything that was written so far durable.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
-        let transaction = self.begin(true)?;
+        let transaction = match self.uncommitted.take() {
+            Some((transaction, head)) => {
+                let mut heads = transaction.open_table(HEAD).map_err(io_error)?;
+                heads.insert(HEAD_KEY, head.encode_to_vec().as_slice()).map_err(io_error)?;
+                drop(heads);
+                transaction
+            }
+            None if self.is_incomplete => return Err(incomplete()),
+            None => return Ok(()),
+        };
         transaction.commit().map_err(io_error)?;
-        self.durable_at = Instant::now();
+        (self.durable_at, self.is_incomplete) = (Instant::now(), false);
         Ok(())
     }
 
@@ -207,36 +229,37 @@ impl Image {
         &self.path
     }
 
-    fn begin(&self, is_durable: bool) -> io::Result<WriteTransaction> {
-        let mut transaction = self.database.begin_write().map_err(io_error)?;
-        let durability = if is_durable { Durability::Immediate } else { Durability::None };
-        transaction.set_durability(durability).map_err(io_error)?;
-        Ok(transaction)
+    fn transaction(&mut self) -> io::Result<WriteTransaction> {
+        match self.uncommitted.take() {
+            Some((transaction, _)) => Ok(transaction),
+            None if std::mem::replace(&mut self.is_incomplete, true) => Err(incomplete()),
+            None => self.database.begin_write().map_err(io_error),
+        }
     }
 
-    fn finish(
-        &mut self,
-        transaction: WriteTransaction,
-        head: &v1::SnapshotHead,
-        is_durable: bool,
-    ) -> io::Result<()> {
+    /// Keeps a transaction that holds a whole batch more.
+    fn add(&mut self, transaction: WriteTransaction, head: &v1::SnapshotHead, sum: Sum) -> io::Result<()> {
         let version = version_of(head);
         if version > self.format {
             // First, because an older release must not open an image that it would read only in part.
             voter_file::raise_format(self.path.parent().unwrap_or(Path::new(".")), version)?;
             self.format = version;
         }
-        transaction
-            .open_table(HEAD)
-            .map_err(io_error)?
-            .insert(HEAD_KEY, head.encode_to_vec().as_slice())
-            .map_err(io_error)?;
-        transaction.commit().map_err(io_error)?;
-        if is_durable {
-            self.durable_at = Instant::now();
-        }
+        (self.uncommitted, self.sum) = (Some((transaction, head.clone())), sum);
         Ok(())
     }
+}
+
+impl Drop for Image {
+    fn drop(&mut self) {
+        // If it fails, the next start replays more of the log.
+        let _ = self.sync();
+    }
+}
+
+/// A failure has rolled earlier batches back too, so the log must not be purged.
+fn incomplete() -> io::Error {
+    io::Error::other("an earlier write to the image has failed")
 }
 
 impl<'t> Rows<'t> {
@@ -336,5 +359,5 @@ const HEAD_KEY: &str = "head";
 const UNFINISHED: &str = "unfinished";
 /// A restart replays at most this much of the log. Without new entries, nothing is written.
 const DURABLE_EVERY: Duration = Duration::from_secs(5);
-/// Holds written pages until they are durable. Reads are served from the state in memory.
+/// Holds written pages until they are committed. Reads are served from the state in memory.
 const CACHE_BYTES: usize = 8 << 20;

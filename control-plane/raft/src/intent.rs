@@ -22,6 +22,8 @@ use types::{ClusterVersion, UnixMs};
 impl Replicated for State {
     const GROUP: &'static str = "intent";
     const FOLDER: &'static str = "";
+    /// Under thousands of writes a second, snapshots of a large state would otherwise take a third of the CPU time.
+    const SNAPSHOT_PAUSES: u32 = 50;
 
     type Recent = Recent;
 }

@@ -16,6 +16,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use proto::v1;
 use std::io;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// openraft with this state machine.
@@ -33,6 +34,8 @@ struct Inner<S: Replicated> {
     image: Mutex<Image>,
     checksums: Mutex<Checksums>,
     snapshots: Snapshots,
+    /// No snapshot is built before then.
+    snapshot_after: Mutex<Instant>,
     recent: S::Recent,
 }
 
@@ -73,6 +76,7 @@ impl<S: Replicated> Machine<S> {
             checksums: Mutex::new(checksums),
             image: Mutex::new(image),
             snapshots,
+            snapshot_after: Mutex::new(Instant::now()),
             recent,
         })))
     }
@@ -168,8 +172,10 @@ impl<S: Replicated> Machine<S> {
     }
 
     fn build(&self) -> io::Result<(Meta, SnapshotFile)> {
-        let (head, records) = self.capture();
+        let (began, (head, records)) = (Instant::now(), self.capture());
         let file = self.0.snapshots.write::<S>(&head, records)?;
+        let pause = began.elapsed().saturating_sub(SNAPSHOT_TIME_FREE) * S::SNAPSHOT_PAUSES;
+        *self.0.snapshot_after.lock() = Instant::now() + pause;
         // The log may be purged up to the snapshot from now on, so the image must not be older.
         self.sync()?;
         Ok((snapshot::meta_of(&head).map_err(io::Error::other)?, file))
@@ -262,6 +268,11 @@ impl<S: Replicated> RaftStateMachine<TypeConfig> for Machine<S> {
         Ok(())
     }
 
+    /// If this declines, openraft tries again after as many entries.
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self> {
+        (force || Instant::now() >= *self.0.snapshot_after.lock()).then(|| self.clone())
+    }
+
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
@@ -278,5 +289,7 @@ impl<S: Replicated> RaftStateMachine<TypeConfig> for Machine<S> {
     }
 }
 
-/// Entries in one transaction of the image.
+/// The time for a snapshot of a small state is mostly the wait for the disk.
+const SNAPSHOT_TIME_FREE: Duration = Duration::from_millis(100);
+/// Entries that are applied under one lock.
 const BATCH_MAX: usize = 1024;

@@ -13,6 +13,8 @@ pub trait Replicated: Commands {
     const GROUP: &'static str;
     /// The folder of its files within the data directory. Empty for the data directory itself.
     const FOLDER: &'static str;
+    /// After a snapshot, the next one waits this many times as long as it took. The log grows meanwhile.
+    const SNAPSHOT_PAUSES: u32 = 0;
 
     /// Recent changes, for subscribers.
     type Recent: Feed<Self>;
