@@ -52,6 +52,8 @@ struct Shared {
     needs_credit: Notify,
     /// Notified when the central allocator needs credit from the ledger.
     needs_draw: Notify,
+    /// Notified when the central allocator is no longer idle.
+    needs_tick: Notify,
     /// Notified when this voter's allocator was opened again.
     reopened: Notify,
     metrics: Arc<Metrics>,
@@ -94,6 +96,7 @@ impl Quota {
             }),
             needs_credit: Notify::new(),
             needs_draw: Notify::new(),
+            needs_tick: Notify::new(),
             reopened: Notify::new(),
             metrics,
             tasks: tasks.clone(),
@@ -115,10 +118,9 @@ impl Quota {
     }
 
     async fn tick(&self) {
-        let mut tick = tokio::time::interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for round in 0_u64.. {
-            tick.tick().await;
+        let (mut pause, mut forgotten) = (Duration::ZERO, Instant::now());
+        loop {
+            let _ = tokio::time::timeout(pause, self.0.needs_tick.notified()).await;
             let mut allocators = self.allocators();
             let Allocators { own, serves_edges, central, shares } = &mut *allocators;
             let withheld = shares.withheld_millionths(self.0.opened.elapsed());
@@ -133,7 +135,11 @@ impl Quota {
             if let Some(central) = central.as_mut() {
                 self.tick_central(central);
             }
-            if round % FORGET_EACH == 0 {
+            let is_idle =
+                own.allocator.is_idle() && central.iter().all(|it| it.connections.allocator.is_idle());
+            pause = if is_idle { TICK_WHILE_IDLE } else { TICK };
+            if forgotten.elapsed() >= FORGET_EACH {
+                forgotten = Instant::now();
                 own.forget();
                 central.iter_mut().for_each(|central| central.connections.forget());
             }
@@ -191,6 +197,7 @@ fn open(voters: u32, intent: &Raft<State>) -> Connections {
 
 const VOTERS_CHECKED_EACH: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(50);
-/// Once a minute.
-const FORGET_EACH: u64 = 1_200;
+/// Half of the time between a voter's withholding of a share and its edge's issuing it.
+const TICK_WHILE_IDLE: Duration = Duration::from_millis(250);
+const FORGET_EACH: Duration = Duration::from_secs(60);
 const MESSAGE_BYTES_MAX: usize = 16 << 20;

@@ -41,14 +41,33 @@ use types::{TenantName, UnixMs};
 /// The buckets of all tenants, and the contact with the voters.
 pub(crate) struct Quotas {
     contact: Mutex<Contact>,
-    /// Tenants with a bucket in use.
-    active: Mutex<BTreeMap<TenantName, Arc<TenantEntry>>>,
+    tenants: Mutex<Tenants>,
     /// Tenants whose requests wait for credit that was not asked for yet.
     urgent: Mutex<BTreeSet<TenantName>>,
     is_urgent: Notify,
     store: Store,
     /// The file with this edge's share, which it issues while no voter answers.
     share_file: PathBuf,
+}
+
+/// Tenants with a bucket, each in one of the maps.
+#[derive(Default)]
+struct Tenants {
+    active: BTreeMap<TenantName, Arc<TenantEntry>>,
+    /// They only have standing credit. They may be many, so they are not visited ten times a second.
+    resting: BTreeMap<TenantName, Arc<TenantEntry>>,
+    resting_until: Duration,
+}
+
+impl Tenants {
+    fn wake(&mut self, tenant: &TenantName) -> Option<&Arc<TenantEntry>> {
+        self.active.extend(self.resting.remove_entry(tenant));
+        self.active.get(tenant)
+    }
+
+    fn wake_all(&mut self) {
+        self.active.append(&mut self.resting);
+    }
 }
 
 impl Quotas {
@@ -58,7 +77,7 @@ impl Quotas {
         let share = std::fs::read_to_string(&share_file).map(|text| share_of(&text)).unwrap_or_default();
         Self {
             contact: Mutex::new(Contact::new(share)),
-            active: Mutex::default(),
+            tenants: Mutex::default(),
             urgent: Mutex::default(),
             is_urgent: Notify::new(),
             store,
@@ -72,9 +91,10 @@ impl Quotas {
 
     /// A request is about to use the tenant's buckets. A tenant that was deleted and created again has new ones.
     fn begin_use(&self, tenant: &TenantName, entry: &Arc<TenantEntry>) {
-        let mut active = self.active.lock();
-        if !active.get(tenant).is_some_and(|known| Arc::ptr_eq(known, entry)) {
-            active.insert(tenant.clone(), entry.clone());
+        let mut tenants = self.tenants.lock();
+        if !tenants.active.get(tenant).is_some_and(|known| Arc::ptr_eq(known, entry)) {
+            tenants.resting.remove(tenant);
+            tenants.active.insert(tenant.clone(), entry.clone());
         }
     }
 
@@ -88,26 +108,37 @@ impl Quotas {
     fn urgent_asks(&self, now: Duration, wall: UnixMs) -> Vec<Ask> {
         let urgent = std::mem::take(&mut *self.urgent.lock());
         let entries: Vec<_> = {
-            let active = self.active.lock();
+            let active = &self.tenants.lock().active;
             urgent
                 .into_iter()
                 .filter_map(|tenant| active.get(&tenant).cloned().map(|entry| (tenant, entry)))
                 .collect()
         };
-        entries.iter().flat_map(|(tenant, entry)| entry.quota().asks(tenant, now, wall)).collect()
+        let contact = self.contact();
+        entries.iter().flat_map(|(tenant, entry)| entry.quota().asks(tenant, &contact, now, wall)).collect()
     }
 
     /// What to ask for all buckets and to return from them.
     fn asks(&self, now: Duration, wall: UnixMs) -> Vec<Ask> {
+        {
+            let mut tenants = self.tenants.lock();
+            if tenants.resting_until <= now {
+                tenants.resting_until = now + RESTS_FOR;
+                tenants.wake_all();
+            }
+        }
         // Not under the lock, which each request with a limit needs.
-        let tenants = self.tenants().into_iter();
-        let asks = tenants.flat_map(|(tenant, entry)| entry.quota().asks(&tenant, now, wall)).collect();
-        self.active.lock().retain(|_, entry| {
-            // This map and the table of tenants hold one reference each. Others belong to running requests, which may
-            // still give credit back. A deleted tenant is not in the table.
-            let holders = Arc::strong_count(entry);
-            holders > 2 || (holders == 2 && !entry.quota().buckets().is_empty())
+        let (tenants, contact) = (self.tenants().into_iter(), self.contact());
+        let asks =
+            tenants.flat_map(|(tenant, entry)| entry.quota().asks(&tenant, &contact, now, wall)).collect();
+        let Tenants { active, resting, .. } = &mut *self.tenants.lock();
+        // This map and the table of tenants hold one reference each. Others belong to running requests, which may still
+        // give credit back. A deleted tenant is not in the table.
+        let is_listed = |entry: &Arc<TenantEntry>| Arc::strong_count(entry) > 1;
+        let unused = active.extract_if(.., |_, entry| {
+            !is_listed(entry) || Arc::strong_count(entry) == 2 && entry.quota().is_resting()
         });
+        resting.extend(unused.filter(|(_, entry)| is_listed(entry) && !entry.quota().buckets().is_empty()));
         asks
     }
 
@@ -118,7 +149,7 @@ impl Quotas {
 
     /// Tenants with a bucket in use.
     pub(crate) fn tenants(&self) -> TenantEntries {
-        self.active.lock().iter().map(|(tenant, entry)| (tenant.clone(), entry.clone())).collect()
+        self.tenants.lock().active.iter().map(|(tenant, entry)| (tenant.clone(), entry.clone())).collect()
     }
 
     fn save_share(&self, Share { millionths, voters }: Share) {
@@ -133,3 +164,6 @@ fn share_of(text: &str) -> Share {
     let mut numbers = text.split_whitespace().map(|number| number.parse().unwrap_or(0));
     Share { millionths: numbers.next().unwrap_or(0), voters: numbers.next().unwrap_or(0) }
 }
+
+/// Standing credit goes back this much later than it could.
+const RESTS_FOR: Duration = Duration::from_secs(10);

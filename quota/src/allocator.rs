@@ -311,9 +311,9 @@ impl Allocator {
         if let Some(recall) = grant.recall {
             state.recalled_until = now + recall.min(RECALL);
             if grant.recalls_all {
-                state.all_recalled_at = Some(now);
+                (state.all_recalled_at, state.has_given) = (Some(now), false);
             }
-            if spec.is_concurrency() && !spec.is_split {
+            if state.held_by_clients() > 0 || spec.is_concurrency() && !spec.is_split {
                 self.recalled.insert(limit.clone());
             }
         } else {
@@ -324,6 +324,10 @@ impl Allocator {
             state.exhausted_need = state.asked_need;
             if grant.credit <= 0 {
                 state.fill_after = now + FILL_AGAIN;
+            }
+            // The ledger has no more, so only what stands at edges is left.
+            if issuer == Issuer::Central && spec.is_split && grant.retry_after.is_some() {
+                self.recalled.insert(limit.clone());
             }
         }
         self.serve(&limit.clone(), now)
@@ -342,6 +346,11 @@ impl Allocator {
             |(limit, state): (&LimitId, &LimitState)| (!state.waiting.is_empty()).then(|| limit.clone());
         let limits: Vec<LimitId> = self.limits.iter().filter_map(waiting).collect();
         limits.iter().flat_map(|limit| self.serve(limit, now)).collect()
+    }
+
+    /// Whether ticks have nothing to do until the next ask or grant.
+    pub fn is_idle(&self) -> bool {
+        self.active.is_empty()
     }
 
     /// True while no parent answers.

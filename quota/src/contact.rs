@@ -157,7 +157,7 @@ impl Share {
 
 /// An edge that is alone must not spend its share of a whole day at once.
 const PERIOD_BURST_MINUTES: Credit = 10;
-/// Voters answer ten times a second.
+/// Voters answer at least three times a second.
 const CONNECTED_FOR: Duration = Duration::from_secs(1);
 /// Counted by a voter, from the last message that the edge is known to have received.
 pub const WITHHELD_AFTER: Duration = Duration::from_secs(2);

@@ -22,6 +22,7 @@
 //! - [`token_bucket`]: credit that is issued as time passes.
 //! - [`allocator`]: the buckets of a voter or the leader, and the clients that ask for their credit.
 //! - [`local_bucket`]: the credit of an edge, from which requests take what they need.
+//! - `standing`: the part of it that stays while a tenant pauses.
 //! - [`wait`]: how long a request waits for credit.
 //! - [`mirror`]: the voters' copies of small limits, for the next leader.
 //! - [`shared_bucket`]: a bucket that the edges of a region share, if they have a store for it.
@@ -48,7 +49,8 @@
 //!   than one bucket in all.
 //! - **Edges** that a voter answers issue nothing. A local bucket is filled a few seconds ahead, up to an eighth of the
 //!   limit's bucket. An edge asks for more when it runs low, or when a request finds too little. That is the only time
-//!   that a request [waits](wait) for a limit.
+//!   that a request [waits](wait) for a limit. Credit for some requests stays for five minutes after the last one, unless
+//!   it is recalled: voters pass the leader's recalls on.
 //! - An **edge that no voter answers** issues its share of its voter's guaranteed share. It begins 2.5 s after the last
 //!   message that it received; the voter stops issuing that part 2 s after the last message that the edge is known to
 //!   have seen. No clock is compared with another. A share grows only after others are known to have shrunk, and is
@@ -129,6 +131,7 @@
 //! - An edge that lives but is cut off from every voter for more than ten minutes continues to issue its share, while
 //!   its voter gives that to others: + s·N·t for that time. So does an edge that was alone, until it has found its
 //!   voter again, some seconds after the voter has restarted.
+//! - An edge that is cut off may still spend the credit that it held, after its voter has issued as much again.
 //! - If refusals are wrong (a firewall that resets connections, an address that a voter has left), the excess is s·N·t
 //!   for each edge that is misled: N·t/2 if all are.
 //! - Clocks matter only where a day or month begins. What is used while some clocks say yesterday and others today
@@ -151,6 +154,7 @@ pub mod mirror;
 pub mod quorum;
 pub mod shared_bucket;
 pub mod shares;
+mod standing;
 pub mod token_bucket;
 pub mod wait;
 

@@ -4,6 +4,7 @@ use crate::allocator::{Ask, FILL_AGAIN, Grant, RECALL, demand_in};
 use crate::contact::Contact;
 use crate::limit::{LimitId, LimitSpec};
 use crate::shared_bucket::{Reading, SHARED_BUCKET_MAX, SharedBucket};
+use crate::standing::Standing;
 use crate::token_bucket::{Fraction, TokenBucket, wait};
 use crate::{CREDIT_MAX, Credit, UNIT};
 use std::collections::BTreeMap;
@@ -21,13 +22,14 @@ pub struct LocalBucket {
     requested: Credit,
     demand: Credit,
     measured_at: Duration,
+    standing: Standing,
     /// The waiting requests in their order, and how many are alike.
     waiting: BTreeMap<Request, u32>,
     /// Needed by the requests that a small limit has rejected since the last ask.
     rejected: Credit,
     /// Granted since the last ask, after the requests had given up.
     late: Credit,
-    /// Until then, other edges wait for slots, so those that become free go back to the allocator.
+    /// Until then, other edges are short: no credit stands here, and slots of a small limit go back when they become free.
     recalled_until: Duration,
     asked_at: Option<Duration>,
     /// The smallest need that the last ask reported.
@@ -74,6 +76,10 @@ impl LocalBucket {
     pub fn follow(&mut self, before: &LimitSpec, spec: &LimitSpec) {
         if before.kind != spec.kind {
             *self = Self { waiting: std::mem::take(&mut self.waiting), ..Self::default() };
+        } else if spec.capacity < before.capacity && self.standing.credit > 0 {
+            // What stands here may be more than the whole new limit.
+            (self.bucket.level, self.standing) = (self.bucket.level.min(0), Standing::default());
+            self.must_report = true;
         }
     }
 
@@ -90,6 +96,7 @@ impl LocalBucket {
             return Err(Shortage::TooLarge);
         }
         self.requested = self.requested.saturating_add(need);
+        self.standing.needed(need);
         // Once this edge is cut off, its idle slots are lent to others.
         let is_there = !spec.is_concurrency() || contact.is_connected(now);
         let ahead =
@@ -219,7 +226,7 @@ impl LocalBucket {
             self.exhausted_until = Duration::ZERO;
         }
         // The last measurement is a tenth of a second old at most, so it serves as the clock.
-        if self.recalled_until > self.measured_at {
+        if !spec.is_split && self.recalled_until > self.measured_at {
             self.bucket.level -= reserved.min(self.bucket.level.max(0));
             self.must_report = true;
         }
@@ -237,6 +244,7 @@ impl LocalBucket {
         // Of a split limit, the smallest need is served first.
         let request = if spec.is_split { Request { arrived: Duration::ZERO, ..request } } else { request };
         *self.waiting.entry(request).or_default() += 1;
+        self.standing.needed(request.need);
         request
     }
 
@@ -257,9 +265,7 @@ impl LocalBucket {
 
     pub fn granted(&mut self, grant: &Grant, spec: &LimitSpec, now: Duration) {
         if let Some(recall) = grant.recall {
-            if spec.is_concurrency() {
-                self.recalled_until = now + recall.min(RECALL);
-            }
+            self.recalled_until = now + recall.min(RECALL);
             return;
         }
         let level = self.bucket.level;
@@ -287,9 +293,22 @@ impl LocalBucket {
 
     /// What to ask the allocator for, or to return to it. Called several times a second, and when a request begins to
     /// wait.
-    pub fn ask(&mut self, limit: &LimitId, spec: &LimitSpec, now: Duration) -> Option<Ask> {
+    pub fn ask(
+        &mut self,
+        limit: &LimitId,
+        spec: &LimitSpec,
+        contact: &Contact,
+        now: Duration,
+    ) -> Option<Ask> {
+        // A shared bucket already has the credit of a whole region.
+        if self.recalled_until > now || self.shared.is_some() {
+            self.standing = Standing::default();
+        }
+        self.standing.update(self.requested > 0 || !self.waiting.is_empty(), spec, contact, now);
         self.measure(now);
-        let level = self.available();
+        let (level, standing) = (self.available(), self.standing.credit);
+        // Only after a request. Otherwise a limit that is used up would be asked for it for minutes.
+        let refill = if self.demand > 0 { standing } else { 0 };
         let in_time = |time| demand_in(self.demand, time);
         let may_ask = self.asked_at.is_none_or(|asked| now.saturating_sub(asked) > UNANSWERED);
         let excess =
@@ -316,12 +335,12 @@ impl LocalBucket {
                 return None;
             }
             ask.need = least_useful(missing, level, spec);
-            // Credit of a day or month is not taken from others ahead of its use.
-            let ahead = if spec.is_rate() { in_time(AHEAD_WHEN_SHORT) } else { 0 };
+            // Of a day or month, no more than that is taken from others ahead of its use.
+            let ahead = standing.max(if spec.is_rate() { in_time(AHEAD_WHEN_SHORT) } else { 0 });
             ask.want = needs(&self.waiting).saturating_add(ahead).saturating_sub(level).max(missing);
         } else if spec.is_concurrency() {
             // A few slots are kept ready for the next requests.
-            let kept = if spec.is_split { self.reserved / 4 } else { 0 };
+            let kept = if spec.is_split { standing.max(self.reserved / 4) } else { 0 };
             if level < 0 && may_ask && self.fill_after <= now {
                 ask.want = -level;
             } else if level > kept && (level > kept + kept / 4 || !spec.is_split) {
@@ -331,11 +350,12 @@ impl LocalBucket {
             } else if !self.must_report {
                 return None;
             }
-        } else if level < 0 || (spec.is_split && level < in_time(FILL_BELOW).min(spec.capacity / 16)) {
+        } else if level < refill / 2 || (spec.is_split && level < in_time(FILL_BELOW).min(spec.capacity / 16))
+        {
             if !may_ask || self.exhausted_until > now || self.fill_after > now {
                 return None;
             }
-            ask.want = in_time(FILL_TO).min(spec.capacity / 8).saturating_sub(level);
+            ask.want = in_time(FILL_TO).min(spec.capacity / 8).max(refill).saturating_sub(level);
             if ask.want <= 0 {
                 return None;
             }
@@ -376,11 +396,25 @@ impl LocalBucket {
         self.reserved > 0
     }
 
+    /// Whether it has had no credit so far, so that a request will have to wait for it.
+    pub fn is_new(&self) -> bool {
+        self.elsewhere.is_none() && self.shared.is_none() && self.bucket.level == 0
+    }
+
     /// Whether the bucket is empty, without debts, and no request needs it.
     pub fn is_idle(&self) -> bool {
         let is_empty =
             self.bucket.level == 0 && self.shared(SharedBucket::own_part) < UNIT && !self.is_used_by_others();
-        is_empty && self.reserved == 0 && self.demand == 0 && self.requested == 0 && self.waiting.is_empty()
+        is_empty && self.is_unused()
+    }
+
+    /// Whether it only keeps standing credit. Until the next request or recall, it is enough to ask every few seconds.
+    pub fn is_resting(&self) -> bool {
+        self.standing.credit > 0 && self.bucket.level >= 0 && !self.must_report && self.is_unused()
+    }
+
+    fn is_unused(&self) -> bool {
+        self.reserved == 0 && self.demand == 0 && self.requested == 0 && self.waiting.is_empty()
     }
 
     fn first_need(&self) -> Option<Credit> {
@@ -428,6 +462,7 @@ impl LocalBucket {
     /// Credit that is not needed here soon, if it is worth a message.
     fn spare(&self, spec: &LimitSpec) -> Credit {
         let kept = if spec.is_split { demand_in(self.demand, KEPT).min(spec.capacity / 8) } else { 0 };
+        let kept = kept.max(self.standing.credit);
         let spare = self.available() - kept;
         let is_worth_a_message = spare >= kept / 4 && (spare >= UNIT || kept == 0);
         if is_worth_a_message { spare.max(0) } else { 0 }
@@ -527,9 +562,23 @@ mod tests {
         let spec = LimitSpec::new(limit, 600, 60);
         let (mut bucket, contact, now) = filled(UNIT * 3 / 2, limit, &spec);
         bucket.take(request(UNIT), &spec, &contact, now).unwrap();
-        let later = (1..200).filter_map(|tenth| bucket.ask(&id(limit), &spec, now + SECOND / 10 * tenth));
+        let later =
+            (1..200).filter_map(|tenth| bucket.ask(&id(limit), &spec, &contact, now + SECOND / 10 * tenth));
         assert_eq!(later.map(|ask| ask.returned).sum::<Credit>(), UNIT / 2);
         assert!(bucket.is_idle());
+    }
+
+    #[test]
+    fn a_lowered_limit_applies_although_credit_stands() {
+        let limit = Limit::RequestsPerMinute;
+        let (before, lowered) = (LimitSpec::new(limit, 6_000, 60), LimitSpec::new(limit, 2, 60));
+        let (mut bucket, mut contact, now) = filled(units(33), limit, &before);
+        contact.received(Some(alone().share()), now);
+        bucket.take(request(UNIT), &before, &contact, now).unwrap();
+        bucket.ask(&id(limit), &before, &contact, now);
+        assert_eq!(bucket.level(), units(32));
+        bucket.follow(&before, &lowered);
+        assert_eq!(bucket.take(request(UNIT), &lowered, &contact, now), Err(Shortage::Ask));
     }
 
     #[test]
@@ -545,10 +594,13 @@ mod tests {
             let waiting = bucket.add_waiting(request(need), &spec);
             let grant = Grant::new(id(limit), need);
             bucket.granted(&grant, &spec, now);
-            assert!(bucket.ask(&id(limit), &spec, now).is_none_or(|ask| ask.returned == 0), "{limit}");
+            assert!(
+                bucket.ask(&id(limit), &spec, &contact, now).is_none_or(|ask| ask.returned == 0),
+                "{limit}"
+            );
             assert_eq!(bucket.take(request(need), &spec, &contact, now), Ok(()), "{limit}");
             bucket.remove_waiting(waiting);
-            let next = bucket.ask(&id(limit), &spec, now + SECOND);
+            let next = bucket.ask(&id(limit), &spec, &contact, now + SECOND);
             assert_eq!(next.map(|ask| ask.returned), Some(0), "{limit}: what is left is reported");
         }
     }
@@ -558,10 +610,10 @@ mod tests {
         let (limit, spec) = (Limit::ConcurrentRequests, LimitSpec::concurrency(10));
         let (mut bucket, contact, now) = filled(units(10), limit, &spec);
         (0..10).for_each(|_| bucket.take(request(UNIT), &spec, &contact, now).unwrap());
-        assert_eq!(bucket.ask(&id(limit), &spec, now).unwrap().excess, units(10));
-        assert_eq!(bucket.ask(&id(limit), &spec, now), None, "nothing has changed");
+        assert_eq!(bucket.ask(&id(limit), &spec, &contact, now).unwrap().excess, units(10));
+        assert_eq!(bucket.ask(&id(limit), &spec, &contact, now), None, "nothing has changed");
         bucket.connection_changed();
-        assert_eq!(bucket.ask(&id(limit), &spec, now).unwrap().excess, units(10));
+        assert_eq!(bucket.ask(&id(limit), &spec, &contact, now).unwrap().excess, units(10));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Asks for credit of limits: an edge asks a voter, and a voter asks the leader.
 //!
-//! Messages go both ways on one stream. The client sends ten a second even if it needs nothing, so that both sides
-//! notice within a second or so that the other is gone.
+//! Messages go both ways on one stream. The client sends several a second even if it needs nothing, so that both
+//! sides notice within a second or so that the other is gone.
 
 mod wire;
 
@@ -17,7 +17,7 @@ use proto::v1;
 use proto::v1::quota_client::QuotaClient;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status, Streaming};
@@ -28,6 +28,10 @@ use wire::{ask_to_wire, message_from_wire, report_to_wire, to_ms};
 pub trait AllocatorClient: Sync {
     /// What to ask for and to return now.
     fn asks(&self) -> Vec<Ask>;
+    /// Whether no limit is in use, so that the next asks may wait a little longer.
+    fn is_idle(&self) -> bool {
+        false
+    }
     /// What cannot wait for the next tenth of a second.
     fn urgent_asks(&self) -> Vec<Ask> {
         self.asks()
@@ -160,8 +164,7 @@ fn silent() -> Status {
 }
 
 async fn exchange_on((send, mut grants): Stream, client: &impl AllocatorClient) -> Status {
-    let mut tick = interval(EACH);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut tick = std::pin::pin!(sleep(Duration::ZERO));
     let (mut seen, mut heard) = (0, 0);
     // Requests at the leader's own edges may wait until new levels are acknowledged.
     let (mut levels_seen, mut levels_acknowledged) = (0, 0);
@@ -182,11 +185,15 @@ async fn exchange_on((send, mut grants): Stream, client: &impl AllocatorClient) 
                 seen += message.grants.iter().filter(|grant| grant.call_ms.is_none()).count() as u64;
                 levels_seen = message.levels.as_ref().map_or(levels_seen, |levels| levels.number);
                 let (message, share) = message_from_wire(&message);
+                let has_news = !message.grants.is_empty() || levels_seen != levels_acknowledged;
                 client.granted(message, share);
+                if !has_news && client.is_idle() {
+                    continue;
+                }
                 None
             }
             () = client.is_urgent() => None,
-            _ = tick.tick() => Some(true),
+            () = &mut tick => Some(true),
             () = tokio::time::sleep_until(due.unwrap_or(asked)), if due.is_some() => Some(false),
         };
         let Some(is_tick) = is_tick else {
@@ -194,6 +201,10 @@ async fn exchange_on((send, mut grants): Stream, client: &impl AllocatorClient) 
             continue;
         };
         (due, asked) = (None, tokio::time::Instant::now());
+        let next = asked + if client.is_idle() { EACH_WHILE_IDLE } else { EACH };
+        if is_tick || next < tick.deadline() {
+            tick.as_mut().reset(next);
+        }
         // Asks that cannot be sent would be lost, and the credit that they return with them.
         if send.capacity() == 0 {
             continue;
@@ -217,6 +228,8 @@ async fn exchange_on((send, mut grants): Stream, client: &impl AllocatorClient) 
 /// How often the nearest voter is asked while another one answers.
 const RETURN: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(30) };
 const EACH: Duration = Duration::from_millis(100);
+/// Still three messages before either side gives up.
+const EACH_WHILE_IDLE: Duration = Duration::from_millis(300);
 /// Two nearby processes would exchange thousands of messages a second while a bucket fills.
 const PAUSE: Duration = Duration::from_millis(5);
 /// Voters answer each message.

@@ -74,6 +74,12 @@ impl AllocatorClient for Quota {
         asks
     }
 
+    /// A voter without a leader must learn at once that there is one.
+    fn is_idle(&self) -> bool {
+        let own = &self.allocators().own.allocator;
+        own.is_idle() && !own.is_orphan()
+    }
+
     async fn is_urgent(&self) {
         self.0.needs_credit.notified().await;
     }

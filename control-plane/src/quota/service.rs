@@ -69,14 +69,15 @@ impl Quota {
     fn receive(&self, target: Target, client: ClientId, message: &v1::QuotaAsks) -> Option<()> {
         let asks: Vec<Ask> = message.asks.iter().filter_map(ask_from_wire).collect();
         let specs = self.specs(asks.iter().map(|ask| &ask.limit), raft::now());
-        let is_urgent =
-            asks.iter().any(|ask| ask.need > 0) || specs.iter().flatten().any(|spec| !spec.is_split);
+        let is_urgent = asks.iter().any(|ask| ask.need > 0 || ask.returned > 0)
+            || specs.iter().flatten().any(|spec| !spec.is_split);
         let mut allocators = self.allocators();
         let Allocators { own, central, shares, .. } = &mut *allocators;
         let connections = match target {
             Target::Own => own,
             Target::Central => &mut central.as_mut()?.connections,
         };
+        let wakes = !asks.is_empty() && connections.allocator.is_idle();
         let now = connections.now();
         let connected = connections.clients.get_mut(&client)?;
         let sent = connected.sent_at(message.heard);
@@ -109,8 +110,10 @@ impl Quota {
         }
         grants.extend(connections.allocator.received(client, &receipt, now));
         connections.send(grants, Some(client));
-        if target == Target::Own && is_urgent {
-            self.0.needs_credit.notify_one();
+        match target {
+            Target::Own if is_urgent || wakes => self.0.needs_credit.notify_one(),
+            Target::Central if wakes => self.0.needs_tick.notify_one(),
+            Target::Own | Target::Central => {}
         }
         Some(())
     }
@@ -125,5 +128,5 @@ impl Allocators {
     }
 }
 
-/// A client sends ten messages a second.
+/// A client sends at least three messages a second.
 const SILENCE_MAX: Duration = Duration::from_millis(1_500);

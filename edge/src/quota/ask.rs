@@ -13,9 +13,13 @@ impl AllocatorClient for EdgeClient {
     fn asks(&self) -> Vec<Ask> {
         let edge = &self.0;
         let asks = edge.quotas.asks(edge.uptime(), edge.clock.wall());
-        let active = edge.quotas.active.lock().len();
+        let active = edge.quotas.tenants.lock().active.len();
         edge.metrics.quota_tenants.set(i64::try_from(active).unwrap_or(i64::MAX));
         asks
+    }
+
+    fn is_idle(&self) -> bool {
+        self.0.quotas.tenants.lock().active.is_empty()
     }
 
     fn urgent_asks(&self) -> Vec<Ask> {
@@ -41,7 +45,7 @@ impl AllocatorClient for EdgeClient {
             edge.quotas.save_share(share);
         }
         for grant in grants {
-            let entry = edge.quotas.active.lock().get(&grant.limit.tenant).cloned();
+            let entry = edge.quotas.tenants.lock().wake(&grant.limit.tenant).cloned();
             // The tenant was deleted, so its credit is lost.
             let Some(entry) = entry else { continue };
             let scope = (grant.limit.subject.clone(), grant.limit.limit);
@@ -52,14 +56,16 @@ impl AllocatorClient for EdgeClient {
             }
             quota.answered.notify_waiters();
             if grant.recall.is_some() {
-                // Another edge waits for a slot that may be idle here.
+                // Another edge waits for credit that may be idle here.
                 edge.quotas.ask_soon(&grant.limit.tenant);
             }
         }
     }
 
     fn lost(&self) {
-        for entry in self.0.quotas.active.lock().values() {
+        let mut tenants = self.0.quotas.tenants.lock();
+        tenants.wake_all();
+        for entry in tenants.active.values() {
             entry.quota().buckets().values_mut().for_each(|bucket| bucket.local.connection_changed());
         }
     }

@@ -1,6 +1,6 @@
 //! The buckets of one tenant: this edge's credit of each limit.
 
-use ::quota::{Ask, Kind, LimitId, LimitSpec, LocalBucket, Subject, Window};
+use ::quota::{Ask, Contact, Kind, LimitId, LimitSpec, LocalBucket, Subject, Window};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,13 @@ pub(super) struct Bucket {
 
 impl TenantQuota {
     /// What to ask for the tenant's buckets and to return from them. Drops buckets that are not in use.
-    pub(super) fn asks(&self, tenant: &TenantName, now: Duration, wall: UnixMs) -> Vec<Ask> {
+    pub(super) fn asks(
+        &self,
+        tenant: &TenantName,
+        contact: &Contact,
+        now: Duration,
+        wall: UnixMs,
+    ) -> Vec<Ask> {
         let mut asks = Vec::new();
         self.buckets().retain(|(subject, limit), bucket| {
             // Allocators could not tell credit of yesterday from credit of today.
@@ -38,10 +44,14 @@ impl TenantQuota {
                 return false;
             }
             let id = LimitId { tenant: tenant.clone(), subject: subject.clone(), limit: *limit };
-            asks.extend(bucket.local.ask(&id, &bucket.spec, now));
+            asks.extend(bucket.local.ask(&id, &bucket.spec, contact, now));
             !bucket.local.is_idle()
         });
         asks
+    }
+
+    pub(super) fn is_resting(&self) -> bool {
+        self.buckets().values().all(|bucket| bucket.local.is_resting())
     }
 
     pub(super) fn buckets(&self) -> MutexGuard<'_, BTreeMap<Scope, Box<Bucket>>> {

@@ -20,15 +20,15 @@ impl Waiting {
         Self { entry, arrived, needs: Vec::new() }
     }
 
-    /// Registers the request at the bucket of the charge at `short`, and at those of all small limits: no credit of
-    /// these is kept here, and so it waits for all of them at once. Returns whether the first bucket has enough by now,
+    /// Registers the request at the bucket of the charge at `short`, at new ones, and at those of small limits: these
+    /// have no credit either, and so it waits for all of them at once. Returns whether the first bucket has enough by now,
     /// because a request that gives credit back notifies only those that are registered.
     pub(super) fn register(&mut self, charges: &[Charge], short: usize) -> bool {
         let mut has_enough = false;
         let mut buckets = self.entry.quota().buckets();
         for (at, charge) in charges.iter().enumerate() {
             let bucket = buckets.entry(charge.scope.clone()).or_insert_with(|| charge.new_bucket());
-            let is_needed = at == short || !charge.spec.is_split;
+            let is_needed = at == short || !charge.spec.is_split || bucket.local.is_new();
             if is_needed && !self.needs.iter().any(|(scope, _)| *scope == charge.scope) {
                 let request = bucket.local.add_waiting(charge.request(self.arrived), &charge.spec);
                 self.needs.push((charge.scope.clone(), request));

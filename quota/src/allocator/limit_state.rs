@@ -43,6 +43,8 @@ pub(super) struct LimitState {
     pub(super) recalled_until: Duration,
     /// When the parent last recalled this allocator's guaranteed share too.
     pub(super) all_recalled_at: Option<Duration>,
+    /// It has given some of that share since.
+    pub(super) has_given: bool,
     pub(super) recall_sent: Option<Duration>,
     /// What clients gave of their guaranteed shares, and until when they issue nothing.
     given: Credit,
@@ -111,6 +113,7 @@ impl LimitState {
             elsewhere: TokenBucket::with_level(full),
             recalled_until: Duration::ZERO,
             all_recalled_at: None,
+            has_given: false,
             recall_sent: None,
             given: 0,
             given_until: Duration::ZERO,
@@ -169,7 +172,13 @@ impl LimitState {
                 }
                 self.capacity(issuer, now)
             }
-            Issuer::Voter { .. } => self.spec.capacity,
+            Issuer::Voter { .. } => {
+                // The parent may never have what was missing before standing credit came back.
+                if ask.returned > 0 && self.is_all_recalled(now) {
+                    self.asked_parent_at = None;
+                }
+                self.spec.capacity
+            }
         };
         let level = self.bucket.level;
         self.bucket.level = level.saturating_add(ask.returned.max(0)).min(room.max(level));
@@ -179,6 +188,10 @@ impl LimitState {
     /// exceed its own part of the limit only by the rest.
     fn capacity(&self, issuer: Issuer, now: Duration) -> Credit {
         issuer.fraction(&self.spec).of(self.spec.capacity).saturating_add(self.still_given(now))
+    }
+
+    fn is_all_recalled(&self, now: Duration) -> bool {
+        self.all_recalled_at.is_some_and(|at| now.saturating_sub(at) < GIVEN_FOR)
     }
 
     fn still_given(&self, now: Duration) -> Credit {
@@ -401,9 +414,11 @@ impl LimitState {
                 // The ledger takes no reports.
                 return None;
             }
-        } else if self.all_recalled_at.is_some_and(|at| now.saturating_sub(at) < GIVEN_FOR) {
+        } else if self.is_all_recalled(now) {
             let least = demand_in(self.spec.per_minute / 60, GIVEN_MIN).min(self.spec.capacity / 2);
-            if level > issuer.fraction(&self.spec).of(least) {
+            // Standing credit comes back from edges just after the rest has left.
+            if level > issuer.fraction(&self.spec).of(least) || self.has_given && level > 0 {
+                self.has_given = true;
                 ask.returned = level;
                 ask.given = level.min(own_capacity - self.held_by_clients()).max(0);
                 self.bucket.level = 0;

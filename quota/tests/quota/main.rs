@@ -5,6 +5,7 @@
 
 mod allocator;
 mod faults;
+mod quiet;
 mod small;
 mod usable;
 mod world;

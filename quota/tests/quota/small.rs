@@ -89,7 +89,9 @@ fn run_with_handovers(world: &mut World, until: Duration) {
     while world.now < until {
         let next = world.now + MS * world.rng.u32(30_000..90_000);
         world.run(next.min(until));
-        let to = (world.leader.unwrap() + world.rng.usize(1..3)) % 3;
+        // The end may come in the middle of the previous change.
+        let Some(leader) = world.leader else { continue };
+        let to = (leader + world.rng.usize(1..3)) % 3;
         world.lead(to);
     }
 }

@@ -534,12 +534,12 @@ impl World {
 
     fn edge_asks(&mut self, edge: usize, also_idle: bool) {
         let now = self.now;
-        let Edge { bucket, up, spec, .. } = &mut self.edges[edge];
+        let Edge { bucket, up, spec, contact, .. } = &mut self.edges[edge];
         // An edge that was sent away sends nothing.
         if !up.to.is_some_and(|voter| self.voters[voter].is_open) {
             return;
         }
-        let asks: Vec<Ask> = bucket.ask(&self.limit, spec, now).into_iter().collect();
+        let asks: Vec<Ask> = bucket.ask(&self.limit, spec, contact, now).into_iter().collect();
         if also_idle || !asks.is_empty() {
             let voter = up.to.unwrap();
             self.send_asks(Process::Edge(edge), voter, asks);

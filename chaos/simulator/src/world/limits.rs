@@ -226,9 +226,9 @@ impl World<'_> {
     }
 
     fn edge_asks(&mut self, edge: usize, also_idle: bool) {
-        let Credit { buckets, up: Some(up), .. } = &mut self.edges[edge].credit else { return };
+        let Credit { buckets, contact, up: Some(up), .. } = &mut self.edges[edge].credit else { return };
         let ask = |(limit, bucket): (&usize, &mut LocalBucket)| {
-            bucket.ask(&self.limits[*limit].id, &self.limits[*limit].spec, self.now)
+            bucket.ask(&self.limits[*limit].id, &self.limits[*limit].spec, contact, self.now)
         };
         let (asks, up) = (Vec::from_iter(buckets.iter_mut().filter_map(ask)), *up);
         if also_idle || !asks.is_empty() {

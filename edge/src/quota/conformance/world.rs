@@ -294,7 +294,8 @@ impl World {
     }
 
     fn edge_asks(&mut self, edge: usize, also_idle: bool) {
-        let asks = self.edges[edge].entry.quota().asks(&self.tenant, self.now, UnixMs(0));
+        let asks =
+            self.edges[edge].entry.quota().asks(&self.tenant, &self.edges[edge].contact, self.now, UnixMs(0));
         if also_idle || !asks.is_empty() {
             let seen = self.edges[edge].seen;
             self.push(MS / 2, Event::AsksVoter { edge, seen, asks });
