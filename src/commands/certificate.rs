@@ -24,7 +24,7 @@ use types::access::{Holder, Invitation, Order, Record};
 
 #[derive(Debug, Subcommand)]
 pub enum Certificate {
-    /// Revoke a lost certificate, with all its renewals; open connections end within a second
+    /// Revoke a lost certificate, with all its renewals; connections that it has opened end within a second
     Revoke {
         /// ROLE/REGION/HOST or operator/NAME
         holder: Holder,
