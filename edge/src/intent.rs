@@ -57,7 +57,9 @@ pub(crate) fn open(
         edge.follow(table);
         Ok(())
     });
-    let tenants = consumer(edge, TENANTS, |edge, snapshot, changed| edge.tenants.take(snapshot, changed));
+    let tenants = consumer(edge, TENANTS, |edge, snapshot, changed| {
+        edge.tenants.take(snapshot, changed).inspect(|()| edge.quotas.follow(changed))
+    });
     let followers = Followers {
         routing: Follower::open(
             interest(ROUTING, &[&from_intent::KINDS[..], &Certificates::KINDS].concat()),

@@ -28,7 +28,8 @@ mod waiting;
 mod conformance;
 
 use crate::tenant_table::{TenantEntries, TenantEntry};
-use ::quota::{Ask, Contact, Share};
+use ::quota::{Ask, Contact, Share, Subject};
+use client::{Changed, Event};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -36,6 +37,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
 use tokio::sync::Notify;
+use types::intent::Resource;
 use types::{TenantName, UnixMs};
 
 /// The buckets of all tenants, and the contact with the voters.
@@ -96,6 +98,32 @@ impl Quotas {
             tenants.resting.remove(tenant);
             tenants.active.insert(tenant.clone(), entry.clone());
         }
+    }
+
+    /// Returns the standing credit of limits that may have changed. Otherwise only the next request would notice.
+    pub(crate) fn follow(&self, changed: Changed<'_>) {
+        let Changed::These(events) = changed else {
+            self.tenants.lock().wake_all();
+            return self.tenants().iter().for_each(|(tenant, _)| self.doubt_limits(tenant, |_| true));
+        };
+        for event in events {
+            let Event::Put(stored) = event else { continue };
+            match &stored.resource {
+                Resource::Tenant(tenant) => self.doubt_limits(&tenant.name, |_| true),
+                Resource::Key(key) => self.doubt_limits(&key.tenant, |of| *of == Subject::Key(key.id)),
+                _ => {}
+            }
+        }
+    }
+
+    fn doubt_limits(&self, tenant: &TenantName, is_changed: impl Fn(&Subject) -> bool) {
+        let Some(entry) = self.tenants.lock().wake(tenant).cloned() else { return };
+        for ((subject, _), bucket) in entry.quota().buckets().iter_mut() {
+            if is_changed(subject) {
+                bucket.local.doubt_limit();
+            }
+        }
+        self.ask_soon(tenant);
     }
 
     /// A request of the tenant waits for credit, which has to be asked for at once.

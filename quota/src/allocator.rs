@@ -238,6 +238,15 @@ impl Allocator {
         replies
     }
 
+    /// To be called before each ask for a day or month of which more was drawn than its limit allows now. What was drawn
+    /// says nothing then, so the leader has what recorded usage leaves `unused`.
+    pub fn overdrawn(&mut self, limit: &LimitId, spec: LimitSpec, unused: Credit, now: Duration) {
+        let issuer = self.issuer;
+        let state = self.state_of(limit, spec, now);
+        state.follow(issuer, spec);
+        state.recount(unused);
+    }
+
     /// Answers a client that asks about an unknown limit. Clients count this grant too, so it has to be counted here.
     pub fn unknown_limit(&mut self, client: ClientId, limit: &LimitId, now: Duration) -> (ClientId, Grant) {
         self.limit_deleted(limit);
@@ -424,7 +433,10 @@ impl Allocator {
                 now.saturating_sub(held.asked_at) < FORGOTTEN_AFTER || (is_concurrency && held.excess > 0)
             });
             state.turns.retain(|client| state.clients.contains_key(&client));
-            let is_old = now.saturating_sub(state.used_at) > FORGOTTEN_AFTER;
+            // The ledger does not issue credit again.
+            let is_drawn = state.spec.is_period() && state.bucket.level > 0;
+            let kept_for = if is_drawn { DRAWN_KEPT_FOR } else { FORGOTTEN_AFTER };
+            let is_old = now.saturating_sub(state.used_at) > kept_for;
             !is_old || !state.clients.is_empty() || !state.waiting.is_empty()
         });
     }
@@ -494,7 +506,7 @@ impl Allocator {
                 None if issuer == Issuer::Central && state.spec.is_concurrency() && !state.knows_slots => {
                     break;
                 }
-                None if is_only_source || state.exhausted_until > now => {
+                None if is_only_source || state.is_exhausted(issuer, need - state.bucket.level, now) => {
                     (0, Some(state.retry_after(need.saturating_add(set_aside), issuer, now)))
                 }
                 None => break,
@@ -591,3 +603,5 @@ const UNKNOWN_AGAIN: Duration = Duration::from_millis(500);
 pub(crate) const FILL_AGAIN: Duration = Duration::from_millis(200);
 /// A bucket of the longest burst is full again by then.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
+/// Every month is over by then.
+const DRAWN_KEPT_FOR: Duration = Duration::from_hours(31 * 24);

@@ -75,8 +75,10 @@
 //! - **Concurrent requests** take slots, which are lent and come back. An edge that is cut off starts nothing new in
 //!   borrowed slots after 1 s, and the slots are lent to others 3 s after the cut was noticed.
 //! - **Days and months** have an amount, which is drawn from the replicated ledger, a little ahead, and never returned
-//!   to it. The ledger tracks four million of them. Beyond that it drops the oldest and rebuilds them from recorded
-//!   usage when they are drawn from again, so credit that was drawn but not yet reported as used is granted twice.
+//!   to it. So the leader keeps what is left however long a tenant pauses, and passes it on when it is deposed. If a
+//!   limit is lowered below what was drawn, it has what recorded usage leaves. The ledger tracks four million of them.
+//!   Beyond that it drops the oldest and rebuilds them from recorded usage when they are drawn from again, so credit that
+//!   was drawn but not yet reported as used is granted twice.
 //!
 //! # Without a leader
 //!
@@ -120,10 +122,10 @@
 //! | all voters dead | C + N·t + Σ<sub>E</sub>(s·C + r) | N·t/2 over all edges, s·N·t at each |
 //! | leaderless and `hold` | the same | N·t over all edges, 2s·N·t at each, whichever voters still live |
 //! | concurrent requests | N, those still running at edges that are cut off or have handed over to a new process, and s·N (one at least) at each of these; leaderless and `hold`: 2s·N | |
-//! | a day or month of N | N; edges alone: N + Σ<sub>E</sub> s·N·(time alone / day), and ten minutes' worth once; leaderless and `hold`: 2s | N less what was unspent at a process that died: some 5 s of demand, at least N/256; at each change of the leader also R |
+//! | a day or month of N | N; edges alone: N + Σ<sub>E</sub> s·N·(time alone / day), and ten minutes' worth once; leaderless and `hold`: 2s | N less what was unspent at a process that died: some 5 s of demand, at least N/256; if it was the leader, also R |
 //!
-//! R is the most that requests had reserved at the same time and did not use, since this leader was elected. It is held
-//! by the leader for the next requests, and lost with its leadership. A hundred concurrent requests that reserve 50,000
+//! R is the most that requests had reserved at the same time and did not use, since a leader last died. It is held
+//! by the leader for the next requests, and lost with its process. A hundred concurrent requests that reserve 50,000
 //! tokens each and use 1,000 leave 4.9 million there, half of a day of ten million.
 //!
 //! Beyond these bounds:
@@ -136,7 +138,7 @@
 //!   for each edge that is misled: N·t/2 if all are.
 //! - Clocks matter only where a day or month begins. What is used while some clocks say yesterday and others today
 //!   counts for one of the two. Credit that an edge holds when its day ends is lost, some seconds of its demand, and so
-//!   is what was reserved and comes back later.
+//!   is what was reserved and comes back later. What a deposed leader passes on across midnight counts for the new day.
 //! - In the first minute after a whole control plane was started, buckets are still filling: the rate is there, a burst
 //!   is not.
 //! - Where edges share a bucket in Redis, they learn of each other's demand some tenths of a second late. For that long

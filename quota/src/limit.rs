@@ -65,8 +65,7 @@ impl LimitSpec {
 
     fn period(capacity: Credit, window: Window, split_min: Credit) -> Self {
         let per_minute = capacity / Credit::from(window.minutes.max(1));
-        let kind = Kind::Period { window: window.number };
-        Self { kind, per_minute, capacity, is_split: capacity >= split_min, created: None }
+        Self { kind: window.kind(), per_minute, capacity, is_split: capacity >= split_min, created: None }
     }
 
     pub fn is_concurrency(&self) -> bool {
@@ -102,6 +101,11 @@ pub struct Window {
 }
 
 impl Window {
+    /// The kind of its limits.
+    pub fn kind(self) -> Kind {
+        Kind::Period { window: self.number }
+    }
+
     /// The window of a daily or monthly limit.
     pub fn of(limit: Limit, now: UnixMs) -> Option<Self> {
         match limit {

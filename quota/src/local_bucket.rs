@@ -21,6 +21,8 @@ pub struct LocalBucket {
     /// Needed by requests since the last measurement, whether they got it or not.
     requested: Credit,
     demand: Credit,
+    /// Since the demand was last zero, without what requests have given back.
+    spent_lately: Credit,
     measured_at: Duration,
     standing: Standing,
     /// The waiting requests in their order, and how many are alike.
@@ -76,11 +78,12 @@ impl LocalBucket {
     pub fn follow(&mut self, before: &LimitSpec, spec: &LimitSpec) {
         if before.kind != spec.kind {
             *self = Self { waiting: std::mem::take(&mut self.waiting), ..Self::default() };
-        } else if spec.capacity < before.capacity && self.standing.credit > 0 {
-            // What stands here may be more than the whole new limit.
-            (self.bucket.level, self.standing) = (self.bucket.level.min(0), Standing::default());
-            self.must_report = true;
         }
+    }
+
+    /// The limit may have changed, and standing credit may be more than all of it. That goes back with the next ask.
+    pub fn doubt_limit(&mut self) {
+        self.standing = Standing::default();
     }
 
     /// Takes what a request needs.
@@ -215,6 +218,7 @@ impl LocalBucket {
         if !spec.is_rate() {
             self.reserved = self.reserved.saturating_sub(reserved).max(0);
         }
+        self.spent_lately = self.spent_lately.saturating_sub(reserved).saturating_add(used);
         let level = self.bucket.level;
         self.bucket.level = level.saturating_add(reserved).saturating_sub(used).min(spec.capacity.max(level));
     }
@@ -309,11 +313,12 @@ impl LocalBucket {
         let (level, standing) = (self.available(), self.standing.credit);
         // Only after a request. Otherwise a limit that is used up would be asked for it for minutes.
         let refill = if self.demand > 0 { standing } else { 0 };
-        let in_time = |time| demand_in(self.demand, time);
+        let demand = if spec.is_period() { self.proven_demand() } else { self.demand };
+        let in_time = |time| demand_in(demand, time);
         let may_ask = self.asked_at.is_none_or(|asked| now.saturating_sub(asked) > UNANSWERED);
         let excess =
             if spec.is_concurrency() { level.saturating_add(self.reserved).max(0) } else { level.max(0) };
-        let mut ask = Ask { demand: self.demand, excess, ..Ask::new(limit.clone()) };
+        let mut ask = Ask { demand, excess, ..Ask::new(limit.clone()) };
         // The allocator keeps the last ask of a small limit until another one replaces it.
         self.must_report |=
             self.rejected > 0 || (!spec.is_split && self.waiting.is_empty() && self.wanted > 0);
@@ -331,7 +336,9 @@ impl LocalBucket {
             // Credit that has just come is for the waiting requests. They take it in a moment, and the rest is reported
             // then.
             let missing = least - level;
-            if missing <= 0 || !may_ask || self.is_exhausted(missing, now) {
+            // A burst has no time for a second round trip.
+            let has_grown = needs(&self.waiting).saturating_sub(level) > self.wanted;
+            if missing <= 0 || !(may_ask || has_grown) || self.is_exhausted(missing, now) {
                 return None;
             }
             ask.need = least_useful(missing, level, spec);
@@ -413,6 +420,13 @@ impl LocalBucket {
         self.standing.credit > 0 && self.bucket.level >= 0 && !self.must_report && self.is_unused()
     }
 
+    /// One large reservation looks like many of them a second, and what is drawn for those would be lost in a crash.
+    fn proven_demand(&self) -> Credit {
+        let needed = self.spent_lately.max(0).saturating_add(needs(&self.waiting));
+        // Standing credit is filled up from what voters hold for their demand.
+        self.demand.min(needed / PROVEN_IN_SECONDS + self.standing.credit / 2 + 1)
+    }
+
     fn is_unused(&self) -> bool {
         self.reserved == 0 && self.demand == 0 && self.requested == 0 && self.waiting.is_empty()
     }
@@ -470,6 +484,7 @@ impl LocalBucket {
 
     fn spend(&mut self, need: Credit, spec: &LimitSpec) {
         self.bucket.level -= need;
+        self.spent_lately = self.spent_lately.saturating_add(need);
         if !spec.is_rate() {
             self.reserved = self.reserved.saturating_add(need);
         }
@@ -486,7 +501,7 @@ impl LocalBucket {
         // Follows a rise within some tenths of a second, and a fall within a second.
         self.demand = self.demand - self.demand / 4 + rate / 4;
         if self.demand < 4 {
-            self.demand = 0;
+            (self.demand, self.spent_lately) = (0, 0);
         }
         (self.requested, self.measured_at) = (0, now);
     }
@@ -522,6 +537,8 @@ const MEASURED_EACH: Duration = Duration::from_millis(100);
 const FILL_BELOW: Duration = Duration::from_secs(2);
 const FILL_TO: Duration = Duration::from_secs(3);
 const KEPT: Duration = Duration::from_secs(5);
+/// The leader draws for five seconds, so at most half as much again as requests have needed.
+const PROVEN_IN_SECONDS: Credit = 10;
 const AHEAD_WHEN_SHORT: Duration = Duration::from_millis(200);
 /// Waiting issues no more slots. They come back when a request ends or a voter answers.
 const RETRY_AFTER_SLOT: Duration = Duration::from_secs(1);
@@ -566,19 +583,6 @@ mod tests {
             (1..200).filter_map(|tenth| bucket.ask(&id(limit), &spec, &contact, now + SECOND / 10 * tenth));
         assert_eq!(later.map(|ask| ask.returned).sum::<Credit>(), UNIT / 2);
         assert!(bucket.is_idle());
-    }
-
-    #[test]
-    fn a_lowered_limit_applies_although_credit_stands() {
-        let limit = Limit::RequestsPerMinute;
-        let (before, lowered) = (LimitSpec::new(limit, 6_000, 60), LimitSpec::new(limit, 2, 60));
-        let (mut bucket, mut contact, now) = filled(units(33), limit, &before);
-        contact.received(Some(alone().share()), now);
-        bucket.take(request(UNIT), &before, &contact, now).unwrap();
-        bucket.ask(&id(limit), &before, &contact, now);
-        assert_eq!(bucket.level(), units(32));
-        bucket.follow(&before, &lowered);
-        assert_eq!(bucket.take(request(UNIT), &lowered, &contact, now), Err(Shortage::Ask));
     }
 
     #[test]

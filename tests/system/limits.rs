@@ -14,7 +14,7 @@ fn one_limit_over_three_regions() {
     a_new_tenant_of_a_young_cluster_has_its_burst_at_once(&world);
     requests_per_minute_are_counted_over_all_regions(&world);
     tokens_per_day_are_counted_over_all_regions(&world);
-    a_monthly_budget_is_used_up_and_not_exceeded(&world);
+    a_lowered_budget_is_used_up_and_not_exceeded(&world);
     concurrent_requests_are_counted_over_all_regions(&world);
     near_a_limit_answers_are_capped(&world);
     small_limits_outlast_a_change_of_leader_and_reach_a_distant_edge(&world);
@@ -106,19 +106,27 @@ fn tokens_per_day_are_counted_over_all_regions(world: &World) {
     assert!((300..=500).contains(&used), "{used} of 500");
 }
 
-fn a_monthly_budget_is_used_up_and_not_exceeded(world: &World) {
+fn a_lowered_budget_is_used_up_and_not_exceeded(world: &World) {
     // Each completion token costs a thousandth.
     world.done(&["model", "price", world.model(), "--input", "0", "--output", "1000"]);
-    let key = world.tenant("budget", &["--budget-per-month", "0.05"]);
-    let mut served = 0;
+    // Far more is drawn of this budget, and stands at the edges, than the next one allows.
+    let key = world.tenant("budget", &["--budget-per-month", "10000"]);
+    assert_eq!([0, 1, 2].map(|region| status(world, &key, region)), [200; 3]);
+    let spent_on = |served: u64| -> f64 {
+        let usage = || world.json(&["usage", "--tenant", "budget", "--json"]);
+        let usage =
+            eventually("it is in the ledger", LONG, || Some(usage()).filter(|it| it["requests"] == served));
+        usage["cost"].as_str().unwrap().parse().unwrap()
+    };
+    spent_on(3);
+    world.done(&["tenant", "set", "budget", "--budget-per-month", "0.05"]);
+    // Edges get changes in their order, and this waits until all of them have the key.
+    world.tenant("after-budget", &[]);
+    let mut served = 3;
     let refused = until_used_up(world, &key, 8, |_| served += 1);
     assert_eq!(refused.refusal(), (429, "insufficient_quota".to_owned()));
     assert_eq!(refused.header("x-should-retry"), Some("false"));
-    let usage = eventually("what was spent is in the ledger", LONG, || {
-        let usage = world.json(&["usage", "--tenant", "budget", "--json"]);
-        (usage["requests"] == served).then_some(usage)
-    });
-    let spent: f64 = usage["cost"].as_str().unwrap().parse().unwrap();
+    let spent = spent_on(served);
     assert!((0.03..=0.05).contains(&spent), "{spent} of 0.05 for {served} answers");
 }
 

@@ -252,8 +252,14 @@ impl Ledger {
         };
         let amounts = draws.iter().map(&mut draw).collect();
         // A stock that was deleted to make room may have been drawn from again.
-        changes.deleted_stocks.retain(|id| !self.stocks.has(id));
+        changes.deleted_stocks.retain(|id| self.stocks.drawn(id).is_none());
         amounts
+    }
+
+    /// What reported usage leaves of a stock whose limit was lowered below what had been drawn.
+    pub fn unused_if_overdrawn(&self, draw: &Draw) -> Option<u64> {
+        let drawn = self.stocks.drawn(&(draw.limit.clone(), draw.window))?;
+        (drawn > draw.most).then(|| draw.most.saturating_sub(used(&self.tenants, draw)))
     }
 
     fn erase(&mut self, tenant: &TenantName, changes: &mut Changes) -> u64 {

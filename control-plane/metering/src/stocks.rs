@@ -79,9 +79,9 @@ impl Stocks {
         gone
     }
 
-    pub fn has(&self, (limit, window): &StockId) -> bool {
+    pub fn drawn(&self, (limit, window): &StockId) -> Option<u64> {
         let id = (*window, limit.clone());
-        self.days.contains_key(&id) || self.months.contains_key(&id)
+        self.days.get(&id).or_else(|| self.months.get(&id)).copied()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (StockId, u64)> {

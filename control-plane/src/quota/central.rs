@@ -46,7 +46,20 @@ impl Quota {
         if let Some(Central { connections, .. }) = central.take() {
             let now = own.now();
             own.allocator.central_closed(&connections.allocator, connections.now(), now);
+            let today = raft::now();
+            let kind_now = |id: &LimitId| Window::of(id.limit, today).map(Window::kind);
+            own.allocator.take_drawn(connections.allocator, kind_now, now);
         }
+    }
+
+    /// For each ask, what recorded usage leaves of its day or month, if more was drawn than the limit allows now.
+    pub(super) fn overdrawn(&self, asks: &[Ask], specs: &[Option<LimitSpec>]) -> Vec<Option<Credit>> {
+        let today = raft::now();
+        let unused = |(ask, spec): (&Ask, &Option<LimitSpec>)| {
+            let draw = draw_of(ask, (*spec)?, today)?;
+            Credit::try_from(self.0.metering.state().unused_if_overdrawn(&draw)?).ok()
+        };
+        asks.iter().zip(specs).map(unused).collect()
     }
 
     pub(super) fn tick_central(&self, Central { connections, draws }: &mut Central) {

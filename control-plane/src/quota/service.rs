@@ -71,6 +71,7 @@ impl Quota {
         let specs = self.specs(asks.iter().map(|ask| &ask.limit), raft::now());
         let is_urgent = asks.iter().any(|ask| ask.need > 0 || ask.returned > 0)
             || specs.iter().flatten().any(|spec| !spec.is_split);
+        let overdrawn = if target == Target::Central { self.overdrawn(&asks, &specs) } else { Vec::new() };
         let mut allocators = self.allocators();
         let Allocators { own, central, shares, .. } = &mut *allocators;
         let connections = match target {
@@ -101,7 +102,10 @@ impl Quota {
             }
         }
         let mut grants = Vec::new();
-        for (ask, spec) in asks.iter().zip(specs) {
+        for (at, (ask, spec)) in asks.iter().zip(specs).enumerate() {
+            if let (Some(spec), Some(&Some(unused))) = (spec, overdrawn.get(at)) {
+                connections.allocator.overdrawn(&ask.limit, spec, unused, now);
+            }
             match spec {
                 Some(spec) => grants.extend(connections.allocator.ask(client, message.seen, ask, spec, now)),
                 // The limit was deleted, or is not known here yet.

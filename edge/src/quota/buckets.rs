@@ -1,6 +1,6 @@
 //! The buckets of one tenant: this edge's credit of each limit.
 
-use ::quota::{Ask, Contact, Kind, LimitId, LimitSpec, LocalBucket, Subject, Window};
+use ::quota::{Ask, Contact, LimitId, LimitSpec, LocalBucket, Subject, Window};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl TenantQuota {
         let mut asks = Vec::new();
         self.buckets().retain(|(subject, limit), bucket| {
             // Allocators could not tell credit of yesterday from credit of today.
-            let window = Window::of(*limit, wall).map(|window| Kind::Period { window: window.number });
+            let window = Window::of(*limit, wall).map(Window::kind);
             if window.is_some_and(|window| window != bucket.spec.kind) {
                 return false;
             }

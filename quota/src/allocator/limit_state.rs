@@ -49,6 +49,9 @@ pub(super) struct LimitState {
     /// What clients gave of their guaranteed shares, and until when they issue nothing.
     given: Credit,
     given_until: Duration,
+    /// Of a day or month that is overdrawn: the capacity at which that was noticed, and what recorded usage leaves of it.
+    recounted_at: Option<Credit>,
+    unused: Option<Credit>,
     pub(super) used_at: Duration,
 }
 
@@ -117,6 +120,8 @@ impl LimitState {
             recall_sent: None,
             given: 0,
             given_until: Duration::ZERO,
+            recounted_at: None,
+            unused: None,
             used_at: now,
         }
     }
@@ -215,10 +220,22 @@ impl LimitState {
         }
     }
 
+    /// The level is raised only once, because usage is recorded late. The next refill subtracts what clients hold.
+    pub(super) fn recount(&mut self, unused: Credit) {
+        if self.recounted_at.replace(self.spec.capacity) != Some(self.spec.capacity) {
+            self.bucket.level = unused;
+        }
+        self.unused = Some(unused);
+    }
+
     pub(super) fn refill(&mut self, issuer: Issuer, issue_time: Duration, now: Duration) {
         match self.spec.kind {
             Kind::Concurrency => return self.count_slots(issuer, now),
-            Kind::Period { .. } => return,
+            Kind::Period { .. } => {
+                let most = self.unused.take().map_or(Credit::MAX, |unused| unused - self.held_by_clients());
+                self.bucket.level = self.bucket.level.min(most);
+                return;
+            }
             Kind::Rate => {}
         }
         self.waiting.retain(|waiting| waiting.rejected_until.is_none_or(|until| until > now));
@@ -293,8 +310,9 @@ impl LimitState {
         if level < need.max(1) || (self.spec.is_concurrency() && now >= lends_until) {
             return None;
         }
-        let all = i128::from(self.demand(now).max(1));
-        let own = self.clients.get(&client).map_or(0, |held| held.demand);
+        // The demand of a burst is not measured yet.
+        let all = i128::from(self.demand(now)) + 1;
+        let own = self.clients.get(&client).map_or(0, |held| held.demand).saturating_add(1);
         // In proportion to demand, so that each client refuses the same part of its requests.
         let fair = Credit::try_from(i128::from(level) * i128::from(own) / all).unwrap_or(level);
         let credit = want.min(fair).max(need).min(level);
@@ -341,6 +359,13 @@ impl LimitState {
         is_large && self.spec.is_split && self.spec.kind == Kind::Rate && now >= self.given_until
     }
 
+    /// Whether the parent has just answered that it has less than `missing`. What is left of a day or month does not
+    /// grow, so a smaller request must not be told to wait for it.
+    pub(super) fn is_exhausted(&self, issuer: Issuer, missing: Credit, now: Duration) -> bool {
+        let may_fit = issuer != Issuer::Central && self.spec.is_period() && missing < self.exhausted_need;
+        self.exhausted_until > now && !may_fit
+    }
+
     pub(super) fn parent_retry_after(&self, now: Duration) -> Option<Duration> {
         (self.exhausted_until > now).then(|| self.exhausted_until - now)
     }
@@ -366,9 +391,13 @@ impl LimitState {
         let in_time = |time: Duration| demand_in(demand, time);
         let need = self.waiting.front().map_or(0, |waiting| (waiting.need - level).max(1));
         let waited = self.waiting.iter().fold(0, |sum: Credit, waiting| sum.saturating_add(waiting.want));
-        let may_ask = self.asked_parent_at.is_none_or(|asked| now.saturating_sub(asked) > UNANSWERED)
-            && self.exhausted_until <= now;
+        // A burst has no time for a second round trip. So it waits for no answer about far less, or about a mere fill.
+        let has_grown = need > 0 && (self.asked_for.0 == 0 || waited - level > self.asked_for.1 * 3 / 2);
+        let may_ask = (has_grown
+            || self.asked_parent_at.is_none_or(|asked| now.saturating_sub(asked) > UNANSWERED))
+            && !self.is_exhausted(issuer, if need > 0 { need } else { Credit::MAX }, now);
         let own_capacity = issuer.fraction(&self.spec).of(self.spec.capacity);
+        let least = if issuer == Issuer::Central { self.spec.capacity / DRAW_PARTS } else { 0 };
         let mut ask = Ask { demand, ..Ask::new(limit.clone()) };
         let asks_each_time = issuer != Issuer::Central && !self.spec.is_split;
         if asks_each_time {
@@ -382,7 +411,6 @@ impl LimitState {
             if !may_ask {
                 return None;
             }
-            let least = if issuer == Issuer::Central { self.spec.capacity / DRAW_PARTS } else { 0 };
             (ask.need, ask.want) = (need, (waited - level).max(need).max(least));
         } else if self.spec.is_concurrency() {
             // Enough slots are kept ready for the requests that arrive when another region is lost.
@@ -397,14 +425,12 @@ impl LimitState {
                 return None;
             }
         } else if self.spec.is_period() {
-            // Some credit is drawn ahead, so that requests do not wait for a write. The leader's is lost with its
-            // leadership.
+            // Some credit is drawn ahead, so that requests do not wait for a write.
             let (ahead, kept) = match issuer {
                 Issuer::Central => (DRAWN_AHEAD, Credit::MAX / 4),
                 Issuer::Voter { .. } if self.spec.is_split => (FILL_TO, in_time(KEPT)),
                 Issuer::Voter { .. } => (Duration::ZERO, 0),
             };
-            let least = if issuer == Issuer::Central { self.spec.capacity / DRAW_PARTS } else { 0 };
             if demand > 0 && level < in_time(ahead) / 2 && may_ask && self.fill_after <= now {
                 ask.want = in_time(ahead).max(least).min(self.spec.capacity) - level;
             } else if level > kept + if self.spec.is_split { UNIT } else { 0 } {

@@ -10,7 +10,7 @@
 
 use super::limit_state::LimitState;
 use super::{Allocator, ClientId, Grant, Issuer};
-use crate::limit::{LimitId, LimitSpec};
+use crate::limit::{Kind, LimitId, LimitSpec};
 use crate::mirror::{Levels, Mirror, Unlisted};
 use crate::token_bucket::{Fraction, TokenBucket, wait};
 use crate::{Credit, UNIT};
@@ -65,6 +65,22 @@ impl Allocator {
     /// needs none.
     pub fn set_own_client(&mut self, client: Option<ClientId>) {
         self.succession.own = client;
+    }
+
+    /// Takes what this voter's central allocator has drawn of days and months, for the next leader. `kind_now` says which
+    /// day or month it is, since allocators cannot tell old credit from new.
+    pub fn take_drawn(&mut self, central: Self, kind_now: impl Fn(&LimitId) -> Option<Kind>, now: Duration) {
+        let drawn = central.limits.into_iter().filter(|(limit, drawn)| {
+            drawn.spec.is_period() && drawn.bucket.level > 0 && kind_now(limit) == Some(drawn.spec.kind)
+        });
+        for (limit, drawn) in drawn.take(HANDED_OVER_MAX) {
+            let issuer = self.issuer;
+            let state = self.state_of(&limit, drawn.spec, now);
+            state.follow(issuer, drawn.spec);
+            (state.bucket.level, state.used_at) =
+                (state.bucket.level.saturating_add(drawn.bucket.level), now);
+            self.active.insert(limit);
+        }
     }
 
     /// Takes the levels from this voter's central allocator, which has closed. Its last message may never arrive.
@@ -195,3 +211,5 @@ fn inherited_max(spec: &LimitSpec) -> Credit {
 pub(super) const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 /// A bucket gains nothing for credit that is on its way to a request. Copies do, so they are taken to be this late.
 const SPENT_WITHIN: Duration = Duration::from_millis(500);
+/// They are returned in one message, which this keeps at some megabytes.
+const HANDED_OVER_MAX: usize = 50_000;

@@ -259,6 +259,19 @@ impl World {
         *spec = now;
     }
 
+    /// An operator changes the limit, and all processes hear of it.
+    pub fn set_limit(&mut self, spec: LimitSpec) {
+        self.spec = spec;
+        self.edges.iter_mut().for_each(|edge| edge.bucket.doubt_limit());
+    }
+
+    /// Usage is recorded a second late.
+    fn unused_if_overdrawn(&self, spec: LimitSpec) -> Option<Credit> {
+        let recorded = self.admitted.iter().filter(|(at, ..)| *at + SECOND <= self.now);
+        let unused = || (spec.capacity - recorded.map(|(.., need)| need).sum::<Credit>()).max(0);
+        self.drawn.get(&spec.kind).is_some_and(|drawn| *drawn > spec.capacity).then(unused)
+    }
+
     pub fn region_of(&self, edge: usize) -> usize {
         edge / self.edges_per_region
     }
@@ -422,6 +435,11 @@ impl World {
                 allocator.client_gone(ClientId(session), now - *opened);
             }
         }
+        if now.as_secs().is_multiple_of(60) {
+            let Voter { allocator, opened, central, .. } = &mut self.voters[voter];
+            allocator.forget(now - *opened);
+            central.iter_mut().for_each(|(allocator, opened)| allocator.forget(now - *opened));
+        }
         self.withhold(voter);
         self.tick_central(voter);
         self.follow(voter);
@@ -466,7 +484,7 @@ impl World {
         // The ledger answers at once here.
         for ask in asks {
             let drawn = self.drawn.entry(spec.kind).or_default();
-            let credit = ask.want.min(spec.capacity - *drawn);
+            let credit = ask.want.min(spec.capacity - *drawn).max(0);
             *drawn += credit;
             let retry_after = (credit == 0).then_some(SECOND);
             let grant = Grant { retry_after, ..Grant::new(ask.limit, credit) };

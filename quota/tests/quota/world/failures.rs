@@ -46,9 +46,11 @@ impl World {
     /// A leader lives, but leads no more.
     pub fn depose(&mut self, leader: usize) {
         self.leader.take_if(|current| *current == leader);
+        let kind = self.spec_of(Process::Voter(leader)).kind;
         let Voter { allocator, opened, central, central_clients, .. } = &mut self.voters[leader];
         let Some((central, central_opened)) = central.take() else { return };
         allocator.central_closed(&central, self.now - central_opened, self.now - *opened);
+        allocator.take_drawn(central, |_| Some(kind), self.now - *opened);
         for (session, process) in std::mem::take(central_clients) {
             self.send(Process::Voter(leader), process, Message::End { session });
         }

@@ -109,7 +109,7 @@ impl World {
         receipt: &Receipt,
     ) {
         let (now, spec) = (self.now, self.spec_of(Process::Voter(leader)));
-        let has_witnesses = self.voters.len() > 1;
+        let (has_witnesses, unused) = (self.voters.len() > 1, self.unused_if_overdrawn(spec));
         let Voter { central, central_clients, .. } = &mut self.voters[leader];
         let Some((allocator, opened)) = central else { return };
         let at = now - *opened;
@@ -128,6 +128,9 @@ impl World {
         }
         let mut replies = Vec::new();
         for ask in &asks {
+            if let Some(unused) = unused {
+                allocator.overdrawn(&ask.limit, spec, unused, at);
+            }
             replies.extend(allocator.ask(ClientId(session), seen, ask, spec, at));
         }
         replies.extend(allocator.received(ClientId(session), receipt, at));
