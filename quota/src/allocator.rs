@@ -213,7 +213,6 @@ impl Allocator {
         }
         self.active.insert(limit.clone());
         let state = self.state_of(limit, spec, now);
-        state.follow(issuer, spec);
         state.used_at = now;
         if !state.clients.contains_key(&client) {
             state.find_lost_slots(ask.excess);
@@ -241,10 +240,7 @@ impl Allocator {
     /// To be called before each ask for a day or month of which more was drawn than its limit allows now. What was drawn
     /// says nothing then, so the leader has what recorded usage leaves `unused`.
     pub fn overdrawn(&mut self, limit: &LimitId, spec: LimitSpec, unused: Credit, now: Duration) {
-        let issuer = self.issuer;
-        let state = self.state_of(limit, spec, now);
-        state.follow(issuer, spec);
-        state.recount(unused);
+        self.state_of(limit, spec, now).recount(unused);
     }
 
     /// Answers a client that asks about an unknown limit. Clients count this grant too, so it has to be counted here.
@@ -305,7 +301,6 @@ impl Allocator {
         let limit = &grant.limit;
         self.active.insert(limit.clone());
         let state = self.state_of(limit, spec, now);
-        state.follow(issuer, spec);
         state.refill(issuer, issue_time, now);
         state.used_at = now;
         state.note_late(issuer, grant.credit);
@@ -460,15 +455,18 @@ impl Allocator {
         self.limits.len()
     }
 
+    /// The state of a limit, which follows `spec` from now on.
     fn state_of(&mut self, limit: &LimitId, spec: LimitSpec, now: Duration) -> &mut LimitState {
         let is_new = self.is_new(&spec);
         let inherited = if self.limits.contains_key(limit) { None } else { self.inherited(limit, &spec) };
-        self.limits.entry(limit.clone()).or_insert_with(|| {
+        let state = self.limits.entry(limit.clone()).or_insert_with(|| {
             let mut state = LimitState::new(spec, self.issuer, is_new, now);
             state.knows_slots |= self.succession.knows_slots;
             state.bucket = inherited.unwrap_or(state.bucket);
             state
-        })
+        });
+        state.follow(self.issuer, spec);
+        state
     }
 
     fn is_new(&self, spec: &LimitSpec) -> bool {

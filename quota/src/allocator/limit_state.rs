@@ -359,10 +359,11 @@ impl LimitState {
         is_large && self.spec.is_split && self.spec.kind == Kind::Rate && now >= self.given_until
     }
 
-    /// Whether the parent has just answered that it has less than `missing`. What is left of a day or month does not
-    /// grow, so a smaller request must not be told to wait for it.
+    /// Whether the parent has just answered that it has less than `missing`. Of a small limit, a day or a month,
+    /// the leader has all that is left, so a smaller request may still fit.
     pub(super) fn is_exhausted(&self, issuer: Issuer, missing: Credit, now: Duration) -> bool {
-        let may_fit = issuer != Issuer::Central && self.spec.is_period() && missing < self.exhausted_need;
+        let is_at_leader = !self.spec.is_split || self.spec.is_period();
+        let may_fit = issuer != Issuer::Central && is_at_leader && missing < self.exhausted_need;
         self.exhausted_until > now && !may_fit
     }
 

@@ -142,8 +142,8 @@ impl LimitState {
             (Issuer::Central, Kind::Concurrency) => false,
             (Issuer::Central, Kind::Period { .. }) => self.exhausted_until > now,
             (Issuer::Voter { .. }, _) => {
-                let is_exhausted = self.exhausted_until > now && need - level >= self.exhausted_need;
-                is_exhausted || (set_aside > 0 && level + self.elsewhere.level - need < set_aside)
+                self.is_exhausted(issuer, need - level, now)
+                    || (set_aside > 0 && level + self.elsewhere.level - need < set_aside)
             }
         };
         if is_refused { Answer::Refusal } else { Answer::Later }

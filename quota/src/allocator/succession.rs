@@ -1,4 +1,4 @@
-//! What a new leader learns from the voters, so that small limits continue where its predecessor left them.
+//! What a new leader learns from the voters, so that small limits, days and months continue where they were left.
 //!
 //! The leader sends each change of a level to all voters. Invariant: before credit is spent, two voters know a level
 //! that accounts for it. A grant to another voter travels with its level. A grant to the leader's own voter is held
@@ -74,9 +74,7 @@ impl Allocator {
             drawn.spec.is_period() && drawn.bucket.level > 0 && kind_now(limit) == Some(drawn.spec.kind)
         });
         for (limit, drawn) in drawn.take(HANDED_OVER_MAX) {
-            let issuer = self.issuer;
             let state = self.state_of(&limit, drawn.spec, now);
-            state.follow(issuer, drawn.spec);
             (state.bucket.level, state.used_at) =
                 (state.bucket.level.saturating_add(drawn.bucket.level), now);
             self.active.insert(limit);
