@@ -278,19 +278,25 @@ mod tests {
     }
 
     #[test]
-    fn a_resting_tenant_is_not_visited_and_returns_its_credit_in_the_end() {
-        let ((quotas, tenant), entry) = (quotas(), Arc::default());
-        quotas.contact.lock().received(Some(Share { millionths: 500_000, voters: 1 }), SECOND);
-        quotas.begin_use(&tenant, &entry);
-        let mut reservation = reserved(&entry, &tenant, DAY);
-        // Only a limit that is split has standing credit.
-        reservation.charges[0].spec.is_split = true;
-        entry.quota().buckets().values_mut().for_each(|bucket| bucket.spec.is_split = true);
-        drop(reservation);
-        let at_first = returned(&quotas, SECOND, DAY) + returned(&quotas, SECOND * 11, DAY);
-        assert!(at_first < units(60_000) && quotas.tenants().is_empty(), "{at_first}");
-        assert_eq!(at_first + returned(&quotas, SECOND * 310, DAY), units(60_000));
-        assert!(entry.quota().buckets().is_empty());
+    fn a_resting_tenant_is_not_visited_and_returns_its_credit_in_the_end_or_when_its_limits_change() {
+        for has_changed in [false, true] {
+            let ((quotas, tenant), entry) = (quotas(), Arc::default());
+            quotas.contact.lock().received(Some(Share { millionths: 500_000, voters: 1 }), SECOND);
+            quotas.begin_use(&tenant, &entry);
+            let mut reservation = reserved(&entry, &tenant, DAY);
+            // Only a limit that is split has standing credit.
+            reservation.charges[0].spec.is_split = true;
+            entry.quota().buckets().values_mut().for_each(|bucket| bucket.spec.is_split = true);
+            drop(reservation);
+            let at_first = returned(&quotas, SECOND, DAY) + returned(&quotas, SECOND * 11, DAY);
+            assert!(at_first < units(60_000) && quotas.tenants().is_empty(), "{at_first}");
+            if has_changed {
+                quotas.follow(client::Changed::Whole);
+            }
+            let later = SECOND * if has_changed { 21 } else { 310 };
+            assert_eq!(at_first + returned(&quotas, later, DAY), units(60_000));
+            assert!(entry.quota().buckets().is_empty());
+        }
     }
 
     #[test]

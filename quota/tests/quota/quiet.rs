@@ -129,14 +129,14 @@ fn a_limit_that_is_lowered_during_a_pause_holds_and_can_be_used() {
     for (seed, tokens) in [(1, 2_000), (2, 200_000), (3, 2_000_000)] {
         let (spec, need) = (day(tokens), units(tokens / 100));
         let mut world = after_a_pause(seed, day(100_000_000), need);
-        world.set_limit(spec);
+        world.spec = spec;
         world.run(world.now + SECOND);
         use_up(&mut world, 120, need);
         let used = use_up(&mut world, 30, need);
         assert!((spec.capacity - need * 3..=spec.capacity).contains(&used), "{used} of {spec:?}");
     }
     let mut world = after_a_pause(4, LimitSpec::concurrency(1_000), UNIT);
-    world.set_limit(LimitSpec::concurrency(2));
+    world.spec = LimitSpec::concurrency(2);
     world.run(world.now + SECOND);
     (world.request_time, world.most_running) = (SECOND * 100, 0);
     use_up(&mut world, 30, UNIT);

@@ -83,11 +83,11 @@ fn credit_follows_the_requests_within_three_seconds() {
             |at: Duration, number: u64| (number % 3) as usize + if at < SECOND * 60 { 0 } else { 6 };
         load(&mut world, 300, SECOND, SECOND * 90, edge_at);
         world.run(SECOND * 90);
-        // The time after which each second has what the limit allows. Grants come in lumps, so that is 89 to 111.
+        // The time after which each second has what the limit allows.
         let moved = (0..300)
             .map(|tenth| SECOND * 60 + MS * 100 * tenth)
             .rfind(|from| {
-                *from + SECOND < SECOND * 85 && admitted_between(&world, *from, *from + SECOND) < 85
+                *from + SECOND < SECOND * 85 && admitted_between(&world, *from, *from + SECOND) < 90
             })
             .map_or(Duration::ZERO, |from| from + MS * 100 - SECOND * 60);
         worst = worst.max(moved);

@@ -259,12 +259,6 @@ impl World {
         *spec = now;
     }
 
-    /// An operator changes the limit, and all processes hear of it.
-    pub fn set_limit(&mut self, spec: LimitSpec) {
-        self.spec = spec;
-        self.edges.iter_mut().for_each(|edge| edge.bucket.doubt_limit());
-    }
-
     /// Usage is recorded a second late.
     fn unused_if_overdrawn(&self, spec: LimitSpec) -> Option<Credit> {
         let recorded = self.admitted.iter().filter(|(at, ..)| *at + SECOND <= self.now);

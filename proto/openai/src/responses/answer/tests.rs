@@ -43,6 +43,15 @@ fn a_text_comes_in_the_events_that_sdks_expect() {
 }
 
 #[test]
+fn a_repeated_token_keeps_its_log_probabilities() {
+    let token = chunk(
+        r#"{"index":0,"delta":{"content":"a"},"logprobs":{"content":[{"token":"a","logprob":-0.25,"bytes":[97],"top_logprobs":[]}]}}"#,
+    );
+    let events = events(answering(r#","top_logprobs":1"#), &[token.clone(), token]);
+    assert_eq!(events.matches("-0.25").count(), 2, "{events}");
+}
+
+#[test]
 fn a_message_ends_where_calls_begin_and_calls_may_alternate() {
     let events = events(
         answering(""),
