@@ -309,7 +309,8 @@ impl Allocator {
             state.count_slots(issuer, now);
         } else {
             let level = state.bucket.level;
-            state.bucket.level = level.saturating_add(grant.credit.max(0)).min(spec.capacity);
+            let room = if spec.is_period() { spec.capacity.max(level) } else { spec.capacity };
+            state.bucket.level = level.saturating_add(grant.credit.max(0)).min(room);
         }
         state.update_elsewhere(issuer, grant.left, now);
         if let Some(recall) = grant.recall {

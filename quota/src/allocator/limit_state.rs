@@ -171,6 +171,8 @@ impl LimitState {
         let room = match issuer {
             // `count_slots` computes these from what the client reports.
             _ if self.spec.is_concurrency() => return,
+            // After a limit was lowered, more than all of it may come back, and the leader has subtracted that.
+            _ if self.spec.is_period() => Credit::MAX,
             Issuer::Central => {
                 if now < self.given_until {
                     self.given = self.given.saturating_add(ask.given.clamp(0, ask.returned.max(0)));

@@ -126,8 +126,11 @@ fn nothing_of_a_day_is_lost_over_long_pauses_and_handovers_and_little_in_a_crash
 
 #[test]
 fn a_limit_that_is_lowered_during_a_pause_holds_and_can_be_used() {
-    for (seed, tokens) in [(1, 2_000), (2, 200_000), (3, 2_000_000)] {
-        let (spec, need) = (day(tokens), units(tokens / 100));
+    // In the last three, more stands at one edge than the whole new limit.
+    let cases =
+        [(2_000, 20), (200_000, 2_000), (2_000_000, 20_000), (400, 20), (5_000, 500), (100_000, 5_000)];
+    for (seed, (tokens, need)) in (1..).zip(cases) {
+        let (spec, need) = (day(tokens), units(need));
         let mut world = after_a_pause(seed, day(100_000_000), need);
         world.spec = spec;
         world.run(world.now + SECOND);
