@@ -1,12 +1,12 @@
 //! Runs one process of the system: what all roles do when they start and stop.
 
+mod huge_pages;
 pub mod logging;
 
 use crate::check;
 use crate::host::layout::Configured;
 use anyhow::Context;
 use identity::Role;
-use nix::sys::prctl::set_thp_disable;
 use outbound::probe;
 use std::path::Path;
 use std::time::Duration;
@@ -51,7 +51,7 @@ pub fn dns(config: &Path) -> anyhow::Result<()> {
 pub fn engine(config: engine::Config) -> anyhow::Result<()> {
     begin()?;
     // Weights are read from start to end, which huge pages speed up.
-    use_huge_pages(true);
+    huge_pages::allow_for_data(true);
     // The engine itself logs where it listens.
     serve(|shutdown| async { engine::run(config, shutdown, None).await.context("the engine failed") })
 }
@@ -60,9 +60,13 @@ fn begin() -> anyhow::Result<()> {
     logging::start()?;
     daemon::lifeline::watch().context("cannot watch the parent process")?;
     daemon::raise_open_files();
+    // A development build has several times as much code, and is replaced too often.
+    if !cfg!(debug_assertions) {
+        huge_pages::use_for_code();
+    }
     // Many small allocations fill pages of two megabytes badly: without huge pages a voter with ten thousand tenants
     // takes 68 MB instead of 120.
-    use_huge_pages(false);
+    huge_pages::allow_for_data(false);
     Ok(())
 }
 
@@ -83,13 +87,6 @@ fn keep_watchdog(config: &Path, role: Role) -> anyhow::Result<()> {
     };
     std::thread::Builder::new().name("watchdog".to_owned()).spawn(watch)?;
     Ok(())
-}
-
-/// Allows or forbids the kernel to use huge pages for this process.
-fn use_huge_pages(wanted: bool) {
-    if let Err(error) = set_thp_disable(!wanted) {
-        warn!(%error, wanted, "cannot change the use of huge pages");
-    }
 }
 
 /// Runs a role until it exits on its own, or until SIGTERM or Ctrl-C, after which it shuts down gracefully.
