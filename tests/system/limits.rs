@@ -242,7 +242,9 @@ fn records(world: &World, region: usize) -> Vec<Record> {
     let edge = EdgeId { region: region.parse().unwrap(), name: "e1".parse().unwrap() };
     let (log, _) = UsageLog::open(copy.path(), edge, Options::default()).unwrap();
     let entries = log.closed_after(0, usize::MAX, u64::MAX).unwrap().entries.into_iter();
-    let record = |item| if let Item::Record(record) = item { Some(*record) } else { None };
+    let record = |item| {
+        if let Item::Record(record) = item { Some(std::sync::Arc::unwrap_or_clone(record)) } else { None }
+    };
     entries.filter_map(|entry| record(entry.item)).collect()
 }
 

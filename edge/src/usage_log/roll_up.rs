@@ -117,7 +117,7 @@ mod tests {
     use usage::{Entry, Outcome};
 
     fn record(sequence: u64, key: u8, tokens: u64) -> Entry {
-        let item = Item::Record(Box::new(Record {
+        let item = Item::Record(std::sync::Arc::new(Record {
             id: RequestId::from_random([1; 16]),
             tenant: "acme".parse().unwrap(),
             key: KeyId::from_random([key; 10]),

@@ -119,7 +119,9 @@ fn log(scene: &Scene, number: u32) -> UsageLog {
 fn records(scene: &Scene) -> Vec<Record> {
     let log = log(scene, 0);
     let entries = log.closed_after(0, usize::MAX, u64::MAX).unwrap().entries.into_iter();
-    let record = |item| if let Item::Record(record) = item { Some(*record) } else { None };
+    let record = |item| {
+        if let Item::Record(record) = item { Some(std::sync::Arc::unwrap_or_clone(record)) } else { None }
+    };
     entries.filter_map(|entry| record(entry.item)).collect()
 }
 

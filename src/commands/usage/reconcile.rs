@@ -411,7 +411,7 @@ mod tests {
     }
 
     fn item(record: Record) -> Item {
-        Item::Record(Box::new(record))
+        Item::Record(record.into())
     }
 
     #[test]

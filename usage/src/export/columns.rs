@@ -17,6 +17,7 @@ use parquet::file::reader::{FileReader, SerializedFileReader};
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
 use std::collections::BTreeMap;
+use std::fmt::{Display, Write};
 use std::str::FromStr;
 use std::sync::Arc;
 use types::roll_up::Sums;
@@ -39,67 +40,82 @@ enum Cell {
     Number(u64),
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Text,
-    Number,
+/// The type of a column, and its value in a row.
+enum Column {
+    Text(fn(&Row) -> Option<&dyn Display>),
+    Number(fn(&Row) -> Option<u64>),
 }
 
-/// Name, type, and the value of a row.
-type Column = (&'static str, Kind, fn(&Row) -> Option<Cell>);
-
 /// In the order of the file.
-const COLUMNS: &[Column] = {
-    use Kind::{Number, Text};
+const COLUMNS: &[(&str, Column)] = {
+    use Column::{Number, Text};
     &[
-        ("log", Text, |row| text(&row.log)),
-        ("sequence", Number, |row| Some(Cell::Number(row.sequence))),
-        ("kind", Text, |row| Some(Cell::Text(if record(row).is_some() { RECORD } else { TALLY }.to_owned()))),
-        ("hour", Number, |row| match &row.item {
-            Item::Record(record) => Some(Cell::Number(record.ended_hour().into())),
-            Item::Tally(tally) => Some(Cell::Number(tally.hour)),
-        }),
-        ("id", Text, |row| text(&record(row)?.id)),
-        ("tenant", Text, |row| match &row.item {
-            Item::Record(record) => text(&record.tenant),
-            Item::Tally(tally) => text(&tally.of.as_ref()?.tenant),
-        }),
-        ("key", Text, |row| match &row.item {
-            Item::Record(record) => text(&record.key),
-            Item::Tally(tally) => text(&tally.of.as_ref()?.key),
-        }),
-        ("model", Text, |row| match &row.item {
-            Item::Record(record) => text(&record.model),
-            Item::Tally(tally) => text(&tally.of.as_ref()?.model),
-        }),
-        ("version", Text, |row| match &row.item {
-            Item::Record(record) => text(&record.version),
-            Item::Tally(tally) => text(&tally.of.as_ref()?.version),
-        }),
-        ("edge", Text, |row| text(&record(row)?.edge)),
-        ("region", Text, |row| text(record(row)?.region.as_ref()?)),
-        ("class", Text, |row| text(&record(row)?.class)),
-        ("started_unix_ms", Number, |row| Some(Cell::Number(record(row)?.started_unix_ms.0))),
-        ("first_token_ms", Number, |row| record(row)?.first_token_ms.map(Cell::Number)),
-        ("ended_ms", Number, |row| Some(Cell::Number(record(row)?.ended_ms))),
-        ("requests", Number, |row| Some(Cell::Number(row.item.sums().requests))),
-        ("prompt_tokens", Number, |row| Some(Cell::Number(row.item.sums().prompt_tokens))),
-        ("cached_tokens", Number, |row| Some(Cell::Number(row.item.sums().cached_tokens))),
-        ("completion_tokens", Number, |row| Some(Cell::Number(row.item.sums().completion_tokens))),
-        ("outcome", Text, |row| text(&record(row)?.outcome)),
-        ("resumed", Number, |row| Some(Cell::Number(record(row)?.resumed.into()))),
-        ("price_input", Number, |row| Some(Cell::Number(record(row)?.price?.input.nanos()))),
-        ("price_cached_input", Number, |row| Some(Cell::Number(record(row)?.price?.cached_input.nanos()))),
-        ("price_output", Number, |row| Some(Cell::Number(record(row)?.price?.output.nanos()))),
-        ("cost_nanos", Number, |row| match &row.item {
-            Item::Record(record) => record.cost_nanos().map(Cell::Number),
-            Item::Tally(tally) => Some(Cell::Number(tally.sums.cost_nanos)),
-        }),
-        ("unpriced_requests", Number, |row| Some(Cell::Number(row.item.sums().unpriced_requests))),
-        ("witness", Number, |row| record(row)?.witness.map(Cell::Number)),
-        ("price_input_picos", Number, |row| Some(Cell::Number(record(row)?.price?.input.0))),
-        ("price_cached_input_picos", Number, |row| Some(Cell::Number(record(row)?.price?.cached_input.0))),
-        ("price_output_picos", Number, |row| Some(Cell::Number(record(row)?.price?.output.0))),
+        ("log", Text(|row| Some(&row.log))),
+        ("sequence", Number(|row| Some(row.sequence))),
+        ("kind", Text(|row| Some(if record(row).is_some() { &RECORD } else { &TALLY }))),
+        (
+            "hour",
+            Number(|row| match &row.item {
+                Item::Record(record) => Some(record.ended_hour().into()),
+                Item::Tally(tally) => Some(tally.hour),
+            }),
+        ),
+        ("id", Text(|row| Some(&record(row)?.id))),
+        (
+            "tenant",
+            Text(|row| match &row.item {
+                Item::Record(record) => Some(&record.tenant),
+                Item::Tally(tally) => Some(&tally.of.as_ref()?.tenant),
+            }),
+        ),
+        (
+            "key",
+            Text(|row| match &row.item {
+                Item::Record(record) => Some(&record.key),
+                Item::Tally(tally) => Some(&tally.of.as_ref()?.key),
+            }),
+        ),
+        (
+            "model",
+            Text(|row| match &row.item {
+                Item::Record(record) => Some(&record.model),
+                Item::Tally(tally) => Some(&tally.of.as_ref()?.model),
+            }),
+        ),
+        (
+            "version",
+            Text(|row| match &row.item {
+                Item::Record(record) => Some(&record.version),
+                Item::Tally(tally) => Some(&tally.of.as_ref()?.version),
+            }),
+        ),
+        ("edge", Text(|row| Some(&record(row)?.edge))),
+        ("region", Text(|row| Some(record(row)?.region.as_ref()?))),
+        ("class", Text(|row| Some(&record(row)?.class))),
+        ("started_unix_ms", Number(|row| Some(record(row)?.started_unix_ms.0))),
+        ("first_token_ms", Number(|row| record(row)?.first_token_ms)),
+        ("ended_ms", Number(|row| Some(record(row)?.ended_ms))),
+        ("requests", Number(|row| Some(row.item.sums().requests))),
+        ("prompt_tokens", Number(|row| Some(row.item.sums().prompt_tokens))),
+        ("cached_tokens", Number(|row| Some(row.item.sums().cached_tokens))),
+        ("completion_tokens", Number(|row| Some(row.item.sums().completion_tokens))),
+        ("outcome", Text(|row| Some(&record(row)?.outcome))),
+        ("resumed", Number(|row| Some(record(row)?.resumed.into()))),
+        ("price_input", Number(|row| Some(record(row)?.price?.input.nanos()))),
+        ("price_cached_input", Number(|row| Some(record(row)?.price?.cached_input.nanos()))),
+        ("price_output", Number(|row| Some(record(row)?.price?.output.nanos()))),
+        (
+            "cost_nanos",
+            Number(|row| match &row.item {
+                Item::Record(record) => record.cost_nanos(),
+                Item::Tally(tally) => Some(tally.sums.cost_nanos),
+            }),
+        ),
+        ("unpriced_requests", Number(|row| Some(row.item.sums().unpriced_requests))),
+        ("witness", Number(|row| record(row)?.witness)),
+        ("price_input_picos", Number(|row| Some(record(row)?.price?.input.0))),
+        ("price_cached_input_picos", Number(|row| Some(record(row)?.price?.cached_input.0))),
+        ("price_output_picos", Number(|row| Some(record(row)?.price?.output.0))),
     ]
 };
 
@@ -107,31 +123,24 @@ const COLUMNS: &[Column] = {
 pub fn write(rows: &[Row]) -> Result<Bytes, ParquetError> {
     let properties = WriterProperties::builder()
         .set_compression(Compression::ZSTD(ZstdLevel::default()))
+        // Their values never repeat.
+        .set_column_dictionary_enabled("id".into(), false)
+        .set_column_dictionary_enabled("sequence".into(), false)
         .set_created_by("rhumb".to_owned())
         .build();
     let schema = Arc::new(parse_message_type(&schema())?);
     let mut writer = SerializedFileWriter::new(Vec::new(), schema, Arc::new(properties))?;
     let mut group = writer.next_row_group()?;
-    for (_, kind, cell) in COLUMNS {
+    for (_, kind) in COLUMNS {
         let Some(mut column) = group.next_column()? else { break };
-        let cells = rows.iter().map(cell);
-        let present: Vec<i16> = rows.iter().map(|row| i16::from(cell(row).is_some())).collect();
         match kind {
-            Kind::Text => {
-                let texts = cells.filter_map(|cell| match cell? {
-                    Cell::Text(text) => Some(ByteArray::from(text.into_bytes())),
-                    Cell::Number(_) => None,
-                });
-                let texts: Vec<_> = texts.collect();
-                column.typed::<ByteArrayType>().write_batch(&texts, Some(&present), None)?;
+            Column::Text(text) => {
+                let (texts, present) = values(rows.iter().map(text));
+                column.typed::<ByteArrayType>().write_batch(&written(&texts), Some(&present), None)?;
             }
-            Kind::Number => {
-                let numbers = cells.filter_map(|cell| match cell? {
-                    // The schema declares the numbers as unsigned, so the bits are the same.
-                    Cell::Number(number) => Some(number.cast_signed()),
-                    Cell::Text(_) => None,
-                });
-                let numbers: Vec<_> = numbers.collect();
+            Column::Number(number) => {
+                // The schema declares the numbers as unsigned, so the bits are the same.
+                let (numbers, present) = values(rows.iter().map(|row| number(row).map(u64::cast_signed)));
                 column.typed::<Int64Type>().write_batch(&numbers, Some(&present), None)?;
             }
         }
@@ -139,6 +148,24 @@ pub fn write(rows: &[Row]) -> Result<Bytes, ParquetError> {
     }
     group.close()?;
     writer.into_inner().map(Bytes::from)
+}
+
+/// Those that are not null, and for each row whether it has one.
+fn values<T>(cells: impl Iterator<Item = Option<T>>) -> (Vec<T>, Vec<i16>) {
+    let mut present = Vec::new();
+    (cells.inspect(|cell| present.push(cell.is_some().into())).flatten().collect(), present)
+}
+
+/// The texts, as slices of one buffer.
+fn written(texts: &[&dyn Display]) -> Vec<ByteArray> {
+    let mut all = String::new();
+    let ranges = Vec::from_iter(texts.iter().map(|text| {
+        let begin = all.len();
+        write!(all, "{text}").expect("memory takes every write");
+        begin..all.len()
+    }));
+    let all = Bytes::from(all);
+    ranges.into_iter().map(|range| all.slice(range).into()).collect()
 }
 
 /// # Errors If the file is damaged, or has a value that this release does not know.
@@ -197,7 +224,7 @@ struct Cells<'a> {
 impl Cells<'_> {
     fn into_row(mut self) -> Result<Row, BadFile> {
         let item = match self.text("kind")?.as_str() {
-            RECORD => Item::Record(Box::new(self.record()?)),
+            RECORD => Item::Record(self.record()?.into()),
             TALLY => Item::Tally(self.tally()?),
             _ => return Err(self.bad("kind")),
         };
@@ -313,9 +340,9 @@ impl Cells<'_> {
 
 /// All columns are optional, so that a later release may leave some out.
 fn schema() -> String {
-    let column = |(name, kind, _): &Column| match kind {
-        Kind::Text => format!("optional binary {name} (UTF8);"),
-        Kind::Number => format!("optional int64 {name} (INTEGER(64, false));"),
+    let column = |(name, kind): &(&str, Column)| match kind {
+        Column::Text(_) => format!("optional binary {name} (UTF8);"),
+        Column::Number(_) => format!("optional int64 {name} (INTEGER(64, false));"),
     };
     format!("message usage {{ {} }}", COLUMNS.iter().map(column).collect::<Vec<_>>().join(" "))
 }
@@ -325,10 +352,6 @@ fn record(row: &Row) -> Option<&Record> {
         Item::Record(record) => Some(record),
         Item::Tally(_) => None,
     }
-}
-
-fn text(value: &impl ToString) -> Option<Cell> {
-    Some(Cell::Text(value.to_string()))
 }
 
 const RECORD: &str = "record";
@@ -359,7 +382,7 @@ mod tests {
             numbers: [u64; 6],
             hour: u64,
         ) {
-            let items = records.into_iter().map(|record| Item::Record(Box::new(record)));
+            let items = records.into_iter().map(|record| Item::Record(record.into()));
             let items = items.chain([tallied(numbers, Some(of(3)), hour), tallied(numbers, None, hour)]);
             let log = LogId([7; 16]);
             let rows: Vec<Row> =

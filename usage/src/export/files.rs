@@ -86,7 +86,7 @@ mod tests {
         let row = |(sequence, hour): (u64, &u64)| {
             let mut record = usual(sequence);
             record.started_unix_ms = UnixMs(hour * HOUR_MS);
-            Row { log: LogId([1; 16]), sequence, item: Item::Record(Box::new(record)) }
+            Row { log: LogId([1; 16]), sequence, item: Item::Record(record.into()) }
         };
         (1..).zip(hours).map(row).collect()
     }

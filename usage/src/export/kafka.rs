@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn messages_have_the_record_and_its_identity() {
         let log = LogId([0xab; 16]);
-        let row = |sequence| Row { log, sequence, item: Item::Record(Box::new(longest())) };
+        let row = |sequence| Row { log, sequence, item: Item::Record(longest().into()) };
         let sent = message(&row(7));
         assert_eq!(sent.headers["sequence"], b"7");
         assert_eq!(
@@ -174,7 +174,7 @@ mod tests {
     fn parts_fit_the_limit_of_brokers() {
         let kafka =
             Kafka::new(Topic { brokers: Vec::new(), name: "usage".to_owned(), tls: false }, LogId([1; 16]));
-        let row = |sequence| Row { log: LogId([1; 16]), sequence, item: Item::Record(Box::new(longest())) };
+        let row = |sequence| Row { log: LogId([1; 16]), sequence, item: Item::Record(longest().into()) };
         let parts = kafka.cut((1..=5_000).map(row).collect());
         assert!(parts.len() > 1);
         assert_eq!(parts.iter().map(Vec::len).sum::<usize>(), 5_000);

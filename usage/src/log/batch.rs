@@ -2,6 +2,7 @@
 
 use crate::record::Record;
 use crate::tally::Tally;
+use std::sync::Arc;
 use types::roll_up::{LogId, Sums};
 
 /// Consecutive closed records.
@@ -27,7 +28,8 @@ pub struct Entry {
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Item {
-    Record(Box<Record>),
+    /// Shared with the cache and the other readers.
+    Record(Arc<Record>),
     Tally(Tally),
 }
 

@@ -40,7 +40,7 @@ impl Log {
         let entries = self.all_after(sequence).into_iter();
         entries
             .map(|entry| match entry.item {
-                Item::Record(record) => *record,
+                Item::Record(record) => std::sync::Arc::unwrap_or_clone(record),
                 Item::Tally(tally) => panic!("{tally:?}"),
             })
             .collect()

@@ -4,6 +4,7 @@
 
 use crate::log::batch::{Entry, Item};
 use crate::record::Record;
+use std::sync::Arc;
 
 pub(crate) struct Recent {
     /// The cache contains all records from this sequence on.
@@ -21,7 +22,7 @@ impl Recent {
     }
 
     /// Adds the next records, in order.
-    pub(crate) fn add(&mut self, records: Vec<(u64, Box<Record>)>) {
+    pub(crate) fn add(&mut self, records: Vec<(u64, Arc<Record>)>) {
         if self.older.len() + self.newer.len() + records.len() > RECORDS_MAX {
             let last = records
                 .last()
@@ -77,7 +78,7 @@ mod tests {
     #[test]
     fn incomplete_ranges_are_not_returned() {
         let records = |sequences: std::ops::RangeInclusive<u64>| -> Vec<_> {
-            sequences.map(|sequence| (sequence, Box::new(usual(sequence)))).collect()
+            sequences.map(|sequence| (sequence, Arc::new(usual(sequence)))).collect()
         };
         let mut recent = Recent::after(3);
         assert_eq!((sequences(&recent, 2, 9), sequences(&recent, 3, 9)), (None, Some(vec![])));

@@ -167,7 +167,7 @@ impl UsageLog {
 
 fn entries(frame: Frame) -> Vec<Entry> {
     match frame {
-        Frame::Close { sequence, record, .. } => vec![Entry { sequence, item: Item::Record(record) }],
+        Frame::Close { sequence, record, .. } => vec![Entry { sequence, item: Item::Record(record.into()) }],
         Frame::Tallies { first_sequence, rows, .. } => (0..)
             .zip(rows)
             .map(|(at, tally)| Entry {

@@ -102,16 +102,13 @@ impl Live {
     pub(crate) fn take(&self) -> Record {
         let mut state = self.state.lock();
         state.is_queued = false;
-        self.with_progress(&state.record)
+        let progress = self.completion_tokens.load(Ordering::Relaxed);
+        Record { completion_tokens: progress.max(state.record.completion_tokens), ..state.record.clone() }
     }
 
-    pub(crate) fn record(&self) -> Record {
-        self.with_progress(&self.state.lock().record)
-    }
-
-    fn with_progress(&self, record: &Record) -> Record {
-        let completion_tokens = self.completion_tokens.load(Ordering::Relaxed).max(record.completion_tokens);
-        Record { completion_tokens, ..record.clone() }
+    /// For closing it. Its ticket is usually gone, so that nothing is copied.
+    pub(crate) fn into_record(self: Arc<Self>) -> Record {
+        Arc::try_unwrap(self).map_or_else(|shared| shared.take(), |only| only.state.into_inner().record)
     }
 }
 

@@ -71,7 +71,7 @@ struct Open {
 
 enum Effect {
     Opened { number: u64, bytes: u64 },
-    Closed { base: Option<Base>, sequence: u64, record: Box<Record> },
+    Closed { base: Option<Base>, sequence: u64, record: Arc<Record> },
     Tallies { sequence: u64 },
 }
 
@@ -121,7 +121,7 @@ impl Writer {
                 // Until the closing frame is on disk, the segment with the opening is needed.
                 writer.shared.state().segments.add_open(base);
             }
-            writer.effects.push(Effect::Closed { base, sequence, record: Box::new(record) });
+            writer.effects.push(Effect::Closed { base, sequence, record: Arc::new(record) });
         }
         // `frames` now contains everything from the previous process's journal, so this process can use it.
         let journal = writer.shared.state().journal.as_ref().map(Journal::next);
@@ -195,7 +195,7 @@ impl Writer {
                 // The closing frame, which follows in this batch, contains everything.
                 Command::Open(live) if live.is_closing.load(Ordering::Relaxed) => {}
                 Command::Open(live) => self.write_open(live),
-                Command::Close(live, closed) => self.write_close(&live, closed),
+                Command::Close(live, closed) => self.write_close(live, closed),
             }
         }
         self.journal_encoded(journal);
@@ -232,13 +232,14 @@ impl Writer {
         self.effects.push(Effect::Opened { number: live.number, bytes });
     }
 
-    fn write_close(&mut self, live: &Live, closed: Closed) {
-        let base = self.open.remove(&live.number).and_then(|open| open.base);
-        let mut record = live.record();
+    fn write_close(&mut self, live: Arc<Live>, closed: Closed) {
+        let number = live.number;
+        let base = self.open.remove(&number).and_then(|open| open.base);
+        let mut record = live.into_record();
         closed.write_to(&mut record);
         let sequence = self.sequence();
-        frame::append_close(&mut self.frames, live.number, sequence, &record);
-        self.effects.push(Effect::Closed { base, sequence, record: Box::new(record) });
+        frame::append_close(&mut self.frames, number, sequence, &record);
+        self.effects.push(Effect::Closed { base, sequence, record: Arc::new(record) });
     }
 
     fn sequence(&mut self) -> u64 {
