@@ -8,6 +8,11 @@ fuzz_target!(|body: &[u8]| {
     let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(body).is_ok();
     let scanned = openai::scan::check(body);
     assert!(scanned.is_ok() == is_json || scanned == Err(openai::scan::Flaw::TooDeep));
+    if let (Ok(json), Ok(expected)) =
+        (str::from_utf8(body), serde_json::from_slice::<serde_json::Value>(body))
+    {
+        assert_eq!(openai::scan::from_checked(json).ok(), Some(expected));
+    }
     let earlier = openai::responses::Earlier::default();
     let refusals = [
         openai::RequestView::parse(body).err(),

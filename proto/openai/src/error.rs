@@ -140,14 +140,16 @@ pub(crate) fn parse_scanned<'a, T: Deserialize<'a>>(
         return Err(BadRequest::TooDeep);
     }
     // serde_json would check each string by itself, and more slowly.
-    let parsed =
-        simdutf8::basic::from_utf8(json).map_or_else(|_| serde_json::from_slice(json), serde_json::from_str);
+    let parsed = match (simdutf8::basic::from_utf8(json), flaw) {
+        (Ok(text), None) => scan::from_checked(text),
+        _ => serde_json::from_slice(json),
+    };
     parsed.map_err(|error| traced::<T>(json, "", &error))
 }
 
 /// Parses a part of a body, whose depth has been checked as a whole. `root` is its path in the body, for errors.
 pub(crate) fn parse_within<'a, T: Deserialize<'a>>(json: &'a RawValue, root: &str) -> Result<T, BadRequest> {
-    serde_json::from_str(json.get()).map_err(|error| traced::<T>(json.get().as_bytes(), root, &error))
+    scan::from_checked(json.get()).map_err(|error| traced::<T>(json.get().as_bytes(), root, &error))
 }
 
 fn traced<'a, T: Deserialize<'a>>(json: &'a [u8], root: &str, first: &serde_json::Error) -> BadRequest {

@@ -2,7 +2,7 @@
 //! cache; how much of it is files, for limits; and where its fields are, for edits.
 
 use crate::error::BadRequest;
-use crate::scan::{self, Flaw, Token};
+use crate::scan::{self, Flaw, Strings, Token};
 use std::borrow::Cow;
 use std::ops::Range;
 
@@ -73,9 +73,13 @@ enum Within {
 impl Outline {
     /// Accepts any bytes. The result means something only for a valid request.
     pub fn of(body: &[u8]) -> Self {
+        Self::scan(body, Strings::Unchecked)
+    }
+
+    pub(crate) fn scan(body: &[u8], strings: Strings) -> Self {
         let mut reader = Reader { body, ..Reader::default() };
         reader.outline.fields.reserve(FIELDS_USUAL);
-        let flaw = scan::walk(body, |depth, token| reader.read(depth, token)).err();
+        let flaw = scan::walk(body, strings, |depth, token| reader.read(depth, token)).err();
         Self { flaw, ..reader.outline }
     }
 

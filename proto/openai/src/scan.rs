@@ -6,6 +6,10 @@
 //! A prompt of source code has an escape every thirty bytes, and serde_json or `memchr` stop at each, on a branch that no
 //! CPU predicts. Here 64 bytes are compared at once, each also with the byte before it, so common escapes stop nothing.
 
+mod checked;
+
+pub use checked::from_checked;
+
 use std::borrow::Cow;
 use std::ops::Range;
 use wide::u8x16;
@@ -30,8 +34,16 @@ pub(crate) enum Token {
     Close(usize),
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Strings {
+    Unchecked,
+    /// They are known to be valid, so only their ends have to be found.
+    Checked,
+}
+
 struct Scanner<'a> {
     json: &'a [u8],
+    strings: Strings,
     at: usize,
     /// The number of the block that was compared last.
     block: usize,
@@ -41,12 +53,12 @@ struct Scanner<'a> {
 
 /// Does not check that strings are UTF-8.
 pub fn check(json: &[u8]) -> Result<(), Flaw> {
-    walk(json, |_, _| ())
+    walk(json, Strings::Unchecked, |_, _| ())
 }
 
 /// Calls `found` with each token and its depth, up to the first flaw. A bracket has the depth of its content.
-pub(crate) fn walk(json: &[u8], mut found: impl FnMut(usize, Token)) -> Result<(), Flaw> {
-    let mut scanner = Scanner::new(json);
+pub(crate) fn walk(json: &[u8], strings: Strings, mut found: impl FnMut(usize, Token)) -> Result<(), Flaw> {
+    let mut scanner = Scanner::new(json, strings);
     // The lowest bit is that of the innermost bracket, and is set for an object.
     let (mut objects, mut depth) = (0_u128, 0);
     let closer = |objects: u128| if objects & 1 == 1 { b'}' } else { b']' };
@@ -92,7 +104,8 @@ pub(crate) fn string(quoted: &[u8]) -> Cow<'_, [u8]> {
 
 /// Valid JSON without the white space between its tokens.
 pub(crate) fn compact(json: &str) -> String {
-    let (mut scanner, mut compact) = (Scanner::new(json.as_bytes()), String::with_capacity(json.len()));
+    let (mut scanner, mut compact) =
+        (Scanner::new(json.as_bytes(), Strings::Checked), String::with_capacity(json.len()));
     while let Ok((begin, byte)) = scanner.next() {
         let end = if byte == b'"' { scanner.end_of_string().unwrap_or(json.len()) } else { begin + 1 };
         compact.push_str(json.get(begin..end).unwrap_or_default());
@@ -101,8 +114,8 @@ pub(crate) fn compact(json: &str) -> String {
 }
 
 impl<'a> Scanner<'a> {
-    fn new(json: &'a [u8]) -> Self {
-        Self { json, at: 0, block: usize::MAX, stops: 0 }
+    fn new(json: &'a [u8], strings: Strings) -> Self {
+        Self { json, strings, at: 0, block: usize::MAX, stops: 0 }
     }
 
     /// Skips white space, and returns the byte after it.
@@ -132,6 +145,10 @@ impl<'a> Scanner<'a> {
     /// Takes the rest of a string, after its first quote.
     fn end_of_string(&mut self) -> Result<usize, Flaw> {
         let (json, mut at) = (self.json, self.at);
+        if self.strings == Strings::Checked {
+            self.at = checked::closing_quote(json, at - 1);
+            return self.expect(b'"').map(|quote| quote + 1);
+        }
         loop {
             // The byte after an escaped backslash only looks escaped, so it may be no stop although it ends the string.
             if json[at - 1] != b'\\' {
@@ -232,7 +249,7 @@ mod tests {
     }
 
     /// Strings are long enough for their escapes to lie across the ends of blocks.
-    fn value() -> impl Strategy<Value = Value> {
+    pub(super) fn value() -> impl Strategy<Value = Value> {
         let text = || "([n \"\\\\\n\t\u{1}é{}:,]|a{1,40}){0,20}";
         let plain = prop_oneof![
             text().prop_map(Value::from),
@@ -253,6 +270,7 @@ mod tests {
         fn it_accepts_what_serde_json_does(value in value(), place: prop::sample::Index) {
             let json = format!("{value:#}");
             prop_assert_eq!((check(json.as_bytes()), compact(&json)), (Ok(()), value.to_string()));
+            prop_assert_eq!(walk(json.as_bytes(), Strings::Checked, |_, _| ()), Ok(()));
             let (before, after) = json.as_bytes().split_at(place.index(json.len()));
             let bytes = b"\"\\/nu{}[],:0-+.eE \x0c\x1f\x7f\xff".chunks(1).chain([&b""[..]]);
             let changed = bytes.flat_map(|new| [after, &after[1..], b""].map(|rest| [before, new, rest].concat()));

@@ -64,6 +64,11 @@ impl Framer {
         if self.held.len() + bytes.len() > EVENT_BYTES_MAX + READ_BYTES_MAX {
             return Err(EventTooLong);
         }
+        let length = self.held.len() + bytes.len();
+        if length > self.held.capacity().max(KEPT_BYTES_MAX) && self.scanned > 0 {
+            // vLLM's first event has megabytes, and doubling would copy each of them again.
+            self.held.reserve_exact(bytes.len() + (7 * length).min(length + AHEAD_BYTES_MAX));
+        }
         self.held.extend_from_slice(bytes);
         Ok(())
     }
@@ -154,6 +159,8 @@ const DATA: &[u8] = b"data:";
 const EVENT_BYTES_MAX: usize = 32 << 20;
 /// A stream lasts for minutes, and must not keep the memory of a long first event.
 const KEPT_BYTES_MAX: usize = 16 << 10;
+/// The token ids of a prompt of a megabyte.
+const AHEAD_BYTES_MAX: usize = 2 << 20;
 /// How much one read may add before events are taken out.
 const READ_BYTES_MAX: usize = 1 << 20;
 

@@ -70,7 +70,7 @@ impl Translation {
 
     /// Translates the next bytes of the chat's stream. Comments stay as they are.
     pub fn events(&mut self, chat: &[u8]) -> Vec<u8> {
-        let (mut out, mut events) = (Vec::new(), std::mem::take(&mut self.events));
+        let (mut out, mut events) = (Vec::with_capacity(chat.len()), std::mem::take(&mut self.events));
         for piece in chat.chunks(PIECE_BYTES) {
             if events.push(piece).is_err() {
                 self.event(b"", &mut out);

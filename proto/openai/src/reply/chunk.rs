@@ -18,7 +18,7 @@ pub(crate) struct Chunk<'a> {
     #[serde(borrow)]
     choices: Option<Vec<Choice<'a>>>,
     #[serde(default)]
-    usage: Object<Reported>,
+    usage: Object<Box<Reported>>,
     #[serde(default)]
     x_groq: Object<Beside>,
     /// MiniMax
@@ -40,7 +40,7 @@ pub(crate) struct Chunk<'a> {
 #[derive(Deserialize)]
 struct Beside {
     #[serde(default)]
-    usage: Object<Reported>,
+    usage: Object<Box<Reported>>,
     #[serde(default)]
     error: Field,
     #[serde(default)]
@@ -77,7 +77,7 @@ pub(crate) struct Choice<'a> {
     matched_stop: Option<&'a RawValue>,
     /// Kimi's place for it.
     #[serde(default)]
-    usage: Object<Reported>,
+    usage: Object<Box<Reported>>,
     /// OpenRouter's place for it.
     #[serde(default)]
     error: Field,
@@ -136,9 +136,9 @@ impl<'a> Chunk<'a> {
 
     /// The usage, and whether it is in the place where clients look for it.
     pub(crate) fn usage(&self) -> Option<(&Reported, bool)> {
-        let beside = self.x_groq.0.as_ref().and_then(|beside| beside.usage.0.as_ref());
-        let elsewhere = || beside.or_else(|| self.choices().first()?.usage.0.as_ref());
-        self.usage.0.as_ref().map(|usage| (usage, true)).or_else(|| Some((elsewhere()?, false)))
+        let beside = self.x_groq.0.as_ref().and_then(|beside| beside.usage.0.as_deref());
+        let elsewhere = || beside.or_else(|| self.choices().first()?.usage.0.as_deref());
+        self.usage.0.as_deref().map(|usage| (usage, true)).or_else(|| Some((elsewhere()?, false)))
     }
 }
 

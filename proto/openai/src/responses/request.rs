@@ -31,7 +31,8 @@ pub struct ResponsesRequest {
 pub(super) struct Echo {
     previous_response_id: Option<String>,
     store: bool,
-    instructions: Option<String>,
+    /// As JSON, since it is long and three events have it.
+    instructions: Option<Box<RawValue>>,
     max_output_tokens: Option<u64>,
     max_tool_calls: Option<u64>,
     metadata: Option<Box<RawValue>>,
@@ -258,7 +259,9 @@ impl<'a> Wire<'a> {
         Echo {
             previous_response_id: self.previous_response_id.map(Cow::into_owned),
             store,
-            instructions: self.instructions.map(Cow::into_owned),
+            instructions: self
+                .instructions
+                .map(|text| to_raw_value(&text).expect("strings always serialise")),
             max_output_tokens: self.max_output_tokens,
             max_tool_calls: self.max_tool_calls,
             metadata: or(self.metadata, "{}"),

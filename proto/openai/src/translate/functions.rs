@@ -4,6 +4,7 @@ use super::call_ids::is_plain;
 use super::chat::Function;
 use super::lists::LIST_MAX;
 use crate::error::BadRequest;
+use crate::scan;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::{RawValue, to_raw_value};
@@ -172,7 +173,7 @@ fn as_object(schema: Option<&RawValue>) -> Cow<'_, RawValue> {
     }
     let text = schema.map(RawValue::get).filter(|text| text.starts_with('{')).unwrap_or("{}");
     if let (Some(schema), Ok(Usual { kind: "object", properties: Some(_) })) =
-        (schema, serde_json::from_str(text))
+        (schema, scan::from_checked(text))
     {
         return Cow::Borrowed(schema);
     }

@@ -11,7 +11,10 @@ use std::marker::PhantomData;
 
 /// Removes whitespace between tokens, because a line break would end the event's data.
 pub(crate) fn on_one_line(value: &RawValue) -> Box<RawValue> {
-    RawValue::from_string(scan::compact(value.get())).expect("space outside of strings means nothing")
+    match scan::compact(value.get()) {
+        same if same.len() == value.get().len() => value.to_owned(),
+        compact => RawValue::from_string(compact).expect("space outside of strings means nothing"),
+    }
 }
 
 /// A string or a list.
