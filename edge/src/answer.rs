@@ -113,7 +113,9 @@ impl Edge {
         let session = prefix::session(client).or(session);
         record.retried_by_client(retries_of(client));
         let traceparent = traceparent_of(client);
-        let mut view = receive::read(&body, RequestView::parse).await?;
+        let is_translated = matches!(target, Target::Respond | Target::Message);
+        let parse = if is_translated { RequestView::of_translated } else { RequestView::parse };
+        let mut view = receive::read(&body, parse).await?;
         if view.stream {
             client.forget_headers();
         }
@@ -127,7 +129,7 @@ impl Edge {
             size: Size::of(&body, view.outline.file_bytes),
             shape: view.shape,
             fields: Some(std::mem::take(&mut view.outline.fields).into()),
-            is_translated: matches!(target, Target::Respond | Target::Message),
+            is_translated,
             has_policy_fields: view.has_policy_fields,
             prefix: prefix::keys(&caller.tenant, session, &view.outline, &body),
             first_turn: prefix::first_turn(&view.outline, &body),
@@ -144,7 +146,7 @@ impl Edge {
             let sent = if admitted.has_alternatives() { body.clone() } else { std::mem::take(&mut body) };
             let keep_alive = match admitted.stream {
                 true => KeepAlive::of_stream(self.keep_alive, record.request_id()),
-                false => KeepAlive::of_whole(record.request_id()),
+                false => KeepAlive::of_whole(),
             };
             let relayed =
                 relay(client, &mut Attempts::new(self, &admitted, &decision, sent), keep_alive, record).await;

@@ -72,7 +72,8 @@ impl DecisionLog {
 
 impl Decision {
     /// For a request that no client can ask about.
-    pub(crate) fn unlisted(id: RequestId, tenant: TenantName) -> Self {
+    pub(crate) fn unlisted(tenant: TenantName) -> Self {
+        let id = RequestId::from_random([0; 16]);
         let (progress, steps) = Default::default();
         Self { id, began: Instant::now(), began_unix_ms: UnixMs(0), tenant, progress, steps }
     }

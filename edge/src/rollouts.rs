@@ -111,7 +111,7 @@ impl Edge {
 
     /// Runs a request that has no client, no limits and no usage record. `None` if its response breaks off.
     async fn complete_unseen(&self, admitted: &Admitted, body: Bytes) -> Result<Option<Progress>, Stop> {
-        let decision = Decision::unlisted(admitted.id, admitted.tenant.clone());
+        let decision = Decision::unlisted(admitted.tenant.clone());
         let mut attempts = Attempts::new(self, admitted, &decision, body);
         let answering = attempts.begin().await?;
         let Ok(mut delivery) = Delivery::begin(&mut attempts, answering) else { return Ok(None) };

@@ -18,6 +18,7 @@ use openai::reply::ServerError;
 use rollout::tally::End;
 use routing::round::{ATTEMPT_TIME_MIN, Stage};
 use routing::{Outcome, Pause, Purpose};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use types::intent::{NodeKind, Resume};
@@ -54,7 +55,7 @@ pub(crate) struct Attempt<'a> {
 pub(crate) struct Answering<'a> {
     pub(crate) lease: Lease<'a>,
     /// Has received at least one event.
-    pub(crate) stream: Stream,
+    pub(crate) stream: Box<Stream>,
     /// The position of the stream's first event.
     pub(crate) start: StreamPosition,
     pub(crate) prompt_tokens: u64,
@@ -138,11 +139,15 @@ impl<'a> Attempt<'a> {
         is_elsewhere: impl Fn() -> bool,
     ) -> Result<Box<Answering<'a>>, Failed> {
         let edge = self.lease.edge;
-        let outcome = tokio::select! {
-            biased;
-            opened = self.send() => opened,
-            () = edge.until_lost(&self.lease.node, is_elsewhere) => Err(Failed::node(NodeFailed::silent(None))),
-            stalled = self.until_stalled() => Err(stalled),
+        let outcome = {
+            // `select!` would move it twice.
+            let sent = pin!(self.send());
+            tokio::select! {
+                biased;
+                opened = sent => opened,
+                () = edge.until_lost(&self.lease.node, is_elsewhere) => Err(Failed::node(NodeFailed::silent(None))),
+                stalled = self.until_stalled() => Err(stalled),
+            }
         };
         let may_pause = self.may_pause();
         let (lease, (mut stream, head)) = self.opened(outcome)?;
@@ -192,7 +197,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// Records the result of the attempt, and returns the lease if it failed.
-    fn opened<T>(mut self, outcome: Result<T, Failed>) -> Result<(Lease<'a>, T), Failed> {
+    fn opened<T>(mut self: Box<Self>, outcome: Result<T, Failed>) -> Result<(Lease<'a>, T), Failed> {
         let label = match &outcome {
             Ok(_) => "answered",
             Err(Failed::Request { .. }) => "refused",
@@ -232,7 +237,7 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    async fn send(&self) -> Result<(Stream, Head), Failed> {
+    async fn send(&self) -> Result<(Box<Stream>, Head), Failed> {
         if let Some(server) = &self.lease.server {
             let deadline = match (self.is_silent_to_the_end(), self.may_pause()) {
                 (true, _) => Instant::now() + WHOLE_ANSWER_MAX,
@@ -266,13 +271,13 @@ impl<'a> Attempt<'a> {
         let admitted = self.admitted;
         if let NodeKind::OpenAi(_) = self.lease.entry.kind {
             // By which its log and traces can be matched with those of the edge and the client.
-            let id = [("x-request-id", admitted.id.to_string())];
+            let id = [("x-request-id", admitted.id.clone())];
             let trace = admitted.traceparent.clone().map(|trace| ("traceparent", trace));
             return id.into_iter().chain(trace).collect();
         }
         let mut headers = vec![
             (header::PROTOCOL, header::PROTOCOL_VERSION.to_owned()),
-            (header::REQUEST_ID, admitted.id.to_string()),
+            (header::REQUEST_ID, admitted.id.clone()),
             (header::CREATED_UNIX_MS, admitted.created.0.to_string()),
             (header::TENANT, admitted.tenant.to_string()),
             (header::PRIORITY, admitted.priority.to_string()),

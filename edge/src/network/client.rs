@@ -55,7 +55,7 @@ pub(crate) struct Client {
     translation: Option<Box<Translation>>,
     keeper: Option<Box<Keeper>>,
     /// The client's limits, which are sent with the head of the answer.
-    rate_limits: Option<Box<RateLimits>>,
+    rate_limits: RateLimits,
 }
 
 /// Bounds the total time that the edge waits for a client. Each byte adds some time. A timeout that started again
@@ -95,7 +95,7 @@ impl Client {
             lost_track: false,
             translation: None,
             keeper: None,
-            rate_limits: None,
+            rate_limits: RateLimits::default(),
         }
     }
 
@@ -136,7 +136,7 @@ impl Client {
 
     /// Sends what is left of the client's limits with the head of the answer.
     pub(crate) fn tell_limits(&mut self, limits: RateLimits) {
-        self.rate_limits = Some(Box::new(limits));
+        self.rate_limits = limits;
     }
 
     /// Whether the connection may carry another request.
@@ -291,7 +291,7 @@ impl Client {
         more: &[(&'static str, &str)],
         json: Bytes,
     ) -> Result<(), ClientGone> {
-        let mut headers = headers_of(more);
+        let mut headers = self.headers_of(more);
         headers.insert(header::CONTENT_TYPE, const { HeaderValue::from_static(JSON.1) });
         headers.insert(REQUEST_ID, ours(request_id));
         self.write_whole(status, headers, json).await
@@ -303,7 +303,7 @@ impl Client {
         headers: &[(&'static str, &str)],
         body: Bytes,
     ) -> Result<(), ClientGone> {
-        self.write_whole(status, headers_of(headers), body).await
+        self.write_whole(status, self.headers_of(headers), body).await
     }
 
     async fn write_whole(
@@ -328,7 +328,7 @@ impl Client {
         length: Option<u64>,
         request_id: &str,
     ) -> Result<(), ClientGone> {
-        let mut headers = headers_of(&[("x-request-id", request_id)]);
+        let mut headers = self.headers_of(&[("x-request-id", request_id)]);
         if let Some(content_type) = content_type {
             headers.insert(header::CONTENT_TYPE, content_type.parse().expect("it was a header value before"));
         }
@@ -347,8 +347,12 @@ impl Client {
         if self.has_begun() {
             return Ok(());
         }
-        let mut headers =
-            headers_of(&[EVENTS, ("cache-control", "no-cache"), UNBUFFERED, ("x-request-id", request_id)]);
+        let mut headers = self.headers_of(&[
+            EVENTS,
+            ("cache-control", "no-cache"),
+            UNBUFFERED,
+            ("x-request-id", request_id),
+        ]);
         self.announce_chunks(&mut headers);
         self.write_head(200, headers).await
     }
@@ -453,6 +457,10 @@ impl Client {
         self.state = State::Broken;
     }
 
+    fn headers_of(&self, listed: &[(&'static str, &str)]) -> HeaderMap {
+        with(self.rate_limits.headers(), listed)
+    }
+
     async fn write_head(&mut self, status: u16, mut headers: HeaderMap) -> Result<(), ClientGone> {
         self.state = State::Answering;
         if self.api == Api::Anthropic
@@ -462,9 +470,6 @@ impl Client {
         }
         for (name, value) in std::mem::take(&mut self.more_headers) {
             headers.insert(name, value);
-        }
-        if let Some(limits) = self.rate_limits.take() {
-            limits.add_to(&mut headers);
         }
         let written = self.session.write_response_header(Box::new(response_head(status, headers))).await;
         written.map_err(|_| {
@@ -490,7 +495,8 @@ impl Pace {
 pub(super) async fn refuse_unreadable(mut session: Box<ServerSession>) {
     let error = ErrorObject::new("the request is not valid HTTP", "invalid_request_error", "invalid_http");
     let body = Bytes::from(error.to_json());
-    let head = response_head(400, headers_of(&[JSON, ("content-length", &body.len().to_string())]));
+    let head =
+        response_head(400, with(HeaderMap::new(), &[JSON, ("content-length", &body.len().to_string())]));
     let _ = session.write_error_response(head, body).await;
     session.shutdown().await;
 }
@@ -502,10 +508,9 @@ fn response_head(status: u16, headers: HeaderMap) -> ResponseHeader {
     head.into()
 }
 
-fn headers_of(listed: &[(&'static str, &str)]) -> HeaderMap {
-    let mut headers = HeaderMap::with_capacity(HEADERS_USUAL);
+fn with(mut headers: HeaderMap, listed: &[(&'static str, &str)]) -> HeaderMap {
     for (name, value) in listed {
-        headers.insert(*name, ours(value));
+        headers.insert(HeaderName::from_static(name), ours(value));
     }
     headers
 }
@@ -520,8 +525,6 @@ fn retry_after(wait: Duration) -> [String; 2] {
     [1_000_000_000, 1_000_000].map(|unit| wait.as_nanos().div_ceil(unit).to_string())
 }
 
-/// Enough for all headers of an answer: six for limits, length, date, connection and others.
-const HEADERS_USUAL: usize = 12;
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const EVENTS: (&str, &str) = ("content-type", "text/event-stream");
 /// nginx holds answers back otherwise.

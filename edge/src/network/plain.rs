@@ -18,12 +18,12 @@ use outbound::Trust;
 use parking_lot::{Mutex, MutexGuard};
 use routing::RoutingTable;
 use rustls::pki_types::ServerName;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSlice, Write};
 use std::mem::MaybeUninit;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -39,16 +39,18 @@ use types::{BaseUrl, DialMap, SecretName, ServerKey};
 pub(super) struct Plain {
     dial_map: DialMap,
     authority: PathBuf,
-    servers: ArcSwap<HashMap<Account, Arc<Server>>>,
+    servers: ArcSwap<Servers>,
     tls: OnceCell<TlsConnector>,
     workers: usize,
 }
 
-/// Nodes that agree in these share their connections.
-pub(super) type Account = (BaseUrl, Option<SecretName>, Option<ServerKey>);
+type Servers = BTreeMap<BaseUrl, Vec<Arc<Server>>>;
 
+/// Nodes with the same URL and credentials share their connections.
 struct Server {
     url: BaseUrl,
+    secret: Option<SecretName>,
+    key: Option<ServerKey>,
     /// The headers that all requests to this server have.
     headers: Result<String, NoSecret>,
     /// The idle connections of each worker.
@@ -58,7 +60,7 @@ struct Server {
 }
 
 struct Idle {
-    connection: Connection,
+    connection: Box<Connection>,
     since: Instant,
 }
 
@@ -66,7 +68,7 @@ struct Idle {
 /// stop.
 pub(super) struct Exchange {
     server: Arc<Server>,
-    connection: Connection,
+    connection: Box<Connection>,
     status: u16,
     framing: Framing,
     /// Whether the server keeps the connection open after this answer.
@@ -125,31 +127,33 @@ impl Plain {
 
     /// Keeps the connections to servers that are still in the table.
     pub(super) fn follow(&self, table: &RoutingTable) {
-        let before = self.servers.load_full();
-        let servers = table.nodes.values().filter_map(|node| match &node.kind {
-            NodeKind::OpenAi(server) => Some(account(server.base_url()?, server)),
-            NodeKind::Agent(_) => None,
-        });
-        let server = |key: Account| {
-            let known = before.get(&key).cloned();
-            (key.clone(), known.unwrap_or_else(|| Arc::new(Server::new(key, self.workers))))
-        };
-        self.servers.store(Arc::new(servers.map(server).collect()));
+        let (before, mut servers) = (self.servers.load_full(), Servers::new());
+        for node in table.nodes.values() {
+            if let NodeKind::OpenAi(config) = &node.kind
+                && let Some(url) = config.base_url()
+                && find(&servers, url, config).is_none()
+            {
+                let server =
+                    find(&before, url, config).unwrap_or_else(|| Server::new(url, config, self.workers));
+                servers.entry(url.clone()).or_default().push(server);
+            }
+        }
+        self.servers.store(Arc::new(servers));
     }
 
     /// Sends a request and waits for the head of the answer.
     pub(super) async fn send(
         &self,
-        key: Account,
+        (url, config): (&BaseUrl, &OpenAiServer),
         method: &str,
         path: &str,
         headers: &[(&'static str, &str)],
         body: &[Bytes],
         head_deadline: Duration,
     ) -> Result<Exchange, UpstreamError> {
-        let known = self.servers.load().get(&key).cloned();
+        let known = find(&self.servers.load(), url, config);
         // The server may be missing if the request still uses an older routing table.
-        let server = known.unwrap_or_else(|| Arc::new(Server::new(key, self.workers)));
+        let server = known.unwrap_or_else(|| Server::new(url, config, self.workers));
         if let Some(lookups) = &server.lookups {
             lookups.refresh(server.url.host());
         }
@@ -164,16 +168,17 @@ impl Plain {
                     Ok(exchange) => return Ok(exchange),
                 }
             }
-            let connected = timeout(CONNECT_MAX, self.connect(&server.url)).await;
+            // Boxed, because each future around this one would have room for a TLS handshake.
+            let connected = timeout(CONNECT_MAX, Box::pin(self.connect(&server.url))).await;
             let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
             let connection = connected.map_err(|error| UpstreamError::Connect(error.into()))?;
             exchange(&server, connection, method, path, headers, body).await.map_err(|failed| failed.error)
         };
-        let answered = timeout(head_deadline, answered).await;
+        let answered = timeout(head_deadline, pin!(answered)).await;
         answered.unwrap_or(Err(UpstreamError::Stalled(head_deadline)))
     }
 
-    async fn connect(&self, url: &BaseUrl) -> io::Result<Connection> {
+    async fn connect(&self, url: &BaseUrl) -> io::Result<Box<Connection>> {
         let tcp = match url.host().parse::<IpAddr>() {
             Ok(ip) => TcpStream::connect(self.dial_map.dialled(SocketAddr::new(ip, url.port()))).await?,
             Err(_) => TcpStream::connect((url.host(), url.port())).await?,
@@ -199,8 +204,12 @@ async fn connector(authority: PathBuf) -> io::Result<TlsConnector> {
     Ok(TlsConnector::from(Arc::new(config.map_err(io::Error::other)?)))
 }
 
-pub(super) fn account(url: &BaseUrl, server: &OpenAiServer) -> Account {
-    (url.clone(), server.secret.clone(), server.key.clone())
+fn find(servers: &Servers, url: &BaseUrl, config: &OpenAiServer) -> Option<Arc<Server>> {
+    servers
+        .get(url)?
+        .iter()
+        .find(|server| server.secret == config.secret && server.key == config.key)
+        .cloned()
 }
 
 /// The key to send to a server, if it has one.
@@ -213,15 +222,16 @@ pub(super) fn api_key(
 }
 
 impl Server {
-    fn new((url, secret, key): Account, workers: usize) -> Self {
-        let headers = api_key(secret, key).map(|key| fixed_headers(&url, key.as_ref()));
+    fn new(url: &BaseUrl, config: &OpenAiServer, workers: usize) -> Arc<Self> {
+        let (url, secret, key) = (url.clone(), config.secret.clone(), config.key.clone());
+        let headers = api_key(secret.clone(), key.clone()).map(|key| fixed_headers(&url, key.as_ref()));
         let idle = std::iter::repeat_with(Mutex::default).take(workers).collect();
         let lookups = url.host().parse::<IpAddr>().is_err().then(Arc::default);
-        Self { url, headers, idle, lookups }
+        Arc::new(Self { url, secret, key, headers, idle, lookups })
     }
 
     /// Takes the open connection that was used last, so that the others become idle for long enough to be closed.
-    fn take_idle(&self) -> Option<Connection> {
+    fn take_idle(&self) -> Option<Box<Connection>> {
         loop {
             let Idle { mut connection, since } = self.idle().pop_back()?;
             let lookups = self.lookups.as_ref();
@@ -232,7 +242,7 @@ impl Server {
         }
     }
 
-    fn put_idle(&self, connection: Connection) {
+    fn put_idle(&self, connection: Box<Connection>) {
         let now = Instant::now();
         let mut idle = self.idle();
         while idle.len() >= IDLE_CONNECTIONS_MAX
@@ -267,7 +277,7 @@ struct Unanswered {
 
 async fn exchange(
     server: &Arc<Server>,
-    mut connection: Connection,
+    mut connection: Box<Connection>,
     method: &str,
     path: &str,
     headers: &[(&'static str, &str)],
@@ -382,9 +392,9 @@ struct Answer {
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 impl Connection {
-    fn new(stream: Stream, peer: IpAddr) -> Self {
+    fn new(stream: Stream, peer: IpAddr) -> Box<Self> {
         let (read, written) = (Vec::with_capacity(READ_BYTES), Vec::new());
-        Self { stream, peer, opened: Instant::now(), read, head_bytes: 0, taken: 0, written }
+        Box::new(Self { stream, peer, opened: Instant::now(), read, head_bytes: 0, taken: 0, written })
     }
 
     /// Returns the next piece of the body as it was sent, or `None` at its end.

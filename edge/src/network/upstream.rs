@@ -34,7 +34,7 @@ enum Way {
     /// HTTP/2 to an agent.
     Agent(Box<Http2Session>),
     /// HTTP/1.1 to a server that no agent hosts.
-    Plain(Box<plain::Exchange>),
+    Plain(plain::Exchange),
 }
 
 /// An error of either protocol.
@@ -122,9 +122,8 @@ impl Upstreams {
         let Some(url) = server.base_url() else {
             return Box::pin(self.send_via_agent(node, method, path, headers, body, head_deadline)).await;
         };
-        let sent =
-            self.plain.send(plain::account(url, server), method, path, headers, body, head_deadline).await?;
-        Ok(Upstream { way: Way::Plain(Box::new(sent)), framer: Framer::default() })
+        let sent = self.plain.send((url, server), method, path, headers, body, head_deadline).await?;
+        Ok(Upstream { way: Way::Plain(sent), framer: Framer::default() })
     }
 
     /// Sends a request to a server that an agent hosts. The agent passes request and answer on as they are, or says why

@@ -2,6 +2,7 @@
 
 use ::quota::{Credit, LimitSpec, UNIT};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use std::sync::LazyLock;
 use std::time::Duration;
 use types::intent::{Limit, NearAction, NearLimit};
 
@@ -58,20 +59,22 @@ impl RateLimits {
         100 - left.unwrap_or(1_000_000).min(1_000_000) / 10_000
     }
 
-    pub(crate) fn add_to(&self, headers: &mut HeaderMap) {
+    pub(crate) fn headers(&self) -> HeaderMap {
         let text = |text: String| HeaderValue::try_from(text).expect("digits and letters are a header value");
-        for ([limit, remaining, reset], left) in [(&REQUESTS, self.requests), (&TOKENS, self.tokens)] {
-            let Some(left) = left else { continue };
-            headers.insert(limit, left.limit.into());
-            headers.insert(remaining, left.remaining.into());
-            headers.insert(reset, text(shown(left.reset)));
+        let mut headers =
+            TEMPLATES[usize::from(self.requests.is_some())][usize::from(self.tokens.is_some())].clone();
+        let mut blanks = headers.values_mut();
+        for left in self.requests.iter().chain(&self.tokens) {
+            let values = [left.limit.into(), left.remaining.into(), text(shown(left.reset))];
+            values.into_iter().zip(&mut blanks).for_each(|(value, blank)| *blank = value);
         }
         let action = match self.degraded {
-            None => return,
+            None => return headers,
             Some(NearAction::LowerClass) => "lower-class".to_owned(),
             Some(NearAction::CapOutput { max_tokens }) => format!("cap-output={max_tokens}"),
         };
         headers.insert("rhumb-degraded", text(action));
+        headers
     }
 }
 
@@ -85,16 +88,23 @@ pub(crate) fn shown(time: Duration) -> String {
     }
 }
 
-static REQUESTS: [HeaderName; 3] = [
-    HeaderName::from_static("x-ratelimit-limit-requests"),
-    HeaderName::from_static("x-ratelimit-remaining-requests"),
-    HeaderName::from_static("x-ratelimit-reset-requests"),
-];
-static TOKENS: [HeaderName; 3] = [
-    HeaderName::from_static("x-ratelimit-limit-tokens"),
-    HeaderName::from_static("x-ratelimit-remaining-tokens"),
-    HeaderName::from_static("x-ratelimit-reset-tokens"),
-];
+/// With blank values, by whether requests and whether tokens are limited. A copy does not hash the names again.
+static TEMPLATES: LazyLock<[[HeaderMap; 2]; 2]> = LazyLock::new(|| {
+    let template = |requests: &[&'static str], tokens: &[&'static str]| {
+        let mut headers = HeaderMap::with_capacity(HEADERS_USUAL);
+        for name in requests.iter().chain(tokens) {
+            headers.insert(HeaderName::from_static(name), HeaderValue::from_static(""));
+        }
+        headers
+    };
+    [&[], REQUESTS].map(|requests| [&[], TOKENS].map(|tokens| template(requests, tokens)))
+});
+const REQUESTS: &[&str] =
+    &["x-ratelimit-limit-requests", "x-ratelimit-remaining-requests", "x-ratelimit-reset-requests"];
+const TOKENS: &[&str] =
+    &["x-ratelimit-limit-tokens", "x-ratelimit-remaining-tokens", "x-ratelimit-reset-tokens"];
+/// Enough for all headers of an answer: six for limits, length, date, connection and others.
+const HEADERS_USUAL: usize = 12;
 
 #[cfg(test)]
 mod tests {
@@ -109,10 +119,14 @@ mod tests {
         limits.add(Limit::RequestsPerMinute, &wide, units(500));
         limits.add(Limit::RequestsPerMinute, &narrow, units(15));
         limits.add(Limit::TokensPerMinute, &LimitSpec::new(Limit::TokensPerMinute, 1_000, 360), -5);
-        let mut headers = HeaderMap::new();
-        limits.add_to(&mut headers);
-        let headers: Vec<String> =
-            headers.iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
+        let lines = |limits: RateLimits| {
+            Vec::from_iter(
+                limits.headers().iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())),
+            )
+        };
+        let headers = lines(limits);
+        assert_eq!(lines(RateLimits { tokens: None, ..limits }), headers[..3]);
+        assert_eq!(lines(RateLimits { requests: None, ..limits }), headers[3..]);
         assert_eq!(
             headers,
             [

@@ -85,7 +85,8 @@ pub(crate) struct Admitted {
     pub(crate) is_passed_through: bool,
     /// The same for all attempts, so that they all sample the same tokens.
     pub(crate) seed: u64,
-    pub(crate) id: RequestId,
+    /// Its [`RequestId`], as headers have it.
+    pub(crate) id: String,
     /// The client's own header, for servers that trace requests.
     pub(crate) traceparent: Option<String>,
     pub(crate) created: UnixMs,
@@ -133,7 +134,7 @@ impl Admitted {
             answers: 1,
             is_passed_through: false,
             seed: 0,
-            id: RequestId::from_random(random::bytes()),
+            id: RequestId::from_random(random::bytes()).to_string(),
             traceparent: None,
             created: edge.clock.wall(),
             tenant: "rhumb-golden".parse().expect("it is a name"),
@@ -144,13 +145,14 @@ impl Admitted {
         }
     }
 
-    /// Without its place in the demand, and its course.
+    /// With a new id, and without its place in the demand and its course.
     pub(crate) fn copy(&self) -> Self {
         let (model, prefix, tenant) = (self.model.clone(), self.prefix.clone(), self.tenant.clone());
         Self {
             model,
             prefix,
             tenant,
+            id: RequestId::from_random(random::bytes()).to_string(),
             fields: self.fields.clone(),
             traceparent: None,
             counted: None,
@@ -287,7 +289,7 @@ fn prepare(
         answers: parameters.answers,
         is_passed_through: parameters.is_passed_through,
         seed: u64::from_le_bytes(random::bytes()),
-        id: record.id,
+        id: record.request_id().to_owned(),
         traceparent: parameters.traceparent,
         created: edge.clock.wall(),
         tenant: caller.tenant.clone(),

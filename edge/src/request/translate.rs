@@ -85,7 +85,7 @@ pub(crate) async fn count_tokens(
 ) -> Result<(), Stop> {
     let (body, mut held) = receive::body(client, BodyBytes::none(caller.entry.clone())?).await?;
     let (chat, _) = message(client, record.id, &body, &mut held, Purpose::Count).await?;
-    let view = receive::read(&chat, RequestView::parse).await?;
+    let view = receive::read(&chat, RequestView::of_translated).await?;
     let (_, model) = admit::model(&*edge.routing_table()?, caller, &view.model)?;
     let size = Size::of(&chat, view.outline.file_bytes);
     let tokens = edge.estimates.expected(model.version, size, None, 1).usual_prompt;

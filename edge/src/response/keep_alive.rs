@@ -25,13 +25,12 @@ pub(crate) struct KeepAlive {
 
 impl KeepAlive {
     pub(crate) fn of_stream(interval: Duration, request_id: &str) -> Self {
-        Self { interval: Some(interval), ..Self::of_whole(request_id) }
+        Self { interval: Some(interval), request_id: request_id.to_owned(), ..Self::of_whole() }
     }
 
     /// For a whole answer, nothing can be sent before it.
-    pub(crate) fn of_whole(request_id: &str) -> Self {
-        let (request_id, since, alarm) = (request_id.to_owned(), Instant::now(), Alarm::default());
-        Self { interval: None, request_id, since, alarm }
+    pub(crate) fn of_whole() -> Self {
+        Self { interval: None, request_id: String::new(), since: Instant::now(), alarm: Alarm::default() }
     }
 
     /// Records that the client was sent something else.

@@ -34,7 +34,7 @@ pub(crate) async fn relay_pass_through(
 ) -> Result<(), Stop> {
     let mut attempts = Attempts::new(edge, admitted, decision, body).within(ANSWER_MAX);
     // No comments can be sent before an answer of unknown format.
-    let mut keep_alive = KeepAlive::of_whole(record.request_id());
+    let mut keep_alive = KeepAlive::of_whole();
     let begun = keep_alive.during(client, Box::pin(attempts.begin_pass_through(request))).await?;
     record.attempted(attempts.count(), attempts.node());
     let PassThroughAnswer { mut lease, mut upstream, first } = begun?;

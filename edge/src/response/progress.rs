@@ -192,7 +192,7 @@ impl Progress {
             finish_at,
         } = batch;
         if let Form::Json(json) = &mut self.form {
-            json.append(&mut events);
+            append(json, std::mem::take(&mut events));
         }
         self.is_prompt_estimated &= prompt_tokens.is_none();
         self.is_answer_estimated = is_estimated;
@@ -221,11 +221,7 @@ impl Progress {
             if is_last && self.joins.exactness == Some(Exactness::Approximate) {
                 mark_approximate(&mut events);
             }
-            if waiting.is_empty() {
-                *waiting = events;
-            } else {
-                waiting.append(&mut events);
-            }
+            append(waiting, events);
         }
         Ok(no_more)
     }
@@ -373,6 +369,11 @@ types::text_enum! { NotResumable {
     Media: "media",
     Buffer: "buffer",
 } }
+
+/// Usually nothing is waiting, and nothing has to be copied.
+fn append(waiting: &mut Vec<u8>, more: Vec<u8>) {
+    if waiting.is_empty() { *waiting = more } else { waiting.extend(more) }
+}
 
 /// The data of events. The edge wrote them itself, so the data of each is one line.
 pub(crate) fn data_of(events: &[u8]) -> impl Iterator<Item = &[u8]> {

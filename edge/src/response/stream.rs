@@ -15,6 +15,7 @@ use stock::{Differs, Response, Transcript};
 use types::header::{FAILURE_COMMENT, LOAD_COMMENT, WITNESS_COMMENT};
 use types::{EventId, Failure, LoadFrame, PrefixHash, StreamBroken, StreamPosition};
 
+/// Always boxed, because it is returned through a dozen futures.
 pub(crate) struct Stream {
     upstream: Upstream,
     kind: Kind,
@@ -134,8 +135,8 @@ pub(crate) fn outcome_of(error: &ServerError) -> Outcome {
 }
 
 impl Stream {
-    pub(crate) fn of_agent(upstream: Upstream, start: StreamPosition) -> Self {
-        Self {
+    pub(crate) fn of_agent(upstream: Upstream, start: StreamPosition) -> Box<Self> {
+        Box::new(Self {
             upstream,
             kind: Kind::Proven,
             batch: Batch::at(start),
@@ -145,7 +146,7 @@ impl Stream {
             start,
             server: None,
             _pausing: None,
-        }
+        })
     }
 
     pub(crate) fn of_server(
@@ -153,10 +154,11 @@ impl Stream {
         response: Box<Response>,
         is_stream: bool,
         server: Arc<Server>,
-    ) -> Self {
-        let start = counted_position(response.meter());
-        let kind = if is_stream { Kind::Events(response) } else { Kind::Json(response, Vec::new()) };
-        Self { kind, server: Some(server), ..Self::of_agent(upstream, start) }
+    ) -> Box<Self> {
+        let mut stream = Self::of_agent(upstream, counted_position(response.meter()));
+        stream.kind = if is_stream { Kind::Events(response) } else { Kind::Json(response, Vec::new()) };
+        stream.server = Some(server);
+        stream
     }
 
     /// The position at which the answer begins or continues.

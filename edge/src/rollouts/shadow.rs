@@ -9,8 +9,8 @@ use crate::request::stop::Stop;
 use bytes::Bytes;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
+use types::ModelVersion;
 use types::intent::Resume;
-use types::{ModelVersion, RequestId};
 
 /// In KiB of bodies.
 pub(super) struct Room(Arc<Semaphore>);
@@ -21,7 +21,6 @@ pub(crate) fn send(edge: &Arc<Edge>, original: &Admitted, version: ModelVersion,
     let (Ok(room), Ok(table)) = (room, edge.routing_table()) else { return count(edge, original, "skipped") };
     let mut admitted = Admitted {
         version,
-        id: RequestId::from_random(crate::random::bytes()),
         resume: Resume::Off,
         course: Some(Box::new(Course { is_tentative: true, ..Course::default() })),
         ..original.copy()

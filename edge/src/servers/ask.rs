@@ -39,7 +39,7 @@ pub(crate) struct Question<'a> {
 
 /// A stream with its first event, or a whole response.
 pub(crate) struct Asked {
-    pub(crate) stream: Stream,
+    pub(crate) stream: Box<Stream>,
     pub(crate) adjusted: Adjusted,
     pub(crate) obstacle: Option<Obstacle>,
     /// What was known of the server when it was asked.

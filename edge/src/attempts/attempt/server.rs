@@ -27,7 +27,7 @@ impl Attempt<'_> {
         &self,
         server: &Arc<Server>,
         deadline: Instant,
-    ) -> Result<(Stream, Head), Failed> {
+    ) -> Result<(Box<Stream>, Head), Failed> {
         let (admitted, lease, headers) = (self.admitted, &self.lease, self.headers(Duration::ZERO));
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
         let question = Question {
@@ -111,7 +111,11 @@ impl Attempt<'_> {
     }
 
     /// Continues an answer by its token ids if possible, and otherwise replays it.
-    async fn resume(&self, question: &Question<'_>, answer: &Interrupted) -> Result<(Stream, Head), Failed> {
+    async fn resume(
+        &self,
+        question: &Question<'_>,
+        answer: &Interrupted,
+    ) -> Result<(Box<Stream>, Head), Failed> {
         let (run, exactness) = self.check_alike(question.to, answer).await?;
         let (dialect, post) = (question.dialect(Some(&run)), |path, body| question.to.post(path, body));
         let by_ids = match question.terms.by_ids(&self.body, &dialect, &answer.transcript, post).await {
