@@ -136,13 +136,13 @@ impl Jobs {
             status.finished_unix_ms = Some(raft::now().0);
             self.statuses.lock().insert(J::NAME, status.clone());
 
-            sleep(PAUSE_MIN).await;
-            let rest = pause.saturating_sub(PAUSE_MIN);
+            let shortest_pause = sleep(PAUSE_MIN);
             if J::WAKES_ON_CHANGE && status.failures == 0 {
-                let _ = timeout(rest, revision.changed()).await;
+                let _ = timeout(pause, revision.changed()).await;
             } else {
-                sleep(rest).await;
+                sleep(pause).await;
             }
+            shortest_pause.await;
         }
     }
 }

@@ -40,13 +40,20 @@ impl Commits {
 
 async fn run<S: Replicated>(raft: OpenRaft<S>, mut queue: mpsc::Receiver<Pending>) {
     let mut pending = VecDeque::new();
-    let mut received = Vec::new();
+    let (mut received, mut was_shared) = (Vec::new(), false);
     loop {
         if pending.is_empty() && queue.recv_many(&mut received, BATCH_MAX).await == 0 {
             return;
         }
+        if was_shared {
+            // The first of many writers to come back must not take a round for itself.
+            tokio::task::yield_now().await;
+            let room = BATCH_MAX - pending.len() - received.len();
+            received.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(room));
+        }
         pending.extend(received.drain(..));
         let (proposals, writers) = batch(&mut pending);
+        was_shared = proposals.len() > 1;
         if !proposals.is_empty() && commit(&raft, proposals, writers).await.is_err() {
             return;
         }

@@ -55,7 +55,7 @@ impl Commands for State {
     }
 
     fn encode(at: UnixMs, write: &Write) -> Bytes {
-        encode(&Stamped { at, command: Command::Write(write.clone()) })
+        stamp(at, v1::command::Command::Write(write.into()))
     }
 
     fn decode(bytes: Bytes) -> Result<Stamped, BadCommand> {
@@ -265,7 +265,11 @@ pub(crate) fn encode(stamped: &Stamped) -> Bytes {
         Command::RaiseVersion(to) => v1::command::Command::RaiseVersion(to.number()),
         Command::ConfirmRestore => v1::command::Command::ConfirmRestore(true),
     };
-    v1::Command { unix_ms: stamped.at.0, command: Some(command) }.encode_to_vec().into()
+    stamp(stamped.at, command)
+}
+
+fn stamp(at: UnixMs, command: v1::command::Command) -> Bytes {
+    v1::Command { unix_ms: at.0, command: Some(command) }.encode_to_vec().into()
 }
 
 fn reply_to_wire(reply: &WriteReply) -> v1::ProposeReply {

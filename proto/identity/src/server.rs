@@ -22,9 +22,12 @@ use rustls::pki_types::CertificateDer;
 use rustls::server::Acceptor;
 use rustls::{CertificateError, ServerConfig};
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -306,14 +309,15 @@ impl Server {
         stop: CancellationToken,
     ) {
         let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        let unanswered = TaskTracker::new();
         let answer = service_fn(|request| {
-            let response = service.clone().answer(peer.clone(), request);
+            let response = unanswered.track_future(service.clone().answer(peer.clone(), request));
             async move { Ok::<_, Infallible>(response.await) }
         });
         let connection = self.settings(&peer).serve_connection(TokioIo::new(stream), answer);
         tokio::pin!(connection);
         let ended = tokio::select! {
-            ended = &mut connection => ended,
+            ended = after_others(connection.as_mut(), &unanswered) => ended,
             () = peer.close.cancelled() => return,
             is_revoked = self.distrusted(&certificates) => {
                 if is_revoked {
@@ -354,6 +358,23 @@ impl Server {
             .keep_alive_timeout(within);
         settings
     }
+}
+
+/// Polls a connection after the other tasks that are ready, while some of its requests are `unanswered`. Tokio would run
+/// it right after each response, so that those of one commit would each take a TLS record and a system call.
+fn after_others<F: Future>(
+    mut connection: Pin<&mut F>,
+    unanswered: &TaskTracker,
+) -> impl Future<Output = F::Output> {
+    let mut yields = false;
+    poll_fn(move |cx| {
+        yields = !yields && !unanswered.is_empty();
+        if !yields {
+            return connection.as_mut().poll(cx);
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
 }
 
 async fn receive(mut stream: TlsStream<TcpStream>, from: SocketAddr, service: &impl Service) {
