@@ -18,7 +18,12 @@ pub(super) struct Queue {
     waiting_by_class: [u32; CLASSES.len()],
     /// The resumed streams among the waiting, in their order.
     resumes: BTreeSet<(Reverse<Priority>, Ticket)>,
+    /// Never iterated: there may be thousands, and the queue is called for each request and many tokens.
     running: BTreeMap<Ticket, Running>,
+    /// Those of them that can still be preempted.
+    preemptible: BTreeSet<Ticket>,
+    /// Those that were, and when.
+    preempted: BTreeMap<Ticket, Monotonic>,
     /// How many interactive requests in a row started while a standard one waited.
     standard_passed_over: u32,
     tenants: Tenants,
@@ -42,8 +47,6 @@ struct Running {
     tenant: Payer,
     started: Monotonic,
     first_token_at: Option<Monotonic>,
-    preemptible: bool,
-    preempted_at: Option<Monotonic>,
     replica: ReplicaId,
     /// An estimate until the engine has counted.
     prompt_tokens: u64,
@@ -174,6 +177,8 @@ impl Queue {
     /// A request no longer uses its slot.
     pub(super) fn release(&mut self, ticket: Ticket, now: Monotonic) -> Vec<Action> {
         let Some(running) = self.running.remove(&ticket) else { return Vec::new() };
+        self.preemptible.remove(&ticket);
+        self.preempted.remove(&ticket);
         self.tenants.end(&running.tenant, now);
         let charge = charge(running.prompt_tokens, running.answer_tokens);
         // A request for which the engine computed nothing does not predict others.
@@ -231,21 +236,19 @@ impl Queue {
         if self.waiting_by_class[..index(Priority::Batch)].iter().all(|waiting| *waiting == 0) {
             return Vec::new();
         }
-        let is_candidate = |(_, running): &(&Ticket, &Running)| {
-            let is_old = running.first_token_at.is_some_and(|first| now.since(first) >= RUN_MIN);
-            running.preemptible && running.preempted_at.is_none() && is_old
+        let is_old = |(_, running): &(&Ticket, &Running)| {
+            running.first_token_at.is_some_and(|first| now.since(first) >= RUN_MIN)
         };
-        let mut candidates: Vec<_> = self.running.iter().filter(is_candidate).collect();
+        let preemptible = self.preemptible.iter().map(|ticket| (ticket, &self.running[ticket]));
+        let mut candidates: Vec<_> = preemptible.filter(is_old).collect();
         // The usual case.
         if candidates.is_empty() {
             return Vec::new();
         }
         candidates.sort_by_key(|(_, running)| Reverse(running.first_token_at));
         // A stream that its client does not read does not notice the preemption.
-        let is_ending =
-            |running: &&Running| running.preempted_at.is_some_and(|at| now.since(at) < PREEMPTION_MAX);
-        let ending = self.running.values().filter(is_ending);
-        let mut ending: Vec<&ReplicaId> = ending.map(|running| &running.replica).collect();
+        let ending = self.preempted.iter().filter(|(_, at)| now.since(**at) < PREEMPTION_MAX);
+        let mut ending: Vec<&ReplicaId> = ending.map(|(ticket, _)| &self.running[ticket].replica).collect();
         let (mut preempted, mut slots) = (Vec::new(), self.slots());
         for ticket in self.higher_classes() {
             let waiting = &self.waiting[&ticket];
@@ -268,9 +271,8 @@ impl Queue {
             }
         }
         for ticket in &preempted {
-            if let Some(running) = self.running.get_mut(ticket) {
-                running.preempted_at = Some(now);
-            }
+            self.preemptible.remove(ticket);
+            self.preempted.insert(*ticket, now);
         }
         preempted.into_iter().map(|ticket| Action::Preempt { ticket }).collect()
     }
@@ -326,12 +328,10 @@ impl Queue {
 
     fn slots(&self) -> Slots {
         let usable = || self.replicas.values().filter(|replica| replica.is_usable);
-        let is_preemptible = |running: &&Running| running.preemptible && running.preempted_at.is_none();
-        let preemptible = self.running.values().filter(is_preemptible).count();
         Slots {
             total: usable().map(|replica| replica.slots).sum(),
             free: usable().map(|replica| replica.slots.saturating_sub(replica.running)).sum(),
-            preemptible: u32::try_from(preemptible).unwrap_or(u32::MAX),
+            preemptible: u32::try_from(self.preemptible.len()).unwrap_or(u32::MAX),
             shares: None,
         }
     }
@@ -364,7 +364,7 @@ impl Queue {
         // Slots of suspended replicas are not given to anyone.
         let usable = self.replicas.values().filter(|replica| replica.is_usable);
         let slots = usable.map(|replica| u64::from(replica.running)).sum();
-        let preemptible = self.running.values().filter(|running| running.preemptible).count() as u64;
+        let preemptible = (self.preemptible.len() + self.preempted.len()) as u64;
         if waiting.class > Priority::Batch && ahead < preemptible {
             return Some(Duration::ZERO);
         }
@@ -444,8 +444,6 @@ impl Queue {
             tenant,
             started: now,
             first_token_at: None,
-            preemptible,
-            preempted_at: None,
             replica: replica.clone(),
             prompt_tokens,
             answer_tokens: 0,
@@ -453,6 +451,7 @@ impl Queue {
             has_held_up,
         };
         self.running.insert(ticket, running);
+        self.preemptible.extend(preemptible.then_some(ticket));
     }
 
     fn no_longer_waits(&mut self, ticket: Ticket, waiting: &Waiting, now: Monotonic) {
