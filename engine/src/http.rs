@@ -134,8 +134,10 @@ async fn load(State(served): State<Arc<Served>>) -> String {
     served.queue.load_frame().to_string()
 }
 
-async fn livez(State(served): State<Arc<Served>>) -> (StatusCode, &'static str) {
-    liveness(served.queue.load().step_age())
+/// With the load, so that an agent needs one request for both.
+async fn livez(State(served): State<Arc<Served>>) -> impl IntoResponse {
+    let (status, text) = liveness(served.queue.load().step_age());
+    (status, [(types::header::LOAD, served.queue.load_frame().to_string())], text)
 }
 
 /// An engine whose step hangs can still answer probes, so this checks the step.

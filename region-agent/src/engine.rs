@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -32,6 +32,8 @@ pub struct Engine {
     pub slots: u32,
     /// Notified when a connection broke, so that the engine is probed at once.
     pub probe_now: Notify,
+    /// Set by each part of a response, and cleared by each probe.
+    pub(crate) has_output: AtomicBool,
     /// Holds a token for each slot that is taken.
     taken: TaskTracker,
     idle: Mutex<Vec<Connection>>,
@@ -53,8 +55,19 @@ impl Engine {
     pub fn new(replica: ReplicaId, version: ModelVersion, address: SocketAddr, slots: u32) -> Arc<Self> {
         let (idle, load) = (Mutex::default(), Mutex::default());
         let (probe_now, taken) = (Notify::new(), TaskTracker::new());
-        let kv_tokens = AtomicU64::new(0);
-        Arc::new(Self { replica, version, address, slots, probe_now, taken, idle, load, kv_tokens })
+        let (has_output, kv_tokens) = Default::default();
+        Arc::new(Self {
+            replica,
+            version,
+            address,
+            slots,
+            probe_now,
+            has_output,
+            taken,
+            idle,
+            load,
+            kv_tokens,
+        })
     }
 
     /// One of its slots is taken for as long as the token lives.

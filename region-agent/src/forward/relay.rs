@@ -17,6 +17,7 @@ use hyper::body::Incoming;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use types::{Failure, header};
@@ -150,6 +151,7 @@ impl Body for Relay {
                 }
             };
             let Ok(bytes) = frame.into_data() else { continue };
+            self.exchange.iter().for_each(|exchange| exchange.engine.has_output.store(true, Relaxed));
             let bytes = self.rewrite(bytes);
             let min = if self.reported == 0 { 1 } else { REPORT_TOKENS_MIN };
             self.report_tokens(min);

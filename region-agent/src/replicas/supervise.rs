@@ -15,6 +15,7 @@ use http::{Response, StatusCode};
 use outbound::probe::Probe;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -234,20 +235,29 @@ async fn probe_engine(engine: &Engine, stage: Stage, probes: &mut Probes) -> Eve
                 return Event::Ready;
             }
         },
-        Stage::Serving => {
+        Stage::Serving => loop {
             tokio::select! {
                 () = tokio::time::sleep_until(probes.next) => {}
                 () = engine.probe_now.notified(), if !probes.is_missed => {}
             }
             let probed_at = Instant::now();
-            probes.is_missed = get(engine, "/livez").await.is_none();
-            probes.next = probed_at + PROBE_EVERY;
-            if probes.is_missed {
+            engine.has_output.store(false, Relaxed);
+            let response = get(engine, "/livez").await;
+            (probes.is_missed, probes.next) = (response.is_none(), probed_at + PROBE_EVERY);
+            let Some(response) = response else {
+                // The host is only busy. To kill an engine would add its streams to the load of the others.
+                if probed_at.elapsed() >= PROBE_EVERY && engine.has_output.load(Relaxed) {
+                    continue;
+                }
                 return Event::ProbeMissed;
+            };
+            match response.headers().get(header::LOAD) {
+                Some(load) => observe(engine, load.as_bytes()),
+                // The engine is of an earlier release.
+                None => read_load(engine).await,
             }
-            read_load(engine).await;
-            Event::ProbeAnswered
-        }
+            return Event::ProbeAnswered;
+        },
         Stage::Draining | Stage::Gone => std::future::pending().await,
     }
 }
@@ -270,8 +280,13 @@ async fn get(engine: &Engine, path: &'static str) -> Option<Response<Bytes>> {
 
 /// Keeps the last load if this fails: only probes decide whether the engine is alive.
 async fn read_load(engine: &Engine) {
-    let Some(response) = get(engine, load::PATH).await else { return };
-    if let Some(load) = std::str::from_utf8(response.body()).ok().and_then(|text| text.trim().parse().ok()) {
+    if let Some(response) = get(engine, load::PATH).await {
+        observe(engine, response.body());
+    }
+}
+
+fn observe(engine: &Engine, load: &[u8]) {
+    if let Some(load) = std::str::from_utf8(load).ok().and_then(|text| text.trim().parse().ok()) {
         engine.observe(load);
     }
 }

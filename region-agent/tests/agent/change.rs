@@ -135,6 +135,18 @@ async fn streams_of_an_engine_that_hangs_or_dies_break_at_once() {
 }
 
 #[tokio::test]
+async fn late_probes_kill_an_engine_only_once_it_is_silent() {
+    let mut node = TestNode::new(1, LONG).await;
+    node.want(&[set(7, 8, 1)]);
+    node.until_replicas(&[(0, "serving")]).await;
+    let mut running = node.edge.ask(7, crate::stand_in::OVERLOAD).await;
+    for _ in 0..5 {
+        assert_eq!(chunk(&mut running).await, "data: more\n\n");
+    }
+    rest(running).await.unwrap_err();
+}
+
+#[tokio::test]
 async fn an_agent_that_drains_lets_its_engines_finish() {
     let mut node = TestNode::new(4, LONG).await;
     node.want(&[set(7, 8, 2)]);

@@ -8,10 +8,15 @@ use axum::routing::{get, post};
 use futures_util::{StreamExt, stream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 
 const ARGUMENTS: &str = "STAND_IN_ARGUMENTS";
+/// After a request with this body, it answers no probe. It sends an event during each of the next five, and then hangs.
+pub const OVERLOAD: &str = "overload";
+static PROBED: OnceLock<Notify> = OnceLock::new();
 
 /// Runs as an engine when an agent starts it through the script, and does nothing as a test.
 ///
@@ -36,14 +41,29 @@ fn stand_in() {
                 "/readyz",
                 get(async move || ([(HeaderName::from_static("rhumb-replica"), replica)], "ok")),
             )
-            .route("/livez", get(async || "ok"))
+            .route("/livez", get(livez))
             .route("/rhumb/v1/load", get(async move || load))
             .route("/v1/chat/completions", post(answer));
         axum::serve(tokio::net::TcpListener::bind(listen).await.unwrap(), pages).await.unwrap();
     });
 }
 
+async fn livez() -> &'static str {
+    if let Some(probed) = PROBED.get() {
+        probed.notify_one();
+        std::future::pending::<()>().await;
+    }
+    "ok"
+}
+
 async fn answer(gate: String) -> ([(HeaderName, &'static str); 1], Body) {
+    if gate == OVERLOAD {
+        let probed = PROBED.get_or_init(Notify::new);
+        let events = stream::iter(0..5)
+            .then(|_| probed.notified())
+            .map(|()| Ok::<_, std::io::Error>("data: more\n\n"));
+        return ([(CONTENT_TYPE, "text/event-stream")], Body::from_stream(events.chain(stream::pending())));
+    }
     let first = stream::once(async { Ok::<_, std::io::Error>("data: first\n\n") });
     let last = stream::once(async move {
         TcpStream::connect(gate).await?.read_to_end(&mut Vec::new()).await?;
