@@ -174,6 +174,8 @@ impl Sandbox {
     /// Locks the data directory, writes all files, listens for other commands, and starts the processes.
     async fn prepare(options: &Options, progress: &mut Progress) -> anyhow::Result<Self> {
         let program = std::env::current_exe().context("cannot find the path of this binary")?;
+        // The configuration of agents names it.
+        anyhow::ensure!(program.to_str().is_some(), "the path {program:?} is not UTF-8; move this binary");
         let paths = make_data(&options.data.dir)?;
         let data = claim::data(&paths)?;
         let kept = kept_layout_if_any(&paths)?;
