@@ -286,10 +286,11 @@ backend b
     def command_litellm(self):
         """With retries, and the last worker as a fallback, which LiteLLM also uses in mid-stream."""
         group = lambda name, worker: {"model_name": name, "litellm_params": {
-            "model": f"openai/{self.model}", "api_base": f"http://{worker}/v1", "api_key": "none"}}
+            "model": f"openai/{self.model}", "api_base": f"http://{worker}/v1", "api_key": "none", "use_chat_completions_api": True}}
         config = self.write("config.yaml", json.dumps({
             "model_list": [group(self.model, worker) for worker in self.workers]
                           + [group("fallback", self.workers[-1])],
+            "litellm_settings": {"use_chat_completions_url_for_anthropic_messages": True},
             "router_settings": {"num_retries": 2, "fallbacks": [{self.model: ["fallback"]}]}}))
         # Without the first variable it would download prices at start.
         environment = {"LITELLM_LOCAL_MODEL_COST_MAP": "True", "LITELLM_LOG": "ERROR"}

@@ -105,7 +105,8 @@ impl Worker {
             replicas: 1,
             slots: self.slots,
             kv_free_tokens: 1 << 30,
-            step_us: 1_000,
+            // Edges resume a stream that is silent for much longer than a step.
+            step_us: self.every.as_micros() as u32,
             prefill_tokens_per_s: 1_000_000,
             decode_tokens_per_s: 1_000_000,
             ..LoadFrame::default()
