@@ -1,6 +1,6 @@
 //! Bad input from clients: always an OpenAI error object, never a hang or a crash.
 
-use crate::world::{CHAT, World, send};
+use crate::world::{CHAT, World, eventually, send};
 use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -16,7 +16,10 @@ fn bad_input_is_refused() {
     broken_http_is_refused(&world);
     expect_100_continue_is_answered(&world);
     assert_eq!(world.edge_metric(0, "rhumb_edge_panics_total", ""), 0.0);
-    assert_eq!(world.edge_metric(0, "rhumb_edge_requests_in_flight", ""), 0.0);
+    // An edge ends a request shortly after its client has read the response.
+    eventually("no request is left", Duration::from_secs(10), || {
+        world.edge_metric(0, "rhumb_edge_requests_in_flight", "") == 0.0
+    });
     assert_eq!(world.hello(0).status, 200);
 }
 
