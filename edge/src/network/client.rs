@@ -458,7 +458,7 @@ impl Client {
     }
 
     fn headers_of(&self, listed: &[(&'static str, &str)]) -> HeaderMap {
-        with(self.rate_limits.headers(), listed)
+        with_headers(self.rate_limits.headers(), listed)
     }
 
     async fn write_head(&mut self, status: u16, mut headers: HeaderMap) -> Result<(), ClientGone> {
@@ -495,8 +495,10 @@ impl Pace {
 pub(super) async fn refuse_unreadable(mut session: Box<ServerSession>) {
     let error = ErrorObject::new("the request is not valid HTTP", "invalid_request_error", "invalid_http");
     let body = Bytes::from(error.to_json());
-    let head =
-        response_head(400, with(HeaderMap::new(), &[JSON, ("content-length", &body.len().to_string())]));
+    let head = response_head(
+        400,
+        with_headers(HeaderMap::new(), &[JSON, ("content-length", &body.len().to_string())]),
+    );
     let _ = session.write_error_response(head, body).await;
     session.shutdown().await;
 }
@@ -508,7 +510,7 @@ fn response_head(status: u16, headers: HeaderMap) -> ResponseHeader {
     head.into()
 }
 
-fn with(mut headers: HeaderMap, listed: &[(&'static str, &str)]) -> HeaderMap {
+fn with_headers(mut headers: HeaderMap, listed: &[(&'static str, &str)]) -> HeaderMap {
     for (name, value) in listed {
         headers.insert(HeaderName::from_static(name), ours(value));
     }

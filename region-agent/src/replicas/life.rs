@@ -47,6 +47,8 @@ pub enum Event {
     Ready,
     ProbeAnswered,
     ProbeMissed,
+    /// The probe timed out, but the engine sent tokens meanwhile.
+    ProbeLate,
     /// The process ended, or could not be started.
     Exited,
     /// Finish the running requests, and do not start again.
@@ -148,6 +150,9 @@ impl Life {
                 self.phase = Phase::Serving { since, missed: 0 };
                 Action::Announce
             }
+            // The host is only busy. To kill an engine would add its streams to the load of the others. Earlier misses
+            // still count, since the tokens may have come from a buffer.
+            (Phase::Serving { .. }, Event::ProbeLate) => Action::Nothing,
             (Phase::Serving { since, missed }, Event::ProbeMissed) => {
                 let missed = missed + 1;
                 if missed < self.patience.missed_probes {
@@ -268,6 +273,7 @@ mod tests {
         assert_eq!(life.on(Event::ProbeAnswered, at(3)), Action::Announce);
         assert_eq!(life.on(Event::ProbeMissed, at(4)), Action::Nothing);
         assert_eq!(life.on(Event::ProbeMissed, at(5)), Action::Nothing);
+        assert_eq!(life.on(Event::ProbeLate, at(5)), Action::Nothing, "neither counts nor resets");
         assert_eq!(life.stage(), Stage::Serving);
         assert_eq!(life.on(Event::ProbeMissed, at(6)), Action::Kill(KillReason::MissedProbes));
         assert_eq!(life.on(Event::ProbeAnswered, at(7)), Action::Nothing, "it was killed already");

@@ -235,7 +235,7 @@ async fn probe_engine(engine: &Engine, stage: Stage, probes: &mut Probes) -> Eve
                 return Event::Ready;
             }
         },
-        Stage::Serving => loop {
+        Stage::Serving => {
             tokio::select! {
                 () = tokio::time::sleep_until(probes.next) => {}
                 () = engine.probe_now.notified(), if !probes.is_missed => {}
@@ -245,19 +245,16 @@ async fn probe_engine(engine: &Engine, stage: Stage, probes: &mut Probes) -> Eve
             let response = get(engine, "/livez").await;
             (probes.is_missed, probes.next) = (response.is_none(), probed_at + PROBE_EVERY);
             let Some(response) = response else {
-                // The host is only busy. To kill an engine would add its streams to the load of the others.
-                if probed_at.elapsed() >= PROBE_EVERY && engine.has_output.load(Relaxed) {
-                    continue;
-                }
-                return Event::ProbeMissed;
+                let is_late = probed_at.elapsed() >= PROBE_EVERY && engine.has_output.load(Relaxed);
+                return if is_late { Event::ProbeLate } else { Event::ProbeMissed };
             };
             match response.headers().get(header::LOAD) {
                 Some(load) => observe(engine, load.as_bytes()),
                 // The engine is of an earlier release.
                 None => read_load(engine).await,
             }
-            return Event::ProbeAnswered;
-        },
+            Event::ProbeAnswered
+        }
         Stage::Draining | Stage::Gone => std::future::pending().await,
     }
 }
