@@ -22,7 +22,9 @@ pub(super) struct Queue {
     running: BTreeMap<Ticket, Running>,
     /// Those of them that can still be preempted.
     preemptible: BTreeSet<Ticket>,
-    /// Those that were, and when.
+    /// Those of these that have sent tokens, by when they have run for [`RUN_MIN`]. The youngest is first.
+    preemptible_from: BTreeSet<(Reverse<Monotonic>, Ticket)>,
+    /// Those that were preempted, and when.
     preempted: BTreeMap<Ticket, Monotonic>,
     /// How many interactive requests in a row started while a standard one waited.
     standard_passed_over: u32,
@@ -178,6 +180,9 @@ impl Queue {
     pub(super) fn release(&mut self, ticket: Ticket, now: Monotonic) -> Vec<Action> {
         let Some(running) = self.running.remove(&ticket) else { return Vec::new() };
         self.preemptible.remove(&ticket);
+        if let Some(first) = running.first_token_at {
+            self.preemptible_from.remove(&(Reverse(first + RUN_MIN), ticket));
+        }
         self.preempted.remove(&ticket);
         self.tenants.end(&running.tenant, now);
         let charge = charge(running.prompt_tokens, running.answer_tokens);
@@ -219,7 +224,11 @@ impl Queue {
     /// `tokens` more of an answer were relayed.
     pub(super) fn tokens_relayed(&mut self, ticket: Ticket, tokens: u64, now: Monotonic) -> Vec<Action> {
         let Some(running) = self.running.get_mut(&ticket) else { return Vec::new() };
-        running.first_token_at.get_or_insert(now);
+        if running.first_token_at.is_none() {
+            running.first_token_at = Some(now);
+            self.preemptible_from
+                .extend(self.preemptible.get(&ticket).map(|_| (Reverse(now + RUN_MIN), ticket)));
+        }
         running.answer_tokens = running.answer_tokens.saturating_add(tokens);
         let more = (running.prompt_tokens + running.answer_tokens).saturating_sub(running.kv_held);
         running.kv_held += more;
@@ -236,20 +245,15 @@ impl Queue {
         if self.waiting_by_class[..index(Priority::Batch)].iter().all(|waiting| *waiting == 0) {
             return Vec::new();
         }
-        let is_old = |(_, running): &(&Ticket, &Running)| {
-            running.first_token_at.is_some_and(|first| now.since(first) >= RUN_MIN)
-        };
-        let preemptible = self.preemptible.iter().map(|ticket| (ticket, &self.running[ticket]));
-        let mut candidates: Vec<_> = preemptible.filter(is_old).collect();
+        let old_enough = self.preemptible_from.range((Reverse(now), Ticket(0))..).copied();
         // The usual case.
-        if candidates.is_empty() {
+        if old_enough.clone().next().is_none() {
             return Vec::new();
         }
-        candidates.sort_by_key(|(_, running)| Reverse(running.first_token_at));
         // A stream that its client does not read does not notice the preemption.
         let ending = self.preempted.iter().filter(|(_, at)| now.since(**at) < PREEMPTION_MAX);
         let mut ending: Vec<&ReplicaId> = ending.map(|(ticket, _)| &self.running[ticket].replica).collect();
-        let (mut preempted, mut slots) = (Vec::new(), self.slots());
+        let (mut preempted, mut slots) = (BTreeSet::new(), self.slots());
         for ticket in self.higher_classes() {
             let waiting = &self.waiting[&ticket];
             if self.is_beyond_share(waiting, &mut slots, now) {
@@ -259,22 +263,23 @@ impl Queue {
                 let is_usable = self.replicas.get(replica).is_some_and(|replica| replica.is_usable);
                 is_usable && !waiting.tried.contains(replica)
             };
+            let mut left = old_enough.clone().filter(|candidate| !preempted.contains(candidate)).peekable();
+            if left.peek().is_none() {
+                break;
+            }
             // A slot that is about to be free goes to the first request that can use it.
             if let Some(at) = ending.iter().position(|replica| is_suitable(replica)) {
                 ending.swap_remove(at);
-            } else if let Some(at) = candidates.iter().position(|(_, running)| is_suitable(&running.replica))
-            {
-                preempted.push(*candidates.remove(at).0);
-            }
-            if candidates.is_empty() {
-                break;
+            } else if let Some(found) = left.find(|(_, ticket)| is_suitable(&self.running[ticket].replica)) {
+                preempted.insert(found);
             }
         }
-        for ticket in &preempted {
+        for candidate @ (_, ticket) in &preempted {
+            self.preemptible_from.remove(candidate);
             self.preemptible.remove(ticket);
             self.preempted.insert(*ticket, now);
         }
-        preempted.into_iter().map(|ticket| Action::Preempt { ticket }).collect()
+        preempted.into_iter().map(|(_, ticket)| Action::Preempt { ticket }).collect()
     }
 
     pub(super) fn status(&self) -> QueueStatus {
