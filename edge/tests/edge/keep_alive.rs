@@ -101,7 +101,7 @@ async fn a_refusal_after_a_comment_is_an_event_of_the_stream() {
         let line = access::line_of(got.headers["x-request-id"].to_str().unwrap()).await;
         assert_eq!((line["status"].as_str(), line["ended"].as_str()), ("200", "refused"));
     }
-    assert_eq!(world.metric(r#"rhumb_edge_requests_total{outcome="refused"}"#).await, Some(2.0));
+    world.until_metric(r#"rhumb_edge_requests_total{outcome="refused"}"#, |count| count == 2.0).await;
 }
 
 /// Waits for the first comment, calls `happens`, and returns the rest of the answer.

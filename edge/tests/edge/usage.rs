@@ -64,7 +64,7 @@ async fn every_outcome_is_counted_once_with_the_tokens_of_the_client() {
     assert_eq!(ask(vec![], "no-such-tenant", "").await.status, 401);
     assert!(world.post("/v1/chat/completions", "application/json", r#"{"model":"x"}"#).await.status >= 400);
     for (outcome, count) in [("complete", 3), ("cut-off", 1), ("refused-by-engine", 1)] {
-        assert_eq!(world.metric(&ended(outcome)).await, Some(f64::from(count)), "{outcome}");
+        world.until_metric(&ended(outcome), |counted| counted == f64::from(count)).await;
     }
     voter.until_counted(6).await;
     world.stop().await;
