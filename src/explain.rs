@@ -194,6 +194,9 @@ fn render_request(request: &RequestTrace) -> String {
     let mut text = format!("request {id} of tenant {tenant}, reported by edge {edge}\n");
     let name = request.version_name.as_ref().map(|name| format!("{name}, ")).unwrap_or_default();
     text.extend(request.version.as_ref().map(|version| format!("version {name}{version}\n")));
+    text.extend(request.trace_id.as_ref().map(|trace| format!("trace {trace}\n")));
+    let failure = request.ended.as_ref().and_then(|end| end.code.as_ref().zip(end.fault.as_ref()));
+    text.extend(failure.map(|(code, fault)| format!("not served: {code} (fault: {fault})\n")));
     text.push('\n');
     text += &table(["TIME", "EVENT", "DETAILS"], steps.iter().map(render_step));
     if *steps_left_out > 0 {

@@ -102,6 +102,9 @@ fn edges() -> [::edge::File; 2] {
         forwarded_for_from: vec!["10.0.0.0/24".parse().unwrap()],
         cors_origins: vec!["*".to_owned()],
         handover: Some("/handover".into()),
+        slow_first_token_ms: 900.try_into().ok(),
+        metrics_tenants: ["acme".parse().unwrap()].into(),
+        traces: toml::from_str("endpoint = 'http://collector:4317'\nprotocol = 'grpc'").ok(),
         other_edges: vec![at("10.1.0.5:9101"), at("[fd00::5]:9101")],
         quota: Some(QuotaFile { redis: "rediss://10.1.0.20:6379/1".to_owned() }),
         ..file(dial_map())
@@ -123,6 +126,7 @@ fn agents() -> [::region_agent::File; 2] {
         program: Some("/usr/bin/rhumb".into()),
         weights: Some("/mnt/nvme/rhumb".into()),
         weights_gib: Some(2000),
+        dcgm_names: true,
         labels: [("fabric".to_owned(), "infiniband".to_owned())].into(),
         ..file(dial_map())
     };
@@ -187,7 +191,7 @@ fn each_optional_setting_can_be_uncommented() {
             switched_on(&control_planes[at], &control_plane::settings()),
         ]
     };
-    assert_eq!(off(0), [14, 6, 7]);
+    assert_eq!(off(0), [17, 7, 7]);
     assert_eq!(off(1), [0, 0, 0]);
 }
 

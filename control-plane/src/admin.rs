@@ -1,11 +1,12 @@
-//! Health checks and metrics over plain HTTP, read only.
+//! Health checks, metrics and their discovery over plain HTTP, read only.
 
+use crate::discovery::{Discovery, Group};
 use crate::fleet::Fleet;
 use crate::metrics::Metrics;
-use axum::Router;
 use axum::extract;
 use axum::response::IntoResponse;
 use axum::routing::get;
+use axum::{Json, Router};
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use identity::Live;
@@ -21,6 +22,7 @@ pub(crate) struct Pages {
     pub(crate) identity: Arc<Live>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) fleet: Fleet,
+    pub(crate) discovery: Arc<Discovery>,
 }
 
 impl Pages {
@@ -29,6 +31,7 @@ impl Pages {
             .route("/livez", get(async || "ok\n"))
             .route("/readyz", get(readyz))
             .route("/metrics", get(metrics))
+            .route("/discovery", get(discovery))
             .with_state(self)
     }
 }
@@ -45,6 +48,10 @@ async fn readyz(extract::State(pages): extract::State<Pages>) -> (StatusCode, &'
         return (StatusCode::SERVICE_UNAVAILABLE, "no state yet\n");
     }
     (StatusCode::OK, "ok\n")
+}
+
+async fn discovery(extract::State(pages): extract::State<Pages>) -> Json<Vec<Group>> {
+    Json(pages.discovery.groups().await)
 }
 
 async fn metrics(extract::State(pages): extract::State<Pages>) -> impl IntoResponse {

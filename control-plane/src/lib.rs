@@ -20,8 +20,8 @@
 //!
 //! [`api`] serves the admin API over HTTPS, and passes its changes to these services.
 //!
-//! Beside them: [`config`], the [`jobs`] of the [`leader`], [`admin`], [`metrics`] and [`missing_voters`] for
-//! operators, and [`parts`], which splits long answers. The replicated logs are in the package `raft`.
+//! Beside them: [`config`], the [`jobs`] of the [`leader`], [`admin`], [`metrics`], [`discovery`] and
+//! [`missing_voters`] for operators, and [`parts`], which splits long answers. The replicated logs are in the package `raft`.
 //!
 //! **Invariant:** no user request waits for this process.
 
@@ -32,6 +32,7 @@ mod authorise;
 pub mod backup;
 mod cluster;
 pub mod config;
+mod discovery;
 mod domains;
 mod drills;
 mod edges;
@@ -70,7 +71,7 @@ use client::attend::Process;
 use client::own_address::Joined;
 use client::renew::{Signer, keep_renewed};
 use client::responses::remote::Remote;
-use client::{Dialer, VoterList};
+use client::{Dialer, Operator, VoterList};
 use cluster::Cluster;
 use edges::Edges;
 use fleet::Fleet;
@@ -313,8 +314,13 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         identity: identity.clone(),
         metrics: metrics.clone(),
         fleet: fleet.clone(),
+        discovery: Arc::new(discovery::Discovery::new(
+            Operator::new(dialer.clone(), attended.now().to_vec()),
+            raft.clone(),
+        )),
     };
-    let process = Process::new(endpoints.clone().router(), config.data.clone(), &config.identity);
+    let process =
+        Process::new(endpoints.clone().router(), config.admin, config.data.clone(), &config.identity);
 
     // These hold nothing that needs closing, so `stop` drops them.
     let loops = [

@@ -236,8 +236,13 @@ impl Metrics {
             registry,
         };
         // `rate` misses the first event of a series that begins with it.
-        for outcome in RollUpOutcome::ALL {
-            metrics.roll_ups.with_label_values(&[outcome.as_str()]).reset();
+        for (counters, labels) in [
+            (&metrics.roll_ups, &RollUpOutcome::ALL.map(RollUpOutcome::as_str)[..]),
+            (&metrics.writes, &WriteOutcome::ALL.map(WriteOutcome::as_str)),
+            (&metrics.sent, &Sent::ALL.map(Sent::as_str)),
+            (&metrics.connections_refused, &["too-many", "handshake", "not-of-this-cluster"]),
+        ] {
+            labels.iter().for_each(|label| counters.with_label_values(&[label]).reset());
         }
         metrics
     }

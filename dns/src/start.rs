@@ -88,10 +88,11 @@ pub fn run(
             dialer: dialer.clone(),
         });
         let routes = admin::routes(pages.clone());
-        let process = Process::new(routes.clone(), file.data, &file.identity).with_status(move |status| {
-            status.public_addresses = config.public().iter().map(ToString::to_string).collect();
-            status.problems = pages.problems();
-        });
+        let process =
+            Process::new(routes.clone(), file.admin, file.data, &file.identity).with_status(move |status| {
+                status.public_addresses = config.public().iter().map(ToString::to_string).collect();
+                status.problems = pages.problems();
+            });
 
         let tasks = TaskTracker::new();
         let until_stop =

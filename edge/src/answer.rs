@@ -4,6 +4,7 @@ use crate::Edge;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::PassThroughRequest;
 use crate::decision_log::Decision;
+use crate::metrics::gen_ai::Operation;
 use crate::network::client::{Client, ClientGone};
 use crate::network::listen::Answer;
 use crate::network::tunnels::Tunnels;
@@ -49,10 +50,7 @@ impl Answer for Arc<Edge> {
             Ok(()) | Err(Stop::ClientGone) => Ok(()),
             Err(Stop::Refused(refusal)) => {
                 let (status, error) = refusal.to_client();
-                match &refusal {
-                    Refusal::AttemptsFailed { .. } | Refusal::ServersLimited { .. } => record.failed(status),
-                    _ => record.refused(status),
-                }
+                record.refused(&refusal, status);
                 if let Refusal::OverLimit(over) = &refusal {
                     self.metrics.over_limit.with_label_values(&[over.limit.as_str()]).inc();
                     client.tell_limits(over.left);
@@ -63,7 +61,7 @@ impl Answer for Arc<Edge> {
                 }
             }
             Err(Stop::Engine { status, body }) => {
-                record.refused(status);
+                record.refused_by_engine(status);
                 match client.has_begun() {
                     true => client.end_events(Vec::new(), &refusal::in_band(&body)).await,
                     false => client.refuse_for_engine(status, body, record.request_id()).await,
@@ -82,11 +80,14 @@ impl Edge {
             return Ok(());
         }
         let target = receive::head(client)?;
+        record.operation = Operation::of(&target);
         if self.is_revoked.load(Relaxed) {
             return Err(Refusal::NotReady { missing: "valid certificate" }.into());
         }
         let caller = authenticate(&self.tenants, client, self.clock.wall())?;
-        let decision = record.authenticated(caller.tenant.clone());
+        let traceparent = client.header(TRACEPARENT).and_then(|value| str::from_utf8(value).ok());
+        let decision = record.authenticated(caller.tenant.clone(), traceparent);
+        let traceparent = traceparent.and_then(|_| traceparent_of(client));
         let endpoint = match &target {
             Target::Generate(endpoint) => *endpoint,
             Target::Respond | Target::Message => Endpoint::Chat,
@@ -112,7 +113,6 @@ impl Edge {
         }
         let session = prefix::session(client).or(session);
         record.retried_by_client(retries_of(client));
-        let traceparent = traceparent_of(client);
         let is_translated = matches!(target, Target::Respond | Target::Message);
         let parse = if is_translated { RequestView::of_translated } else { RequestView::parse };
         let mut view = receive::read(&body, parse).await?;
@@ -208,7 +208,7 @@ fn traceparent_of(client: &Client) -> Option<String> {
         value.len() <= TRACEPARENT_BYTES_MAX
             && value.iter().all(|byte| byte.is_ascii_hexdigit() || *byte == b'-')
     };
-    let value = client.header(const { HeaderName::from_static("traceparent") }).filter(is_known)?;
+    let value = client.header(TRACEPARENT).filter(is_known)?;
     Some(String::from_utf8_lossy(value).into_owned())
 }
 
@@ -220,5 +220,6 @@ fn retries_of(client: &Client) -> u32 {
     retries.and_then(|count| count.parse().ok()).unwrap_or(0)
 }
 
+const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// The version in use has 55. Later ones may be longer.
 const TRACEPARENT_BYTES_MAX: usize = 128;

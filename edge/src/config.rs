@@ -4,11 +4,12 @@ use crate::network::balancers::Balancers;
 use crate::request::cors::is_origin;
 use client::VoterAddress;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::num::NonZeroU16;
+use std::num::{NonZeroU16, NonZeroU32};
 use std::path::PathBuf;
 use std::time::Duration;
-use types::{DialMap, Network, NodeName, RegionName};
+use types::{DialMap, Network, NodeName, RegionName, TenantName};
 use usage::{Destination, Topic};
 
 /// `edge.toml`. Operators read the comments of these fields in the file that `rhumb config` prints.
@@ -72,6 +73,17 @@ pub struct File {
     /// `rhumb request explain` must ask the edge that served the request. Plain HTTP: use a private network.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_edges: Vec<SocketAddr>,
+    /// A first token after more than this is slow: it counts in `rhumb_edge_first_tokens_total{objective="missed"}`, and
+    /// its trace is kept. Raise it if prompts are long. Default: 2500.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slow_first_token_ms: Option<NonZeroU32>,
+    /// Up to 100 tenants that get metrics of their own, `rhumb_edge_tenant_*`. `rhumb usage` has all tenants.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub metrics_tenants: BTreeSet<TenantName>,
+    /// Send traces to an OpenTelemetry collector. Headers such as its key come from the environment variable
+    /// OTEL_EXPORTER_OTLP_HEADERS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traces: Option<TracesFile>,
     /// Usage records, kept on disk until the control plane's ledger has them.
     #[serde(default)]
     pub usage: UsageFile,
@@ -82,6 +94,28 @@ pub struct File {
     /// if some edges reject a tenant's requests (`rhumb_edge_requests_total{outcome="refused"}`) while others still
     /// have credit. The password comes from the environment variable RHUMB_REDIS_PASSWORD.
     pub quota: Option<QuotaFile>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TracesFile {
+    /// URL of an OTLP receiver.
+    pub endpoint: String,
+    /// "grpc" or "http/protobuf". Default: "grpc" for port 4317, otherwise "http/protobuf".
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<OtlpProtocol>,
+    /// The share of ordinary requests to trace, from 0 to 1. Failures, retries, resumes and slow requests always are.
+    /// Lower it if `rhumb_edge_traces_total{outcome="dropped"}` rises.
+    #[serde(default = "sample_ratio")]
+    pub sample_ratio: f64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OtlpProtocol {
+    #[serde(rename = "grpc")]
+    Grpc,
+    #[serde(rename = "http/protobuf", alias = "http")]
+    Http,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -187,6 +221,9 @@ pub struct Config {
     pub cors_origins: Vec<String>,
     pub handover: Option<PathBuf>,
     pub other_edges: Vec<SocketAddr>,
+    pub slow_first_token: Duration,
+    pub metrics_tenants: Vec<TenantName>,
+    pub traces: Option<TracesFile>,
     pub usage_dir: PathBuf,
     pub usage: usage::Options,
     pub when_full: WhenFull,
@@ -287,6 +324,12 @@ impl TryFrom<File> for Config {
                 problems.push(format!("other_edges[{at}]: {address} is listed twice"));
             }
         }
+        if file.metrics_tenants.len() > METRICS_TENANTS_MAX {
+            problems.push(format!("metrics_tenants: must list at most {METRICS_TENANTS_MAX} tenants"));
+        }
+        if file.traces.as_ref().is_some_and(|traces| !(0.0..=1.0).contains(&traces.sample_ratio)) {
+            problems.push("traces.sample_ratio: must be from 0 to 1".to_owned());
+        }
         let redis = file.quota.map(|quota| quota.redis);
         if let Some(Err(problem)) = redis.as_deref().map(check_redis) {
             problems.push(format!("quota.redis: {problem}"));
@@ -346,6 +389,11 @@ impl TryFrom<File> for Config {
                 forwarded_for: file.forwarded_for_from,
             },
             cors_origins: file.cors_origins,
+            slow_first_token: file
+                .slow_first_token_ms
+                .map_or(SLOW_FIRST_TOKEN, |ms| Duration::from_millis(ms.get().into())),
+            metrics_tenants: file.metrics_tenants.into_iter().collect(),
+            traces: file.traces,
             handover: file.handover,
             other_edges: file.other_edges,
             usage_dir,
@@ -430,6 +478,10 @@ fn notice_seconds() -> u64 {
     NOTICE_SECONDS
 }
 
+fn sample_ratio() -> f64 {
+    0.01
+}
+
 fn idle_seconds() -> u64 {
     IDLE_SECONDS
 }
@@ -460,6 +512,8 @@ pub const REDIS_PASSWORD: &str = "RHUMB_REDIS_PASSWORD";
 pub const KEEP_ALIVE_SECONDS: u64 = 10;
 /// No model lets a request wait longer for its first event, so this value turns comments off.
 const KEEP_ALIVE_SECONDS_MAX: u64 = 600;
+const SLOW_FIRST_TOKEN: Duration = Duration::from_millis(2_500);
+const METRICS_TENANTS_MAX: usize = 100;
 const PUBLIC_MAX: usize = 8;
 /// Most load balancers check every two or three seconds, and act after the second failed check.
 pub const NOTICE_SECONDS: u64 = 5;

@@ -2,6 +2,8 @@
 //!
 //! Steps are kept as values; they are turned into JSON only when an operator asks for a request.
 
+use crate::request::admit::Admitted;
+use crate::traces::context::Context;
 use parking_lot::Mutex;
 use routing::Prediction;
 use std::collections::VecDeque;
@@ -12,7 +14,7 @@ use std::time::Instant;
 pub(crate) use types::admin::request::{Ending, Event};
 use types::admin::request::{RequestTrace, Step};
 use types::admin::route::Predicted;
-use types::{ModelVersion, RequestId, TenantName, UnixMs, VersionName};
+use types::{ModelName, ModelVersion, RequestId, TenantName, UnixMs, VersionName};
 
 /// The latest requests of one edge. Requests without a valid key are left out: strangers must not push others out.
 #[derive(Debug, Default)]
@@ -27,26 +29,37 @@ pub(crate) struct DecisionLog {
 pub(crate) struct Decision {
     id: RequestId,
     began: Instant,
-    began_unix_ms: UnixMs,
-    tenant: TenantName,
+    pub(crate) began_unix_ms: UnixMs,
+    pub(crate) tenant: TenantName,
+    /// `None` unless this edge exports traces.
+    pub(crate) context: Option<Context>,
     progress: Mutex<Progress>,
     steps: Arc<AtomicUsize>,
 }
 
 #[derive(Debug, Default)]
 struct Progress {
+    model: Option<ModelName>,
     version: Option<ModelVersion>,
     version_name: Option<VersionName>,
     steps: Vec<Step>,
     steps_left_out: u32,
     ended: Option<Ending>,
+    attempts: u32,
+    is_traced: bool,
 }
 
 impl DecisionLog {
-    pub(crate) fn begin(&self, id: RequestId, tenant: TenantName, began_unix_ms: UnixMs) -> Arc<Decision> {
+    pub(crate) fn begin(
+        &self,
+        id: RequestId,
+        tenant: TenantName,
+        began_unix_ms: UnixMs,
+        context: Option<Context>,
+    ) -> Arc<Decision> {
         let (progress, steps) = (Mutex::default(), self.steps.clone());
         let decision =
-            Arc::new(Decision { id, began: Instant::now(), began_unix_ms, tenant, progress, steps });
+            Arc::new(Decision { id, began: Instant::now(), began_unix_ms, tenant, context, progress, steps });
         let mut ring = self.ring.lock();
         ring.push_back(decision.clone());
         if ring.len() > REQUESTS_MAX {
@@ -66,7 +79,7 @@ impl DecisionLog {
     /// JSON of one request; `edge` is the name of this edge.
     pub(crate) fn explain(&self, id: RequestId, edge: &str) -> Option<String> {
         let found = self.ring.lock().iter().rev().find(|decision| decision.id == id).cloned();
-        found.map(|decision| decision.to_json(edge))
+        found.map(|decision| proto::json::text(&decision.explained(edge)))
     }
 }
 
@@ -75,12 +88,13 @@ impl Decision {
     pub(crate) fn unlisted(tenant: TenantName) -> Self {
         let id = RequestId::from_random([0; 16]);
         let (progress, steps) = Default::default();
-        Self { id, began: Instant::now(), began_unix_ms: UnixMs(0), tenant, progress, steps }
+        Self { id, began: Instant::now(), began_unix_ms: UnixMs(0), tenant, context: None, progress, steps }
     }
 
     pub(crate) fn add(&self, event: Event) {
         let at_us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
         let mut progress = self.progress.lock();
+        progress.attempts += u32::from(matches!(event, Event::Sent { .. }));
         if progress.steps.len() < STEPS_OF_ONE_MAX {
             progress.steps.push(Step { at_us, event });
             self.steps.fetch_add(1, Relaxed);
@@ -89,28 +103,42 @@ impl Decision {
         }
     }
 
-    pub(crate) fn version_chosen(&self, version: ModelVersion, name: Option<VersionName>) {
+    pub(crate) fn version_chosen(&self, admitted: &Admitted, name: Option<VersionName>) {
         let mut progress = self.progress.lock();
-        (progress.version, progress.version_name) = (Some(version), name);
+        progress.model = Some(admitted.model.clone());
+        (progress.version, progress.version_name) = (Some(admitted.version), name);
     }
 
-    pub(crate) fn ended(&self, ending: Ending) {
-        self.progress.lock().ended = Some(ending);
+    /// Returns the number of attempts, for all models that were tried.
+    pub(crate) fn ended(&self, ending: Ending) -> u32 {
+        let mut progress = self.progress.lock();
+        progress.ended = Some(ending);
+        progress.attempts
     }
 
-    fn to_json(&self, edge: &str) -> String {
+    pub(crate) fn step_count(&self) -> u32 {
+        self.progress.lock().steps.len() as u32
+    }
+
+    pub(crate) fn traced(&self) {
+        self.progress.lock().is_traced = true;
+    }
+
+    pub(crate) fn explained(&self, edge: &str) -> RequestTrace {
         let progress = self.progress.lock();
-        proto::json::text(&RequestTrace {
+        RequestTrace {
             id: self.id.to_string(),
             edge: edge.to_owned(),
             tenant: self.tenant.clone(),
+            model: progress.model.clone(),
+            trace_id: self.context.filter(|_| progress.is_traced).map(|context| context.trace_id()),
             version: progress.version.map(|version| version.to_string()),
             version_name: progress.version_name.clone(),
             began_unix_ms: self.began_unix_ms,
             steps: progress.steps.clone(),
             steps_left_out: progress.steps_left_out,
             ended: progress.ended.clone(),
-        })
+        }
     }
 }
 
@@ -149,7 +177,7 @@ mod tests {
     }
 
     fn begin(log: &DecisionLog, number: u64) -> Arc<Decision> {
-        log.begin(id(number), "acme".parse().unwrap(), UnixMs(7))
+        log.begin(id(number), "acme".parse().unwrap(), UnixMs(7), None)
     }
 
     #[test]
@@ -174,6 +202,7 @@ mod tests {
             completion_tokens: 4,
             first_token_ms: None,
             duration_ms: 5,
+            ..Ending::default()
         });
         drop(decision);
         assert_eq!(page(&log)["ended"]["ended"], "complete");

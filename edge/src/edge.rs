@@ -20,6 +20,7 @@ use crate::request::refusal::Refusal;
 use crate::rollouts::Rollouts;
 use crate::servers::Servers;
 use crate::tenant_table::TenantTable;
+use crate::traces::Traces;
 use crate::usage_log::Recorder;
 use crate::waking::Wakes;
 use arc_swap::ArcSwapOption;
@@ -63,9 +64,14 @@ pub(crate) struct Edge {
     pub(crate) upstreams: Upstreams,
     pub(crate) workers: Workers,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) slow_first_token: Duration,
+    /// `None` without a collector.
+    pub(crate) traces: Option<Traces>,
     pub(crate) usage_recorder: Arc<Recorder>,
     /// Cancelled when this edge is about to stop. It still serves, but `/readyz` reports that it is draining.
     pub(crate) leaving: CancellationToken,
+    /// The drain is over, so a request that ends now was not left by its client.
+    pub(crate) is_cutting_off: AtomicBool,
     /// It knows that its certificate was revoked, and so will never learn of a revoked key.
     pub(crate) is_revoked: AtomicBool,
     /// Why agents do not respond to probes.
@@ -115,8 +121,11 @@ impl Edge {
             ),
             workers,
             metrics,
+            slow_first_token: config.slow_first_token,
+            traces: None,
             usage_recorder,
             leaving: CancellationToken::new(),
+            is_cutting_off: false.into(),
             is_revoked: identity.current().is_revoked().into(),
             unreachable: Mutex::default(),
             keep_alive: config.keep_alive,
@@ -140,6 +149,7 @@ impl Edge {
             Some(before) => table.succeeding(before),
             None => table,
         });
+        self.metrics.follow(&table);
         self.servers.follow(&table);
         self.upstreams.follow(&table);
         {

@@ -16,7 +16,7 @@
 //! - [`probe`] finds out which nodes are up, and [`servers`] keeps what is known of those without an agent.
 //! - [`demand`] counts requests for the planner, and [`waking`] starts a replica for those that have none.
 //! - [`ready`] tells load balancers and name servers whether to send clients.
-//! - [`admin`] and [`metrics`] show operators what the edge does.
+//! - [`admin`], [`metrics`] and [`traces`] show operators what the edge does.
 //! - [`clock`] and [`random`] are the only sources of time and randomness for decisions; [`alarm`] has cheap timers.
 
 mod admin;
@@ -44,6 +44,7 @@ mod servers;
 mod shutdown;
 mod start;
 mod tenant_table;
+mod traces;
 mod usage_log;
 mod waking;
 
@@ -88,6 +89,8 @@ pub enum StartError {
     #[cfg(feature = "redis")]
     #[error("cannot use the Redis server in `quota.redis`")]
     Redis(#[source] redis::RedisError),
+    #[error("cannot export traces")]
+    Traces(#[from] traces::BadCollector),
     #[error("cannot start the worker threads")]
     Threads(#[source] io::Error),
     #[error("cannot listen on {address}; stop the process that uses it or choose another address")]
@@ -99,6 +102,7 @@ pub struct Prepared {
     config: Config,
     identity: Identity,
     tls: Option<(SocketAddr, HttpsAcceptor)>,
+    collector: Option<traces::Collector>,
 }
 
 /// Reads and checks the certificates that the configuration points to. Returns all problems at once.
@@ -109,8 +113,12 @@ pub fn prepare(config: Config) -> Result<Prepared, Vec<StartError>> {
         Ok::<_, StartError>((tls.listen, acceptor))
     });
     let mut problems: Vec<StartError> = config.not_built().map(StartError::from).collect();
+    let collector = config.traces.as_ref().map(traces::Collector::new);
+    let collector = collector.and_then(|it| it.map_err(|bad| problems.push(bad.into())).ok());
     match (identity, tls.transpose()) {
-        (Ok(identity), Ok(tls)) if problems.is_empty() => return Ok(Prepared { config, identity, tls }),
+        (Ok(identity), Ok(tls)) if problems.is_empty() => {
+            return Ok(Prepared { config, identity, tls, collector });
+        }
         (identity, tls) => problems.extend([identity.err(), tls.err()].into_iter().flatten()),
     }
     Err(problems)

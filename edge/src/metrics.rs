@@ -1,16 +1,31 @@
 //! The metrics of an edge. Label values come from fixed sets, so that the number of series is bounded.
 
+mod breakdown;
+pub(crate) mod gen_ai;
+mod series;
+
+use crate::request::fault::{Cause, Fault};
+use crate::request_record::Ended;
+use crate::response::progress::NotResumable;
+use breakdown::{Breakdown, Registered};
+use gen_ai::Operation;
 use prometheus::{
     Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder,
     register_histogram_with_registry, register_int_counter_vec_with_registry,
     register_int_counter_with_registry, register_int_gauge_vec_with_registry,
     register_int_gauge_with_registry,
 };
+use routing::RoutingTable;
+use std::sync::Arc;
+use std::time::Duration;
 use types::intent::Limit;
+use types::{ModelName, Money, TenantName};
 
 pub(crate) struct Metrics {
     registry: Registry,
-    pub(crate) requests: IntCounterVec,
+    pub(crate) breakdown: Arc<Breakdown>,
+    pub(crate) requests: [IntCounter; Ended::ALL.len()],
+    pub(crate) traces: IntCounterVec,
     pub(crate) requests_in_flight: Gauge,
     pub(crate) attempts: IntCounterVec,
     pub(crate) first_token_seconds: Histogram,
@@ -61,6 +76,25 @@ pub(crate) struct Metrics {
     pub(crate) quota_take_seconds: Histogram,
 }
 
+/// A request that has ended, for metrics and traces.
+pub(crate) struct Finished {
+    pub(crate) tenant: Option<TenantName>,
+    pub(crate) model: Option<ModelName>,
+    pub(crate) operation: Option<Operation>,
+    /// `None` if it was served.
+    pub(crate) cause: Option<Cause>,
+    pub(crate) duration: Duration,
+    /// `None` also if a server has sent the whole response in one piece.
+    pub(crate) first_token: Option<Duration>,
+    /// `None` if the objective for first tokens does not apply.
+    pub(crate) is_slow: Option<bool>,
+    /// As billed.
+    pub(crate) prompt_tokens: u64,
+    pub(crate) cached_tokens: u64,
+    pub(crate) completion_tokens: u64,
+    pub(crate) cost: Money,
+}
+
 /// The state of the usage log, and how much of it the ledger, the files and Kafka have received.
 pub(crate) struct UsageMetrics {
     pub(crate) records: IntCounterVec,
@@ -87,6 +121,12 @@ pub(crate) struct UsageMetrics {
 pub(crate) struct Gauge(IntGauge);
 
 pub(crate) struct GaugeGuard(IntGauge);
+
+impl Finished {
+    pub(crate) fn fault(&self) -> Fault {
+        self.cause.map_or(Fault::None, Cause::fault)
+    }
+}
 
 impl Gauge {
     pub(crate) fn guard(&self) -> GaugeGuard {
@@ -129,8 +169,9 @@ impl UsageMetrics {
 }
 
 impl Metrics {
-    pub(crate) fn new() -> Self {
-        let registry = Registry::new();
+    pub(crate) fn new(tenants: &[TenantName]) -> Self {
+        let (registry, breakdown) = (Registry::new(), Arc::new(Breakdown::new(tenants)));
+        registry.register(Box::new(Registered(breakdown.clone()))).expect(UNIQUE);
         let counter =
             |name: &str, help: &str| register_int_counter_with_registry!(name, help, registry).expect(UNIQUE);
         let gauge =
@@ -145,8 +186,15 @@ impl Metrics {
         let seconds = |name: &str, help: &str, buckets: &[f64]| {
             register_histogram_with_registry!(name, help, buckets.to_vec(), registry).expect(UNIQUE)
         };
+        let requests = counters("rhumb_edge_requests_total", "Requests by outcome.", "outcome");
         let metrics = Self {
-            requests: counters("rhumb_edge_requests_total", "Requests by outcome.", "outcome"),
+            breakdown,
+            requests: Ended::ALL.map(|ended| requests.with_label_values(&[ended.as_str()])),
+            traces: counters(
+                "rhumb_edge_traces_total",
+                "Kept traces that were exported, that the collector did not take, or that the full queue dropped.",
+                "outcome",
+            ),
             requests_in_flight: Gauge(gauge("rhumb_edge_requests_in_flight", "Requests in progress.")),
             attempts: counters(
                 "rhumb_edge_attempts_total",
@@ -156,7 +204,7 @@ impl Metrics {
             first_token_seconds: seconds(
                 "rhumb_edge_first_token_seconds",
                 "Time from receiving a request's headers to sending its first token.",
-                &FIRST_TOKEN_SECONDS,
+                &[&FIRST_TOKEN_SECONDS[..], &[20.0, 40.0, 80.0]].concat(),
             ),
             prompt_tokens: counter("rhumb_edge_prompt_tokens_total", "Prompt tokens of served requests."),
             completion_tokens: counter("rhumb_edge_completion_tokens_total", "Tokens sent to clients."),
@@ -390,12 +438,38 @@ impl Metrics {
         // `rate` misses the first event of a series that begins with it.
         for (counters, labels) in [
             (&metrics.over_limit, &Limit::ALL.map(Limit::as_str)[..]),
+            (&metrics.traces, &["exported", "failed", "dropped"]),
+            (&metrics.attempts, &["answered", "refused", "no-room", "failed"]),
+            (&metrics.resumes, &["exact", "approximate", "refused", "failed"]),
+            (&metrics.not_resumable, &NotResumable::ALL.map(NotResumable::as_str)),
+            (&metrics.suspicions, &["false-alarm", "left"]),
+            (&metrics.hedges, &["first", "second", "none"]),
+            (&metrics.fallbacks, &["other-version", "fallback", "long-context"]),
+            (&metrics.budget_refused, &["retry", "hedge", "resume"]),
+            (&metrics.proxy_headers_refused, &["absent", "too-long", "cut-short", "late", "malformed"]),
+            (&metrics.updates_rejected, &["routing", "tenants"]),
+            (&metrics.usage.records, &usage::Outcome::ALL.map(usage::Outcome::as_str)),
             (&metrics.degraded, &["lower-class", "cap-output"]),
             (&metrics.usage.roll_ups, &["applied", "repeated", "out-of-order", "refused", "unanswered"]),
         ] {
             labels.iter().for_each(|label| counters.with_label_values(&[label]).reset());
         }
         metrics
+    }
+
+    /// Begins the series of new models, regions and versions with 0.
+    pub(crate) fn follow(&self, table: &RoutingTable) {
+        self.breakdown.follow(table);
+        for (model, traffic) in &table.traffic {
+            for outcome in ["complete", "rejected", "no-capacity", "failed", "skipped"] {
+                self.shadow_requests.with_label_values(&[model.as_str(), outcome]);
+            }
+            for version in ["old", "new"].into_iter().filter(|_| traffic.rollout.is_some()) {
+                for outcome in ["given-up", "good", "failed", "rejected", "empty", "cut", "no-room"] {
+                    self.rollout_attempts.with_label_values(&[model.as_str(), version, outcome]);
+                }
+            }
+        }
     }
 
     /// Shows which quota store is in use now.

@@ -5,6 +5,7 @@ pub(crate) mod authenticate;
 pub(crate) mod body_bytes;
 pub(crate) mod cors;
 pub(crate) mod course;
+pub(crate) mod fault;
 pub(crate) mod models;
 pub(crate) mod prefix;
 pub(crate) mod receive;

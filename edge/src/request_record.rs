@@ -1,18 +1,23 @@
 //! Collects the facts of one request, and acts on them when it ends: it settles the reserved quota, closes the usage
-//! record, updates the metrics, completes the entry in the decision log and writes the access log.
+//! record, updates the metrics, completes the entry in the decision log, offers its trace and writes the access log.
 
 use crate::Edge;
 use crate::decision_log::{Decision, Ending, Event};
+use crate::metrics::Finished;
+use crate::metrics::gen_ai::Operation;
 use crate::quota::estimate::Size;
 use crate::quota::reserve::{Reservation, Used};
 use crate::request::admit::Admitted;
+use crate::request::fault::{Cause, Fault};
 use crate::request::refusal::Refusal;
 use crate::response::progress::{Delivered, Exactness};
 use crate::usage_log::OpenRecord;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use types::{
-    ModelVersion, Money, Monotonic, NodeKey, Price, RegionName, RequestId, TenantName, UnixMs, VersionName,
+    ModelName, ModelVersion, Money, Monotonic, NodeKey, Price, Priority, RegionName, RequestId, TenantName,
+    UnixMs, VersionName,
 };
 use usage::{Closed, Opened, Outcome, Served};
 
@@ -28,7 +33,12 @@ pub(crate) struct Record<'a> {
     tenant: Option<TenantName>,
     /// Set once the client's key is known.
     decision: Option<Arc<Decision>>,
+    pub(crate) operation: Option<Operation>,
+    model: Option<ModelName>,
     version: Option<ModelVersion>,
+    is_batch: bool,
+    /// Whether tokens reach the edge one by one, so that the first one can be timed.
+    is_paced: bool,
     /// How often the client's library has retried this request, by its own header.
     client_retries: u32,
     attempts: u32,
@@ -43,6 +53,7 @@ pub(crate) struct Record<'a> {
     unopened: Option<Box<Opened>>,
     usage: Option<OpenRecord>,
     served_by: Option<RegionName>,
+    cause: Option<Cause>,
     all_failed: bool,
 }
 
@@ -84,7 +95,11 @@ impl<'a> Record<'a> {
             started: edge.clock.wall(),
             tenant: None,
             decision: None,
+            operation: None,
+            model: None,
             version: None,
+            is_batch: false,
+            is_paced: false,
             client_retries: 0,
             attempts: 0,
             node: None,
@@ -97,6 +112,7 @@ impl<'a> Record<'a> {
             unopened: None,
             usage: None,
             served_by: None,
+            cause: None,
             all_failed: false,
         }
     }
@@ -106,8 +122,10 @@ impl<'a> Record<'a> {
     }
 
     /// Notes the tenant, and begins an entry in the decision log.
-    pub(crate) fn authenticated(&mut self, tenant: TenantName) -> Arc<Decision> {
-        let decision = self.edge.decisions.begin(self.id, tenant.clone(), self.edge.clock.wall());
+    pub(crate) fn authenticated(&mut self, tenant: TenantName, traceparent: Option<&str>) -> Arc<Decision> {
+        let context =
+            self.edge.traces.as_ref().map(|it| it.context(self.id, traceparent, &tenant, self.started));
+        let decision = self.edge.decisions.begin(self.id, tenant.clone(), self.started, context);
         self.tenant = Some(tenant);
         self.decision.insert(decision).clone()
     }
@@ -116,10 +134,11 @@ impl<'a> Record<'a> {
         self.client_retries = client_retries;
     }
 
-    pub(crate) fn version_chosen(&mut self, version: ModelVersion, name: Option<&VersionName>) {
-        self.version = Some(version);
+    pub(crate) fn version_chosen(&mut self, admitted: &Admitted, name: Option<&VersionName>) {
+        (self.model, self.version) = (Some(admitted.model.clone()), Some(admitted.version));
+        (self.is_batch, self.is_paced) = (admitted.priority == Priority::Batch, admitted.stream);
         if let Some(decision) = &self.decision {
-            decision.version_chosen(version, name.cloned());
+            decision.version_chosen(admitted, name.cloned());
         }
     }
 
@@ -157,7 +176,7 @@ impl<'a> Record<'a> {
 
     /// Notes that another version or model is tried, and will be billed.
     pub(crate) fn turned_to(&mut self, admitted: &Admitted, name: Option<&VersionName>, event: Event) {
-        self.version_chosen(admitted.version, name);
+        self.version_chosen(admitted, name);
         self.decision.iter().for_each(|decision| decision.add(event.clone()));
         self.reserved.iter_mut().for_each(|reserved| reserved.price = admitted.price);
         if let Some(opened) = &mut self.unopened {
@@ -193,7 +212,8 @@ impl<'a> Record<'a> {
         self.node = node.cloned();
     }
 
-    pub(crate) fn first_token(&mut self, prompt_tokens: u64) {
+    pub(crate) fn first_token(&mut self, prompt_tokens: u64, is_paced: bool) {
+        self.is_paced = is_paced;
         self.first_token = Some(self.edge.clock.now());
         self.prompt_tokens = prompt_tokens;
     }
@@ -216,21 +236,23 @@ impl<'a> Record<'a> {
     }
 
     /// Notes that the stream is about to end with an error.
-    pub(crate) fn broken(&mut self) {
+    pub(crate) fn broken(&mut self, cause: Cause) {
+        self.cause = Some(cause);
         self.ended = Ended::Broken;
         self.status = Some(200);
     }
 
     /// Notes a refusal. `status` counts unless the client had received another one before.
-    pub(crate) fn refused(&mut self, status: u16) {
+    pub(crate) fn refused(&mut self, refusal: &Refusal, status: u16) {
         self.status.get_or_insert(status);
-        self.ended = Ended::Refused;
+        (self.ended, self.cause) = (Ended::Refused, Some(Cause::of_refusal(refusal, status)));
+        self.all_failed = matches!(refusal, Refusal::AttemptsFailed { .. } | Refusal::ServersLimited { .. });
     }
 
-    /// Like [`Self::refused`], because every attempt failed.
-    pub(crate) fn failed(&mut self, status: u16) {
-        self.refused(status);
-        self.all_failed = true;
+    /// The same for an engine's error that is passed on.
+    pub(crate) fn refused_by_engine(&mut self, status: u16) {
+        self.status.get_or_insert(status);
+        (self.ended, self.cause) = (Ended::Refused, Some(Cause::of_engine(status)));
     }
 
     /// Notes a complete answer without tokens, such as the list of models.
@@ -240,9 +262,9 @@ impl<'a> Record<'a> {
 }
 
 impl Record<'_> {
-    /// Settles the reserved quota by what was used, and improves the estimates for later requests.
-    fn settle(&mut self) {
-        let Some(reserved) = self.reserved.take() else { return };
+    /// Settles the reserved quota by what was used, and improves the estimates for later requests. Returns the cost.
+    fn settle(&mut self) -> Option<Money> {
+        let reserved = self.reserved.take()?;
         let Reserved { reservation, price, size, is_unbounded } = reserved;
         let (prompt_tokens, cached_tokens) = self.prompt_paid();
         let answer_tokens = self.delivered.completion_tokens;
@@ -258,6 +280,7 @@ impl Record<'_> {
             let prompt = if self.delivered.is_prompt_estimated { 0 } else { self.prompt_tokens };
             self.edge.estimates.learn(version, size, prompt, answer);
         }
+        cost
     }
 }
 
@@ -296,6 +319,42 @@ impl Record<'_> {
         }
     }
 
+    /// `None` if it was served.
+    fn cause(&self) -> Option<Cause> {
+        match (self.ended, self.cause) {
+            _ if std::thread::panicking() => Some(Cause::Panic),
+            (Ended::Complete, _) => None,
+            (Ended::ClientGone, _) if self.edge.is_cutting_off.load(Relaxed) => Some(Cause::EdgeStopped),
+            (Ended::ClientGone, _) => Some(Cause::ClientGone),
+            (_, Some(cause)) if self.is_batch && cause.fault() == Fault::Capacity => {
+                Some(Cause::NoSpareCapacity)
+            }
+            (_, cause) => cause.or(Some(Cause::StreamInterrupted)),
+        }
+    }
+
+    fn finished(&mut self, cost: Money) -> Finished {
+        let (duration, objective) = (self.edge.clock.now().since(self.began), self.edge.slow_first_token);
+        let first_token = self.first_token.filter(|_| self.is_paced).map(|at| at.since(self.began));
+        // Otherwise engines that never respond would meet the objective.
+        let has_given_up = self.is_paced && self.ended == Ended::ClientGone && duration > objective;
+        let waited = first_token.or(has_given_up.then_some(duration)).filter(|_| !self.is_batch);
+        let (prompt_tokens, cached_tokens) = self.prompt_paid();
+        Finished {
+            tenant: self.tenant.take(),
+            model: self.model.take(),
+            operation: self.operation,
+            cause: self.cause(),
+            duration,
+            first_token,
+            is_slow: waited.map(|waited| waited > objective),
+            prompt_tokens,
+            cached_tokens,
+            completion_tokens: self.delivered.completion_tokens,
+            cost,
+        }
+    }
+
     fn served(&self) -> Served {
         let (prompt_tokens, cached_tokens) = self.prompt_paid();
         Served {
@@ -310,11 +369,12 @@ impl Record<'_> {
 
 impl Drop for Record<'_> {
     fn drop(&mut self) {
-        self.settle();
+        let cost = self.settle().unwrap_or_default();
         self.close();
-        let metrics = &self.edge.metrics;
+        let (finished, metrics) = (self.finished(cost), &self.edge.metrics);
+        metrics.breakdown.count(&finished);
         let Delivered { completion_tokens, joins, .. } = self.delivered;
-        metrics.requests.with_label_values(&[self.ended.as_str()]).inc();
+        metrics.requests[self.ended as usize].inc();
         metrics.prompt_tokens.inc_by(self.prompt_tokens);
         metrics.completion_tokens.inc_by(completion_tokens);
         if self.delivered.is_prompt_estimated || self.delivered.is_answer_estimated {
@@ -330,23 +390,12 @@ impl Drop for Record<'_> {
         if let Some(wait) = first_token {
             metrics.first_token_seconds.observe(wait.as_secs_f64());
         }
-        let duration = self.edge.clock.now().since(self.began);
-        if let Some(decision) = &self.decision {
-            decision.ended(Ending {
-                ended: self.ended.as_str().into(),
-                status: self.status,
-                attempts: self.attempts,
-                prompt_tokens: self.prompt_tokens,
-                completion_tokens,
-                first_token_ms: first_token.map(|wait| wait.as_millis() as u64),
-                duration_ms: duration.as_millis() as u64,
-            });
-        }
+        let duration = finished.duration;
         tracing::debug!(
             target: ACCESS_LOG,
             request = self.request_id,
             client = self.client.as_ref().map(tracing::field::display),
-            tenant = self.tenant.as_ref().map(tracing::field::display),
+            tenant = finished.tenant.as_ref().map(tracing::field::display),
             node = self.node.as_ref().map(tracing::field::display),
             version = self.version.as_ref().map(tracing::field::display),
             status = self.status,
@@ -363,6 +412,23 @@ impl Drop for Record<'_> {
             duration_ms = duration.as_millis() as u64,
             "request"
         );
+        let Some(decision) = self.decision.take() else { return };
+        let is_slow = finished.is_slow == Some(true);
+        let attempts = decision.ended(Ending {
+            ended: self.ended.as_str().into(),
+            status: self.status,
+            attempts: self.attempts,
+            prompt_tokens: self.prompt_tokens,
+            completion_tokens,
+            first_token_ms: first_token.map(|wait| wait.as_millis() as u64),
+            duration_ms: duration.as_millis() as u64,
+            fault: finished.cause.map(|cause| cause.fault().as_str().into()),
+            code: finished.cause.map(|cause| cause.as_str().into()),
+            is_slow,
+        });
+        if let Some(traces) = &self.edge.traces {
+            traces.offer(decision, is_slow || attempts > 1 || finished.fault().is_operators(), finished);
+        }
     }
 }
 

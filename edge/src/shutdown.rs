@@ -6,6 +6,7 @@ use crate::network::workers::Threads;
 use crate::usage_log::ship::LAST_WITHIN;
 use daemon::handover::Offer;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::timeout;
@@ -35,6 +36,8 @@ pub(crate) struct Tasks {
     /// Sends usage records, also during the drain, which may take long. It sends the last ones on `drained`.
     pub(crate) shipping: JoinHandle<()>,
     pub(crate) drained: CancellationToken,
+    /// No request is left, so the last traces are sent.
+    pub(crate) emptied: CancellationToken,
 }
 
 impl Running {
@@ -84,6 +87,7 @@ async fn notice(edge: &Edge, offer: Option<Offer>, shutdown: &CancellationToken,
 async fn drain(edge: &Edge, listener: &Listener<Arc<Edge>>, max: Duration) {
     listener.connections.close();
     if timeout(max, listener.connections.wait()).await.is_err() {
+        edge.is_cutting_off.store(true, Relaxed);
         let in_flight = edge.metrics.requests_in_flight.get();
         tracing::warn!(in_flight, "drain deadline passed; cutting off the remaining requests");
     }
@@ -98,6 +102,7 @@ impl Tasks {
         self.admin.abort();
         self.background.close();
         let _ = timeout(STOP_MAX, self.threads.end()).await;
+        self.emptied.cancel();
         let _ = timeout(STOP_MAX, self.background.wait()).await;
         let _ = timeout(LAST_WITHIN + STOP_MAX, self.shipping).await;
         drop(self.stop_on_drop);

@@ -12,6 +12,7 @@ use crate::network::workers::Workers;
 use crate::quota::ask::EdgeClient;
 use crate::quota::store::{Embedded, Store};
 use crate::shutdown::{Running, Tasks};
+use crate::traces::Traces;
 use crate::usage_log::Recorder;
 use crate::usage_log::export::Destinations;
 use crate::usage_log::ship::keep_shipping;
@@ -34,14 +35,14 @@ use tokio_util::task::TaskTracker;
 
 /// Returns once the edge accepts requests.
 pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> Result<Running, StartError> {
-    let Prepared { config, identity, tls } = prepared;
+    let Prepared { config, identity, tls, collector } = prepared;
     let cluster = identity.name().cluster.clone();
     let public = tls.as_ref().map(|(_, acceptor)| acceptor.certificates());
     let public_port =
         tls.as_ref().map(|(address, _)| *address).or(config.listen).map(|address| address.port());
     let public_addresses = Vec::from_iter(config.public_addresses.iter().map(ToString::to_string));
     let identity = Live::new(identity);
-    let metrics = Arc::new(Metrics::new());
+    let metrics = Arc::new(Metrics::new(&config.metrics_tenants));
     let (workers, threads) = Workers::start().map_err(StartError::Threads)?;
     let handover_failed = |source| {
         let path = config.handover.clone().unwrap_or_default();
@@ -71,7 +72,18 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let kept = KeptResponses::new(Remote::new(dialer.clone(), voters.clone()));
     let edge =
         Edge::new(&config, &dialer, store, workers.clone(), metrics.clone(), usage_recorder.clone(), kept);
-    let edge = Arc::new(edge);
+    let emptied = CancellationToken::new();
+    let tracing = collector.zip(config.traces.as_ref()).map(|(collector, settings)| {
+        Traces::new(
+            collector,
+            settings.sample_ratio,
+            identity.current().name().host(),
+            metrics.clone(),
+            emptied.clone(),
+        )
+    });
+    let (traces, exporting) = tracing.unzip();
+    let edge = Arc::new(Edge { traces, ..edge });
     let followers = intent::open(&edge, public.clone(), &config, &cluster)?;
     let (drain, balancers) = (CancellationToken::new(), config.balancers.clone());
     let listener = Listener::new(edge.clone(), metrics, drain, balancers, config.idle, workers);
@@ -107,14 +119,15 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
         background.spawn(stop.clone().run_until_cancelled_owned(public.files.clone().follow_files()));
     }
     let reporter = edge.clone();
-    let process = Process::new(pages, config.data.clone(), &config.identity).with_status(move |status| {
-        status.unreachable_agents = reporter.unreachable.lock().len().try_into().ok();
-        status.public_certificate_end_unix_ms =
-            public.as_ref().map(|public| identity::tls::unix_ms(public.files.ends()).0);
-        status.public_port = public_port.map(u32::from);
-        status.public_addresses.clone_from(&public_addresses);
-        status.problems = public.iter().flat_map(|public| public.problems()).collect();
-    });
+    let process =
+        Process::new(pages, config.admin, config.data.clone(), &config.identity).with_status(move |status| {
+            status.unreachable_agents = reporter.unreachable.lock().len().try_into().ok();
+            status.public_certificate_end_unix_ms =
+                public.as_ref().map(|public| identity::tls::unix_ms(public.files.ends()).0);
+            status.public_port = public_port.map(u32::from);
+            status.public_addresses.clone_from(&public_addresses);
+            status.problems = public.iter().flat_map(|public| public.problems()).collect();
+        });
     let tests = ServerTests::new(edge.clone());
     let process = process.with_server_tests(move |request| tests.answer(request));
     background.spawn(process.attend(dialer.clone(), voters.clone(), stop.clone()));
@@ -128,6 +141,9 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     }
     let quota_client = EdgeClient(edge.clone());
     background.spawn(client::quota::keep_asking(dialer.clone(), voters.clone(), quota_client, stop.clone()));
+    if let Some(exporting) = exporting {
+        background.spawn(exporting);
+    }
     let drained = CancellationToken::new();
     let sender = client::usage::RollUpSender::new(dialer.clone(), voters.clone());
     let shipping = tokio::spawn(keep_shipping(usage_recorder, sender, drained.clone()));
@@ -150,7 +166,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
         offer: sockets.serving().await,
         notice: config.notice,
         drain: config.drain,
-        tasks: Tasks { threads, admin, probes, background, stop, stop_on_drop, shipping, drained },
+        tasks: Tasks { threads, admin, probes, background, stop, stop_on_drop, shipping, drained, emptied },
     })
 }
 

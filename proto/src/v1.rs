@@ -8204,6 +8204,12 @@ pub struct ProcessStatus {
     /// What it does without, such as a damaged file.
     #[prost(string, repeated, tag = "19")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Where its admin port listens, as IP:PORT. Empty in older releases.
+    #[prost(string, tag = "20")]
+    pub admin_address: ::prost::alloc::string::String,
+    /// Only for agents: the ports of their engines. The page /engines/PORT/metrics has the metrics of each.
+    #[prost(uint32, repeated, tag = "21")]
+    pub engine_ports: ::prost::alloc::vec::Vec<u32>,
 }
 /// The last upgrade of a host since it started.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -4,11 +4,12 @@ use crate::intent::Intent;
 use crate::metrics::Current;
 use crate::node::Node;
 use crate::pools::assignment::Work;
+use crate::replicas::life::Stage;
 use crate::replicas::placement::Desired;
 use crate::replicas::status::{NodeStatus, ReplicaStatus};
 use crate::servers::server::ServerPage;
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Path, State};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use client::VoterList;
@@ -16,6 +17,7 @@ use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use identity::Live;
 use serde::Serialize;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
 use types::Condition;
@@ -29,6 +31,7 @@ pub struct Pages {
     pub intent: Intent,
     pub identity: Arc<Live>,
     pub voters: VoterList,
+    pub dcgm_names: bool,
 }
 
 impl Pages {
@@ -39,7 +42,17 @@ impl Pages {
             .route("/metrics", get(metrics))
             .route("/replicas", get(replicas))
             .route("/gpus", get(gpus))
+            .route("/engines/{port}/metrics", get(engine_metrics))
             .with_state(self)
+    }
+
+    /// Where its engines listen, as far as they serve.
+    pub fn engines(&self) -> Vec<SocketAddr> {
+        let (replicas, servers) = (self.replicas.borrow(), self.node.servers.pages());
+        let built_in =
+            replicas.by_number.values().filter(|it| it.stage == Stage::Serving).map(|it| it.address);
+        let stock = servers.iter().filter(|it| it.is_serving()).filter_map(|it| it.state.address);
+        built_in.chain(stock).take(ENGINES_MAX).collect()
     }
 
     fn health(&self, replicas: &NodeStatus) -> Health {
@@ -103,8 +116,21 @@ async fn metrics(State(pages): State<Pages>) -> impl IntoResponse {
         follower_state: *pages.intent.follower_state.borrow(),
         certificate_expires: pages.identity.current().not_after(),
         gpus: pages.node.gpus.reading(),
+        dcgm_hostname: pages.dcgm_names.then(|| pages.node.name.to_string()),
     });
     ([(CONTENT_TYPE, "text/plain; version=0.0.4")], text)
+}
+
+/// Engines listen on loopback, where Prometheus does not reach them.
+async fn engine_metrics(State(pages): State<Pages>, Path(port): Path<u16>) -> impl IntoResponse {
+    let (status, text) = match pages.engines().into_iter().find(|engine| engine.port() == port) {
+        Some(engine) => {
+            let page = outbound::probe::get(engine, "/metrics").await;
+            page.unwrap_or_else(|error| (StatusCode::BAD_GATEWAY, format!("{error}\n").into()))
+        }
+        None => (StatusCode::NOT_FOUND, "no engine serves at this port\n".into()),
+    };
+    (status, [(CONTENT_TYPE, "text/plain; version=0.0.4")], text)
 }
 
 async fn gpus(State(pages): State<Pages>) -> impl IntoResponse {
@@ -191,3 +217,6 @@ struct NodePage {
     /// Stock engines.
     servers: Vec<ServerPage>,
 }
+
+/// Voters limit the size of the status that lists them.
+const ENGINES_MAX: usize = 256;

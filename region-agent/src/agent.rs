@@ -121,7 +121,14 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     let (signer, dir) =
         (Signer::Voters { dialer: dialer.clone(), voters: voters.clone() }, config.identity.clone());
     clients.spawn(keep_renewed(signer, identity.clone(), dir, close.clone()));
-    let pages = Pages { node: node.clone(), replicas: status, intent, identity, voters: voters.clone() };
+    let pages = Pages {
+        node: node.clone(),
+        replicas: status,
+        intent,
+        identity,
+        voters: voters.clone(),
+        dcgm_names: config.dcgm_names,
+    };
     if sockets.are_taken_over() {
         shutdown.run_until_cancelled(until_adopted(&pages)).await.unwrap_or(Err(HandoverError::NotReady))?;
     }
@@ -205,7 +212,10 @@ fn attended(pages: Pages, config: &Config) -> Process {
         read.flatten()
             .unwrap_or_else(|error| format!("cannot read the logs of engines: {error}\n").into_bytes())
     };
-    Process::new(pages.router().route(ENGINE_LOGS, get(logs)), config.data.clone(), &config.identity)
+    let routes = pages.clone().router().route(ENGINE_LOGS, get(logs));
+    Process::new(routes, config.admin, config.data.clone(), &config.identity).with_status(move |status| {
+        status.engine_ports = pages.engines().iter().map(|it| it.port().into()).collect()
+    })
 }
 
 /// Loads the configured identity, and checks that it belongs to this node.

@@ -64,6 +64,10 @@ pub struct File {
     /// `rhumb_agent_weights_cache_bytes`. 1 to 1000000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weights_gib: Option<u64>,
+    /// Also export the metrics of GPUs under the names of NVIDIA's dcgm-exporter. Leave it off where that runs, or
+    /// sums count each GPU twice.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dcgm_names: bool,
     /// What deployments can ask for in `needs.labels`, such as an interconnect or a kind of contract. Releases before
     /// cluster version 7 reject this setting.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -96,6 +100,7 @@ pub struct Config {
     pub commands: BTreeMap<String, Vec<String>>,
     pub weights: PathBuf,
     pub weights_bytes: Option<u64>,
+    pub dcgm_names: bool,
     pub labels: BTreeMap<String, String>,
 }
 
@@ -171,6 +176,7 @@ impl TryFrom<File> for Config {
                 handover: file.handover,
                 program,
                 commands: file.commands,
+                dcgm_names: file.dcgm_names,
                 labels: file.labels,
             }),
             _ => Err(ConfigError { problems: check.problems }),

@@ -36,7 +36,8 @@ pub async fn forward(
     match exchange(node, request, internal, kind).await {
         Ok((head, body, exchange)) => {
             let is_event_stream = is_event_stream(&head.headers);
-            let headers = to_edge(&head.headers, &exchange.engine);
+            let mut headers = to_edge(&head.headers, &exchange.engine);
+            headers.insert(header::QUEUE_US, (exchange.queued.as_micros() as u64).into());
             let mut answer = Response::new(Relay::new(body, exchange, in_flight, is_event_stream));
             *answer.status_mut() = head.status;
             *answer.headers_mut() = headers;
@@ -70,7 +71,7 @@ async fn exchange(
         time_left: internal.time_left,
         preemptible: internal.preemptible,
     };
-    let slot = take_slot(node, slot_request, deadline).await?;
+    let (slot, queued) = take_slot(node, slot_request, deadline).await?;
 
     let (engine, ticket, preempted) = (slot.engine.clone(), slot.ticket, slot.preempted.clone());
     let mut forwarded = Request::new(body);
@@ -107,15 +108,20 @@ async fn exchange(
     let status = head.status.as_u16();
     let outcome = outcome_of(head.status, &head.headers)
         .ok_or_else(|| Refusal::ReplicaFailed { replica: replica(), status })?;
-    Ok((head, body, Exchange { engine, ticket, preempted, connection, upload, outcome }))
+    Ok((head, body, Exchange { engine, ticket, queued, preempted, connection, upload, outcome }))
 }
 
-async fn take_slot(node: &Node, request: SlotRequest, deadline: Instant) -> Result<Slot, Refusal> {
+async fn take_slot(
+    node: &Node,
+    request: SlotRequest,
+    deadline: Instant,
+) -> Result<(Slot, Duration), Refusal> {
     let queued_at = Instant::now();
     let slot = timeout_at(deadline, node.slots.take(request)).await;
     let slot = slot.map_err(|_| Refusal::DeadlinePassed { replica: None })??;
-    node.metrics.queue_wait.observe(queued_at.elapsed().as_secs_f64());
-    Ok(slot)
+    let queued = queued_at.elapsed();
+    node.metrics.queue_wait.observe(queued.as_secs_f64());
+    Ok((slot, queued))
 }
 
 /// The headers for an engine: the internal ones, and those that describe the body.

@@ -47,6 +47,8 @@ pub struct Current {
     pub follower_state: FollowerState,
     pub certificate_expires: OffsetDateTime,
     pub gpus: gpu::Reading,
+    /// Set if GPUs are also exported as by dcgm-exporter.
+    pub dcgm_hostname: Option<String>,
 }
 
 /// Whether a request is new.
@@ -80,6 +82,12 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    fn all() -> impl Iterator<Item = Self> {
+        let plain =
+            [Self::Served, Self::ClientError, Self::Broken, Self::Cancelled, Self::TooLarge, Self::TooLate];
+        plain.into_iter().chain(Failure::ALL.map(Self::Failed))
+    }
+
     fn as_str(self) -> &'static str {
         match self {
             Self::Served => "served",
@@ -123,7 +131,7 @@ impl Metrics {
         let seconds = |name: &str, help: &str| {
             register_histogram_with_registry!(name, help, SECONDS.to_vec(), registry).expect(UNIQUE)
         };
-        Self {
+        let metrics = Self {
             requests: counters(
                 "rhumb_agent_requests_total",
                 "Requests from edges, by kind (new or resume) and outcome.",
@@ -185,7 +193,16 @@ impl Metrics {
             weights: weights::Metrics::new(&registry),
             registry,
             rendering: Mutex::new(()),
+        };
+        // `rate` misses the first event of a series that begins with it.
+        for (kind, outcome) in Kind::ALL.into_iter().flat_map(|kind| Outcome::all().map(move |it| (kind, it)))
+        {
+            metrics.requests.with_label_values(&[kind.as_str(), outcome.as_str()]);
         }
+        for reason in ConnectionRefused::ALL {
+            metrics.connections_refused.with_label_values(&[reason.as_str()]);
+        }
+        metrics
     }
 
     pub fn count(&self, kind: Kind, outcome: Outcome) {
@@ -236,7 +253,7 @@ impl Metrics {
         self.intent_revision.set(i64::try_from(revision).unwrap_or(i64::MAX));
         self.intent_live.set(current.follower_state.is_live.into());
         self.certificate_expiry.set(current.certificate_expires.unix_timestamp());
-        let gpus = gpus::registry(&current.gpus).expect(UNIQUE);
+        let gpus = gpus::registry(&current.gpus, current.dcgm_hostname.as_deref()).expect(UNIQUE);
         let text = TextEncoder::new().encode_to_string(&[self.registry.gather(), gpus.gather()].concat());
         text.expect("metrics have names, and writing to memory does not fail").into_bytes()
     }

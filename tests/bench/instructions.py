@@ -21,7 +21,7 @@ PHASES = {
     "upstream": r"network::(plain|upstream)",
     "admission and limits": r"request::admit|quota::",
     "authentication": r"authenticate|tenant_table",
-    "id, record, metrics, explain": r"request_record|decision_log|prometheus::|RequestId",
+    "id, record, metrics, explain": r"request_record|decision_log|edge::traces|prometheus::|RequestId",
     "futures": r"edge::(answer|attempts|response|servers|network)",
     "scheduler": r"scheduler::current_thread",
 }

@@ -37,7 +37,7 @@ impl Metrics {
         };
         let gauge =
             |name: &str, help: &str| register_int_gauge_with_registry!(name, help, registry).expect(UNIQUE);
-        Self {
+        let metrics = Self {
             fetched: counters(
                 "rhumb_agent_fetched_bytes_total",
                 "Bytes of model files that were received, by source: peer, hub, bucket or upload.",
@@ -56,7 +56,15 @@ impl Metrics {
                 "rhumb_agent_weights_cache_limit_bytes",
                 "The most that the cache of model files may hold.",
             ),
+        };
+        // `rate` misses the first event of a series that begins with it.
+        for via in Via::ALL {
+            metrics.fetched(via);
+            for reason in ["digest", "source", "disk"] {
+                metrics.failures.with_label_values(&[via.as_str(), reason]);
+            }
         }
+        metrics
     }
 
     pub(crate) fn fetched(&self, via: Via) -> IntCounter {

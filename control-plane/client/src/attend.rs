@@ -16,6 +16,7 @@ use identity::tls::unix_ms;
 use proto::v1::processes_client::ProcessesClient;
 use proto::v1::{self, from_process, to_process};
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use time::OffsetDateTime;
@@ -31,6 +32,7 @@ use types::HostPort;
 pub struct Process {
     page: Box<dyn Fn(Request<Empty<Bytes>>) -> Page + Send + Sync>,
     test_server: Option<TestServer>,
+    admin: SocketAddr,
     data: PathBuf,
     identity: PathBuf,
     complete: Box<dyn Fn(&mut v1::ProcessStatus) + Send + Sync>,
@@ -46,8 +48,8 @@ type TestServer = Box<dyn Fn(&v1::TestServerRequest) -> v1::ProcessAnswer + Send
 pub const ENGINE_LOGS: &str = "/engine-logs";
 
 impl Process {
-    /// `pages` are those of its admin port; `data` and `identity` are its directories.
-    pub fn new<S, B>(pages: S, data: PathBuf, identity: &Path) -> Self
+    /// `pages` are those of its `admin` port; `data` and `identity` are its directories.
+    pub fn new<S, B>(pages: S, admin: SocketAddr, data: PathBuf, identity: &Path) -> Self
     where
         S: Service<Request<Empty<Bytes>>, Response = Response<B>, Error = Infallible, Future: Send>,
         S: Clone + Send + Sync + 'static,
@@ -66,6 +68,7 @@ impl Process {
         Self {
             page,
             test_server: None,
+            admin,
             data,
             identity: identity.to_owned(),
             complete,
@@ -216,6 +219,7 @@ impl Process {
         let issuer = if pins.len() == 1 { pins.first().copied() } else { own.issuer() };
         let mut status = v1::ProcessStatus {
             run: self.run,
+            admin_address: self.admin.to_string(),
             release: package::release(),
             waits_for: if code == StatusCode::OK {
                 String::new()

@@ -100,17 +100,15 @@ pub enum Reason {
     LastResort,
 }
 
-impl Reason {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Affinity => "affinity",
-            Self::Balanced => "balanced",
-            Self::Trial => "trial",
-            Self::Panic => "panic",
-            Self::LastResort => "last-resort",
-        }
-    }
+types::text_enum! { Reason {
+    Affinity: "affinity",
+    Balanced: "balanced",
+    Trial: "trial",
+    Panic: "panic",
+    LastResort: "last-resort",
+} }
 
+impl Reason {
     /// True if the node was chosen although it looks unhealthy.
     pub fn is_doubtful(self) -> bool {
         matches!(self, Self::Panic | Self::LastResort)

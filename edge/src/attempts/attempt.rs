@@ -33,6 +33,8 @@ pub(crate) struct Attempt<'a> {
     pub(crate) predicted: Duration,
     /// Counts from 1.
     pub(crate) number: u32,
+    /// Its place in the decision log, from which its span has its id.
+    pub(crate) step: usize,
     /// Replicas that failed this request, separated by commas.
     pub(crate) tried: String,
     /// When the first event must have arrived.
@@ -117,6 +119,7 @@ pub(crate) enum Failed {
 
 /// Facts from the head of an answer.
 struct Head {
+    queue_us: Option<u64>,
     start: StreamPosition,
     prompt_tokens: u64,
     exactness: Exactness,
@@ -150,11 +153,12 @@ impl<'a> Attempt<'a> {
             }
         };
         let may_pause = self.may_pause();
-        let (lease, (mut stream, head)) = self.opened(outcome)?;
+        let queue_us = outcome.as_ref().ok().and_then(|(_, head)| head.queue_us);
+        let (lease, (mut stream, head)) = self.opened(outcome, queue_us)?;
         if may_pause {
             stream.expect_pauses();
         }
-        let Head { start, prompt_tokens, exactness, step, replica, origin, adjusted } = head;
+        let Head { start, prompt_tokens, exactness, step, replica, origin, adjusted, .. } = head;
         Ok(Box::new(Answering {
             lease,
             stream,
@@ -197,17 +201,24 @@ impl<'a> Attempt<'a> {
     }
 
     /// Records the result of the attempt, and returns the lease if it failed.
-    fn opened<T>(mut self: Box<Self>, outcome: Result<T, Failed>) -> Result<(Lease<'a>, T), Failed> {
+    fn opened<T>(
+        mut self: Box<Self>,
+        outcome: Result<T, Failed>,
+        queue_us: Option<u64>,
+    ) -> Result<(Lease<'a>, T), Failed> {
         let label = match &outcome {
             Ok(_) => "answered",
             Err(Failed::Request { .. }) => "refused",
             Err(Failed::Node(failed)) if failed.is_spill_over() => "no-room",
-            Err(Failed::Node(_)) => "failed",
+            Err(Failed::Node(_)) => {
+                self.lease.edge.metrics.breakdown.count_failed_attempt(&self.lease.node.region);
+                "failed"
+            }
         };
         self.lease.edge.metrics.attempts.with_label_values(&[label]).inc();
         match outcome {
             Ok(opened) => {
-                self.decision.add(Event::Began { attempt: self.number });
+                self.decision.add(Event::Began { attempt: self.number, queue_us });
                 self.lease.begun();
                 Ok((self.lease, opened))
             }
@@ -272,7 +283,8 @@ impl<'a> Attempt<'a> {
         if let NodeKind::OpenAi(_) = self.lease.entry.kind {
             // By which its log and traces can be matched with those of the edge and the client.
             let id = [("x-request-id", admitted.id.clone())];
-            let trace = admitted.traceparent.clone().map(|trace| ("traceparent", trace));
+            let own = self.decision.context.map(|context| context.traceparent(self.step));
+            let trace = own.or_else(|| admitted.traceparent.clone()).map(|trace| ("traceparent", trace));
             return id.into_iter().chain(trace).collect();
         }
         let mut headers = vec![
@@ -377,9 +389,19 @@ impl<'a> Attempt<'a> {
             ));
         }
         let step = load.map(|load| Duration::from_micros(load.step_us.into()));
+        let queue_us = sent.header(header::QUEUE_US).and_then(|micros| micros.parse().ok());
         Ok((
             sent,
-            Head { start, prompt_tokens, exactness, step, replica, origin: None, adjusted: String::new() },
+            Head {
+                queue_us,
+                start,
+                prompt_tokens,
+                exactness,
+                step,
+                replica,
+                origin: None,
+                adjusted: String::new(),
+            },
         ))
     }
 

@@ -14,7 +14,7 @@ use types::{LoadFrame, ModelVersion, NodeKey, Priority};
 
 /// Dropping it returns the lease, so that no way in which a request ends can leak one.
 pub(crate) struct Lease<'a> {
-    pub(super) edge: &'a Edge,
+    pub(crate) edge: &'a Edge,
     pub(crate) node: NodeKey,
     /// The node when it was chosen. The routing table may have lost it since.
     pub(super) entry: Node,

@@ -227,7 +227,7 @@ mod tests {
         let (balancer, client) = (edge.ip(), IpAddr::from([203, 0, 113, 7]));
         let drain = CancellationToken::new();
         let (workers, _threads) = Workers::start().unwrap();
-        let metrics = Arc::new(Metrics::new());
+        let metrics = Arc::new(Metrics::new(&[]));
         let balancers =
             Balancers { proxy_protocol: vec!["127.0.0.0/8".parse().unwrap()], ..Balancers::default() };
         let listener = Listener::new(NoAnswers, metrics, drain.clone(), balancers, HEAD_DEADLINE, workers);

@@ -92,6 +92,9 @@ impl QuotaStore for Redis {
 impl Redis {
     pub(crate) fn new(config: RedisConfig, metrics: Arc<Metrics>) -> Self {
         metrics.quota_store_is("local");
+        for reason in Reason::ALL {
+            metrics.quota_store_failures.with_label_values(&[reason.as_str()]);
+        }
         let (lost, logged) = (Notify::new(), Mutex::new(Logged::Nothing));
         Self { config, connection: ArcSwapOption::empty(), lost, logged, metrics }
     }

@@ -228,7 +228,7 @@ pub(crate) async fn admit(
         // Only so that the client is told the name.
         admitted.course = Some(Box::default());
     }
-    record.version_chosen(admitted.version, table.names.get(&admitted.version));
+    record.version_chosen(&admitted, table.names.get(&admitted.version));
     let tokens = edge.estimates.expected(admitted.version, size, max_tokens, answers);
     admitted.usual_prompt = tokens.usual_prompt;
     let model = admitted.model.as_str();

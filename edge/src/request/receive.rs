@@ -78,7 +78,7 @@ fn target(method: &str, path: &str) -> Result<Target, Refusal> {
 }
 
 /// Model names may contain a slash, which SDKs send as `%2F`.
-fn percent_decoded(text: &str) -> Option<String> {
+pub(crate) fn percent_decoded(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {

@@ -16,6 +16,7 @@ use crate::response::progress::{NotResumable, Progress};
 use crate::response::stream::StreamError;
 use openai::reply::{Cause, ServerError};
 use openai::{BrokenAnswer, ErrorObject};
+use prometheus::Histogram;
 use rollout::tally::End;
 use routing::{Outcome, Purpose};
 use std::pin::pin;
@@ -31,6 +32,8 @@ pub(crate) struct Delivery<'a, 'b> {
     /// When the wait for the next event began.
     waiting_since: Instant,
     alarm: Alarm,
+    /// Of its model, from the first gap on.
+    gaps: Option<Histogram>,
 }
 
 /// Why an answer that had begun cannot be completed.
@@ -79,8 +82,15 @@ impl<'a, 'b> Delivery<'a, 'b> {
             Some(origin) => progress.finishing_alone(origin.is_ok()).of_server(origin.ok()),
         };
         let (patience, waiting_since) = (Patience::default(), Instant::now());
-        let mut delivery =
-            Self { attempts, answering, progress, patience, waiting_since, alarm: Alarm::default() };
+        let mut delivery = Self {
+            attempts,
+            answering,
+            progress,
+            patience,
+            waiting_since,
+            alarm: Alarm::default(),
+            gaps: None,
+        };
         delivery.take_over()?;
         Ok(delivery)
     }
@@ -113,6 +123,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
             Next::Events => {
                 let gap = self.waiting_since.elapsed();
                 self.patience.event_after(gap);
+                self.count_gap(gap);
                 if let Some(observed) = &mut self.answering.lease.observed {
                     observed.attempt.longest_gap = observed.attempt.longest_gap.max(Some(gap));
                 }
@@ -149,6 +160,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
                 }
             }
             Next::Resumed(answering) => {
+                self.attempts.edge.metrics.breakdown.count_failed_attempt(&self.node().region);
                 self.answering.lease.judge(End::Lost);
                 self.join(answering, Outcome::Unknown)
             }
@@ -179,7 +191,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
     }
 
     async fn wait(&mut self) -> Next<'a> {
-        let Self { attempts, answering, progress, patience, alarm, waiting_since } = self;
+        let Self { attempts, answering, progress, patience, alarm, waiting_since, .. } = self;
         let Answering { lease, stream, step, replica, .. } = &mut **answering;
         let mut advanced = pin!(stream.advance());
         let stall_max = attempts.admitted.waits.stall;
@@ -291,6 +303,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
         let edge = self.attempts.edge;
         edge.metrics.resumes.with_label_values(&[exactness.as_str()]).inc();
         edge.metrics.resume_gap_seconds.observe(gap.as_secs_f64());
+        self.count_gap(gap);
         self.attempts.decision.add(Event::Resumed {
             position: start.position(),
             exactness: exactness.as_str().into(),
@@ -300,6 +313,16 @@ impl<'a, 'b> Delivery<'a, 'b> {
         std::mem::replace(&mut self.answering, answering).lease.end(outcome_of_last);
         self.progress.joined(start, exactness, gap, self.attempts.expected_gap());
         self.take_over()
+    }
+
+    fn count_gap(&mut self, gap: Duration) {
+        // Only the usage and `[DONE]` follow the last token.
+        if !self.progress.has_finished() {
+            let Attempts { edge, admitted, .. } = &*self.attempts;
+            self.gaps
+                .get_or_insert_with(|| edge.metrics.breakdown.token_gaps(&admitted.model))
+                .observe(gap.as_secs_f64());
+        }
     }
 
     fn take_over(&mut self) -> Result<(), Lost> {
@@ -321,6 +344,9 @@ fn broken(decision: &Decision, lease: &mut Lease<'_>, progress: &Progress, broke
     let position = progress.completion_tokens();
     tracing::debug!(node = %lease.node, position, %broke, "stream broke");
     decision.add(Event::Broke { position, why: broke.to_string() });
+    if broke.outcome() == Outcome::Failed {
+        lease.edge.metrics.breakdown.count_failed_attempt(&lease.node.region);
+    }
     broke.end().into_iter().for_each(|end| lease.judge(end));
     lease.give_back(broke.outcome());
 }

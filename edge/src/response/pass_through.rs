@@ -74,7 +74,7 @@ pub(crate) async fn relay_pass_through(
         course::settle(edge, client, admitted, record).await?;
     }
     match is_refusal {
-        true => record.refused(status),
+        true => record.refused_by_engine(status),
         false => record.served_by(&lease.node.region),
     }
     client.begin(status, content_type.as_deref(), length, record.request_id()).await?;

@@ -4,6 +4,7 @@ use crate::attempts::Attempts;
 use crate::attempts::attempt::Answering;
 use crate::network::client::Client;
 use crate::request::course;
+use crate::request::fault::Cause;
 use crate::request::refusal::Refusal;
 use crate::request::stop::Stop;
 use crate::request_record::{Ended, Record};
@@ -30,7 +31,10 @@ pub(crate) async fn relay(
         let answering = begun??;
         // If the last attempt was a hedge that lost, the answer comes from another node.
         record.attempted(attempts.count(), Some(&answering.lease.node));
-        record.first_token(answering.prompt_tokens);
+        record.first_token(
+            answering.prompt_tokens,
+            attempts.admitted.stream || answering.lease.server.is_none(),
+        );
         record.served_by(&answering.lease.node.region);
         client.expect_prompt(answering.prompt_tokens);
         if !answering.adjusted.is_empty() {
@@ -113,7 +117,11 @@ async fn end_broken(
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     tracing::warn!(request = record.request_id(), reason = %lost, "response cut off");
-    record.broken();
+    record.broken(if matches!(lost, Lost::Rejected(_)) {
+        Cause::RejectedByServer
+    } else {
+        Cause::StreamInterrupted
+    });
     client.end_events(events, &lost.to_client()).await?;
     Ok(())
 }

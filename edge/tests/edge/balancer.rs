@@ -174,8 +174,7 @@ async fn other_clients_cannot_forge_an_address() {
     assert!(answer.starts_with(b"HTTP/1.1 400"), "{}", String::from_utf8_lossy(&answer));
     let answer = refused(ANYBODY, behind.secure, &request).await;
     assert!(!answer.windows(4).any(|bytes| bytes == b"HTTP"), "there must be nothing but a TLS alert");
-    let metrics = behind.world.admin("/metrics").await.body;
-    assert!(!metrics.contains("rhumb_edge_proxy_headers_refused_total{"), "{metrics}");
+    assert_eq!(behind.world.metric("rhumb_edge_proxy_headers_refused_total").await, Some(0.0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

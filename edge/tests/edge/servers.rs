@@ -76,6 +76,26 @@ async fn a_server_can_join_the_clients_trace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn with_traces_a_server_continues_the_span_of_its_attempt() {
+    let (server, scene, [nobody]) = (Server::start().await, Scene::set().await, kit::free_addresses());
+    let mut resources = scene.resources();
+    resources.retain(|resource| *resource != node("us-east", "n1", scene.near.address));
+    resources.push(server.resource("us-east/vllm", 8));
+    scene.store(&resources);
+    let traces = toml::from_str(&format!("endpoint = 'http://{nobody}'\nsample_ratio = 0.0")).ok();
+    let file = edge::File { traces, ..scene.file(None) };
+    let world = scene.start_as(file).await;
+    let (trace, parent) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
+    let header = format!("\r\ntraceparent: 00-{trace}-{parent}-01\r\n");
+    let asked = String::from_utf8(request(STREAM)).unwrap().replacen("\r\n", &header, 1);
+    server.will([]);
+    assert_eq!(Connection::open(world.edge).await.unwrap().ask(asked.as_bytes()).await.unwrap().status, 200);
+    let head = server.seen()[0].head.clone();
+    let (_, rest) = head.split_once(&format!("traceparent: 00-{trace}-")).expect(&head);
+    assert!(!rest.starts_with(parent) && rest[16..].starts_with("-01"), "{head}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_whole_answer_is_not_changed() {
     let (world, server) = world().await;
     let odd = r#"{ "id":"x", "choices":[ {"message":{"content":"hi"}} ],

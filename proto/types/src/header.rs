@@ -33,6 +33,8 @@ pub const REPLICA: &str = "rhumb-replica";
 pub const PROMPT_TOKENS: &str = "rhumb-prompt-tokens";
 /// h₀ of the prompt, see [`crate::PrefixHash`]. For a resumed stream hₙ, after the tokens that it continues.
 pub const PREFIX_HASH: &str = "rhumb-prefix-hash";
+/// How long the request waited for a slot at the agent.
+pub const QUEUE_US: &str = "rhumb-queue-us";
 pub const LOAD: &str = "rhumb-load";
 
 /// Prefix of the SSE comment with the last load frame of a stream.

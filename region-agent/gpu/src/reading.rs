@@ -24,6 +24,9 @@ pub struct Gpu {
     pub memory_used_mib: Option<u32>,
     pub utilization_percent: Option<u32>,
     pub temperature_celsius: Option<u32>,
+    pub power_milliwatts: Option<u32>,
+    pub sm_clock_mhz: Option<u32>,
+    pub memory_clock_mhz: Option<u32>,
     /// Uncorrected errors since the driver was loaded or the GPU was reset.
     pub ecc_errors: Option<u64>,
     pub remapped_rows: Option<u64>,

@@ -40,6 +40,8 @@ pub struct Relay {
 pub struct Exchange {
     pub engine: Arc<Engine>,
     pub ticket: Ticket,
+    /// How long it waited for its slot.
+    pub queued: std::time::Duration,
     /// Cancelled when a request of a higher class needs the slot.
     pub preempted: CancellationToken,
     pub connection: Connection,

@@ -52,7 +52,7 @@ pub(crate) struct State {
 pub(crate) struct ServerPage {
     name: NodeName,
     #[serde(flatten)]
-    state: State,
+    pub(crate) state: State,
     running: usize,
 }
 

@@ -43,6 +43,7 @@ impl World {
         ca.issue(&agent);
         let ([ingress, admin, unused], [engines_listen]) = (free_addresses(), free_addresses());
         let file = File {
+            dcgm_names: false,
             labels: Default::default(),
             region: "us-east".parse().unwrap(),
             zone: "a".parse().unwrap(),

@@ -91,7 +91,7 @@ impl<'a> Attempt<'a> {
             () = edge.until_lost(&self.lease.node, is_elsewhere) => Err(Failed::node(NodeFailed::silent(None))),
             hung = self.until_hung(), if self.admitted.is_tentative() => Err(hung),
         };
-        let (lease, (upstream, first)) = self.opened(opened)?;
+        let (lease, (upstream, first)) = self.opened(opened, None)?;
         Ok(PassThroughAnswer { lease, upstream, first })
     }
 

@@ -53,7 +53,12 @@ impl Attempt<'_> {
         if !adjusted.is_empty() {
             self.decision.add(Event::Adjusted { fields: adjusted.clone() });
         }
-        let head = Head { origin: Some(self.origin(server, run, obstacle)), adjusted, ..self.head(&stream) };
+        let head = Head {
+            queue_us: None,
+            origin: Some(self.origin(server, run, obstacle)),
+            adjusted,
+            ..self.head(&stream)
+        };
         Ok((stream, head))
     }
 
@@ -130,7 +135,7 @@ impl Attempt<'_> {
         };
         let Asked { stream, .. } =
             asked.map_err(|unanswered| self.failure(question.to.server, unanswered))?;
-        let head = Head { exactness, ..self.head(&stream) };
+        let head = Head { queue_us: None, exactness, ..self.head(&stream) };
         Ok((stream, head))
     }
 
@@ -221,6 +226,7 @@ impl Attempt<'_> {
 
     fn head(&self, stream: &Stream) -> Head {
         Head {
+            queue_us: None,
             start: stream.start(),
             prompt_tokens: self.admitted.usual_prompt,
             exactness: Exactness::Exact,

@@ -132,7 +132,7 @@ struct Edge {
 
 impl Edge {
     async fn at(server: &Server, limits: &[(Limit, LimitSpec)]) -> Self {
-        let redis = Redis::new(server.config(), Arc::new(Metrics::new()));
+        let redis = Redis::new(server.config(), Arc::new(Metrics::new(&[])));
         assert!(redis.connect_if_lost().await);
         let (entry, tenant) = (Arc::default(), "acme".parse().unwrap());
         Self { redis, entry, tenant, limits: limits.to_vec(), now: SECOND }

@@ -85,7 +85,7 @@ async fn cost_of_taking_credit() {
     pings.sort_unstable();
     println!("redis, PING: {} ns", pings[pings.len() / 2].as_nanos());
     for limits in [&both[..1], &both[..]] {
-        let redis = Redis::new(server.config(), Arc::new(Metrics::new()));
+        let redis = Redis::new(server.config(), Arc::new(Metrics::new(&[])));
         assert!(redis.connect_if_lost().await);
         let took = median_ns(&open(Store::Redis(Arc::new(redis))), limits, rounds / 5).await;
         println!("redis, {} limits: {took} ns", limits.len());

@@ -92,7 +92,7 @@ impl Server {
 
     /// The store of one edge.
     pub(crate) fn store(&self) -> Store {
-        Store::Redis(Arc::new(Redis::new(self.config(), Arc::new(Metrics::new()))))
+        Store::Redis(Arc::new(Redis::new(self.config(), Arc::new(Metrics::new(&[])))))
     }
 
     /// Runs a command as an operator would type it.

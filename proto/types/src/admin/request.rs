@@ -13,6 +13,12 @@ pub struct RequestTrace {
     /// The edge that served it, as `region/name`.
     pub edge: String,
     pub tenant: TenantName,
+    /// The model that was tried last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub model: Option<ModelName>,
+    /// Only if its trace was kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trace_id: Option<String>,
     /// The model version; null if none was chosen.
     pub version: Option<String>,
     /// Its name, if it has one.
@@ -45,7 +51,12 @@ pub enum Event {
     /// An attempt was sent.
     Sent { attempt: u32, node: NodeKey, purpose: Word, reason: Word, predicted: Predicted },
     /// The first event of the attempt arrived.
-    Began { attempt: u32 },
+    Began {
+        attempt: u32,
+        /// How long it waited for a slot, if an agent says so.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        queue_us: Option<u64>,
+    },
     /// The attempt failed before its first event.
     Failed { attempt: u32, why: String },
     /// A server rejected something that the edge had chosen, and was asked again with this change to its dialect.
@@ -72,7 +83,7 @@ pub enum Event {
 }
 
 /// How a request ended.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Ending {
     /// The outcome, such as `complete`.
     pub ended: Word,
@@ -83,4 +94,13 @@ pub struct Ending {
     pub completion_tokens: u64,
     pub first_token_ms: Option<u64>,
     pub duration_ms: u64,
+    /// Unless it was served, whose fault that is: `client`, `limit`, `capacity`, `engine` or `edge`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<Word>,
+    /// And why, such as `no_capacity`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<Word>,
+    /// It waited longer for its first token than the edge's objective.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_slow: bool,
 }

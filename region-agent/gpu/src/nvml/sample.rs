@@ -1,7 +1,7 @@
 //! Reads one GPU, and drops the values that cannot be true.
 
 use nvml_wrapper::bitmasks::device::ThrottleReasons;
-use nvml_wrapper::enum_wrappers::device::{EccCounter, MemoryError, TemperatureSensor};
+use nvml_wrapper::enum_wrappers::device::{Clock, EccCounter, MemoryError, TemperatureSensor};
 use nvml_wrapper::enums::device::SampleValue;
 use nvml_wrapper::error::NvmlError;
 use nvml_wrapper::structs::device::FieldId;
@@ -27,6 +27,9 @@ pub fn take(device: &Device<'_>, index: u32, uuid: String) -> Sample {
     let memory = calls.known(device.memory_info()).filter(|memory| MEMORY_BYTES.contains(&memory.total));
     let utilization = calls.known(device.utilization_rates()).map(|rates| rates.gpu);
     let temperature = calls.known(device.temperature(TemperatureSensor::Gpu));
+    let [power_milliwatts, sm_clock_mhz, memory_clock_mhz] =
+        [device.power_usage(), device.clock_info(Clock::SM), device.clock_info(Clock::Memory)]
+            .map(|value| calls.known(value).filter(|value| is_count(&u64::from(*value))));
     let ecc_errors = calls.known(device.total_ecc_errors(MemoryError::Uncorrected, EccCounter::Volatile));
     let ecc_errors = ecc_errors.filter(is_count);
     let [correctable, uncorrectable] =
@@ -49,6 +52,9 @@ pub fn take(device: &Device<'_>, index: u32, uuid: String) -> Sample {
             .and_then(|memory| mib(memory.used)),
         utilization_percent: utilization.filter(|percent| *percent <= 100),
         temperature_celsius: temperature.filter(|celsius| CELSIUS.contains(celsius)),
+        power_milliwatts,
+        sm_clock_mhz,
+        memory_clock_mhz,
         ecc_errors,
         remapped_rows: correctable.zip(uncorrectable).map(|(one, other)| one + other),
         is_throttled,

@@ -9,6 +9,8 @@
  *   used_mib           default: 0; CUDA can allocate only the rest
  *   utilization        in percent
  *   temperature        in degrees Celsius
+ *   power              in milliwatts
+ *   sm_clock, memory_clock: in MHz
  *   ecc_errors         uncorrected and volatile
  *   throttle           NVML's bits: 0x4 software power cap, 0x8 hardware slowdown, 0x40 thermal, 0x80 power brake
  *   mig                0 or 1
