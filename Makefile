@@ -16,7 +16,7 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 RHUMB := $(TARGET)/debug/rhumb
 
 .DEFAULT_GOAL := help
-.PHONY: help up test check-all lint ruff mypy deny test-long clients engines fleets stores dns drills sabotage hosts edge-speed api upgrade test-terraform packages program prepare
+.PHONY: help up test check-all lint ruff mypy deny test-long clients engines fleets stores dns drills sabotage hosts edge-speed monitoring api upgrade test-terraform packages program prepare
 # The suites measure time, so they do not run concurrently.
 .NOTPARALLEL:
 
@@ -36,7 +36,7 @@ test: prepare ## Run the tests, except those of the features that only some clus
 	fi
 	@$(if $(findstring no-default,$(BUILD)),echo "Not tested: $(LEFT_OUT). To test them too: make test BUILD=")
 
-check-all: lint deny test-long clients engines fleets stores dns drills sabotage edge-speed api upgrade hosts test-terraform ## Run the following fifteen, which takes about four hours
+check-all: lint deny test-long clients engines fleets stores dns drills sabotage edge-speed monitoring api upgrade hosts test-terraform ## Run the following sixteen, which takes about four hours
 
 lint: prepare ruff mypy ## Run rustfmt, clippy, ruff and mypy
 	cargo fmt --all --check
@@ -47,10 +47,10 @@ ruff:
 	ruff=$$(scripts/cache.py --pip ruff ruff==0.17.8)/bin/ruff && \
 	{ git ls-files '*.py'; git grep --files-with-matches '^#!/usr/bin/env python3'; } | xargs "$$ruff" check --no-cache --select E9,F
 
-# For the scripts that run on hosts.
+# For the scripts that run on hosts, and those that generate files.
 mypy:
 	mypy=$$(scripts/cache.py --pip mypy mypy==2.5.0)/bin/mypy && \
-	"$$mypy" --strict --ignore-missing-imports --cache-dir=/dev/null terraform/modules/*/files/*.py
+	"$$mypy" --strict --ignore-missing-imports --cache-dir=/dev/null terraform/modules/*/files/*.py packaging/monitoring/*.py packaging/monitoring/generate
 
 deny: prepare ## Check the licences, bans and sources of dependencies
 	tool=$$(scripts/cache.py --conda cargo-deny cargo-deny=$(DENY) || \
@@ -94,6 +94,10 @@ edge-speed: program ## Compare what a request costs an edge with the recorded fi
 	tests/bench/edge-speed --binary $(RHUMB) --short
 	cargo build --release --package rhumb
 	tests/bench/edge-speed --binary $(TARGET)/release/rhumb --instructions
+
+monitoring: program ## Test alerts, dashboards and traces with Prometheus, Alertmanager and an OTLP receiver
+	@scripts/prepare prometheus prometheus-alertmanager
+	RHUMB=$(RHUMB) tests/monitoring/run
 
 api: program ## Test the admin API with schemathesis and curl
 	@scripts/prepare curl jq

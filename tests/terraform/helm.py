@@ -53,6 +53,7 @@ OPTIONAL = {
                    "ingress": {"enabled": True, "className": "a", "hosts": [{"host": "api.example.com"}], "tls": [{"secretName": "a"}]}},
     "agent": POD | {"enabled": True, "image": {"repository": "registry.example.com/vllm"}, "runtimeClassName": "nvidia"},
     "networkPolicy": {"clientsFrom": PEER, "peersFrom": PEER, "apiFrom": PEER, "metricsFrom": PEER, "extraRules": [{"ports": [{"port": 7002}]}]},
+    "prometheusRule": {"enabled": True, "docsUrl": "https://docs.example.net/rhumb/"},
     "serviceMonitor": {"enabled": True, "additionalLabels": {"release": "prometheus"}}}
 BAD = {
     "region=": "name the region", "region=US_East": "region", "image.repository=": "name the repository",
@@ -103,7 +104,7 @@ def the_chart_renders() -> None:
     usual, everything = (helm("template", "rhumb", CHART, values=it) for it in (REQUIRED, merged(REQUIRED, OPTIONAL)))
     assert f'"{IMAGE}:{VERSION}"' in usual and f"\nversion: {VERSION}\n" in (CHART / "Chart.yaml").read_text(), "Chart.yaml has another version"
     assert {"StatefulSet": 1, "Deployment": 1, "PodDisruptionBudget": 2, "NetworkPolicy": 1}.items() <= kinds(usual).items()
-    assert kinds(everything).keys() - kinds(usual) == {"DaemonSet", "HorizontalPodAutoscaler", "Ingress", "ServiceMonitor"}
+    assert kinds(everything).keys() - kinds(usual) == {"DaemonSet", "HorizontalPodAutoscaler", "Ingress", "ServiceMonitor", "PrometheusRule"}
     assert f'"{IMAGE}@sha256:' in everything and f'"registry.example.com/vllm:{VERSION}"' in everything
     joining = {"join": {"voters": ["10.0.0.4"]}, "secret": {"existingSecret": "a"}, "controlPlane": {"enabled": False}}
     assert not kinds(helm("template", "rhumb", CHART, values=REQUIRED | joining)).keys() & {"StatefulSet", "Job", "Role"}
@@ -283,8 +284,8 @@ class World:
 
     def kubernetes_accepts_all_optional_parts(self) -> None:
         release = Release(self.k8s, "dry-run", OPTIONAL)
-        # Nothing here knows the kind ServiceMonitor.
-        documents = [it for it in release.helm("template", "rhumb", CHART, values=release.values).split("\n---\n") if "ServiceMonitor" not in it]
+        # Nothing here knows the kinds of the Prometheus Operator.
+        documents = [it for it in release.helm("template", "rhumb", CHART, values=release.values).split("\n---\n") if "monitoring.coreos.com" not in it]
         release.kubectl("apply", "--dry-run=server", "--warnings-as-errors", "-f", "-", stdin="\n---\n".join(documents), is_quiet=True)
 
     def a_release_founds_its_cluster(self) -> None:

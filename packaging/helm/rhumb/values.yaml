@@ -213,3 +213,15 @@ serviceMonitor:
   enabled: false
   interval: 30s
   additionalLabels: {}
+
+# The alerts, for a Prometheus that scrapes all regions. Needs the Prometheus Operator.
+prometheusRule:
+  enabled: false
+  # Where the runbooks of alerts find operations.md.
+  docsUrl: file:///usr/share/doc/rhumb
+  additionalLabels: {}
+
+# A ConfigMap with the dashboards, for Grafana's sidecar.
+dashboards:
+  enabled: false
+  additionalLabels: {grafana_dashboard: "1"}

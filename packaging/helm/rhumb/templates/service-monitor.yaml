@@ -23,6 +23,13 @@ spec:
     matchLabels: {{- include "rhumb.selector" $id | nindent 6 }}
   podTargetLabels: [app.kubernetes.io/component]
   endpoints:
-    - {port: admin, interval: {{ .interval }}}
+    - port: admin
+      interval: {{ .interval }}
+      # The planner's metrics name a region themselves.
+      honorLabels: true
+      relabelings:
+        - {targetLabel: region, replacement: {{ quote $.Values.region }}}
+        - {targetLabel: rhumb_role, sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component]}
+        - {targetLabel: rhumb_role, sourceLabels: [rhumb_role], regex: agent, replacement: region-agent}
 {{- end }}
 {{- end }}

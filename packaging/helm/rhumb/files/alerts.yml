@@ -1,0 +1,214 @@
+# Prometheus rules for Rhumb. The objectives: 99.99 % of requests are served, and 99 % of first tokens come in time.
+# Windows and burn rates are those of Google's SRE workbook. Each burn alert also needs more than ten bad requests,
+# because in a quiet hour a single one burns the budget a hundredfold.
+groups:
+  - name: rhumb-objectives
+    rules:
+      - record: rhumb:failed:ratio_rate5m
+        expr: sum(rate(rhumb_edge_model_requests_total{fault=~"capacity|engine|edge"}[5m])) / (sum(rate(rhumb_edge_model_requests_total{fault!~"client|limit"}[5m])) > 0)
+      - record: rhumb:slow:ratio_rate5m
+        expr: sum(rate(rhumb_edge_first_tokens_total{objective="missed"}[5m])) / (sum(rate(rhumb_edge_first_tokens_total[5m])) > 0)
+      - record: rhumb:failed:ratio_rate30m
+        expr: sum(rate(rhumb_edge_model_requests_total{fault=~"capacity|engine|edge"}[30m])) / (sum(rate(rhumb_edge_model_requests_total{fault!~"client|limit"}[30m])) > 0)
+      - record: rhumb:slow:ratio_rate30m
+        expr: sum(rate(rhumb_edge_first_tokens_total{objective="missed"}[30m])) / (sum(rate(rhumb_edge_first_tokens_total[30m])) > 0)
+      - record: rhumb:failed:ratio_rate1h
+        expr: sum(rate(rhumb_edge_model_requests_total{fault=~"capacity|engine|edge"}[1h])) / (sum(rate(rhumb_edge_model_requests_total{fault!~"client|limit"}[1h])) > 0)
+      - record: rhumb:slow:ratio_rate1h
+        expr: sum(rate(rhumb_edge_first_tokens_total{objective="missed"}[1h])) / (sum(rate(rhumb_edge_first_tokens_total[1h])) > 0)
+      - record: rhumb:failed:ratio_rate2h
+        expr: sum(rate(rhumb_edge_model_requests_total{fault=~"capacity|engine|edge"}[2h])) / (sum(rate(rhumb_edge_model_requests_total{fault!~"client|limit"}[2h])) > 0)
+      - record: rhumb:slow:ratio_rate2h
+        expr: sum(rate(rhumb_edge_first_tokens_total{objective="missed"}[2h])) / (sum(rate(rhumb_edge_first_tokens_total[2h])) > 0)
+      - record: rhumb:failed:ratio_rate6h
+        expr: sum(rate(rhumb_edge_model_requests_total{fault=~"capacity|engine|edge"}[6h])) / (sum(rate(rhumb_edge_model_requests_total{fault!~"client|limit"}[6h])) > 0)
+      - record: rhumb:slow:ratio_rate6h
+        expr: sum(rate(rhumb_edge_first_tokens_total{objective="missed"}[6h])) / (sum(rate(rhumb_edge_first_tokens_total[6h])) > 0)
+      - record: rhumb:failed:ratio_rate1d
+        expr: sum(rate(rhumb_edge_model_requests_total{fault=~"capacity|engine|edge"}[1d])) / (sum(rate(rhumb_edge_model_requests_total{fault!~"client|limit"}[1d])) > 0)
+      - record: rhumb:slow:ratio_rate1d
+        expr: sum(rate(rhumb_edge_first_tokens_total{objective="missed"}[1d])) / (sum(rate(rhumb_edge_first_tokens_total[1d])) > 0)
+      - record: rhumb:failed:ratio_rate3d
+        expr: sum(rate(rhumb_edge_model_requests_total{fault=~"capacity|engine|edge"}[3d])) / (sum(rate(rhumb_edge_model_requests_total{fault!~"client|limit"}[3d])) > 0)
+      - record: rhumb:slow:ratio_rate3d
+        expr: sum(rate(rhumb_edge_first_tokens_total{objective="missed"}[3d])) / (sum(rate(rhumb_edge_first_tokens_total[3d])) > 0)
+      - alert: RhumbRequestsFail
+        expr: |
+          rhumb:failed:ratio_rate1h > 14.4 * 0.0001 and rhumb:failed:ratio_rate5m > 14.4 * 0.0001
+            and sum(increase(rhumb_edge_model_requests_total{fault=~"capacity|engine|edge"}[1h])) > 10
+          or
+          rhumb:failed:ratio_rate6h > 6 * 0.0001 and rhumb:failed:ratio_rate30m > 6 * 0.0001
+            and sum(increase(rhumb_edge_model_requests_total{fault=~"capacity|engine|edge"}[6h])) > 10
+        labels: {severity: page}
+        annotations:
+          summary: "Requests fail by the fault of capacity, engines or edges"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#requests-fail
+      - alert: RhumbErrorBudgetBurns
+        expr: |
+          rhumb:failed:ratio_rate1d > 3 * 0.0001 and rhumb:failed:ratio_rate2h > 3 * 0.0001
+            and sum(increase(rhumb_edge_model_requests_total{fault=~"capacity|engine|edge"}[1d])) > 10
+          or
+          rhumb:failed:ratio_rate3d > 1 * 0.0001 and rhumb:failed:ratio_rate6h > 1 * 0.0001
+            and sum(increase(rhumb_edge_model_requests_total{fault=~"capacity|engine|edge"}[3d])) > 10
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "More requests fail than the objective allows"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#requests-fail
+      - alert: RhumbFirstTokensSlow
+        expr: |
+          rhumb:slow:ratio_rate1h > 14.4 * 0.01 and rhumb:slow:ratio_rate5m > 14.4 * 0.01
+            and sum(increase(rhumb_edge_first_tokens_total{objective="missed"}[1h])) > 10
+          or
+          rhumb:slow:ratio_rate6h > 6 * 0.01 and rhumb:slow:ratio_rate30m > 6 * 0.01
+            and sum(increase(rhumb_edge_first_tokens_total{objective="missed"}[6h])) > 10
+        labels: {severity: page}
+        annotations:
+          summary: "Many first tokens are slow"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#first-tokens-are-slow
+      - alert: RhumbLatencyBudgetBurns
+        expr: |
+          rhumb:slow:ratio_rate1d > 3 * 0.01 and rhumb:slow:ratio_rate2h > 3 * 0.01
+            and sum(increase(rhumb_edge_first_tokens_total{objective="missed"}[1d])) > 10
+          or
+          rhumb:slow:ratio_rate3d > 1 * 0.01 and rhumb:slow:ratio_rate6h > 1 * 0.01
+            and sum(increase(rhumb_edge_first_tokens_total{objective="missed"}[3d])) > 10
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "More first tokens are slow than the objective allows"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#first-tokens-are-slow
+  - name: rhumb
+    rules:
+      - alert: RhumbNoLeader
+        expr: (sum(rhumb_control_plane_leader) or vector(0)) < 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "The control plane has no leader, so nothing can be changed"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#a-voter-is-missing
+      - alert: RhumbEdgeHasNoNodes
+        expr: rhumb_edge_nodes_serving == 0 and on (job, instance) sum by (job, instance) (rate(rhumb_edge_failures_total{fault=~"capacity|engine|edge"}[5m])) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "Edge {{ $labels.instance }} cannot serve any request"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#requests-fail
+      - alert: RhumbUsageLogFull
+        expr: rhumb_edge_usage_full == 1
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "Edge {{ $labels.instance }} cannot record usage"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#usage-is-lost
+      - alert: RhumbEdgeDown
+        expr: up{rhumb_role="edge"} == 0
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "Edge {{ $labels.instance }} is gone or hangs"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#a-process-fails
+      - alert: RhumbProcessDown
+        expr: up{rhumb_role=~"control-plane|region-agent|dns"} == 0
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The {{ $labels.rhumb_role }} {{ $labels.instance }} is gone or hangs"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#a-process-fails
+      - alert: RhumbVoterMissing
+        expr: rhumb_control_plane_voter_last_heard_seconds > 60
+        labels: {severity: ticket}
+        annotations:
+          summary: "Voter {{ $labels.voter }} is missing"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#a-voter-is-missing
+      - alert: RhumbVoterBehind
+        expr: rhumb_control_plane_voter_lag_entries > 10000
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Voter {{ $labels.voter }} does not keep up"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#a-voter-is-missing
+      - alert: RhumbNoUsageLeader
+        expr: sum(rhumb_control_plane_metering_leader) < 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The usage ledger has no leader"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#a-voter-is-missing
+      - alert: RhumbCertificateExpires
+        expr: min by (instance, rhumb_role) ({__name__=~"rhumb_(edge|edge_named|agent|control_plane|dns)_certificate_expiry_seconds"}) - time() < 3 * 86400
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} is not renewed"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#a-certificate-expires-soon
+      - alert: RhumbCertificateExpiresToday
+        expr: min by (instance, rhumb_role) ({__name__=~"rhumb_(edge|edge_named|edge_public|agent|control_plane|dns)_certificate_expiry_seconds"}) - time() < 86400
+        for: 10m
+        labels: {severity: page}
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires within a day"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#a-certificate-expires-soon
+      - alert: RhumbPublicCertificateExpires
+        expr: rhumb_edge_public_certificate_expiry_seconds - time() < 21 * 86400
+        labels: {severity: ticket}
+        annotations:
+          summary: "The certificate for clients at {{ $labels.instance }} expires within three weeks"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#the-certificate-for-clients
+      - alert: RhumbCaExpires
+        expr: min(rhumb_control_plane_authority_expiry_seconds) - time() < 90 * 86400
+        labels: {severity: ticket}
+        annotations:
+          summary: "The CA expires within 90 days"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#rotate-the-ca
+      - alert: RhumbCutOffFromVoters
+        expr: min by (instance, rhumb_role) ({__name__=~"rhumb_(edge|agent|dns)_intent_live"}) == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} reaches no voter, and does not learn of changes"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#a-process-fails
+      - alert: RhumbStreamsBreak
+        expr: increase(rhumb_edge_streams_broken_total[10m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "Clients of {{ $labels.instance }} got incomplete responses"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#requests-fail
+      - alert: RhumbEnginesCrash
+        expr: increase(rhumb_agent_engine_exits_total[10m]) > 3
+        labels: {severity: ticket}
+        annotations:
+          summary: "Engines on {{ $labels.instance }} keep exiting"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#a-process-fails
+      - alert: RhumbUsageLost
+        expr: increase(rhumb_edge_usage_too_old_total[1h]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "Usage of {{ $labels.instance }} reached the ledger too late"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#usage-is-lost
+      - alert: RhumbPanics
+        expr: increase(rhumb_edge_panics_total[1h]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "Requests panic at {{ $labels.instance }}"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#a-process-fails
+      - alert: RhumbBackupOld
+        expr: max(rhumb_control_plane_backup_age_seconds) > 12 * 3600
+        labels: {severity: ticket}
+        annotations:
+          summary: "There has been no backup for 12 hours"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#backups-fail
+      - alert: RhumbNoHeadroom
+        expr: min by (model) (rhumb_headroom_ratio{regions=~".+,.+"}) < 1
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.model }} would not survive the loss of a region"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#first-tokens-are-slow
+      - alert: RhumbGpuFaulty
+        expr: rhumb_agent_gpu_faulty == 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "GPU {{ $labels.gpu }} of {{ $labels.instance }} is faulty"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#a-process-fails

@@ -1,0 +1,66 @@
+"""When each alert fires and when not, by promtool. A story has series that make it fire, and nearly the same that do not."""
+
+import json
+import re
+import subprocess
+
+
+def burning(metric, bad, good, per_minute, ignored=None):
+    return {f"{metric}{{{bad}}}": f"0+{per_minute}x90", f"{metric}{{{good}}}": "0+10000x90"} | (ignored or {})
+
+
+def failing(per_minute):
+    metric = "rhumb_edge_model_requests_total"
+    return burning(metric, 'fault="engine"', 'fault="none"', per_minute, {metric + '{fault="limit"}': "0+90000x90"})
+
+
+def slow(per_minute):
+    return burning("rhumb_edge_first_tokens_total", 'objective="missed"', 'objective="met"', per_minute)
+
+
+def one(series, *values):
+    return [{series: value if isinstance(value, str) else f"{value}+0x90"} for value in values]
+
+
+DAY, NO_NODES = 86400, {"rhumb_edge_nodes_serving": "0+0x90"}
+STORIES = {
+    "RequestsFail": [failing(7), failing(5), *one('rhumb_edge_model_requests_total{fault="edge"}', "0+0x87 3 3 3")],
+    "ErrorBudgetBurns": [failing(2), failing(0.9)],
+    "FirstTokensSlow": [slow(700), slow(600)],
+    "LatencyBudgetBurns": [slow(110), slow(90)],
+    "NoLeader": one("rhumb_control_plane_leader", "1+0x60", 1, "1+0x89 0"),
+    # A cluster that is scaled to zero has no node either.
+    "EdgeHasNoNodes": [NO_NODES | {'rhumb_edge_failures_total{fault="capacity"}': "0+1x90"}, NO_NODES],
+    "UsageLogFull": one("rhumb_edge_usage_full", 1, "0+0x87 1 1 1"),
+    "EdgeDown": one('up{rhumb_role="edge"}', 0, "1+0x89 0") + one("up", 0),
+    "ProcessDown": one('up{rhumb_role="region-agent"}', 0, 1) + one('up{rhumb_role="engine"}', 0),
+    "VoterMissing": one("rhumb_control_plane_voter_last_heard_seconds", 61, 60),
+    "VoterBehind": one("rhumb_control_plane_voter_lag_entries", 10001, 10000),
+    "NoUsageLeader": one("rhumb_control_plane_metering_leader", 0, 1),
+    "CertificateExpires": one("rhumb_agent_certificate_expiry_seconds", 3 * DAY, 5 * DAY),
+    "CertificateExpiresToday": one("rhumb_edge_public_certificate_expiry_seconds", DAY, 2 * DAY),
+    "PublicCertificateExpires": one("rhumb_edge_public_certificate_expiry_seconds", 21 * DAY, 22 * DAY),
+    "CaExpires": one("rhumb_control_plane_authority_expiry_seconds", 90 * DAY, 91 * DAY),
+    "CutOffFromVoters": one("rhumb_edge_intent_live", 0, "1+0x87 0 0 0"),
+    "StreamsBreak": one("rhumb_edge_streams_broken_total", "0+0x89 1", 5),
+    "EnginesCrash": one("rhumb_agent_engine_exits_total", "0+1x90", "0+0x89 2"),
+    "UsageLost": one("rhumb_edge_usage_too_old_total", "0+0x89 1", 5),
+    "Panics": one("rhumb_edge_panics_total", "0+0x89 1", 5),
+    "BackupOld": one("rhumb_control_plane_backup_age_seconds", DAY, DAY // 4),
+    "NoHeadroom": one('rhumb_headroom_ratio{regions="a,b"}', 0.9, 1) + one('rhumb_headroom_ratio{regions="a"}', 0),
+    "GpuFaulty": one("rhumb_agent_gpu_faulty", 1, 0),
+}
+
+
+def check(alerts, operations, directory):
+    text = alerts.read_text()
+    assert set(re.findall(r"alert: Rhumb(\w+)", text)) == set(STORIES)
+    sections = {title.lower().replace(" ", "-") for title in re.findall(r"^#+ (.*)", operations.read_text(), re.M)}
+    links = re.findall(r"operations.md#(.*)", text)
+    assert len(links) == len(STORIES) and set(links) <= sections, set(links) - sections
+    tests = [{"interval": "1m", "input_series": [{"series": name, "values": values} for name, values in series.items()],
+              "promql_expr_test": [{"expr": f'count(ALERTS{{alertname="Rhumb{alert}",alertstate="firing"}})', "eval_time": "90m",
+                                    "exp_samples": [{"labels": "{}", "value": 1}] if at == 0 else []}]}
+             for alert, story in STORIES.items() for at, series in enumerate(story)]
+    (directory / "stories.yml").write_text(json.dumps({"rule_files": [str(alerts)], "evaluation_interval": "5m", "tests": tests}))
+    subprocess.run(["promtool", "test", "rules", directory / "stories.yml"], check=True)
