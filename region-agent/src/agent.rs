@@ -214,7 +214,7 @@ fn attended(pages: Pages, config: &Config) -> Process {
     };
     let routes = pages.clone().router().route(ENGINE_LOGS, get(logs));
     Process::new(routes, config.admin, config.data.clone(), &config.identity).with_status(move |status| {
-        status.engine_ports = pages.engines().iter().map(|it| it.port().into()).collect()
+        status.engine_ports = pages.engines().iter().map(|it| it.port().into()).collect();
     })
 }
 

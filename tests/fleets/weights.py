@@ -21,7 +21,7 @@ def fetched(*hosts: Host) -> dict[str, int]:
     total = {}
     for host in hosts:
         metrics = peers.get(f"{host.address}:9102", "/metrics")[1]
-        for source, count in re.findall(r'(?m)^rhumb_agent_fetched_bytes_total\{source="(\w+)"\} (\d+)', metrics):
+        for source, count in re.findall(r'(?m)^rhumb_agent_fetched_bytes_total\{source="(\w+)"\} ([1-9]\d*)', metrics):
             total[source] = total.get(source, 0) + int(count)
     return total
 

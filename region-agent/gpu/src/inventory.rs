@@ -20,6 +20,7 @@ pub struct Inventory {
 }
 
 /// What NVML says about one GPU.
+#[allow(clippy::large_enum_variant, reason = "nearly all samples are read")]
 pub enum Sample {
     /// Without `last_xid` and `fault`.
     Read(Gpu, Signs),
