@@ -53,12 +53,7 @@ impl Attempt<'_> {
         if !adjusted.is_empty() {
             self.decision.add(Event::Adjusted { fields: adjusted.clone() });
         }
-        let head = Head {
-            queue_us: None,
-            origin: Some(self.origin(server, run, obstacle)),
-            adjusted,
-            ..self.head(&stream)
-        };
+        let head = Head { origin: Some(self.origin(server, run, obstacle)), adjusted, ..self.head(&stream) };
         Ok((stream, head))
     }
 
@@ -135,7 +130,7 @@ impl Attempt<'_> {
         };
         let Asked { stream, .. } =
             asked.map_err(|unanswered| self.failure(question.to.server, unanswered))?;
-        let head = Head { queue_us: None, exactness, ..self.head(&stream) };
+        let head = Head { exactness, ..self.head(&stream) };
         Ok((stream, head))
     }
 
