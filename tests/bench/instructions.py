@@ -10,7 +10,7 @@ import answers, histories, peers
 
 PHASES = {
     "client's head and body": r"HttpSession::(read_request|read_body|do_read_body|new|validate|reuse)|::v1::body::BodyReader|"
-                              r"edge::network::(head|socket::read_some)|receive::(head|body)|Client::(forget|read_|header\b|gone)",
+                              r"edge::network::(head|socket::read_some)|receive::(head|body)|client::in_place|Client::(forget|read_|header\b|gone)",
     "response's head and write": r"HttpSession::(write|prepare|finish)|BodyWriter|Client::(write|answer|begin|headers_of)|client::response_head",
     "usage": r"usage::|usage_log",
     "route and lease": r"routing::|attempts::lease|Attempts::choose|request::prefix",

@@ -1,5 +1,7 @@
 //! One request of a client, and the answer to it.
 
+mod in_place;
+
 use super::balancers::Balancers;
 use crate::alarm::timeout;
 use crate::kept_responses::Keeper;
@@ -29,6 +31,8 @@ pub(crate) enum BodyError {
     Gone,
     /// The client is connected but sends nothing.
     Stalled,
+    /// It has not sent all of it in this time.
+    TooSlow(Duration),
     /// A broken chunk, for example.
     Malformed,
 }
@@ -44,6 +48,8 @@ pub(crate) struct Client {
     pub(crate) api: Api,
     /// On the heap, because each future that it passes through would need room for another copy.
     session: Box<ServerSession>,
+    /// The bytes after the head that the session got with it. `None` for HTTP/2.
+    read_ahead: Option<usize>,
     address: Option<SocketAddr>,
     more_headers: Vec<(&'static str, HeaderValue)>,
     state: State,
@@ -77,16 +83,12 @@ enum State {
 }
 
 impl Client {
-    pub(super) fn new(mut session: Box<ServerSession>) -> Self {
-        // For HTTP/2 streams whose window stays closed. `Socket` has a cheaper timeout for clients that read nothing.
-        if session.is_http2() {
-            session.set_write_timeout(Some(WRITE_STALL_MAX));
-        }
-        // `read_part` has a timeout for both protocols.
-        session.set_read_timeout(None);
+    pub(super) fn new(mut session: Box<ServerSession>, read_ahead: Option<usize>) -> Self {
+        configure(&mut session);
         Self {
             api: Api::OpenAi,
             session,
+            read_ahead,
             address: None,
             more_headers: Vec::new(),
             state: State::Asked,
@@ -224,7 +226,10 @@ impl Client {
             .header(header::EXPECT)
             .is_some_and(|expected| expected.eq_ignore_ascii_case(b"100-continue"));
         if waits && !self.session.is_http2() {
+            // Pingora takes this for an early response, after which the connection would have to close.
+            let keepalive = self.session.get_keepalive();
             self.session.write_continue_response().await.map_err(|_| ClientGone)?;
+            self.session.set_keepalive(keepalive);
         }
         Ok(())
     }
@@ -489,6 +494,17 @@ impl Pace {
         self.waited += time;
         self.bytes += bytes as u64;
     }
+}
+
+fn configure(session: &mut ServerSession) {
+    match session.is_http2() {
+        // For streams whose window stays closed. `Socket` has a cheaper timeout for clients that read nothing.
+        true => session.set_write_timeout(Some(WRITE_STALL_MAX)),
+        // Otherwise, bytes of the next request that arrive during this one count as a broken body.
+        false => session.set_pipelining_enabled(true),
+    }
+    // `read_part` has a timeout for both protocols.
+    session.set_read_timeout(None);
 }
 
 /// Refuses a connection whose request head cannot be parsed.

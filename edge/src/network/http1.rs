@@ -31,8 +31,8 @@ async fn serve_one<A: Answer>(
         await_first_byte(listener, &mut stream, &mut ahead).await?;
     }
     // Pingora has a timeout only for each read, and accepts heads of a megabyte. So the head is read here.
-    match timeout(HEAD_DEADLINE, gather_head(&mut stream, &mut ahead)).await {
-        Ok(Ok(())) => {}
+    let read_ahead = match timeout(HEAD_DEADLINE, gather_head(&mut stream, &mut ahead)).await {
+        Ok(Ok(end)) => ahead.len() - end,
         Ok(Err(HeadError::Gone)) => return None,
         Ok(Err(HeadError::TooLarge)) => {
             let message = format!("the request headers are larger than {HEAD_BYTES_MAX} bytes");
@@ -48,11 +48,9 @@ async fn serve_one<A: Answer>(
             let message = format!("the request headers did not arrive within {} s", HEAD_DEADLINE.as_secs());
             return refuse(stream, "408 Request Timeout", &message, "head_timeout").await;
         }
-    }
+    };
     let mut session = Box::new(ServerSession::new_http1(stream));
     session.set_pipelined_prefix(ahead);
-    // Otherwise, bytes of the next request that arrive during this one count as a broken body.
-    session.set_pipelining_enabled(true);
     // The head is complete, so if the parser waits for more, the head is malformed as well.
     if !matches!(timeout(PARSE_MAX, session.read_request()).await, Ok(Ok(true))) {
         Box::pin(refuse_unreadable(session)).await;
@@ -61,7 +59,7 @@ async fn serve_one<A: Answer>(
     if listener.drain.is_cancelled() {
         session.set_keepalive(None);
     }
-    let mut client = Client::new(session);
+    let mut client = Client::new(session, Some(read_ahead));
     let reusable = listener.answer(&mut client).await;
     let mut session = client.into_session();
     if !reusable {
@@ -105,15 +103,15 @@ enum HeadError {
     Bad(BadHead),
 }
 
-/// Reads until the blank line after the head, and checks it.
-async fn gather_head(stream: &mut Stream, ahead: &mut BytesMut) -> Result<(), HeadError> {
+/// Reads until the blank line after the head, and checks it. Returns its length.
+async fn gather_head(stream: &mut Stream, ahead: &mut BytesMut) -> Result<usize, HeadError> {
     let mut scanned = 0;
     loop {
         if let Some(end) = head::end(ahead, scanned).map_err(HeadError::Bad)? {
             if end > HEAD_BYTES_MAX {
                 return Err(HeadError::TooLarge);
             }
-            return head::check(&ahead[..end]).map_err(HeadError::Bad);
+            return head::check(&ahead[..end]).map(|()| end).map_err(HeadError::Bad);
         }
         if ahead.len() > HEAD_BYTES_MAX {
             return Err(HeadError::TooLarge);

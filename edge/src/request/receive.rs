@@ -121,6 +121,10 @@ pub(crate) async fn body(client: &mut Client, mut held: BodyBytes) -> Result<(By
     }
     held.grow(announced)?;
     client.invite_body().await?;
+    if client.can_read_in_place(announced) {
+        let room = Vec::with_capacity(announced.min(FIRST_CAPACITY));
+        return Ok((Box::pin(client.read_in_place(announced, room, BODY_DEADLINE)).await?, held));
+    }
     let receive = async {
         let mut body = BytesMut::new();
         while let Some(part) = client.read_body().await? {

@@ -25,6 +25,7 @@ impl From<BodyError> for Stop {
         match error {
             BodyError::Gone => Self::ClientGone,
             BodyError::Stalled => Self::Refused(Refusal::BodyStalled),
+            BodyError::TooSlow(time) => Self::Refused(Refusal::BodyTooSlow(time)),
             BodyError::Malformed => Self::Refused(Refusal::BodyMalformed),
         }
     }

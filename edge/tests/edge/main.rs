@@ -18,6 +18,7 @@ mod export;
 mod identity;
 mod intent;
 mod keep_alive;
+mod large_bodies;
 mod link;
 mod links;
 mod node;

@@ -70,7 +70,7 @@ async fn slow_uploads_are_cut_off_after_ten_seconds() {
         stream.write_all(&start).await.unwrap();
         drip(stream, Vec::new()).await
     };
-    let (plain, tls, hello, silent, h2_head, by_length, by_chunks) = tokio::join!(
+    let (plain, tls, hello, silent, h2_head, by_length, large, by_chunks) = tokio::join!(
         async { drip(connect(world.edge).await, head.clone()).await },
         async { drip(over_tls().await, head.clone()).await },
         async { drip(connect(secure).await, b"\x16\x03\x01\x02\x00".to_vec()).await },
@@ -85,6 +85,7 @@ async fn slow_uploads_are_cut_off_after_ten_seconds() {
             drip(stream, long_head).await
         },
         whole(slow_body.clone().into()),
+        whole(slow_body.replace("9000", "900000").into()),
         whole(chunks.into()),
     );
     for (what, (took, said), answer) in [
@@ -94,6 +95,7 @@ async fn slow_uploads_are_cut_off_after_ten_seconds() {
         ("nothing", silent, ""),
         ("h2 head", h2_head, ""),
         ("body", by_length, "HTTP/1.1 408"),
+        ("large body", large, "HTTP/1.1 408"),
         ("chunked body", by_chunks, "HTTP/1.1 408"),
     ] {
         eprintln!("{what}: {took:.1?}");
