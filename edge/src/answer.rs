@@ -85,9 +85,8 @@ impl Edge {
             return Err(Refusal::NotReady { missing: "valid certificate" }.into());
         }
         let caller = authenticate(&self.tenants, client, self.clock.wall())?;
-        let traceparent = client.header(TRACEPARENT).and_then(|value| str::from_utf8(value).ok());
-        let decision = record.authenticated(caller.tenant.clone(), traceparent);
-        let traceparent = traceparent.and_then(|_| traceparent_of(client));
+        let traceparent = traceparent_of(client);
+        let decision = record.authenticated(caller.tenant.clone(), traceparent.as_deref());
         let endpoint = match &target {
             Target::Generate(endpoint) => *endpoint,
             Target::Respond | Target::Message => Endpoint::Chat,
@@ -102,20 +101,22 @@ impl Edge {
                 return Box::pin(models::show(self, client, &caller, record, model)).await;
             }
         };
-        let (mut body, mut held) = receive::body(client, BodyBytes::none(caller.entry.clone())?).await?;
-        let mut session = None;
-        if target == Target::Respond {
-            (body, session) =
-                Box::pin(translate::response(self, client, &caller, record.id, &body, &mut held)).await?;
-        } else if target == Target::Message {
-            (body, session) =
-                Box::pin(translate::message(client, record.id, &body, &mut held, Purpose::Answer)).await?;
-        }
-        let session = prefix::session(client).or(session);
+        let (body, mut held) = receive::body(client, BodyBytes::none(caller.entry.clone())?).await?;
         record.retried_by_client(retries_of(client));
+        let (mut body, mut view, session) = match target {
+            Target::Respond => {
+                Box::pin(translate::response(self, client, &caller, record.id, body, &mut held)).await?
+            }
+            Target::Message => {
+                Box::pin(translate::message(client, record.id, body, &mut held, Purpose::Answer)).await?
+            }
+            _ => {
+                let view = receive::read(&body, RequestView::parse).await?;
+                (body, view, None)
+            }
+        };
+        let session = prefix::session(client).or(session);
         let is_translated = matches!(target, Target::Respond | Target::Message);
-        let parse = if is_translated { RequestView::of_translated } else { RequestView::parse };
-        let mut view = receive::read(&body, parse).await?;
         if view.stream {
             client.forget_headers();
         }

@@ -20,59 +20,63 @@ use openai::translate::Translated;
 use std::sync::Arc;
 use types::RequestId;
 
-/// Its body, and a hash of the session that the original names.
-type Chat = (Bytes, Option<u64>);
+/// Its body and view, and a hash of the session that the original names.
+type Chat = (Bytes, RequestView, Option<u64>);
 
 pub(crate) async fn response(
     edge: &Arc<Edge>,
     client: &mut Client,
     caller: &Caller,
     id: RequestId,
-    body: &Bytes,
+    body: Bytes,
     held: &mut BodyBytes,
 ) -> Result<Chat, Refusal> {
     let owner = caller.owner_of_responses();
     let earlier = match &owner {
-        Some(owner) => Some(edge.earlier_responses(owner, receive::read(body, References::of).await?).await?),
+        Some(owner) => {
+            Some(edge.earlier_responses(owner, receive::read(&body, References::of).await?).await?)
+        }
         None => None,
     };
     let bytes = body.len() + earlier.as_ref().map_or(0, Earlier::bytes);
     held.grow(bytes)?;
     let parse = move |body: &[u8]| ResponsesRequest::parse(body, &id.to_string(), earlier.as_ref());
     let ResponsesRequest { translated, input_to_keep } =
-        receive::read_as_large_as(bytes, body, parse).await?;
+        receive::read_as_large_as(bytes, &body, parse).await?;
     if let Some((owner, input)) = owner.zip(input_to_keep) {
         held.grow(input.len() + translated.chat.len())?;
         client.keep_response(Keeper { edge: edge.clone(), owner, id, input });
     }
-    into_chat(client, body, translated, held)
+    into_chat(client, &body, translated, held).await
 }
 
 pub(crate) async fn message(
     client: &mut Client,
     id: RequestId,
-    body: &Bytes,
+    body: Bytes,
     held: &mut BodyBytes,
     purpose: Purpose,
 ) -> Result<Chat, Refusal> {
     let translated =
-        receive::read(body, move |body| messages::translate(body, &id.to_string(), purpose)).await?;
-    into_chat(client, body, translated, held)
+        receive::read(&body, move |body| messages::translate(body, &id.to_string(), purpose)).await?;
+    into_chat(client, &body, translated, held).await
 }
 
-fn into_chat(
+async fn into_chat(
     client: &mut Client,
     original: &[u8],
     translated: Translated,
     held: &mut BodyBytes,
 ) -> Result<Chat, Refusal> {
-    let Translated { chat, translation, session } = translated;
+    let Translated { chat, outline, translation, session } = translated;
     if chat.len() > BODY_BYTES_MAX {
         return Err(Refusal::BodyTooLarge { max: BODY_BYTES_MAX });
     }
     held.grow(chat.len())?;
     client.translate(translation);
-    Ok((chat.into(), prefix::session_in(original, session)))
+    let (unread, chat) = (chat.len() - outline.prompt.len(), Bytes::from(chat));
+    let view = receive::read_as_large_as(unread, &chat, |chat| RequestView::of(chat, outline)).await?;
+    Ok((chat, view, prefix::session_in(original, session)))
 }
 
 /// `POST /v1/messages/count_tokens`. Edges have no tokenizers, so this is what engines have counted for prompts of this
@@ -84,8 +88,7 @@ pub(crate) async fn count_tokens(
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     let (body, mut held) = receive::body(client, BodyBytes::none(caller.entry.clone())?).await?;
-    let (chat, _) = message(client, record.id, &body, &mut held, Purpose::Count).await?;
-    let view = receive::read(&chat, RequestView::of_translated).await?;
+    let (chat, view, _) = message(client, record.id, body, &mut held, Purpose::Count).await?;
     let (_, model) = admit::model(&*edge.routing_table()?, caller, &view.model)?;
     let size = Size::of(&chat, view.outline.file_bytes);
     let tokens = edge.estimates.expected(model.version, size, None, 1).usual_prompt;

@@ -83,6 +83,34 @@ impl Outline {
         Self { flaw, ..reader.outline }
     }
 
+    /// Records a message that was written into the empty list of a chat, and ends here.
+    pub(crate) fn add_message(&mut self, end: usize, is_assistants: bool) {
+        if is_assistants {
+            self.end_turn(Some(self.latest_ends[3]).filter(|end| *end > 0));
+        }
+        self.end_message(end);
+        self.prompt.end = end;
+    }
+
+    /// Moves all that follows those messages by their length.
+    pub(crate) fn make_room(&mut self, bytes: usize) {
+        let ranges = self.fields.iter_mut().flat_map(|Field { name, value }| [name, value]);
+        let places = ranges.flat_map(|Range { start, end }| [start, end]);
+        places.filter(|at| **at > self.prompt.start).for_each(|at| *at += bytes);
+    }
+
+    fn end_turn(&mut self, at: Option<usize>) {
+        if self.turn_ends.len() == TURNS_MAX {
+            self.turn_ends.remove(1);
+        }
+        self.turn_ends.extend(at);
+    }
+
+    fn end_message(&mut self, at: usize) {
+        let [_, a, b, c] = self.latest_ends;
+        self.latest_ends = [a, b, c, at];
+    }
+
     /// Rejects a body that also has a field such as `Model`. Some servers accept any case, and use the last one.
     pub(crate) fn check_spelling(&self) -> Result<(), BadRequest> {
         self.other_model.as_ref().map_or(Ok(()), |name| {
@@ -103,9 +131,8 @@ impl Reader<'_> {
     fn read(&mut self, depth: usize, token: Token) {
         if let Token::Text(text) = &token
             && text.len() >= FILE_BYTES_MIN
-            && is_base64(&self.body[text.end - 1 - WORD_MAX..text.end - 1])
         {
-            self.outline.file_bytes += text.len() - r#""""#.len();
+            self.outline.file_bytes += file_bytes(&self.body[text.start + 1..text.end - 1]);
         }
         match (depth, token) {
             (1, Token::Name(name)) => self.begin_field(name),
@@ -163,18 +190,17 @@ impl Reader<'_> {
     }
 
     fn read_message(&mut self, depth: usize, token: Token) {
-        let (body, Outline { turn_ends, latest_ends, has_media, .. }) = (self.body, &mut self.outline);
+        let (body, outline) = (self.body, &mut self.outline);
         match (depth, token) {
             (3, Token::Name(name)) => self.names[1] = &body[name],
-            (3, Token::Text(text)) if body[text.clone()] == *b"\"assistant\"" => {
-                if turn_ends.len() == TURNS_MAX {
-                    turn_ends.remove(1);
-                }
-                turn_ends.extend(self.message_end.take());
+            (3, Token::Text(text))
+                if body[text.clone()] == *b"\"assistant\"" && is_named(self.names[1], b"role") =>
+            {
+                outline.end_turn(self.message_end.take());
             }
             (3, Token::Close(at)) => {
-                let [_, a, b, c] = *latest_ends;
-                (*latest_ends, self.message_end, self.names[1]) = ([a, b, c, at + 1], Some(at + 1), b"");
+                outline.end_message(at + 1);
+                (self.message_end, self.names[1]) = (Some(at + 1), b"");
             }
             (5, Token::Open(at)) if body[at] == b'{' && is_named(self.names[1], b"content") => {
                 self.part_is_text = Some(false);
@@ -184,7 +210,7 @@ impl Reader<'_> {
                 self.part_is_text =
                     Some(matches!(&*scan::string(&body[kind]), b"text" | b"refusal" | b"thinking"));
             }
-            (5, Token::Close(_)) => *has_media |= self.part_is_text.take() == Some(false),
+            (5, Token::Close(_)) => outline.has_media |= self.part_is_text.take() == Some(false),
             _ => {}
         }
     }
@@ -192,6 +218,12 @@ impl Reader<'_> {
 
 fn is_named(quoted: &[u8], name: &[u8]) -> bool {
     !quoted.is_empty() && *scan::string(quoted) == *name
+}
+
+/// The length of a string, without its quotes, if it is a file; otherwise zero.
+pub(crate) fn file_bytes(text: &[u8]) -> usize {
+    let is_file = text.len() + r#""""#.len() >= FILE_BYTES_MIN && is_base64(&text[text.len() - WORD_MAX..]);
+    if is_file { text.len() } else { 0 }
 }
 
 /// Some clients escape characters of Base64, as `\/` and `\u002B`. Text of other alphabets has many more escapes.

@@ -21,6 +21,7 @@ pub(crate) mod text;
 
 use crate::answer::BrokenAnswer;
 use crate::error::ErrorObject;
+use crate::outline::Outline;
 use crate::sse::{DONE, Framer, write_comment};
 use names::FieldNames;
 use reader::{End, Piece, Reader};
@@ -31,6 +32,7 @@ use std::ops::Range;
 pub struct Translated {
     /// The body of the chat request.
     pub chat: Vec<u8>,
+    pub outline: Outline,
     pub translation: Translation,
     /// Where the request names its session, which the chat does not.
     pub session: Option<Range<usize>>,

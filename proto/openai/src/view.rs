@@ -6,7 +6,6 @@ use crate::error::{BadRequest, parse_scanned};
 use crate::outline::Outline;
 use crate::reply::lenient::Field;
 use crate::request::StreamOptions;
-use crate::scan::Strings;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -71,12 +70,8 @@ impl RequestView {
         Self::of(body, Outline::of(body))
     }
 
-    /// The same for a chat that a translation has written, whose texts need no second check.
-    pub fn of_translated(chat: &[u8]) -> Result<Self, BadRequest> {
-        Self::of(chat, Outline::scan(chat, Strings::Checked))
-    }
-
-    fn of(body: &[u8], outline: Outline) -> Result<Self, BadRequest> {
+    /// The same for a body whose outline is known, like that of a translation.
+    pub fn of(body: &[u8], outline: Outline) -> Result<Self, BadRequest> {
         let settings = outline.flaw.is_none().then(|| settings(body, &outline));
         let wire: Wire<'_> = match settings.as_deref().map(serde_json::from_slice) {
             Some(Ok(wire)) => wire,

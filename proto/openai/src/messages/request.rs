@@ -79,7 +79,8 @@ pub fn translate(body: &[u8], id: &str, purpose: Purpose) -> Result<Translated, 
     let writer = MessageWriter::new(id, &wire.model, thoughts);
     let translation =
         Translation::new(Reader::new(id, names, ids), writer, FieldNames { fields: FIELDS, origins });
-    Ok(Translated { chat: chat.to_body(body), translation, session: outline.session })
+    let (session, (chat, outline)) = (outline.session, chat.into_body(body));
+    Ok(Translated { chat, outline, translation, session })
 }
 
 /// The fields of a request. Unknown fields are ignored, and so are those that concern only caching or billing.

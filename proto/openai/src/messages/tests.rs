@@ -25,6 +25,25 @@ fn each_version_since_the_oldest_is_served() {
 }
 
 #[test]
+fn the_outline_of_a_translation_is_what_a_scan_would_find() {
+    let (file, prose) = ("QUJD".repeat(2_000), "a b ".repeat(2_000));
+    let image =
+        json!({ "type": "image", "source": { "type": "base64", "media_type": "image/png", "data": file } });
+    let contents = [json!("assistant"), json!(file), json!(prose), json!([image])];
+    for turns in [0, 1, 2, 3, 30] {
+        let turn = |content| {
+            [json!({ "role": "assistant", "content": "a" }), json!({ "role": "user", "content": content })]
+        };
+        let turns = contents.iter().cycle().skip(1).take(turns).flat_map(turn);
+        let messages =
+            Vec::from_iter([json!({ "role": "user", "content": contents[0] })].into_iter().chain(turns));
+        let tools = json!([{ "name": "look", "input_schema": { "type": "object", "title": file } }]);
+        let translated = request(json!({ "messages": messages, "tools": tools, "stream": true })).unwrap();
+        assert_eq!(translated.outline, crate::Outline::of(&translated.chat));
+    }
+}
+
+#[test]
 fn a_conversation_with_tools_images_and_thoughts_becomes_a_chat() {
     let image =
         json!({ "type": "image", "source": { "type": "base64", "media_type": "image/png", "data": "AA" } });

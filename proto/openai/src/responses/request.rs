@@ -100,14 +100,15 @@ impl ResponsesRequest {
         } else {
             Mode::Plain
         };
-        let chat = Chat { messages, tools, ..settings }.to_body(body);
+        let (session, (chat, outline)) =
+            (outline.session, Chat { messages, tools, ..settings }.into_body(body));
 
         let store = earlier.is_some() && wire.store != Some(false);
         let input_to_keep = store.then(|| to_json(&items.iter().map(|(_, item)| item).collect::<Vec<_>>()));
         let writer = ResponseWriter::new(id, wire.into_echo(store), mode);
         let translation =
             Translation::new(Reader::new(id, names, ids), writer, FieldNames { fields: FIELDS, origins });
-        Ok(Self { translated: Translated { chat, translation, session: outline.session }, input_to_keep })
+        Ok(Self { translated: Translated { chat, outline, translation, session }, input_to_keep })
     }
 }
 

@@ -1,6 +1,8 @@
 //! The body of a chat that answers a request of another API.
 
 use super::message::Message;
+use crate::outline::Outline;
+use crate::scan::Strings;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -38,14 +40,30 @@ pub(crate) struct Chat<'a> {
 }
 
 impl Chat<'_> {
-    /// A chat is about as long as the request that it was made of.
-    pub(crate) fn to_body(&self, request: &[u8]) -> Vec<u8> {
+    /// With its outline, for which the messages need not be read again.
+    pub(crate) fn into_body(mut self, request: &[u8]) -> (Vec<u8>, Outline) {
+        let messages = std::mem::take(&mut self.messages);
+        let frame = serde_json::to_vec(&self).expect(INFALLIBLE);
+        let mut outline = Outline::scan(&frame, Strings::Checked);
+        let (before, after) = frame.split_at(outline.prompt.start + "[".len());
+        // A chat is about as long as the request that it was made of.
         let mut body = Vec::with_capacity(request.len() + 256);
-        serde_json::to_writer(&mut body, self)
-            .expect("memory takes every write, and strings always serialise");
+        body.extend_from_slice(before);
+        for message in &messages {
+            body.extend((body.len() > before.len()).then_some(b','));
+            let begin = body.len();
+            serde_json::to_writer(&mut body, message).expect(INFALLIBLE);
+            outline.add_message(body.len(), message.role == "assistant");
+            outline.has_media |= message.has_media();
+            if message.may_have_files() {
+                outline.file_bytes += Outline::scan(&body[begin..], Strings::Checked).file_bytes;
+            }
+        }
+        outline.make_room(body.len() - before.len());
+        body.extend_from_slice(after);
         // Only its length counts against the tenant's limit.
         body.shrink_to_fit();
-        body
+        (body, outline)
     }
 }
 
@@ -175,3 +193,5 @@ pub(crate) struct Schema<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) strict: Option<bool>,
 }
+
+const INFALLIBLE: &str = "memory takes every write, and strings always serialise";

@@ -3,6 +3,7 @@
 use super::carrier::Fields;
 use super::text::Text;
 use crate::error::BadRequest;
+use crate::outline::file_bytes;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -71,6 +72,18 @@ impl<'a> Message<'a> {
         let mut message = Self { role: role.into(), ..Self::default() };
         message.extend(content, PARAGRAPH);
         message
+    }
+
+    pub(super) fn has_media(&self) -> bool {
+        self.content.iter().any(|part| part.as_text().is_none())
+    }
+
+    /// Tools put Base64 into texts, and providers into what they attach.
+    pub(super) fn may_have_files(&self) -> bool {
+        let has_attached = |call: &Call<'_>| !call.attached.is_empty() || !call.function.attached.is_empty();
+        self.content.iter().any(|part| part.as_text().is_none_or(|text| file_bytes(text.as_bytes()) > 0))
+            || !self.attached.is_empty()
+            || self.tool_calls.iter().any(has_attached)
     }
 
     /// Adds content. Only what follows the earlier text changes, so engines can reuse what they have cached.

@@ -24,19 +24,21 @@ impl<'a> Text<'a> {
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Perhaps with escapes.
+    pub(super) fn as_bytes(&self) -> &[u8] {
         match self {
-            Self::Escaped(json) => json.get() == r#""""#,
-            Self::Plain(text) => text.is_empty(),
+            Self::Escaped(json) => &json.get().as_bytes()[1..json.get().len() - 1],
+            Self::Plain(text) => text.as_bytes(),
         }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.as_bytes().is_empty()
     }
 
     /// `start` must have no character that JSON can escape.
     pub(crate) fn starts_with(&self, start: &str) -> bool {
-        match self {
-            Self::Escaped(json) => json.get()[1..].starts_with(start),
-            Self::Plain(text) => text.starts_with(start),
-        }
+        self.as_bytes().starts_with(start.as_bytes())
     }
 
     pub(crate) fn into_plain(self) -> Cow<'a, str> {

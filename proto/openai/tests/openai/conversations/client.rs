@@ -121,6 +121,7 @@ impl Client {
             }
         };
         let translated = translated.map_err(|bad| bad.to_error().param.unwrap())?;
+        assert_eq!(translated.outline, openai::Outline::of(&translated.chat));
         let chat = serde_json::from_slice(&translated.chat).unwrap();
         check(&chat);
         Ok((chat, translated.translation))
