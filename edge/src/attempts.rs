@@ -344,7 +344,7 @@ impl<'a> Attempts<'a> {
         self.round.sent(choice.node.clone());
         self.count += 1;
         edge.metrics.breakdown.count_attempt(&choice.node.region, choice.reason);
-        let step = self.decision.step_count() as usize;
+        let place_in_log = self.decision.step_count() as usize;
         self.decision.add(Event::Sent {
             attempt: self.count,
             node: choice.node,
@@ -368,7 +368,7 @@ impl<'a> Attempts<'a> {
             lease,
             predicted: Duration::from_micros(choice.predicted.total_us()),
             number: self.count,
-            step,
+            place_in_log,
             tried: replicas.map(ToString::to_string).collect::<Vec<_>>().join(","),
             deadline: Instant::now() + self.round.deadline().since(now),
             path,

@@ -33,8 +33,8 @@ pub(crate) struct Attempt<'a> {
     pub(crate) predicted: Duration,
     /// Counts from 1.
     pub(crate) number: u32,
-    /// Its place in the decision log, from which its span has its id.
-    pub(crate) step: usize,
+    /// Its span has its id from this.
+    pub(crate) place_in_log: usize,
     /// Replicas that failed this request, separated by commas.
     pub(crate) tried: String,
     /// When the first event must have arrived.
@@ -211,7 +211,7 @@ impl<'a> Attempt<'a> {
             Err(Failed::Request { .. }) => "refused",
             Err(Failed::Node(failed)) if failed.is_spill_over() => "no-room",
             Err(Failed::Node(_)) => {
-                self.lease.edge.metrics.breakdown.count_failed_attempt(&self.lease.node.region);
+                self.lease.count_failure();
                 "failed"
             }
         };
@@ -283,7 +283,7 @@ impl<'a> Attempt<'a> {
         if let NodeKind::OpenAi(_) = self.lease.entry.kind {
             // By which its log and traces can be matched with those of the edge and the client.
             let id = [("x-request-id", admitted.id.clone())];
-            let own = self.decision.context.map(|context| context.traceparent(self.step));
+            let own = self.decision.context.map(|context| context.traceparent(self.place_in_log));
             let trace = own.or_else(|| admitted.traceparent.clone()).map(|trace| ("traceparent", trace));
             return id.into_iter().chain(trace).collect();
         }

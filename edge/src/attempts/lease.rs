@@ -29,6 +29,7 @@ pub(crate) struct Lease<'a> {
     preemption: Option<CancellationToken>,
     /// Whether routing knows if the stream can be preempted.
     is_assessed: bool,
+    has_failed: bool,
     /// Set if the attempt is evidence in a rollout.
     pub(crate) observed: Option<Box<Observed>>,
 }
@@ -54,6 +55,7 @@ impl<'a> Lease<'a> {
             held,
             preemption: None,
             is_assessed: false,
+            has_failed: false,
             observed: None,
         }
     }
@@ -121,6 +123,13 @@ impl<'a> Lease<'a> {
         self.give_back(Outcome::Served);
         self.edge.update_load(&self.node, self.version, load);
         upstream.release();
+    }
+
+    /// Only the first call has an effect: a stream can both fall silent and break.
+    pub(crate) fn count_failure(&mut self) {
+        if !std::mem::replace(&mut self.has_failed, true) {
+            self.edge.metrics.breakdown.count_failed_attempt(&self.node.region);
+        }
     }
 
     /// Says what the attempt shows about its version. Only the first call has an effect.

@@ -160,7 +160,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
                 }
             }
             Next::Resumed(answering) => {
-                self.attempts.edge.metrics.breakdown.count_failed_attempt(&self.node().region);
+                self.answering.lease.count_failure();
                 self.answering.lease.judge(End::Lost);
                 self.join(answering, Outcome::Unknown)
             }
@@ -345,7 +345,7 @@ fn broken(decision: &Decision, lease: &mut Lease<'_>, progress: &Progress, broke
     tracing::debug!(node = %lease.node, position, %broke, "stream broke");
     decision.add(Event::Broke { position, why: broke.to_string() });
     if broke.outcome() == Outcome::Failed {
-        lease.edge.metrics.breakdown.count_failed_attempt(&lease.node.region);
+        lease.count_failure();
     }
     broke.end().into_iter().for_each(|end| lease.judge(end));
     lease.give_back(broke.outcome());
