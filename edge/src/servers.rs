@@ -6,6 +6,7 @@ pub(crate) mod ask;
 pub(crate) mod checkup;
 
 use crate::Edge;
+use crate::network::upstream::key_of;
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use routing::{NodeHealth, RoutingTable};
@@ -17,7 +18,7 @@ use stock::dialect::{Lesson, Lessons, Pinned};
 use stock::{Gauges, Listing, SelfTest};
 use tokio::sync::Semaphore;
 use types::intent::{NodeKind, OpenAiServer};
-use types::{Condition, Engine, ModelName, ModelVersion, Monotonic, NodeKey, ServerStatus};
+use types::{Condition, Engine, ModelName, ModelVersion, Monotonic, NodeKey, ServerKey, ServerStatus};
 
 #[derive(Default)]
 pub(crate) struct Servers(ArcSwap<BTreeMap<NodeKey, Arc<Server>>>);
@@ -114,6 +115,14 @@ impl Servers {
                 facts: Mutex::default(),
             })
         }))
+    }
+}
+
+impl Server {
+    /// Takes its key out of the body of an error. Returns whether it was there.
+    pub(crate) fn redact(&self, body: &mut [u8]) -> bool {
+        let key = key_of(&self.config);
+        key.as_ref().and_then(ServerKey::reveal).is_some_and(|key| stock::redact(body, key))
     }
 }
 

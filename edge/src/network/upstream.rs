@@ -14,7 +14,7 @@ use routing::{Node, RoutingTable};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use types::intent::{Agent, NodeKind};
+use types::intent::{Agent, NodeKind, OpenAiServer};
 use types::{Condition, DialMap, ServerKey, header};
 
 /// The connections to all nodes.
@@ -199,6 +199,11 @@ impl Upstreams {
             }
         }
     }
+}
+
+/// The key that a server gets, if it has one.
+pub(crate) fn key_of(server: &OpenAiServer) -> Option<ServerKey> {
+    plain::api_key(server.secret.clone(), server.key.clone()).ok()?
 }
 
 /// Reads `retry-after` in seconds, or OpenAI's header in milliseconds. Dates are ignored, because clocks differ.

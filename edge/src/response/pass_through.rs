@@ -54,6 +54,11 @@ pub(crate) async fn relay_pass_through(
     let mut meter = read(&part);
     // Some servers send their errors with status 200.
     is_refusal |= has_ended && meter.is_prompt_estimated() && is_error(&part);
+    if let Some(server) = lease.server.as_ref().filter(|_| is_refusal) {
+        let mut error = Vec::from(part);
+        server.redact(&mut error);
+        part = error.into();
+    }
     if !is_refusal && meter.is_prompt_estimated() && (has_ended || !is_json && !is_events) {
         let tokens = meter.billed().prompt;
         client.add_header("rhumb-estimated-tokens", &tokens.to_string());

@@ -5,6 +5,7 @@
 use crate::network::upstream::{Upstream, UpstreamError};
 use crate::servers::{Pausing, Server};
 use memchr::memmem::Finder;
+use openai::ErrorObject;
 use openai::reply::{Cause, Incomplete, Meter, Reader, ServerError};
 use openai::sse::{self, DONE, Event};
 use rollout::tally::End;
@@ -174,14 +175,23 @@ impl Stream {
     /// Waits until at least one more event has been read, or the stream is complete. Comments do not end the wait.
     pub(crate) async fn advance(&mut self) -> Result<(), StreamError> {
         if let Kind::Json(..) = self.kind {
-            return self.take_up_json().await;
+            return self.take_up_json().await.map_err(|error| self.redacted(error));
         }
-        while !self.take_up_events()? {
+        while !self.take_up_events().map_err(|error| self.redacted(error))? {
             if !self.upstream.read_events().await? {
-                return self.end_of_body();
+                return self.end_of_body().map_err(|error| self.redacted(error));
             }
         }
         Ok(())
+    }
+
+    fn redacted(&self, mut error: StreamError) -> StreamError {
+        if let (StreamError::Server(said), Some(server)) = (&mut error, &self.server)
+            && server.redact(&mut said.body)
+        {
+            said.error = ErrorObject::of_engine(&said.body);
+        }
+        error
     }
 
     /// Whether the end of the answer has been read.

@@ -8,7 +8,7 @@ use crate::network::upstream::{Upstream, UpstreamError, retry_after};
 use crate::probe::server::ServerProbe;
 use crate::request::receive;
 use crate::response::stream::{Stream, StreamError};
-use crate::servers::Run;
+use crate::servers::{Run, Server};
 use bytes::Bytes;
 use openai::reply::{Cause, ServerError};
 use openai::{Endpoint, RequestView};
@@ -147,7 +147,7 @@ impl<'a> Question<'a> {
             edge.upstreams.send(node, "POST", endpoint.path(), self.headers, body, self.left()).await?;
         drop(edited);
         if sent.status() != 200 {
-            let (error, retry_after) = Box::pin(error_of(sent)).await;
+            let (error, retry_after) = Box::pin(error_of(sent, self.to.server)).await;
             return Err(Unanswered::Error { error, has_head: false, retry_after });
         }
         let mut stream = Stream::of_server(sent, response, self.terms.stream, self.to.server.clone());
@@ -191,7 +191,7 @@ impl<'a> Question<'a> {
 }
 
 /// Reads a response whose status is not 200, and its `retry-after`.
-pub(crate) async fn error_of(mut sent: Upstream) -> (Box<ServerError>, Option<Duration>) {
+pub(crate) async fn error_of(mut sent: Upstream, server: &Server) -> (Box<ServerError>, Option<Duration>) {
     let status = sent.status();
     let retry_after = retry_after(sent.header("retry-after"), sent.header("retry-after-ms"));
     let is_for_client = matches!(ServerError::new(status, Vec::new()).cause, Cause::Request | Cause::Unclear);
@@ -201,6 +201,7 @@ pub(crate) async fn error_of(mut sent: Upstream) -> (Box<ServerError>, Option<Du
     let read =
         async { while body.len() <= ERROR_BYTES_MAX && sent.read_more(&mut body).await.unwrap_or(false) {} };
     let _ = timeout(within, read).await;
+    server.redact(&mut body);
     (Box::new(ServerError::new(status, body)), retry_after)
 }
 

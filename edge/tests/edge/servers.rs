@@ -13,7 +13,8 @@ use kit::voter::Change;
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
-use types::intent::{Kind, Model};
+use types::ServerKey;
+use types::intent::{Kind, Model, NodeKind, Resource};
 
 const WITH_USAGE: &str = r#", "stream":true, "stream_options":{"include_usage":true}"#;
 
@@ -93,6 +94,25 @@ async fn with_traces_a_server_continues_the_span_of_its_attempt() {
     let head = server.seen()[0].head.clone();
     let (_, rest) = head.split_once(&format!("traceparent: 00-{trace}-")).expect(&head);
     assert!(!rest.starts_with(parent) && rest[16..].starts_with("-01"), "{head}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_quotes_its_key_does_not_tell_the_client() {
+    let (server, scene) = (Server::start().await, Scene::set().await);
+    let mut resources = scene.resources();
+    resources.retain(|resource| !matches!(resource, Resource::Node(_)));
+    let Resource::Node(mut node) = server.resource("us-east/vllm", 8) else { unreachable!() };
+    let NodeKind::OpenAi(keyless) = &mut node.kind else { unreachable!() };
+    keyless.key = ServerKey::from_bytes(b"sk-canary/1234").ok();
+    resources.push(Resource::Node(node));
+    let world = scene.start_from(&resources).await;
+    let error = r#"{"error":{"message":"bad request with Bearer sk-canary\/1234","type":"invalid_request_error","code":400}}"#;
+    let embed =
+        async || world.post("/v1/embeddings", "application/json", r#"{"model":"m","input":"a"}"#).await;
+    server.will([Reply::json(400, "", error), Reply::json(400, "", error), Reply::events(&[error])]);
+    for got in [world.ask("").await, embed().await, world.ask(STREAM).await] {
+        assert!(got.body.contains("Bearer ****") && !got.body.contains("canary"), "{got:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -123,7 +123,8 @@ impl<'a> Attempt<'a> {
         let first = first.unwrap_or(Err(UpstreamError::Stalled(left))).map_err(Failed::after_sending)?;
         let mut has_ended = first.is_none();
         let mut part = Vec::from(first.unwrap_or_default());
-        let is_held = sent.status() < 400 && has_type(&sent, JSON);
+        // An error may quote the server's key, which is only found in one piece.
+        let is_held = if sent.status() < 400 { has_type(&sent, JSON) } else { self.lease.server.is_some() };
         while is_held && !has_ended && part.len() <= HELD_BYTES_MAX {
             let more = next_part(&mut sent).await.map_err(Failed::after_sending)?;
             has_ended = more.is_none();
@@ -141,7 +142,7 @@ impl<'a> Attempt<'a> {
         let is_passed_on =
             || matches!(ServerError::new(status, Vec::new()).cause, Cause::Request | Cause::NotHere);
         if let Some(server) = self.lease.server.as_ref().filter(|_| status >= 400 && !is_passed_on()) {
-            let (error, retry_after) = error_of(sent).await;
+            let (error, retry_after) = error_of(sent, server).await;
             let did_nothing = matches!(error.cause, Cause::NoRoom | Cause::Account);
             let stage = if did_nothing { Stage::NoHead } else { Stage::Head };
             return Err(self.failure_by_error(server, error, stage, retry_after));
@@ -161,7 +162,10 @@ impl<'a> Attempt<'a> {
         }
         if matches!(status, 404 | 405) || status >= 400 && self.admitted.has_alternatives() {
             let body = sent.read_all(REFUSAL_BYTES_MAX, REFUSAL_DEADLINE).await?;
-            let body = body.ok_or_else(|| Failed::too_long(None))?;
+            let mut body = body.ok_or_else(|| Failed::too_long(None))?;
+            if let Some(server) = &self.lease.server {
+                server.redact(&mut body);
+            }
             return Err(Failed::Request { status, body });
         }
         Ok(sent)
