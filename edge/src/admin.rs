@@ -21,7 +21,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 use types::admin::dns::ROUND_TRIPS_PATH;
+use types::admin::request::TROUBLED_PATH;
 use types::admin::route::RouteQuery;
+use types::admin::traffic::TRAFFIC_PATH;
 
 /// What the pages show.
 pub(crate) struct Pages {
@@ -48,6 +50,8 @@ pub(crate) fn routes(pages: Pages) -> Router {
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .route("/metrics", get(metrics))
+        .route(TRAFFIC_PATH, get(traffic))
+        .route(TROUBLED_PATH, get(troubled))
         .route("/requests/{id}", get(request))
         .route("/route", get(route))
         .route("/running", get(running))
@@ -67,6 +71,14 @@ async fn ready(State(pages): State<Arc<Pages>>) -> (StatusCode, String) {
 
 async fn round_trips(State(pages): State<Arc<Pages>>) -> Response {
     json(StatusCode::OK, proto::json::text(&pages.distances.report(Instant::now())))
+}
+
+async fn traffic(State(pages): State<Arc<Pages>>) -> Response {
+    json(StatusCode::OK, proto::json::text(&pages.edge.metrics.traffic()))
+}
+
+async fn troubled(State(pages): State<Arc<Pages>>) -> Response {
+    json(StatusCode::OK, proto::json::text(&pages.edge.decisions.troubled(&pages.name)))
 }
 
 /// The agents that do not respond to this edge's probes, and why.

@@ -20,6 +20,8 @@ use types::{ModelName, ModelVersion, RequestId, TenantName, UnixMs, VersionName}
 #[derive(Debug, Default)]
 pub(crate) struct DecisionLog {
     ring: Mutex<VecDeque<Arc<Decision>>>,
+    /// On a busy edge, the ring loses these before an operator has seen the alert.
+    troubled: Mutex<VecDeque<Arc<Decision>>>,
     /// How many steps are held, by requests in the ring and by those that left it but are still running.
     steps: Arc<AtomicUsize>,
 }
@@ -78,8 +80,25 @@ impl DecisionLog {
 
     /// JSON of one request; `edge` is the name of this edge.
     pub(crate) fn explain(&self, id: RequestId, edge: &str) -> Option<String> {
-        let found = self.ring.lock().iter().rev().find(|decision| decision.id == id).cloned();
+        let find =
+            |list: &Mutex<VecDeque<Arc<Decision>>>| list.lock().iter().rfind(|it| it.id == id).cloned();
+        let found = find(&self.ring).or_else(|| find(&self.troubled));
         found.map(|decision| proto::json::text(&decision.explained(edge)))
+    }
+
+    /// Keeps a request that has failed, was slow or needed a second attempt.
+    pub(crate) fn keep_troubled(&self, decision: Arc<Decision>) {
+        let mut troubled = self.troubled.lock();
+        if troubled.len() == TROUBLED_MAX {
+            troubled.pop_front();
+        }
+        troubled.push_back(decision);
+    }
+
+    /// The latest of those, newest first and without their steps.
+    pub(crate) fn troubled(&self, edge: &str) -> Vec<RequestTrace> {
+        let latest = Vec::from_iter(self.troubled.lock().iter().rev().take(TROUBLED_LISTED).cloned());
+        latest.iter().map(|it| RequestTrace { steps: Vec::new(), ..it.explained(edge) }).collect()
     }
 }
 
@@ -157,6 +176,9 @@ impl Drop for Decision {
 
 /// A few minutes' worth on a busy edge.
 const REQUESTS_MAX: usize = 10_000;
+/// With the most steps, they hold a third of [`STEPS_MAX`].
+const TROUBLED_MAX: usize = 500;
+const TROUBLED_LISTED: usize = 25;
 /// About 20 MiB, at 200 bytes or so each. A request without failures has two steps.
 const STEPS_MAX: usize = 100_000;
 /// Three attempts and two resumes take a dozen.

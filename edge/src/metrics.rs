@@ -18,6 +18,7 @@ use prometheus::{
 use routing::RoutingTable;
 use std::sync::Arc;
 use std::time::Duration;
+use types::admin::traffic::Traffic;
 use types::intent::Limit;
 use types::{ModelName, Money, TenantName};
 
@@ -476,6 +477,17 @@ impl Metrics {
     pub(crate) fn quota_store_is(&self, state: &str) {
         for other in ["embedded", "redis", "local"] {
             self.quota_store.with_label_values(&[other]).set(i64::from(other == state));
+        }
+    }
+
+    pub(crate) fn traffic(&self) -> Traffic {
+        let ended = |how: Ended| self.requests[how as usize].get();
+        Traffic {
+            in_flight: self.requests_in_flight.get().try_into().unwrap_or(0),
+            requests: Ended::ALL.into_iter().map(ended).sum(),
+            unserved: ended(Ended::Refused) + ended(Ended::Broken),
+            completion_tokens: self.completion_tokens.get(),
+            ..self.breakdown.traffic()
         }
     }
 

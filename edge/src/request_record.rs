@@ -162,6 +162,8 @@ impl<'a> Record<'a> {
 
     /// Opens the usage record, unless its model and version may still change.
     pub(crate) fn admitted(&mut self, opened: Opened, is_final: bool) -> Result<(), Refusal> {
+        // Near a limit, its class may have been lowered.
+        self.is_batch = opened.class == Priority::Batch;
         match is_final {
             true => self.usage = Some(self.edge.usage_recorder.begin(opened)?),
             false => self.unopened = Some(Box::new(opened)),
@@ -426,8 +428,12 @@ impl Drop for Record<'_> {
             code: finished.cause.map(|cause| cause.as_str().into()),
             is_slow,
         });
+        let is_troubled = is_slow || attempts > 1 || finished.fault().is_operators();
+        if is_troubled {
+            self.edge.decisions.keep_troubled(decision.clone());
+        }
         if let Some(traces) = &self.edge.traces {
-            traces.offer(decision, is_slow || attempts > 1 || finished.fault().is_operators(), finished);
+            traces.offer(decision, is_troubled, finished);
         }
     }
 }

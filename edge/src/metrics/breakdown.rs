@@ -15,6 +15,7 @@ use prometheus::{Counter, Histogram, IntCounter};
 use routing::{Reason, RoutingTable};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use types::admin::traffic::{Attempts, Traffic};
 use types::{ModelName, Money, RegionName, TenantName};
 
 pub(crate) struct Breakdown {
@@ -137,6 +138,27 @@ impl Breakdown {
 
     pub(crate) fn token_gaps(&self, model: &ModelName) -> Histogram {
         self.models.load().get(model).unwrap_or(&self.other).token_gaps.clone()
+    }
+
+    /// The fields of [`Traffic`] that are counted here.
+    pub(super) fn traffic(&self) -> Traffic {
+        let count = |cause: Cause| self.failures[cause as usize].get();
+        let models = self.models.load();
+        let first_tokens =
+            |at: usize| models.values().chain([&self.other]).map(|model| model.first_tokens[at].get()).sum();
+        let attempts = |(name, region): (&RegionName, &Arc<Region>)| {
+            let sent = region.routed.iter().map(IntCounter::get).sum();
+            (name.clone(), Attempts { sent, failed: region.failed.get() })
+        };
+        let ours = Cause::ALL.into_iter().filter(|cause| cause.fault().is_operators());
+        Traffic {
+            failures: ours.map(|cause| (cause.as_str().into(), count(cause))).collect(),
+            limited: count(Cause::RateLimit) + count(Cause::Budget),
+            in_time: first_tokens(0),
+            slow: first_tokens(1),
+            attempts: self.regions.load().iter().map(attempts).collect(),
+            ..Traffic::default()
+        }
     }
 
     fn time_error(&self, mut labels: ErrorLabels, request: &Finished) {

@@ -9,6 +9,7 @@ pub mod replicas;
 pub mod request;
 pub mod rollouts;
 pub mod route;
+pub mod traffic;
 
 /// A word from a set that may grow. The writer's constants are not copied, since edges record some for each request.
 pub type Word = std::borrow::Cow<'static, str>;

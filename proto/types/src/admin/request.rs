@@ -104,3 +104,6 @@ pub struct Ending {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_slow: bool,
 }
+
+/// Lists the latest requests that failed, were slow or needed a second attempt, without their steps.
+pub const TROUBLED_PATH: &str = "/requests";
