@@ -237,9 +237,10 @@ impl<'a> Voters<'a> {
     }
 }
 
-/// Orders replies by how current they are. A voter that has no state yet comes first.
-pub(super) fn recency(reply: &StatusReply) -> (bool, u64) {
-    (reply.incarnation != 0, reply.revision)
+/// Orders replies by how current they are. A voter that has no state yet comes first. Of those with one revision the
+/// leader comes last, because a voter that is cut off takes all other regions for dead.
+pub(super) fn recency(reply: &StatusReply) -> impl Ord + use<> {
+    (reply.incarnation != 0, reply.revision, reply.leader != 0, reply.term, reply.leader == reply.id)
 }
 
 /// What a voter says about itself.
@@ -319,6 +320,23 @@ mod tests {
         let server_name = format!("c1.control-plane.{}.rhumb.internal", REGIONS[id as usize - 1]);
         let address = format!("127.0.0.{id}:7001").parse().unwrap();
         (VoterAddress { address, server_name }, reply.map_err(str::to_owned))
+    }
+
+    #[test]
+    fn a_voter_that_is_cut_off_is_not_the_most_recent() {
+        let reply = |id, leader, term| StatusReply {
+            id,
+            leader,
+            term,
+            incarnation: 1,
+            revision: 7,
+            ..Default::default()
+        };
+        for (cut_off, what) in
+            [(reply(3, 1, 2), "follower"), (reply(3, 0, 9), "candidate"), (reply(3, 3, 1), "leader")]
+        {
+            assert!(recency(&cut_off) < recency(&reply(1, 1, 2)), "{what}");
+        }
     }
 
     /// Voter `id` follows `leader`, has not heard the third voter for `silent` seconds, and has 12 log entries.
