@@ -241,6 +241,7 @@ impl Metrics {
             (&metrics.writes, &WriteOutcome::ALL.map(WriteOutcome::as_str)),
             (&metrics.sent, &Sent::ALL.map(Sent::as_str)),
             (&metrics.connections_refused, &["too-many", "handshake", "not-of-this-cluster"]),
+            (&metrics.api_responses, &["200", "401", "403", "500", "503"]),
         ] {
             labels.iter().for_each(|label| counters.with_label_values(&[label]).reset());
         }

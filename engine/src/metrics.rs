@@ -50,7 +50,7 @@ impl Metrics {
             |name, help| register_int_gauge_with_registry!(label(name, help), registry).expect(UNIQUE);
         let counter =
             |name, help| register_int_counter_with_registry!(label(name, help), registry).expect(UNIQUE);
-        Self {
+        let metrics = Self {
             kv_tokens,
             running: [
                 gauge("rhumb_engine_requests_running", "Requests that run now"),
@@ -101,7 +101,12 @@ impl Metrics {
                 &FIRST_TOKEN_BUCKETS,
             ),
             registry,
+        };
+        // `rate` misses the first event of a series that begins with it.
+        for outcome in Outcome::ALL {
+            metrics.requests.with_label_values(&[outcome.label()]).reset();
         }
+        metrics
     }
 
     pub fn stepped(&self, seconds: f64, drawn: usize, preempted: usize) {
@@ -133,6 +138,16 @@ impl Metrics {
 }
 
 impl Outcome {
+    /// One for each label.
+    const ALL: [Self; 6] = [
+        Self::Finished(FinishReason::Length),
+        Self::Finished(FinishReason::Stop),
+        Self::Cancelled,
+        Self::Failed,
+        Self::TurnedAway,
+        Self::Refused,
+    ];
+
     fn label(self) -> &'static str {
         match self {
             Self::Finished(FinishReason::Length) => "length",
