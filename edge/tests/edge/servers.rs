@@ -13,7 +13,6 @@ use kit::voter::Change;
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
-use types::ServerKey;
 use types::intent::{Kind, Model, NodeKind, Resource};
 
 const WITH_USAGE: &str = r#", "stream":true, "stream_options":{"include_usage":true}"#;
@@ -103,13 +102,15 @@ async fn a_server_that_quotes_its_key_does_not_tell_the_client() {
     resources.retain(|resource| !matches!(resource, Resource::Node(_)));
     let Resource::Node(mut node) = server.resource("us-east/vllm", 8) else { unreachable!() };
     let NodeKind::OpenAi(keyless) = &mut node.kind else { unreachable!() };
-    keyless.key = ServerKey::from_bytes(b"sk-canary/1234").ok();
+    keyless.key = "sk-canary/1234".parse().ok();
     resources.push(Resource::Node(node));
     let world = scene.start_from(&resources).await;
     let error = r#"{"error":{"message":"bad request with Bearer sk-canary\/1234","type":"invalid_request_error","code":400}}"#;
     let embed =
         async || world.post("/v1/embeddings", "application/json", r#"{"model":"m","input":"a"}"#).await;
-    server.will([Reply::json(400, "", error), Reply::json(400, "", error), Reply::events(&[error])]);
+    // A stream is asked for again, without what the edge has added.
+    let in_stream = std::iter::repeat_with(|| Reply::events(&[error])).take(8);
+    server.will([Reply::json(400, "", error), Reply::json(400, "", error)].into_iter().chain(in_stream));
     for got in [world.ask("").await, embed().await, world.ask(STREAM).await] {
         assert!(got.body.contains("Bearer ****") && !got.body.contains("canary"), "{got:?}");
     }
