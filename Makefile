@@ -16,7 +16,7 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 RHUMB := $(TARGET)/debug/rhumb
 
 .DEFAULT_GOAL := help
-.PHONY: help up test check-all lint ruff mypy deny test-long clients engines fleets stores dns drills sabotage hosts edge-speed monitoring api upgrade test-terraform packages program prepare
+.PHONY: help up test check-all lint ruff mypy deny test-long clients engines fleets stores dns drills sabotage hosts edge-speed monitoring console api upgrade test-terraform packages program prepare
 # The suites measure time, so they do not run concurrently.
 .NOTPARALLEL:
 
@@ -36,7 +36,7 @@ test: prepare ## Run the tests, except those of the features that only some clus
 	fi
 	@$(if $(findstring no-default,$(BUILD)),echo "Not tested: $(LEFT_OUT). To test them too: make test BUILD=")
 
-check-all: lint deny test-long clients engines fleets stores dns drills sabotage edge-speed monitoring api upgrade hosts test-terraform ## Run the following sixteen, which takes about four hours
+check-all: lint deny test-long clients engines fleets stores dns drills sabotage edge-speed monitoring console api upgrade hosts test-terraform ## Run the following seventeen, which takes about four hours
 
 lint: prepare ruff mypy ## Run rustfmt, clippy, ruff and mypy
 	cargo fmt --all --check
@@ -98,6 +98,10 @@ edge-speed: program ## Compare what a request costs an edge with the recorded fi
 monitoring: program ## Test alerts, dashboards and traces with Prometheus, Alertmanager and an OTLP receiver
 	@scripts/prepare prometheus prometheus-alertmanager
 	RHUMB=$(RHUMB) tests/monitoring/run
+
+console: program ## Test the console in Chromium, with axe-core and an OIDC provider
+	@scripts/prepare chromium
+	RHUMB=$(RHUMB) tests/console/run
 
 api: program ## Test the admin API with schemathesis and curl
 	@scripts/prepare curl jq

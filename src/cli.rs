@@ -48,6 +48,15 @@ enum Command {
     ///
     /// Exits with 1 unless everything is healthy.
     Status(commands::status::Status),
+    /// Print a link to the web console
+    ///
+    /// For a cluster, the link signs you in with your own name and level.
+    Console(commands::look::Console),
+    /// Show the live state of each region, until Ctrl-C
+    ///
+    /// A terminal shows a table that updates in place; a pipe gets lines of text. FAILED counts requests that were
+    /// rejected or cut off since the command started.
+    Top(commands::look::Top),
     /// Create a cluster, with this host as its first
     ///
     /// Prints the commands for the next hosts.
@@ -264,8 +273,7 @@ enum Sandbox {
     },
     /// Show the live state of the sandbox, until Ctrl-C
     ///
-    /// A terminal shows a table that updates in place; a pipe gets lines of text. FAILED counts requests that were
-    /// rejected or cut off since the command started.
+    /// The same as `rhumb top` for a sandbox.
     Watch {
         /// Time between updates
         #[arg(long, value_name = "TIME", default_value = "1s", value_parser = sandbox::view::watch::interval)]
@@ -382,6 +390,8 @@ impl Cli {
             Command::Up(options) => sandbox::up::run(&options)?,
             Command::Down(data) => sandbox::down::run(&data.paths()?)?,
             Command::Status(status) => return status.run(),
+            Command::Console(console) => console.run()?,
+            Command::Top(top) => top.run()?,
             Command::Init(init) => init.run()?,
             Command::Invite(invite) => invite.run()?,
             Command::Join(join) => join.run()?,

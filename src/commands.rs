@@ -27,6 +27,7 @@ pub mod key;
 pub mod limits;
 pub mod login;
 pub mod logs;
+pub mod look;
 pub mod member;
 pub mod model;
 pub mod node;

@@ -15,7 +15,7 @@ use sandbox::report::Report as Sandbox;
 use std::path::{Path, PathBuf};
 use terminal::failure::WrongUsage;
 use terminal::say;
-use types::{HostPort, RegionName};
+use types::RegionName;
 
 /// Options for the target.
 #[derive(Debug, Args)]
@@ -74,20 +74,10 @@ impl DestinationOptions {
         let (hosts, _) = runtime.block_on(Hosts::ask(&runtime.block_on(context::connect(file))?));
         let authority = self.cacert.clone().map_or_else(|| context::clients_authority(file), Ok)?;
         let mut targets = Vec::new();
-        for (host, edge) in hosts
-            .processes()
-            .filter(|(host, _)| self.regions.is_empty() || self.regions.contains(&host.name.region))
-        {
-            let reached =
-                host.public_address.map_or_else(|| host.address.clone(), |public| public.to_string());
-            let Some(address) =
-                edge.public_port.and_then(|port| HostPort::of(&reached, port.try_into().ok()?))
-            else {
-                continue;
-            };
-            let scheme = if edge.public_certificate_end_unix_ms.is_some() { "https" } else { "http" };
-            let region = Some(host.name.region.to_string());
-            targets.push(Target::new(&format!("{scheme}://{address}/v1"), region, Trust::Only(&authority))?);
+        for (host, url) in hosts.edge_urls() {
+            if self.regions.is_empty() || self.regions.contains(&host.region) {
+                targets.push(Target::new(&url, Some(host.region.to_string()), Trust::Only(&authority))?);
+            }
         }
         anyhow::ensure!(!targets.is_empty(), "no such edge reaches a voter; `rhumb host list` shows all");
         let place = format!("{} edges", targets.len());

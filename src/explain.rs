@@ -6,15 +6,14 @@ use crate::commands::context::{self, ContextOptions};
 use crate::commands::status::render::{cell, section};
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
-use operator::explain::{self, Question};
+use operator::explain::{self, Question, millis};
 use outbound::probe;
 use sandbox::{kept_layout, known_region};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use std::net::SocketAddr;
 use terminal::options::Output;
 use terminal::table::table;
-use types::admin::request::{Event, RequestTrace, Step};
+use types::admin::request::{RequestTrace, Step};
 use types::admin::route::{self, Learned, Pinned, Predicted, RouteQuery};
 use types::{ModelName, Priority, RegionName, TenantName};
 
@@ -216,34 +215,14 @@ fn render_request(request: &RequestTrace) -> String {
 }
 
 fn render_step(Step { at_us, event }: &Step) -> [String; 3] {
-    // Most events need no words of their own, and those of newer edges cannot have any.
-    let json = serde_json::json!(event);
-    let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let details = match event {
-        Event::Sent { attempt, node, purpose, reason, predicted } => {
-            let expected = millis(predicted.total_us);
-            format!("attempt {attempt} to {node} ({purpose}, {reason}), first token expected in {expected}")
-        }
-        Event::Resumed { position, exactness, gap_ms } => {
-            format!("{exactness}, after token {position}, {gap_ms} ms gap")
-        }
-        _ => {
-            let fields = json.as_object().into_iter().flatten().filter(|(name, _)| *name != "what");
-            fields.map(|(name, value)| format!("{name} {}", plain(value))).collect::<Vec<_>>().join(", ")
-        }
-    };
-    [format!("+{}", millis(*at_us)), plain(&json["what"]), details]
-}
-
-/// Microseconds, printed as milliseconds.
-fn millis(us: u64) -> String {
-    format!("{:.1} ms", us as f64 / 1000.0)
+    let (what, details) = explain::in_words(event);
+    [format!("+{}", millis(*at_us)), what, details]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     fn predicted() -> Value {
         json!({"rtt_us": 400, "queue_us": 0, "slot_us": 0, "prefill_us": 6_000, "memory_us": 0, "total_us": 6_400})

@@ -62,9 +62,11 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         &[
             "types", "proto", "identity", "client", "operator", "quota", "state", "metering", "raft",
             "usage", "daemon", "planner", "scalers", "rollout", "weights", "acme", "publish", "steering",
-            "dns",
+            "dns", "console",
         ],
     ),
+    // It shows and changes what the command line does, and lists the drills that are built in.
+    ("console", "console", false, &["types", "operator", "outbound", "scenario", "terminal"]),
     (
         "edge",
         "edge",
@@ -89,7 +91,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("chaos", "chaos", false, &["types", "daemon"]),
     // Files write durations as the command line does.
     ("scenario", "chaos/scenario", true, &["types", "terminal"]),
-    ("report", "chaos/report", true, &["types", "scenario"]),
+    ("report", "chaos/report", true, &["types", "scenario", "terminal"]),
     // It is a client, an operator and a resolver of the sandbox that it breaks.
     (
         "runner",
@@ -146,6 +148,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         &[
             "chaos",
             "configuration",
+            "console",
             "control-plane",
             "daemon",
             "disk",

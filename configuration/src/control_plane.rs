@@ -37,6 +37,7 @@ pub fn file(site: Site, name: NodeName, id: u64, listen: SocketAddr, voters: Vec
         keda_listen: None,
         // With another port, several voters may share an address.
         api: (listen.port() == port(Role::ControlPlane)).then(|| ApiFile::next_to(listen)),
+        console: None,
     }
 }
 
@@ -62,7 +63,10 @@ pub fn refused(file: File) -> Vec<String> {
 
 pub fn settings() -> Vec<Setting> {
     const BACKUP: &str = r#"{ to = "s3://backups/rhumb", every = "6h", keep = 30, recipients = ["age1…"] }"#;
-    let files = &[include_str!("../../control-plane/src/config.rs")];
+    const OIDC: &str =
+        r#"{ issuer = "https://login.example.net", client_id = "rhumb", operators = ["group:sre"] }"#;
+    let files =
+        &[include_str!("../../control-plane/src/config.rs"), include_str!("../../console/src/settings.rs")];
     let examples = &[
         ("authority", "\"/etc/rhumb/control-plane/authority\""),
         ("keda_listen", r#""[::]:7002""#),
@@ -72,6 +76,10 @@ pub fn settings() -> Vec<Setting> {
         ("api.names", r#"["rhumb.example.net"]"#),
         ("api.certificate", r#""/etc/ssl/rhumb/fullchain.pem""#),
         ("api.key", r#""/etc/ssl/rhumb/privkey.pem""#),
+        ("console", r#"{ url = "https://rhumb.example.net:7000" }"#),
+        ("console.url", r#""https://rhumb.example.net:7000""#),
+        ("console.endpoint", r#""https://api.example.net/v1""#),
+        ("console.oidc", OIDC),
     ];
     Source { files, examples }.settings()
 }

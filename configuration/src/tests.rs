@@ -153,6 +153,9 @@ fn control_planes() -> [::control_plane::File; 2] {
         key,
         ..api
     });
+    let console =
+        "url = 'https://a'\nendpoint = 'https://b/v1'\noidc = { issuer = 'https://c', client_id = 'd' }";
+    most.console = Some(toml::from_str(console).unwrap());
     [file(DialMap::default()), most]
 }
 
@@ -191,7 +194,7 @@ fn each_optional_setting_can_be_uncommented() {
             switched_on(&control_planes[at], &control_plane::settings()),
         ]
     };
-    assert_eq!(off(0), [17, 7, 7]);
+    assert_eq!(off(0), [17, 7, 8]);
     assert_eq!(off(1), [0, 0, 0]);
 }
 

@@ -156,6 +156,10 @@ impl v1::access_server::Access for AccessService {
         Ok(in_parts(newest))
     }
 
+    async fn link(&self, request: Request<v1::LinkRequest>) -> Result<Response<v1::LinkReply>, Status> {
+        self.0.console_link(&request).map(|url| Response::new(v1::LinkReply { url }))
+    }
+
     async fn rotate(&self, request: Request<v1::RotateRequest>) -> Done {
         let (caller, guard) = (caller(&request)?, &self.0.guard);
         let step = request.get_ref().step();

@@ -5,10 +5,12 @@
 //! through this voter's state, and make changes with the package `operator`, as the command line does. [`once`] makes
 //! creates safe to repeat.
 //!
-//! The OpenAPI [`description`] is generated from [`routes`] and the signatures of the handlers.
+//! The OpenAPI [`description`] is generated from [`routes`] and the signatures of the handlers. The same port serves the
+//! [`console`].
 
 mod caller;
 mod certificate;
+pub(crate) mod console;
 mod description;
 mod diagnosis;
 mod drains;
@@ -33,8 +35,8 @@ use aide::axum::routing::{delete_with, get_with, patch_with, post_with, put_with
 use axum::middleware::map_response;
 use axum::response::Response;
 use certificate::ClusterCertificate;
-use client::operator::Connections;
-use client::{Dialer, VoterAddress, VoterList};
+use client::operator::{Connections, Delegation, Principal};
+use client::{Dialer, Operator, VoterAddress, VoterList};
 use error::Code;
 use http::HeaderValue;
 use http::header::CACHE_CONTROL;
@@ -47,6 +49,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use types::HostPort;
+use types::access::Idempotency;
 
 struct Api {
     raft: Raft<State>,
@@ -58,6 +61,14 @@ struct Api {
     own: VoterAddress,
     others: VoterList,
     connections: Connections,
+}
+
+impl Api {
+    fn cluster_for(&self, principal: Principal, idempotency: Option<Idempotency>) -> operator::Cluster {
+        let voters: Vec<_> = [&self.own].into_iter().chain(self.others.now().iter()).cloned().collect();
+        let delegation = Delegation { principal, idempotency, connections: self.connections.clone() };
+        operator::Cluster::new(Operator::new(self.dialer.clone(), voters).delegated(delegation))
+    }
 }
 
 /// What the API needs besides the voter's services.
@@ -85,12 +96,13 @@ pub(crate) async fn serve(setup: Setup, config: Config, cluster: Cluster, stop: 
         }
         None => {
             let names = names(&settings, &config, &own);
-            Arc::new(ClusterCertificate { names, renew, identity, issued: Default::default() })
+            Arc::new(ClusterCertificate { names, renew: renew.clone(), identity, issued: Default::default() })
         }
     };
     let mut tls = ServerConfig::builder().with_no_client_auth().with_cert_resolver(certificate);
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let api = Api { raft, guard, cluster, dialer, own, others, connections: Connections::default() };
+    let api =
+        Arc::new(Api { raft, guard, cluster, dialer, own, others, connections: Connections::default() });
     let finish = move |mut response: Response| {
         metrics.count_api_response(response.status());
         // Some responses contain a key.
@@ -103,7 +115,8 @@ pub(crate) async fn serve(setup: Setup, config: Config, cluster: Cluster, stop: 
             Code::MethodNotAllowed.because("the header `Allow` lists this path's methods")
         })
         .layer(map_response(finish))
-        .with_state(Arc::new(api));
+        .with_state(api.clone())
+        .merge(console::routes(api, renew, config.console));
     server::serve(settings.listen, tls, router, stop).await;
 }
 

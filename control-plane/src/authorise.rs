@@ -84,6 +84,7 @@ const TABLE: &[Rule] = &[
     rule("Access/List", NONE, Some(Viewer)),
     rule("Access/Audit", NONE, Some(Viewer)),
     rule("Access/Rotate", NONE, Some(Admin)),
+    rule("Access/Link", NONE, Some(Viewer)),
     rule("Processes/Attend", ALL, None),
     rule("Processes/List", &[Role::ControlPlane, Role::Dns], Some(Viewer)),
     // Name servers only get the round trips that edges have measured.

@@ -1,6 +1,7 @@
 //! Configuration of a voter: [`File`] as written by the operator, [`Config`] after all checks.
 
 use client::VoterAddress;
+use console::settings::ConsoleFile;
 use identity::Authority;
 use raft::VoterConfig;
 use serde::{Deserialize, Serialize};
@@ -60,9 +61,14 @@ pub struct File {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupFile>,
     /// Serve the admin API, with which programs manage tenants, keys and other resources: JSON over HTTPS, with tokens
-    /// from `rhumb api-token create`. Releases before cluster version 6 reject this setting.
+    /// from `rhumb api-token create`. The console is at the same address. Releases before cluster version 6 reject this
+    /// setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api: Option<ApiFile>,
+    /// Settings of the web console. It works without them, with the links that `rhumb console` prints. Releases without
+    /// that command reject this setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub console: Option<ConsoleFile>,
 }
 
 /// `[api]`.
@@ -131,6 +137,7 @@ pub struct Config {
     pub backup: Option<BackupPlan>,
     pub keda: Option<SocketAddr>,
     pub api: Option<ApiFile>,
+    pub console: ConsoleFile,
 }
 
 /// When and where to make backups.
@@ -168,6 +175,12 @@ impl TryFrom<File> for Config {
         range(&mut problems, "snapshot_every", file.snapshot_every, SNAPSHOT_EVERY);
         voters(&mut problems, &file);
         api(&mut problems, &file);
+        problems.extend(file.console.iter().flat_map(ConsoleFile::problems));
+        if file.console.is_some() && (file.api.is_none() || file.authority.is_none()) {
+            problems.push(
+                "console: needs `api`, which serves it, and `authority`, which signs its sessions".to_owned(),
+            );
+        }
         let mut paths = vec![("identity", file.identity.clone()), ("data", file.data.clone())];
         if let Some(dir) = &file.authority {
             let files = [("authority", dir.join("ca.pem")), ("authority", dir.join("ca-key.pem"))];
@@ -207,6 +220,7 @@ impl TryFrom<File> for Config {
             backup,
             keda: file.keda_listen,
             api: file.api,
+            console: file.console.unwrap_or_default(),
         })
     }
 }

@@ -3,6 +3,7 @@
 
 use crate::authorise::authorise;
 use crate::intent::unavailable;
+use client::operator::Principal;
 use http::HeaderValue;
 use identity::refusal::Warnings;
 use identity::{Name, Role};
@@ -13,7 +14,6 @@ use std::time::Instant;
 use tonic::{Code, Status};
 use tracing::warn;
 use types::ClusterVersion;
-use types::access::api_token::BadBearer;
 use types::access::{Act, Action, Bearer, Digest, Holder, Level};
 use types::intent::{Change, ClientId, Kind, Operation, Reason, Resource, RolloutState, Write};
 
@@ -37,30 +37,43 @@ impl Guard {
         if admitted.is_err() && caller.is_invited() && self.raft.catch_up().await.is_ok() {
             admitted = admit();
         }
-        admitted.inspect_err(|status| {
-            if status.code() == Code::PermissionDenied {
-                self.refused(caller, status.message());
-            }
-        })
+        self.unless_denied(caller, admitted)
     }
 
-    /// The same for a call that another voter makes for an API token. Returns the name under which it acts.
-    pub(crate) async fn admit_token(
+    /// The same for a call that another voter makes for an API token or a person. Returns the name under which it acts.
+    pub(crate) async fn admit_principal(
         &self,
         cluster: &str,
         header: &HeaderValue,
         path: &str,
     ) -> Result<Name, Status> {
-        let bearer = bearer(header).map_err(|bad| Status::unauthenticated(bad.to_string()))?;
+        let principal = Principal::from_header(header.to_str().unwrap_or_default());
+        let principal = principal.map_err(|bad| Status::unauthenticated(bad.to_string()))?;
+        let level = match &principal {
+            Principal::Token(bearer) => self.level_of_token(bearer).await?,
+            // Nothing in the console needs an admin, so no voter can claim to act for one.
+            Principal::Person(_, level) => Level::Operator.min(*level),
+        };
+        let name = Name::invited(cluster, principal.name().clone());
+        self.unless_denied(&name, authorise(Role::Operator, Some(level), path)).map(|()| name)
+    }
+
+    async fn level_of_token(&self, bearer: &Bearer) -> Result<Level, Status> {
         let level =
-            || self.raft.state().access().authenticate(&bearer, raft::now()).map(|it| it.permissions.level);
+            || self.raft.state().access().authenticate(bearer, raft::now()).map(|it| it.permissions.level);
         // The other voter may be ahead of this one.
         if level().is_err() {
             self.catch_up().await?;
         }
-        let level = level().map_err(|error| Status::unauthenticated(error.to_string()))?;
-        authorise(Role::Operator, Some(level), path)?;
-        Ok(Name::invited(cluster, bearer.name.operator().clone()))
+        level().map_err(|error| Status::unauthenticated(error.to_string()))
+    }
+
+    fn unless_denied(&self, caller: &Name, admitted: Result<(), Status>) -> Result<(), Status> {
+        admitted.inspect_err(|status| {
+            if status.code() == Code::PermissionDenied {
+                self.refused(caller, status.message());
+            }
+        })
     }
 
     /// `None` for a process.
@@ -224,12 +237,6 @@ fn guarded_as(operation: &Operation) -> Vec<Kind> {
         (_, Kind::DnsKey | Kind::Certificate | Kind::Frontend | Kind::Acme) => vec![Kind::Domain],
         (_, kind) => vec![kind],
     }
-}
-
-/// The token in a header `authorization`.
-pub(crate) fn bearer(header: &HeaderValue) -> Result<Bearer, BadBearer> {
-    let (scheme, token) = header.to_str().ok().and_then(|text| text.split_once(' ')).ok_or(BadBearer)?;
-    if scheme.eq_ignore_ascii_case("bearer") { token.trim().parse() } else { Err(BadBearer) }
 }
 
 fn new_session() -> Result<(ClientId, u64), Status> {

@@ -18,7 +18,7 @@
 //!   of its subscribers
 //! - [`mod@backup`] of the control plane, and what to do when it was [`restored`]
 //!
-//! [`api`] serves the admin API over HTTPS, and passes its changes to these services.
+//! [`api`] serves the admin API and the console over HTTPS, and passes their changes to these services.
 //!
 //! Beside them: [`config`], the [`jobs`] of the [`leader`], [`admin`], [`metrics`], [`discovery`] and
 //! [`missing_voters`] for operators, and [`parts`], which splits long answers. The replicated logs are in the package `raft`.
@@ -261,6 +261,7 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         guard: guard.clone(),
         edges,
         backups,
+        console: api::console::Address::of(&config),
     };
     let others = config.voters.iter().filter(|voter| voter.id != config.id);
     let others = VoterList::from(others.map(config::address).collect::<Vec<_>>());

@@ -48,9 +48,9 @@ impl Service for Calls {
 
     async fn answer(self: Arc<Self>, peer: Arc<Peer>, mut request: Request<Incoming>) -> Response<Body> {
         let (guard, name, path) = (&self.cluster.guard, &peer.subject.name, request.uri().path());
-        // Only voters pass tokens on, after their admin API has checked the token's scope.
+        // Only voters call for others, after they have checked a token's scope or a person's session.
         let caller = match request.headers().get(AUTHORIZATION).filter(|_| name.role == Role::ControlPlane) {
-            Some(header) => guard.admit_token(&name.cluster, header, path).await,
+            Some(header) => guard.admit_principal(&name.cluster, header, path).await,
             None => guard.admit(name, path).await.map(|()| name.clone()),
         };
         match caller {

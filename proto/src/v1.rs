@@ -7480,6 +7480,13 @@ pub struct RotateRequest {
     #[prost(string, tag = "3")]
     pub key: ::prost::alloc::string::String,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LinkRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LinkReply {
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+}
 /// The steps by which the certificate authority changes, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -7716,6 +7723,25 @@ pub mod access_client {
             req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Access", "Rotate"));
             self.inner.unary(req, path, codec).await
         }
+        /// A link that signs the caller in to this voter's console. Works without a leader.
+        pub async fn link(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LinkRequest>,
+        ) -> std::result::Result<tonic::Response<super::LinkReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/rhumb.v1.Access/Link");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Access", "Link"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -7769,6 +7795,11 @@ pub mod access_server {
             &self,
             request: tonic::Request<super::RotateRequest>,
         ) -> std::result::Result<tonic::Response<super::Done>, tonic::Status>;
+        /// A link that signs the caller in to this voter's console. Works without a leader.
+        async fn link(
+            &self,
+            request: tonic::Request<super::LinkRequest>,
+        ) -> std::result::Result<tonic::Response<super::LinkReply>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct AccessServer<T> {
@@ -8095,6 +8126,49 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RotateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rhumb.v1.Access/Link" => {
+                    #[allow(non_camel_case_types)]
+                    struct LinkSvc<T: Access>(pub Arc<T>);
+                    impl<T: Access> tonic::server::UnaryService<super::LinkRequest>
+                    for LinkSvc<T> {
+                        type Response = super::LinkReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LinkRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Access>::link(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LinkSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -29,6 +29,8 @@ pub enum Question {
     Links,
     /// Set the faults of these links.
     Fault { links: Vec<(RegionName, RegionName)>, faults: Faults },
+    /// Tell the URL of the console.
+    Console,
     /// Stop everything.
     Stop,
 }
@@ -47,6 +49,9 @@ pub enum Answer {
     },
     Links {
         links: Vec<LinkReport>,
+    },
+    Console {
+        url: Option<String>,
     },
     Stopping,
     /// What went wrong, for people.

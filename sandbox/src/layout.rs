@@ -263,6 +263,11 @@ impl Layout {
         [EDGE_PORT, EDGE_TLS_PORT].map(|port| (self.anycast_ip(), port).into())
     }
 
+    /// With the port of a voter's.
+    pub fn console(&self) -> SocketAddr {
+        (self.anycast_ip(), control_plane::ApiFile::PORT).into()
+    }
+
     pub fn name_server(&self) -> Host {
         self.hosts().find(|host| host.has(Role::Dns)).expect("a sandbox has a region")
     }

@@ -7,10 +7,11 @@
 //! - [`served_model`]: the model to serve
 //! - [`supervise`], [`ready`], [`replicas`]: the processes, and whether they are ready
 //! - [`progress`], [`report`]: what `up` prints
-//! - [`up`], [`detach`]: `rhumb up`; [`control`]: how the other commands talk to it
+//! - [`up`], [`detach`]: `rhumb up`; [`control`]: how the other commands talk to it; its [`console`]
 //! - [`down`], [`status`], [`ps`], [`start`], [`link`], [`logs`], [`view`]: the other commands
 
 pub mod claim;
+pub mod console;
 pub mod control;
 pub mod detach;
 pub mod down;

@@ -7,9 +7,10 @@ use models::built_in;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use terminal::text::quoted;
 use types::{ApiKey, ModelName, RegionName};
 
-/// What `rhumb up --json` prints. Parts that do not exist yet are null.
+/// What `rhumb up --json` prints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// Base URL for clients; leads to the nearest edge that is ready.
@@ -19,6 +20,7 @@ pub struct Report {
     pub model: String,
     /// Address and port of the name server.
     pub dns: Option<String>,
+    /// URL of the web console.
     pub console: Option<String>,
     pub data_dir: PathBuf,
     pub regions: Vec<RegionReport>,
@@ -66,6 +68,9 @@ impl Report {
         }
         if let Some((address, port)) = self.dns.as_ref().and_then(|dns| dns.split_once(':')) {
             text += &format!("  {:width$}  dig @{address} -p {port} {DOMAIN}\n", "by name");
+        }
+        if let Some(console) = &self.console {
+            text += &format!("\nOpen the console:\n\n  {console}\n");
         }
         text += &format!(
             "\nSend a request:\n\n  \
@@ -141,18 +146,15 @@ impl Invocation {
     }
 
     pub fn command(&self, words: &str) -> String {
-        match &self.data {
-            Some(data) => format!("{} {words} --data {}", self.program, quoted(&data.to_string_lossy())),
-            None => format!("{} {words}", self.program),
-        }
+        format!("{} {words}{}", self.program, self.options())
     }
-}
 
-/// Quotes a word for the shell.
-fn quoted(text: &str) -> String {
-    match text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte)) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+    /// What follows the words of a command.
+    pub fn options(&self) -> String {
+        self.data
+            .as_ref()
+            .map(|data| format!(" --data {}", quoted(&data.to_string_lossy())))
+            .unwrap_or_default()
     }
 }
 

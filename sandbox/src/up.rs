@@ -11,7 +11,7 @@ use crate::seed::Seed;
 use crate::supervise::{Exit, Supervisor};
 use crate::view::View;
 use crate::write::{self, Written};
-use crate::{Data, detach, kept_layout_if_any, link, logs, served_model};
+use crate::{Data, console, detach, kept_layout_if_any, link, logs, served_model};
 use anyhow::{Context, bail};
 use chaos::network::{Faults, Network};
 use clap::Args;
@@ -206,7 +206,10 @@ impl Sandbox {
         for instance in layout.instances() {
             supervisor.start(&instance)?;
         }
-        let report = Report::new(&layout, &paths, &key, &model.name);
+        let console =
+            console::start(&layout, &paths, &network, &key, &Invocation::of_this_process(&options.data.dir));
+        let console = Some(console.context("cannot start the console")?);
+        let report = Report { console, ..Report::new(&layout, &paths, &key, &model.name) };
         let (step, steps) = mpsc::channel(STEPS_MAX);
         let begun = Started { layout: layout.clone(), paths: paths.clone(), key, seed: intent };
         let waiting = Some(tokio::spawn(ready::everything(begun, step)));
@@ -317,6 +320,7 @@ impl Sandbox {
         match question {
             Question::Processes => Answer::Processes { processes: self.supervisor.processes() },
             Question::Stop => Answer::Stopping,
+            Question::Console => Answer::Console { url: self.report.console.clone() },
             Question::Links => Answer::Links { links: self.network.report() },
             Question::Fault { links, faults } => self.fault(&links, faults),
             Question::Start(instance) => {

@@ -1,9 +1,10 @@
-//! The live view of a running sandbox: below the output of `rhumb up`, and in `rhumb sandbox watch`.
+//! The live view: below the output of `rhumb up`, in `rhumb sandbox watch`, and in `rhumb top`.
 //!
-//! [`measure`] collects the state of all roles, with [`metrics`]; [`frame`] compares it with the last one. [`draw`],
-//! [`columns`] and [`links`] lay it out for a terminal, where [`screen`] updates it in place; [`lines`] prints it for
-//! pipes. [`watch`] is the command.
+//! [`measure`] collects the state of all roles of a sandbox, with [`metrics`], and [`cluster`] that of any cluster;
+//! [`frame`] compares it with the last one. [`draw`], [`columns`] and [`links`] lay it out for a terminal, where
+//! [`screen`] updates it in place; [`lines`] prints it for pipes. [`watch`] is the command.
 
+mod cluster;
 mod columns;
 mod draw;
 mod frame;
@@ -20,9 +21,10 @@ use crate::control::ControlError;
 use crate::layout::Layout;
 use crate::paths::Paths;
 use chaos::Network;
+use cluster::Remote;
 use draw::Events;
 use frame::Frame;
-use measure::{Instruments, Links};
+use measure::{Instruments, Links, Measurement};
 use screen::Screen;
 use std::io::Write;
 use std::os::fd::AsFd;
@@ -64,8 +66,9 @@ impl View {
         std::thread::Builder::new().name("view".to_owned()).spawn(move || {
             let _restored: std::sync::mpsc::Sender<()> = restored;
             // If the terminal is gone, there is nobody to report it to.
-            let _ = runtime
-                .block_on(async { draw_until_dropped(screen, frames(instruments, INTERVAL), outputs).await });
+            let _ = runtime.block_on(async {
+                draw_until_dropped(screen, frames(Source::Sandbox(instruments), INTERVAL), outputs).await
+            });
         })?;
         Ok(Self::Shown(Shown { words: Some(words), gone }))
     }
@@ -127,8 +130,22 @@ async fn draw_until_dropped<W: Write + AsFd>(
     }
 }
 
+enum Source {
+    Sandbox(Instruments),
+    Cluster(Remote),
+}
+
+impl Source {
+    async fn measure(&mut self) -> Result<Measurement, ControlError> {
+        match self {
+            Self::Sandbox(instruments) => instruments.measure().await,
+            Self::Cluster(remote) => Ok(remote.measure().await),
+        }
+    }
+}
+
 /// Sends a frame per interval, from a task that ends with the receiver. An error is the last message.
-fn frames(mut instruments: Instruments, every: Duration) -> mpsc::Receiver<Result<Frame, ControlError>> {
+fn frames(mut source: Source, every: Duration) -> mpsc::Receiver<Result<Frame, ControlError>> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut ticks = tokio::time::interval(every);
@@ -136,7 +153,7 @@ fn frames(mut instruments: Instruments, every: Duration) -> mpsc::Receiver<Resul
         let mut last: Option<Frame> = None;
         while !sender.is_closed() {
             ticks.tick().await;
-            let frame = match instruments.measure().await {
+            let frame = match source.measure().await {
                 Ok(measurement) => Frame::of(measurement, last.as_ref()),
                 Err(error) => {
                     let _ = sender.send(Err(error)).await;

@@ -2,6 +2,7 @@
 //!
 //! - Input: [`options`] that many commands have, a [`duration`], and the answer to [`confirm`]
 //! - Output: data on [`stdout`], often as a [`table`]; messages with [`say!`]; a [`failure`] and its exit status
+//! - The [`text`] of others, in output and in commands
 
 pub mod confirm;
 pub mod duration;
@@ -10,6 +11,7 @@ pub mod options;
 pub mod say;
 pub mod stdout;
 pub mod table;
+pub mod text;
 
 use nix::unistd::{getpgrp, tcgetpgrp};
 use std::os::fd::AsFd;

@@ -2,6 +2,7 @@
 
 use minijinja::syntax::SyntaxConfig;
 use minijinja::{Environment, Value, escape_formatter};
+use terminal::text::visible;
 
 pub fn render(name: &str, context: Value) -> String {
     let mut environment = Environment::new();
@@ -16,21 +17,6 @@ pub fn render(name: &str, context: Value) -> String {
     }
     let rendered = environment.get_template(name).and_then(|template| template.render(context));
     rendered.expect("tests render every template") + "\n"
-}
-
-/// Spells out what XML forbids, what controls a terminal, and what reorders the text around it.
-fn visible(text: &str) -> String {
-    let mut shown = String::new();
-    for letter in text.chars() {
-        let is_bidi = matches!(letter, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        let is_control = letter.is_control() && !matches!(letter, '\n' | '\t');
-        if is_bidi || is_control || matches!(letter, '\u{fffe}' | '\u{ffff}') {
-            shown.extend(letter.escape_unicode());
-        } else {
-            shown.push(letter);
-        }
-    }
-    shown
 }
 
 /// The extensions `.html` and `.xml` switch escaping on.

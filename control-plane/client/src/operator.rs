@@ -19,7 +19,7 @@ use crate::dial::Dialer;
 use crate::versions;
 use crate::voter_list::VoterList;
 pub(crate) use delegate::Channel;
-pub use delegate::{Connections, Delegation};
+pub use delegate::{Connections, Delegation, Principal};
 use futures_util::future::join_all;
 use prost::Message;
 pub use proto::edges::EdgeStatus;

@@ -63,6 +63,11 @@ pub async fn request(cluster: &Cluster, id: &str) -> Result<ApprovalRequest> {
     Ok(request.ok_or_else(|| Unknown::Request(id.to_owned()))?)
 }
 
+/// A link that signs this operator in to the console.
+pub async fn console_link(cluster: &Cluster) -> Result<String> {
+    call(cluster.operator().console_link()).await
+}
+
 pub async fn approve(cluster: &Cluster, id: &str) -> Result<()> {
     call(cluster.operator().approve(id)).await
 }

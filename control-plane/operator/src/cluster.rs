@@ -3,6 +3,7 @@
 use crate::error::{Changed, Error, Result};
 use crate::plan::{Applied, Plan, Unconfirmed};
 use crate::resources::Resources;
+use crate::status;
 use client::{Operator, OperatorError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,6 +33,15 @@ impl Cluster {
     pub async fn read_at(&self, what: &[&str]) -> Result<(Revision, Resources)> {
         let (position, resources) = call(self.0.read(what)).await?;
         Ok((position.revision, resources.into_iter().map(|stored| (stored.resource.id(), stored)).collect()))
+    }
+
+    /// Reads from the voter that is furthest, so it works without a leader. Then the result may be old.
+    pub async fn read_without_leader(&self, kinds: &[Kind]) -> Result<Resources> {
+        let asked = self.0.ask_voters().await;
+        let voter =
+            status::furthest(&asked).ok_or_else(|| Error::unavailable("no voter responds".to_owned()))?;
+        let resources = voter.resources(kinds).await.map_err(OperatorError::NoVoter)?;
+        Ok(resources.into_iter().map(|stored| (stored.resource.id(), stored)).collect())
     }
 
     /// The removals of these resources, for those that were removed and do not exist now.

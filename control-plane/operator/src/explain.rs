@@ -2,14 +2,16 @@
 
 use crate::error::{Invalid, Unknown};
 use crate::{Cluster, Error, Result, member};
+use client::operator::processes::Process;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::collections::BTreeSet;
 use std::marker::PhantomData;
-use types::RegionName;
 use types::access::Role;
-use types::admin::request::RequestTrace;
+use types::admin::request::{Event, RequestTrace};
 use types::admin::route::{Route, RouteQuery};
+use types::{NodeKey, RegionName};
 
 /// A question for an admin endpoint of edges, whose response is a `T`.
 pub struct Question<T> {
@@ -36,21 +38,33 @@ pub fn request(id: &str) -> Result<Question<RequestTrace>> {
     Ok(Question { path: format!("/requests/{id}"), response: PhantomData })
 }
 
+/// A page of the admin port of each edge that reaches a voter, or of those in one region.
+pub async fn ask_edges(cluster: &Cluster, path: &str, from: Option<&RegionName>) -> Vec<(NodeKey, Response)> {
+    let mut edges = cluster.operator().processes().await;
+    edges.retain(|it| it.role == Role::Edge && from.is_none_or(|from| it.host.region == *from));
+    let ask = |edge: Process| async move {
+        let page = edge.page(path).await.map_err(|error| Error::from(error).to_string());
+        (edge.host, page.map(|page| (page.status, page.body.into())))
+    };
+    join_all(edges.into_iter().map(ask)).await
+}
+
+/// `None` unless the edge has sent the page, in a form that this release reads.
+pub fn page<T: DeserializeOwned>(response: &Response) -> Option<T> {
+    let Ok((200, body)) = response else { return None };
+    serde_json::from_slice(body).ok()
+}
+
 impl<T: DeserializeOwned> Question<T> {
     /// Asks the edges of one region, or all edges, through the voters.
     pub async fn ask(&self, cluster: &Cluster, from: Option<&RegionName>) -> Result<T> {
-        let mut edges = cluster.operator().processes().await;
-        edges.retain(|it| it.role == Role::Edge && from.is_none_or(|from| it.host.region == *from));
-        if edges.is_empty() {
+        let responses = ask_edges(cluster, &self.path, from).await;
+        if responses.is_empty() {
             // If no voter responds, this says why.
             member::list(cluster).await?;
             return Err(Unknown::Edge.into());
         }
-        let responses = join_all(edges.iter().map(|edge| edge.page(&self.path))).await;
-        self.first(responses.into_iter().map(|response| match response {
-            Ok(response) => Ok((response.status, response.body.into())),
-            Err(error) => Err(Error::from(error).to_string()),
-        }))
+        self.first(responses.into_iter().map(|(_, response)| response))
     }
 
     /// With the query, for callers that reach admin ports themselves.
@@ -69,7 +83,7 @@ impl<T: DeserializeOwned> Question<T> {
                     Err(error) => format!("invalid response ({error}); {OTHER_RELEASE}"),
                 },
                 Ok((status, body)) => {
-                    let body: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+                    let body: Value = serde_json::from_slice(&body).unwrap_or_default();
                     let message = body["error"]["message"].as_str();
                     message.map_or_else(|| format!("status {status}; {OTHER_RELEASE}"), str::to_owned)
                 }
@@ -79,6 +93,38 @@ impl<T: DeserializeOwned> Question<T> {
         let messages = format!("no edge could explain it: {}", Vec::from_iter(messages).join("; "));
         Err(if is_unknown { Unknown::AtEdges(messages).into() } else { Error::unavailable(messages) })
     }
+}
+
+/// The name of an event, and its details.
+pub fn in_words(event: &Event) -> (String, String) {
+    // Most events need no words of their own, and those of newer edges cannot have any.
+    let json = serde_json::json!(event);
+    let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let details = match event {
+        Event::Sent { attempt, node, purpose, reason, predicted } => {
+            let expected = millis(predicted.total_us);
+            format!("attempt {attempt} to {node} ({purpose}, {reason}), first token expected in {expected}")
+        }
+        Event::Began { attempt, queue_us: Some(queue_us) } => {
+            format!("attempt {attempt}, after {} in the queue", millis(*queue_us))
+        }
+        Event::Resumed { position, exactness, gap_ms } => {
+            format!("{exactness}, after token {position}, {gap_ms} ms gap")
+        }
+        _ => {
+            let fields = json.as_object().into_iter().flatten().filter(|(name, _)| *name != "what");
+            let said = |(name, value): (&String, _)| {
+                if name == "why" { plain(value) } else { format!("{name} {}", plain(value)) }
+            };
+            fields.map(said).collect::<Vec<_>>().join(", ")
+        }
+    };
+    (plain(&json["what"]), details)
+}
+
+/// Microseconds, as milliseconds.
+pub fn millis(us: u64) -> String {
+    format!("{:.1} ms", us as f64 / 1000.0)
 }
 
 const OTHER_RELEASE: &str = "the edge may run another release of Rhumb";

@@ -15,14 +15,13 @@ pub async fn capacity(cluster: &Cluster) -> Result<Capacity> {
 
 /// Empty if the voters cannot tell, for example because they run an older release.
 pub async fn gpu_findings(cluster: &Cluster) -> Vec<Finding> {
-    let finding = |GpuFault { node, gpu, problem }| {
-        let which = gpu.map_or("the GPUs".to_owned(), |index| format!("GPU {index}"));
-        Finding::fault(
-            format!("{which} of {node}: {problem}"),
-            format!("`rhumb node drain {node} --wait` empties the host"),
-        )
-    };
-    capacity(cluster).await.unwrap_or_default().faults.into_iter().map(finding).collect()
+    capacity(cluster).await.unwrap_or_default().faults.iter().map(gpu_finding).collect()
+}
+
+pub fn gpu_finding(GpuFault { node, gpu, problem }: &GpuFault) -> Finding {
+    let which = gpu.map_or("the GPUs".to_owned(), |index| format!("GPU {index}"));
+    let next = format!("`rhumb node drain {node} --wait` empties the host");
+    Finding::fault(format!("{which} of {node}: {problem}"), next).in_region(&node.region)
 }
 
 /// One row for each model with requests, residency class and lost region.

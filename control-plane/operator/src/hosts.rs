@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use types::access::{Record, Role};
 use types::admin::NO_REPLICAS;
-use types::{NodeKey, UnixMs};
+use types::{HostPort, NodeKey, UnixMs};
 
 /// The hosts that have joined, and those of all processes that run.
 #[derive(Debug, Clone, Default, Serialize, JsonSchema)]
@@ -106,6 +106,20 @@ impl Hosts {
 
     pub fn processes(&self) -> impl Iterator<Item = (&Row, &Running)> {
         self.0.iter().flat_map(|host| host.processes.iter().map(move |process| (host, process)))
+    }
+
+    /// The base URL of each edge, at the address of its host.
+    pub fn edge_urls(&self) -> impl Iterator<Item = (&NodeKey, String)> {
+        self.processes().filter_map(|(host, edge)| {
+            let port = edge.public_port?.try_into().ok()?;
+            // Connections on loopback all come from 127.0.0.1, wherever the edge listens.
+            let own = edge.public_addresses.iter().find(|it| it.port() == port && it.ip().is_loopback());
+            let reached = host.public_address.or(own.map(SocketAddr::ip));
+            let address =
+                HostPort::of(&reached.map_or_else(|| host.address.clone(), |it| it.to_string()), port)?;
+            let scheme = if edge.public_certificate_end_unix_ms.is_some() { "https" } else { "http" };
+            Some((&host.name, format!("{scheme}://{address}/v1")))
+        })
     }
 
     pub fn authority_ends(&self) -> Option<UnixMs> {

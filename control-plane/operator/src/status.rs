@@ -12,6 +12,7 @@ pub use findings::{Finding, clock_offset};
 
 use crate::hosts::Hosts;
 use crate::{Cluster, moment};
+use client::operator::status::AskedVoter;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Duration;
@@ -189,8 +190,7 @@ pub async fn read(cluster: &Cluster) -> Status {
 async fn gather(operator: &client::Operator) -> Facts {
     let asked = operator.ask_voters().await;
     let mut facts = Facts::default();
-    let responding = asked.iter().filter_map(|voter| Some((voter.reply.as_ref().ok()?, voter)));
-    if let Some((_, voter)) = responding.max_by_key(|(reply, _)| verdict::recency(reply)) {
+    if let Some(voter) = furthest(&asked) {
         let (resources, reports, servers) =
             tokio::join!(voter.resources(&KINDS), voter.reports(), client::operator::status::servers(&asked));
         let mut failed = |what, why: &str| facts.errors.push(format!("cannot read {what}: {why}"));
@@ -210,6 +210,11 @@ async fn gather(operator: &client::Operator) -> Facts {
         facts.voters.push((asked.voter, asked.reply.map_err(|status| status.message().to_owned())));
     }
     facts
+}
+
+pub(crate) fn furthest(asked: &[AskedVoter]) -> Option<&AskedVoter> {
+    let responding = asked.iter().filter_map(|voter| Some((voter.reply.as_ref().ok()?, voter)));
+    responding.max_by_key(|(reply, _)| verdict::recency(reply)).map(|(_, voter)| voter)
 }
 
 impl Status {

@@ -6,14 +6,13 @@
 use super::Api;
 use super::error::{Code, Error, Result};
 use super::input::reject_query_of_write;
-use crate::guard::bearer;
 use aide::OperationInput;
 use aide::generate::GenContext;
 use aide::openapi::Operation;
 use axum::extract::FromRequestParts;
-use client::Operator;
 use client::follow::chain;
-use client::operator::Delegation;
+use client::operator::Principal;
+use http::HeaderValue;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use identity::Name;
@@ -23,6 +22,7 @@ use state::access::NotAuthenticated;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use types::TenantName;
+use types::access::api_token::BadBearer;
 use types::access::{ApiToken, Bearer, Idempotency, Level, Scope};
 use types::intent::{Fault, Reason};
 
@@ -70,11 +70,7 @@ impl<P> Caller<P> {
     }
 
     pub(super) fn cluster_with(&self, idempotency: Option<Idempotency>) -> Cluster {
-        let Api { dialer, own, others, connections, .. } = &*self.api;
-        let voters: Vec<_> = [own].into_iter().chain(others.now().iter()).cloned().collect();
-        let delegation =
-            Delegation { bearer: self.bearer.clone(), idempotency, connections: connections.clone() };
-        Cluster::new(Operator::new(dialer.clone(), voters).delegated(delegation))
+        self.api.cluster_for(Principal::Token(self.bearer.clone()), idempotency)
     }
 
     /// Reads this voter's state, which has every write that was acknowledged before the request. It is locked meanwhile.
@@ -169,6 +165,12 @@ impl<P: Permission> OperationInput for Caller<P> {
             Some(format!("Needs level `{}` and scope `{}`, or more.", P::LEVEL, P::SCOPE));
         operation.security = vec![[(super::description::SECURITY_SCHEME.to_owned(), Vec::new())].into()];
     }
+}
+
+/// The token in a header `authorization`.
+fn bearer(header: &HeaderValue) -> std::result::Result<Bearer, BadBearer> {
+    let (scheme, token) = header.to_str().ok().and_then(|text| text.split_once(' ')).ok_or(BadBearer)?;
+    if scheme.eq_ignore_ascii_case("bearer") { token.trim().parse() } else { Err(BadBearer) }
 }
 
 /// Each round has a winner, so this many concurrent changes of one resource all succeed.

@@ -88,6 +88,7 @@ impl World {
                 dial_map: types::DialMap::default(),
                 backup: None,
                 api: None,
+                console: Default::default(),
             };
             change(&mut file);
             world.ca.issue_for(&name, time::Duration::seconds(file.certificate_life_seconds as i64));

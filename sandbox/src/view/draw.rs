@@ -97,6 +97,7 @@ fn edge(region: &Region) -> Span<'static> {
     let word = region.edge.as_str();
     match region.edge {
         EdgeState::Ready => plain(word),
+        EdgeState::Unknown => faint(UNKNOWN),
         EdgeState::Waits => worse(word),
         EdgeState::Hangs | EdgeState::Down => bad(word),
     }
@@ -104,7 +105,7 @@ fn edge(region: &Region) -> Span<'static> {
 
 fn replicas(region: &Region) -> Span<'static> {
     let (Some(serving), Some(wanted)) = (region.replicas, region.replicas_wanted) else {
-        return faint(UNKNOWN);
+        return count(region.replicas);
     };
     let cell = format!("{serving}/{wanted}");
     match serving {

@@ -8,7 +8,7 @@ use operator::status::State;
 use serde::Serialize;
 use types::{Monotonic, RegionName, UnixMs};
 
-/// What `rhumb sandbox watch --json` prints, one line per measurement.
+/// What `rhumb top --json` and `rhumb sandbox watch --json` print, one line per measurement.
 #[derive(Debug, Clone, Serialize)]
 pub struct Frame {
     pub at_ms: UnixMs,
@@ -18,10 +18,13 @@ pub struct Frame {
     /// Null if no voter responds.
     pub revision: Option<u64>,
     pub regions: Vec<Region>,
-    /// Null if `up` does not respond.
+    /// Null for a cluster, and if `up` does not respond.
     pub links: Option<Vec<Link>>,
     /// Changes since the last frame, as sentences.
     pub events: Vec<String>,
+    /// Why the status is incomplete.
+    #[serde(skip)]
+    error: Option<String>,
     #[serde(skip)]
     taken: Monotonic,
 }
@@ -75,7 +78,7 @@ impl Frame {
         let regions = regions.map(|(status, edge)| {
             let known = before
                 .and_then(|before| before.regions.iter().find(|known| known.name == status.region.name));
-            Region::of(status, edge, measurement.at, leader.as_ref(), known)
+            Region::of(status, measurement.knows_agents, edge, measurement.at, leader.as_ref(), known)
         });
         let links = measurement.links.map(|links| {
             let known = before.and_then(|before| before.links.as_deref()).unwrap_or_default();
@@ -96,11 +99,16 @@ impl Frame {
             revision: measurement.status.cluster.revision,
             links,
             events: Vec::new(),
+            error: measurement.status.cluster.errors.into_iter().next(),
             taken: measurement.at,
         };
         if let Some(before) = before {
             frame.events = frame.since(before);
         }
+        let is_new = before.is_none_or(|before| before.error != frame.error);
+        frame.events.extend(
+            frame.error.iter().filter(|_| is_new).map(|error| format!("cannot read the status: {error}")),
+        );
         frame
     }
 
@@ -115,8 +123,8 @@ impl Frame {
                 (None, _) => "the control plane has no leader".to_owned(),
             });
         }
-        for (region, was) in self.regions.iter().zip(&before.regions) {
-            if region.summary() != was.summary() {
+        for region in &self.regions {
+            if before.regions.iter().all(|was| was.summary() != region.summary()) {
                 events.push(region.summary());
             }
         }
@@ -152,6 +160,7 @@ impl Frame {
 impl Region {
     fn of(
         status: RegionStatus,
+        knows_agents: bool,
         edge: EdgeMeasurement,
         at: Monotonic,
         leader: Option<&RegionName>,
@@ -166,8 +175,10 @@ impl Region {
             since.map(|(then, now, seconds)| rate(risen(count(&then), count(&now)), seconds))
         };
         let failed = since.map_or(0, |(then, now, _)| risen(then.failed, now.failed));
-        // Without this, the agent has not responded.
-        let has_responded = status.wanted.replicas > 0 || status.wanted.is_idle;
+        let has_responded = match knows_agents {
+            true => status.wanted.replicas > 0 || status.wanted.is_idle,
+            false => !matches!(status.region.state, State::Down | State::Unknown),
+        };
         let voter =
             (status.wanted.voters > 0).then(|| match (status.voters, leader == Some(&status.region.name)) {
                 (0, _) => Voter::Down,
@@ -182,7 +193,7 @@ impl Region {
             tokens_per_second: per_second(|counts| counts.tokens),
             failed: before.map_or(0, |before| before.failed) + failed,
             replicas: has_responded.then_some(status.region.replicas),
-            replicas_wanted: has_responded.then_some(status.wanted.replicas),
+            replicas_wanted: (has_responded && knows_agents).then_some(status.wanted.replicas),
             queued: has_responded.then_some(status.region.queued),
             running: has_responded.then_some(status.region.running),
             voter,
@@ -195,15 +206,16 @@ impl Region {
     pub fn summary(&self) -> String {
         let mut missing = Vec::new();
         match self.edge {
-            EdgeState::Ready => {}
+            EdgeState::Ready | EdgeState::Unknown => {}
             state => missing.push(format!("its edge {}", state.description())),
         }
-        match self.replicas.zip(self.replicas_wanted) {
-            None => missing.push("its agent does not respond".to_owned()),
-            Some((serving, wanted)) if serving < wanted => {
+        match (self.replicas, self.replicas_wanted) {
+            (None, _) if self.state == State::Unknown => {}
+            (None, _) => missing.push("its agent does not respond".to_owned()),
+            (Some(serving), Some(wanted)) if serving < wanted => {
                 missing.push(format!("{serving} of {wanted} replicas are ready"));
             }
-            Some(_) => {}
+            (Some(_), _) => {}
         }
         if self.voter == Some(Voter::Down) {
             missing.push("its voter is down".to_owned());
@@ -224,6 +236,7 @@ types::text_enum! { EdgeState {
     Waits: "waits",
     Hangs: "hangs",
     Down: "down",
+    Unknown: "unknown",
 } }
 
 impl EdgeState {
@@ -233,6 +246,7 @@ impl EdgeState {
             Self::Waits => "accepts no requests",
             Self::Hangs => "does not respond",
             Self::Down => "is down",
+            Self::Unknown => "is unknown",
         }
     }
 }
@@ -250,7 +264,7 @@ pub fn time_of_day(at: UnixMs) -> String {
 }
 
 /// A lower value means that the process was restarted and counts from 0.
-fn risen(then: u64, now: u64) -> u64 {
+pub(super) fn risen(then: u64, now: u64) -> u64 {
     now.checked_sub(then).unwrap_or(now)
 }
 

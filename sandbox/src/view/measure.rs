@@ -45,6 +45,8 @@ pub struct Measurement {
     pub at: Monotonic,
     pub clock: UnixMs,
     pub status: Status,
+    /// Only the agents themselves tell how many replicas there should be.
+    pub knows_agents: bool,
     /// In the order of regions.
     pub edges: Vec<EdgeMeasurement>,
     /// None if `up` does not respond.
@@ -66,6 +68,8 @@ pub enum EdgeState {
     /// It accepts connections and does not respond: paused or overloaded.
     Hangs,
     Down,
+    /// The voters know none in this region.
+    Unknown,
 }
 
 /// Counters of an edge since its start, and its running requests.
@@ -101,6 +105,7 @@ impl Instruments {
             at: Monotonic::from_micros(u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)),
             clock: operator::moment::now(),
             status: Status::new(cluster, regions.into_iter().map(|region| region.probed)),
+            knows_agents: true,
             edges,
             links,
         })

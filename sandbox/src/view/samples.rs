@@ -74,6 +74,7 @@ pub fn measurement(layout: &Layout, seconds: u64, faults: &Trouble) -> Measureme
         at: Monotonic::from_micros(seconds * 1_000_000),
         clock: UnixMs(1_763_660_531_000 + seconds * 1000),
         status,
+        knows_agents: true,
         edges: edges.collect(),
         links: Some(links.collect()),
     }

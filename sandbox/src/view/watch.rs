@@ -1,15 +1,18 @@
-//! `rhumb sandbox watch`: the live view of a sandbox that another process runs.
+//! `rhumb top` and `rhumb sandbox watch`: the live view of a cluster, or of a sandbox that another process runs.
 
 use crate::kept_layout;
 use crate::paths::Paths;
 use crate::up::Signals;
+use crate::view::cluster::Remote;
 use crate::view::draw::Events;
 use crate::view::frame::Frame;
 use crate::view::lines::lines;
 use crate::view::measure::{Instruments, Links};
 use crate::view::screen::Screen;
-use crate::view::{Changes, Display, frames};
+use crate::view::{Changes, Display, Source, frames};
+use operator::Cluster;
 use std::io::Stdout;
+use std::path::Path;
 use std::time::Duration;
 use terminal::duration;
 use terminal::stdout::{self, Reader};
@@ -19,10 +22,15 @@ pub fn run(paths: &Paths, every: Duration, json: bool) -> anyhow::Result<()> {
     let layout = kept_layout(paths)?;
     let instruments = Instruments::new(layout, paths.clone(), Links::AtUp);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let watched = runtime.block_on(watch(instruments, every, Shown::new(json)));
+    let watched = runtime.block_on(watch(Source::Sandbox(instruments), every, Shown::new(json)));
     // Does not wait for questions to a busy `up`.
     runtime.shutdown_background();
     watched
+}
+
+/// The same for any cluster. It goes on while no voter responds.
+pub async fn cluster(cluster: Cluster, file: &Path, every: Duration, json: bool) -> anyhow::Result<()> {
+    watch(Source::Cluster(Remote::new(cluster, file.to_owned())), every, Shown::new(json)).await
 }
 
 enum Shown {
@@ -31,8 +39,8 @@ enum Shown {
     Json,
 }
 
-async fn watch(instruments: Instruments, every: Duration, mut shown: Shown) -> anyhow::Result<()> {
-    let mut frames = frames(instruments, every);
+async fn watch(source: Source, every: Duration, mut shown: Shown) -> anyhow::Result<()> {
+    let mut frames = frames(source, every);
     let mut changes = Changes::new()?;
     let mut signals = Signals::new()?;
     loop {

@@ -77,6 +77,12 @@ impl Operator {
         Ok(records(self.ask(CHANGED_WITHIN, read).await?)?.into_iter().filter_map(entry).collect())
     }
 
+    /// A link that signs this operator in to the console of a voter.
+    pub async fn console_link(&self) -> Result<String, OperatorError> {
+        let link = |channel| async { AccessClient::new(channel).link(v1::LinkRequest {}).await };
+        Ok(self.ask(READ_WITHIN, link).await?.into_inner().url)
+    }
+
     /// Gives a new authority, in PEM, to one voter.
     pub async fn keep_authority(
         &self,

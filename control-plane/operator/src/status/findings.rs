@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use types::access::Role;
 use types::fleet::{FetchState, NodeFetch};
-use types::{NodeKey, UnixMs};
+use types::{NodeKey, RegionName, UnixMs};
 
 /// Something that needs an operator's attention.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
@@ -20,15 +20,23 @@ pub struct Finding {
     pub problem: String,
     /// What to do about it.
     pub next: String,
+    /// The region whose processes it is about, if there is one.
+    #[serde(skip)]
+    pub region: Option<RegionName>,
 }
 
 impl Finding {
     pub fn fault(problem: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { is_fault: true, problem: problem.into(), next: next.into() }
+        Self { is_fault: true, problem: problem.into(), next: next.into(), region: None }
     }
 
     pub fn warning(problem: impl Into<String>, next: impl Into<String>) -> Self {
         Self { is_fault: false, ..Self::fault(problem, next) }
+    }
+
+    #[must_use]
+    pub fn in_region(self, region: &RegionName) -> Self {
+        Self { region: Some(region.clone()), ..self }
     }
 
     /// `None` if the disk has enough space.
@@ -63,7 +71,7 @@ pub(super) fn all(status: &Status, explained: &BTreeSet<NodeKey>, now: UnixMs) -
     found.extend(of_voters(status));
     let faulty =
         status.nodes.iter().flatten().filter(|node| node.state.is_fault() && !explained.contains(&node.name));
-    found.extend(faulty.map(|node| of_node(status, node)));
+    found.extend(faulty.map(|node| of_node(status, node).in_region(&node.name.region)));
     found.extend(status.plans.iter().flat_map(planned::findings));
     let failed: Vec<_> = status.fetches.iter().filter(|it| it.fetch.state == FetchState::Failed).collect();
     found.extend(failed.first().map(|NodeFetch { node, fetch }| {
@@ -91,7 +99,8 @@ fn of_voters(Status { voters, cluster, version, .. }: &Status) -> Vec<Finding> {
         let next = format!(
             "run `rhumb doctor` on that host; if the host or its disk is lost, `rhumb invite --host {name}`"
         );
-        found.push(Finding::fault(format!("voter {name} is missing: {why}"), next));
+        let region = name.parse().ok().map(|host: NodeKey| host.region);
+        found.push(Finding { region, ..Finding::fault(format!("voter {name} is missing: {why}"), next) });
     }
     if cluster.is_some() && !voters.iter().any(|voter| voter.leads_intent) {
         let next = "start the missing voters; if they are permanently lost, run `rhumb restore --here` with --from-data on the last one";
@@ -223,7 +232,7 @@ fn of_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Findi
             found.push(Finding { is_fault: end <= now, ..Finding::warning(problem, next) });
         }
     }
-    found
+    found.into_iter().map(|finding| finding.in_region(&name.region)).collect()
 }
 
 /// An edge may keep this much usage on its disk.

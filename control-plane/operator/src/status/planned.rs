@@ -42,7 +42,9 @@ pub(super) fn findings(plan: &ModelPlan) -> impl Iterator<Item = Finding> {
     let problems = plan.regions.iter().flat_map(move |region| {
         region.problems.iter().map(move |problem| (true, format!("{model} in {}: {problem}", region.region)))
     });
-    limit.chain(problems).map(move |(is_fault, problem)| Finding { is_fault, problem, next: next.clone() })
+    limit
+        .chain(problems)
+        .map(move |(is_fault, problem)| Finding { is_fault, ..Finding::warning(problem, &next) })
 }
 
 const SERVING: &str = "serving";

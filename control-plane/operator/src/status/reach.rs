@@ -32,10 +32,8 @@ pub(super) fn apply(views: &Views, nodes: &mut BTreeMap<NodeKey, Node>) -> (BTre
         changed.insert(name.clone());
         if failing.len() == views.len() {
             *state = State::Down;
-            findings.push(Finding::fault(
-                format!("no edge reaches node {name}, although its agent runs: {why}"),
-                NEXT,
-            ));
+            let problem = format!("no edge reaches node {name}, although its agent runs: {why}");
+            findings.push(Finding::fault(problem, NEXT).in_region(&name.region));
         } else {
             *state = State::Degraded;
             failing
@@ -54,6 +52,7 @@ pub(super) fn apply(views: &Views, nodes: &mut BTreeMap<NodeKey, Node>) -> (BTre
             format!("edge {edge} does not reach {names}{more}, which other edges do: {}", nodes[0].1),
             NEXT,
         )
+        .in_region(&nodes[0].0.region)
     }));
     (changed, findings)
 }

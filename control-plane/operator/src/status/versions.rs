@@ -9,7 +9,7 @@ use types::intent::{Freeze, Node, ResourceId, Rollout, RolloutState, Traffic, Ve
 /// None is a fault: requests are served all the same.
 pub(super) fn findings(known: &Resources, now: UnixMs) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut warn = |problem, next| findings.push(Finding { is_fault: false, problem, next });
+    let mut warn = |problem: String, next: String| findings.push(Finding::warning(problem, next));
     for (Freeze { reason, until_unix_ms }, _) in all(known) {
         let (until, colon) = (moment::shown(*until_unix_ms), if reason.is_empty() { "" } else { ": " });
         warn(

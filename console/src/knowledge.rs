@@ -1,0 +1,166 @@
+//! All that the console reads for its pages, and how often. Each method takes the time that its caller will wait.
+
+use crate::latest::{Latest, Seen};
+use crate::problems::Ages;
+use crate::rates::{Meter, Rates};
+use crate::{Firsthand, Site};
+use operator::access::{self, Approvals};
+use operator::status::{self, Status};
+use operator::usage::{self, Report};
+use operator::{Cluster, Error, Resources, audit, explain, fleet, moment, rollout};
+use parking_lot::Mutex;
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+use types::access::AuditEntry;
+use types::admin::fleet::{Capacity, Headroom};
+use types::admin::request::{RequestTrace, TROUBLED_PATH};
+use types::admin::traffic::TRAFFIC_PATH;
+use types::intent::Kind;
+use types::roll_up::Dimension;
+
+pub(crate) struct Knowledge {
+    site: Arc<dyn Site>,
+    meter: Arc<Mutex<Meter>>,
+    pub(crate) ages: Mutex<Ages>,
+    status: Latest<Status>,
+    firsthand: Latest<Firsthand>,
+    rates: Latest<Rates>,
+    troubled: Latest<Vec<RequestTrace>>,
+    layout: Latest<Resources>,
+    customers: Latest<Resources>,
+    usage: Latest<Report>,
+    capacity: Latest<Capacity>,
+    headroom: Latest<Vec<Headroom>>,
+    rollouts: Latest<Vec<rollout::Row>>,
+    audit: Latest<Vec<AuditEntry>>,
+    approvals: Latest<Approvals>,
+}
+
+impl Knowledge {
+    pub(crate) fn new(site: Arc<dyn Site>) -> Self {
+        Self {
+            site,
+            meter: Arc::default(),
+            ages: Mutex::default(),
+            status: Latest::new(LIVE),
+            firsthand: Latest::new(LIVE),
+            rates: Latest::new(LIVE),
+            troubled: Latest::new(LIVE),
+            layout: Latest::new(SOMETIMES),
+            customers: Latest::new(RARELY),
+            usage: Latest::new(RARELY),
+            capacity: Latest::new(SOMETIMES),
+            headroom: Latest::new(SOMETIMES),
+            rollouts: Latest::new(SOMETIMES),
+            audit: Latest::new(SOMETIMES),
+            approvals: Latest::new(SOMETIMES),
+        }
+    }
+
+    /// After a change, so that the operator who has made it sees it.
+    pub(crate) fn expire(&self) {
+        self.status.expire();
+        self.customers.expire();
+        self.rollouts.expire();
+        self.audit.expire();
+        self.approvals.expire();
+    }
+
+    pub(crate) async fn status(&self, patience: Duration) -> Seen<Status> {
+        let cluster = self.cluster();
+        let read = async move {
+            let status = status::read(&cluster).await;
+            // The last one that has regions tells more.
+            let cause = status.errors.first().map_or("no voter responds", String::as_str).to_owned();
+            status.regions.is_some().then_some(status).ok_or(Error::Unavailable { cause, uncertain: None })
+        };
+        self.status.get(patience, read).await
+    }
+
+    pub(crate) async fn firsthand(&self, patience: Duration) -> Seen<Firsthand> {
+        let site = self.site.clone();
+        self.firsthand.get(patience, async move { Ok(site.firsthand().await) }).await
+    }
+
+    pub(crate) async fn rates(&self, patience: Duration) -> Seen<Rates> {
+        let (site, meter) = (self.site.clone(), self.meter.clone());
+        let read = async move {
+            let (at, pages) = (moment::now(), site.ask_edges(TRAFFIC_PATH).await);
+            let edges = pages.into_iter().filter_map(|(edge, page)| Some((edge, explain::page(&page)?)));
+            Ok(meter.lock().measure(edges.collect(), at))
+        };
+        self.rates.get(patience, read).await
+    }
+
+    /// Requests that failed, were slow or needed a second attempt, newest first.
+    pub(crate) async fn troubled(&self, patience: Duration) -> Seen<Vec<RequestTrace>> {
+        let site = self.site.clone();
+        let read = async move {
+            let pages = site.ask_edges(TROUBLED_PATH).await;
+            let lists = pages.iter().filter_map(|(_, page)| explain::page::<Vec<RequestTrace>>(page));
+            let mut all = Vec::from_iter(lists.flatten());
+            all.sort_by_key(|request| Reverse(request.began_unix_ms));
+            all.truncate(TROUBLED_MAX);
+            Ok(all)
+        };
+        self.troubled.get(patience, read).await
+    }
+
+    /// Regions, models and their deployments.
+    pub(crate) async fn layout(&self, patience: Duration) -> Seen<Resources> {
+        let (cluster, kinds) = (self.cluster(), [Kind::Region, Kind::Model, Kind::Version, Kind::Deployment]);
+        self.layout.get(patience, async move { cluster.read_without_leader(&kinds).await }).await
+    }
+
+    /// Tenants, with their policies and keys.
+    pub(crate) async fn customers(&self, patience: Duration) -> Seen<Resources> {
+        let (cluster, kinds) = (self.cluster(), [Kind::Tenant, Kind::Policy, Kind::Key]);
+        self.customers.get(patience, async move { cluster.read_without_leader(&kinds).await }).await
+    }
+
+    /// Of this month, by tenant.
+    pub(crate) async fn usage(&self, patience: Duration) -> Seen<Report> {
+        let (cluster, query) =
+            (self.cluster(), usage::Query { by: vec![Dimension::Tenant], ..Default::default() });
+        self.usage.get(patience, async move { usage::report(&cluster, &query).await }).await
+    }
+
+    pub(crate) async fn capacity(&self, patience: Duration) -> Seen<Capacity> {
+        let cluster = self.cluster();
+        self.capacity.get(patience, async move { fleet::capacity(&cluster).await }).await
+    }
+
+    pub(crate) async fn headroom(&self, patience: Duration) -> Seen<Vec<Headroom>> {
+        let cluster = self.cluster();
+        self.headroom.get(patience, async move { fleet::headroom(&cluster, None, None).await }).await
+    }
+
+    pub(crate) async fn rollouts(&self, patience: Duration) -> Seen<Vec<rollout::Row>> {
+        let cluster = self.cluster();
+        self.rollouts.get(patience, async move { rollout::list(&cluster).await }).await
+    }
+
+    /// The newest entries, oldest first.
+    pub(crate) async fn audit(&self, patience: Duration) -> Seen<Vec<AuditEntry>> {
+        let cluster = self.cluster();
+        self.audit.get(patience, async move { audit::read(&cluster, 0, AUDITED_MAX).await }).await
+    }
+
+    pub(crate) async fn approvals(&self, patience: Duration) -> Seen<Approvals> {
+        let cluster = self.cluster();
+        self.approvals.get(patience, async move { access::approvals(&cluster).await }).await
+    }
+
+    fn cluster(&self) -> Cluster {
+        self.site.cluster(None)
+    }
+}
+
+/// A little less than the second after which a page asks again.
+const LIVE: Duration = Duration::from_millis(800);
+const SOMETIMES: Duration = Duration::from_secs(2);
+/// These can have a million rows.
+const RARELY: Duration = Duration::from_secs(5);
+const TROUBLED_MAX: usize = 50;
+pub(crate) const AUDITED_MAX: u64 = 500;

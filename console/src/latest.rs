@@ -1,0 +1,129 @@
+//! One thing that the console knows, read again when a visitor finds it too old.
+//!
+//! However many visitors there are, one read runs at a time. They wait for it only briefly, and a failed read keeps the
+//! last value: a cluster in trouble is slow, and that is when the console is needed.
+
+use operator::moment;
+use serde::Serialize;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+use types::UnixMs;
+
+pub(crate) struct Latest<T> {
+    known: watch::Sender<Known<T>>,
+    /// From the start of one read to that of the next.
+    every: Duration,
+}
+
+struct Known<T> {
+    value: Option<(Arc<T>, Instant, UnixMs)>,
+    error: Option<String>,
+    next_read: Instant,
+    is_reading: bool,
+}
+
+pub(crate) struct Seen<T> {
+    /// `None` until a read has succeeded.
+    pub(crate) value: Option<Arc<T>>,
+    /// `None` if the value is current.
+    pub(crate) doubt: Option<Doubt>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Doubt {
+    /// `None` without a value.
+    read_at: Option<UnixMs>,
+    /// Of the last read.
+    pub(crate) error: Option<String>,
+}
+
+impl<T: Send + Sync + 'static> Latest<T> {
+    pub(crate) fn new(every: Duration) -> Self {
+        let known = Known { value: None, error: None, next_read: Instant::now(), is_reading: false };
+        Self { known: watch::Sender::new(known), every }
+    }
+
+    pub(crate) async fn get(
+        &self,
+        patience: Duration,
+        read: impl Future<Output = operator::Result<T>> + Send + 'static,
+    ) -> Seen<T> {
+        let is_due = self.known.send_if_modified(|known| {
+            let is_due = !known.is_reading && known.next_read <= Instant::now();
+            if is_due {
+                (known.is_reading, known.next_read) = (true, Instant::now() + self.every);
+            }
+            is_due
+        });
+        if is_due {
+            tokio::spawn(keep(self.known.clone(), read));
+        }
+        let _ = timeout(patience, self.known.subscribe().wait_for(|known| !known.is_reading)).await;
+        let Known { value, error, .. } = &*self.known.borrow();
+        let is_current =
+            error.is_none() && value.as_ref().is_some_and(|it| it.1.elapsed() < self.every + LATE);
+        Seen {
+            value: value.as_ref().map(|(value, ..)| value.clone()),
+            doubt: (!is_current)
+                .then(|| Doubt { read_at: value.as_ref().map(|it| it.2), error: error.clone() }),
+        }
+    }
+
+    /// Makes the next visitor read it again.
+    pub(crate) fn expire(&self) {
+        self.known.send_modify(|known| known.next_read = Instant::now());
+    }
+}
+
+async fn keep<T: Send + 'static>(
+    known: watch::Sender<Known<T>>,
+    read: impl Future<Output = operator::Result<T>> + Send + 'static,
+) {
+    // In a task of its own, so that a panic does not leave it reading for ever.
+    let read = match tokio::spawn(timeout(READ_MAX, read)).await {
+        Ok(Ok(read)) => read.map_err(|error| error.to_string()),
+        _ => Err(format!("no response from the control plane within {READ_MAX:?}")),
+    };
+    known.send_modify(|known| {
+        known.is_reading = false;
+        known.error =
+            read.map(|value| known.value = Some((Arc::new(value), Instant::now(), moment::now()))).err();
+    });
+}
+
+impl<T> Seen<T> {
+    pub(crate) fn value(&self) -> Option<&T> {
+        self.value.as_deref()
+    }
+}
+
+impl<T> Seen<Vec<T>> {
+    pub(crate) fn rows(&self) -> &[T] {
+        self.value().map_or(&[], Vec::as_slice)
+    }
+}
+
+/// A status takes several timeouts in a row if a voter hangs.
+const READ_MAX: Duration = Duration::from_secs(12);
+const LATE: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::{pending, ready};
+
+    #[tokio::test(start_paused = true)]
+    async fn visitors_share_one_read_and_outlast_one_that_hangs() {
+        let (second, latest) = (Duration::from_secs(1), Latest::new(Duration::from_secs(1)));
+        let seen = |seen: Seen<u8>| (seen.value().copied(), seen.doubt.map(|doubt| doubt.error.is_some()));
+        assert_eq!(seen(latest.get(second, ready(Ok(1))).await), (Some(1), None));
+        assert_eq!(seen(latest.get(second, ready(Ok(2))).await), (Some(1), None), "it is not due");
+        latest.expire();
+        assert_eq!(seen(latest.get(second, pending()).await), (Some(1), None));
+        assert_eq!(seen(latest.get(LATE + second, ready(Ok(3))).await), (Some(1), Some(false)), "old");
+        assert_eq!(seen(latest.get(READ_MAX, ready(Ok(4))).await), (Some(1), Some(true)), "failed");
+        assert_eq!(seen(latest.get(second, ready(Ok(5))).await), (Some(5), None));
+    }
+}

@@ -1,0 +1,76 @@
+//! The web console. Voters serve it next to the admin API, and `rhumb up` on loopback; each is a [`Site`].
+//!
+//! Pages are rendered here and work without scripts. `assets/console.js` fetches the open page again and updates what
+//! has changed, so the console does nothing while nobody looks.
+//!
+//! In reading order:
+//! - [`protect`]: what every request and response must satisfy; [`login`], with [`settings`]: who is looking
+//! - [`knowledge`]: the [`latest`] state of the cluster, shared by all visitors
+//! - [`rates`], [`problems`], [`map`]: what the first page makes of it. Pure
+//! - [`pages`] and [`render`] show it; [`change`] drains, aborts and revokes; [`chat`] tries a model
+
+mod change;
+mod chat;
+mod knowledge;
+mod latest;
+mod login;
+mod map;
+mod pages;
+mod problems;
+mod protect;
+mod rates;
+mod render;
+pub mod settings;
+mod site;
+
+pub use login::{Accounts, Login, Person, link};
+pub use site::{Endpoint, Firsthand, Site};
+
+use axum::Router;
+use axum::middleware::from_fn_with_state;
+use axum::response::Redirect;
+use axum::routing::{get, post};
+use knowledge::Knowledge;
+use render::Templates;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+struct Console {
+    site: Arc<dyn Site>,
+    login: Option<Login>,
+    knowledge: Knowledge,
+    templates: Templates,
+    chats: Arc<Semaphore>,
+}
+
+/// `/`, and all below `/console`. Without a `login`, it serves anybody who asks for it by a loopback address.
+pub fn routes(site: Arc<dyn Site>, login: Option<Login>) -> Router {
+    let (knowledge, templates) = (Knowledge::new(site.clone()), Templates::new(site.options()));
+    let chats = Arc::new(Semaphore::new(chat::CONCURRENT_MAX));
+    let console = Arc::new(Console { site, login, knowledge, templates, chats });
+    let home = get(async || Redirect::to(HOME));
+    Router::new()
+        .route("/", home.clone())
+        .route("/console", home)
+        .route(HOME, get(pages::overview::show))
+        .route("/console/regions/{name}", get(pages::region::show))
+        .route("/console/models", get(pages::models::models))
+        .route("/console/rollouts", get(pages::models::rollouts))
+        .route("/console/tenants", get(pages::tenants::list))
+        .route("/console/tenants/{name}", get(pages::tenants::show))
+        .route("/console/requests", get(pages::requests::show))
+        .route("/console/drills", get(pages::history::drills))
+        .route("/console/audit", get(pages::history::audit))
+        .route("/console/change", get(change::review).post(change::make))
+        .route("/console/try", get(chat::show).post(chat::send))
+        .route("/console/login", get(login::offer).post(login::by_ticket))
+        .route("/console/login/oidc", get(login::to_issuer))
+        .route(login::CALLBACK, get(login::from_issuer))
+        .route("/console/logout", post(login::end))
+        .route("/console/assets/{name}", get(render::asset))
+        .route("/console/{*other}", get(pages::not_found))
+        .route_layer(from_fn_with_state(console.clone(), protect::protect))
+        .with_state(console)
+}
+
+pub const HOME: &str = "/console/";

@@ -1,0 +1,72 @@
+//! One region: its problems, nodes, GPUs, hosts, and replicas with the planner's reasons.
+
+use super::overview::Situation;
+use super::{PATIENCE, Search};
+use crate::Console;
+use crate::login::Visitor;
+use axum::extract::{Path, Query, State};
+use axum::response::Response;
+use minijinja::value::Serde;
+use minijinja::{Value, context};
+use operator::status::{Node, Status};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use types::intent::DrainScope;
+
+pub(crate) async fn show(
+    State(console): State<Arc<Console>>,
+    visitor: Visitor,
+    Path(name): Path<String>,
+    Query(search): Query<Search>,
+) -> Response {
+    let Situation { status: seen, rates, regions, mut problems } = Situation::read(&console, PATIENCE).await;
+    let (capacity, unknown) = (console.knowledge.capacity(Duration::ZERO).await, Status::default());
+    let Some(region) = regions.iter().find(|region| region.name.as_str() == name) else {
+        return match seen.doubt {
+            None => console.missing(&visitor, format!("the cluster has no region {name}")),
+            Some(_) => console.page("region.html", &visitor, &[&seen.doubt], context! { name }),
+        };
+    };
+    let (name, status) = (&region.name, seen.value().unwrap_or(&unknown));
+    problems.retain(|problem| problem.finding.region.as_ref() == Some(name));
+    problems.truncate(LISTED_MAX);
+    let drained = BTreeSet::from_iter(status.drains.iter().flatten().map(|drain| &drain.scope));
+    let hosts = BTreeMap::from_iter(status.hosts.0.iter().map(|host| (&host.name, host)));
+    let nodes = status.nodes.iter().flatten();
+    let mut nodes =
+        Vec::from_iter(nodes.filter(|it| it.name.region == *name && search.matches(it.name.node.as_str())));
+    nodes.sort_by_key(|node| !node.state.is_fault());
+    let node = |node: &Node| {
+        context! {
+            is_drained => drained.contains(&DrainScope::Node(node.name.clone())),
+            server => Serde(status.server(&node.name)),
+            address => hosts.get(&node.name).map(|host| host.address.as_str()),
+            ..Value::from(Serde(node))
+        }
+    };
+    let plans = status.plans.iter().filter_map(|plan| {
+        let mut here = plan.regions.iter().find(|it| it.region == *name)?.clone();
+        here.replicas.sort_by_key(|replica| replica.state == "serving");
+        let left_out = here.replicas.drain(here.replicas.len().min(LISTED_MAX)..).count();
+        Some(context! { model => plan.model.as_str(), left_out, ..Value::from(Serde(here)) })
+    });
+    let gpus = capacity.value().into_iter().flat_map(|it| &it.rows).filter(|row| row.region == *name);
+    let voters = status.voters.iter().filter(|voter| voter.name.split('/').next() == Some(name.as_str()));
+    let content = context! {
+        name => name.as_str(),
+        region => Serde(region),
+        is_drained => drained.contains(&DrainScope::Region(name.clone())),
+        problems => Serde(problems),
+        served => rates.now.served(name),
+        has_leader => status.leader.is_some(),
+        nodes => Serde(search.paged(nodes, node)),
+        plans => Vec::from_iter(plans),
+        gpus => Serde(Vec::from_iter(gpus.filter(|row| row.gpu_type.is_some()))),
+        gpu_doubt => Serde(&capacity.doubt),
+        voters => Serde(Vec::from_iter(voters)),
+    };
+    console.page("region.html", &visitor, &[&seen.doubt], content)
+}
+
+const LISTED_MAX: usize = 25;

@@ -1,0 +1,48 @@
+//! What the console needs from the process that serves it.
+
+use crate::Person;
+use async_trait::async_trait;
+use operator::Cluster;
+use operator::explain::Response;
+use operator::hosts::Hosts;
+use operator::status::{Finding, State};
+use std::collections::BTreeMap;
+use types::{NodeKey, RegionName};
+
+#[async_trait]
+pub trait Site: Send + Sync {
+    /// The cluster as this person may use it. What all visitors share is read without one.
+    fn cluster(&self, person: Option<&Person>) -> Cluster;
+
+    /// A page of each edge's admin port.
+    async fn ask_edges(&self, path: &str) -> Vec<(NodeKey, Response)>;
+
+    /// Where to try a model; `None` if no edge is known.
+    fn endpoint(&self, hosts: &Hosts) -> Option<Endpoint>;
+
+    async fn firsthand(&self) -> Firsthand {
+        Firsthand::default()
+    }
+
+    /// What a command needs at its end to mean this cluster, with a space before it.
+    fn options(&self) -> String {
+        String::new()
+    }
+}
+
+/// What a site knows without the voters, which notice a dead process only after seconds, and may be dead themselves.
+#[derive(Debug, Default)]
+pub struct Firsthand {
+    pub regions: BTreeMap<RegionName, State>,
+    /// One about a region replaces those that voters have about it.
+    pub findings: Vec<Finding>,
+}
+
+pub struct Endpoint {
+    /// Ends in `/v1`.
+    pub url: String,
+    /// For visitors who enter none.
+    pub key: Option<String>,
+    /// In PEM. It is trusted besides the CAs of this host.
+    pub authority: Option<String>,
+}

@@ -1,0 +1,16 @@
+// A real provider of OpenID Connect: provider.mjs MODULES PORT REDIRECT_URI. Any password signs a person in, whose name
+// is also their group.
+import { createRequire } from "node:module";
+
+const [modules, port, redirect] = process.argv.slice(2);
+const { default: Provider } = await import(createRequire(`${modules}/`).resolve("oidc-provider"));
+
+new Provider(`http://127.0.0.1:${port}`, {
+  clients: [{ client_id: "rhumb", client_secret: "a secret/with+signs", redirect_uris: [redirect] }],
+  pkce: { required: () => true },
+  claims: { email: ["email", "email_verified"], groups: ["groups"] },
+  findAccount: (_, accountId) => ({
+    accountId,
+    claims: () => ({ sub: accountId, email: `${accountId}@example.net`, email_verified: true, groups: [accountId] }),
+  }),
+}).listen(Number(port), "127.0.0.1");
