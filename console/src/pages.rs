@@ -16,7 +16,7 @@ use http::StatusCode;
 use minijinja::value::Serde;
 use minijinja::{Value, context};
 use operator::moment;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use types::access::Level;
@@ -25,6 +25,7 @@ use types::access::Level;
 #[derive(Deserialize, Default)]
 #[serde(default)]
 pub(crate) struct Search {
+    #[serde(deserialize_with = "without_secret")]
     q: String,
     /// Counts from 0.
     page: usize,
@@ -80,6 +81,14 @@ impl Search {
         let rows = all.into_iter().skip(page * ROWS_MAX).take(ROWS_MAX).map(row).collect();
         Paged { rows, q: self.q.clone(), page, first: page * ROWS_MAX, total }
     }
+}
+
+/// Pages repeat what was searched for, so a pasted API key becomes its id.
+fn without_secret<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    let text = String::deserialize(from)?;
+    let mut words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+    let id = words.find_map(|word| Some(word.strip_prefix("rk_")?.split_once('_')?.0.to_owned()));
+    Ok(id.unwrap_or(text))
 }
 
 /// How long a page waits for what it shows. After that it shows what it has, and updates itself.

@@ -23,12 +23,8 @@ use types::roll_up::Dimension;
 pub(crate) async fn list(
     State(console): State<Arc<Console>>,
     visitor: Visitor,
-    Query(mut search): Query<Search>,
+    Query(search): Query<Search>,
 ) -> Response {
-    // The page must not repeat a key that was pasted whole.
-    if let Some((id, _secret)) = search.q.trim().strip_prefix("rk_").and_then(|key| key.split_once('_')) {
-        search.q = id.to_owned();
-    }
     let (customers, usage) =
         tokio::join!(console.knowledge.customers(PATIENCE), console.knowledge.usage(PATIENCE));
     let nothing = Resources::new();
