@@ -145,13 +145,23 @@ fn bad_options_are_refused(world: &World) {
 }
 
 fn broken_streams_do_not_count_as_served(world: &World) {
+    // So that no stream ends between the look at the metrics and the kill, even on a busy machine.
+    const LONG_TOKENS: u64 = 400;
     let record = world.data().join("broken.jsonl");
-    let child = start(world, &["--rate", "20", "--duration", "3s", "--record", record.to_str().unwrap()]);
-    let engines = world.pids("engine", world.region(0));
-    eventually("streams run", Duration::from_secs(10), || {
-        world.edge_metric(0, "rhumb_edge_requests_in_flight", "") > 5.0
+    let metric = |name| world.edge_metric(0, name, "");
+    eventually("earlier requests have ended", Duration::from_secs(10), || {
+        metric("rhumb_edge_requests_in_flight") == 0.0
     });
-    engines.into_iter().for_each(crate::world::kill);
+    let before = metric("rhumb_edge_token_gap_seconds_count");
+    let (tokens, file) = (LONG_TOKENS.to_string(), record.to_str().unwrap());
+    let child =
+        start(world, &["--rate", "5", "--duration", "3s", "--output-tokens", &tokens, "--record", file]);
+    // A request in flight may still wait for its first token.
+    eventually("text has arrived", Duration::from_secs(30), || {
+        metric("rhumb_edge_token_gap_seconds_count") > before + 50.0
+    });
+    // Not only the engines, which it would start again in time for a resume.
+    world.kill("region-agent", world.region(0));
     let output = child.wait_with_output().unwrap();
     assert!(output.status.success(), "without --fail-on-error: {}", stderr(&output));
     let report = json(&output);
@@ -162,7 +172,7 @@ fn broken_streams_do_not_count_as_served(world: &World) {
     for line in lines {
         let tokens = line["output_tokens"].as_u64().unwrap();
         match line["outcome"].as_str().unwrap() {
-            "served" => assert_eq!(tokens, OUTPUT_TOKENS, "served in part: {line}"),
+            "served" => assert_eq!(tokens, LONG_TOKENS, "served in part: {line}"),
             "broken" => assert!(tokens > 0 && line["code"].is_string(), "{line}"),
             _ => assert!(tokens == 0 && line["code"].is_string(), "{line}"),
         }

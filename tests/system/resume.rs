@@ -1,6 +1,6 @@
 //! A resumed stream has the bytes that it would have had without the failure. Drills compare only text and usage.
 
-use crate::world::{CHAT, Events, World};
+use crate::world::{CHAT, Events, World, kill};
 use serde_json::Value;
 
 const STREAMS: usize = 24;
@@ -9,7 +9,9 @@ const STREAMS: usize = 24;
 fn resumed_streams_have_the_same_events() {
     let world = World::start(&["--step-time", "20ms"]);
     let wanted = streams_while(&world, || {});
-    let found = streams_while(&world, || world.kill("region-agent", world.region(0)));
+    // On a busy machine, the streams could end while the process is being looked for.
+    let agent = world.pids("region-agent", world.region(0))[0];
+    let found = streams_while(&world, || kill(agent));
     for (wanted, found) in wanted.iter().zip(&found) {
         assert!(found.status == 200 && found.is_complete(), "{found:?}");
         assert_eq!(content(found), content(wanted));
