@@ -4,7 +4,7 @@
 //! These servers are not trusted: the size of their answers is bounded, and ambiguous framing is refused.
 
 use super::lookup::Lookups;
-use super::plain_body::{BadFraming, Framing, Step};
+use super::plain_body::{BadFraming, Chunk, Framing, Step};
 use super::upstream::UpstreamError;
 use super::workers;
 use crate::alarm::timeout;
@@ -341,6 +341,24 @@ impl Exchange {
         Ok(None)
     }
 
+    /// How much of the current chunk has not been received, if that is worth reads of its own.
+    pub(super) fn long_chunk(&self) -> Option<usize> {
+        let Framing::Chunked(Chunk::Data(left @ LONG_CHUNK_BYTES_MIN..)) = self.framing else { return None };
+        let is_next = self.unpacker.is_none() && self.connection.taken == self.connection.read.len();
+        is_next.then(|| usize::try_from(left).unwrap_or(usize::MAX))
+    }
+
+    /// Appends a part of a [long chunk](Self::long_chunk) straight from the socket.
+    pub(super) async fn read_chunk(&mut self, into: &mut Vec<u8>) -> Result<(), UpstreamError> {
+        let Framing::Chunked(Chunk::Data(left)) = &mut self.framing else { return Ok(()) };
+        match (&mut self.connection.stream).take(*left).read_buf(into).await {
+            Ok(0) => return Err(UpstreamError::Broken(BadAnswer::EndedEarly.into())),
+            Ok(read) => *left -= read as u64,
+            Err(error) => return Err(UpstreamError::Broken(error.into())),
+        }
+        Ok(())
+    }
+
     /// Tells the server to stop, as dropping does.
     pub(super) fn close(&self) {
         let tcp = match &self.connection.stream {
@@ -629,7 +647,8 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The bound for each worker and server. Each connection needs a socket and some 8 KiB.
 const IDLE_CONNECTIONS_MAX: usize = 1024;
 const READ_BYTES: usize = 4096;
-/// vLLM's first event has the ids of the whole prompt.
+/// vLLM's first event has the ids of the whole prompt, and is one chunk.
+const LONG_CHUNK_BYTES_MIN: u64 = 16 << 10;
 const LONG_READ_BYTES_MAX: usize = 128 << 10;
 /// The same bound as for requests of clients.
 const HEAD_BYTES_MAX: usize = super::HEAD_BYTES_MAX;

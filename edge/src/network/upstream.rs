@@ -281,6 +281,9 @@ impl Upstream {
                 Some(bytes) => self.framer.push(&bytes)?,
                 None => return Ok(false),
             },
+            Way::Plain(exchange) if let Some(expected) = exchange.long_chunk() => {
+                exchange.read_chunk(self.framer.room(expected)?).await?;
+            }
             Way::Plain(exchange) => match exchange.read().await? {
                 Some(bytes) => self.framer.push(bytes)?,
                 None => return Ok(false),

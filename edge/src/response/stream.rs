@@ -225,7 +225,7 @@ impl Stream {
         let mut advanced = false;
         while !self.is_done && self.reported.is_none() {
             let Some(event) = self.upstream.events().next_event() else { break };
-            let Event { id, data, comment, .. } = event;
+            let Event { id, data, comment, memory, .. } = event;
             let is_done = data.is_some_and(|data| data.starts_with(DONE));
             let Kind::Events(response) = &mut self.kind else {
                 self.last_load = comment.and_then(load_of_comment).or(self.last_load);
@@ -243,8 +243,8 @@ impl Stream {
                 None => {}
                 Some(_) if is_done => return self.end(true).map(|()| true),
                 Some(data) => {
-                    let has_advanced =
-                        response.event(data, &mut |chunk, finishes| self.batch.add(chunk, finishes))?;
+                    let has_advanced = response
+                        .event(data, memory, &mut |chunk, finishes| self.batch.add(chunk, finishes))?;
                     self.batch.count(response.meter());
                     if let (Some(server), true) = (&self.server, has_advanced || response.is_replaying()) {
                         server.note_output();

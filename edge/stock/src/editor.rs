@@ -7,6 +7,8 @@ use crate::prompt_ids::{self, PromptIds};
 use crate::replay::{Differs, Replay};
 use crate::request::Added;
 use crate::transcript::{Channel, Mark, Transcript};
+use openai::reply::as_text;
+use openai::sse::Memory;
 use types::Engine;
 
 #[derive(Debug)]
@@ -89,9 +91,10 @@ impl Editor {
     pub(crate) fn read<E: From<Differs>>(
         &mut self,
         data: &[u8],
+        memory: Option<&Memory>,
         mut emit: impl FnMut(&str) -> Result<(), E>,
     ) -> Result<(), E> {
-        let data = openai::reply::as_text(data);
+        let data = as_text(data);
         let cut = PromptIds::cut(&data);
         let Some(chunk) = Object::parse(cut.as_ref().map_or(&data, |(rest, _)| rest)) else {
             return emit(&data);
@@ -101,7 +104,7 @@ impl Editor {
         }
         let data = cut.as_ref().map_or(&*data, |(rest, _)| rest);
         if let Some((_, prompt)) = &cut {
-            self.cut_prompt = PromptIds::of(prompt);
+            self.cut_prompt = PromptIds::of(prompt, memory);
         }
         let choices: Vec<Object<'_>> = chunk.get("choices").unwrap_or_default();
         if choices.is_empty() && chunk.is_set("usage") {
@@ -270,10 +273,12 @@ impl Editor {
         let prompt = match object.json(PROMPT_IDS) {
             None => return Ok(()),
             Some(prompt_ids::CUT_OUT) => std::mem::take(&mut self.cut_prompt),
-            Some(json) => PromptIds::of(json),
+            Some(json) => PromptIds::of(json, None),
         };
         match &self.start {
-            Start::First if !self.added.ids => object.set_json(PROMPT_IDS, prompt.json().to_owned()),
+            Start::First if !self.added.ids => {
+                object.set_json(PROMPT_IDS, as_text(prompt.json()).into_owned());
+            }
             _ => object.clear(PROMPT_IDS),
         }
         match &self.start {

@@ -3,14 +3,25 @@
 
 use crate::chunk::PROMPT_IDS;
 use memchr::{memchr_iter, memchr3, memmem};
+use openai::sse::Memory;
+use std::ops::Range;
 
 /// A list as JSON, or nothing.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct PromptIds(String);
+#[derive(Debug, Clone, Default, Eq)]
+pub(crate) struct PromptIds {
+    memory: Option<Memory>,
+    place: Range<usize>,
+}
 
 impl PromptIds {
-    pub(crate) fn of(json: &str) -> Self {
-        Self(json.to_owned())
+    /// Keeps the memory of the event instead of a copy, if the list is nearly all of it.
+    pub(crate) fn of(json: &str, event: Option<&Memory>) -> Self {
+        let shared = event.filter(|memory| json.len() >= memory.len() / 8 * 7).and_then(|memory| {
+            let begin = json.as_ptr().addr().checked_sub(memory.as_ptr().addr())?;
+            (begin + json.len() <= memory.len()).then(|| (memory.clone(), begin))
+        });
+        let (memory, begin) = shared.unwrap_or_else(|| (Memory::new(json.into()), 0));
+        Self { memory: Some(memory), place: begin..begin + json.len() }
     }
 
     /// A long chunk with [`CUT_OUT`] for the list, so that no parser has to skip it; and the list.
@@ -29,26 +40,32 @@ impl PromptIds {
             .then(|| ([&chunk[..chunk.len() - from_list.len()], CUT_OUT, after].concat(), list))
     }
 
-    pub(crate) fn json(&self) -> &str {
-        &self.0
+    pub(crate) fn json(&self) -> &[u8] {
+        self.memory.as_ref().map_or(&[], |memory| &memory[self.place.clone()])
     }
 
     /// `None` unless it is a list with something in it.
     pub(crate) fn count(&self) -> Option<u64> {
-        let inside = self.0.strip_prefix('[')?.strip_suffix(']')?.trim_ascii();
-        (!inside.is_empty()).then(|| memchr_iter(b',', inside.as_bytes()).count() as u64 + 1)
+        let inside = self.json().strip_prefix(b"[")?.strip_suffix(b"]")?.trim_ascii();
+        (!inside.is_empty()).then(|| memchr_iter(b',', inside).count() as u64 + 1)
     }
 
     pub(crate) fn ids(&self) -> Option<Vec<u32>> {
-        serde_json::from_str(&self.0).ok()
+        serde_json::from_slice(self.json()).ok()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.place.is_empty()
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.0.capacity()
+        self.memory.as_ref().map_or(0, |memory| memory.capacity())
+    }
+}
+
+impl PartialEq for PromptIds {
+    fn eq(&self, other: &Self) -> bool {
+        self.json() == other.json()
     }
 }
 
@@ -56,3 +73,22 @@ impl PromptIds {
 pub(crate) const CUT_OUT: &str = "[-1]";
 /// A shorter chunk is parsed faster than it is searched and copied.
 const CUT_BYTES_MIN: usize = 512;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_event_that_is_mostly_the_list_is_kept() {
+        let list = format!("[{}7]", "7,".repeat(999));
+        for (other, is_kept) in [(100, true), (1_000, false)] {
+            let event = Memory::new(format!("{}{list}}}", " ".repeat(other)).into());
+            let inside = str::from_utf8(&event[other..event.len() - 1]).unwrap();
+            // Invalid UTF-8 in an event makes the list part of a repaired copy.
+            let ids = [inside, &list].map(|json| PromptIds::of(json, Some(&event)));
+            assert_eq!(Memory::strong_count(&event), 1 + usize::from(is_kept));
+            assert_eq!(ids[0].bytes(), if is_kept { event.capacity() } else { list.len() });
+            assert!(ids.iter().all(|ids| ids.ids() == Some(vec![7; 1_000])));
+        }
+    }
+}

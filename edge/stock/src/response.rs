@@ -6,6 +6,7 @@ use crate::json::{Object, list_to_json};
 use crate::replay::Differs;
 use crate::transcript::Transcript;
 use openai::reply::{Billed, Incomplete, Meter, Reader};
+use openai::sse::Memory;
 
 #[derive(Debug)]
 pub struct Response {
@@ -50,7 +51,7 @@ impl Response {
     }
 
     /// Reads the data of an event other than `[DONE]`. Returns whether the response has advanced for the client.
-    pub fn event(&mut self, data: &[u8], emit: Emit<'_>) -> Result<bool, Broken> {
+    pub fn event(&mut self, data: &[u8], memory: Option<&Memory>, emit: Emit<'_>) -> Result<bool, Broken> {
         let Self { relay, editor } = self;
         let Some(editor) = editor else { return relay.chunk(data, emit) };
         let (before, mut has_advanced) = (editor.completion_tokens(), false);
@@ -59,8 +60,9 @@ impl Response {
             emit(chunk, false);
             has_advanced = true;
         } else {
-            editor
-                .read(data, |chunk| relay.chunk(chunk.as_bytes(), emit).map(|more| has_advanced |= more))?;
+            editor.read(data, memory, |chunk| {
+                relay.chunk(chunk.as_bytes(), emit).map(|more| has_advanced |= more)
+            })?;
         }
         relay.reader.meter.ids(editor.prompt_tokens(), editor.completion_tokens());
         Ok(editor.has_caught_up() && (has_advanced || editor.completion_tokens() > before))

@@ -58,6 +58,33 @@ async fn a_stream_is_passed_on_as_the_server_wrote_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn long_events_arrive_whole_however_they_are_chunked() {
+    let (world, server) = world().await;
+    let long = |words: usize| {
+        let text = String::from_iter((0..words).map(|number| format!("{number} ")));
+        format!(r#"{{"choices":[{{"index":0,"delta":{{"content":"{text}"}}}}]}}"#)
+    };
+    let events = [&long(30_000), ONE, &long(500_000), &long(5_000), TWO, USAGE, DONE];
+    let events = events.map(|event| format!("data: {event}\n\n"));
+    let stream = events.concat();
+    let chunked = |chunks: &mut dyn Iterator<Item = &[u8]>| {
+        let chunk = |bytes: &[u8]| [format!("{:x}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat();
+        let head =
+            b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n";
+        [head.to_vec(), Vec::from_iter(chunks.chain([&b""[..]]).flat_map(chunk))].concat()
+    };
+    let by_event = chunked(&mut events.iter().map(String::as_bytes));
+    let by_size = [30_000, stream.len()].map(|size| chunked(&mut stream.as_bytes().chunks(size)));
+    for bytes in [&by_event].into_iter().chain(&by_size) {
+        server.will([Reply::raw(bytes.clone())]);
+        assert!(world.ask(WITH_USAGE).await.body == stream);
+    }
+    server.will([Reply::raw(&by_event[..1 << 20])]);
+    let cut = world.ask(WITH_USAGE).await.body;
+    assert!(cut.strip_prefix(&events[..2].concat()).is_some_and(|rest| rest.contains("stream_interrupted")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_server_can_join_the_clients_trace() {
     let (world, server) = world().await;
     let asked = |trace: &str| {

@@ -3,6 +3,7 @@
 //! A stream may be cut at any byte. An event without an empty line after it is incomplete and ignored.
 
 use std::fmt::Display;
+use std::sync::Arc;
 
 /// The data of the last event of each complete stream.
 pub const DONE: &[u8] = b"[DONE]";
@@ -36,7 +37,11 @@ pub struct Event<'a> {
     pub error: Option<&'a [u8]>,
     /// JSON without `data:`. Some servers and proxies report errors so.
     pub stray: Option<&'a [u8]>,
+    /// Set for a long event that has its memory to itself, so that a reader can keep it instead of a copy.
+    pub memory: Option<&'a Memory>,
 }
+
+pub type Memory = Arc<Vec<u8>>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("an event is longer than {EVENT_BYTES_MAX} bytes")]
@@ -51,16 +56,13 @@ pub struct Framer {
     /// The next event has no end before this position.
     scanned: usize,
     has_several_lines: bool,
+    /// Of the last event, if that was long.
+    long: Option<Memory>,
 }
 
 impl Framer {
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), EventTooLong> {
-        self.held.drain(..self.begin);
-        if self.begin > KEPT_BYTES_MAX {
-            self.held.shrink_to_fit();
-        }
-        self.scanned -= self.begin;
-        self.begin = 0;
+        self.forget_returned();
         if self.held.len() + bytes.len() > EVENT_BYTES_MAX + READ_BYTES_MAX {
             return Err(EventTooLong);
         }
@@ -71,6 +73,26 @@ impl Framer {
         }
         self.held.extend_from_slice(bytes);
         Ok(())
+    }
+
+    /// The buffer to which the caller appends the next of `expected` bytes itself, instead of having them copied.
+    pub fn room(&mut self, expected: usize) -> Result<&mut Vec<u8>, EventTooLong> {
+        self.forget_returned();
+        if self.held.len() > EVENT_BYTES_MAX {
+            return Err(EventTooLong);
+        }
+        if self.held.capacity() - self.held.len() < expected.min(KEPT_BYTES_MAX) {
+            self.held.reserve(expected.min(AHEAD_BYTES_MAX));
+        }
+        Ok(&mut self.held)
+    }
+
+    fn forget_returned(&mut self) {
+        self.held.drain(..self.begin);
+        if self.begin > KEPT_BYTES_MAX {
+            self.held.shrink_to_fit();
+        }
+        (self.scanned, self.begin, self.long) = (self.scanned - self.begin, 0, None);
     }
 
     /// Returns the next event if it is complete.
@@ -100,6 +122,11 @@ impl Framer {
             self.scanned = end;
             if std::mem::take(&mut self.has_several_lines) {
                 join_data(&mut self.held[begin..line_end]);
+            } else if end - begin > KEPT_BYTES_MAX && self.held.capacity() - (end - begin) < KEPT_BYTES_MAX {
+                let rest = self.held.split_off(end);
+                let memory = self.long.insert(std::mem::replace(&mut self.held, rest).into());
+                (self.begin, self.scanned) = (0, 0);
+                return Some(Event { memory: Some(memory), ..parse(&memory[begin..line_end]) });
             } else if self.held[begin..line_end].starts_with(b"data: ") {
                 let data = &self.held[begin + b"data: ".len()..line_end];
                 return Some(Event {
@@ -214,6 +241,34 @@ mod tests {
         let pieces = (EVENT_BYTES_MAX + READ_BYTES_MAX) / piece.len() + 1;
         let refused = (0..pieces).find(|_| framer.next_event().is_some() || framer.push(&piece).is_err());
         assert!(refused.is_some());
+    }
+
+    #[test]
+    fn a_long_event_stays_where_it_was_read() {
+        let (long, mut framer) = (format!("data: {}\r\n\r\n", "7,".repeat(50_000)), Framer::default());
+        let (mut rest, mut places) = (long.as_bytes(), Vec::new());
+        while !rest.is_empty() {
+            assert_eq!(framer.next_event(), None);
+            let room = framer.room(rest.len()).unwrap();
+            room.extend_from_slice(rest.split_off(..rest.len().min(9_000)).unwrap());
+            places.push(room.as_ptr());
+        }
+        let Event { data, memory, .. } = framer.next_event().unwrap();
+        assert_eq!(data, Some(long["data: ".len()..].trim_end().as_bytes()));
+        let memory = memory.unwrap().clone();
+        assert!(places.iter().all(|place| *place == memory.as_ptr()));
+
+        framer.push(b"data: 1\n\n").unwrap();
+        assert_eq!(framer.next_event(), Some(Event { data: Some(b"1"), ..Event::default() }));
+        assert_eq!(Arc::strong_count(&memory), 1, "a stream must not hold it for minutes");
+    }
+
+    #[test]
+    fn what_a_server_announces_is_not_believed() {
+        let mut framer = Framer::default();
+        assert!(framer.room(usize::MAX).unwrap().capacity() <= AHEAD_BYTES_MAX);
+        framer.room(usize::MAX).unwrap().resize(EVENT_BYTES_MAX + 1, b'x');
+        assert_eq!(framer.room(usize::MAX).err(), Some(EventTooLong));
     }
 
     #[test]

@@ -15,7 +15,7 @@ fn read(editor: &mut Editor, chunk: &str) -> Result<String, Differs> {
         return Ok(String::from_utf8(shown.to_vec()).unwrap());
     }
     let mut shown = String::new();
-    editor.read(chunk.as_bytes(), |chunk| {
+    editor.read(chunk.as_bytes(), None, |chunk| {
         shown += chunk;
         Ok::<_, Differs>(())
     })?;

@@ -7,7 +7,7 @@ fn relayed(terms: &Terms, dialect: &Dialect, body: &str, chunks: &[&str]) -> Str
     let (mut response, mut out) = (terms.call(body.as_bytes(), dialect, None).unwrap().response, Vec::new());
     let mut emit = |chunk: &[u8], _| out.push(String::from_utf8_lossy(chunk).into_owned());
     for chunk in chunks {
-        response.event(chunk.as_bytes(), &mut emit).unwrap();
+        response.event(chunk.as_bytes(), None, &mut emit).unwrap();
     }
     response.end(true, &mut emit).unwrap();
     out.join("\n")
