@@ -275,6 +275,21 @@ async fn a_stream_continues_after_a_false_alarm() {
     assert_eq!(world.metric(r#"rhumb_edge_silent_streams_total{outcome="false-alarm"}"#).await, Some(1.0));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_that_falls_silent_and_then_breaks_fails_once() {
+    let world = World::start().await;
+    world.near.will([Act::BreakAfter(1)]);
+    world.far.will([Act::Later(Box::new(Act::Serve))]);
+    let answer = world.begin("anyone", STREAM).await;
+    let failed = r#"rhumb_edge_failed_attempts_total{to_region="us-east"}"#;
+    world.far.until_asked().await;
+    world.near.go_on();
+    world.until_metric(failed, |count| count > 0.0).await;
+    world.far.go_on();
+    assert!(got(answer, || {}).await.body.contains(EXACT));
+    assert_eq!(world.metric(failed).await, Some(1.0));
+}
+
 /// The other node has different tokens for the same text.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_approximate_resume_needs_the_tenants_permission() {
