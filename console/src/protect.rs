@@ -2,13 +2,13 @@
 //! loopback if they point their own name at it.
 
 use crate::Console;
+use crate::settings::is_loopback;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::header::{self, HeaderMap, HeaderValue};
 use http::uri::Authority;
 use http::{Method, StatusCode};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -40,7 +40,7 @@ pub(crate) async fn protect(
 fn refusal(method: &Method, headers: &HeaderMap, is_open: bool) -> Option<&'static str> {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let host = text("host").unwrap_or_default();
-    if is_open && !is_loopback(host) {
+    if is_open && !host.parse().is_ok_and(|it: Authority| is_loopback(it.host())) {
         return Some(
             "This console has no login, so it only responds at a loopback address or at localhost.\n",
         );
@@ -53,12 +53,6 @@ fn refusal(method: &Method, headers: &HeaderMap, is_open: bool) -> Option<&'stat
     };
     (!is_ours && !method.is_safe())
         .then_some("This form was not sent from the console. Nothing was changed.\n")
-}
-
-fn is_loopback(host: &str) -> bool {
-    let Ok(authority) = host.parse::<Authority>() else { return false };
-    let address = authority.host().trim_matches(['[', ']']).parse::<IpAddr>();
-    authority.host() == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \

@@ -36,7 +36,7 @@ impl Templates {
         templates.add_filter("number", |number: Option<f64>| number.map_or(UNKNOWN.to_owned(), short));
         templates.add_filter("money", money);
         templates.add_filter("date", |unix_ms: u64| moment::shown(UnixMs(unix_ms)));
-        templates.add_filter("clock", clock);
+        templates.add_filter("clock", |unix_ms| moment::time_of_day(UnixMs(unix_ms)));
         templates
             .add_filter("ago", |unix_ms: u64| span(moment::now().0.saturating_sub(unix_ms) / 1000) + " ago");
         for (name, source) in TEMPLATES {
@@ -121,11 +121,6 @@ fn money(amount: Option<&str>) -> String {
         Some(amount) => format!("{amount:.2}"),
         None => UNKNOWN.to_owned(),
     }
-}
-
-fn clock(unix_ms: u64) -> String {
-    let seconds = unix_ms / 1000;
-    format!("{:02}:{:02}:{:02}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
 }
 
 fn span(seconds: u64) -> String {

@@ -44,6 +44,12 @@ pub fn shown(at: UnixMs) -> String {
     }
 }
 
+/// `18:02:11`, in UTC.
+pub fn time_of_day(at: UnixMs) -> String {
+    let seconds = at.0 / 1000;
+    format!("{:02}:{:02}:{:02}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
+}
+
 /// `2026-11-20`, from days since 1970.
 pub fn day(days: u32) -> String {
     match OffsetDateTime::UNIX_EPOCH.checked_add(time::Duration::days(days.into())) {

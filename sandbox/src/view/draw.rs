@@ -1,9 +1,10 @@
 //! Lays out a frame as lines for a terminal. Pure.
 
 use crate::view::columns::{self, Column, bad, faint, plain, well, worse};
-use crate::view::frame::{Frame, Region, Voter, time_of_day};
+use crate::view::frame::{Frame, Region, Voter};
 use crate::view::links;
 use crate::view::measure::EdgeState;
+use operator::moment::time_of_day;
 use operator::status::State;
 use ratatui::text::{Line, Span};
 use std::collections::VecDeque;

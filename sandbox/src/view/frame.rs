@@ -257,12 +257,6 @@ types::text_enum! { Voter {
     Down: "down",
 } }
 
-/// `18:02:11`, in UTC.
-pub fn time_of_day(at: UnixMs) -> String {
-    let seconds = at.0 / 1000;
-    format!("{:02}:{:02}:{:02}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
-}
-
 /// A lower value means that the process was restarted and counts from 0.
 pub(super) fn risen(then: u64, now: u64) -> u64 {
     now.checked_sub(then).unwrap_or(now)

@@ -2,7 +2,8 @@
 
 use crate::link;
 use crate::view::draw::UNKNOWN;
-use crate::view::frame::{Frame, Link, Region, time_of_day};
+use crate::view::frame::{Frame, Link, Region};
+use operator::moment::time_of_day;
 use std::fmt::{Display, Write};
 
 pub fn lines(frame: &Frame) -> String {
