@@ -7,7 +7,7 @@ from peers import Process, Sandbox
 
 MODEL = "stub"
 ANSWER_BYTES = 1024
-UNSHIPPED = ["rhumb_edge_usage_open", 'rhumb_edge_usage_unshipped{destination="ledger"']
+UNSHIPPED = ["rhumb_edge_usage_open", 'rhumb_edge_usage_unshipped{to="ledger"']
 WRK = """wrk.method = "POST"
 wrk.body = io.open("%s"):read("*a")
 wrk.headers["content-type"] = "application/json"
