@@ -25,7 +25,7 @@ use types::access::Level;
 #[derive(Deserialize, Default)]
 #[serde(default)]
 pub(crate) struct Search {
-    #[serde(deserialize_with = "without_secret")]
+    #[serde(deserialize_with = "id_if_key")]
     q: String,
     /// Counts from 0.
     page: usize,
@@ -83,8 +83,8 @@ impl Search {
     }
 }
 
-/// Pages repeat what was searched for, so a pasted API key becomes its id.
-fn without_secret<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+/// A pasted API key is found by its id.
+fn id_if_key<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     let text = String::deserialize(from)?;
     let mut words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     let id = words.find_map(|word| Some(word.strip_prefix("rk_")?.split_once('_')?.0.to_owned()));

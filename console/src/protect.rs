@@ -1,14 +1,14 @@
 //! Keeps other sites out. A browser sends their forms with the operator's cookie, and lets them read a console on
-//! loopback if they point their own name at it.
+//! loopback if they point their own name at it. Also keeps API keys out of pages.
 
 use crate::Console;
 use crate::settings::is_loopback;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use http::header::{self, HeaderMap, HeaderValue};
 use http::uri::Authority;
-use http::{Method, StatusCode};
+use http::{Method, StatusCode, Uri};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -21,6 +21,7 @@ pub(crate) async fn protect(
     DefaultBodyLimit::max(BODY_BYTES_MAX).apply(&mut request);
     let mut response = match refusal(request.method(), request.headers(), console.login.is_none()) {
         Some(why) => (StatusCode::FORBIDDEN, why).into_response(),
+        None if let Some(clean) = without_secrets(request.uri()) => Redirect::to(&clean).into_response(),
         None => timeout(REQUEST_MAX, next.run(request)).await.unwrap_or_else(|_| {
             (StatusCode::REQUEST_TIMEOUT, "The request took too long.\n").into_response()
         }),
@@ -55,6 +56,26 @@ fn refusal(method: &Method, headers: &HeaderMap, is_open: bool) -> Option<&'stat
         .then_some("This form was not sent from the console. Nothing was changed.\n")
 }
 
+/// Pages repeat what was searched for, and browsers remember addresses. `None` unless one has the secret of an API key,
+/// whatever was pasted around it.
+fn without_secrets(uri: &Uri) -> Option<String> {
+    // Tickets and codes look the same.
+    let address = uri.path_and_query().filter(|_| !uri.path().starts_with("/console/login"))?.as_str();
+    let mut clean = String::new();
+    for piece in address.split_inclusive(|letter: char| !letter.is_ascii_alphanumeric()) {
+        let word = piece.trim_end_matches(|letter: char| !letter.is_ascii_alphanumeric());
+        let (escape, word) = word.split_at(if clean.ends_with('%') { word.len().min(2) } else { 0 });
+        // Digests are as long, but in one case.
+        let is_secret = word.len() >= SECRET_CHARS
+            && word.contains(char::is_uppercase)
+            && word.contains(char::is_lowercase);
+        clean.extend([escape, if is_secret { "" } else { word }, &piece[escape.len() + word.len()..]]);
+    }
+    (clean.len() < address.len()).then_some(clean)
+}
+
+/// Of an API key.
+const SECRET_CHARS: usize = 43;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 /// Room for the longest prompt that the console sends, with every byte escaped.
@@ -69,6 +90,25 @@ mod tests {
     fn is_refused(method: Method, headers: &[(&'static str, &str)], is_open: bool) -> bool {
         let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
         refusal(&method, &headers.collect(), is_open).is_some()
+    }
+
+    #[test]
+    fn a_secret_leaves_the_address_however_it_was_pasted() {
+        let secret = types::ApiKey::from_random([1; 10], [200; 32]).reveal().split_off("rk__".len() + 16);
+        let cleaned = |address: &str| without_secrets(&address.replace('*', &secret).parse().unwrap());
+        for address in [
+            "/console/tenants/rk_abc_*",
+            "/console/audit?q=Bearer%2520rk_abc_*&page=1",
+            "/console/tenants?q=%22rk%5Fabc%5F*%22+work_rk_abc_*",
+            "/console/change?abort=*",
+        ] {
+            assert_eq!(cleaned(address), Some(address.replace('*', "")));
+        }
+        assert_eq!(cleaned("/console/audit?q=a%5Cnrk*x%").as_deref(), Some("/console/audit?q=a%5C%"));
+        let digest = format!("/console/audit?q=sha256%3A{}", "5e".repeat(32));
+        for address in [&digest, "/console/login/callback?code=*", "/console/models?q=SmolLM2-135M"] {
+            assert_eq!(cleaned(address), None, "{address}");
+        }
     }
 
     #[test]
