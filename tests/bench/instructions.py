@@ -143,6 +143,7 @@ def count(edge, cases, folder, chains_to=None):
             costs = chains(out.with_suffix(f".out.{number}"))
             counted[name] = {phase: round(cost / done) for phase, cost in by_phase(costs).items()}
             if chains_to:
+                chains_to.mkdir(parents=True, exist_ok=True)
                 (chains_to / f"{name}.folded").write_text("".join(
                     f"{';'.join(reversed(chain))} {cost / done:.1f}\n" for chain, cost in costs.items() if phase_of(chain)))
     finally:
