@@ -54,7 +54,7 @@ pub struct Options {
     /// last start, or 20ms]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     step_time: Option<Duration>,
-    /// Lifetime of certificates; set it low to test renewal [default: 7d]
+    /// Lifetime of certificates, from 10s to 30d; set it low to test renewal [default: 7d]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     certificate_life: Option<Duration>,
     /// Round-trip time between any two regions; 0 for none [default: by distance on the map]
