@@ -67,7 +67,7 @@ impl Remote {
         self.regions = regions.iter().map(|region| region.name.clone()).collect();
         let mut edges = Vec::new();
         for Region { name, state, .. } in &mut regions {
-            let has_vanished = cluster.revision.is_some() && self.totals.regions.contains_key(name);
+            let has_vanished = cluster.regions.is_some() && self.totals.regions.contains_key(name);
             let mut edge = match edge_state(&cluster, name) {
                 EdgeState::Unknown if has_vanished => EdgeState::Down,
                 edge => edge,
