@@ -13,7 +13,8 @@
 //!
 //! - [`upstream`] is one request and the stream that comes back.
 //! - [`agents`] has the connections to agents, and [`tunnels`] those that agents have opened themselves.
-//! - [`plain`] and [`plain_body`] do the same for servers without an agent. [`lookup`] follows their host names.
+//! - [`plain`] does the same for servers without an agent, with [`plain_connection`] and [`plain_body`]. [`lookup`]
+//!   follows their host names.
 //!
 //! Pingora's sessions implement the protocols, but the loops around them are our own. Pingora's service has no deadline
 //! for heads, preface and handshake, accepts heads of megabytes, and loses requests when it drains.
@@ -29,6 +30,7 @@ pub(crate) mod listen;
 mod lookup;
 mod plain;
 mod plain_body;
+mod plain_connection;
 mod proxy_header;
 pub(crate) mod round_trips;
 mod slots;

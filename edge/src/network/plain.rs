@@ -1,10 +1,8 @@
-//! A fast HTTP/1.1 client for servers without an agent. It writes head and body together, prefers the connection that
-//! was used last, and reads answers without copying them.
-//!
-//! These servers are not trusted: the size of their answers is bounded, and ambiguous framing is refused.
+//! Requests to servers without an agent, over connections that are kept open. The one that was used last is preferred.
 
 use super::lookup::Lookups;
-use super::plain_body::{BadFraming, Chunk, Framing, Step};
+use super::plain_body::{Chunk, Framing};
+use super::plain_connection::{Answer, Connection, Stream};
 use super::upstream::UpstreamError;
 use super::workers;
 use crate::alarm::timeout;
@@ -12,26 +10,20 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use flate2::write::MultiGzDecoder;
 use futures_util::FutureExt;
-use httparse::ParserConfig;
-use memchr::memmem::Finder;
 use outbound::Trust;
 use parking_lot::{Mutex, MutexGuard};
 use routing::RoutingTable;
 use rustls::pki_types::ServerName;
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{self, IoSlice, Write};
-use std::mem::MaybeUninit;
+use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::pin::{Pin, pin};
-use std::sync::{Arc, LazyLock};
-use std::task::{Context, Poll};
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 use types::intent::{NodeKind, OpenAiServer};
 use types::{BaseUrl, DialMap, SecretName, ServerKey};
 
@@ -75,39 +67,6 @@ pub(super) struct Exchange {
     keeps: bool,
     /// For a body that is compressed, although no request asks for that.
     unpacker: Option<Box<MultiGzDecoder<Vec<u8>>>>,
-}
-
-struct Connection {
-    stream: Stream,
-    peer: IpAddr,
-    opened: Instant,
-    /// The head of the answer, then the part of its body that has been received.
-    read: Vec<u8>,
-    head_bytes: usize,
-    /// The end of the bytes in `read` that have been used.
-    taken: usize,
-    /// The buffer for the heads of requests. It is kept to reuse its memory.
-    written: Vec<u8>,
-}
-
-enum Stream {
-    Tcp(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-}
-
-/// Why the answer of a server is invalid.
-#[derive(Debug, thiserror::Error)]
-enum BadAnswer {
-    #[error("the response headers are larger than {HEAD_BYTES_MAX} bytes")]
-    HeadTooLarge,
-    #[error("the response headers are not valid HTTP/1.1")]
-    Head(#[from] httparse::Error),
-    #[error(transparent)]
-    Framing(#[from] BadFraming),
-    #[error("the connection closed in the middle of the response")]
-    EndedEarly,
-    #[error("the server compresses its response with {0}, which the edge did not ask for and cannot read")]
-    Encoding(String),
 }
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -302,7 +261,7 @@ async fn exchange(
             Ok(Exchange { server: server.clone(), connection, status, framing, keeps, unpacker })
         }
         Err(error) => {
-            let has_reply = !connection.read.is_empty();
+            let has_reply = connection.has_reply();
             Err(Unanswered { error: UpstreamError::NoHead(error), has_reply })
         }
     }
@@ -313,17 +272,12 @@ impl Exchange {
         self.status
     }
 
-    /// Parses the head again for each call, because that is rarely needed.
     pub(super) fn header(&self, name: &str) -> Option<&str> {
         // The unpacked body has another length.
         if self.unpacker.is_some() && name == "content-length" {
             return None;
         }
-        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-        let mut response = httparse::Response::new(&mut headers);
-        response.parse(&self.connection.read[..self.connection.head_bytes]).ok()?;
-        let found = response.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
-        std::str::from_utf8(found.value).ok()
+        self.connection.header(name)
     }
 
     /// Returns the next piece of the body, or `None` at its end.
@@ -344,29 +298,19 @@ impl Exchange {
     /// How much of the current chunk has not been received, if that is worth reads of its own.
     pub(super) fn long_chunk(&self) -> Option<usize> {
         let Framing::Chunked(Chunk::Data(left @ LONG_CHUNK_BYTES_MIN..)) = self.framing else { return None };
-        let is_next = self.unpacker.is_none() && self.connection.taken == self.connection.read.len();
+        let is_next = self.unpacker.is_none() && !self.connection.has_unread();
         is_next.then(|| usize::try_from(left).unwrap_or(usize::MAX))
     }
 
     /// Appends a part of a [long chunk](Self::long_chunk) straight from the socket.
     pub(super) async fn read_chunk(&mut self, into: &mut Vec<u8>) -> Result<(), UpstreamError> {
         let Framing::Chunked(Chunk::Data(left)) = &mut self.framing else { return Ok(()) };
-        match (&mut self.connection.stream).take(*left).read_buf(into).await {
-            Ok(0) => return Err(UpstreamError::Broken(BadAnswer::EndedEarly.into())),
-            Ok(read) => *left -= read as u64,
-            Err(error) => return Err(UpstreamError::Broken(error.into())),
-        }
-        Ok(())
+        self.connection.read_past_buffer(left, into).await
     }
 
     /// Tells the server to stop, as dropping does.
     pub(super) fn close(&self) {
-        let tcp = match &self.connection.stream {
-            Stream::Tcp(tcp) => tcp,
-            Stream::Tls(tls) => tls.get_ref().0,
-        };
-        // It fails only if the connection has ended already.
-        socket2::SockRef::from(tcp).shutdown(std::net::Shutdown::Both).ok();
+        self.connection.close();
     }
 
     /// Keeps the connection for the next request, if the answer has ended or ends soon.
@@ -391,248 +335,13 @@ impl Exchange {
     fn keep(self) {
         let Self { server, mut connection, keeps, .. } = self;
         // If there are bytes after the end of the answer, the connection cannot be trusted.
-        if keeps && connection.taken == connection.read.len() {
+        if keeps && !connection.has_unread() {
             connection.forget();
             server.put_idle(connection);
         }
     }
 }
 
-/// The content of an answer's head.
-struct Answer {
-    status: u16,
-    framing: Framing,
-    keeps: bool,
-    /// The body is compressed with gzip.
-    is_packed: bool,
-}
-
-type Cause = Box<dyn std::error::Error + Send + Sync>;
-
-impl Connection {
-    fn new(stream: Stream, peer: IpAddr) -> Box<Self> {
-        let (read, written) = (Vec::with_capacity(READ_BYTES), Vec::new());
-        Box::new(Self { stream, peer, opened: Instant::now(), read, head_bytes: 0, taken: 0, written })
-    }
-
-    /// Returns the next piece of the body as it was sent, or `None` at its end.
-    async fn read_body(
-        &mut self,
-        framing: &mut Framing,
-        keeps: &mut bool,
-    ) -> Result<Option<&[u8]>, UpstreamError> {
-        loop {
-            let unread = &self.read[self.taken..];
-            match framing.step(unread).map_err(|error| UpstreamError::Broken(error.into()))? {
-                Step::Data(range) => {
-                    let begin = self.taken;
-                    self.taken += range.end;
-                    return Ok(Some(&self.read[begin + range.start..begin + range.end]));
-                }
-                Step::End(skipped) => {
-                    self.taken += skipped;
-                    return Ok(None);
-                }
-                Step::More(skipped) => {
-                    self.taken += skipped;
-                    let more = self.fill().await;
-                    if !more.map_err(|error| UpstreamError::Broken(error.into()))? {
-                        *keeps = false;
-                        match framing.ends_with_connection() {
-                            true => return Ok(None),
-                            false => return Err(UpstreamError::Broken(BadAnswer::EndedEarly.into())),
-                        }
-                    }
-                }
-            }
-        }
-    }
-
-    /// Whether the connection is still open, and has received nothing since the last answer.
-    fn is_alive(&mut self) -> bool {
-        self.stream.read(&mut [0]).now_or_never().is_none()
-    }
-
-    /// Prepares for the next request. Frees memory that was needed only for a large answer.
-    fn forget(&mut self) {
-        self.read.clear();
-        self.read.shrink_to(READ_BYTES);
-        self.written.clear();
-        (self.head_bytes, self.taken) = (0, 0);
-    }
-
-    fn write_head(
-        &mut self,
-        base: &str,
-        method: &str,
-        path: &str,
-        fixed: &str,
-        headers: &[(&'static str, &str)],
-        length: usize,
-    ) {
-        // As in SDKs, the base URL of a server already contains `/v1`. Other pages, such as `/metrics`, lie beside it.
-        let (base, path) = match path.strip_prefix("/v1") {
-            Some(path) => (base, path),
-            None => (base.strip_suffix("/v1").unwrap_or(base), path),
-        };
-        let out = &mut self.written;
-        for part in [method, " ", base, path, " HTTP/1.1\r\n", fixed] {
-            out.extend_from_slice(part.as_bytes());
-        }
-        let mut has_type = false;
-        // These headers are only for agents.
-        for (name, value) in headers.iter().filter(|(name, _)| !name.starts_with("rhumb-")) {
-            has_type |= *name == "content-type";
-            for part in [name, ": ", value, "\r\n"] {
-                out.extend_from_slice(part.as_bytes());
-            }
-        }
-        if method != "GET" {
-            if !has_type {
-                out.extend_from_slice(b"content-type: application/json\r\n");
-            }
-            write!(out, "content-length: {length}\r\n").expect("memory takes every write");
-        }
-        out.extend_from_slice(b"\r\n");
-    }
-
-    async fn write(&mut self, body: &[Bytes]) -> io::Result<()> {
-        let slices = [&self.written[..]].into_iter().chain(body.iter().map(|slice| &slice[..]));
-        let mut slices = Vec::from_iter(slices.map(IoSlice::new));
-        let mut rest = &mut slices[..];
-        while !rest.is_empty() {
-            match self.stream.write_vectored(rest).await? {
-                0 => return Err(io::ErrorKind::WriteZero.into()),
-                written => IoSlice::advance_slices(&mut rest, written),
-            }
-        }
-        self.stream.flush().await
-    }
-
-    async fn read_head(&mut self) -> Result<Answer, Cause> {
-        let mut scanned = 0;
-        loop {
-            let Some(end) = BLANK_LINE.find(&self.read[scanned..]) else {
-                if self.read.len() > HEAD_BYTES_MAX {
-                    return Err(BadAnswer::HeadTooLarge.into());
-                }
-                // The blank line may have begun in the last bytes.
-                scanned = self.read.len().saturating_sub(3);
-                if !self.fill().await? {
-                    return Err(BadAnswer::EndedEarly.into());
-                }
-                continue;
-            };
-            let head_bytes = scanned + end + 4;
-            let answer = answer_of(&self.read[..head_bytes])?;
-            if (100..200).contains(&answer.status) {
-                self.read.drain(..head_bytes);
-                scanned = 0;
-                continue;
-            }
-            (self.head_bytes, self.taken) = (head_bytes, head_bytes);
-            return Ok(answer);
-        }
-    }
-
-    /// Reads the available bytes, or waits for some. Returns false at the end of the connection.
-    async fn fill(&mut self) -> io::Result<bool> {
-        let was_full = self.read.len() == self.read.capacity();
-        if self.taken > self.head_bytes {
-            self.read.drain(self.head_bytes..self.taken);
-            self.taken = self.head_bytes;
-        }
-        // The buffer grows while reads fill it, and does not stay large for the rest of a stream.
-        let room =
-            if was_full { (4 * self.read.capacity()).min(LONG_READ_BYTES_MAX) } else { READ_BYTES / 2 };
-        if !(room..=room + 2 * READ_BYTES).contains(&(self.read.capacity() - self.read.len())) {
-            // Unlike `reserve`, this copies only the bytes in use.
-            let mut read = Vec::with_capacity(self.read.len() + room + READ_BYTES / 2);
-            read.extend_from_slice(&self.read);
-            self.read = read;
-        }
-        Ok(self.stream.read_buf(&mut self.read).await? > 0)
-    }
-}
-
-fn answer_of(head: &[u8]) -> Result<Answer, BadAnswer> {
-    let mut headers = [MaybeUninit::uninit(); HEADERS_MAX];
-    let mut response = httparse::Response::new(&mut []);
-    if ParserConfig::default()
-        .parse_response_with_uninit_headers(&mut response, head, &mut headers)?
-        .is_partial()
-    {
-        return Err(httparse::Error::Status.into());
-    }
-    let status = response.code.unwrap_or_default();
-    let is_http11 = response.version == Some(1);
-    let framing = Framing::of(status, response.headers)?;
-    let says = |word: &str| {
-        let connection =
-            response.headers.iter().filter(|header| header.name.eq_ignore_ascii_case("connection"));
-        let mut words = connection.flat_map(|header| header.value.split(|byte| *byte == b','));
-        words.any(|said| said.trim_ascii().eq_ignore_ascii_case(word.as_bytes()))
-    };
-    let keeps = if is_http11 { !says("close") } else { says("keep-alive") };
-    let is_packed = is_packed(response.headers)?;
-    Ok(Answer { status, keeps: keeps && !framing.ends_with_connection(), framing, is_packed })
-}
-
-fn is_packed(headers: &[httparse::Header<'_>]) -> Result<bool, BadAnswer> {
-    let encoding = headers.iter().find(|header| header.name.eq_ignore_ascii_case("content-encoding"));
-    let Some(encoding) = encoding else { return Ok(false) };
-    let name = String::from_utf8_lossy(encoding.value).trim().to_ascii_lowercase();
-    match &*name {
-        "" | "identity" => Ok(false),
-        "gzip" | "x-gzip" => Ok(true),
-        _ => Err(BadAnswer::Encoding(name)),
-    }
-}
-
-impl AsyncRead for Stream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Tcp(stream) => Pin::new(stream).poll_read(cx, into),
-            Self::Tls(stream) => Pin::new(stream).poll_read(cx, into),
-        }
-    }
-}
-
-impl AsyncWrite for Stream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Tcp(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
-        }
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Tcp(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
-            Self::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
-        }
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Tcp(stream) => Pin::new(stream).poll_flush(cx),
-            Self::Tls(stream) => Pin::new(stream).poll_flush(cx),
-        }
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Tcp(stream) => Pin::new(stream).poll_shutdown(cx),
-            Self::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
-        }
-    }
-}
-
-static BLANK_LINE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b"\r\n\r\n"));
 /// Enough for a connection with a TLS handshake to the other side of the world, and one lost packet.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// Two round trips and a slow signature.
@@ -646,13 +355,8 @@ const REST_MAX: Duration = Duration::from_secs(1);
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The bound for each worker and server. Each connection needs a socket and some 8 KiB.
 const IDLE_CONNECTIONS_MAX: usize = 1024;
-const READ_BYTES: usize = 4096;
 /// vLLM's first event has the ids of the whole prompt, and is one chunk.
 const LONG_CHUNK_BYTES_MIN: u64 = 16 << 10;
-const LONG_READ_BYTES_MAX: usize = 128 << 10;
-/// The same bound as for requests of clients.
-const HEAD_BYTES_MAX: usize = super::HEAD_BYTES_MAX;
-const HEADERS_MAX: usize = 100;
 
 #[cfg(test)]
 mod tests {
