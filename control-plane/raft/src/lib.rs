@@ -4,7 +4,8 @@
 //! own log, leader and state; they share connections. No type of openraft leaves this package. In reading order:
 //!
 //! - the state of a group: [`replicated`], its [`commands`] and [`tables`], the states [`intent`] and [`ledger`]
-//! - a running voter: [`start`], [`forward`] for writes and reads, [`commit`] for batches, [`recent`] for subscribers
+//! - a running voter: [`start`], [`leadership`], [`forward`] for writes and reads, [`commit`] for batches, [`recent`]
+//!   for subscribers
 //! - [`members`] of a group, their [`change`], their [`addresses`] and their [`health`]
 //! - the disk: [`log`], its [`format`], and [`damage`] to it; [`machine`], [`image`] and [`snapshot`]; [`voter_file`]
 //! - after a disaster: [`backup`], [`survivor`] and [`mod@restore`]
@@ -41,6 +42,7 @@ mod forward;
 mod health;
 mod image;
 mod intent;
+mod leadership;
 mod ledger;
 mod log;
 mod machine;

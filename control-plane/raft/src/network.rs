@@ -266,7 +266,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // A heartbeat is one request and one reply, both within its interval.
+        // A heartbeat is one request and one reply, both within its deadline.
         if self.is_for_heartbeats || sabotage::is_off("majority") {
             return openraft::network::stream_append_sequential(self, input, option);
         }

@@ -6,6 +6,7 @@ use crate::commit::Commits;
 use crate::damage::Damage;
 use crate::forward::now;
 use crate::image::{self, Image};
+use crate::leadership::watch_standing;
 use crate::log::{self, CHUNK_BYTES, Log};
 use crate::machine::{Machine, OpenRaft};
 use crate::meet::meet_others;
@@ -15,12 +16,10 @@ use crate::process::{Boots, Contacts, Failure, LastContact};
 use crate::replicated::Replicated;
 use crate::snapshot::{self, Snapshots};
 use crate::starts::Starts;
-use crate::wire::TypeConfig;
-use crate::{Inner, Leading, Options, Progress, Raft, Standing, VoterConfig, voter_file};
-use openraft::async_runtime::instant::Instant;
+use crate::{Inner, Options, Progress, Raft, Standing, VoterConfig, voter_file};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{Fatal, InitializeError, RaftError};
-use openraft::{Config, RaftMetrics, ServerState, SnapshotPolicy};
+use openraft::errors::{InitializeError, RaftError};
+use openraft::{Config, SnapshotPolicy};
 use state::State;
 use std::collections::BTreeSet;
 use std::io;
@@ -29,7 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::watch;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 /// Why a voter cannot start. The other voters continue without it.
 #[derive(Debug, thiserror::Error)]
@@ -146,14 +145,6 @@ pub(crate) async fn stop<S: Replicated>(raft: &Raft<S>) {
 }
 
 impl<S: Replicated> Raft<S> {
-    /// `None` unless this voter leads and a majority has confirmed it.
-    pub fn leading(&self) -> Option<Leading> {
-        let metrics = self.0.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let confirmed = confirmed(&metrics).filter(|_| metrics.running_state.is_ok())?;
-        Some(Leading { term: metrics.current_term, confirmed })
-    }
-
     /// Indexes in the log, for metrics.
     pub fn progress(&self) -> Progress {
         let metrics = self.0.raft.metrics();
@@ -267,7 +258,9 @@ fn config(
 ) -> Result<Config, StartError> {
     let config = Config {
         cluster_name: cluster.to_owned(),
-        heartbeat_interval: HEARTBEAT_MS,
+        // `leadership` sends heartbeats, so their interval here is only their deadline.
+        enable_heartbeat: false,
+        heartbeat_interval: HEARTBEAT_REPLY_MS,
         election_timeout_min: election_ms.0,
         election_timeout_max: election_ms.1,
         enable_pre_vote: Some(true),
@@ -307,86 +300,6 @@ pub(crate) async fn initialize<S: Replicated>(
     }
 }
 
-/// Time since this voter, as the leader, sent the newest message that a majority has answered.
-fn confirmed(metrics: &RaftMetrics<TypeConfig>) -> Option<Duration> {
-    if metrics.state != ServerState::Leader {
-        return None;
-    }
-    // A single voter has no others that could confirm anything.
-    if metrics.membership_config.membership().voter_ids().count() == 1 {
-        return Some(Duration::ZERO);
-    }
-    metrics.last_quorum_acked.map(|acked| acked.elapsed())
-}
-
-/// Follows openraft's view of the leader, and reports if openraft stops.
-fn watch_standing<S: Replicated>(
-    raft: &OpenRaft<S>,
-    local: Arc<LocalVoter>,
-    mut stopped: watch::Receiver<bool>,
-) -> watch::Receiver<Standing> {
-    let (standing, follow) = watch::channel(Standing::default());
-    let (mut metrics, settings) = (raft.metrics(), raft.clone());
-    tokio::spawn(async move {
-        // When this voter began to lead, and in which term.
-        let mut leads_since: Option<(u64, std::time::Instant)> = None;
-        loop {
-            let (running, now) = {
-                let metrics = metrics.borrow_watched();
-                let is_leader = metrics.state == ServerState::Leader;
-                let term = metrics.current_term;
-                leads_since = leads_since.filter(|(led, _)| *led == term);
-                leads_since =
-                    leads_since.or_else(|| Some((term, std::time::Instant::now()))).filter(|_| is_leader);
-                // openraft names a leader until it knows of another one. After too long a silence, that leader no
-                // longer counts: a follower has not heard from it, or no majority has answered it.
-                let silent = match is_leader {
-                    // The voters that elected it may have died before they answered anything else.
-                    true => confirmed(&metrics)
-                        .or_else(|| leads_since.map(|(_, since)| since.elapsed()))
-                        .unwrap_or_default(),
-                    false => local.leader_contact.elapsed(),
-                };
-                let leader = metrics.current_leader.filter(|_| silent < LEADER_SILENT_MAX);
-                // A leader that reaches others but hears no answers must stop its heartbeats. Otherwise they never
-                // elect another leader.
-                settings.runtime_config().heartbeat(!is_leader || leader.is_some());
-                let is_leader = is_leader && leader.is_some();
-                let standing = Standing { term: metrics.current_term, leader, is_leader };
-                (metrics.running_state.clone(), standing)
-            };
-            if let Err(fatal) = running {
-                // openraft has stopped, so the leader that it last named no longer counts.
-                standing.send_replace(Standing { leader: None, is_leader: false, ..now });
-                let is_meant = *stopped.borrow() && matches!(fatal, Fatal::Stopped);
-                if !is_meant {
-                    error!(group = S::GROUP, error = %fatal, "openraft stopped unexpectedly");
-                    local.failure.set(format!("openraft stopped unexpectedly: {fatal}"));
-                }
-                return;
-            }
-            standing.send_if_modified(|before| {
-                let is_new = *before != now;
-                before.clone_from(&now);
-                is_new
-            });
-            let is_followed = tokio::select! {
-                changed = metrics.changed() => changed.is_ok(),
-                () = tokio::time::sleep(HEARTBEAT) => true,
-                _ = stopped.wait_for(|stopped| *stopped) => false,
-            };
-            if !is_followed {
-                standing.send_replace(Standing { leader: None, is_leader: false, ..now });
-                if !*stopped.borrow() {
-                    local.failure.set("openraft ended unexpectedly".to_owned());
-                }
-                return;
-            }
-        }
-    });
-    follow
-}
-
 /// Writes the first command of a new group, once this voter leads.
 async fn write_first_command<S: Replicated>(
     inner: std::sync::Weak<Inner<S>>,
@@ -424,17 +337,14 @@ pub(crate) fn random() -> [u64; 2] {
     })
 }
 
-/// A heartbeat must also be answered within its interval, between any two regions.
-const HEARTBEAT_MS: u64 = 450;
+/// openraft needs it below the shortest election timeout, which is also the deadline for a vote.
+const HEARTBEAT_REPLY_MS: u64 = 800;
 /// Where the ranges of the first and the last voter begin. The first range tolerates a heartbeat that arrives late from
 /// across the world. openraft adds the end of a voter's range to each timeout that the voter draws. So the first voter
 /// replaces a dead leader after 1.75 s, and each of three voters waits 0.3 s longer than the one before, which is more
 /// than a message takes.
 const ELECTION_MS: (u64, u64) = (850, 1_150);
 const ELECTION_RANGE_MS: u64 = 50;
-const HEARTBEAT: Duration = Duration::from_millis(HEARTBEAT_MS);
-/// Three heartbeats and a round trip around the world.
-const LEADER_SILENT_MAX: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const RESTORE: &str = "restore the data directory from a copy taken after this voter last ran, or replace the voter \
                        with `rhumb member replace`; the others continue meanwhile";
@@ -443,6 +353,7 @@ const RESTORE: &str = "restore the data directory from a copy taken after this v
 mod tests {
     use super::*;
     use crate::Unavailable;
+    use crate::leadership::{HEARTBEAT, LEADER_SILENT_MAX};
     use identity::{Authority, Identity, Live, Name};
     use tokio::time::timeout;
 

@@ -51,6 +51,17 @@ fn leader_that_receives_no_answers_is_replaced() {
     group.same_state();
 }
 
+#[test]
+fn replies_that_take_longer_than_the_time_between_heartbeats_count() {
+    let group = Group::start_linked(10_000);
+    group.voter(1).write_surely(tenant(1, 1, "first"));
+    until_connected(&group);
+    group.links.as_ref().unwrap().set_round_trip(Duration::from_millis(550));
+    // A read needs a heartbeat that a majority has answered.
+    group.voter(group.leader()).catch_up();
+    group.voter(group.leader()).write_surely(tenant(1, 2, "second"));
+}
+
 /// Waits until all voters are connected to all others, although nobody has called anything.
 fn until_connected(group: &Group) {
     eventually("all connections", || {
