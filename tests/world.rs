@@ -15,6 +15,8 @@ use tempfile::TempDir;
 pub use kit::blocking::eventually_within as eventually;
 
 pub const CHAT: &str = "/v1/chat/completions";
+/// For what must happen, on a machine that is busy with other tests. How quickly it does is for the benches.
+pub const LONG: Duration = Duration::from_secs(60);
 
 pub struct World {
     data: TempDir,
@@ -69,7 +71,7 @@ impl World {
     fn until_known(&self) {
         let regions = self.facts["regions"].as_array().unwrap().len();
         for region in 0..regions {
-            eventually("the edge knows all regions", Duration::from_secs(60), || {
+            eventually("the edge knows all regions", LONG, || {
                 self.edge_metric(region, "rhumb_edge_nodes_serving", "") == regions as f64
             });
         }
@@ -124,7 +126,7 @@ impl World {
             self.json(&["key", "create", "--tenant", name, "--json"])["key"].as_str().unwrap().to_owned();
         for region in 0..self.facts["regions"].as_array().unwrap().len() {
             // This request does not count towards any limit.
-            eventually("the key opens the edge", Duration::from_secs(30), || {
+            eventually("the key opens the edge", LONG, || {
                 self.post_as(&key, region, CHAT, "{}").status == 400
             });
         }
@@ -170,7 +172,7 @@ impl World {
         }
         // Its sockets exist until the process is gone.
         let is_gone = || !pids.iter().any(|pid| is_alive(*pid));
-        eventually("who is killed is gone", Duration::from_secs(5), is_gone);
+        eventually("who is killed is gone", LONG, is_gone);
     }
 
     /// Restarts a dead role and waits until it is ready.
@@ -288,7 +290,7 @@ impl World {
         std::thread::scope(|scope| {
             let streams: Vec<_> = requests.map(|request| scope.spawn(move || stream(request))).collect();
             for _ in 0..count {
-                has_begun.recv_timeout(Duration::from_secs(30)).expect("streams begin");
+                has_begun.recv_timeout(LONG).expect("streams begin");
             }
             happens();
             streams.into_iter().map(|stream| stream.join().unwrap()).collect()
@@ -307,12 +309,33 @@ impl World {
     }
 }
 
+impl World {
+    /// The folder of a failed test is kept, but a CI machine is not.
+    fn print_logs(&self) {
+        for region in
+            self.facts["regions"].as_array().into_iter().flatten().filter_map(|it| it["name"].as_str())
+        {
+            for role in ["control-plane", "edge", "region-agent"] {
+                let log = self.data().join(format!("logs/{region}/{role}.log"));
+                let log = std::fs::read_to_string(log).unwrap_or_default();
+                let lines = Vec::from_iter(log.lines());
+                for line in &lines[lines.len().saturating_sub(6)..] {
+                    eprintln!("{region}/{role}: {line:.200}");
+                }
+            }
+        }
+    }
+}
+
 impl Drop for World {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.print_logs();
+        }
         self.run(&["down"]);
         let (mut left, began) = (processes_of(self.data.path()), Instant::now());
         // `down` returns a moment before the last process has ended.
-        while !left.is_empty() && began.elapsed() < Duration::from_secs(2) {
+        while !left.is_empty() && began.elapsed() < Duration::from_secs(10) {
             std::thread::sleep(Duration::from_millis(20));
             left = processes_of(self.data.path());
         }

@@ -1,9 +1,8 @@
 //! The drills that gate CI, and what the runner promises itself. `make drills` runs all drills.
 
-use crate::world::{World, eventually, interrupt, is_alive, kill, rhumb, stderr, terminate};
+use crate::world::{LONG, World, eventually, interrupt, is_alive, kill, rhumb, stderr, terminate};
 use serde_json::{Value, json};
 use std::process::{Child, Output, Stdio};
-use std::time::Duration;
 use tempfile::TempDir;
 
 macro_rules! gate {
@@ -128,4 +127,3 @@ const FOR_AN_HOUR: &str = "
     {kind = 'pause', targets = ['region-agent/eu-west'], at = '1s', for = '1h'},
     {kind = 'kill', targets = ['dns/*'], at = '1s', for = '1h'},
 ";
-const LONG: Duration = Duration::from_secs(60);

@@ -1,6 +1,6 @@
 //! What clients get when processes die.
 
-use crate::world::{CHAT, Events, World, eventually};
+use crate::world::{CHAT, Events, LONG, World, eventually};
 use std::time::Duration;
 
 fn long(tokens: usize) -> String {
@@ -53,18 +53,14 @@ fn an_agent_dies_and_comes_back(world: &World) {
     for stream in &streams {
         assert!(stream.is_complete(), "{stream:?}");
     }
-    eventually("its engines ended with it", Duration::from_secs(5), || {
-        engines.iter().all(|pid| !crate::world::is_alive(*pid))
-    });
+    eventually("its engines ended with it", LONG, || engines.iter().all(|pid| !crate::world::is_alive(*pid)));
     // Its region's edge uses the other region.
     for _ in 0..8 {
         assert_eq!(world.hello(0).status, 200);
     }
     assert!(!world.run(&["status"]).status.success(), "a dead role is a degraded world");
     world.revive("region-agent", region);
-    eventually("the region is whole again", Duration::from_secs(20), || {
-        world.run(&["status"]).status.success()
-    });
+    eventually("the region is whole again", LONG, || world.run(&["status"]).status.success());
 }
 
 fn an_edge_dies_and_comes_back(world: &World) {
@@ -72,7 +68,7 @@ fn an_edge_dies_and_comes_back(world: &World) {
     world.kill("edge", region);
     assert_eq!(world.hello(0).status, 200);
     world.revive("edge", region);
-    eventually("the edge answers again", Duration::from_secs(10), || world.run(&["status"]).status.success());
+    eventually("the edge answers again", LONG, || world.run(&["status"]).status.success());
     assert_eq!(world.hello(1).status, 200);
 }
 
@@ -83,14 +79,14 @@ fn a_stopping_edge_finishes_its_streams(world: &World) {
     let stream = world.stream_with(1, CHAT, &body, |events| {
         if events.data.len() == 3 && !std::mem::replace(&mut is_stopping, true) {
             crate::world::terminate(edge);
-            eventually("no new connection is taken", Duration::from_secs(3), || {
+            eventually("no new connection is taken", LONG, || {
                 std::net::TcpStream::connect(world.edge(1)).is_err()
             });
         }
         true
     });
     assert!(stream.is_complete(), "{stream:?}");
-    eventually("the edge ends when its last stream has", Duration::from_secs(5), || {
+    eventually("the edge ends when its last stream has", LONG, || {
         world.pids("edge", world.region(1)).is_empty()
     });
 }

@@ -1,6 +1,6 @@
 //! One limit over three regions, as API clients see it.
 
-use crate::world::{Answer, CHAT, World, eventually};
+use crate::world::{Answer, CHAT, LONG, World, eventually};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -25,9 +25,6 @@ fn one_limit_over_three_regions() {
 fn ask(world: &World, region: usize, key: &str, max_tokens: u32) -> Answer {
     world.post_as(key, region, CHAT, &world.chat("Hello", &format!(r#","max_tokens":{max_tokens}"#)))
 }
-
-/// Much longer than an election takes, even on a busy machine.
-const LONG: Duration = Duration::from_secs(60);
 
 /// On a busy machine, an edge may get no answer for so long that it uses its own share: a sixth of the bucket, and one
 /// more request at each of the three edges.
@@ -84,7 +81,7 @@ fn requests_per_minute_are_counted_over_all_regions(world: &World) {
 /// Sends requests in all regions until the limit is used up for longer than a slow leader could explain.
 fn until_used_up(world: &World, key: &str, max_tokens: u32, mut served: impl FnMut(Answer)) -> Answer {
     let mut regions = (0..3).cycle();
-    eventually("it is used up", Duration::from_secs(60), || {
+    eventually("it is used up", LONG, || {
         let answer = ask(world, regions.next().unwrap(), key, max_tokens);
         match answer.header("retry-after-ms") {
             _ if answer.status == 200 => served(answer),

@@ -1,6 +1,6 @@
 //! `rhumb load` against a sandbox: its numbers are correct, even when things break.
 
-use crate::world::{World, eventually, interrupt, rhumb, stderr};
+use crate::world::{LONG, World, eventually, interrupt, rhumb, stderr};
 use serde_json::Value;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
@@ -63,7 +63,7 @@ fn all_requests_are_served_and_counted(world: &World) {
         (&served.into(), &served.into())
     );
     // An edge may count a request shortly after its client has read the answer.
-    eventually("the edge counts the same", Duration::from_secs(10), || {
+    eventually("the edge counts the same", LONG, || {
         world.edge_metric(0, "rhumb_edge_requests_total", "") - before == served as f64
     });
 }
@@ -110,9 +110,7 @@ fn refusals_show_their_cause(world: &World) {
 
 fn a_run_that_is_ended_early_prints_its_report(world: &World) {
     let child = start(world, &["--rate", "20", "--duration", "10m"]);
-    eventually("requests run", Duration::from_secs(10), || {
-        world.edge_metric(0, "rhumb_edge_requests_in_flight", "") > 3.0
-    });
+    eventually("requests run", LONG, || world.edge_metric(0, "rhumb_edge_requests_in_flight", "") > 3.0);
     interrupt(child.id() as i32);
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
@@ -157,9 +155,7 @@ fn broken_streams_do_not_count_as_served(world: &World) {
     let child =
         start(world, &["--rate", "5", "--duration", "3s", "--output-tokens", &tokens, "--record", file]);
     // A request in flight may still wait for its first token.
-    eventually("text has arrived", Duration::from_secs(30), || {
-        metric("rhumb_edge_token_gap_seconds_count") > before + 50.0
-    });
+    eventually("text has arrived", LONG, || metric("rhumb_edge_token_gap_seconds_count") > before + 50.0);
     // Not only the engines, which it would start again in time for a resume.
     world.kill("region-agent", world.region(0));
     let output = child.wait_with_output().unwrap();

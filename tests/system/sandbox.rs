@@ -1,12 +1,11 @@
 //! The sandbox itself: it reports errors clearly, stops cleanly, and restarts with the same data.
 
-use crate::world::{World, eventually, interrupt, is_alive, kill, processes_of, rhumb, stderr};
+use crate::world::{LONG, World, eventually, interrupt, is_alive, kill, processes_of, rhumb, stderr};
 use socket2::{Domain, Socket, Type};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
 use tempfile::TempDir;
 
 #[test]
@@ -64,9 +63,7 @@ fn nothing_outlives_a_killed_sandbox(world: &World) {
         processes.as_array().unwrap().iter().map(|process| process["pid"].as_i64().unwrap() as i32).collect();
     assert!(pids.len() >= 4, "{processes}");
     kill(up_of(world.data()));
-    eventually("every process ended with the sandbox", Duration::from_secs(5), || {
-        pids.iter().all(|pid| !is_alive(*pid))
-    });
+    eventually("every process ended with the sandbox", LONG, || pids.iter().all(|pid| !is_alive(*pid)));
 }
 
 /// As after a power loss: the lock names an old process, the socket has no listener, and there is half a file.
@@ -107,7 +104,7 @@ fn a_sandbox_of_five_regions_has_three_voters() {
         assert_eq!(answer.status, 200, "{}: {answer:?}", world.region(region));
     }
     // Only voters that respond in time are counted.
-    eventually("the first three regions have a voter", Duration::from_secs(60), || {
+    eventually("the first three regions have a voter", LONG, || {
         let regions = world.json(&["status", "--json"])["regions"].clone();
         regions.as_array().unwrap().iter().map(|region| &region["voters"]).eq(&[1, 1, 1, 0, 0])
     });

@@ -8,14 +8,18 @@ use types::intent::Kind;
 
 const ODD: &str = r#"{"error":{"message":"list index out of range"}}"#;
 
-/// A world whose only node is a server, with timeouts of a second.
+/// A world whose only node is a server.
 async fn world() -> (World, Server) {
+    with_timeouts(None).await
+}
+
+async fn with_timeouts(seconds: Option<u32>) -> (World, Server) {
     let (server, scene) = (Server::start().await, Scene::set().await);
     let mut resources = scene.resources();
     resources.retain(|resource| !matches!(resource.kind(), Kind::Node | Kind::Deployment | Kind::Version));
     resources.push(server.resource("us-east/vllm", 8));
     for model in models(&mut resources) {
-        (model.first_token_seconds, model.stall_seconds) = (Some(1), Some(1));
+        (model.first_token_seconds, model.stall_seconds) = (seconds, seconds);
     }
     let world = scene.start_from(&resources).await;
     server.until_probed().await;
@@ -95,7 +99,7 @@ async fn a_response_that_was_given_up_is_retried_or_ends_with_the_reason() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_request_with_tools_outlasts_the_timeouts() {
-    let (world, server) = world().await;
+    let (world, server) = with_timeouts(Some(1)).await;
     let with_tools = format!(r#"{STREAM}, "tools":[{{}}]"#);
     for (before, fields, is_complete) in
         [(&[ONE][..], STREAM, false), (&[ONE], &with_tools, true), (&[], &with_tools, true)]

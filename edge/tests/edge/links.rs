@@ -38,6 +38,7 @@ async fn time_of(world: &World, options: &str) -> Duration {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_node_is_soon_avoided_and_used_again_once_it_answers() {
     let (world, link) = behind_a_link("us-east", Duration::ZERO).await;
+    world.until_near_is_nearest().await;
     time_of(&world, STREAM).await;
     // A running stream keeps the node in use, as load would.
     world.near.will([Act::WaitAfter(1)]);
@@ -59,7 +60,7 @@ async fn a_silent_node_is_soon_avoided_and_used_again_once_it_answers() {
     eventually_within("the node is used again", 2 * SOON, async || {
         world.near.will([]);
         time_of(&world, STREAM).await;
-        !world.near.seen().is_empty()
+        world.near.seen().pop().ok_or(world.admin("/route?model=m").await.body)
     })
     .await;
 }

@@ -6,7 +6,7 @@ use usage::{Closed, OpenError, Opened, Options, Outcome, Recovered, Served, Tall
 
 /// A child that another test starts holds this process's locks until its `exec`, so a log may be busy for a moment.
 pub fn open(directory: &Path, options: Options) -> (UsageLog, Recovered) {
-    kit::blocking::eventually_within("the log is unlocked", std::time::Duration::from_secs(1), || {
+    kit::blocking::eventually("the log is unlocked", || {
         match UsageLog::open(directory, "us-east/e1".parse().unwrap(), options) {
             Err(OpenError::Busy { .. }) => None,
             opened => Some(opened.unwrap()),

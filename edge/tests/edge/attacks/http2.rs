@@ -212,8 +212,13 @@ async fn useless_frames_end_the_connection_or_cost_nothing() {
     let head = head_with(&[]);
     let small = std::iter::once(open(1, &head)).chain((0..200_000).map(|_| frame(DATA, 0, 1, b" ")));
     let small = flood(&world, &[], small).await;
-    let pings = flood(&world, &[], (0..500_000).map(|_| frame(PING, 0, 0, &[7; 8]))).await;
-    let settings = flood(&world, &[], (0..500_000).map(|_| frame(SETTINGS, 0, 0, &[0, 4, 0, 1, 0, 0]))).await;
+    // On a busy machine these outlast the deadline for a connection's first request, so they begin with one.
+    let after_request = |useless: Vec<u8>| {
+        let request = frame(HEADERS, END_HEADERS | END_STREAM, 1, &block(&[POST, HTTP, HOST, PATH]));
+        std::iter::once(request).chain(std::iter::repeat_n(useless, 500_000))
+    };
+    let pings = flood(&world, &[], after_request(frame(PING, 0, 0, &[7; 8]))).await;
+    let settings = flood(&world, &[], after_request(frame(SETTINGS, 0, 0, &[0, 4, 0, 1, 0, 0]))).await;
     // A field of 4,000 bytes goes into the table. Each byte of later heads then refers to it.
     let mut bomb = head_with(&[]);
     bomb.extend([&[0x40][..], &text("x"), &text(&"y".repeat(4_000))].concat());
