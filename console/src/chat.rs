@@ -3,7 +3,6 @@
 
 use crate::login::Visitor;
 use crate::pages::PATIENCE;
-use crate::render::causes;
 use crate::{Console, Endpoint};
 use axum::body::Body;
 use axum::extract::{Form, State};
@@ -20,6 +19,7 @@ use serde_json::json;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
+use types::error::chain;
 use types::intent::Model;
 
 #[derive(Deserialize)]
@@ -75,7 +75,7 @@ pub(crate) async fn send(
                 .into_response()
         }
         Err(error) => {
-            failure(StatusCode::BAD_GATEWAY, format!("cannot reach {}: {}", endpoint.url, causes(&*error)))
+            failure(StatusCode::BAD_GATEWAY, format!("cannot reach {}: {}", endpoint.url, chain(&*error)))
         }
     }
 }

@@ -12,6 +12,7 @@ use http::{Method, StatusCode, Uri};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
+use types::api_key::SECRET_CHARS;
 
 pub(crate) async fn protect(
     State(console): State<Arc<Console>>,
@@ -74,8 +75,6 @@ fn without_secrets(uri: &Uri) -> Option<String> {
     (clean.len() < address.len()).then_some(clean)
 }
 
-/// Of an API key.
-const SECRET_CHARS: usize = 43;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 /// Room for the longest prompt that the console sends, with every byte escaped.

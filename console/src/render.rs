@@ -8,6 +8,7 @@ use minijinja::syntax::SyntaxConfig;
 use minijinja::{Environment, HtmlEscape, UndefinedBehavior, Value, escape_formatter};
 use operator::moment;
 use terminal::text::visible;
+use types::error::chain;
 use types::{Money, UnixMs};
 
 pub(crate) struct Templates(Environment<'static>);
@@ -49,7 +50,7 @@ impl Templates {
         match self.0.get_template(name).and_then(|template| template.render(context)) {
             Ok(page) => Html(page).into_response(),
             Err(error) => {
-                (StatusCode::INTERNAL_SERVER_ERROR, format!("Rhumb has a bug: {}\n", causes(&error)))
+                (StatusCode::INTERNAL_SERVER_ERROR, format!("Rhumb has a bug: {}\n", chain(&error)))
                     .into_response()
             }
         }
@@ -64,12 +65,6 @@ pub(crate) async fn asset(Path(name): Path<String>) -> Response {
         }
         None => StatusCode::NOT_FOUND.into_response(),
     }
-}
-
-/// An error with its sources.
-pub(crate) fn causes(error: &dyn std::error::Error) -> String {
-    Vec::from_iter(std::iter::successors(Some(error), |error| error.source()).map(ToString::to_string))
-        .join(": ")
 }
 
 /// Marks what stands in backticks as code, and commands as something to copy.

@@ -7,7 +7,6 @@ use crate::members::name;
 use crate::metrics::{Metrics, WriteOutcome};
 use crate::parts::Parts;
 use crate::watch::quoted;
-use client::follow::chain;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use identity::Name;
 use metering::Ledger;
@@ -20,6 +19,7 @@ use std::time::Instant;
 use tonic::{Request, Response, Status};
 use types::ClusterVersion;
 use types::access::Action;
+use types::error::chain;
 use types::intent::{Fault, Kind, Position, ResourceId, Stored, Write};
 
 pub(crate) struct IntentService {

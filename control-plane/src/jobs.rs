@@ -5,7 +5,6 @@
 //! Each job has its own task, so a slow or failing one delays no other.
 
 use crate::metrics::Metrics;
-use client::follow::chain;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -19,6 +18,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
+use types::error::chain;
 use types::intent::{Change, ClientId, Fault, Revision, Write};
 
 /// Each term of leadership starts with a new clone of it.

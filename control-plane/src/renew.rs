@@ -82,7 +82,7 @@ impl Renew {
     /// Stores the authority that will sign next, unless this voter must not have any.
     pub(crate) fn keep_next(&self, authority: &Authority) -> Result<(), Status> {
         let stored = self.0.dir.as_ref().map_or(Ok(()), |dir| authority.store(&dir.join(NEXT)));
-        stored.map_err(|error| Status::failed_precondition(client::follow::chain(&error)))
+        stored.map_err(|error| Status::failed_precondition(types::error::chain(&error)))
     }
 
     /// Gets the authority that signs, whenever this voter lacks it. So certificates can be renewed after the loss of any

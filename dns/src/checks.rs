@@ -2,7 +2,6 @@
 
 use crate::inputs::Shared;
 use crate::saved;
-use client::follow::chain;
 use futures_util::future::join_all;
 use outbound::Server;
 use outbound::probe::Probe;
@@ -15,6 +14,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tracing::{info, warn};
 use types::DialMap;
 use types::admin::dns::READY_PATH;
+use types::error::chain;
 
 /// Checks each address once, on a new connection.
 pub async fn check_edges(fleet: &Fleet, dial_map: &DialMap) -> Vec<(SocketAddr, Check)> {

@@ -1,7 +1,6 @@
 //! Follows the operator's mmdb file.
 
 use crate::inputs::Shared;
-use client::follow::chain;
 use geo::{Atlas, BadMmdb};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
@@ -9,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
+use types::error::chain;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BadMap {

@@ -5,7 +5,6 @@ pub(crate) mod server;
 
 use crate::Edge;
 use crate::servers::{Fault, Server};
-use client::follow::chain;
 use routing::{Health, Node, NodeHealth};
 use server::ServerProbe;
 use std::collections::BTreeMap;
@@ -16,6 +15,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
+use types::error::chain;
 use types::intent::NodeKind;
 use types::{Condition, LoadFrame, ModelVersion, NodeKey};
 

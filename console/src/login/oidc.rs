@@ -145,7 +145,7 @@ async fn call(what: &'static str, request: RequestBuilder) -> Result<Value, Prov
 }
 
 fn unreachable(error: impl std::error::Error) -> ProviderError {
-    ProviderError::Unreachable(crate::render::causes(&error))
+    ProviderError::Unreachable(types::error::chain(&error))
 }
 
 const CALL_MAX: Duration = Duration::from_secs(10);

@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use types::Backoff;
+use types::error::chain;
 use types::intent::{Position, Revision};
 
 /// Follows one interest for one consumer, which is called with every new snapshot.
@@ -362,12 +363,6 @@ fn is_about_content(status: &tonic::Status) -> bool {
 
 fn message(message: v1::subscriber_message::Message) -> v1::SubscriberMessage {
     v1::SubscriberMessage { message: Some(message) }
-}
-
-/// The error with all its sources.
-pub fn chain(error: &dyn std::error::Error) -> String {
-    let sources = std::iter::successors(error.source(), |error| error.source());
-    sources.fold(error.to_string(), |text, source| format!("{text}: {source}"))
 }
 
 /// Unsent acks to a voter that reads slowly.

@@ -1,11 +1,11 @@
 //! Chooses the saved snapshot that a process starts with: the newest that can be read, is accepted, and is not suspected
 //! of crashes. If there is none, suspected ones are better than nothing.
 
-use crate::follow::chain;
 use crate::last_good::{BadFile, LastGood, Trial};
 use crate::snapshot::Snapshot;
 use std::io;
 use std::path::PathBuf;
+use types::error::chain;
 
 /// Returns the first snapshot that `offer` accepts. Otherwise, `offer` returns the reason.
 pub(crate) fn load(

@@ -5,7 +5,6 @@
 
 use crate::addresses::{VoterAddress, random};
 use crate::dial::Dialer;
-use crate::follow::chain;
 use crate::join::{self, JoinError};
 use crate::voter_list::VoterList;
 use identity::{Authority, Identity, Live, Renewal, RenewalError, SignError};
@@ -20,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use types::Backoff;
 use types::access::Trust;
 use types::access::join::{Answer, Question};
+use types::error::chain;
 
 /// Who signs the new certificate.
 pub enum Signer {

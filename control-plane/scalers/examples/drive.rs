@@ -4,7 +4,6 @@
 
 use scalers::{Driver, Wish};
 use serde_json::json;
-use std::error::Error;
 use std::time::UNIX_EPOCH;
 use types::UnixMs;
 use types::intent::{Pool, Revision};
@@ -28,10 +27,7 @@ async fn main() {
                     "removes_last": report.removes_last, "no_capacity": report.no_capacity, "rival": report.rival,
                 })
             }
-            Err(error) => {
-                let chain = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
-                json!({"error": chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")})
-            }
+            Err(error) => json!({"error": types::error::chain(&error)}),
         };
         println!("{printed}");
     }

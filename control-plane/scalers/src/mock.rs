@@ -6,7 +6,6 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::HeaderMap;
 use serde_json::json;
-use std::error::Error;
 use std::time::{Duration, Instant};
 use types::UnixMs;
 use types::fleet::ScalerReport;
@@ -43,10 +42,9 @@ impl Leader {
                 .unwrap();
         let elapsed = Duration::from_secs(seconds);
         let wish = Wish { pool: &pool, revision: self.revision, reason: "demand", now: START + elapsed };
-        is_send(self.driver.sync_at(&wish, self.start + elapsed)).await.map_err(|error| {
-            let chain = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
-            chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
-        })
+        is_send(self.driver.sync_at(&wish, self.start + elapsed))
+            .await
+            .map_err(|error| types::error::chain(&error))
     }
 }
 

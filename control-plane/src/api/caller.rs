@@ -10,7 +10,6 @@ use aide::OperationInput;
 use aide::generate::GenContext;
 use aide::openapi::Operation;
 use axum::extract::FromRequestParts;
-use client::follow::chain;
 use client::operator::Principal;
 use http::HeaderValue;
 use http::header::AUTHORIZATION;
@@ -24,6 +23,7 @@ use std::sync::Arc;
 use types::TenantName;
 use types::access::api_token::BadBearer;
 use types::access::{ApiToken, Bearer, Idempotency, Level, Scope};
+use types::error::chain;
 use types::intent::{Fault, Reason};
 
 pub(super) struct Caller<P> {

@@ -5,11 +5,11 @@ use aide::generate::GenContext;
 use aide::openapi::{self, Operation};
 use axum::Json;
 use axum::response::{IntoResponse, Response};
-use client::follow::chain;
 use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 use schemars::JsonSchema;
 use serde::Serialize;
+use types::error::chain;
 use types::intent::{Fault, Reason, ResourceId};
 
 pub(super) type Result<T> = std::result::Result<T, Error>;

@@ -4,13 +4,13 @@
 use super::schedule;
 use crate::jobs::{Done, Job, JobError, Writer};
 use acme::{Account, Ca, Method};
-use client::follow::chain;
 use data_encoding::BASE64URL_NOPAD;
 use raft::Raft;
 use state::State;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use tracing::{info, warn};
+use types::error::chain;
 use types::intent::{
     Acme, AcmeState, Certificate, Challenge, Domain, Kind, Operation, Proof, Resource, ResourceId,
 };

@@ -1,7 +1,6 @@
 //! Checks the edges as a name server does, and tells Route 53 and webhooks what has changed.
 
 use crate::jobs::{Done, Job, JobError};
-use client::follow::chain;
 use futures_util::future::join_all;
 use publish::{Picture, Route53};
 use raft::Raft;
@@ -11,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use steering::{Check, Edge, Fleet, Health};
+use types::error::chain;
 use types::intent::Domain;
 use types::{DialMap, DomainName};
 

@@ -1,13 +1,13 @@
 //! One task for each pool with a scaler, so that a slow or unreachable one delays neither the others nor the planner.
 
 use super::{Fleet, ROUND_EVERY};
-use client::follow::chain;
 use planner::Intent;
 use scalers::{Driver, Wish};
 use std::collections::BTreeMap;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tracing::{info, warn};
+use types::error::chain;
 use types::intent::{Pool, PoolKey, Revision, Scaler};
 
 /// Dropping it ends all tasks.

@@ -29,7 +29,7 @@ pub(crate) enum NoExplanation {
 pub(crate) enum NoAnswer {
     #[error("no response within {} ms", ANSWER_MAX.as_millis())]
     Late,
-    #[error("{}", client::follow::chain(.0))]
+    #[error("{}", types::error::chain(.0))]
     Probe(ProbeError),
     #[error("status {0}")]
     Refused(StatusCode),

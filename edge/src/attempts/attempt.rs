@@ -507,7 +507,7 @@ impl From<UpstreamError> for Failed {
             _ => Outcome::Failed,
         };
         let is_late = matches!(error, UpstreamError::Stalled(_));
-        Self::node(NodeFailed { is_late, ..NodeFailed::new(client::follow::chain(&error), stage, outcome) })
+        Self::node(NodeFailed { is_late, ..NodeFailed::new(types::error::chain(&error), stage, outcome) })
     }
 }
 

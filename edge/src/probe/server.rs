@@ -10,13 +10,13 @@ use crate::network::upstream::UpstreamError;
 use crate::request::receive;
 use crate::servers::{Fault, Run, Server};
 use bytes::Bytes;
-use client::follow::chain;
 use routing::{Node, NodeHealth};
 use std::sync::Arc;
 use std::time::Duration;
 use stock::sleep::NO_LOADING;
 use stock::{Listing, SelfTest};
 use tokio::time::sleep;
+use types::error::chain;
 use types::intent::Dialect;
 use types::{BaseUrl, Condition, LoadFrame, LoadState, NodeKey};
 

@@ -8,7 +8,6 @@ use crate::probe::server::ServerProbe;
 use crate::response::stream::StreamError;
 use crate::servers::Run;
 use crate::servers::ask::{Asked, Question, Unanswered};
-use client::follow::chain;
 use std::sync::Arc;
 use std::time::Duration;
 use stock::Transcript;
@@ -17,6 +16,7 @@ use stock::checkup::{
 };
 use tokio::time::{Instant, timeout_at};
 use types::ModelName;
+use types::error::chain;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Examiner<'a> {

@@ -3,13 +3,13 @@
 use crate::config::{OtlpProtocol, TracesFile};
 use crate::request::receive::percent_decoded;
 use bytes::Bytes;
-use client::follow::chain;
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::{BodyExt, Limited};
 use outbound::{Proxies, Trust};
 use reqwest::Url;
 use std::time::Duration;
+use types::error::chain;
 
 pub(crate) struct Collector {
     client: reqwest::Client,

@@ -104,7 +104,7 @@ fn base62(mut bytes: [u8; 32]) -> [u8; SECRET_CHARS] {
     digits
 }
 
-const SECRET_CHARS: usize = 43;
+pub const SECRET_CHARS: usize = 43;
 const BASE62: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 #[cfg(test)]

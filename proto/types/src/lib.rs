@@ -13,7 +13,7 @@
 //! | [`limit_id`] | how a limit is named outside of its resource |
 //! | [`header`], [`event`], [`resume`], [`load`], [`failure`] | the protocol between edges and region agents |
 //! | [`base_url`], [`host_port`], [`dial_map`], [`domain_name`], [`network`] | where to connect to |
-//! | [`backoff`] | when to retry |
+//! | [`backoff`], [`error`] | when to retry, and what to say about a failure |
 //! | [`cluster_version`], [`majority`] | which rules the voters of a cluster use, and how many may fail |
 //! | [`roll_up`], [`usage`] | usage in sums: as edges report it, and as operators query it |
 
@@ -27,6 +27,7 @@ pub mod cluster_version;
 pub mod dial_map;
 pub mod domain_name;
 pub mod engine;
+pub mod error;
 pub mod event;
 pub mod evidence;
 pub mod failure;

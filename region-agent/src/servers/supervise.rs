@@ -12,7 +12,6 @@ use crate::servers::process;
 use crate::servers::server::Server;
 use crate::servers::watchdog::Watchdog;
 use bytes::Bytes;
-use client::follow::chain;
 use http::Response;
 use outbound::probe::{Probe, ProbeError};
 use std::net::SocketAddr;
@@ -23,6 +22,7 @@ use stock::Gauges;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
+use types::error::chain;
 use types::intent::{Launch, Supervision};
 use types::{Condition, Engine};
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
+use types::error::chain;
 use types::{Backoff, UnixMs};
 
 /// A destination for rows.
@@ -179,11 +180,6 @@ impl<S: Sink> Exporter<S> {
             );
         }
     }
-}
-
-fn chain(error: &(dyn Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |&error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 /// Some megabytes, which take tens of milliseconds to read.
