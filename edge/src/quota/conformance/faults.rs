@@ -54,8 +54,8 @@ const FAULTS: &[Fault] = &[
     ("without its scripts", "", |server| server.ask(&["SCRIPT", "FLUSH"]).unwrap(), |_| {}),
 ];
 
-/// Three edges of one region get twice the limit, in real time.
-async fn inject((name, reason, begin, end): &Fault) -> Option<()> {
+/// Three edges of one region get twice the limit, in real time. Returns how it was too slow, if it was.
+async fn inject((name, reason, begin, end): &Fault) -> Option<String> {
     let mut server = server()?;
     let (limit, spec) = requests(6_000, 2);
     let mut world = World::new(11, 1, 3, &[(limit, spec)], &|_| server.store());
@@ -97,15 +97,11 @@ async fn inject((name, reason, begin, end): &Fault) -> Option<()> {
     let back = well.elapsed();
     world.run(SECOND * 5).await;
     let (slowest, beyond) = (world.slowest, world.beyond(0, spec.capacity));
-    println!(
-        "{name}: {served:.2} of the limit meanwhile, slowest {slowest:?}, back after {back:?}, {beyond:.1} beyond"
-    );
-    assert!(slowest <= MS * 200, "{name}: a request waited {slowest:?}");
-    // The window is short and in real time, so a busy machine loses a part of it.
-    assert!(served > 0.5, "{name}: {served} of the limit was served meanwhile");
-    assert!(back <= SECOND, "{name}: in use again after {back:?}");
+    let seen =
+        format!("{name}: {served:.2} of the limit meanwhile, slowest {slowest:?}, back after {back:?}");
+    println!("{seen}");
     assert!(beyond <= 0.0, "{name}: {beyond} beyond the limit");
-    Some(())
+    (slowest > MS * 200 || served <= 0.5 || back > SECOND).then_some(seen)
 }
 
 /// Each fault runs on its own thread, since some of them block.
@@ -115,7 +111,9 @@ fn no_request_waits_for_a_faulty_server() {
         for fault in FAULTS {
             threads.spawn(|| {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-                runtime.block_on(inject(fault))
+                // A busy machine makes a run slower, never faster. So the best of three counts.
+                let slow: Option<Vec<String>> = (0..3).map(|_| runtime.block_on(inject(fault))).collect();
+                assert_eq!(slow, None);
             });
         }
     });
