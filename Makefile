@@ -14,6 +14,11 @@ ALL := --features=rhumb-proto/generate
 DENY := 0.19.0
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RHUMB := $(TARGET)/debug/rhumb
+# A profile only fits a build of the same packages. With --target, build scripts are not instrumented.
+HOST = $(shell rustc --print host-tuple)
+BUILD_DIST = cargo build --locked --profile dist --package rhumb --package rhumb-terraform-provider $(if $(PGO),--target $(HOST))
+DIST = $(TARGET)$(if $(PGO),/$(HOST))/dist
+PROFILE = $(abspath $(TARGET))/instrumented/rhumb.profdata
 
 .DEFAULT_GOAL := help
 .PHONY: help up test check-all lint ruff mypy deny test-long clients engines fleets stores dns drills sabotage hosts edge-speed monitoring console api upgrade test-terraform packages program prepare
@@ -118,13 +123,20 @@ hosts: program ## Install each package format, and follow docs/operations.md on 
 test-terraform: program ## Test the Terraform modules against moto and on booted hosts, the provider and the Helm chart (needs root)
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/terraform/run --binary $(RHUMB)
 
-packages: ## Build a Debian package, a tarball, a wheel, a Dockerfile, the Helm chart and the Terraform provider, in target/packages
+packages: ## Build a Debian package, a tarball, a wheel, a Dockerfile, the Helm chart and the Terraform provider, in target/packages (PGO=1 for a faster edge)
 	@scripts/prepare python3
-	cargo build --locked --profile dist --package rhumb --package rhumb-terraform-provider
+ifdef PGO
+	tests/bench/train --check
+	RUSTFLAGS="$$RUSTFLAGS -Cprofile-generate" $(BUILD_DIST) --bin rhumb --target-dir $(TARGET)/instrumented
+	tests/bench/train $(TARGET)/instrumented/$(HOST)/dist/rhumb $(PROFILE)
+	RUSTFLAGS="$$RUSTFLAGS -Cprofile-use=$(PROFILE)" $(BUILD_DIST)
+else
+	$(BUILD_DIST)
+endif
 	rm -rf $(TARGET)/packages
-	strip -o $(TARGET)/dist/rhumb-stripped $(TARGET)/dist/rhumb
-	strip -o $(TARGET)/dist/provider-stripped $(TARGET)/dist/terraform-provider-rhumb
-	packaging/build $(TARGET)/dist/rhumb-stripped $(TARGET)/packages --provider $(TARGET)/dist/provider-stripped
+	strip -o $(DIST)/rhumb-stripped $(DIST)/rhumb
+	strip -o $(DIST)/provider-stripped $(DIST)/terraform-provider-rhumb
+	packaging/build $(DIST)/rhumb-stripped $(TARGET)/packages --provider $(DIST)/provider-stripped
 	tar -C packaging/helm -czf $(TARGET)/packages/rhumb-chart.tgz rhumb
 
 program: prepare

@@ -115,12 +115,18 @@ CASES = {"1 KB": small, "event": functools.partial(event, "chat"), "event, messa
 CASES |= {f"{size} {api}": functools.partial(history, api, size) for size in histories.SIZES for api in histories.PATHS}
 
 
-def count(edge, cases, folder, chains_to=None):
-    """The instructions of each case by phase, for one request or event. Replaces the sandbox's edge."""
+def add_vllm(edge):
+    """Starts the server that the cases need."""
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Vllm)
     server.handle_error = lambda *_: None
     threading.Thread(target=server.serve_forever, daemon=True).start()
     edge.add(Vllm.model, [f"127.0.0.1:{server.server_port}"])
+    return server
+
+
+def count(edge, cases, folder, chains_to=None):
+    """The instructions of each case by phase, for one request or event. Replaces the sandbox's edge."""
+    server = add_vllm(edge)
     edge.stop("edge")
     # Its health checks are work for each second. Earlier releases have none.
     if edge.facts["dns"]:
