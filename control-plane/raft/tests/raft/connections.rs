@@ -1,6 +1,6 @@
 //! Voters keep connections to each other open, because an election across regions cannot wait for handshakes.
 
-use crate::group::{Group, has_tenant, tenant};
+use crate::group::{Group, Raft, has_tenant, tenant};
 use kit::blocking::eventually;
 use std::time::{Duration, Instant};
 
@@ -57,8 +57,13 @@ fn replies_that_take_longer_than_the_time_between_heartbeats_count() {
     group.voter(1).write_surely(tenant(1, 1, "first"));
     until_connected(&group);
     group.links.as_ref().unwrap().set_round_trip(Duration::from_millis(550));
-    // A read needs a heartbeat that a majority has answered.
-    group.voter(group.leader()).catch_up();
+    // Each read needs an answered heartbeat. A single one could also succeed by the first entry of a new leader.
+    eventually("three reads in one term", || {
+        let leader = group.voter(group.leader());
+        let term = || leader.raft.standing().borrow().term;
+        let before = term();
+        (0..3).all(|_| leader.run(async |raft: Raft| raft.catch_up().await).is_ok()) && term() == before
+    });
     group.voter(group.leader()).write_surely(tenant(1, 2, "second"));
 }
 
