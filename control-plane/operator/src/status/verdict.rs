@@ -197,10 +197,16 @@ impl<'a> Voters<'a> {
     /// `None` if it has left the control plane. If no voter responds, all that were asked count.
     fn voter(&self, (voter, answer): &Answer) -> Option<Voter> {
         let name = identity::region_and_name(&voter.server_name);
-        if let Some(reply) = self.intent_leader.or(self.newest) {
-            member(reply, &name)?;
-        }
-        let reply = answer.as_ref().ok();
+        let id = match self.intent_leader.or(self.newest) {
+            Some(reply) => Some(member(reply, &name)?.id),
+            None => None,
+        };
+        // A host that has lost its disk returns as a new member, with the same name and often the same address.
+        let answer = answer.as_ref().map_err(String::clone).and_then(|reply| match Some(reply.id) == id {
+            true => Ok(reply),
+            false => Err(format!("member {} responds in its place, and has no vote yet", reply.id)),
+        });
+        let reply = answer.as_ref().ok().copied();
         let silent = self.silent_ms(&name).map(Duration::from_millis);
         let leads =
             |leader: Option<&StatusReply>| reply.zip(leader).is_some_and(|(own, leader)| own.id == leader.id);
@@ -211,7 +217,7 @@ impl<'a> Voters<'a> {
         Some(Voter {
             address: voter.address.to_string(),
             answers: reply.is_some(),
-            problem: answer.as_ref().err().cloned(),
+            problem: answer.err(),
             lost: match reply {
                 Some(_) => silent.is_some_and(|silent| silent >= SILENT_MAX),
                 None => silent.is_none_or(|silent| silent >= HEARD_WITHIN),
@@ -446,6 +452,31 @@ mod tests {
         replies.iter_mut().for_each(|reply| reply.members[2].voter = false);
         let status = without_third(replies);
         assert!(status.healthy && status.voters.len() == 2, "{status:?}");
+    }
+
+    #[test]
+    fn a_voter_is_missing_until_its_replacement_votes() {
+        let status = |silent, votes: bool| {
+            let replaced = |mut reply: StatusReply| {
+                let old = &mut reply.members[2];
+                old.voter = !votes;
+                let new = MemberStatus { id: 4, voter: votes, silent_ms: Some(0), ..old.clone() };
+                reply.members.push(new);
+                Ok(reply)
+            };
+            let voters = [(1, 1), (2, 2), (3, 4)]
+                .map(|(at, id)| answer(at, replaced(StatusReply { id, ..reply(at, 1, silent) })));
+            Status::new(
+                Facts { voters: voters.into(), resources: Some(Vec::new()), ..Facts::default() },
+                UnixMs(0),
+            )
+        };
+        for silent in [1, 9, 340] {
+            let problem = "voter ap-south/c1 is missing: member 4 responds in its place, and has no vote yet";
+            assert!(!status(silent, false).healthy && status(silent, true).healthy, "{silent} s");
+            assert_eq!(status(silent, false).findings[0].problem, problem);
+        }
+        assert!(status(9, false).consequence.is_some());
     }
 
     #[test]
