@@ -14,10 +14,11 @@ ALL := --features=rhumb-proto/generate
 DENY := 0.19.0
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RHUMB := $(TARGET)/debug/rhumb
+IS_PGO = $(filter-out 0,$(PGO))
 # A profile only fits a build of the same packages. With --target, build scripts are not instrumented.
 HOST = $(shell rustc --print host-tuple)
-BUILD_DIST = cargo build --locked --profile dist --package rhumb --package rhumb-terraform-provider $(if $(PGO),--target $(HOST))
-DIST = $(TARGET)$(if $(PGO),/$(HOST))/dist
+BUILD_DIST = cargo build --locked --profile dist --package rhumb --package rhumb-terraform-provider $(if $(IS_PGO),--target $(HOST))
+DIST = $(TARGET)$(if $(IS_PGO),/$(HOST))/dist
 PROFILE = $(abspath $(TARGET))/instrumented/rhumb.profdata
 
 .DEFAULT_GOAL := help
@@ -125,7 +126,7 @@ test-terraform: program ## Test the Terraform modules against moto and on booted
 
 packages: ## Build a Debian package, a tarball, a wheel, a Dockerfile, the Helm chart and the Terraform provider, in target/packages (PGO=1 for a faster edge)
 	@scripts/prepare python3
-ifdef PGO
+ifneq ($(IS_PGO),)
 	tests/bench/train --check
 	RUSTFLAGS="$$RUSTFLAGS -Cprofile-generate" $(BUILD_DIST) --bin rhumb --target-dir $(TARGET)/instrumented
 	tests/bench/train $(TARGET)/instrumented/$(HOST)/dist/rhumb $(PROFILE)
