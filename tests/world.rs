@@ -307,9 +307,7 @@ impl World {
         let content = Value::from(content);
         format!(r#"{{"model":"{}","messages":[{{"role":"user","content":{content}}}]{more}}}"#, self.model())
     }
-}
 
-impl World {
     /// The folder of a failed test is kept, but a CI machine is not.
     fn print_logs(&self) {
         for region in
