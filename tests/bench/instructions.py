@@ -147,6 +147,8 @@ def count(edge, cases, folder, chains_to=None):
             done = undisturbed(edge, CASES[name], lambda: control("--zero"))
             control("--dump")
             costs = chains(out.with_suffix(f".out.{number}"))
+            if not any(map(phase_of, costs)):
+                raise SystemExit(f"cannot count instructions: {edge.binary} has no symbols")
             counted[name] = {phase: round(cost / done) for phase, cost in by_phase(costs).items()}
             if chains_to:
                 chains_to.mkdir(parents=True, exist_ok=True)
