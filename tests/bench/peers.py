@@ -10,7 +10,7 @@ sys.path.append(str(ROOT / "scripts"))
 import cache
 
 TARGET = ROOT / "target"
-RHUMB = TARGET / "release/rhumb"
+RHUMB = pathlib.Path(os.environ.get("RHUMB", TARGET / "release/rhumb")).resolve()
 TOOLS = TARGET / "release/examples/tools"
 # Unpacked with their libraries, since installing the packages would start services.
 DEBIAN_PACKAGES = ["nginx", "haproxy", "wrk", "nghttp2-client", "libev4", "libc-ares2", "libjemalloc2", "liblua5.3-0", "libopentracing-c-wrapper0", "libopentracing1",
