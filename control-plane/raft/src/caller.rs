@@ -297,7 +297,7 @@ mod tests {
             has_met: AtomicBool::new(true),
             has_left: watch::Sender::new(false),
             failure: Failure::new(),
-            leader_contact: LastContact::now(),
+            leader_contact: LastContact::default(),
             contacts: Contacts::default(),
             refusals: Refusals::default(),
         })

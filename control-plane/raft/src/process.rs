@@ -70,20 +70,17 @@ impl Boots {
 }
 
 /// When this voter last heard from a leader.
-#[derive(Debug)]
-pub(crate) struct LastContact(Mutex<Instant>);
+#[derive(Debug, Default)]
+pub(crate) struct LastContact(Mutex<Option<Instant>>);
 
 impl LastContact {
-    pub(crate) fn now() -> Self {
-        Self(Mutex::new(Instant::now()))
-    }
-
     pub(crate) fn renew(&self) {
-        *self.0.lock() = Instant::now();
+        *self.0.lock() = Some(Instant::now());
     }
 
+    /// Endless at first: after a restart, openraft names the leader that it knew before.
     pub(crate) fn elapsed(&self) -> Duration {
-        self.0.lock().elapsed()
+        self.0.lock().map_or(Duration::MAX, |heard| heard.elapsed())
     }
 }
 

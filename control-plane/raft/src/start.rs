@@ -92,7 +92,6 @@ pub(crate) async fn start<S: Replicated>(
     let election_ms = election_ms(id, &members.voters());
     let config = config(&cluster, snapshot_every, S::log_kept(snapshot_every), election_ms)?;
     let (boots, failure) = (Boots::default(), Failure::new());
-    let leader_contact = LastContact::now();
     let contacts = Contacts::default();
     contacts.keep(&members);
     let local = Arc::new(LocalVoter {
@@ -108,7 +107,7 @@ pub(crate) async fn start<S: Replicated>(
         has_met: AtomicBool::new(false),
         has_left: watch::Sender::new(false),
         failure,
-        leader_contact,
+        leader_contact: LastContact::default(),
         contacts,
         refusals: Refusals::default(),
     });

@@ -92,6 +92,24 @@ async fn expired_drains_are_removed() {
     .await;
 }
 
+/// A rolling restart stops the next voter as soon as this one is ready.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_voter_is_not_ready_before_it_has_heard_others() {
+    let mut world = World::of(3, |_| {}).await;
+    world.put([tenant("acme", 1)]).await;
+    for at in 0..3 {
+        world.kill(at).await;
+    }
+    // One of them remembers that it leads, and the others that they follow it.
+    for at in 0..3 {
+        world.run(at);
+        eventually("it listens", async || !world.page(at, "/livez").await.is_empty()).await;
+        let page = world.page(at, "/readyz").await;
+        assert!(page.starts_with("HTTP/1.1 503") && page.contains("no leader"), "voter {at}: {page}");
+        world.kill(at).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_without_a_majority_refuses_writes_but_serves_subscribers() {
     let mut world = World::of(3, |_| {}).await;
