@@ -27,7 +27,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Interval;
-use types::{Place, RegionName};
+use types::{Place, RegionName, VOTERS_RTT_MAX};
 
 #[derive(Debug, Args)]
 pub struct Options {
@@ -186,6 +186,11 @@ impl Sandbox {
         for region in layout.regions.names().iter().filter(|region| places::known(region).is_none()) {
             let Place { latitude, longitude } = places::of(region);
             say!("note: {region} is not a known place; using latitude {latitude}, longitude {longitude}");
+        }
+        if options.rtt > Some(VOTERS_RTT_MAX) {
+            say!(
+                "note: voters in different regions may fail to keep a leader if --rtt is above {VOTERS_RTT_MAX:?}"
+            );
         }
         let model =
             served_model::find(&paths, options.model.as_deref(), &mut |now| progress.download(now)).await?;

@@ -10,6 +10,7 @@ use identity::refusal::Fault;
 use identity::{Identity, Live, Role};
 use operator::status::Finding;
 use time::OffsetDateTime;
+use types::NodeKey;
 use types::access::join::Question;
 
 pub(super) fn findings(layout: &Layout) -> Vec<Finding> {
@@ -33,6 +34,14 @@ fn of_role(layout: &Layout, role: Role) -> Vec<Finding> {
         Ok(configured) => configured,
         Err(error) => return vec![fault(&error, &repair)],
     };
+    // Its list of the other voters is lost too, so it would seem to reach none.
+    if role == Role::ControlPlane && matches!(control_plane::owner(&configured.data), Ok(None)) {
+        let problem = format!("the voter has no data in {}", configured.data.display());
+        return vec![Finding::fault(
+            problem,
+            format!("mount its disk; if that is lost, {}", join_again(&configured.host)),
+        )];
+    }
     let mut found: Vec<Finding> = daemon::free_bytes(&configured.data)
         .and_then(|free| Finding::from_disk("this host", free))
         .into_iter()
@@ -66,6 +75,10 @@ fn of_role(layout: &Layout, role: Role) -> Vec<Finding> {
     found
 }
 
+fn join_again(host: &NodeKey) -> String {
+    format!("get a token from `rhumb invite --host {host}` as an admin, and run the printed command here")
+}
+
 /// What stands between a role and the voters, and what the role waits for.
 #[tokio::main(flavor = "current_thread")]
 async fn look(configured: &Configured) -> (Option<Finding>, Option<String>) {
@@ -75,9 +88,7 @@ async fn look(configured: &Configured) -> (Option<Finding>, Option<String>) {
 async fn reach_voters(
     Configured { host, identity: dir, voters, data, dial_map, .. }: &Configured,
 ) -> Option<Finding> {
-    let join_again = format!(
-        "get a token from `rhumb invite --host {host}` as an admin, and run the printed command here"
-    );
+    let join_again = join_again(host);
     let Ok(identity) = Identity::load(dir) else {
         return Some(Finding::fault("this host has lost its certificates", join_again));
     };

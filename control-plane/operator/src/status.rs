@@ -83,6 +83,9 @@ pub struct Voter {
     pub silent_seconds: Option<u64>,
     /// The newest cluster version that it supports.
     pub newest_version: Option<u32>,
+    /// The id of the learner that is to take its place.
+    #[serde(skip)]
+    pub replacement: Option<u64>,
 }
 
 /// A background job, since the leader was elected.

@@ -68,7 +68,7 @@ pub use id::{KeyId, ReplicaId, RequestId};
 pub use intent::NodeKey;
 pub use limit_id::{CREDIT_PER_TOKEN, Draw, LimitId, Subject};
 pub use load::{LoadFrame, LoadState};
-pub use majority::loss_of_voters;
+pub use majority::{VOTERS_RTT_MAX, loss_of_voters};
 pub use money::{BadAmount, Money, PerMillion, Price};
 pub use name::{
     BadName, EngineRelease, ModelName, NodeName, PolicyName, RegionName, ResidencyName, SecretName,

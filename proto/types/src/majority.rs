@@ -14,6 +14,9 @@ pub fn loss_of_voters(voters: usize, lost: usize) -> Option<&'static str> {
     })
 }
 
+/// With slower links between voters, replies to heartbeats come too late for a leader to stay one.
+pub const VOTERS_RTT_MAX: std::time::Duration = std::time::Duration::from_millis(500);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -207,6 +207,8 @@ fn summary(status: &Status) -> Vec<String> {
     if let Some(consequence) = status.consequence {
         let lost = count(|voter| voter.lost);
         lines.push(format!("{lost} of {} voters lost: {consequence}.", status.voters.len()));
+    } else if status.voters.len() == 2 {
+        lines.push("With only two voters, the loss of either stops all changes.".to_owned());
     }
     lines
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use types::access::Role;
 use types::fleet::{FetchState, NodeFetch};
-use types::{NodeKey, RegionName, UnixMs};
+use types::{NodeKey, RegionName, UnixMs, VOTERS_RTT_MAX};
 
 /// Something that needs an operator's attention.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
@@ -93,17 +93,13 @@ pub(super) fn all(status: &Status, explained: &BTreeSet<NodeKey>, now: UnixMs) -
 }
 
 fn of_voters(Status { voters, cluster, version, .. }: &Status) -> Vec<Finding> {
-    let mut found = Vec::new();
-    for Voter { name, problem, .. } in voters.iter().filter(|voter| voter.lost || !voter.answers) {
-        let why = problem.as_deref().unwrap_or("it does not respond to the leader");
-        let next = format!(
-            "run `rhumb doctor` on that host; if the host or its disk is lost, `rhumb invite --host {name}`"
-        );
-        let region = name.parse().ok().map(|host: NodeKey| host.region);
-        found.push(Finding { region, ..Finding::fault(format!("voter {name} is missing: {why}"), next) });
-    }
+    let mut found: Vec<Finding> = voters.iter().filter_map(of_voter).collect();
     if cluster.is_some() && !voters.iter().any(|voter| voter.leads_intent) {
-        let next = "start the missing voters; if they are permanently lost, run `rhumb restore --here` with --from-data on the last one";
+        let next = if voters.iter().filter(|voter| voter.answers).count() > voters.len() / 2 {
+            format!("a majority runs; unless an election ends this within seconds, {}", check_links())
+        } else {
+            "start the missing voters; if they are permanently lost, run `rhumb restore --here` with --from-data on the last one".to_owned()
+        };
         found.push(Finding::fault("the control plane has no leader, so nothing can be changed", next));
     }
     if cluster.is_some() && voters.len() < 3 {
@@ -117,6 +113,32 @@ fn of_voters(Status { voters, cluster, version, .. }: &Status) -> Vec<Finding> {
         found.push(Finding::warning(problem, next));
     }
     found
+}
+
+fn of_voter(Voter { name, problem, lost, answers, replacement, .. }: &Voter) -> Option<Finding> {
+    if *answers && !lost {
+        return replacement.map(|id| {
+            let next = format!("start it, or keep the voter with `rhumb member remove {name}`");
+            Finding::warning(format!("member {id} has yet to replace voter {name}"), next)
+        });
+    }
+    let next = match replacement {
+        Some(id) => format!(
+            "member {id} replaces it once it has caught up; start that member if `rhumb member list` shows no response"
+        ),
+        None if *answers => format!("it runs, so {}", check_links()),
+        None => format!(
+            "run `rhumb doctor` on that host; if the host or its disk is lost, `rhumb invite --host {name}`"
+        ),
+    };
+    let why = problem.as_deref().unwrap_or("the other voters do not hear it");
+    let region = name.parse().ok().map(|host: NodeKey| host.region);
+    Some(Finding { region, ..Finding::fault(format!("voter {name} is missing: {why}"), next) })
+}
+
+fn check_links() -> String {
+    let limit = VOTERS_RTT_MAX.as_millis();
+    format!("check that the voters reach each other, with a round-trip time of at most {limit} ms")
 }
 
 fn of_node(status: &Status, Node { name, state, .. }: &Node) -> Finding {
@@ -175,8 +197,13 @@ fn of_hosts(hosts: &Hosts, now: UnixMs) -> Vec<Finding> {
 fn of_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Finding> {
     let mut found = Vec::new();
     if !missing.is_empty() {
+        // Removing it would leave one voter less.
+        let if_gone = match missing.contains(&Role::ControlPlane) {
+            true => format!("`rhumb invite --host {name}`"),
+            false => format!("`rhumb host remove {name}`"),
+        };
         let next = format!(
-            "run `rhumb doctor` on that host; if it was off for days, `rhumb host readmit {name}`; if it is gone, `rhumb host remove {name}`"
+            "run `rhumb doctor` on that host; if it was off for days, `rhumb host readmit {name}`; if it is gone, {if_gone}"
         );
         found.push(Finding::fault(
             format!("on {name}, these do not run or reach no voter: {}", Role::list(missing)),

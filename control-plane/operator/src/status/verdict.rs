@@ -197,7 +197,8 @@ impl<'a> Voters<'a> {
     /// `None` if it has left the control plane. If no voter responds, all that were asked count.
     fn voter(&self, (voter, answer): &Answer) -> Option<Voter> {
         let name = identity::region_and_name(&voter.server_name);
-        let id = match self.intent_leader.or(self.newest) {
+        let current = self.intent_leader.or(self.newest);
+        let id = match current {
             Some(reply) => Some(member(reply, &name)?.id),
             None => None,
         };
@@ -214,6 +215,7 @@ impl<'a> Voters<'a> {
             let leader = leader?;
             Some(index(own(leader)?)?.saturating_sub(index(member(leader, &name)?)?))
         };
+        let mut learners = current.iter().flat_map(|reply| &reply.members).filter(|member| !member.voter);
         Some(Voter {
             address: voter.address.to_string(),
             answers: reply.is_some(),
@@ -228,6 +230,7 @@ impl<'a> Voters<'a> {
             usage_lag: lag(self.usage_leader, |member| member.metering_log_index),
             silent_seconds: silent.map(|silent| silent.as_secs()),
             newest_version: reply.map(|reply| reply.newest_version.max(ClusterVersion::FIRST.number())),
+            replacement: learners.find(|learner| full_name(learner) == name).map(|learner| learner.id),
             name,
         })
     }
@@ -475,8 +478,36 @@ mod tests {
             let problem = "voter ap-south/c1 is missing: member 4 responds in its place, and has no vote yet";
             assert!(!status(silent, false).healthy && status(silent, true).healthy, "{silent} s");
             assert_eq!(status(silent, false).findings[0].problem, problem);
+            assert!(status(silent, false).findings[0].next.starts_with("member 4 replaces it"));
         }
         assert!(status(9, false).consequence.is_some());
+    }
+
+    #[test]
+    fn a_replacement_that_never_starts_is_a_warning() {
+        let waiting = |id| {
+            let mut reply = reply(id, 1, 0);
+            reply.members.push(MemberStatus { id: 4, voter: false, ..reply.members[2].clone() });
+            answer(id, Ok(reply))
+        };
+        let found =
+            Status::new(Facts { voters: [1, 2, 3].map(waiting).into(), ..Facts::default() }, UnixMs(0))
+                .findings;
+        assert!(
+            matches!(&found[..], [only] if !only.is_fault && only.problem.starts_with("member 4 ")),
+            "{found:?}"
+        );
+    }
+
+    #[test]
+    fn voters_that_run_are_not_to_be_replaced_or_restored() {
+        let voters = [1, 2, 3].map(|id| answer(id, Ok(reply(id, 0, 340)))).into();
+        let found = Status::new(Facts { voters, ..Facts::default() }, UnixMs(0)).findings;
+        assert!(found.len() == 2 && found.iter().all(|it| it.next.contains("500 ms")), "{found:?}");
+        let voters =
+            vec![answer(1, Ok(reply(1, 0, 340))), answer(2, Err("refused")), answer(3, Err("refused"))];
+        let found = Status::new(Facts { voters, ..Facts::default() }, UnixMs(0)).findings;
+        assert!(found.last().unwrap().next.contains("rhumb restore"), "{found:?}");
     }
 
     #[test]
