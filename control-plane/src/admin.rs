@@ -36,13 +36,12 @@ impl Pages {
     }
 }
 
-/// Ready means that this voter has heard a leader, or a majority if it leads, and has a state to answer from.
+/// Ready means that this voter follows a leader and has a state to answer from.
 async fn readyz(extract::State(pages): extract::State<Pages>) -> (StatusCode, &'static str) {
     if pages.identity.current().is_revoked() {
         return (StatusCode::SERVICE_UNAVAILABLE, "its certificate was revoked\n");
     }
-    let standing = pages.raft.standing().borrow().clone();
-    if standing.leader.is_none() || standing.is_leader && pages.raft.leading().is_none() {
+    if pages.raft.standing().borrow().leader.is_none() {
         return (StatusCode::SERVICE_UNAVAILABLE, "no leader is known\n");
     }
     if pages.raft.state().cluster().is_none() {

@@ -100,7 +100,7 @@ async fn a_restarted_voter_is_not_ready_before_it_has_heard_others() {
     for at in 0..3 {
         world.kill(at).await;
     }
-    // One of them remembers that it leads, and the others that they follow it.
+    // Each remembers who led, and one of them did.
     for at in 0..3 {
         world.run(at);
         eventually("it listens", async || !world.page(at, "/livez").await.is_empty()).await;
