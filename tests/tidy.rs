@@ -15,11 +15,11 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("proto", "proto", false, &["types"]),
     ("routing", "edge/routing", true, &["types"]),
     ("stock", "edge/stock", true, &["types", "openai"]),
-    ("quota", "quota", true, &["types"]),
-    ("rollout", "rollout", true, &["types"]),
-    ("disk", "disk", false, &[]),
-    ("outbound", "outbound", false, &[]),
-    ("daemon", "daemon", false, &[]),
+    ("quota", "control-plane/quota", true, &["types"]),
+    ("rollout", "control-plane/rollout", true, &["types"]),
+    ("disk", "lib/disk", false, &[]),
+    ("outbound", "lib/outbound", false, &[]),
+    ("daemon", "lib/daemon", false, &[]),
     ("geo", "dns/geo", true, &["types"]),
     ("steering", "dns/steering", true, &["types"]),
     ("nameserver", "dns/server", false, &[]),
@@ -66,7 +66,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         ],
     ),
     // It shows and changes what the command line does, and lists the drills that are built in.
-    ("console", "console", false, &["types", "operator", "outbound", "scenario", "terminal"]),
+    ("console", "control-plane/console", false, &["types", "operator", "outbound", "scenario", "terminal"]),
     (
         "edge",
         "edge",
@@ -84,10 +84,10 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         &["types", "openai", "proto", "identity", "client", "stock", "daemon", "gpu", "weights"],
     ),
     ("engine", "engine", false, &["types", "openai"]),
-    ("weights", "weights", false, &["types"]),
+    ("weights", "region-agent/weights", false, &["types"]),
     // It asks the hub as agents do.
-    ("models", "models", false, &["types", "engine", "terminal", "weights"]),
-    ("usage", "usage", false, &["types"]),
+    ("models", "engine/models", false, &["types", "engine", "terminal", "weights"]),
+    ("usage", "edge/usage", false, &["types"]),
     ("chaos", "chaos", false, &["types", "daemon"]),
     // Files write durations as the command line does.
     ("scenario", "chaos/scenario", true, &["types", "terminal"]),
@@ -123,16 +123,16 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("kit", "tests/kit", false, &["types", "identity", "proto"]),
     // It connects to voters as operators and edges do.
     ("consistency", "chaos/consistency", false, &["types", "client", "history"]),
-    ("terminal", "terminal", false, &["types"]),
+    ("terminal", "lib/terminal", false, &["types"]),
     // Each role declares its own file. Voters are listed by the distance between the places of their regions.
     (
         "configuration",
-        "configuration",
+        "lib/configuration",
         false,
         &["types", "identity", "client", "control-plane", "edge", "region-agent", "dns", "operator"],
     ),
     // It is a client like any other, and knows nothing of clusters.
-    ("load", "load", false, &["types", "openai", "terminal"]),
+    ("load", "chaos/load", false, &["types", "openai", "terminal"]),
     // It plans changes as the command line does, and reads durations and versions like it. Tokens name their CA.
     (
         "terraform-provider",
@@ -143,7 +143,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     // It configures all roles, and connects regions through the emulated network.
     (
         "sandbox",
-        "sandbox",
+        "chaos/sandbox",
         false,
         &[
             "chaos",

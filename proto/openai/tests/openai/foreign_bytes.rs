@@ -1,5 +1,5 @@
 //! Parsers of foreign input never panic, use bounded memory, and give the same result however the bytes are cut. For
-//! more cases, set `PROPTEST_CASES=1000000` or use `fuzz/run`.
+//! more cases, set `PROPTEST_CASES=1000000` or use `tests/fuzz/run`.
 
 use openai::RequestView;
 use openai::sse::Framer;
