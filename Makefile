@@ -9,8 +9,6 @@ BUILD := --no-default-features
 LEFT_OUT := limits in Redis, the export of usage records, backups, models in buckets, GPUs, Kubernetes and AWS
 # The first build takes 15 minutes of CPU time on a fast machine, and up to three times that on a slow one.
 BUILD_MINUTES = $$(( 15 / $$(nproc) + 1 )) to $$(( 45 / $$(nproc) + 3 ))
-# The default features, and the test that the generated gRPC code is up to date.
-ALL := --features=rhumb-proto/generate
 DENY := 0.19.0
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RHUMB := $(TARGET)/debug/rhumb
@@ -31,7 +29,7 @@ help: ## List the targets
 
 up: prepare ## Build Rhumb and start a sandbox with three regions (MODEL=… for another model, Ctrl-C to stop)
 	@[ -x $(RHUMB) ] || echo "The first build takes about $(BUILD_MINUTES) minutes on $$(nproc) cores. Later ones take seconds."
-	cargo build --package rhumb $(BUILD)
+	cargo build --package rhumb --package rhumb-workspace-hack $(BUILD)
 	$(RHUMB) up $(if $(MODEL),--model $(MODEL))
 
 test: prepare ## Run the tests, except those of the features that only some clusters need
@@ -46,7 +44,8 @@ check-all: lint deny test-long clients engines fleets stores dns drills sabotage
 
 lint: prepare ruff mypy ## Run rustfmt, clippy, ruff and mypy
 	cargo fmt --all --check
-	cargo clippy --workspace --all-targets $(ALL) -- -D warnings
+	scripts/unify-features --check
+	cargo clippy --workspace --all-targets -- -D warnings
 	cargo clippy --workspace --all-targets --no-default-features -- -D warnings
 
 ruff:
@@ -56,7 +55,7 @@ ruff:
 # For the scripts that run on hosts, and those that generate files.
 mypy:
 	mypy=$$(scripts/cache.py --pip mypy mypy==2.5.0)/bin/mypy && \
-	"$$mypy" --strict --ignore-missing-imports --cache-dir=/dev/null terraform/modules/*/files/*.py packaging/monitoring/*.py packaging/monitoring/generate
+	"$$mypy" --strict --ignore-missing-imports --cache-dir=/dev/null terraform/modules/*/files/*.py packaging/monitoring/*.py packaging/monitoring/generate scripts/unify-features
 
 deny: prepare ## Check the licences, bans and sources of dependencies
 	tool=$$(scripts/cache.py --conda cargo-deny cargo-deny=$(DENY) || \
@@ -65,7 +64,7 @@ deny: prepare ## Check the licences, bans and sources of dependencies
 
 test-long: ## Run the tests of all default features, with the long form of each simulation
 	@scripts/prepare redis-server faketime
-	RHUMB_LONG=1 NEXTEST_PROFILE=long $(MAKE) --no-print-directory test BUILD=$(ALL)
+	RHUMB_LONG=1 NEXTEST_PROFILE=long $(MAKE) --no-print-directory test BUILD=
 
 clients: program ## Run SDKs, frameworks and coding agents against sandboxes, in their newest and oldest versions
 	RHUMB=$(RHUMB) tests/clients/run --oldest
@@ -75,7 +74,7 @@ engines: program ## Kill and stop llama.cpp, Ollama and a mock of vLLM under loa
 
 fleets: program ## Scale llama.cpp under agents and in Kubernetes, and break fake GPUs (needs root)
 	tests/fleets/run --binary $(RHUMB)
-	cargo build --workspace --example drive $(ALL)
+	cargo build --workspace --example drive
 	control-plane/scalers/tests/platforms $(TARGET)/debug/examples/drive
 
 stores: program ## Fetch models from emulators of S3, GCS and Azure, and from Hugging Face
@@ -141,7 +140,7 @@ endif
 	tar -C packaging/helm -czf $(TARGET)/packages/rhumb-chart.tgz rhumb
 
 program: prepare
-	cargo build --workspace --bins $(ALL)
+	cargo build --workspace --bins
 
 prepare: ## Install what the build needs (Debian, Ubuntu)
 	@scripts/prepare

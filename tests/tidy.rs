@@ -121,6 +121,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("fleet-simulator", "chaos/fleet", false, &["types", "planner", "routing", "simulator"]),
     // Only a dev-dependency. Tests of the packages that it uses do without it.
     ("kit", "tests/kit", false, &["types", "identity", "proto"]),
+    ("workspace-hack", "lib/workspace-hack", false, &[]),
     // It connects to voters as operators and edges do.
     ("consistency", "chaos/consistency", false, &["types", "client", "history"]),
     ("terminal", "lib/terminal", false, &["types"]),

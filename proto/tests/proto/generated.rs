@@ -1,7 +1,7 @@
 //! Checks that `src/v1.rs` and `src/keda.rs` match the contracts. After a change to a contract, regenerate it:
 //!
 //! ```text
-//! RHUMB_GOLDEN=write cargo test -p rhumb-proto --features generate generated
+//! RHUMB_GOLDEN=write cargo test -p rhumb-proto generated
 //! ```
 
 use std::fs;

@@ -2,7 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[cfg(feature = "generate")]
 mod generated;
 mod roll_up;
 mod wire;

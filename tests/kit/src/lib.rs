@@ -3,13 +3,10 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod admin;
-#[cfg(feature = "mtls")]
 pub mod ca;
-#[cfg(feature = "mtls")]
 pub mod grpc;
 pub mod intent;
 mod ports;
-#[cfg(feature = "mtls")]
 pub mod voter;
 mod wait;
 
