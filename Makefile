@@ -20,7 +20,7 @@ DIST = $(TARGET)$(if $(IS_PGO),/$(HOST))/dist
 PROFILE = $(abspath $(TARGET))/instrumented/rhumb.profdata
 
 .DEFAULT_GOAL := help
-.PHONY: help up test check-all lint ruff mypy deny test-long clients engines fleets stores dns drills sabotage hosts edge-speed monitoring console api upgrade test-terraform packages program prepare
+.PHONY: help up test check-all lint features ruff mypy deny test-long clients engines fleets stores dns drills sabotage hosts edge-speed monitoring console api upgrade test-terraform packages program prepare
 # The suites measure time, so they do not run concurrently.
 .NOTPARALLEL:
 
@@ -40,13 +40,18 @@ test: prepare ## Run the tests, except those of the features that only some clus
 	fi
 	@$(if $(findstring no-default,$(BUILD)),echo "Not tested: $(LEFT_OUT). To test them too: make test BUILD=")
 
-check-all: lint deny test-long clients engines fleets stores dns drills sabotage edge-speed monitoring console api upgrade hosts test-terraform ## Run the following seventeen, which takes about four hours
+check-all: lint features deny test-long clients engines fleets stores dns drills sabotage edge-speed monitoring console api upgrade hosts test-terraform ## Run the following eighteen, which takes about four hours
 
 lint: prepare ruff mypy ## Run rustfmt, clippy, ruff and mypy
 	cargo fmt --all --check
 	scripts/unify-features --check
 	cargo clippy --workspace --all-targets -- -D warnings
+
+features: prepare ## Compile what `make lint` leaves out: the lean build, the feature kafka and the fuzz targets
 	cargo clippy --workspace --all-targets --no-default-features -- -D warnings
+	cargo clippy --workspace --all-targets --features kafka -- -D warnings
+	cargo check --package rhumb --no-default-features
+	cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir $(TARGET)
 
 ruff:
 	ruff=$$(scripts/cache.py --pip ruff ruff==0.17.8)/bin/ruff && \

@@ -1,6 +1,6 @@
 //! What every store must do, tested the same way for each, and how edges cope with a faulty Redis server.
 //!
-//! `RHUMB_LONG=1 cargo nextest run -P long -p rhumb-edge conformance --no-capture` prints how much is admitted when three times
+//! `RHUMB_LONG=1 cargo nextest run -P long -p rhumb-edge --features redis conformance --no-capture` prints how much is admitted when three times
 //! the limit is asked for: with either store, up to 3 regions and 12 edges, 99.97 to 100.03 % of the limit.
 
 #![allow(clippy::print_stdout, reason = "figures for those who ask with --no-capture")]
