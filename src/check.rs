@@ -35,7 +35,6 @@ pub fn role(path: &Path, role: Role) -> Findings {
 }
 
 /// Fails unless the role runs and is ready. An agent without anything to run counts as ready.
-#[tokio::main(flavor = "current_thread")]
 pub async fn ready(path: &Path, role: Role) -> anyhow::Result<()> {
     match units::waits_for(Configured::read(path, role)?.admin).await.filter(|why| !units::is_idle(why)) {
         Some(why) => anyhow::bail!("the {role} is not ready: {why}"),

@@ -6,6 +6,7 @@ use crate::check::Findings;
 use crate::commands;
 use crate::commands::context::ContextOptions;
 use crate::destination::DestinationOptions;
+use crate::runtime::block_on;
 use crate::version::VERSION;
 use crate::{check, config, doctor, explain, host, model, role};
 use clap::builder::RangedU64ValueParser;
@@ -389,28 +390,28 @@ impl Cli {
         match self.command {
             Command::Up(options) => sandbox::up::run(&options)?,
             Command::Down(data) => sandbox::down::run(&data.paths()?)?,
-            Command::Status(status) => return status.run(),
-            Command::Console(console) => console.run()?,
+            Command::Status(status) => return block_on(status.run()),
+            Command::Console(console) => block_on(console.run())?,
             Command::Top(top) => top.run()?,
             Command::Init(init) => init.run()?,
-            Command::Invite(invite) => invite.run()?,
+            Command::Invite(invite) => block_on(invite.run())?,
             Command::Join(join) => join.run()?,
-            Command::Leave(leave) => leave.run()?,
+            Command::Leave(leave) => block_on(leave.run())?,
             Command::Pod(pod) => pod.run()?,
-            Command::Login(login) => login.run()?,
+            Command::Login(login) => block_on(login.run())?,
             Command::Doctor(doctor) => return doctor.run(),
-            Command::Upgrade(upgrade) => upgrade.run()?,
-            Command::Host(host) => host.run()?,
-            Command::Token(token) => token.run()?,
-            Command::ApiToken(token) => token.run()?,
-            Command::Operator(operator) => operator.run()?,
-            Command::Approval(approval) => approval.run()?,
-            Command::Audit(audit) => audit.run()?,
-            Command::Certificate(certificate) => certificate.run()?,
+            Command::Upgrade(upgrade) => block_on(upgrade.run())?,
+            Command::Host(host) => block_on(host.run())?,
+            Command::Token(token) => block_on(token.run())?,
+            Command::ApiToken(token) => block_on(token.run())?,
+            Command::Operator(operator) => block_on(operator.run())?,
+            Command::Approval(approval) => block_on(approval.run())?,
+            Command::Audit(audit) => block_on(audit.run())?,
+            Command::Certificate(certificate) => block_on(certificate.run())?,
             Command::Logs { role, region, host, follow, at } => match at.named() {
                 Some(file) => {
                     let role = role.started_by_up().map(layout::Role::identity);
-                    commands::logs::show(&file, role, &region, host.as_ref(), follow)?;
+                    block_on(commands::logs::show(&file, role, &region, host.as_ref(), follow))?;
                 }
                 None => {
                     let paths = at.sandbox()?;
@@ -427,40 +428,42 @@ impl Cli {
             }
             Command::Load { destination, load } => return load.run(destination.resolve()?),
             Command::Drill(drill) => return drill.run(),
-            Command::Tenant(tenant) => tenant.run()?,
-            Command::Key(key) => key.run()?,
-            Command::Model(model) => model.run()?,
-            Command::Deployment(deployment) => deployment.run()?,
-            Command::Rollout(rollout) => return rollout.run(),
-            Command::Split(split) => split.run()?,
-            Command::Freeze(freeze) => freeze.run()?,
-            Command::Unfreeze(at) => commands::freeze::lift(&at)?,
-            Command::Capacity(at) => commands::fleet::capacity(&at)?,
-            Command::Headroom(headroom) => return headroom.run(),
-            Command::Plan(plan) => plan.run()?,
+            Command::Tenant(tenant) => block_on(tenant.run())?,
+            Command::Key(key) => block_on(key.run())?,
+            Command::Model(model) => block_on(model.run())?,
+            Command::Deployment(deployment) => block_on(deployment.run())?,
+            Command::Rollout(rollout) => return block_on(rollout.run()),
+            Command::Split(split) => block_on(split.run())?,
+            Command::Freeze(freeze) => block_on(freeze.run())?,
+            Command::Unfreeze(at) => block_on(commands::freeze::lift(&at))?,
+            Command::Capacity(at) => block_on(commands::fleet::capacity(&at))?,
+            Command::Headroom(headroom) => return block_on(headroom.run()),
+            Command::Plan(plan) => block_on(plan.run())?,
             Command::GpuTest { uuid } => gpu::self_test(&uuid)?,
-            Command::Region(region) => region.run()?,
-            Command::Domain(domain) => return domain.run(),
-            Command::Dnssec(dnssec) => dnssec.run()?,
-            Command::Tls(tls) => tls.run()?,
-            Command::Geo(geo) => geo.run()?,
-            Command::Cluster(cluster) => cluster.run()?,
-            Command::Member(member) => member.run()?,
+            Command::Region(region) => block_on(region.run())?,
+            Command::Domain(domain) => return block_on(domain.run()),
+            Command::Dnssec(dnssec) => block_on(dnssec.run())?,
+            Command::Tls(tls) => block_on(tls.run())?,
+            Command::Geo(geo) => block_on(geo.run())?,
+            Command::Cluster(cluster) => block_on(cluster.run())?,
+            Command::Member(member) => block_on(member.run())?,
             Command::Backup(backup) => backup.run()?,
             Command::Restore(restore) => restore.run()?,
-            Command::Route(route) => route.run()?,
-            Command::Request(request) => request.run()?,
-            Command::Node(node) => node.run()?,
-            Command::Usage(usage) => return usage.run(),
-            Command::Apply(apply) => apply.run()?,
-            Command::Get(get) => get.run()?,
+            Command::Route(route) => block_on(route.run())?,
+            Command::Request(request) => block_on(request.run())?,
+            Command::Node(node) => block_on(node.run())?,
+            Command::Usage(usage) => return block_on(usage.run()),
+            Command::Apply(apply) => block_on(apply.run())?,
+            Command::Get(get) => block_on(get.run())?,
             Command::ControlPlane(config) => role::control_plane(&config.path)?,
             Command::Edge(config) => role::edge(&config.path)?,
             Command::RegionAgent(config) => role::region_agent(&config.path)?,
             Command::Dns(config) => role::dns(&config.path)?,
-            Command::Engine(engine) => role::engine(engine.config()?)?,
+            Command::Engine(engine) => role::engine(block_on(engine.config())?)?,
             Command::Config(config) => config.run()?,
-            Command::Check { config, role, ready: true } => check::ready(&config.path, role.into())?,
+            Command::Check { config, role, ready: true } => {
+                block_on(check::ready(&config.path, role.into()))?;
+            }
             Command::Check { config, role, ready: false } => return check(&config, role),
             Command::Completion { shell } => {
                 let mut script = Vec::new();
@@ -501,7 +504,6 @@ fn check(config: &Config, role: ConfiguredRole) -> anyhow::Result<ExitCode> {
 }
 
 impl Engine {
-    #[tokio::main(flavor = "current_thread")]
     async fn config(self) -> anyhow::Result<engine::Config> {
         let Found { folder, manifest, name, .. } = model::find(&self.model).await?;
         let cores = || {

@@ -5,6 +5,7 @@ mod host;
 
 use crate::commands::{ClusterOptions, context};
 use crate::host::layout::Layout;
+use crate::runtime::block_on;
 use clap::Args;
 use operator::status::Finding;
 use serde::Serialize;
@@ -39,7 +40,7 @@ impl Doctor {
         let context = self.at.context.file()?;
         if !is_host || context.exists() {
             found.looked_at.push("the cluster");
-            match cluster_findings(&context) {
+            match block_on(cluster_findings(&context)) {
                 Ok(findings) => found.findings.extend(findings),
                 Err(error) if is_host => {
                     found.findings.push(fault(&error, "`rhumb login` gets new credentials"));
@@ -74,7 +75,6 @@ impl Diagnosis {
     }
 }
 
-#[tokio::main(flavor = "current_thread")]
 async fn cluster_findings(context: &Path) -> anyhow::Result<Vec<Finding>> {
     let cluster = context::connect(context).await?;
     let mut status = operator::status::read(&cluster).await;

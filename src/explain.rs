@@ -98,7 +98,6 @@ impl Edges {
 }
 
 impl Route {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         let Self::Explain { model, from, tenant, priority, prompt_tokens, edges, output } = self;
         let question = explain::route(&RouteQuery { model, tenant, priority, prompt_tokens });
@@ -108,7 +107,6 @@ impl Route {
 }
 
 impl Request {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         let Self::Explain { id, edges, output } = self;
         let request = edges.ask(explain::request(&id)?, None).await?;

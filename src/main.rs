@@ -19,6 +19,7 @@ mod explain;
 mod host;
 mod model;
 mod role;
+mod runtime;
 mod token;
 mod version;
 

@@ -1,6 +1,7 @@
 //! Checks what a role needs of its host: ports, directories, and the data of a voter.
 
 use super::{Findings, sentence};
+use crate::runtime::block_on;
 use identity::Identity;
 use nix::unistd::{AccessFlags, access};
 use outbound::probe;
@@ -16,7 +17,7 @@ impl Findings {
         admin: SocketAddr,
         others: impl IntoIterator<Item = (&'static str, SocketAddr)>,
     ) {
-        let is_running = TcpListener::bind(admin).is_err() && has_metrics(admin, prefix);
+        let is_running = TcpListener::bind(admin).is_err() && block_on(has_metrics(admin, prefix));
         for (field, address) in others.into_iter().chain([("admin", admin)]) {
             let Err(error) = TcpListener::bind(address) else { continue };
             match error.kind() {
@@ -71,7 +72,6 @@ impl Findings {
     }
 }
 
-#[tokio::main(flavor = "current_thread")]
 async fn has_metrics(admin: SocketAddr, prefix: &str) -> bool {
     probe::get(admin, "/metrics").await.is_ok_and(|(_, page)| String::from_utf8_lossy(&page).contains(prefix))
 }

@@ -67,7 +67,6 @@ struct Created {
 }
 
 impl ApiToken {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Create { name, level, scope, tenants, expires_in, offline, at } => {

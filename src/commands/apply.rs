@@ -42,7 +42,6 @@ pub struct Apply {
 }
 
 impl Apply {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         let (wanted, file) = (read(&self.file)?, name(&self.file));
         let cluster = self.at.connect().await?;

@@ -42,7 +42,6 @@ pub enum Approval {
 }
 
 impl Approval {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Require { kinds, at } => {

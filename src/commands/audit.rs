@@ -40,7 +40,6 @@ pub enum Audit {
 }
 
 impl Audit {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::List { last, at } => {

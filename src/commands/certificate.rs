@@ -51,7 +51,6 @@ pub enum Certificate {
 }
 
 impl Certificate {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Revoke { holder, at } => revoke(&at, holder).await,

@@ -25,7 +25,6 @@ pub enum Cluster {
 }
 
 impl Cluster {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::RaiseVersion { at } => {

@@ -76,7 +76,6 @@ pub struct Target {
 }
 
 impl Deployment {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Apply { model, yes, rollout, at, mut options } => {

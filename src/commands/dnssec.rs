@@ -32,7 +32,6 @@ pub struct Removal {
 }
 
 impl Dnssec {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         let (Target { name, at }, keys, removal) = match self {
             Self::Enable(target) => (target, 1, None),

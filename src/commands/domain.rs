@@ -99,7 +99,6 @@ pub struct Ask {
 }
 
 impl Domain {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<ExitCode> {
         match self {
             Self::Setup { name, settings, dnssec, no_check, ask, at } => {

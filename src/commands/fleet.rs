@@ -31,14 +31,12 @@ pub enum Plan {
     },
 }
 
-#[tokio::main(flavor = "current_thread")]
 pub async fn capacity(at: &ClusterOptions) -> anyhow::Result<()> {
     let capacity = fleet::capacity(&at.connect().await?).await?;
     at.output.print(&capacity, || render::capacity(&capacity))
 }
 
 impl Headroom {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<ExitCode> {
         let rows =
             fleet::headroom(&self.at.connect().await?, self.model.as_ref(), self.without.as_ref()).await?;
@@ -52,7 +50,6 @@ impl Headroom {
 }
 
 impl Plan {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         let Self::Explain { model, at } = self;
         let plans = fleet::plans(&at.connect().await?, model.as_ref()).await?;

@@ -21,7 +21,6 @@ pub struct Freeze {
 }
 
 impl Freeze {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         let freeze = intent::Freeze { reason: self.reason, until_unix_ms: moment::from_now(self.lasts) };
         let revision = change::write(&self.at.connect().await?, &freeze::plan_begin(freeze.clone())).await?;
@@ -33,7 +32,6 @@ impl Freeze {
     }
 }
 
-#[tokio::main(flavor = "current_thread")]
 pub async fn lift(at: &ClusterOptions) -> anyhow::Result<()> {
     let cluster = at.connect().await?;
     let plan = freeze::plan_lift(&cluster).await?;

@@ -30,7 +30,6 @@ pub enum Geo {
 }
 
 impl Geo {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         let Self::Lookup { address, from, database, at } = self;
         let address = address.to_canonical();

@@ -16,7 +16,6 @@ pub struct Get {
 }
 
 impl Get {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         let selection = Selection::new(self.what)?;
         let (revision, known) = apply::get(&self.at.connect().await?, &selection).await?;

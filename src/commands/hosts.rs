@@ -42,7 +42,6 @@ pub enum Host {
 }
 
 impl Host {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::List { at } => {

@@ -80,7 +80,6 @@ struct WithCommand<'a> {
 }
 
 impl Invite {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         if self.roles.iter().flatten().any(|role| *role == Role::Operator) {
             return Err(
@@ -149,7 +148,6 @@ impl Invite {
 }
 
 impl Tokens {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::List { at } => {

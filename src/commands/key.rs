@@ -79,7 +79,6 @@ struct Created {
 }
 
 impl Key {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Create(create) => create.run().await,

@@ -46,7 +46,6 @@ pub struct Credentials {
 }
 
 impl Login {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         let (name, path) = match &self.voter {
             Some(voters) => {

@@ -12,7 +12,6 @@ use terminal::stdout::{self, Reader};
 use types::{NodeName, RegionName};
 
 /// `role` is `None` for engines.
-#[tokio::main(flavor = "current_thread")]
 pub async fn show(
     context: &Path,
     role: Option<Role>,

@@ -1,6 +1,7 @@
 //! `rhumb console` and `rhumb top`: a live view of a cluster, in a browser or in the terminal.
 
 use crate::commands::{ClusterOptions, context};
+use crate::runtime::block_on;
 use clap::Args;
 use sandbox::view::watch;
 use std::path::Path;
@@ -23,7 +24,6 @@ pub struct Top {
 }
 
 impl Console {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         let ClusterOptions { context, output } = self.at;
         let url = match context.named() {
@@ -45,12 +45,11 @@ impl Console {
 impl Top {
     pub fn run(self) -> anyhow::Result<()> {
         match self.at.context.named() {
-            Some(file) => self.watch_cluster(&file),
+            Some(file) => block_on(self.watch_cluster(&file)),
             None => watch::run(&self.at.context.sandbox()?, self.interval, self.at.output.json),
         }
     }
 
-    #[tokio::main(flavor = "current_thread")]
     async fn watch_cluster(&self, file: &Path) -> anyhow::Result<()> {
         watch::cluster(context::connect(file).await?, file, self.interval, self.at.output.json).await
     }

@@ -122,7 +122,6 @@ struct Changed {
 }
 
 impl Member {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::List { at } => {

@@ -70,7 +70,6 @@ pub struct TimeoutOptions {
 }
 
 impl Model {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Add(add) => add.run().await,

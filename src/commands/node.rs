@@ -49,7 +49,6 @@ pub enum Node {
 }
 
 impl Node {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Add(add) => add.run().await,

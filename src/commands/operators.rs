@@ -61,7 +61,6 @@ pub enum Operators {
 }
 
 impl Operators {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Invite { name, level, expires_in, lasts, offline: Some(dir), at } => {

@@ -34,7 +34,6 @@ pub enum Region {
 }
 
 impl Region {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::List { at } => {

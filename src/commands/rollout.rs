@@ -98,7 +98,6 @@ pub struct Options {
 }
 
 impl Rollout {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<ExitCode> {
         match self {
             Self::Start { target: Target { model, at }, version, options, wait } => {

@@ -61,7 +61,6 @@ pub struct Target {
 }
 
 impl Split {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         let (Target { model, at }, wanted) = match self {
             Self::Set { target, shares, by_tenant } => {

@@ -24,7 +24,6 @@ struct WithCertificate<'a> {
 }
 
 impl Status {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<ExitCode> {
         let ClusterOptions { context, output } = self.at;
         let status = if let Some(file) = context.named() {

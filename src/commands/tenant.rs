@@ -138,7 +138,6 @@ struct Created {
 }
 
 impl Tenant {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Create(create) => create.run().await,

@@ -49,7 +49,6 @@ pub enum Tls {
 }
 
 impl Tls {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Add { certificate, key, name, at } => {

@@ -24,7 +24,6 @@ pub struct Upgrade {
 }
 
 impl Upgrade {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         let cluster = self.at.connect().await?;
         let plan = upgrade::plan(&cluster, &self.version, &self.hosts).await?;

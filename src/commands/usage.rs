@@ -104,7 +104,6 @@ struct Erased {
 }
 
 impl Usage {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<ExitCode> {
         match self.command {
             None => self.show.run().await?,

@@ -8,7 +8,6 @@ use operator::status::Finding;
 use outbound::probe;
 use std::net::SocketAddr;
 
-#[tokio::main(flavor = "current_thread")]
 pub(super) async fn findings(agent: SocketAddr) -> Vec<Finding> {
     let page = probe::get(agent, "/gpus").await.ok();
     let seen: Reading = page.and_then(|(_, body)| serde_json::from_slice(&body).ok()).unwrap_or_default();

@@ -4,6 +4,7 @@ use super::{fault, gpus};
 use crate::check;
 use crate::host::layout::{Configured, Layout};
 use crate::host::units;
+use crate::runtime::block_on;
 use client::join::{JoinError, ask_as};
 use client::{Dialer, VoterList};
 use identity::refusal::Fault;
@@ -46,14 +47,14 @@ fn of_role(layout: &Layout, role: Role) -> Vec<Finding> {
         .and_then(|free| Finding::from_disk("this host", free))
         .into_iter()
         .collect();
-    let (outside, waits_for) = look(&configured);
+    let (outside, waits_for) = block_on(look(&configured));
     found.extend(outside);
     // Whatever else is wrong follows from it.
     if found.iter().any(|finding| finding.is_fault) {
         return found;
     }
     if role == Role::RegionAgent {
-        found.extend(gpus::findings(configured.admin));
+        found.extend(block_on(gpus::findings(configured.admin)));
     }
     let checked = check::role(&path, role);
     let is_explained = !checked.problems.is_empty();
@@ -80,7 +81,6 @@ fn join_again(host: &NodeKey) -> String {
 }
 
 /// What stands between a role and the voters, and what the role waits for.
-#[tokio::main(flavor = "current_thread")]
 async fn look(configured: &Configured) -> (Option<Finding>, Option<String>) {
     (reach_voters(configured).await, units::waits_for(configured.admin).await)
 }

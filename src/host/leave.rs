@@ -41,7 +41,6 @@ impl Leave {
         Self { local: false, yes: true, output: Output { json: false }, layout }
     }
 
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         let (layout, roles) = (&self.layout, self.layout.roles());
         layout.require_rights()?;

@@ -11,6 +11,7 @@ use super::layout::Layout;
 use super::leave::{Leave, Membership, membership};
 use super::options::{OwnOptions, merge};
 use super::receipt::Receipt;
+use crate::runtime::block_on;
 use crate::{role, token};
 use anyhow::Context;
 use clap::{Args, Subcommand};
@@ -50,7 +51,7 @@ impl Pod {
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Run(run) => run.run(),
-            Self::CreateSecret(create) => create.run(),
+            Self::CreateSecret(create) => block_on(create.run()),
         }
     }
 }
@@ -84,7 +85,7 @@ impl Run {
             Role::Edge => role::edge(&running)?,
             _ => role::region_agent(&running)?,
         }
-        if join.leave_at_shutdown { Leave::unasked(layout.clone()).run() } else { Ok(()) }
+        if join.leave_at_shutdown { block_on(Leave::unasked(layout.clone()).run()) } else { Ok(()) }
     }
 }
 

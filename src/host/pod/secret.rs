@@ -6,6 +6,7 @@ use crate::commands::invite::YEAR;
 use crate::commands::prepared::Prepared;
 use crate::host::layout::Layout;
 use crate::host::step;
+use crate::runtime::block_on;
 use anyhow::{Context, bail};
 use clap::Args;
 use client::{Dialer, Operator};
@@ -40,7 +41,6 @@ pub struct Create {
 }
 
 impl Create {
-    #[tokio::main(flavor = "current_thread")]
     pub async fn run(self) -> anyhow::Result<()> {
         let dir = tempfile::tempdir()?;
         let add = |file: &str, name: Option<NodeName>, role: Role| {
@@ -78,7 +78,7 @@ pub fn keep_valid(name: &str, dir: &Path, layout: &Layout) {
     let mut pause = FIRST_PAUSE;
     loop {
         std::thread::sleep(pause);
-        pause = match renew(name, dir, layout) {
+        pause = match block_on(renew(name, dir, layout)) {
             Ok(()) => DAY,
             Err(error) => {
                 warn!(secret = name, error = format!("{error:#}"), "cannot check or renew the tokens");
@@ -90,7 +90,6 @@ pub fn keep_valid(name: &str, dir: &Path, layout: &Layout) {
 
 /// The previous tokens stay valid until they expire, since pods see the new ones only after a while. One that was
 /// withdrawn, or is for a single use, is not replaced.
-#[tokio::main(flavor = "current_thread")]
 async fn renew(name: &str, dir: &Path, layout: &Layout) -> anyhow::Result<()> {
     let cluster = as_admin(layout)?;
     let (known, due) = (invitation::list(&cluster).await?, moment::from_now(YEAR / 2));
