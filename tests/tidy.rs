@@ -125,12 +125,12 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     // It connects to voters as operators and edges do.
     ("consistency", "chaos/consistency", false, &["types", "client", "history"]),
     ("terminal", "lib/terminal", false, &["types"]),
-    // Each role declares its own file. Voters are listed by the distance between the places of their regions.
+    // Each role declares its own file.
     (
         "configuration",
         "lib/configuration",
         false,
-        &["types", "identity", "client", "control-plane", "edge", "region-agent", "dns", "operator"],
+        &["types", "identity", "control-plane", "edge", "region-agent", "dns"],
     ),
     // It is a client like any other, and knows nothing of clusters.
     ("load", "chaos/load", false, &["types", "openai", "terminal"]),

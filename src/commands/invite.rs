@@ -7,7 +7,6 @@ use clap::{Args, Subcommand};
 use identity::Role;
 use operator::invitation::{self, Invited, NewInvitation, Terms};
 use operator::join_token::{SILENT_SECONDS, SILENT_SECONDS_MIN};
-use operator::places;
 use operator::seed::Seed;
 use operator::{Cluster, cluster_version, moment};
 use serde::Serialize;
@@ -18,7 +17,7 @@ use terminal::table::table;
 use terminal::{duration, say};
 use types::access::{Grant, Invitation, Order, Standing};
 use types::intent::Region;
-use types::{ClusterVersion, NodeKey, RegionName, ZoneName};
+use types::{ClusterVersion, NodeKey, RegionName, ZoneName, places};
 
 #[derive(Debug, Args)]
 pub struct Invite {

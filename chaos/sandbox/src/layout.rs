@@ -4,13 +4,12 @@
 //! only. In region *i*, `127.N.i.(10 + j)` is the address of the emulated link to region *j*.
 
 use chaos::network::{self, Anycast, AnycastEdge, Forward, distance};
-use operator::places;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
-use types::{BadName, DialMap, NodeName, RegionName, ZoneName};
+use types::{BadName, DialMap, NodeName, RegionName, ZoneName, places};
 
 /// The regions of a sandbox, in order: one to sixteen, all different.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

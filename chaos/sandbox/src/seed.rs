@@ -7,14 +7,13 @@ mod model;
 use crate::layout::{Host, Layout, Role};
 use crate::served_model::ServedModel;
 use operator::Resources;
-use operator::places;
 use operator::resources::all;
 use std::collections::BTreeMap;
 use types::intent::{
     Agent, Change, Deployment, DrainScope, Expect, Key, Kind, Model, Node, NodeKey, NodeKind, Operation,
     Rare, Region, Resource, ResourceId, Stored, Tenant, Version, Zone,
 };
-use types::{ApiKey, ModelName, RegionName, TenantName};
+use types::{ApiKey, ModelName, RegionName, TenantName, places};
 
 /// What this start needs.
 #[derive(Debug, Clone)]

@@ -16,7 +16,6 @@ use anyhow::{Context, bail};
 use chaos::network::{Faults, Network};
 use clap::Args;
 use daemon::lifeline;
-use operator::places;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,7 +26,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Interval;
-use types::{Place, RegionName, VOTERS_RTT_MAX};
+use types::{Place, RegionName, VOTERS_RTT_MAX, places};
 
 #[derive(Debug, Args)]
 pub struct Options {

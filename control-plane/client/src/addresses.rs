@@ -1,19 +1,9 @@
 //! Addresses of the voters, and the order in which they are tried.
 
 use crate::voter_list::VoterList;
-use serde::{Deserialize, Serialize};
 use std::time::Duration;
-use types::{Backoff, HostPort};
-
-/// One voter, as in configuration files, which list the nearest first.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct VoterAddress {
-    /// IP address or host name of the voter, and its port.
-    pub address: HostPort,
-    /// Host name in its certificate.
-    pub server_name: String,
-}
+use types::Backoff;
+pub use types::VoterAddress;
 
 /// Chooses the voter to try next.
 pub(crate) struct Tour {

@@ -1,14 +1,14 @@
 //! Tokens for hosts that come and go, whose secret the caller has made: the cluster only ever gets its digest.
 
 use crate::error::{Conflict, Error, Invalid, Result, Unknown};
-use crate::{Cluster, invitation, patch, places, region};
+use crate::{Cluster, invitation, patch, region};
 use identity::Role;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use types::access::{Digest, Grant, Invitation, Order, Standing};
 use types::intent::Region;
-use types::{NodeName, RegionName, UnixMs, ZoneName};
+use types::{NodeName, RegionName, UnixMs, ZoneName, places};
 
 /// A token with which hosts join, without its secret.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]

@@ -8,7 +8,7 @@
 //! - [`resources`], [`difference`], [`plan`]: what exists, and what would change; [`document`]: resources as TOML
 //! - [`apply`]: gets and applies resources of any kind
 //! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`usage`]
-//! - [`model`], [`price`], [`deployment`]; [`region`], with [`places`]; [`node`], [`drain`]
+//! - [`model`], [`price`], [`deployment`]; [`region`]; [`node`], [`drain`]
 //! - [`domain`]: the global name, with its keys and certificates
 //! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`join_token`], [`api_token`], [`audit`]
 //! - [`status`], with [`hosts`]; [`explain`]; [`fleet`]
@@ -40,7 +40,6 @@ pub mod model;
 pub mod moment;
 pub mod node;
 pub mod patch;
-pub mod places;
 pub mod plan;
 pub mod price;
 pub mod region;

@@ -32,8 +32,8 @@ pub struct Site {
 
 /// The default of all roles, written to each file so that it stays when the default changes.
 const DRAIN_SECONDS: u64 = 30;
-/// The source of [`client::VoterAddress`].
-const VOTER_ADDRESS: &str = include_str!("../../../control-plane/client/src/addresses.rs");
+/// The source of [`types::VoterAddress`].
+const VOTER_ADDRESS: &str = include_str!("../../../proto/types/src/voter_address.rs");
 const DIAL_MAP: (&str, &str) = ("dial_map", "{ \"10.0.0.4\" = \"192.168.0.4\" }");
 
 #[cfg(test)]

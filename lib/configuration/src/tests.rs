@@ -2,12 +2,12 @@ use super::settings::Setting;
 use super::voter::{Voter, VoterOption};
 use super::*;
 use ::edge::config::{ExportFile, KafkaFile, QuotaFile};
-use client::VoterAddress;
 use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor, value::Error};
 use serde::{Serialize, forward_to_deserialize_any};
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::net::IpAddr;
+use types::VoterAddress;
 
 /// A deserializer that records the fields a type asks for and gives it none.
 struct Ask<'a>(&'a mut Vec<&'static str>);

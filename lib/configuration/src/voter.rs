@@ -1,12 +1,10 @@
 //! The voters of the control plane: how they are given on the command line and listed in configurations.
 
-use client::VoterAddress;
-use operator::places;
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 use types::access::join::Member;
-use types::{BadName, HostPort, NodeName, RegionName};
+use types::{BadName, HostPort, NodeName, RegionName, VoterAddress, places};
 
 /// A voter and its address.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,7 +12,8 @@
 //! | [`admin`] | what the admin endpoints of edges and region agents return |
 //! | [`limit_id`] | how a limit is named outside of its resource |
 //! | [`header`], [`event`], [`resume`], [`load`], [`failure`] | the protocol between edges and region agents |
-//! | [`base_url`], [`host_port`], [`dial_map`], [`domain_name`], [`network`] | where to connect to |
+//! | [`base_url`], [`host_port`], [`voter_address`], [`dial_map`], [`domain_name`], [`network`] | where to connect to |
+//! | [`places`] | where regions are on the map |
 //! | [`backoff`], [`error`] | when to retry, and what to say about a failure |
 //! | [`cluster_version`], [`majority`] | which rules the voters of a cluster use, and how many may fail |
 //! | [`roll_up`], [`usage`] | usage in sums: as edges report it, and as operators query it |
@@ -42,6 +43,7 @@ pub mod majority;
 pub mod money;
 pub mod name;
 pub mod network;
+pub mod places;
 pub mod resume;
 pub mod roll_up;
 mod schema;
@@ -52,6 +54,7 @@ pub mod time;
 pub mod units;
 pub mod usage;
 pub mod version;
+pub mod voter_address;
 
 pub use api_key::{ApiKey, BadApiKey, KeyHash};
 pub use backoff::Backoff;
@@ -81,3 +84,4 @@ pub use server_status::{Condition, ServerStatus};
 pub use time::{Monotonic, UnixMs};
 pub use units::{Place, Priority};
 pub use version::{BadVersion, ModelVersion};
+pub use voter_address::VoterAddress;

@@ -11,13 +11,13 @@ use axum::extract::State;
 use axum::response::Response;
 use minijinja::value::Serde;
 use minijinja::{Value, context};
+use operator::moment;
 use operator::resources::find;
 use operator::status::{Region, Status};
-use operator::{moment, places};
 use std::sync::Arc;
 use std::time::Duration;
 use types::intent::{self, ResourceId};
-use types::{Place, RegionName, UnixMs};
+use types::{Place, RegionName, UnixMs, places};
 
 /// What the first page and those of regions have in common.
 pub(super) struct Situation {

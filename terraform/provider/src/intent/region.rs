@@ -5,12 +5,12 @@ use crate::protocol::{self, Attribute, Diagnostic, Result, Schema, Type, Value};
 use crate::provider::Provider;
 use async_trait::async_trait;
 use operator::resources::{all, find};
-use operator::{Plan, Resources, places};
+use operator::{Plan, Resources};
 use serde_json::{Value as Json, json};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use types::intent::{self, Drain, DrainScope, Region, Resource, ResourceId};
-use types::{Place, RegionName};
+use types::{Place, RegionName, places};
 
 #[async_trait]
 impl Kind for Region {

@@ -1,8 +1,8 @@
 //! Places of regions on the map. Known names are at the cities where clouds have them; other names have a random but
 //! constant place.
 
-use types::access::Digest;
-use types::{Place, RegionName};
+use crate::access::Digest;
+use crate::{Place, RegionName};
 
 /// The place of a region. `us-east-1` is at the place of `us-east`, unless a cloud has it elsewhere.
 pub fn of(region: &RegionName) -> Place {
