@@ -2,8 +2,10 @@
 //!
 //! Options cover what differs between hosts. Everything else gets its default, to be changed in the file.
 
-use ::edge::config::QuotaFile;
+mod problems;
+
 use clap::{Args, Subcommand};
+use configuration::edge::QuotaFile;
 use configuration::settings::Setting;
 use configuration::voter::{self, Voter, VoterOption};
 use configuration::{Site, annotated, control_plane, dns, edge, region_agent};
@@ -184,7 +186,7 @@ impl Edge {
         self.cluster.check()?;
         let (voters, full_name) = (self.cluster.nearest_first(), self.cluster.full_name(&self.name));
         let site = self.cluster.site(self.admin, self.identity, self.data);
-        let file = ::edge::File {
+        let file = edge::File {
             listen: self.listen,
             tls: (!self.without_tls).then(|| edge::tls(self.tls_listen, &self.public)),
             proxy_v2_from: self.proxy_v2_from,
@@ -193,7 +195,7 @@ impl Edge {
             quota: self.redis.map(|redis| QuotaFile { redis }),
             ..edge::file(site, self.name, &voters)
         };
-        usable(edge::refused(file.clone()))?;
+        usable(problems::edge(file.clone()))?;
         print(&full_name, "edge", &file, &edge::settings())
     }
 }
@@ -203,12 +205,12 @@ impl RegionAgent {
         self.cluster.check()?;
         let (voters, full_name) = (self.cluster.nearest_first(), self.cluster.full_name(&self.node));
         let site = self.cluster.site(self.admin, self.identity, self.data);
-        let file = ::region_agent::File {
+        let file = region_agent::File {
             engines_listen: self.engines_listen,
             commands: BTreeMap::new(),
             ..region_agent::file(site, self.zone, self.node, self.ingress, self.logs, &voters)
         };
-        usable(region_agent::refused(file.clone()))?;
+        usable(problems::region_agent(file.clone()))?;
         print(&full_name, "region-agent", &file, &region_agent::settings())
     }
 }
@@ -223,7 +225,7 @@ impl Dns {
             self.listen,
             &voters,
         );
-        usable(dns::refused(file.clone()))?;
+        usable(problems::dns(file.clone()))?;
         print(&full_name, "dns", &file, &dns::settings())
     }
 }
@@ -244,11 +246,11 @@ impl ControlPlane {
         };
         let every_address = (std::net::Ipv6Addr::UNSPECIFIED, own.address.port()).into();
         let site = self.cluster.site(self.admin, self.identity, self.data);
-        let file = ::control_plane::File {
+        let file = control_plane::File {
             authority: (!self.without_authority).then_some(self.authority),
             ..control_plane::file(site, self.name, id, self.listen.unwrap_or(every_address), voters)
         };
-        usable(control_plane::refused(file.clone()))?;
+        usable(problems::control_plane(file.clone()))?;
         print(&full_name, "control-plane", &file, &control_plane::settings())
     }
 }

@@ -7,7 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Package, its folder, whether it is pure, and which of our packages it may use. Give a reason for each new
-/// dependency.
+/// dependency: an edit recompiles every package that uses the edited one. So only the root uses an edge, an agent, a
+/// name server or a voter.
+#[rustfmt::skip]
 const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("types", "proto/types", true, &[]),
     ("openai", "proto/openai", true, &[]),
@@ -30,7 +32,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "dns",
         "dns",
         false,
-        &["types", "proto", "identity", "client", "daemon", "geo", "steering", "nameserver"],
+        &["types", "proto", "identity", "client", "daemon", "geo", "steering", "nameserver", "configuration"],
     ),
     // It answers what operators ask a process about itself.
     ("client", "control-plane/client", false, &["types", "proto", "identity", "quota", "daemon"]),
@@ -60,20 +62,25 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         // Backups go to the same object stores as usage records. The admin API calls what the command line calls.
         // Uploads are kept as agents keep their files. For Route 53, edges are checked as name servers check them.
         &[
-            "types", "proto", "identity", "client", "operator", "quota", "state", "metering", "raft",
-            "usage", "daemon", "planner", "scalers", "rollout", "weights", "acme", "publish", "steering",
-            "dns", "console",
+            "types", "proto", "identity", "client", "operator", "quota", "state", "metering", "raft", "usage",
+            "daemon", "planner", "scalers", "rollout", "weights", "acme", "publish", "steering", "dns",
+            "console", "configuration",
         ],
     ),
     // It shows and changes what the command line does, and lists the drills that are built in.
-    ("console", "control-plane/console", false, &["types", "operator", "outbound", "scenario", "terminal"]),
+    (
+        "console",
+        "control-plane/console",
+        false,
+        &["types", "operator", "outbound", "scenario", "terminal", "configuration"],
+    ),
     (
         "edge",
         "edge",
         false,
         &[
             "types", "openai", "proto", "identity", "routing", "stock", "quota", "client", "usage", "daemon",
-            "rollout",
+            "rollout", "configuration",
         ],
     ),
     // It reads the metrics of stock engines as edges do, to restart those that hang.
@@ -81,7 +88,10 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "region-agent",
         "region-agent",
         false,
-        &["types", "openai", "proto", "identity", "client", "stock", "daemon", "gpu", "weights"],
+        &[
+            "types", "openai", "proto", "identity", "client", "stock", "daemon", "gpu", "weights",
+            "configuration",
+        ],
     ),
     ("engine", "engine", false, &["types", "openai"]),
     ("weights", "region-agent/weights", false, &["types"]),
@@ -125,13 +135,8 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     // It connects to voters as operators and edges do.
     ("consistency", "chaos/consistency", false, &["types", "client", "history"]),
     ("terminal", "lib/terminal", false, &["types"]),
-    // Each role declares its own file.
-    (
-        "configuration",
-        "lib/configuration",
-        false,
-        &["types", "identity", "control-plane", "edge", "region-agent", "dns"],
-    ),
+    // It has the files of all roles, so that the sandbox writes them without the roles.
+    ("configuration", "lib/configuration", false, &["types", "identity"]),
     // It is a client like any other, and knows nothing of clusters.
     ("load", "chaos/load", false, &["types", "openai", "terminal"]),
     // It plans changes as the command line does, and reads durations and versions like it. Tokens name their CA.
@@ -141,28 +146,14 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         false,
         &["types", "operator", "terminal", "daemon", "identity"],
     ),
-    // It configures all roles, and connects regions through the emulated network.
+    // It configures all roles, creates the data of voters, and connects regions through the emulated network.
     (
         "sandbox",
         "chaos/sandbox",
         false,
         &[
-            "chaos",
-            "configuration",
-            "console",
-            "control-plane",
-            "daemon",
-            "disk",
-            "dns",
-            "edge",
-            "engine",
-            "identity",
-            "models",
-            "operator",
-            "outbound",
-            "region-agent",
-            "terminal",
-            "types",
+            "chaos", "configuration", "console", "daemon", "disk", "engine", "identity", "models", "operator",
+            "outbound", "terminal", "types", "raft",
         ],
     ),
     (

@@ -1,10 +1,9 @@
 //! Configuration of a voter: [`File`] as written by the operator, [`Config`] after all checks.
 
 use client::VoterAddress;
-use console::settings::ConsoleFile;
+use configuration::console::ConsoleFile;
 use identity::Authority;
 use raft::VoterConfig;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,112 +11,7 @@ use time::Duration;
 use types::{DialMap, HostPort, NodeName, RegionName};
 use usage::Destination;
 
-/// `control-plane.toml`. Operators read the comments of these fields in the file that `rhumb config` prints.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct File {
-    /// Region of this voter.
-    pub region: RegionName,
-    /// Name of this voter, unique in its region and the same as in its certificate.
-    pub name: NodeName,
-    /// Number of this voter, at least 1. Never give it to another voter, even if this one's disk is lost.
-    pub id: u64,
-    /// Address for gRPC with mutual TLS, from voters, edges, agents and operators. `[::]` means all IPv4 and IPv6
-    /// addresses. The port must match this voter's entry in `members`.
-    pub listen: SocketAddr,
-    /// Address for health checks and metrics, in plain HTTP. Keep it private.
-    pub admin: SocketAddr,
-    /// Directory with ca.pem, cert.pem and key.pem: this voter's own certificate. The voter renews it, so it needs
-    /// write access.
-    pub identity: PathBuf,
-    /// Directory for the voter's log and state. A voter that loses it cannot rejoin under the same id.
-    pub data: PathBuf,
-    /// Directory with ca.pem and ca-key.pem. Voters that have it renew the certificates of all roles. If none has it,
-    /// all certificates expire and the roles stop talking to each other. If the directory is empty, this voter copies
-    /// both files from another one.
-    #[serde(default)]
-    pub authority: Option<PathBuf>,
-    /// Lifetime of the certificates that this voter signs, from 10 seconds to 30 days.
-    #[serde(default = "certificate_life_seconds")]
-    pub certificate_life_seconds: u64,
-    /// Take a snapshot and shorten the log after this many entries. A snapshot of intent that takes more than 0.1 s
-    /// postpones the next one by 50 times the excess.
-    #[serde(default = "snapshot_every")]
-    pub snapshot_every: u64,
-    /// Address at which KEDA asks for the number of replicas, in plain gRPC. Keep it private. Releases before cluster
-    /// version 7 reject this setting.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub keda_listen: Option<SocketAddr>,
-    /// Voters that this one asks for the others when it starts for the first time, and itself. To create a control
-    /// plane, list all its voters, and the same on each. Later changes are made with `rhumb member`; of them, this file
-    /// only needs a new address of this voter itself.
-    #[serde(rename = "members")]
-    pub voters: Vec<VoterEntry>,
-    /// Connect to other IP addresses than the configured ones, for example behind NAT. Ports and names stay the same.
-    #[serde(default, skip_serializing_if = "DialMap::is_empty")]
-    pub dial_map: DialMap,
-    /// Take encrypted backups of the control plane, with the CA. The leader takes them, so all voters
-    /// need this. Alert on the metric `rhumb_control_plane_backup_age_seconds`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backup: Option<BackupFile>,
-    /// Serve the admin API, with which programs manage tenants, keys and other resources: JSON over HTTPS, with tokens
-    /// from `rhumb api-token create`. The console is at the same address. Releases before cluster version 6 reject this
-    /// setting.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub api: Option<ApiFile>,
-    /// Settings of the web console. It works without them, with the links that `rhumb console` prints. Releases without
-    /// that command reject this setting.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub console: Option<ConsoleFile>,
-}
-
-/// `[api]`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ApiFile {
-    /// Address for HTTPS. Open it only to your own programs.
-    pub listen: SocketAddr,
-    /// The cluster's CA issues the certificate, for this voter's address in `members`. List other host names and IP
-    /// addresses that clients use, such as that of a load balancer.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub names: Vec<String>,
-    /// PEM file with a certificate chain of your own, in place of that one. It is reloaded when it changes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub certificate: Option<PathBuf>,
-    /// PEM file with the private key of `certificate`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub key: Option<PathBuf>,
-}
-
-/// `[backup]`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct BackupFile {
-    /// `file:///FOLDER` or `s3://BUCKET/PREFIX`. The credentials of S3 are `AWS_…` variables in the environment.
-    pub to: String,
-    /// Time between two backups, from 10m to 30d.
-    #[serde(default = "backup_every")]
-    pub every: String,
-    /// Number of backups to keep. Older ones are deleted.
-    #[serde(default = "backups_kept")]
-    pub keep: usize,
-    /// Public keys from `age-keygen`. Keep the private keys elsewhere: each of them can restore the cluster.
-    pub recipients: Vec<String>,
-}
-
-/// One voter, as this one reaches it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct VoterEntry {
-    /// Number of the voter, never reused.
-    pub id: u64,
-    /// Region of the voter.
-    pub region: RegionName,
-    /// IP address or host name of the voter, and its port.
-    pub address: HostPort,
-    /// Host name in its certificate.
-    pub server_name: String,
-}
+pub use configuration::control_plane::{ApiFile, BackupFile, File, VoterEntry};
 
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -153,15 +47,6 @@ pub struct BackupPlan {
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.join("\n"))]
 pub struct BadConfig(pub Vec<String>);
-
-impl ApiFile {
-    pub const PORT: u16 = 7000;
-
-    /// On the same interfaces as the voter's own port.
-    pub fn next_to(listen: SocketAddr) -> Self {
-        Self { listen: (listen.ip(), Self::PORT).into(), names: Vec::new(), certificate: None, key: None }
-    }
-}
 
 impl TryFrom<File> for Config {
     type Error = BadConfig;
@@ -335,22 +220,6 @@ fn readable(problems: &mut Vec<String>, field: &str, path: &Path) {
     if let Err(error) = path.metadata() {
         problems.push(format!("{field}: {}: {error}", path.display()));
     }
-}
-
-fn certificate_life_seconds() -> u64 {
-    7 * 24 * 3600
-}
-
-fn snapshot_every() -> u64 {
-    10_000
-}
-
-fn backup_every() -> String {
-    "6h".to_owned()
-}
-
-fn backups_kept() -> usize {
-    30
 }
 
 /// Below this, backups never end; above, too much is lost.

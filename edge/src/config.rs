@@ -3,203 +3,15 @@
 use crate::network::balancers::Balancers;
 use crate::request::cors::is_origin;
 use client::VoterAddress;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::num::{NonZeroU16, NonZeroU32};
 use std::path::PathBuf;
 use std::time::Duration;
-use types::{DialMap, Network, NodeName, RegionName, TenantName};
+use types::{DialMap, NodeName, RegionName, TenantName};
 use usage::{Destination, Topic};
 
-/// `edge.toml`. Operators read the comments of these fields in the file that `rhumb config` prints.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct File {
-    /// Region of this edge. It must exist in the control plane.
-    pub region: RegionName,
-    /// Name of this edge, unique in its region.
-    pub name: NodeName,
-    /// Address for plain HTTP clients, if a proxy in front of the edge handles TLS.
-    pub listen: Option<SocketAddr>,
-    /// HTTPS for clients.
-    pub tls: Option<TlsFile>,
-    /// IP addresses at which clients reach this edge, such as those of its load balancer. The global name leads there.
-    /// Default: the public address of its host, or else the address that the cluster dials.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub public_addresses: Vec<IpAddr>,
-    /// The port at these addresses, if not the one that the edge listens on.
-    pub public_port: Option<NonZeroU16>,
-    /// Address for health checks, metrics and explanations of requests, in plain HTTP. Keep it private.
-    pub admin: SocketAddr,
-    /// Directory with ca.pem, cert.pem and key.pem: this edge's own certificate, for agents and the control plane. The
-    /// edge renews it, so it needs write access.
-    pub identity: PathBuf,
-    /// The voters of the control plane, nearest first.
-    pub control_plane: Vec<VoterAddress>,
-    /// Directory for the edge's data, such as the last known intent, which it uses if no voter can be reached.
-    pub data: PathBuf,
-    /// After SIGTERM, how long the edge still accepts connections while /readyz already fails, so that load balancers
-    /// and DNS notice. Raise it if clients cannot connect while an edge restarts. 0 to 300.
-    #[serde(default = "notice_seconds")]
-    pub notice_seconds: u64,
-    /// How long running requests may then take to finish. 1 to 3600.
-    #[serde(default = "drain_seconds")]
-    pub drain_seconds: u64,
-    /// If a stream is silent for this long, send a comment, so that proxies do not close the connection. Lower it if
-    /// `rhumb_edge_requests_total{outcome="client-gone"}` rises while requests queue. 1 to 600; 600 turns the comments
-    /// off.
-    #[serde(default = "keep_alive_seconds")]
-    pub keep_alive_seconds: u64,
-    /// Close connections of clients that are idle for this long. It must be longer than the idle timeout of a load
-    /// balancer in front, or that occasionally returns 502; Google's is 600. 1 to 3600.
-    #[serde(default = "idle_seconds")]
-    pub idle_seconds: u64,
-    /// Addresses or networks of TCP load balancers in front of this edge. Connections from there must start with a PROXY
-    /// protocol header, version 1 or 2, which names the client.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub proxy_v2_from: Vec<Network>,
-    /// Addresses or networks of HTTP load balancers in front of this edge. Their `x-forwarded-for` names the client in
-    /// the access log, and their connections are not limited like those of one client.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub forwarded_for_from: Vec<Network>,
-    /// Origins of web pages that may call this edge from a browser; "*" allows all. They still need an API key.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub cors_origins: Vec<String>,
-    /// Unix socket for upgrades without dropped connections: a new edge takes over the listening sockets, then the old
-    /// one drains.
-    pub handover: Option<PathBuf>,
-    /// Admin addresses of the other edges. This edge asks them about requests that it has no record of. Without them,
-    /// `rhumb request explain` must ask the edge that served the request. Plain HTTP: use a private network.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub other_edges: Vec<SocketAddr>,
-    /// A first token after more than this is slow: it counts in `rhumb_edge_first_tokens_total{objective="missed"}`, and
-    /// its trace is kept. Raise it if prompts are long. Default: 2500.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub slow_first_token_ms: Option<NonZeroU32>,
-    /// Up to 100 tenants that get metrics of their own, `rhumb_edge_tenant_*`. `rhumb usage` has all tenants.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub metrics_tenants: BTreeSet<TenantName>,
-    /// Send traces to an OpenTelemetry collector. Headers such as its key come from the environment variable
-    /// OTEL_EXPORTER_OTLP_HEADERS.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub traces: Option<TracesFile>,
-    /// Usage records, kept on disk until the control plane's ledger has them.
-    #[serde(default)]
-    pub usage: UsageFile,
-    /// Connect to other IP addresses than the configured ones, for example behind NAT. Ports and names stay the same.
-    #[serde(default, skip_serializing_if = "DialMap::is_empty")]
-    pub dial_map: DialMap,
-    /// Redis server through which the edges of this region share limits. Without it, each edge has its own part. Set it
-    /// if some edges reject a tenant's requests (`rhumb_edge_requests_total{outcome="refused"}`) while others still
-    /// have credit. The password comes from the environment variable RHUMB_REDIS_PASSWORD.
-    pub quota: Option<QuotaFile>,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct TracesFile {
-    /// URL of an OTLP receiver.
-    pub endpoint: String,
-    /// "grpc" or "http/protobuf". Default: "grpc" for port 4317, otherwise "http/protobuf".
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub protocol: Option<OtlpProtocol>,
-    /// The share of ordinary requests to trace, from 0 to 1. Failures, retries, resumes and slow requests always are.
-    /// Lower it if `rhumb_edge_traces_total{outcome="dropped"}` rises.
-    #[serde(default = "sample_ratio")]
-    pub sample_ratio: f64,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OtlpProtocol {
-    #[serde(rename = "grpc")]
-    Grpc,
-    #[serde(rename = "http/protobuf", alias = "http")]
-    Http,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct QuotaFile {
-    /// A server in this region, the same for all its edges. rediss:// uses TLS.
-    pub redis: String,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct TlsFile {
-    /// `[::]` means all IPv4 and IPv6 addresses.
-    pub listen: SocketAddr,
-    /// Certificate chain for the host names that clients use, in PEM, leaf first.
-    pub certificate: PathBuf,
-    /// Private key in PEM. Only the edge should be able to read it.
-    pub key: PathBuf,
-}
-
-/// The usage log, which keeps usage records until the ledger has received them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct UsageFile {
-    /// Directory for the records. Set it to use a separate disk. Default: `usage` in the data directory.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub dir: Option<PathBuf>,
-    /// Maximum size on disk. A request takes about half a kilobyte. Raise it to survive longer outages of the control
-    /// plane; `rhumb_edge_usage_bytes` shows the current size.
-    #[serde(default = "spool_bytes")]
-    pub spool_bytes: u64,
-    /// If the directory is full (`rhumb_edge_usage_full`): "count" still serves requests and only counts them in sums
-    /// by key, version and hour; "refuse" rejects them with status 503.
-    #[serde(default)]
-    pub when_full: WhenFull,
-    /// Export the records as hourly Parquet files to file:///DIR or s3://BUCKET/PREFIX. Without it, only sums are
-    /// kept. S3 needs AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT in the environment.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub export: Option<ExportFile>,
-    /// Send the records to Kafka within a second or two. Needs a build with `--features kafka`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub kafka: Option<KafkaFile>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ExportFile {
-    /// The same for all edges.
-    pub url: String,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct KafkaFile {
-    /// `host:port` of some brokers, to find the others.
-    pub brokers: Vec<String>,
-    /// The topic must exist.
-    pub topic: String,
-    /// Use TLS; this host must trust the brokers' certificates.
-    #[serde(default)]
-    pub tls: bool,
-}
-
-/// What happens to a request if the usage log has no room for its record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum WhenFull {
-    /// It is served, and counted only in sums by key, version and hour.
-    #[default]
-    Count,
-    Refuse,
-}
-
-impl Default for UsageFile {
-    fn default() -> Self {
-        Self {
-            dir: None,
-            spool_bytes: spool_bytes(),
-            when_full: WhenFull::default(),
-            export: None,
-            kafka: None,
-        }
-    }
-}
+pub use configuration::edge::{
+    ExportFile, File, IDLE_SECONDS, KafkaFile, OtlpProtocol, TlsFile, TracesFile, UsageFile, WhenFull,
+};
 
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -474,26 +286,6 @@ fn collide(a: SocketAddr, b: SocketAddr) -> bool {
     a.port() == b.port() && a.port() != 0 && (a.ip() == b.ip() || is_everywhere(a) || is_everywhere(b))
 }
 
-fn notice_seconds() -> u64 {
-    NOTICE_SECONDS
-}
-
-fn sample_ratio() -> f64 {
-    0.01
-}
-
-fn idle_seconds() -> u64 {
-    IDLE_SECONDS
-}
-
-fn drain_seconds() -> u64 {
-    30
-}
-
-fn spool_bytes() -> u64 {
-    usage::Options::default().bytes_max
-}
-
 /// A small log uses small files, because disk space is freed one file at a time.
 fn usage_options(bytes_max: u64) -> usage::Options {
     let options = usage::Options::default();
@@ -501,22 +293,13 @@ fn usage_options(bytes_max: u64) -> usage::Options {
     usage::Options { bytes_max, segment_bytes, ..options }
 }
 
-fn keep_alive_seconds() -> u64 {
-    KEEP_ALIVE_SECONDS
-}
-
 /// The environment variable with the password of the Redis server.
 pub const REDIS_PASSWORD: &str = "RHUMB_REDIS_PASSWORD";
-/// Load balancers, proxies, browsers and mobile networks close connections after 30 to 60 s of silence. The first
-/// comment also fixes the status of the answer, and most answers begin sooner than this.
-pub const KEEP_ALIVE_SECONDS: u64 = 10;
 /// No model lets a request wait longer for its first event, so this value turns comments off.
 const KEEP_ALIVE_SECONDS_MAX: u64 = 600;
 const SLOW_FIRST_TOKEN: Duration = Duration::from_millis(2_500);
 const METRICS_TENANTS_MAX: usize = 100;
 const PUBLIC_MAX: usize = 8;
-/// Most load balancers check every two or three seconds, and act after the second failed check.
-pub const NOTICE_SECONDS: u64 = 5;
 /// DNS answers are not cached for longer.
 const NOTICE_SECONDS_MAX: u64 = 300;
 /// Room for the log's own reserve and some hundred records.
@@ -530,7 +313,6 @@ const DRAIN_SECONDS_MAX: u64 = 3600;
 const MEMBERS_MAX: usize = 16;
 /// The limit of Kafka.
 const TOPIC_BYTES_MAX: usize = 249;
-pub const IDLE_SECONDS: u64 = 620;
 const IDLE_SECONDS_MAX: u64 = 3600;
 /// More than any edge has load balancers. The list is searched for every connection.
 const BALANCERS_MAX: usize = 64;

@@ -1,7 +1,6 @@
 //! The settings of a region agent: `File` is what an operator writes, `Config` is what can be run.
 
 use client::VoterAddress;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
@@ -9,73 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use types::{DialMap, Engine, EngineRelease, NodeKey, NodeName, RegionName, ZoneName};
 
-/// `region-agent.toml`. Operators read the comments of these fields in the file that `rhumb config` prints.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct File {
-    /// Region of this node. It must exist in the control plane.
-    pub region: RegionName,
-    /// Availability zone of this node.
-    pub zone: ZoneName,
-    /// Name of this node, unique in its region and the same as in its certificate.
-    pub node: NodeName,
-    /// Address for requests from edges, with mutual TLS. `[::]` means all IPv4 and IPv6 addresses. Edges connect to the
-    /// address in the `[[node]]` resource of the control plane.
-    pub ingress: SocketAddr,
-    /// Address for health checks, metrics and the list of replicas, in plain HTTP. Keep it private.
-    pub admin: SocketAddr,
-    /// Directory with ca.pem, cert.pem and key.pem: this agent's own certificate, for edges and the control plane. The
-    /// agent renews it, so it needs write access.
-    pub identity: PathBuf,
-    /// The voters of the control plane, nearest first.
-    pub control_plane: Vec<VoterAddress>,
-    /// Directory for the last known intent, from which the agent runs engines if no voter can be reached.
-    pub data: PathBuf,
-    /// Directory for the logs of engines: `engine-<number>.log`, and for stock engines `server-<node>.log` or
-    /// `replica-<name>.log`.
-    pub logs: PathBuf,
-    /// Address of the first engine; others use the following ports. Keep it on loopback: engines check no credentials.
-    pub engines_listen: SocketAddr,
-    /// How many requests of each class may wait for a model version before edges must try other nodes. Lower it if
-    /// `rhumb_agent_queue_wait_seconds` approaches the deadline of requests. 1 to 65536.
-    #[serde(default = "queue_max")]
-    pub queue_max: usize,
-    /// How long running requests may take to finish when an engine or the agent stops. Raise it if restarts break
-    /// streams (`rhumb_agent_requests_total{outcome="broken"}`). 0 to 86400.
-    #[serde(default = "drain_seconds")]
-    pub drain_seconds: u64,
-    /// Unix socket for upgrades: a new agent takes over the listening sockets and the running engines, then the old one
-    /// finishes its requests.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub handover: Option<PathBuf>,
-    /// The binary to run engines with, if not the agent's own.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub program: Option<PathBuf>,
-    /// The stock engines that this host may start, and the command for each. Nodes of these kinds add their `args` and
-    /// `env`, by which an operator of the cluster can run any code as this agent's user. An entry such as `vllm@0.12`
-    /// is for versions that name this release; releases before cluster version 8 reject it.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub commands: BTreeMap<String, Vec<String>>,
-    /// Directory for the files of models that this node fetches; `weights` in `data` if absent. Releases before cluster
-    /// version 8 reject this setting and the next.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub weights: Option<PathBuf>,
-    /// The most that this directory may hold; 80 % of its disk if absent. Set it if others need the disk, and see
-    /// `rhumb_agent_weights_cache_bytes`. 1 to 1000000.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub weights_gib: Option<u64>,
-    /// Also export the metrics of GPUs under the names of NVIDIA's dcgm-exporter. Leave it off where that runs, or
-    /// sums count each GPU twice.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub dcgm_names: bool,
-    /// What deployments can ask for in `needs.labels`, such as an interconnect or a kind of contract. Releases before
-    /// cluster version 7 reject this setting.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub labels: BTreeMap<String, String>,
-    /// Connect to other IP addresses than the configured ones, for example behind NAT. Ports and names stay the same.
-    #[serde(default, skip_serializing_if = "DialMap::is_empty")]
-    pub dial_map: DialMap,
-}
+pub use configuration::region_agent::File;
 
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -275,14 +208,6 @@ impl Check {
 
 fn ports_from(first: SocketAddr) -> u16 {
     ENGINE_PORTS_MAX.min((u16::MAX - first.port()).saturating_add(1))
-}
-
-fn queue_max() -> usize {
-    384
-}
-
-fn drain_seconds() -> u64 {
-    30
 }
 
 /// In a longer queue, the last requests would wait longer than any deadline.

@@ -4,6 +4,7 @@
 //! only. In region *i*, `127.N.i.(10 + j)` is the address of the emulated link to region *j*.
 
 use chaos::network::{self, Anycast, AnycastEdge, Forward, distance};
+use configuration::control_plane::ApiFile;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -264,7 +265,7 @@ impl Layout {
 
     /// With the port of a voter's.
     pub fn console(&self) -> SocketAddr {
-        (self.anycast_ip(), control_plane::ApiFile::PORT).into()
+        (self.anycast_ip(), ApiFile::PORT).into()
     }
 
     pub fn name_server(&self) -> Host {
@@ -312,7 +313,7 @@ impl Host {
     }
 
     pub fn admin_api(&self) -> SocketAddr {
-        self.at(control_plane::ApiFile::PORT)
+        self.at(ApiFile::PORT)
     }
 
     pub fn edge_plain(&self) -> SocketAddr {

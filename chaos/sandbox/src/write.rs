@@ -6,11 +6,11 @@
 use crate::layout::{Host, Instance, Layout, Role};
 use crate::paths::{self, Paths};
 use anyhow::Context;
+use configuration::edge::{ExportFile, UsageFile};
 use configuration::settings::Setting;
 use configuration::voter::Voter;
-use configuration::{Site, annotated};
+use configuration::{Site, annotated, control_plane, dns, edge, region_agent};
 use disk::{Readers, write_atomically};
-use edge::config::{ExportFile, UsageFile};
 use identity::Authority;
 use identity::authority::{CERTIFICATE_LIFE, PUBLIC_LIFE};
 use operator::{context, key};
@@ -52,7 +52,7 @@ pub fn everything(
         match instance.role {
             Role::ControlPlane => {
                 let file = control_plane_file(&instance, &host, layout, paths, life);
-                write_config(config, &file, &configuration::control_plane::settings())?;
+                write_config(config, &file, &control_plane::settings())?;
                 if is_new {
                     create_voter(&file.data, &cluster, file.id)?;
                 }
@@ -62,16 +62,12 @@ pub fn everything(
                 let dir = paths.public_certificate(&instance);
                 authority.issue_public(&PUBLIC_NAMES, &addresses, &dir, PUBLIC_LIFE, now)?;
                 let file = edge_file(&instance, &host, layout, paths);
-                write_config(config, &file, &configuration::edge::settings())?;
+                write_config(config, &file, &edge::settings())?;
             }
-            Role::Dns => write_config(
-                config,
-                &dns_file(&instance, &host, layout, paths),
-                &configuration::dns::settings(),
-            )?,
+            Role::Dns => write_config(config, &dns_file(&instance, &host, layout, paths), &dns::settings())?,
             Role::RegionAgent => {
                 let file = agent_file(&instance, &host, layout, paths, program);
-                write_config(config, &file, &configuration::region_agent::settings())?;
+                write_config(config, &file, &region_agent::settings())?;
             }
         }
     }
@@ -115,9 +111,9 @@ pub fn new_member(paths: &Paths, instance: &Instance, id: u64) -> anyhow::Result
         let other = Instance { region: entry.region.clone(), ..*instance };
         entry.id = if other == *instance { id } else { voter_id(paths, &other)? };
     }
-    write_config((paths, instance), &file, &configuration::control_plane::settings())?;
+    write_config((paths, instance), &file, &control_plane::settings())?;
     std::fs::remove_dir_all(&file.data)?;
-    Ok(control_plane::create_joining(&file.data, &cluster_name(paths)?, id)?)
+    Ok(raft::create_joining(&file.data, &cluster_name(paths)?, id)?)
 }
 
 fn voter_file(paths: &Paths, instance: &Instance) -> anyhow::Result<control_plane::File> {
@@ -166,7 +162,7 @@ fn create_voter(data: &Path, cluster: &str, id: u64) -> anyhow::Result<()> {
         }
         _ => {}
     }
-    control_plane::create(data, cluster, id)
+    raft::create(data, cluster, id)
         .with_context(|| format!("cannot create the data directory of voter {id}, {}", data.display()))
 }
 
@@ -229,7 +225,7 @@ fn control_plane_file(
     control_plane::File {
         authority: Some(paths.authority()),
         certificate_life_seconds: life.whole_seconds().unsigned_abs(),
-        ..configuration::control_plane::file(site, name, id, host.control_plane(), voters)
+        ..control_plane::file(site, name, id, host.control_plane(), voters)
     }
 }
 
@@ -238,7 +234,7 @@ fn edge_file(instance: &Instance, host: &Host, layout: &Layout, paths: &Paths) -
     let export = ExportFile { url: format!("file://{}", paths.raw_usage().display()) };
     edge::File {
         listen: Some(host.edge_plain()),
-        tls: Some(configuration::edge::tls(host.edge_tls(), &paths.public_certificate(instance))),
+        tls: Some(edge::tls(host.edge_tls(), &paths.public_certificate(instance))),
         public_addresses: vec![host.edge_tls().ip()],
         // Only the emulated load balancer watches this edge, and it notices immediately.
         notice_seconds: 0,
@@ -247,7 +243,7 @@ fn edge_file(instance: &Instance, host: &Host, layout: &Layout, paths: &Paths) -
         other_edges: layout.hosts().filter(|other| other != host).map(|other| other.edge_admin()).collect(),
         // An edge rejects settings that it was built without.
         usage: UsageFile { export: cfg!(feature = "export").then_some(export), ..UsageFile::default() },
-        ..configuration::edge::file(site, host.process(instance.role), &voters)
+        ..edge::file(site, host.process(instance.role), &voters)
     }
 }
 
@@ -257,7 +253,7 @@ fn dns_file(instance: &Instance, host: &Host, layout: &Layout, paths: &Paths) ->
     let (name, voters) = (host.process(instance.role), voters_from(layout, &instance.region));
     dns::File {
         public_addresses: vec![host.name_server().ip()],
-        ..configuration::dns::file(site, name, vec![host.name_server()], &voters)
+        ..dns::file(site, name, vec![host.name_server()], &voters)
     }
 }
 
@@ -274,14 +270,7 @@ fn agent_file(
         engines_listen: host.engines(),
         drain_seconds: DRAIN_SECONDS,
         program: Some(program.to_owned()),
-        ..configuration::region_agent::file(
-            site,
-            host.zone(),
-            host.node(),
-            host.agent_ingress(),
-            logs,
-            &voters,
-        )
+        ..region_agent::file(site, host.zone(), host.node(), host.agent_ingress(), logs, &voters)
     }
 }
 

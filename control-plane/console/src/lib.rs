@@ -4,7 +4,7 @@
 //! has changed, so the console does nothing while nobody looks.
 //!
 //! In reading order:
-//! - [`protect`]: what every request and response must satisfy; [`login`], with [`settings`]: who is looking
+//! - [`protect`]: what every request and response must satisfy; [`login`]: who is looking
 //! - [`knowledge`]: the [`latest`] state of the cluster, shared by all visitors
 //! - [`rates`], [`problems`], [`map`]: what the first page makes of it. Pure
 //! - [`pages`] and [`render`] show it; [`change`] drains, aborts and revokes; [`chat`] tries a model
@@ -20,7 +20,6 @@ mod problems;
 mod protect;
 mod rates;
 mod render;
-pub mod settings;
 mod site;
 
 pub use login::{Accounts, Login, Person, link};

@@ -5,11 +5,11 @@ mod id_token;
 mod oidc;
 mod seal;
 
-use crate::settings::ConsoleFile;
 use crate::{Console, HOME};
 use async_trait::async_trait;
 use axum::extract::{Form, FromRequestParts, Query, State};
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
+use configuration::console::ConsoleFile;
 use data_encoding::BASE64URL_NOPAD;
 use http::header::{COOKIE, HOST, SET_COOKIE};
 use http::request::Parts;

@@ -2,10 +2,10 @@
 //! loopback if they point their own name at it. Also keeps API keys out of pages.
 
 use crate::Console;
-use crate::settings::is_loopback;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
+use configuration::console::is_loopback;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::uri::Authority;
 use http::{Method, StatusCode, Uri};

@@ -8,7 +8,7 @@ use crate::renew::Renew;
 use async_trait::async_trait;
 use axum::Router;
 use client::operator::Principal;
-use console::settings::ConsoleFile;
+use configuration::console::ConsoleFile;
 use console::{Accounts, Endpoint, Login, Person, Site};
 use identity::{Name, Role};
 use operator::explain::{self, Response};

@@ -1,11 +1,12 @@
 //! The configuration files of all roles, for the sandbox and for production hosts. They differ only in addresses
-//! and paths.
+//! and paths. Each role checks its own file, so this package needs none of them.
 //!
 //! In reading order: [`Site`] holds what all roles share; [`voter`] the voters of the control plane; [`edge`],
-//! [`region_agent`], [`dns`] and [`control_plane`] the file of each role; [`settings`] the comment for each setting;
-//! [`annotated`] writes a file as commented TOML; [`read()`] reads one.
+//! [`region_agent`], [`dns`] and [`control_plane`], with its [`console`], the file of each role; [`settings`] the comment
+//! for each setting; [`annotated`] writes a file as commented TOML; [`read()`] reads one.
 
 pub mod annotated;
+pub mod console;
 pub mod control_plane;
 pub mod dns;
 pub mod edge;
@@ -30,8 +31,10 @@ pub struct Site {
     pub dial_map: DialMap,
 }
 
-/// The default of all roles, written to each file so that it stays when the default changes.
-const DRAIN_SECONDS: u64 = 30;
+fn drain_seconds() -> u64 {
+    30
+}
+
 /// The source of [`types::VoterAddress`].
 const VOTER_ADDRESS: &str = include_str!("../../../proto/types/src/voter_address.rs");
 const DIAL_MAP: (&str, &str) = ("dial_map", "{ \"10.0.0.4\" = \"192.168.0.4\" }");

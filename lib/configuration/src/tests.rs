@@ -1,7 +1,7 @@
+use super::edge::{ExportFile, KafkaFile, QuotaFile};
 use super::settings::Setting;
 use super::voter::{Voter, VoterOption};
 use super::*;
-use ::edge::config::{ExportFile, KafkaFile, QuotaFile};
 use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor, value::Error};
 use serde::{Serialize, forward_to_deserialize_any};
 use std::collections::BTreeSet;
@@ -50,21 +50,21 @@ fn inside<'a>(settings: &'a [Setting], name: &str) -> &'a [Setting] {
 #[test]
 fn every_setting_has_a_comment() {
     let edge = edge::settings();
-    assert_all_commented::<::edge::File>(&edge);
-    assert_all_commented::<::edge::config::TlsFile>(inside(&edge, "tls"));
+    assert_all_commented::<edge::File>(&edge);
+    assert_all_commented::<edge::TlsFile>(inside(&edge, "tls"));
     assert_all_commented::<QuotaFile>(inside(&edge, "quota"));
-    assert_all_commented::<::edge::config::UsageFile>(inside(&edge, "usage"));
+    assert_all_commented::<edge::UsageFile>(inside(&edge, "usage"));
     assert_all_commented::<ExportFile>(inside(inside(&edge, "usage"), "export"));
     assert_all_commented::<KafkaFile>(inside(inside(&edge, "usage"), "kafka"));
     assert_all_commented::<VoterAddress>(inside(&edge, "control_plane"));
-    assert_all_commented::<::dns::File>(&crate::dns::settings());
+    assert_all_commented::<dns::File>(&dns::settings());
     let agent = region_agent::settings();
-    assert_all_commented::<::region_agent::File>(&agent);
+    assert_all_commented::<region_agent::File>(&agent);
     assert_all_commented::<VoterAddress>(inside(&agent, "control_plane"));
     let voter = control_plane::settings();
-    assert_all_commented::<::control_plane::File>(&voter);
-    assert_all_commented::<::control_plane::VoterEntry>(inside(&voter, "members"));
-    assert_all_commented::<::control_plane::BackupFile>(inside(&voter, "backup"));
+    assert_all_commented::<control_plane::File>(&voter);
+    assert_all_commented::<control_plane::VoterEntry>(inside(&voter, "members"));
+    assert_all_commented::<control_plane::BackupFile>(inside(&voter, "backup"));
 }
 
 fn at(text: &str) -> SocketAddr {
@@ -91,9 +91,9 @@ fn dial_map() -> DialMap {
     DialMap::new([(ip("10.0.0.4"), ip("192.168.0.4")), (ip("fd00::4"), ip("::1"))])
 }
 
-fn edges() -> [::edge::File; 2] {
+fn edges() -> [edge::File; 2] {
     let file = |dial_map| edge::file(site(dial_map), "e1".parse().unwrap(), &voters());
-    let mut most = ::edge::File {
+    let mut most = edge::File {
         listen: Some(at("[::]:8080")),
         tls: Some(edge::tls(at("[::]:8443"), "/p".as_ref())),
         public_addresses: vec!["203.0.113.7".parse().unwrap()],
@@ -116,12 +116,12 @@ fn edges() -> [::edge::File; 2] {
     [file(DialMap::default()), most]
 }
 
-fn agents() -> [::region_agent::File; 2] {
+fn agents() -> [region_agent::File; 2] {
     let file = |dial_map| {
         let (zone, node) = ("a".parse().unwrap(), "n1".parse().unwrap());
         region_agent::file(site(dial_map), zone, node, at("[::]:7443"), "/l".into(), &voters())
     };
-    let most = ::region_agent::File {
+    let most = region_agent::File {
         handover: Some("/run/rhumb/region-agent.sock".into()),
         program: Some("/usr/bin/rhumb".into()),
         weights: Some("/mnt/nvme/rhumb".into()),
@@ -133,21 +133,21 @@ fn agents() -> [::region_agent::File; 2] {
     [file(DialMap::default()), most]
 }
 
-fn control_planes() -> [::control_plane::File; 2] {
+fn control_planes() -> [control_plane::File; 2] {
     let file = |dial_map| {
         let voters = [4, 2, 9].into_iter().zip(voters()).collect();
         control_plane::file(site(dial_map), "c1".parse().unwrap(), 4, at("[::]:7001"), voters)
     };
-    let mut most = ::control_plane::File { authority: Some("/a".into()), ..file(dial_map()) };
+    let mut most = control_plane::File { authority: Some("/a".into()), ..file(dial_map()) };
     most.keda_listen = Some(at("[::]:7002"));
-    most.backup = Some(::control_plane::BackupFile {
+    most.backup = Some(control_plane::BackupFile {
         to: "s3://backups/a".to_owned(),
         every: "1d".to_owned(),
         keep: 7,
         recipients: vec!["age1a".to_owned(), "age1b".to_owned()],
     });
     let (certificate, key) = (Some("/c".into()), Some("/k".into()));
-    most.api = most.api.map(|api| ::control_plane::ApiFile {
+    most.api = most.api.map(|api| control_plane::ApiFile {
         names: vec!["a.example".to_owned()],
         certificate,
         key,

@@ -1,7 +1,7 @@
 //! Verifies an ID token of OpenID Connect, and says who it names. Pure.
 
 use crate::Person;
-use crate::settings::OidcFile;
+use configuration::console::OidcFile;
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
 use serde_json::{Map, Value};

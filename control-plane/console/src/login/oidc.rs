@@ -4,7 +4,7 @@
 //! the provider is down anyway.
 
 use super::id_token::{self, BadToken, Claims};
-use crate::settings::{OidcFile, SECRET_VARIABLE, is_secure};
+use configuration::console::{OidcFile, SECRET_VARIABLE, is_secure};
 use data_encoding::BASE64URL_NOPAD;
 use operator::moment;
 use outbound::Proxies;

@@ -1,8 +1,8 @@
 //! `[console]` in the configuration of a voter.
 
-use reqwest::Url;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
+use url::Url;
 
 /// `[console]`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,11 +103,11 @@ impl ConsoleFile {
 }
 
 /// Whether secrets may be sent there.
-pub(crate) fn is_secure(url: &Url) -> bool {
+pub fn is_secure(url: &Url) -> bool {
     url.scheme() == "https" || url.scheme() == "http" && url.host_str().is_some_and(is_loopback)
 }
 
-pub(crate) fn is_loopback(host: &str) -> bool {
+pub fn is_loopback(host: &str) -> bool {
     host == "localhost"
         || host.trim_matches(['[', ']']).parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
@@ -120,7 +120,7 @@ fn groups_claim() -> String {
     "groups".to_owned()
 }
 
-pub(crate) const SECRET_VARIABLE: &str = "RHUMB_OIDC_CLIENT_SECRET";
+pub const SECRET_VARIABLE: &str = "RHUMB_OIDC_CLIENT_SECRET";
 
 #[cfg(test)]
 mod tests {
