@@ -9,7 +9,7 @@ pub fn toml(header: &str, file: &impl Serialize, settings: &[Setting]) -> Result
     let table = Table::try_from(file)?;
     let (mut values, mut sections) = (comment(header), String::new());
     for setting in settings {
-        let (name, about) = (setting.name, comment(&setting.comment));
+        let (name, about) = (&setting.name, comment(&setting.comment));
         match (table.get(name), setting.example) {
             (None, None) => {}
             (None, Some(example)) => values += &format!("\n{about}#{name} = {example}\n"),
@@ -43,7 +43,7 @@ fn legend(settings: &[Setting]) -> String {
 fn lines(table: &Table, settings: &[Setting]) -> String {
     let mut text = String::new();
     for setting in settings {
-        let (name, about) = (setting.name, comment(&setting.comment));
+        let (name, about) = (&setting.name, comment(&setting.comment));
         match (table.get(name), setting.example) {
             (Some(value), _) => text += &format!("{about}{name} = {value}\n"),
             (None, Some(example)) => text += &format!("{about}#{name} = {example}\n"),
@@ -58,8 +58,7 @@ fn lines(table: &Table, settings: &[Setting]) -> String {
 
 fn inline(row: &Value, settings: &[Setting]) -> String {
     let Value::Table(table) = row else { return row.to_string() };
-    let known =
-        settings.iter().filter_map(|setting| Some((setting.name.to_owned(), table.get(setting.name)?)));
+    let known = settings.iter().filter_map(|setting| Some((setting.name.clone(), table.get(&setting.name)?)));
     let unknown = rest(table, settings).map(|(name, value)| (quoted(name), value));
     let mut text = String::from("{");
     for (at, (name, value)) in known.chain(unknown).enumerate() {
@@ -81,41 +80,48 @@ fn quoted(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::Source;
+    use crate::settings;
+    use schemars::JsonSchema;
+    use serde::Deserialize;
+    use types::field_order;
 
-    const SOURCE: &str = "
-pub struct File {
-    /// How many.
-    pub slots: u8,
-    /// Where.
-    #[serde(default)]
-    pub door: Option<Door>,
-    /// Others.
-    #[serde(rename = \"peers\")]
-    pub neighbours: Vec<Peer>,
-    /// One or
-    /// two lines.
-    pub zone: Option<String>,
-}
+    #[derive(Serialize, Deserialize, JsonSchema)]
+    #[schemars(extend("order" = field_order::<Self>()))]
+    struct File {
+        /// How many.
+        slots: u8,
+        /// Where.
+        #[serde(default)]
+        door: Option<Door>,
+        /// Others.
+        #[serde(rename = "peers")]
+        neighbours: Vec<Peer>,
+        /// One or
+        /// two lines.
+        zone: Option<String>,
+    }
 
-pub struct Door {
-    /// Its address.
-    pub ip: IpAddr,
-    /// Its key.
-    pub lock: u8,
-}
+    #[derive(Serialize, Deserialize, JsonSchema)]
+    #[schemars(extend("order" = field_order::<Self>()))]
+    struct Door {
+        /// Its address.
+        ip: String,
+        /// Its key.
+        lock: u8,
+    }
 
-pub struct Peer {
-    /// who
-    pub name: String,
-    /// where
-    pub at: u8,
-}
-";
+    #[derive(Serialize, Deserialize, JsonSchema)]
+    #[schemars(extend("order" = field_order::<Self>()))]
+    struct Peer {
+        /// who
+        name: String,
+        /// where
+        at: u8,
+    }
 
     fn written(text: &str) -> String {
         let examples = &[("door", "\"[::]:1\""), ("door.lock", "7"), ("zone", "\"a\"")];
-        let settings = Source { files: &[SOURCE], examples }.settings();
+        let settings = settings::from_schema::<File>(examples);
         toml("Head.", &toml::from_str::<Table>(text).unwrap(), &settings).unwrap()
     }
 

@@ -1,12 +1,15 @@
 //! `[console]` in the configuration of a voter.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
+use types::field_order;
 use url::Url;
 
 /// `[console]`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("order" = field_order::<Self>()))]
 pub struct ConsoleFile {
     /// Where browsers reach `api.listen`, if not at this voter's address: through a load balancer, for example.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -21,8 +24,9 @@ pub struct ConsoleFile {
 }
 
 /// `[console.oidc]`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("order" = field_order::<Self>()))]
 pub struct OidcFile {
     /// Exactly as the provider writes it into its tokens.
     pub issuer: String,
@@ -42,6 +46,7 @@ pub struct OidcFile {
     pub groups_claim: String,
     // Only read to be rejected: the error for an unknown field would print it.
     #[serde(default, skip_serializing)]
+    #[schemars(skip)]
     client_secret: Option<String>,
 }
 

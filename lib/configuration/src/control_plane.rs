@@ -1,20 +1,22 @@
 //! The configuration of a voter of the control plane.
 
 use crate::console::ConsoleFile;
-use crate::settings::{Setting, Source};
+use crate::settings::{self, Setting};
 use crate::voter::Voter;
 use crate::{DIAL_MAP, Site};
 use identity::CERTIFICATE_LIFE;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use types::access::Role;
 use types::access::join::port;
-use types::{DialMap, HostPort, NodeName, RegionName};
+use types::{DialMap, HostPort, NodeName, RegionName, field_order};
 
 /// `control-plane.toml`. Operators read the comments of these fields in the file that `rhumb config` prints.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("order" = field_order::<Self>()))]
 pub struct File {
     /// Region of this voter.
     pub region: RegionName,
@@ -72,8 +74,9 @@ pub struct File {
 }
 
 /// `[api]`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("order" = field_order::<Self>()))]
 pub struct ApiFile {
     /// Address for HTTPS. Open it only to your own programs.
     pub listen: SocketAddr,
@@ -90,8 +93,9 @@ pub struct ApiFile {
 }
 
 /// `[backup]`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("order" = field_order::<Self>()))]
 pub struct BackupFile {
     /// `file:///FOLDER` or `s3://BUCKET/PREFIX`. The credentials of S3 are `AWS_…` variables in the environment.
     pub to: String,
@@ -106,8 +110,9 @@ pub struct BackupFile {
 }
 
 /// One voter, as this one reaches it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("order" = field_order::<Self>()))]
 pub struct VoterEntry {
     /// Number of the voter, never reused.
     pub id: u64,
@@ -175,7 +180,6 @@ pub fn settings() -> Vec<Setting> {
     const BACKUP: &str = r#"{ to = "s3://backups/rhumb", every = "6h", keep = 30, recipients = ["age1…"] }"#;
     const OIDC: &str =
         r#"{ issuer = "https://login.example.net", client_id = "rhumb", operators = ["group:sre"] }"#;
-    let files = &[include_str!("control_plane.rs"), include_str!("console.rs")];
     let examples = &[
         ("authority", "\"/etc/rhumb/control-plane/authority\""),
         ("keda_listen", r#""[::]:7002""#),
@@ -190,7 +194,7 @@ pub fn settings() -> Vec<Setting> {
         ("console.endpoint", r#""https://api.example.net/v1""#),
         ("console.oidc", OIDC),
     ];
-    Source { files, examples }.settings()
+    settings::from_schema::<File>(examples)
 }
 
 fn certificate_life_seconds() -> u64 {

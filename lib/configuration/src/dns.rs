@@ -1,16 +1,18 @@
 //! The configuration of a name server.
 
-use crate::settings::{Setting, Source};
+use crate::settings::{self, Setting};
 use crate::voter::Voter;
-use crate::{DIAL_MAP, Site, VOTER_ADDRESS};
+use crate::{DIAL_MAP, Site};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use types::{DialMap, NodeName, RegionName, VoterAddress};
+use types::{DialMap, NodeName, RegionName, VoterAddress, field_order};
 
 /// `dns.toml`. Operators read the comments of these fields in the file that `rhumb config` prints.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("order" = field_order::<Self>()))]
 pub struct File {
     /// Region of this name server. Clients that no map knows, as in private networks, are taken to be near it.
     pub region: RegionName,
@@ -62,7 +64,7 @@ pub fn file(site: Site, name: NodeName, listen: Vec<SocketAddr>, voters: &[Voter
 }
 
 pub fn settings() -> Vec<Setting> {
-    Source { files: &[include_str!("dns.rs"), VOTER_ADDRESS], examples: EXAMPLES }.settings()
+    settings::from_schema::<File>(EXAMPLES)
 }
 
 /// `nameserver::Limits` explains this number.

@@ -1,18 +1,20 @@
 //! The configuration of an edge.
 
-use crate::settings::{Setting, Source};
+use crate::settings::{self, Setting};
 use crate::voter::Voter;
-use crate::{DIAL_MAP, Site, VOTER_ADDRESS, drain_seconds};
+use crate::{DIAL_MAP, Site, drain_seconds};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::num::{NonZeroU16, NonZeroU32};
 use std::path::{Path, PathBuf};
-use types::{DialMap, Network, NodeName, RegionName, TenantName, VoterAddress};
+use types::{DialMap, Network, NodeName, RegionName, TenantName, VoterAddress, field_order};
 
 /// `edge.toml`. Operators read the comments of these fields in the file that `rhumb config` prints.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("order" = field_order::<Self>()))]
 pub struct File {
     /// Region of this edge. It must exist in the control plane.
     pub region: RegionName,
@@ -94,8 +96,9 @@ pub struct File {
     pub quota: Option<QuotaFile>,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("order" = field_order::<Self>()))]
 pub struct TracesFile {
     /// URL of an OTLP receiver.
     pub endpoint: String,
@@ -108,7 +111,7 @@ pub struct TracesFile {
     pub sample_ratio: f64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum OtlpProtocol {
     #[serde(rename = "grpc")]
     Grpc,
@@ -116,15 +119,17 @@ pub enum OtlpProtocol {
     Http,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("order" = field_order::<Self>()))]
 pub struct QuotaFile {
     /// A server in this region, the same for all its edges. rediss:// uses TLS.
     pub redis: String,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("order" = field_order::<Self>()))]
 pub struct TlsFile {
     /// `[::]` means all IPv4 and IPv6 addresses.
     pub listen: SocketAddr,
@@ -135,8 +140,9 @@ pub struct TlsFile {
 }
 
 /// The usage log, which keeps usage records until the ledger has received them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("order" = field_order::<Self>()))]
 pub struct UsageFile {
     /// Directory for the records. Set it to use a separate disk. Default: `usage` in the data directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -158,15 +164,17 @@ pub struct UsageFile {
     pub kafka: Option<KafkaFile>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("order" = field_order::<Self>()))]
 pub struct ExportFile {
     /// The same for all edges.
     pub url: String,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("order" = field_order::<Self>()))]
 pub struct KafkaFile {
     /// `host:port` of some brokers, to find the others.
     pub brokers: Vec<String>,
@@ -178,7 +186,7 @@ pub struct KafkaFile {
 }
 
 /// What happens to a request if the usage log has no room for its record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum WhenFull {
     /// It is served, and counted only in sums by key, version and hour.
@@ -238,8 +246,7 @@ pub fn tls(listen: SocketAddr, dir: &Path) -> TlsFile {
 }
 
 pub fn settings() -> Vec<Setting> {
-    let files = &[include_str!("edge.rs"), VOTER_ADDRESS];
-    Source { files, examples: EXAMPLES }.settings()
+    settings::from_schema::<File>(EXAMPLES)
 }
 
 /// Most load balancers check every two or three seconds, and act after the second failed check.

@@ -35,8 +35,6 @@ fn drain_seconds() -> u64 {
     30
 }
 
-/// The source of [`types::VoterAddress`].
-const VOTER_ADDRESS: &str = include_str!("../../../proto/types/src/voter_address.rs");
 const DIAL_MAP: (&str, &str) = ("dial_map", "{ \"10.0.0.4\" = \"192.168.0.4\" }");
 
 #[cfg(test)]

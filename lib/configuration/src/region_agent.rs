@@ -1,17 +1,19 @@
 //! The configuration of a region agent.
 
-use crate::settings::{Setting, Source};
+use crate::settings::{self, Setting};
 use crate::voter::Voter;
-use crate::{DIAL_MAP, Site, VOTER_ADDRESS, drain_seconds};
+use crate::{DIAL_MAP, Site, drain_seconds};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use types::{DialMap, NodeName, RegionName, VoterAddress, ZoneName};
+use types::{DialMap, NodeName, RegionName, VoterAddress, ZoneName, field_order};
 
 /// `region-agent.toml`. Operators read the comments of these fields in the file that `rhumb config` prints.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("order" = field_order::<Self>()))]
 pub struct File {
     /// Region of this node. It must exist in the control plane.
     pub region: RegionName,
@@ -116,21 +118,16 @@ pub fn file(
 }
 
 pub fn settings() -> Vec<Setting> {
-    let files = &[include_str!("region_agent.rs"), VOTER_ADDRESS];
-    Source {
-        files,
-        examples: &[
-            ("handover", "\"/run/rhumb/region-agent.sock\""),
-            ("program", "\"/usr/bin/rhumb\""),
-            ("commands", COMMANDS),
-            ("weights", "\"/mnt/nvme/rhumb\""),
-            ("weights_gib", "2000"),
-            ("dcgm_names", "true"),
-            ("labels", r#"{ fabric = "infiniband" }"#),
-            DIAL_MAP,
-        ],
-    }
-    .settings()
+    settings::from_schema::<File>(&[
+        ("handover", "\"/run/rhumb/region-agent.sock\""),
+        ("program", "\"/usr/bin/rhumb\""),
+        ("commands", COMMANDS),
+        ("weights", "\"/mnt/nvme/rhumb\""),
+        ("weights_gib", "2000"),
+        ("dcgm_names", "true"),
+        ("labels", r#"{ fabric = "infiniband" }"#),
+        DIAL_MAP,
+    ])
 }
 
 fn queue_max() -> usize {

@@ -1,12 +1,13 @@
-//! What the comments of a configuration say: the doc comments of the structs that the file is read into.
-//!
-//! They are taken from the source, which is part of this binary, so each setting is described in one place. A derive
-//! macro for doc comments would need seven more packages.
+//! What the comments of a configuration say: the doc comments of the structs that the file is read into. So each
+//! setting is described in one place.
+
+use schemars::{JsonSchema, schema_for};
+use serde_json::Value;
 
 /// A setting of a role.
 #[derive(Debug, Clone)]
 pub struct Setting {
-    pub name: &'static str,
+    pub name: String,
     pub comment: String,
     /// A TOML value to show in a line that is commented out, if the configuration has none.
     pub example: Option<&'static str>,
@@ -14,47 +15,30 @@ pub struct Setting {
     pub inside: Vec<Self>,
 }
 
-/// Where the settings of a role are described.
-#[derive(Debug, Clone, Copy)]
-pub struct Source {
-    /// The text of the Rust files with the structs. The outermost struct is called `File`.
-    pub files: &'static [&'static str],
-    /// Examples by path, such as `usage.dir`.
-    pub examples: &'static [(&'static str, &'static str)],
+/// Examples by path, such as `usage.dir`.
+type Examples = &'static [(&'static str, &'static str)];
+
+/// The settings of a file, in the order of its fields.
+pub(crate) fn from_schema<File: JsonSchema>(examples: Examples) -> Vec<Setting> {
+    let root = schema_for!(File).to_value();
+    fields(&root, &root, "", examples)
 }
 
-impl Source {
-    pub fn settings(&self) -> Vec<Setting> {
-        self.fields_of("File", "")
-    }
-
-    /// The fields of a struct in their order. None if the type is not one of the structs here.
-    fn fields_of(&self, kind: &str, inside: &str) -> Vec<Setting> {
-        let head = format!("pub struct {kind} {{");
-        let body = |file: &&'static str| {
-            file.lines().skip_while(|line| *line != head).skip(1).take_while(|line| *line != "}")
-        };
-        let (mut settings, mut comment, mut renamed) = (Vec::new(), Vec::new(), None);
-        for line in self.files.iter().flat_map(body).map(str::trim) {
-            if let Some(text) = line.strip_prefix("///") {
-                comment.push(text.trim());
-            } else if let Some(rest) = line.strip_prefix("#[serde(rename = \"") {
-                renamed = rest.split('"').next();
-            } else if let Some((name, kind)) =
-                line.strip_prefix("pub ").and_then(|line| line.split_once(": "))
-            {
-                let name = renamed.take().unwrap_or(name);
-                let path = format!("{inside}{name}");
-                // `Option<Vec<Inner>>` consists of three types, of which at most one is a struct here.
-                let kinds = kind.split(|letter: char| !letter.is_alphanumeric());
-                settings.push(Setting {
-                    name,
-                    comment: std::mem::take(&mut comment).join("\n"),
-                    example: self.examples.iter().find(|(of, _)| *of == path).map(|(_, example)| *example),
-                    inside: kinds.flat_map(|kind| self.fields_of(kind, &format!("{path}."))).collect(),
-                });
-            }
-        }
-        settings
-    }
+fn fields(root: &Value, schema: &Value, prefix: &str, examples: Examples) -> Vec<Setting> {
+    let Some(properties) = schema.get("properties") else { return Vec::new() };
+    let order = schema["order"].as_array().expect("each struct of a file states the order of its fields");
+    let setting = |name: &str| {
+        let (field, path) = (properties.get(name)?, format!("{prefix}{name}"));
+        // A struct stands alone, in a `Vec` or in an `Option`.
+        let reference =
+            [field, &field["items"], &field["anyOf"][0]].iter().find_map(|it| it["$ref"].as_str());
+        let inner = reference.and_then(|reference| root.pointer(reference.strip_prefix('#')?));
+        Some(Setting {
+            name: name.to_owned(),
+            comment: field["description"].as_str().unwrap_or_default().to_owned(),
+            example: examples.iter().find(|(of, _)| *of == path).map(|(_, example)| *example),
+            inside: inner.map_or_else(Vec::new, |inner| fields(root, inner, &format!("{path}."), examples)),
+        })
+    };
+    order.iter().filter_map(Value::as_str).filter_map(setting).collect()
 }

@@ -1,13 +1,14 @@
 //! Replaces addresses before connecting. Used behind network address translation, and in the sandbox, where regions
 //! reach each other through emulated links.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 /// Maps the public address of a host to the one that this process connects to; ports stay. TLS still verifies the
 /// original name. Addresses that are not in the map are used unchanged.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct DialMap(BTreeMap<IpAddr, IpAddr>);
 
