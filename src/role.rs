@@ -1,5 +1,6 @@
 //! Runs one process of the system: what all roles do when they start and stop.
 
+mod admin_api;
 mod huge_pages;
 pub mod logging;
 
@@ -28,7 +29,7 @@ pub fn control_plane(config: &Path) -> anyhow::Result<()> {
         .map_err(|problems| anyhow::anyhow!(problems.join("\n")).context("the control plane cannot start"))?;
     keep_watchdog(config, Role::ControlPlane)?;
     serve(|shutdown| async {
-        control_plane::run(prepared, shutdown).await.context("the control plane failed")
+        control_plane::run(prepared, Some(admin_api::API), shutdown).await.context("the control plane failed")
     })
 }
 

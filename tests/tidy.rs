@@ -59,13 +59,20 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "control-plane",
         "control-plane",
         false,
-        // Backups go to the same object stores as usage records. The admin API calls what the command line calls.
+        // Backups go to the same object stores as usage records.
         // Uploads are kept as agents keep their files. For Route 53, edges are checked as name servers check them.
         &[
-            "types", "proto", "identity", "client", "operator", "quota", "state", "metering", "raft", "usage",
-            "daemon", "planner", "scalers", "rollout", "weights", "acme", "publish", "steering", "dns",
-            "console", "configuration",
+            "types", "proto", "identity", "client", "quota", "state", "metering", "raft", "usage", "daemon",
+            "planner", "scalers", "rollout", "weights", "acme", "publish", "steering", "dns", "configuration",
         ],
+    ),
+    // It calls what the command line calls, and reads the voter's state. The root connects the two, so that an edit to
+    // one does not recompile the other.
+    (
+        "admin-api",
+        "control-plane/api",
+        false,
+        &["types", "identity", "client", "configuration", "operator", "console", "state", "raft", "daemon"],
     ),
     // It shows and changes what the command line does, and lists the drills that are built in.
     (
@@ -192,6 +199,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "load",
             "runner",
             "sandbox",
+            "admin-api",
         ],
     ),
 ];

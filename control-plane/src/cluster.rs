@@ -1,7 +1,7 @@
 //! The control plane itself: the version of the cluster, the members and their certificates. Also what it knows of
 //! edges. Any voter answers.
 
-use crate::api::console;
+use crate::api_host::{Address, Api};
 use crate::authorise::{caller, peer};
 use crate::backup::{BackupStream, Backups};
 use crate::edges::Edges;
@@ -33,7 +33,7 @@ pub(crate) struct Cluster {
     pub(crate) guard: Guard,
     pub(crate) edges: Edges,
     pub(crate) backups: Backups,
-    pub(crate) console: Option<console::Address>,
+    pub(crate) console: Option<(Address, Api)>,
 }
 
 /// The outcome of raising the version.

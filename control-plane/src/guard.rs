@@ -11,6 +11,7 @@ use raft::Raft;
 use state::State;
 use std::sync::Arc;
 use std::time::Instant;
+use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 use tracing::warn;
 use types::ClusterVersion;
@@ -19,7 +20,7 @@ use types::intent::{Change, ClientId, Kind, Operation, Reason, Resource, Rollout
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Guard {
+pub struct Guard {
     raft: Raft<State>,
     refusals: Arc<Warnings>,
 }
@@ -77,7 +78,7 @@ impl Guard {
     }
 
     /// `None` for a process.
-    pub(crate) fn level(&self, caller: &Name) -> Result<Option<Level>, Status> {
+    pub fn level(&self, caller: &Name) -> Result<Option<Level>, Status> {
         if !caller.is_invited() {
             return Ok((caller.role == Role::Operator).then_some(Level::Admin));
         }
@@ -95,11 +96,10 @@ impl Guard {
     }
 
     /// Logs a refusal and records it, once a minute for each caller, so that none can flush the audit log.
-    pub(crate) fn refused(&self, caller: &Name, why: &str) {
+    pub fn refused(&self, caller: &Name, why: &str) {
         if self.refusals.is_due(&caller.uri(), Instant::now()) {
             warn!(%caller, why, "call rejected");
-            let (guard, caller, what) = (self.clone(), caller.clone(), format!("refused: {why}"));
-            tokio::spawn(async move { guard.record_done(&caller, what).await });
+            self.record_in_background(caller.clone(), format!("refused: {why}"));
         }
     }
 
@@ -160,6 +160,12 @@ impl Guard {
         if let Err(status) = self.record(caller, what.clone()).await {
             warn!(%caller, what, why = status.message(), "cannot add to the audit log");
         }
+    }
+
+    /// The same in a task of its own, which goes on if the caller stops waiting.
+    pub fn record_in_background(&self, caller: Name, what: String) -> JoinHandle<()> {
+        let guard = self.clone();
+        tokio::spawn(async move { guard.record_done(&caller, what).await })
     }
 
     /// Succeeds if something that only admins may do needs no approval, or has it. `what` must say all about it.

@@ -18,7 +18,7 @@
 //!   of its subscribers
 //! - [`mod@backup`] of the control plane, and what to do when it was [`restored`]
 //!
-//! [`api`] serves the admin API and the console over HTTPS, and passes their changes to these services.
+//! The admin API and the console pass their changes to these services; [`api_host`] connects them to this voter.
 //!
 //! Beside them: [`config`], the [`jobs`] of the [`leader`], [`admin`], [`metrics`], [`discovery`] and
 //! [`missing_voters`] for operators, and [`parts`], which splits long answers. The replicated logs are in the package `raft`.
@@ -27,7 +27,7 @@
 
 mod access;
 mod admin;
-mod api;
+mod api_host;
 mod authorise;
 pub mod backup;
 mod cluster;
@@ -59,7 +59,9 @@ mod uploads;
 mod usage;
 mod watch;
 
+pub use api_host::{Api, ApiHost};
 pub use config::{ApiFile, BackupFile, BadConfig, Config, File, VoterEntry};
+pub use guard::Guard;
 pub use raft::{
     AuthorityPem, Backup, BackupHead, BadBackup, NewVoter, RestoreError, Survivor, SurvivorError,
     VoterConfig, create, create_joining, is_joining, known_addresses, owner, restore,
@@ -78,7 +80,6 @@ use fleet::Fleet;
 use fleet::board::Boards;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use guard::Guard;
 use identity::public::{PublicCertificate, TlsError};
 use identity::{Authority, AuthorityError, Identity, Live, LoadError, Name, Role};
 use intent::IntentService;
@@ -199,14 +200,18 @@ fn load_identity(config: &Config) -> Result<Identity, StartError> {
     }
 }
 
-/// Runs a voter until `shutdown`, or until it fails.
+/// Runs a voter until `shutdown`, or until it fails. Without an `api`, it ignores the setting of that name.
 ///
 /// This is not an `async fn`, because those are compiled in each program that calls them.
-pub fn run(prepared: Prepared, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), RunError>> {
-    Box::pin(serve(prepared, shutdown))
+pub fn run(
+    prepared: Prepared,
+    api: Option<Api>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<(), RunError>> {
+    Box::pin(serve(prepared, api, shutdown))
 }
 
-async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), RunError> {
+async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken) -> Result<(), RunError> {
     let Prepared { mut config, identity, authority, api_certificate } = prepared;
     follow_own_address(&mut config);
     let listen = |field, address| move |source| RunError::Listen { field, address, source };
@@ -261,19 +266,24 @@ async fn serve(prepared: Prepared, shutdown: CancellationToken) -> Result<(), Ru
         guard: guard.clone(),
         edges,
         backups,
-        console: api::console::Address::of(&config),
+        console: api_host::Address::of(&config).zip(api),
     };
     let others = config.voters.iter().filter(|voter| voter.id != config.id);
     let others = VoterList::from(others.map(config::address).collect::<Vec<_>>());
     let attended = VoterList::from(config.voters.iter().map(config::address).collect::<Vec<_>>());
-    if let Some(settings) = config.api.clone() {
-        let setup = api::Setup {
+    if let Some((settings, api)) = config.api.clone().zip(api) {
+        let host = ApiHost {
             settings,
+            config: config.clone(),
             certificate: api_certificate,
+            raft: raft.clone(),
+            guard: guard.clone(),
+            dialer: dialer.clone(),
             others: others.clone(),
-            metrics: metrics.clone(),
+            authority: renew.authorities(),
+            responses: metrics.api_responses.clone(),
         };
-        tasks.spawn(api::serve(setup, config.clone(), cluster_calls.clone(), stop.clone()));
+        tasks.spawn((api.serve)(host, stop.clone()));
     }
     let jobs = Jobs::new(&raft, metrics.clone());
     let intent = IntentService {

@@ -53,7 +53,7 @@ pub(crate) struct Metrics {
     pub(crate) connections: IntGauge,
     connections_refused: IntCounterVec,
     pub(crate) job_failures: IntCounterVec,
-    api_responses: IntCounterVec,
+    pub(crate) api_responses: IntCounterVec,
     /// Without a label, but absent while this voter makes no backups.
     backup_age: IntGaugeVec,
     newest_backup: Mutex<Option<UnixMs>>,
@@ -267,10 +267,6 @@ impl Metrics {
 
     pub(crate) fn count_sent(&self, sent: Sent) {
         self.sent.with_label_values(&[sent.as_str()]).inc();
-    }
-
-    pub(crate) fn count_api_response(&self, status: http::StatusCode) {
-        self.api_responses.with_label_values(&[status.as_str()]).inc();
     }
 
     pub(crate) fn count_refused(&self, reason: Refused) {

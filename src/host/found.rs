@@ -131,7 +131,7 @@ impl<'a> Founding<'a> {
             control_plane::prepare(file.try_into()?).map_err(|mut problems| problems.swap_remove(0))?;
 
         let stop = CancellationToken::new();
-        let running = tokio::spawn(control_plane::run(prepared, stop.clone()));
+        let running = tokio::spawn(control_plane::run(prepared, None, stop.clone()));
         let operator = Operator::new(Dialer::new(Live::new(Identity::load(&founder)?)), vec![voter.listed()]);
         let (founded, at) = (Cluster::new(operator), Voters(vec![voter.address]));
         let filled = async {

@@ -22,8 +22,9 @@ mod rates;
 mod render;
 mod site;
 
-pub use login::{Accounts, Login, Person, link};
+pub use login::{Accounts, Login, link};
 pub use site::{Endpoint, Firsthand, Site};
+pub use types::access::Person;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;

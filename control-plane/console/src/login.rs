@@ -19,26 +19,13 @@ use oidc::{Flow, Provider};
 use operator::moment;
 use parking_lot::Mutex;
 use seal::{Purpose, Seal};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use types::access::Level;
-use types::{NodeName, UnixMs};
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Person {
-    /// As an operator, in the audit log.
-    pub name: NodeName,
-    /// For people.
-    pub title: String,
-    pub level: Level,
-    /// Whether the cluster has a record of this operator, whose level then counts.
-    pub is_invited: bool,
-    /// A later revocation of the name ends the session.
-    pub enrolled: UnixMs,
-}
+use types::UnixMs;
+use types::access::{Level, Person};
 
 /// What a voter knows about people.
 #[async_trait]

@@ -122,7 +122,7 @@ impl World {
         let stop = CancellationToken::new();
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let running = control_plane::run(prepared, stop.clone());
+        let running = control_plane::run(prepared, None, stop.clone());
         // Otherwise a voter that fails only shows as a timeout.
         let ended = runtime.spawn(async { running.await.inspect_err(|error| eprintln!("{error:?}")) });
         voter.running = Some(Running { stop, ended, runtime: Some(runtime) });

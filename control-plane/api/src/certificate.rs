@@ -1,6 +1,6 @@
 //! The certificate of the admin API, if the operator brings none: from the cluster's CA, for the voter's addresses.
 
-use crate::renew::Renew;
+use super::CurrentAuthority;
 use identity::{Authority, CERTIFICATE_LIFE, Live};
 use parking_lot::Mutex;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -13,7 +13,7 @@ use tracing::warn;
 /// Issues one at the first handshake, again each day, and after the CA was rotated. It is never stored.
 pub(super) struct ClusterCertificate {
     pub(super) names: Vec<String>,
-    pub(super) renew: Renew,
+    pub(super) authority: CurrentAuthority,
     pub(super) identity: Arc<Live>,
     pub(super) issued: Mutex<Option<Issued>>,
 }
@@ -27,7 +27,9 @@ pub(super) struct Issued {
 impl ResolvesServerCert for ClusterCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         // Without the CA's key, this voter has only the certificate for its internal name.
-        let Some(by) = self.renew.authority() else { return Some(self.identity.current().certified_key()) };
+        let Some(by) = self.authority.borrow().clone() else {
+            return Some(self.identity.current().certified_key());
+        };
         let (mut issued, at) = (self.issued.lock(), OffsetDateTime::now_utc());
         if !issued.as_ref().is_some_and(|it| Arc::ptr_eq(&it.by, &by) && it.at.date() == at.date()) {
             match by.issue_in_memory(&self.names, CERTIFICATE_LIFE, at) {

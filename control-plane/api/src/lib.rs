@@ -10,7 +10,7 @@
 
 mod caller;
 mod certificate;
-pub(crate) mod console;
+mod console;
 mod description;
 mod diagnosis;
 mod drains;
@@ -26,10 +26,8 @@ mod server;
 mod tenants;
 mod usage;
 
-use crate::cluster::Cluster;
-use crate::config::{self, ApiFile, Config};
-use crate::guard::Guard;
-use crate::metrics::Metrics;
+pub use ::console::link;
+
 use aide::axum::ApiRouter;
 use aide::axum::routing::{delete_with, get_with, patch_with, post_with, put_with};
 use axum::middleware::map_response;
@@ -37,23 +35,30 @@ use axum::response::Response;
 use certificate::ClusterCertificate;
 use client::operator::{Connections, Delegation, Principal};
 use client::{Dialer, Operator, VoterAddress, VoterList};
+use configuration::console::ConsoleFile;
+use configuration::control_plane::ApiFile;
 use error::Code;
+use futures_util::future::BoxFuture;
 use http::HeaderValue;
 use http::header::CACHE_CONTROL;
 use identity::public::PublicCertificate;
+use identity::{Authority, Name};
+use prometheus::IntCounterVec;
 use raft::Raft;
 use rustls::ServerConfig;
 use rustls::server::ResolvesServerCert;
 use state::State;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use types::HostPort;
-use types::access::Idempotency;
+use types::access::{Idempotency, Level};
 
 struct Api {
     raft: Raft<State>,
-    guard: Guard,
+    guard: Box<dyn Guard>,
     /// The name of the cluster.
     cluster: String,
     dialer: Dialer,
@@ -71,22 +76,49 @@ impl Api {
     }
 }
 
-/// What the API needs besides the voter's services.
-pub(crate) struct Setup {
-    pub(crate) settings: ApiFile,
+/// The settings of the API, and the parts of the voter in whose process it runs.
+pub struct Setup {
+    pub settings: ApiFile,
+    pub console: ConsoleFile,
     /// `None` for one from the cluster's CA.
-    pub(crate) certificate: Option<Arc<PublicCertificate>>,
-    pub(crate) others: VoterList,
-    pub(crate) metrics: Arc<Metrics>,
+    pub certificate: Option<Arc<PublicCertificate>>,
+    /// Where the voter listens for gRPC.
+    pub listen: SocketAddr,
+    /// The voter's own address in `members`.
+    pub listed: Option<HostPort>,
+    pub raft: Raft<State>,
+    pub guard: Box<dyn Guard>,
+    pub dialer: Dialer,
+    pub others: VoterList,
+    /// The CA, while the voter has it.
+    pub authority: CurrentAuthority,
+    /// Counts responses by their status.
+    pub responses: IntCounterVec,
 }
 
+/// The voter's control of access, and its audit log.
+pub trait Guard: Send + Sync {
+    /// What an operator may do now, or why nothing. `None` for a process.
+    fn level(&self, caller: &Name) -> Result<Option<Level>, String>;
+    /// Logs and records a rejected call.
+    fn refused(&self, caller: &Name, why: &str);
+    /// Adds to the audit log, in a task of its own.
+    fn record(&self, caller: Name, what: String) -> JoinHandle<()>;
+}
+
+type CurrentAuthority = watch::Receiver<Option<Arc<Authority>>>;
+
 /// Serves until `stop`.
-pub(crate) async fn serve(setup: Setup, config: Config, cluster: Cluster, stop: CancellationToken) {
-    let Setup { settings, certificate, others, metrics } = setup;
-    let Cluster { raft, guard, cluster, dialer, renew, .. } = cluster;
+pub fn run(setup: Setup, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    Box::pin(serve(setup, stop))
+}
+
+async fn serve(setup: Setup, stop: CancellationToken) {
+    let Setup { settings, certificate, raft, guard, dialer, others, authority, responses, .. } = setup;
     let identity = dialer.identity().clone();
+    let cluster = identity.current().name().cluster.clone();
     let own = VoterAddress {
-        address: local(config.listen).into(),
+        address: local(setup.listen).into(),
         server_name: identity.current().name().host_name(),
     };
     let certificate: Arc<dyn ResolvesServerCert> = match certificate {
@@ -95,8 +127,13 @@ pub(crate) async fn serve(setup: Setup, config: Config, cluster: Cluster, stop: 
             files
         }
         None => {
-            let names = names(&settings, &config, &own);
-            Arc::new(ClusterCertificate { names, renew: renew.clone(), identity, issued: Default::default() })
+            let names = names(&settings, setup.listed, &own);
+            Arc::new(ClusterCertificate {
+                names,
+                authority: authority.clone(),
+                identity,
+                issued: Default::default(),
+            })
         }
     };
     let mut tls = ServerConfig::builder().with_no_client_auth().with_cert_resolver(certificate);
@@ -104,7 +141,7 @@ pub(crate) async fn serve(setup: Setup, config: Config, cluster: Cluster, stop: 
     let api =
         Arc::new(Api { raft, guard, cluster, dialer, own, others, connections: Connections::default() });
     let finish = move |mut response: Response| {
-        metrics.count_api_response(response.status());
+        responses.with_label_values(&[response.status().as_str()]).inc();
         // Some responses contain a key.
         response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         std::future::ready(response)
@@ -116,7 +153,7 @@ pub(crate) async fn serve(setup: Setup, config: Config, cluster: Cluster, stop: 
         })
         .layer(map_response(finish))
         .with_state(api.clone())
-        .merge(console::routes(api, renew, config.console));
+        .merge(console::routes(api, authority, setup.console));
     server::serve(settings.listen, tls, router, stop).await;
 }
 
@@ -196,9 +233,8 @@ fn local(listen: SocketAddr) -> SocketAddr {
 }
 
 /// The names by which clients may know this voter.
-fn names(settings: &ApiFile, config: &Config, own: &VoterAddress) -> Vec<String> {
-    let listed = config.voters.iter().find(|voter| voter.id == config.id).map(config::address);
-    let listed = listed.map(|voter| match voter.address {
+fn names(settings: &ApiFile, listed: Option<HostPort>, own: &VoterAddress) -> Vec<String> {
+    let listed = listed.map(|address| match address {
         HostPort::Address(address) => address.ip().to_string(),
         HostPort::Name { host, .. } => host.to_string(),
     });

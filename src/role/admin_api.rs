@@ -1,0 +1,47 @@
+//! Connects the admin API to the voter that serves it. Neither package knows the other.
+
+use admin_api::{Guard, Setup};
+use control_plane::{Api, ApiHost};
+use futures_util::future::BoxFuture;
+use identity::Name;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use types::access::Level;
+
+pub const API: Api = Api { serve, link: admin_api::link };
+
+fn serve(host: ApiHost, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    let ApiHost { settings, config, certificate, raft, guard, dialer, others, authority, responses } = host;
+    let listed = config.voters.into_iter().find(|voter| voter.id == config.id).map(|voter| voter.address);
+    let (console, listen, guard) = (config.console, config.listen, Box::new(VoterGuard(guard)));
+    let setup = Setup {
+        settings,
+        console,
+        certificate,
+        listen,
+        listed,
+        raft,
+        guard,
+        dialer,
+        others,
+        authority,
+        responses,
+    };
+    admin_api::run(setup, stop)
+}
+
+struct VoterGuard(control_plane::Guard);
+
+impl Guard for VoterGuard {
+    fn level(&self, caller: &Name) -> Result<Option<Level>, String> {
+        self.0.level(caller).map_err(|status| status.message().to_owned())
+    }
+
+    fn refused(&self, caller: &Name, why: &str) {
+        self.0.refused(caller, why);
+    }
+
+    fn record(&self, caller: Name, what: String) -> JoinHandle<()> {
+        self.0.record_in_background(caller, what)
+    }
+}
