@@ -388,7 +388,7 @@ impl Cli {
 
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self.command {
-            Command::Up(options) => sandbox::up::run(&options)?,
+            Command::Up(options) => sandbox::up::run(&options, &crate::built_in_drills::DRILLS)?,
             Command::Down(data) => sandbox::down::run(&data.paths()?)?,
             Command::Status(status) => return block_on(status.run()),
             Command::Console(console) => block_on(console.run())?,

@@ -8,7 +8,9 @@
 //! - [`commands`]: commands that read and change a cluster; [`explain`]: why requests go where they go
 //! - [`destination`]: where `rhumb load` sends requests
 //! - [`model`]: finds and downloads models
+//! - [`built_in_drills`]: what consoles list
 
+mod built_in_drills;
 mod check;
 mod cli;
 mod commands;

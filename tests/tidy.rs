@@ -74,12 +74,12 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         false,
         &["types", "identity", "client", "configuration", "operator", "console", "state", "raft", "daemon"],
     ),
-    // It shows and changes what the command line does, and lists the drills that are built in.
+    // It shows and changes what the command line does. The root gives it the list of drills.
     (
         "console",
         "control-plane/console",
         false,
-        &["types", "operator", "outbound", "scenario", "terminal", "configuration"],
+        &["types", "operator", "outbound", "terminal", "configuration"],
     ),
     (
         "edge",
@@ -200,6 +200,8 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "runner",
             "sandbox",
             "admin-api",
+            "console",
+            "scenario",
         ],
     ),
 ];

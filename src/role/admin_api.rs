@@ -1,5 +1,6 @@
 //! Connects the admin API to the voter that serves it. Neither package knows the other.
 
+use crate::built_in_drills::DRILLS;
 use admin_api::{Guard, Setup};
 use control_plane::{Api, ApiHost};
 use futures_util::future::BoxFuture;
@@ -17,6 +18,7 @@ fn serve(host: ApiHost, stop: CancellationToken) -> BoxFuture<'static, ()> {
     let setup = Setup {
         settings,
         console,
+        drills: &DRILLS,
         certificate,
         listen,
         listed,

@@ -9,7 +9,7 @@ use crate::report::Invocation;
 use anyhow::{Context, bail};
 use async_trait::async_trait;
 use chaos::Network;
-use console::{Endpoint, Firsthand, Person, Site};
+use console::{Drills, Endpoint, Firsthand, Person, Site};
 use futures_util::future::join_all;
 use operator::Cluster;
 use operator::explain::Response;
@@ -37,6 +37,7 @@ pub fn start(
     network: &Network,
     key: &ApiKey,
     rhumb: &Invocation,
+    drills: Drills,
 ) -> anyhow::Result<String> {
     // Another program on that port is no reason not to start.
     let listener =
@@ -48,6 +49,7 @@ pub fn start(
     let routes = console::routes(
         Arc::new(Sandbox { layout, paths, network, key, options: rhumb.options(), first }),
         None,
+        drills,
     );
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let serve = async { axum::serve(tokio::net::TcpListener::from_std(listener)?, routes).await };

@@ -12,6 +12,7 @@ use crate::supervise::{Exit, Supervisor};
 use crate::view::View;
 use crate::write::{self, Written};
 use crate::{Data, console, detach, kept_layout_if_any, link, logs, served_model};
+use ::console::Drills;
 use anyhow::{Context, bail};
 use chaos::network::{Faults, Network};
 use clap::Args;
@@ -79,7 +80,7 @@ enum Audience {
     Detacher,
 }
 
-pub fn run(options: &Options) -> anyhow::Result<()> {
+pub fn run(options: &Options, drills: Drills) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let audience = if options.detached {
         // A new session, so that neither Ctrl-C nor closing the terminal stops the sandbox.
@@ -98,20 +99,20 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     // The emulated network uses two files for each connection between regions.
     daemon::raise_open_files();
     // The error also goes to the log, since the caller may be gone.
-    runtime.block_on(up(options, audience)).inspect_err(|error| {
+    runtime.block_on(up(options, drills, audience)).inspect_err(|error| {
         if options.detached {
             send(&Message::Failed(failure::chain(error)));
         }
     })
 }
 
-async fn up(options: &Options, audience: Audience) -> anyhow::Result<()> {
+async fn up(options: &Options, drills: Drills, audience: Audience) -> anyhow::Result<()> {
     let rhumb = Invocation::of_this_process(&options.data.dir);
     let mut progress = match audience {
         Audience::Caller { .. } => Progress::on_stderr(),
         Audience::Detacher => Progress::Pipe(None),
     };
-    let prepared = Sandbox::prepare(options, &mut progress).await;
+    let prepared = Sandbox::prepare(options, drills, &mut progress).await;
     if prepared.is_err() {
         progress.end();
     }
@@ -171,7 +172,7 @@ enum Event {
 
 impl Sandbox {
     /// Locks the data directory, writes all files, listens for other commands, and starts the processes.
-    async fn prepare(options: &Options, progress: &mut Progress) -> anyhow::Result<Self> {
+    async fn prepare(options: &Options, drills: Drills, progress: &mut Progress) -> anyhow::Result<Self> {
         let program = std::env::current_exe().context("cannot find the path of this binary")?;
         // The configuration of agents names it.
         anyhow::ensure!(program.to_str().is_some(), "the path {program:?} is not UTF-8; move this binary");
@@ -210,8 +211,14 @@ impl Sandbox {
         for instance in layout.instances() {
             supervisor.start(&instance)?;
         }
-        let console =
-            console::start(&layout, &paths, &network, &key, &Invocation::of_this_process(&options.data.dir));
+        let console = console::start(
+            &layout,
+            &paths,
+            &network,
+            &key,
+            &Invocation::of_this_process(&options.data.dir),
+            drills,
+        );
         let console = Some(console.context("cannot start the console")?);
         let report = Report { console, ..Report::new(&layout, &paths, &key, &model.name) };
         let (step, steps) = mpsc::channel(STEPS_MAX);

@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use axum::Router;
 use client::operator::Principal;
 use configuration::console::ConsoleFile;
-use console::{Accounts, Endpoint, Login, Person, Site};
+use console::{Accounts, Drills, Endpoint, Login, Person, Site};
 use identity::Name;
 use operator::explain::{self, Response};
 use operator::hosts::Hosts;
@@ -21,9 +21,14 @@ struct Voter {
     endpoint: Option<String>,
 }
 
-pub(super) fn routes(api: Arc<Api>, authority: CurrentAuthority, settings: ConsoleFile) -> Router {
+pub(super) fn routes(
+    api: Arc<Api>,
+    authority: CurrentAuthority,
+    settings: ConsoleFile,
+    drills: Drills,
+) -> Router {
     let voter = Arc::new(Voter { api, authority, endpoint: settings.endpoint.clone() });
-    console::routes(voter.clone(), Some(Login::new(voter, settings)))
+    console::routes(voter.clone(), Some(Login::new(voter, settings)), drills)
 }
 
 impl Voter {

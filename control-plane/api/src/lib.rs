@@ -80,6 +80,7 @@ impl Api {
 pub struct Setup {
     pub settings: ApiFile,
     pub console: ConsoleFile,
+    pub drills: ::console::Drills,
     /// `None` for one from the cluster's CA.
     pub certificate: Option<Arc<PublicCertificate>>,
     /// Where the voter listens for gRPC.
@@ -153,7 +154,7 @@ async fn serve(setup: Setup, stop: CancellationToken) {
         })
         .layer(map_response(finish))
         .with_state(api.clone())
-        .merge(console::routes(api, authority, setup.console));
+        .merge(console::routes(api, authority, setup.console, setup.drills));
     server::serve(settings.listen, tls, router, stop).await;
 }
 

@@ -23,7 +23,7 @@ mod render;
 mod site;
 
 pub use login::{Accounts, Login, link};
-pub use site::{Endpoint, Firsthand, Site};
+pub use site::{Drill, Drills, Endpoint, Firsthand, Site};
 pub use types::access::Person;
 
 use axum::Router;
@@ -38,16 +38,17 @@ use tokio::sync::Semaphore;
 struct Console {
     site: Arc<dyn Site>,
     login: Option<Login>,
+    drills: Drills,
     knowledge: Knowledge,
     templates: Templates,
     chats: Arc<Semaphore>,
 }
 
 /// `/`, and all below `/console`. Without a `login`, it serves anybody who asks for it by a loopback address.
-pub fn routes(site: Arc<dyn Site>, login: Option<Login>) -> Router {
+pub fn routes(site: Arc<dyn Site>, login: Option<Login>, drills: Drills) -> Router {
     let (knowledge, templates) = (Knowledge::new(site.clone()), Templates::new(site.options()));
     let chats = Arc::new(Semaphore::new(chat::CONCURRENT_MAX));
-    let console = Arc::new(Console { site, login, knowledge, templates, chats });
+    let console = Arc::new(Console { site, login, drills, knowledge, templates, chats });
     let home = get(async || Redirect::to(HOME));
     Router::new()
         .route("/", home.clone())

@@ -6,7 +6,9 @@ use operator::Cluster;
 use operator::explain::Response;
 use operator::hosts::Hosts;
 use operator::status::{Finding, State};
+use serde::Serialize;
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 use types::{NodeKey, RegionName};
 
 #[async_trait]
@@ -28,6 +30,17 @@ pub trait Site: Send + Sync {
     fn options(&self) -> String {
         String::new()
     }
+}
+
+/// The drills that are built in. The caller lists them, so that an edit to one does not recompile the console.
+pub type Drills = &'static LazyLock<Vec<Drill>>;
+
+#[derive(Serialize)]
+pub struct Drill {
+    pub name: &'static str,
+    pub title: String,
+    pub promise: String,
+    pub hypothesis: String,
 }
 
 /// What a site knows without the voters, which notice a dead process only after seconds, and may be dead themselves.

@@ -6,10 +6,9 @@ use crate::knowledge::AUDITED_MAX;
 use crate::login::Visitor;
 use axum::extract::{Query, State};
 use axum::response::Response;
+use minijinja::context;
 use minijinja::value::Serde;
-use minijinja::{Value, context};
-use scenario::{BUILT_IN, Drill};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 pub(crate) async fn audit(
     State(console): State<Arc<Console>>,
@@ -25,16 +24,10 @@ pub(crate) async fn audit(
 }
 
 pub(crate) async fn drills(State(console): State<Arc<Console>>, visitor: Visitor) -> Response {
-    static LIBRARY: LazyLock<Value> = LazyLock::new(|| {
-        let drill = |(name, text): &(&str, &str)| {
-            let Drill { title, promise, hypothesis, .. } = Drill::parse(text).ok()?;
-            Some(context! { name => *name, title, promise => Serde(promise), hypothesis })
-        };
-        Vec::from_iter(BUILT_IN.iter().filter_map(drill)).into()
-    });
     let audit = console.knowledge.audit(PATIENCE).await;
     let runs = audit.rows().iter().rev().filter(|entry| entry.what.starts_with("drill ")).take(RUNS_MAX);
-    let content = context! { library => LIBRARY.clone(), runs => Serde(Vec::from_iter(runs)) };
+    let content =
+        context! { library => Serde(console.drills.as_slice()), runs => Serde(Vec::from_iter(runs)) };
     console.page("drills.html", &visitor, &[&audit.doubt], content)
 }
 
