@@ -35,7 +35,9 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         &["types", "proto", "identity", "client", "daemon", "geo", "steering", "nameserver", "configuration"],
     ),
     // It answers what operators ask a process about itself.
-    ("client", "control-plane/client", false, &["types", "proto", "identity", "quota", "daemon"]),
+    ("client", "control-plane/client", false, &["types", "proto", "identity", "daemon"]),
+    // Only edges and voters use it, so that an edit to `quota` does not recompile every user of `client`.
+    ("quota-client", "control-plane/quota/client", false, &["types", "proto", "client", "quota"]),
     // It reads files as roles do, and a new server as edges do. It makes the keys that name servers sign with.
     (
         "operator",
@@ -64,6 +66,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         &[
             "types", "proto", "identity", "client", "quota", "state", "metering", "raft", "usage", "daemon",
             "planner", "scalers", "rollout", "weights", "acme", "publish", "steering", "dns", "configuration",
+            "quota-client",
         ],
     ),
     // It calls what the command line calls, and reads the voter's state. The root connects the two, so that an edit to
@@ -87,7 +90,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         false,
         &[
             "types", "openai", "proto", "identity", "routing", "stock", "quota", "client", "usage", "daemon",
-            "rollout", "configuration",
+            "rollout", "configuration", "quota-client",
         ],
     ),
     // It reads the metrics of stock engines as edges do, to restart those that hang.

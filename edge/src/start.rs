@@ -140,7 +140,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
         background.spawn(redis.clone().run(tenants, stop.clone()));
     }
     let quota_client = EdgeClient(edge.clone());
-    background.spawn(client::quota::keep_asking(dialer.clone(), voters.clone(), quota_client, stop.clone()));
+    background.spawn(quota_client::keep_asking(dialer.clone(), voters.clone(), quota_client, stop.clone()));
     if let Some(exporting) = exporting {
         background.spawn(exporting);
     }

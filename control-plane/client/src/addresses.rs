@@ -6,23 +6,23 @@ use types::Backoff;
 pub use types::VoterAddress;
 
 /// Chooses the voter to try next.
-pub(crate) struct Tour {
+pub struct Tour {
     voters: VoterList,
     failures: u32,
 }
 
 impl Tour {
-    pub(crate) fn new(voters: VoterList) -> Self {
+    pub fn new(voters: VoterList) -> Self {
         Self { voters, failures: 0 }
     }
 
     /// The voter to try; None if no voters are configured.
-    pub(crate) fn voter(&self) -> Option<VoterAddress> {
+    pub fn voter(&self) -> Option<VoterAddress> {
         let voters = self.voters.now();
         voters.get(self.failures as usize % voters.len().max(1)).cloned()
     }
 
-    pub(crate) fn is_at_nearest(&self) -> bool {
+    pub fn is_at_nearest(&self) -> bool {
         (self.failures as usize).is_multiple_of(self.count())
     }
 
@@ -34,7 +34,7 @@ impl Tour {
     ///
     /// After a long service the nearest voter is tried first again. A short one counts as a failure, so that a voter
     /// that always disconnects at once does not get every attempt.
-    pub(crate) fn ended(&mut self, lasted: Duration, random: u32) -> Duration {
+    pub fn ended(&mut self, lasted: Duration, random: u32) -> Duration {
         if lasted >= SERVICE_MIN {
             self.failures = 0;
         } else {

@@ -113,7 +113,7 @@ impl Dialer {
     }
 
     /// Whether a voter refuses connections at all of these places; None if one of them did not respond.
-    pub(crate) async fn is_refused(&self, places: &[&VoterAddress]) -> Option<bool> {
+    pub async fn is_refused(&self, places: &[&VoterAddress]) -> Option<bool> {
         let dial_map = self.dial_map.lock().clone();
         let found = join_all(places.iter().map(|place| look_up(&place.address, &dial_map)));
         let found = timeout(REFUSED_WITHIN, found).await.ok()?;

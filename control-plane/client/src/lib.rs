@@ -11,7 +11,6 @@
 //! - `load`, `rights`: the saved snapshot that a process starts with, and why rights of tenants never go back
 //! - [`follow`]: all of the above for one subscriber; [`interest`]: what it follows
 //! - [`signal`]: load reports, sent and received
-//! - [`quota`], [`voters`]: quota credit, and whether a leader is possible
 //! - [`usage`]: reports usage
 //! - [`responses`]: responses that tenants keep for their next turn
 //! - [`operator`]: reads and writes for operators
@@ -32,7 +31,6 @@ pub mod last_good;
 mod load;
 pub mod operator;
 pub mod own_address;
-pub mod quota;
 pub mod renew;
 mod resources;
 pub mod responses;
@@ -45,7 +43,6 @@ pub mod usage;
 mod validate;
 mod versions;
 pub mod voter_list;
-pub mod voters;
 pub mod warm;
 
 pub use addresses::VoterAddress;

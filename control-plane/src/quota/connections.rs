@@ -1,9 +1,9 @@
 //! An allocator and the clients that are connected to it.
 
 use ::quota::{Allocator, ClientId, Grant, Message, Share};
-use client::quota::message_to_wire;
 use identity::Name;
 use proto::v1;
+use quota_client::message_to_wire;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;

@@ -2,8 +2,8 @@
 
 use super::{Quota, VOTERS_CHECKED_EACH};
 use ::quota::{Ask, Message, Share};
-use client::quota::{AllocatorClient, exchange_with_leader};
 use client::{Dialer, WarmChannel};
+use quota_client::{AllocatorClient, exchange_with_leader};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

@@ -4,9 +4,9 @@ use super::connections::{Connections, Messages};
 use super::{Allocators, Quota};
 use crate::authorise::caller;
 use ::quota::{Ask, ClientId, Receipt};
-use client::quota::{ask_from_wire, report_from_wire};
 use identity::{Name, Role};
 use proto::v1;
+use quota_client::{ask_from_wire, report_from_wire};
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
 

@@ -1,10 +1,10 @@
 //! Which edges get credit from a voter.
 
 use crate::world::{World, edge, name, tenant};
-use client::quota::{AllocatorClient, exchange, keep_asking};
 use identity::Role;
 use kit::eventually;
 use quota::{Ask, LimitId, Message, Share, Subject, units};
+use quota_client::{AllocatorClient, exchange, keep_asking};
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};

@@ -2,7 +2,7 @@
 
 use crate::Edge;
 use ::quota::{Ask, Message, Share};
-use client::quota::AllocatorClient;
+use quota_client::AllocatorClient;
 use std::sync::Arc;
 use std::time::Instant;
 

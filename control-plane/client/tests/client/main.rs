@@ -6,6 +6,5 @@ mod ask;
 mod disk;
 mod follow;
 mod renew;
-mod voters;
 mod warm;
 mod world;

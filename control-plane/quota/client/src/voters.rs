@@ -1,11 +1,11 @@
-//! Checks whether the voters are reachable while no leader gives quota credit. The rules are in [`::quota::quorum`].
+//! Checks whether the voters are reachable while no leader gives quota credit. The rules are in [`quota::quorum`].
 
-use crate::addresses::VoterAddress;
-use crate::dial::Dialer;
-use crate::quota::AllocatorClient;
-use ::quota::Quorum;
+use crate::AllocatorClient;
+use client::addresses::VoterAddress;
+use client::dial::Dialer;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use quota::Quorum;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;

@@ -1,20 +1,22 @@
 //! Asks for credit of limits: an edge asks a voter, and a voter asks the leader.
 //!
 //! Messages go both ways on one stream. The client sends several a second even if it needs nothing, so that both
-//! sides notice within a second or so that the other is gone.
+//! sides notice within a second or so that the other is gone. While there is no credit, [`voters`] finds out whether a
+//! leader is possible.
 
+pub mod voters;
 mod wire;
 
 pub use wire::{ask_from_wire, message_to_wire, report_from_wire};
 
-use crate::WarmChannel;
-use crate::addresses::{Tour, VoterAddress, random};
-use crate::dial::Dialer;
-use crate::voter_list::VoterList;
 use crate::voters::watch_voters;
-use ::quota::{Ask, Message, Report, Share};
+use client::WarmChannel;
+use client::addresses::{Tour, VoterAddress, random};
+use client::dial::Dialer;
+use client::voter_list::VoterList;
 use proto::v1;
 use proto::v1::quota_client::QuotaClient;
+use quota::{Ask, Message, Report, Share};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};

@@ -1,11 +1,14 @@
 //! Which responses count as a missing voter.
 
-use crate::world::World;
-use client::VoterAddress;
-use client::quota::AllocatorClient;
-use client::voters::watch_voters;
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use client::{Dialer, VoterAddress};
+use identity::{CERTIFICATE_LIFE, Live};
+use kit::ca::{Ca, name};
 use kit::eventually;
 use quota::{Ask, Message, Share};
+use quota_client::AllocatorClient;
+use quota_client::voters::watch_voters;
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -53,8 +56,7 @@ async fn taken(name: &str, treat: fn(TcpStream)) -> VoterAddress {
 
 #[tokio::test]
 async fn no_leader_is_possible_only_if_most_voters_refuse_connections() {
-    let world = World::new();
-    let dialer = world.dialer();
+    let dialer = Dialer::new(Live::new(Ca::default().issue_for(&name("us-east/edge/e1"), CERTIFICATE_LIFE)));
     // Bound but not listening, so that the system refuses connections.
     let closed = TcpSocket::new_v4().unwrap();
     closed.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();

@@ -1,14 +1,13 @@
 //! Converts asks, grants and levels to and from their messages.
 
-use ::quota::{Ask, Credit, Grant, Levels, LimitId, Message, Report, Share, Unlisted};
 use proto::v1;
+use quota::{Ask, Credit, Grant, Levels, LimitId, Message, Report, Share, Unlisted};
 use std::time::Duration;
 use types::UnixMs;
 
 /// `None` if the message is invalid.
 pub fn ask_from_wire(wire: &v1::QuotaAsk) -> Option<Ask> {
-    let credit =
-        |amount: u64| Credit::try_from(amount).unwrap_or(::quota::CREDIT_MAX).min(::quota::CREDIT_MAX);
+    let credit = |amount: u64| Credit::try_from(amount).unwrap_or(quota::CREDIT_MAX).min(quota::CREDIT_MAX);
     Some(Ask {
         limit: LimitId::try_from(wire.limit.as_ref()?).ok()?,
         need: credit(wire.need),
@@ -105,8 +104,8 @@ pub(super) fn ask_to_wire(ask: &Ask) -> v1::QuotaAsk {
 fn grant_from_wire(wire: &v1::QuotaGrant) -> Option<Grant> {
     Some(Grant {
         limit: LimitId::try_from(wire.limit.as_ref()?).ok()?,
-        credit: Credit::try_from(wire.credit).ok()?.min(::quota::CREDIT_MAX),
-        left: Credit::try_from(wire.left).unwrap_or(::quota::CREDIT_MAX).min(::quota::CREDIT_MAX),
+        credit: Credit::try_from(wire.credit).ok()?.min(quota::CREDIT_MAX),
+        left: Credit::try_from(wire.left).unwrap_or(quota::CREDIT_MAX).min(quota::CREDIT_MAX),
         retry_after: wire.dry_ms.map(from_ms),
         recall: wire.call_ms.map(from_ms),
         recalls_all: wire.call_all,
