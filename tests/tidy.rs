@@ -61,11 +61,10 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "control-plane",
         "control-plane",
         false,
-        // Backups go to the same object stores as usage records.
         // Uploads are kept as agents keep their files. For Route 53, edges are checked as name servers check them.
         &[
-            "types", "proto", "identity", "client", "quota", "state", "metering", "raft", "usage", "daemon",
-            "planner", "scalers", "rollout", "weights", "acme", "publish", "steering", "dns", "configuration",
+            "types", "proto", "identity", "client", "quota", "state", "metering", "raft", "daemon", "planner",
+            "scalers", "rollout", "weights", "acme", "publish", "steering", "dns", "configuration",
             "quota-client",
         ],
     ),

@@ -3,13 +3,13 @@
 use client::VoterAddress;
 use configuration::console::ConsoleFile;
 use identity::Authority;
+use outbound::Destination;
 use raft::VoterConfig;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use time::Duration;
 use types::{DialMap, HostPort, NodeName, RegionName};
-use usage::Destination;
 
 pub use configuration::control_plane::{ApiFile, BackupFile, File, VoterEntry};
 

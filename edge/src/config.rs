@@ -3,11 +3,12 @@
 use crate::network::balancers::Balancers;
 use crate::request::cors::is_origin;
 use client::VoterAddress;
+use outbound::Destination;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 use types::{DialMap, NodeName, RegionName, TenantName};
-use usage::{Destination, Topic};
+use usage::Topic;
 
 pub use configuration::edge::{
     ExportFile, File, IDLE_SECONDS, KafkaFile, OtlpProtocol, TlsFile, TracesFile, UsageFile, WhenFull,

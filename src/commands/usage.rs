@@ -8,6 +8,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use operator::moment::{self, Hour};
 use operator::usage::{Amounts, Query, Report, erase, report, total};
+use outbound::Destination;
 use serde::Serialize;
 use std::process::ExitCode;
 use terminal::confirm::confirm;
@@ -15,7 +16,6 @@ use terminal::table::aligned;
 use terminal::{say, stdout};
 use types::roll_up::Dimension;
 use types::{KeyId, ModelName, RegionName, TenantName};
-use usage::Destination;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]

@@ -7,6 +7,8 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use object_store::path::Path as ObjectPath;
 use object_store::{GetResultPayload, MultipartUpload, ObjectStore, ObjectStoreExt};
+use outbound::store::Connected;
+use outbound::{BadDestination, Destination};
 use raft::{Backup, BadBackup};
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -17,8 +19,6 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 use types::intent::Position;
-use usage::export::store::Connected;
-use usage::{BadDestination, Destination};
 
 /// One backup: a file, or an object in a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub enum BadPlace {
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error(transparent)]
-    Open(#[from] usage::export::StoreError),
+    Open(#[from] outbound::store::OpenError),
     #[error("{place} exists already; choose another name")]
     Exists { place: String },
     #[error("cannot {doing} {place}")]
@@ -101,11 +101,11 @@ impl fmt::Display for Place {
 impl Store {
     /// Creates the folder if it does not exist. Does not connect to S3 yet.
     pub fn create(destination: &Destination, runtime: Handle) -> Result<Self, StoreError> {
-        Ok(Self::of(destination, usage::export::store::create(destination)?, runtime))
+        Ok(Self::of(destination, outbound::store::create(destination)?, runtime))
     }
 
     pub fn open(destination: &Destination, runtime: Handle) -> Result<Self, StoreError> {
-        Ok(Self::of(destination, usage::export::store::open(destination)?, runtime))
+        Ok(Self::of(destination, outbound::store::open(destination)?, runtime))
     }
 
     fn of(destination: &Destination, (objects, prefix): Connected, runtime: Handle) -> Self {

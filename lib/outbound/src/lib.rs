@@ -2,6 +2,7 @@
 //!
 //! - [`client`]: `reqwest`, for services outside the cluster. It uses the [`Proxies`] of the environment.
 //! - `buckets`: the same for object stores.
+//! - `store`: opens a [`Destination`], which is a directory or a bucket.
 //! - `aws`: signed requests to the APIs of AWS.
 //! - [`webhook`]: signed messages to the operator's own services.
 //! - [`response`]: bodies, excerpts and `retry-after` of what such services respond.
@@ -15,13 +16,17 @@ pub mod aws;
 #[cfg(feature = "buckets")]
 pub mod buckets;
 mod client;
+mod destination;
 pub mod probe;
 pub mod response;
 mod server;
+#[cfg(feature = "buckets")]
+pub mod store;
 mod trust;
 mod unverified;
 pub mod webhook;
 
 pub use client::{BadProxy, Proxies, client};
+pub use destination::{BadDestination, Destination};
 pub use server::{ConnectError, Server};
 pub use trust::{Trust, TrustError};

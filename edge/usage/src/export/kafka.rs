@@ -4,10 +4,10 @@
 //! are in one partition, in order, so a consumer can detect repetitions with the last sequence of each log. If the
 //! tenant were the key, a consumer would have to remember all messages, and a large tenant would fill one partition.
 
-use crate::destination::Topic;
 use crate::export::exporter::Sink;
 use crate::export::row::Row;
 use crate::log::Item;
+use crate::topic::Topic;
 use chrono::DateTime;
 use outbound::{Trust, TrustError};
 use rskafka::BackoffConfig;

@@ -1,15 +1,12 @@
 //! The object store for Parquet files.
 
-use crate::destination::Destination;
 use crate::export::file::FileName;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{BackoffConfig, ObjectStore, ObjectStoreExt, RetryConfig};
-use std::fs::DirBuilder;
-use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use object_store::{ObjectStore, ObjectStoreExt};
+use outbound::Destination;
+use outbound::store::{Connected, OpenError, create, open};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -23,45 +20,14 @@ pub struct Store {
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    #[error("cannot create the directory {destination}")]
-    Make { destination: Destination, source: io::Error },
-    #[error("cannot use {destination}")]
-    Open { destination: Destination, source: Box<object_store::Error> },
+    #[error(transparent)]
+    Open(#[from] OpenError),
     #[error("cannot {doing} {name} in {destination}")]
     Failed { doing: &'static str, name: String, destination: Destination, source: Box<object_store::Error> },
     #[error("{destination} took longer than {} s to {doing} {name}", STEP_MAX.as_secs())]
     Slow { doing: &'static str, name: String, destination: Destination },
     #[error("{name} in {destination} has {bytes} bytes; the maximum is {FILE_BYTES_MAX}")]
     TooLarge { name: String, destination: Destination, bytes: u64 },
-}
-
-/// An object store, and the prefix of all names in it.
-pub type Connected = (Arc<dyn ObjectStore>, Path);
-
-/// Creates the folder if necessary, closed to other users of the host. An existing one keeps its mode. Does not connect
-/// to S3 yet.
-pub fn create(destination: &Destination) -> Result<Connected, StoreError> {
-    if let Destination::Folder(folder) = destination {
-        let failed = |source| StoreError::Make { destination: destination.clone(), source };
-        DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
-    }
-    open(destination)
-}
-
-pub fn open(destination: &Destination) -> Result<Connected, StoreError> {
-    let failed = |source| StoreError::Open { destination: destination.clone(), source: Box::new(source) };
-    match destination {
-        Destination::Folder(folder) => {
-            let folder = LocalFileSystem::new_with_prefix(folder).map_err(failed)?;
-            // The log deletes records once they are exported, so files must survive a power failure.
-            Ok((Arc::new(folder.with_fsync(true)), Path::default()))
-        }
-        Destination::S3 { bucket, prefix } => {
-            let s3 = outbound::buckets::s3(bucket).and_then(|s3| s3.with_retry(RETRY).build());
-            let prefix = Path::parse(prefix).map_err(|error| failed(error.into()))?;
-            Ok((Arc::new(s3.map_err(failed)?), prefix))
-        }
-    }
 }
 
 impl Store {
@@ -140,16 +106,6 @@ impl Store {
     }
 }
 
-/// Few retries, since the exporter itself tries again and logs errors.
-const RETRY: RetryConfig = RetryConfig {
-    backoff: BackoffConfig {
-        init_backoff: Duration::from_millis(100),
-        max_backoff: Duration::from_secs(1),
-        base: 2.0,
-    },
-    max_retries: 2,
-    retry_timeout: Duration::from_secs(20),
-};
 /// Enough for some megabytes over a slow connection.
 const STEP_MAX: Duration = Duration::from_secs(60);
 /// Our files have a few megabytes, or fifty with the longest names.

@@ -6,6 +6,7 @@ mod kafka;
 
 use crate::records::{self, opened, tally_of};
 use kit::blocking::eventually;
+use outbound::Destination;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use types::{PerMillion, Price, UnixMs};
 use usage::export::{Exported, Exporter, Files, RawRecords, Row, Store};
-use usage::{Closed, Destination, LogId, Opened, Options, Outcome, Served, Sums, UsageLog};
+use usage::{Closed, LogId, Opened, Options, Outcome, Served, Sums, UsageLog};
 
 const PLACE: &str = "RHUMB_TEST_S3_PLACE";
 const BASE_HOUR: u64 = 470_000;

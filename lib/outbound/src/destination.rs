@@ -1,4 +1,4 @@
-//! Destinations for raw records, as written in settings.
+//! Destinations for raw usage records and for backups, as written in settings.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -15,16 +15,6 @@ pub enum Destination {
         /// Without slashes at both ends. Empty for the whole bucket.
         prefix: String,
     },
-}
-
-/// A topic of a Kafka cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Topic {
-    /// `host:port` of some brokers, which name the others.
-    pub brokers: Vec<String>,
-    pub name: String,
-    /// Whether to use TLS. The brokers' certificates must be trusted by the host.
-    pub tls: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
