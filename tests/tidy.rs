@@ -26,13 +26,17 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("steering", "dns/steering", true, &["types"]),
     ("nameserver", "dns/server", false, &[]),
     ("delegation", "dns/delegation", false, &[]),
-    ("publish", "dns/publish", false, &["types"]),
+    // Voters and name servers check edges with it.
+    ("publish", "dns/publish", false, &["types", "steering"]),
     ("acme", "control-plane/acme", false, &[]),
     (
         "dns",
         "dns",
         false,
-        &["types", "proto", "identity", "client", "daemon", "geo", "steering", "nameserver", "configuration"],
+        &[
+            "types", "proto", "identity", "client", "daemon", "geo", "steering", "nameserver",
+            "configuration", "publish",
+        ],
     ),
     // It answers what operators ask a process about itself.
     ("client", "control-plane/client", false, &["types", "proto", "identity", "daemon"]),
@@ -61,11 +65,10 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "control-plane",
         "control-plane",
         false,
-        // Uploads are kept as agents keep their files. For Route 53, edges are checked as name servers check them.
+        // Uploads are kept as agents keep their files.
         &[
             "types", "proto", "identity", "client", "quota", "state", "metering", "raft", "daemon", "planner",
-            "scalers", "rollout", "weights", "acme", "publish", "steering", "dns", "configuration",
-            "quota-client",
+            "scalers", "rollout", "weights", "acme", "publish", "steering", "configuration", "quota-client",
         ],
     ),
     // It calls what the command line calls, and reads the voter's state. The root connects the two, so that an edit to

@@ -28,7 +28,6 @@ mod steer;
 mod zone;
 
 pub use admin::on_map;
-pub use checks::check_edges;
 pub use config::{BadConfig, Config, File};
 pub use map::{BadMap, read_map};
 pub use start::{Prepared, StartError, prepare, run};

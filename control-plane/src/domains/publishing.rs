@@ -58,7 +58,7 @@ impl Job for Publishing {
             let state = self.raft.state();
             Fleet::of(Fleet::KINDS.into_iter().flat_map(|kind| state.of_kind(kind)).map(|it| &it.resource))
         };
-        self.health.record(dns::check_edges(&fleet, &self.dial_map).await);
+        self.health.record(publish::check_edges(&fleet, &self.dial_map).await);
         self.rounds = if fleet.edges.is_empty() { 0 } else { ROUNDS_MIN.min(self.rounds + 1) };
         if self.rounds < ROUNDS_MIN {
             return Ok(Done::default());

@@ -3,6 +3,7 @@
 //! Each call carries the whole [`Picture`] and keeps no state. So it can be cancelled at any point, and another leader
 //! can repeat it.
 
+mod check;
 mod error;
 #[cfg(test)]
 mod mock;
@@ -11,6 +12,7 @@ mod picture;
 mod route53;
 mod webhook;
 
+pub use check::check_edges;
 pub use error::Error;
 pub use picture::{Edge, Name, Picture, Region};
 pub use route53::Route53;
