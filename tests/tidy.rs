@@ -42,12 +42,12 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("client", "control-plane/client", false, &["types", "proto", "identity", "daemon"]),
     // Only edges and voters use it, so that an edit to `quota` does not recompile every user of `client`.
     ("quota-client", "control-plane/quota/client", false, &["types", "proto", "client", "quota"]),
-    // It reads files as roles do, and a new server as edges do. It makes the keys that name servers sign with.
+    // It reads files as roles do. It makes the keys that name servers sign with.
     (
         "operator",
         "control-plane/operator",
         false,
-        &["types", "proto", "identity", "client", "stock", "nameserver", "delegation"],
+        &["types", "proto", "identity", "client", "nameserver", "delegation"],
     ),
     ("state", "control-plane/state", true, &["types"]),
     ("metering", "control-plane/metering", true, &["types"]),

@@ -1,8 +1,8 @@
 //! Adds to the errors of the library what to type next.
 
+use super::node::inspect;
 use identity::refusal;
 use operator::error::{Changed, Conflict, Failure, Invalid, Unknown};
-use operator::node::inspect;
 use operator::{Error, context};
 use outbound::ConnectError;
 use outbound::probe::ProbeError;

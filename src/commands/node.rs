@@ -1,6 +1,8 @@
 //! `rhumb node`: adds and tests servers, and removes and drains nodes.
 
 mod add;
+pub mod inspect;
+mod offers;
 mod test;
 
 use crate::commands::ClusterOptions;

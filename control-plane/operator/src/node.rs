@@ -1,7 +1,6 @@
-//! Nodes. [`inspect`] asks a running server what it serves, [`add`] makes it a node, and [`test`] tries what works through it.
+//! Nodes. [`add`] makes a running server a node, and [`test`] tries what works through it.
 
 pub mod add;
-pub mod inspect;
 pub mod test;
 
 use crate::{Cluster, Error, Plan, Result};

@@ -1,5 +1,7 @@
 //! `rhumb node add`: makes a running server a node, with the models that it lists.
 
+use super::inspect::Inspector;
+use super::offers::offers;
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Confirmed};
 use anyhow::Context;
@@ -7,13 +9,13 @@ use clap::Args;
 use disk::files;
 use identity::files::Paths;
 use operator::node::add::{NewServer, Offer, Server};
-use operator::node::inspect::Inspector;
 use outbound::Trust;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
+use stock::Listing;
 use terminal::say;
 use terminal::table::table;
-use types::intent::{Dialect, Revision};
+use types::intent::{Dialect, Node, Revision};
 use types::{BaseUrl, NodeName, RegionName, ServerKey, ZoneName};
 
 #[derive(Debug, Args)]
@@ -78,7 +80,10 @@ impl Add {
         let Self { region, zone, name, model: models, slots, dialect, quirk, version, .. } = self;
         let quirks = quirk.map(|names| if names == ["none"] { Vec::new() } else { names });
         let new = NewServer { url, region, home, zone, name, models, key, slots, dialect, quirks, version };
-        let (plan, server) = new.plan(&cluster, &list).await?;
+        let known = cluster.read(NewServer::KINDS).await?;
+        let listing = Listing::parse(&list, new.dialect(&known)).unwrap_or_default();
+        let offered = offers(&new.models, &listing, new.existing(&known).and_then(Node::server));
+        let (plan, server) = new.plan(&known, listing.engine, offered.map_err(operator::Error::from)?)?;
         let revision = change::approved(|| cluster.commit(&plan)).await?;
         let Server { node, base_url, engine, models, is_new } = &server;
         match revision {

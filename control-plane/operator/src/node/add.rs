@@ -3,11 +3,10 @@
 use crate::error::{Conflict, Invalid, Result};
 use crate::model::deployed;
 use crate::resources::{Resources, all};
-use crate::{Cluster, Plan, rollout, version};
+use crate::{Plan, rollout, version};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::str::FromStr;
-use stock::Listing;
 use types::intent::{
     Deployment, Dialect, Model, Node, NodeKey, NodeKind, OpenAiServer, Resource, ResourceId, Version,
 };
@@ -60,34 +59,50 @@ pub struct Server {
 }
 
 impl NewServer {
-    /// `list` is the server's response to `GET /models`.
-    pub async fn plan(&self, cluster: &Cluster, list: &[u8]) -> Result<(Plan, Server)> {
-        let known = cluster.read(&["zone", "node", "model", "version", "deployment"]).await?;
-        let before = all::<Node>(&known).map(|(node, _)| node).find(|node| self.means(node));
-        let stored = before.and_then(Node::server);
-        let dialect = self.dialect.or(stored.map(|server| server.dialect)).unwrap_or_default();
-        let listing = Listing::parse(list, dialect).unwrap_or_default();
-        let models = self.offers(&listing, stored)?;
-        let mut server = OpenAiServer { dialect, ..self.server(&models, stored) };
+    /// The kinds of resources that the other methods must know.
+    pub const KINDS: &[&str] = &["zone", "node", "model", "version", "deployment"];
+
+    /// The node that this changes, if it exists already.
+    pub fn existing<'a>(&self, known: &'a Resources) -> Option<&'a Node> {
+        all::<Node>(known).map(|(node, _)| node).find(|node| self.means(node))
+    }
+
+    pub fn dialect(&self, known: &Resources) -> Dialect {
+        let stored = self.existing(known).and_then(Node::server);
+        self.dialect.or(stored.map(|server| server.dialect)).unwrap_or_default()
+    }
+
+    /// The caller finds `engine` and all `models` of the node in the server's list of models.
+    pub fn plan(
+        &self,
+        known: &Resources,
+        engine: Option<Engine>,
+        models: Vec<Offer>,
+    ) -> Result<(Plan, Server)> {
+        let before = self.existing(known);
+        let mut server = OpenAiServer {
+            dialect: self.dialect(known),
+            ..self.server(&models, before.and_then(Node::server))
+        };
         let (node, zone) = match before {
             Some(before) => (before.key.clone(), self.zone.clone().unwrap_or_else(|| before.zone.clone())),
-            None => self.place(&known, listing.engine)?,
+            None => self.place(known, engine)?,
         };
         let new_models = server.models.iter().map(|name| Resource::Model(Model::named(name.clone())));
         let mut wanted: Vec<_> = new_models.filter(|model| !known.contains_key(&model.id())).collect();
         if let Some(text) = &self.version {
-            let version = self.version(&known, &server.models, text)?;
+            let version = self.version(known, &server.models, text)?;
             server.version = Some(version.version);
-            wanted.extend(first_deployment(&known, &node, &version));
-            wanted.push(version::priced_like_deployed(&known, &version));
+            wanted.extend(first_deployment(known, &node, &version));
+            wanted.push(version::priced_like_deployed(known, &version));
         }
         wanted.push(Resource::Node(Box::new(Node {
             key: node.clone(),
             zone,
             kind: NodeKind::OpenAi(server),
         })));
-        let (base_url, engine) = (self.url.clone(), listing.engine.map(Engine::as_str));
-        Ok((Plan::put(&known, wanted), Server { node, base_url, engine, models, is_new: before.is_none() }))
+        let (base_url, engine) = (self.url.clone(), engine.map(Engine::as_str));
+        Ok((Plan::put(known, wanted), Server { node, base_url, engine, models, is_new: before.is_none() }))
     }
 
     fn version(&self, known: &Resources, models: &[ModelName], text: &str) -> Result<Version> {
@@ -109,45 +124,6 @@ impl NewServer {
         node.server().and_then(OpenAiServer::base_url) == Some(&self.url)
             && self.region.as_ref().is_none_or(|region| *region == node.key.region)
             && self.name.as_ref().is_none_or(|name| *name == node.key.node)
-    }
-
-    /// A node that exists keeps its models, and gains only those that are named.
-    fn offers(&self, listing: &Listing, before: Option<&OpenAiServer>) -> Result<Vec<Offer>, Invalid> {
-        if let Some(missing) =
-            self.models.iter().find(|offer| listing.model(offer.served_as.as_str()).is_none())
-        {
-            return Err(Invalid::NotListed { model: missing.served_as.clone(), listed: listing.names() });
-        }
-        let mut offers = self.models.clone();
-        if let Some(before) = before {
-            for name in
-                before.models.iter().filter(|name| self.models.iter().all(|offer| offer.name != **name))
-            {
-                offers.push(Offer {
-                    name: name.clone(),
-                    served_as: before.served_name(name).parse()?,
-                    context_length: None,
-                });
-            }
-            // The order stays, so that the same call changes nothing the second time.
-            offers.sort_by_key(|offer| {
-                before.models.iter().position(|name| *name == offer.name).unwrap_or(usize::MAX)
-            });
-        } else if offers.is_empty() {
-            if !(1..=UNNAMED_MODELS_MAX).contains(&listing.models.len()) {
-                return Err(Invalid::ModelsToOffer(listing.models.len()));
-            }
-            let listed = listing.models.iter().map(|model| match (&model.parent, &model.aliases[..]) {
-                (Some(_), [adapter]) => Offer::from_listed(adapter),
-                _ => Offer::from_listed(&model.name),
-            });
-            offers = listed.collect::<Result<_, _>>()?;
-        }
-        for offer in &mut offers {
-            offer.served_as = listing.request_name(offer.served_as.as_str()).parse()?;
-            offer.context_length = listing.model(offer.served_as.as_str()).and_then(|model| model.context);
-        }
-        Ok(offers)
     }
 
     fn server(&self, offers: &[Offer], before: Option<&OpenAiServer>) -> OpenAiServer {
@@ -203,7 +179,7 @@ fn first_deployment(
 
 impl Offer {
     /// Offers a model under the server's name, or under the nearest one that Rhumb allows.
-    fn from_listed(served: &str) -> Result<Self, BadName> {
+    pub fn from_listed(served: &str) -> Result<Self, BadName> {
         let is_path = served.starts_with(['/', '.', '~']);
         let name =
             if is_path { served.trim_end_matches('/').rsplit('/').next().unwrap_or(served) } else { served };
@@ -222,9 +198,6 @@ impl FromStr for Offer {
         Ok(Self { name: name.parse()?, served_as: served.parse()?, context_length: None })
     }
 }
-
-/// A provider lists hundreds, and an operator hardly wants to offer all of them.
-const UNNAMED_MODELS_MAX: usize = 32;
 
 #[cfg(test)]
 mod tests {
