@@ -43,12 +43,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     // Only edges and voters use it, so that an edit to `quota` does not recompile every user of `client`.
     ("quota-client", "control-plane/quota/client", false, &["types", "proto", "client", "quota"]),
     // It reads files as roles do. It makes the keys that name servers sign with.
-    (
-        "operator",
-        "control-plane/operator",
-        false,
-        &["types", "proto", "identity", "client", "nameserver", "delegation"],
-    ),
+    ("operator", "control-plane/operator", false, &["types", "proto", "identity", "client", "delegation"]),
     ("state", "control-plane/state", true, &["types"]),
     ("metering", "control-plane/metering", true, &["types"]),
     ("planner", "control-plane/planner", true, &["types"]),

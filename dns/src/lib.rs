@@ -31,3 +31,6 @@ pub use admin::on_map;
 pub use config::{BadConfig, Config, File};
 pub use map::{BadMap, read_map};
 pub use start::{Prepared, StartError, prepare, run};
+
+// Operators wait for the cached keys to expire, without using the package `nameserver`.
+const _: () = assert!(nameserver::DNSKEY_TTL_SECONDS == types::intent::DnsKey::TTL_SECONDS);

@@ -1,11 +1,12 @@
 //! Checks that a parent zone delegates to our name servers.
 //!
 //! `survey` asks our servers, those of the parent zone and a resolver, and records what it `heard`. `judge` turns
-//! that into findings, without any I/O.
+//! that into findings, without any I/O. `key` makes the keys that the parent zone vouches for.
 
 mod ask;
 mod heard;
 mod judge;
+mod key;
 mod resolver;
 mod survey;
 #[cfg(test)]
@@ -17,6 +18,7 @@ use hickory_proto::rr::RecordType;
 use serde::Serialize;
 
 use self::ask::AskError;
+pub use self::key::NewKey;
 
 /// How a domain should be delegated. Names are in lower case, without the final dot.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,23 +1,14 @@
-//! Signing keys, and the DS records by which a parent zone vouches for them.
+//! Signing keys.
 
 use std::fmt;
 
-use ring::digest::{SHA256, digest};
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair, Signature};
 
 use crate::data::BadZone;
-use crate::name::Name;
 
 /// An ECDSA P-256 key that signs both the zone and its keys.
 pub struct Key(EcdsaKeyPair);
-
-/// A DS record with a SHA-256 digest. It prints in the form that registrars ask for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ds {
-    pub key_tag: u16,
-    pub digest: Vec<u8>,
-}
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadKey {
@@ -25,10 +16,6 @@ pub enum BadKey {
     Generate,
     #[error("not an ECDSA P-256 key in PKCS#8 format")]
     Private,
-    #[error("an ECDSA P-256 public key has {PUBLIC_KEY_BYTES} bytes, not {0}")]
-    Public(usize),
-    #[error(transparent)]
-    Origin(BadZone),
 }
 
 impl Key {
@@ -49,7 +36,7 @@ impl Key {
     }
 
     pub(crate) fn dnskey(&self) -> Vec<u8> {
-        dnskey(self.public_key())
+        [&FLAGS.to_be_bytes(), &[PROTOCOL, ALGORITHM], self.public_key()].concat()
     }
 
     pub(crate) fn tag(&self) -> u16 {
@@ -67,29 +54,6 @@ impl fmt::Debug for Key {
     }
 }
 
-impl Ds {
-    pub fn of(origin: &str, public_key: &[u8]) -> Result<Self, BadKey> {
-        let origin = Name::parse(origin).map_err(BadKey::Origin)?;
-        if public_key.len() != PUBLIC_KEY_BYTES {
-            return Err(BadKey::Public(public_key.len()));
-        }
-        let dnskey = dnskey(public_key);
-        let digest = digest(&SHA256, &[origin.wire(), &dnskey].concat());
-        Ok(Self { key_tag: key_tag(&dnskey), digest: digest.as_ref().to_vec() })
-    }
-}
-
-impl fmt::Display for Ds {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{} {ALGORITHM} {DIGEST_SHA256} ", self.key_tag)?;
-        self.digest.iter().try_for_each(|byte| write!(formatter, "{byte:02X}"))
-    }
-}
-
-fn dnskey(public_key: &[u8]) -> Vec<u8> {
-    [&FLAGS.to_be_bytes(), &[PROTOCOL, ALGORITHM], public_key].concat()
-}
-
 /// RFC 4034, appendix B.
 fn key_tag(dnskey: &[u8]) -> u16 {
     let words = dnskey.as_chunks().0.iter().map(|word| u32::from(u16::from_be_bytes(*word)));
@@ -97,12 +61,10 @@ fn key_tag(dnskey: &[u8]) -> u16 {
     (sum + (sum >> 16)) as u16
 }
 
-/// A rollover waits this long before resolvers are sure to know a new key.
+/// How long resolvers may cache the keys of a zone.
 pub const DNSKEY_TTL_SECONDS: u32 = 3600;
 /// ECDSA P-256 with SHA-256 (RFC 6605).
 pub(crate) const ALGORITHM: u8 = 13;
 /// A zone key and a secure entry point.
 const FLAGS: u16 = 257;
 const PROTOCOL: u8 = 3;
-const DIGEST_SHA256: u8 = 2;
-const PUBLIC_KEY_BYTES: usize = 64;

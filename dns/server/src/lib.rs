@@ -20,7 +20,7 @@ mod zone;
 pub use catalog::{Catalog, Locate};
 pub use counters::{Counters, Counts};
 pub use data::{BadZone, Record, RecordData, Steered, Variant, ZoneData};
-pub use key::{BadKey, DNSKEY_TTL_SECONDS, Ds, Key};
+pub use key::{BadKey, DNSKEY_TTL_SECONDS, Key};
 pub use limits::Limits;
 pub use response::{Code, Outcome, Transport, respond};
 pub use server::{ListenError, Server};

@@ -7,8 +7,7 @@ use super::is_published;
 use crate::error::{Conflict, Failure};
 use crate::resources::{Resources, all};
 use crate::{Plan, Result, moment};
-use delegation::ParentDs;
-use nameserver::{DNSKEY_TTL_SECONDS, Ds, Key};
+use delegation::{NewKey, ParentDs};
 use std::time::Duration;
 use types::intent::{DnsKey, Domain, Resource, Stored};
 use types::{DomainName, ServerKey, UnixMs};
@@ -40,7 +39,7 @@ pub fn for_parent(known: &Resources, domain: &DomainName, now: UnixMs) -> Option
 
 /// Until then, resolvers may have records without a signature by that key.
 pub fn spread_at(key: &Stored) -> UnixMs {
-    key.created_unix_ms + Duration::from_secs(DNSKEY_TTL_SECONDS.into())
+    key.created_unix_ms + Duration::from_secs(DnsKey::TTL_SECONDS.into())
 }
 
 /// Adds a key unless the domain has `most`: 1 to sign it, 2 to begin a rollover.
@@ -84,7 +83,7 @@ pub fn check_removal(
         }
         // The DS record may change once all resolvers have the new key, and then it has its own TTL.
         let longest =
-            domain.records.iter().map(|it| it.ttl_seconds).fold(DNSKEY_TTL_SECONDS + ttl_seconds, u32::max);
+            domain.records.iter().map(|it| it.ttl_seconds).fold(DnsKey::TTL_SECONDS + ttl_seconds, u32::max);
         let until = kept.first()?.1.created_unix_ms + Duration::from_secs(longest.into());
         (now < until).then_some(KeyInUse::Cached(until))
     };
@@ -92,10 +91,9 @@ pub fn check_removal(
 }
 
 fn generate(domain: &DomainName) -> Result<DnsKey, Box<dyn std::error::Error>> {
-    let document = Key::generate()?;
-    let ds = Ds::of(domain.as_str(), Key::from_pkcs8(&document)?.public_key())?;
+    let NewKey { document, tag, ds } = NewKey::generate(domain.as_str())?;
     let private_key = ServerKey::from_bytes(&document)?;
-    Ok(DnsKey { domain: domain.clone(), tag: ds.key_tag, ds: ds.to_string(), private_key })
+    Ok(DnsKey { domain: domain.clone(), tag, ds, private_key })
 }
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
 //! Signatures verify, proofs prove, and both are made again when they should be.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use hickory_proto::dnssec::rdata::{DNSKEY, DNSSECRData, DS};
+use delegation::NewKey;
+use hickory_proto::dnssec::rdata::{DNSKEY, DNSSECRData};
 use hickory_proto::dnssec::{DigestType, Verifier};
 use hickory_proto::rr::RecordType::{self, A, AAAA, CAA, HTTPS, NS, NSEC, RRSIG, SOA, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record};
-use nameserver::{Ds, Signatures, Zone, ZoneData};
+use nameserver::{Key, Signatures, Zone, ZoneData};
 
 use crate::world::{Query, World, data, now};
 
@@ -88,11 +90,13 @@ fn denials_carry_the_right_proofs() {
 
 #[test]
 fn ds_matches_the_published_key() {
-    let data = data(1);
+    let new = NewKey::generate("api.test").unwrap();
+    let data = ZoneData { keys: vec![Arc::new(Key::from_pkcs8(&new.document).unwrap())], ..data(0) };
     let key = keys(&World::of([Zone::build(&data, &mut Signatures::default(), now()).unwrap()])).remove(0);
-    let expected = DS::from_key(key.public_key(), &"api.test.".parse().unwrap(), DigestType::SHA256).unwrap();
-    assert_eq!(Ds::of("api.test", data.keys[0].public_key()).unwrap().to_string(), expected.to_string());
-    assert!(Ds::of("api.test", &[0; 65]).is_err());
+    let digest = key.to_digest(&"api.test.".parse().unwrap(), DigestType::SHA256).unwrap();
+    let digest: String = digest.as_ref().iter().map(|byte| format!("{byte:02X}")).collect();
+    assert_eq!(new.tag, key.calculate_key_tag().unwrap());
+    assert_eq!(new.ds, format!("{} 13 2 {digest}", new.tag));
 }
 
 #[test]

@@ -19,6 +19,11 @@ pub struct DnsKey {
     pub private_key: ServerKey,
 }
 
+impl DnsKey {
+    /// A rollover waits this long before resolvers are sure to know a new key.
+    pub const TTL_SECONDS: u32 = 3600;
+}
+
 /// A certificate that edges show to clients who ask for one of its names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
