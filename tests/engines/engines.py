@@ -80,7 +80,7 @@ def control(address: str, **settings: object) -> list[dict]:
 
 
 def imitation() -> Command:
-    return Command("vllm", [sys.executable, Path(__file__).with_name("imitation.py")], ["serve"], [], {})
+    return Command("vllm", [sys.executable, peers.ROOT / "tests/harness/imitation.py"], ["serve"], [], {})
 
 
 def llama_cpp() -> Command:

@@ -307,7 +307,7 @@ class World:
             assert self.us.kubectl("exec", f"deployment/rhumb-{component}", "--", "ls", "/secret").split() == [f"{component}.token"]
 
     def it_finds_engine_pods_and_responds(self) -> None:
-        us, engine = self.us, ROOT / "tests/engines/imitation.py"
+        us, engine = self.us, ROOT / "tests/harness/imitation.py"
         command = [sys.executable, engine, "serve", "--host", "0.0.0.0", "--port", 8000, "--settings", '{"step": 0.02}']
         self.k8s.deployment("m", command, [engine.parent, Path(sys.base_prefix)])
         us.rhumb("apply", "--yes", "-f", "-", stdin="""

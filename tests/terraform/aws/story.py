@@ -53,7 +53,7 @@ def gpu_image():
     version = re.search(r"vllm==([\d.]+)", (REPOSITORY / "terraform/modules/aws-region/variables.tf").read_text())[1]
     with zipfile.ZipFile(wheel := io.BytesIO(), "w") as archive:
         entry = "\ndef run():\n    os.chdir('/srv/models')\n    asyncio.run(main())\n"
-        archive.writestr("imitation.py", (REPOSITORY / "tests/engines/imitation.py").read_text() + entry)
+        archive.writestr("imitation.py", (REPOSITORY / "tests/harness/imitation.py").read_text() + entry)
         for name, text in {
             "METADATA": f"Metadata-Version: 2.1\nName: vllm\nVersion: {version}\n",
             "WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
