@@ -174,7 +174,7 @@ def a_server_is_added_by_any_form_of_its_url(rig: Rig) -> None:
     dead = rig.engine()
     dead.kill()
     for arguments, message in [
-        ([f"http://{dead.address}"], "Connection refused"),
+        ([f"http://{dead.address}"], f"nothing listens on {dead.address}"),
         ([f"http://{engine.address}/api"], "has no list of models"),
         ([f"http://{engine.address}", "--model", "llama"], 'has "/data/models/Qwen+lora", not "llama"'),
         ([f"http://{engine.address}", "--region", "mars"], "region mars does not exist"),
