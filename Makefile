@@ -57,10 +57,10 @@ ruff:
 	ruff=$$(scripts/cache.py --pip ruff ruff==0.17.8)/bin/ruff && \
 	{ git ls-files '*.py'; git grep --files-with-matches '^#!/usr/bin/env python3'; } | xargs "$$ruff" check --no-cache --select E9,F
 
-# For the scripts that run on hosts, and those that generate files.
+# For the scripts that run on hosts, those that generate files, and the test harness.
 mypy:
-	mypy=$$(scripts/cache.py --pip mypy mypy==2.5.0)/bin/mypy && \
-	"$$mypy" --strict --ignore-missing-imports --cache-dir=/dev/null terraform/modules/*/files/*.py packaging/monitoring/*.py packaging/monitoring/generate scripts/unify-features
+	mypy=$$(scripts/cache.py --pip mypy mypy==2.5.0 $$(grep -o 'pytest==[0-9.]*' scripts/pytest))/bin/mypy && \
+	"$$mypy" --strict --scripts-are-modules --ignore-missing-imports --cache-dir=/dev/null terraform/modules/*/files/*.py packaging/monitoring/*.py packaging/monitoring/generate scripts/unify-features scripts/cache.py tests/harness
 
 deny: prepare ## Check the licences, bans and sources of dependencies
 	tool=$$(scripts/cache.py --conda cargo-deny cargo-deny=$(DENY) || \
@@ -75,15 +75,15 @@ clients: program ## Run SDKs, frameworks and coding agents against sandboxes, in
 	RHUMB=$(RHUMB) tests/clients/run --oldest
 
 engines: program ## Kill and stop llama.cpp, Ollama and a mock of vLLM under load, and test each dialect
-	tests/engines/run --binary $(RHUMB)
+	scripts/pytest tests/harness tests/engines --binary $(RHUMB)
 
 fleets: program ## Scale llama.cpp under agents and in Kubernetes, and break fake GPUs (needs root)
-	tests/fleets/run --binary $(RHUMB)
+	scripts/pytest tests/fleets --binary $(RHUMB)
 	cargo build --workspace --example drive
 	control-plane/scalers/tests/platforms $(TARGET)/debug/examples/drive
 
 stores: program ## Fetch models from emulators of S3, GCS and Azure, and from Hugging Face
-	tests/fleets/run --binary $(RHUMB) --stores
+	scripts/pytest tests/fleets -m stores --binary $(RHUMB)
 
 dns: program ## Test the global name with a validating resolver, an ACME CA, moto and OpenAI's SDK
 	@scripts/prepare dig=bind9-dnsutils pebble faketime ip=iproute2 openssl curl

@@ -2,12 +2,13 @@
 
 They come from Debian and PyPI, each in its own folder, in pinned versions. docs/performance.md has the figures."""
 
-import http.client, json, os, pathlib, signal, socket, subprocess, sys, time, venv
+import json, os, pathlib, signal, subprocess, sys, venv
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path.append(str(ROOT / "scripts"))
+sys.path += [str(ROOT / "scripts"), str(ROOT / "tests")]
 
 import cache
+from harness import Process, cpu_seconds, eventually, free_port, get, request  # noqa: F401 (the benches use them)
 
 TARGET = ROOT / "target"
 RHUMB = pathlib.Path(os.environ.get("RHUMB", TARGET / "release/rhumb")).resolve()
@@ -86,86 +87,10 @@ def pypi(name):
     return cache.pip(f"bench-{name}", *PYPI[name]) / "bin"
 
 
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
-
-
-def eventually(what, holds, limit=60):
-    until = time.monotonic() + limit
-    while time.monotonic() < until:
-        try:
-            if holds():
-                return
-        except (OSError, http.client.HTTPException):
-            pass
-        time.sleep(0.1)
-    raise TimeoutError(f"timed out after {limit} s, waiting until {what}")
-
-
-def get(address, path):
-    host, port = address.rsplit(":", 1)
-    connection = http.client.HTTPConnection(host, int(port), timeout=5)
-    connection.request("GET", path)
-    answer = connection.getresponse()
-    return answer.status, answer.read().decode()
-
-
 def status(address, path, body, headers={}):
     """The status of a POST, without waiting for the body."""
-    host, port = address.rsplit(":", 1)
-    connection = http.client.HTTPConnection(host, int(port), timeout=20)
-    connection.request("POST", path, json.dumps(body), {"content-type": "application/json", **headers})
-    status = connection.getresponse().status
-    connection.close()
-    return status
-
-
-class Process:
-    """A program and its child processes, in their own session so that they can be found."""
-
-    def __init__(self, command, log, environment={}, cwd=None):
-        self.log = open(log, "ab")
-        self.child = subprocess.Popen([str(part) for part in command], stdin=subprocess.DEVNULL, stdout=self.log,
-                                      stderr=self.log, start_new_session=True, cwd=cwd,
-                                      env={**os.environ, **environment})
-
-    def pids(self):
-        return [pid for pid in map(int, filter(str.isdigit, os.listdir("/proc"))) if session(pid) == self.child.pid]
-
-    def end(self):
-        if self.child.poll() is None or self.pids():
-            try:
-                os.killpg(self.child.pid, signal.SIGKILL)
-            except ProcessLookupError:
-                pass
-            self.child.wait()
-        self.log.close()
-
-
-def session(pid):
-    try:
-        return int(stat(pid)[3])
-    except (OSError, IndexError):
-        return None
-
-
-def stat(pid):
-    """The fields of /proc/PID/stat, beginning with the state."""
-    return pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
-
-
-def cpu_seconds(pids):
-    """User and system time, including threads that have ended, from the CPU clock of each process."""
-    total = 0.0
-    for pid in pids:
-        try:
-            # The clock id for a process's CPUCLOCK_SCHED, as clock_getcpuclockid(3) builds it.
-            total += time.clock_gettime((~pid) << 3 | 2)
-        except OSError:
-            pass
-    return total
+    with request(address, path, body, headers, timeout=20) as response:
+        return response.status
 
 
 def resident_mb(pids):

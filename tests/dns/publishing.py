@@ -8,8 +8,7 @@ import threading
 import urllib.request
 from xml.etree import ElementTree
 
-import aws
-from peers import eventually
+from harness import eventually, tools
 from world import AP, EU, NAME, US, World, needs
 
 MOTO, SECRET = "http://127.0.0.1:5000", b"0123456789abcdef0123456789abcdef"
@@ -43,11 +42,11 @@ def receiver(pictures: list) -> http.server.HTTPServer:
     return http.server.HTTPServer(("127.0.0.1", 5001), Handler)
 
 
-@needs(aws.install)
+@needs(tools.moto)
 def weights_and_health_reach_route53_and_a_webhook(world: World) -> None:
     world.env = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_ENDPOINT_URL_ROUTE_53": MOTO,
                  "RHUMB_SECRET_DNS": "whsec_" + base64.b64encode(SECRET).decode()}
-    world.spawn(("moto",), aws.install(), "-H", "127.0.0.1", "-p", 5000)
+    world.spawn(("moto",), tools.moto(), "-H", "127.0.0.1", "-p", 5000)
     world.found("control-plane,edge")
     eventually("moto is up", lambda: route53("hostedzone") is not None, 120)
     zone = route53("hostedzone", '<CreateHostedZoneRequest xmlns="https://route53.amazonaws.com/doc/2013-04-01/"><Name>rhumb.test</Name>'

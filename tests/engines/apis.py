@@ -8,10 +8,15 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from harness import request
+
 SYSTEM = "You are a navigator. " + "Keep the log, and mind the tide. " * 150
 NAMESPACE, READ = "mcp__codex_apps__codex_document_control", "_get_document_tool_schemas"
 SCHEMAS = {"Reads a file": {"type": "object", "properties": {"path": {"type": "string"}}, "required": ["path"]},
            "Tells the time": {"type": "object", "properties": {}}}
+# The only tool of the cases that need no agent.
+NOTE = {"type": "object", "properties": {"text": {"type": "string"}}, "required": ["text"]}
+TOOLS = [{"type": "function", "function": {"name": "note", "parameters": NOTE}}]
 
 
 class Call(NamedTuple):
@@ -63,10 +68,7 @@ class Client:
     def send(self) -> Reply:
         body = {"model": self.model, "stream": self.stream} | self.body() | self.more
         body = {name: value for name, value in body.items() if value is not None}
-        headers = {"authorization": f"Bearer {self.key}", "content-type": "application/json"}
-        with contextlib.closing(http.client.HTTPConnection(self.address, timeout=120)) as connection:
-            connection.request("POST", self.path, json.dumps(body), headers)
-            response = connection.getresponse()
+        with request(self.address, self.path, body, key=self.key) as response:
             reply = Reply(response.status, {name.lower(): value for name, value in response.getheaders()})
             if response.status != 200:
                 reply.error = response.read().decode()

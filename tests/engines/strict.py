@@ -1,19 +1,18 @@
 """A server that speaks one of the dialects, with a scripted model. A seed decides how it groups its tokens into chunks,
 orders them, and splits their bytes."""
 
-import contextlib
 import itertools
 import json
 import random
 import re
-import threading
 import time
 import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from dialects import CONTEXT, Chat, Dialect, GiveUp
+from harness.servers import Exchange, Server
+
+from .dialects import CONTEXT, Chat, Dialect, GiveUp
 
 THOUGHT = "The chart comes first. Then the clock."
 HIDDEN_TOKENS = 300
@@ -52,13 +51,13 @@ class Turn:
         return "".join(piece for one, piece in self.tokens if one == kind)
 
 
-class Strict(ThreadingHTTPServer):
-    request_queue_size = 64
+class Strict(Server):
+    protocol = "HTTP/1.1"
 
     def __init__(self, dialect: Dialect, seed: str) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
+        super().__init__(lambda exchange: self.post(exchange) if exchange.command == "POST" else self.get(exchange))
         self.dialect, self.seed, self.dice = dialect, seed, random.Random(seed)
-        self.address, self.is_ascii = f"127.0.0.1:{self.server_port}", self.dice.random() < 0.5
+        self.is_ascii = self.dice.random() < 0.5
         self.turns: list[Turn] = []
         self.rejections: list[str] = []
         self.probes: list[str] = []
@@ -67,7 +66,6 @@ class Strict(ThreadingHTTPServer):
         self.gives_up_at = 0.5
         # Seconds of silence before its calls, or in the middle of a response without any.
         self.pause = 0.0
-        threading.Thread(target=self.serve_forever, args=[None], daemon=True).start()
 
     def turn(self, chat: Chat) -> Turn:
         dialect = self.dialect
@@ -200,92 +198,78 @@ class Strict(ThreadingHTTPServer):
                 chunks.append(head | {"choices": [], "usage": usage})
         return chunks
 
-
-def pieces(text: str) -> list[str]:
-    return re.findall(r"(?s).{1,3}", text)
-
-
-class Handler(BaseHTTPRequestHandler):
-    server: Strict
-    protocol_version, disable_nagle_algorithm = "HTTP/1.1", True
-
-    def handle(self) -> None:
-        with contextlib.suppress(ConnectionError):
-            super().handle()
-
-    def do_GET(self) -> None:
-        server, owner = self.server, self.server.dialect.owner
+    def get(self, exchange: Exchange) -> None:
+        owner = self.dialect.owner
         context = {"vllm": {"max_model_len": CONTEXT}, "sglang": {"max_model_len": CONTEXT},
                    "llamacpp": {"meta": {"n_ctx": CONTEXT}}}.get(owner, {})
-        server.probes.append(self.path)
-        if self.path == "/v1/models":
-            self.send(200, {"object": "list", "data": [{"id": "m", "object": "model", "owned_by": owner} | context]})
-        elif self.path == "/api/version" and "ollama" in server.dialect.habits:
-            self.send(200, {"version": "0.24.0"})
+        self.probes.append(exchange.path)
+        if exchange.path == "/v1/models":
+            self.send(exchange, 200, {"object": "list", "data": [{"id": "m", "object": "model", "owned_by": owner} | context]})
+        elif exchange.path == "/api/version" and "ollama" in self.dialect.habits:
+            self.send(exchange, 200, {"version": "0.24.0"})
         else:
-            self.send(404, "404 page not found")
+            self.send(exchange, 404, "404 page not found")
 
-    def do_POST(self) -> None:
-        server, dialect = self.server, self.server.dialect
-        body = json.loads(self.rfile.read(int(self.headers["content-length"])))
-        if self.path == "/v1/completions" and body.get("max_tokens") == 1:
-            return self.send(200, server.head("text_completion") | {
+    def post(self, exchange: Exchange) -> None:
+        dialect, body = self.dialect, json.loads(exchange.body)
+        if exchange.path == "/v1/completions" and body.get("max_tokens") == 1:
+            return self.send(exchange, 200, self.head("text_completion") | {
                 "choices": [{"index": 0, "text": "!", "finish_reason": "length"}]})
-        if self.path != "/v1/chat/completions":
-            return self.send(404, "404 page not found")
+        if exchange.path != "/v1/chat/completions":
+            return self.send(exchange, 404, "404 page not found")
         chat, is_stream = Chat(body), body.get("stream")
         for rule in dialect.rules:
             if found := rule.finds(chat):
-                server.rejections.append(words := rule.words.format(found, chat))
+                self.rejections.append(words := rule.words.format(found, chat))
                 error = (rule.form or dialect.error)(words, rule.status)
                 if is_stream and dialect.rejects_in_stream and not rule.form:
-                    return self.stream([as_event(error), "[DONE]"])
-                return self.send(rule.status, error)
-        server.turns.append(turn := server.turn(chat))
-        how, words, status = next(server.give_ups, GiveUp(""))
+                    return self.stream(exchange, [as_event(error), "[DONE]"])
+                return self.send(exchange, rule.status, error)
+        self.turns.append(turn := self.turn(chat))
+        how, words, status = next(self.give_ups, GiveUp(""))
         if how:
-            turn.tokens, turn.end = turn.tokens[:int(len(turn.tokens) * server.gives_up_at)], words * (how == "reason")
+            turn.tokens, turn.end = turn.tokens[:int(len(turn.tokens) * self.gives_up_at)], words * (how == "reason")
         if is_stream:
             done = [] if "no [DONE]" in dialect.habits else ["[DONE]"]
-            blank = server.head("chat.completion.chunk") | {"model": "", "choices": [
+            blank = self.head("chat.completion.chunk") | {"model": "", "choices": [
                 {"index": 0, "delta": {"role": "assistant", "content": ""}, "finish_reason": None}]}
             end = {"error": [as_event(dialect.error(words, status)), *done], "blank": [blank], "break": []}.get(how, done)
-            self.stream(server.chunks(turn) + end, is_broken=how == "break")
+            self.stream(exchange, self.chunks(turn) + end, is_broken=how == "break")
         elif how == "break":
-            self.close_connection = True
+            exchange.close_connection = True
         elif how in ("error", "blank"):
-            self.send(status, dialect.error(words, status))
+            self.send(exchange, status, dialect.error(words, status))
         else:
-            self.send(200, server.whole(turn), "\n\n" * ("keep-alives" in dialect.habits))
+            self.send(exchange, 200, self.whole(turn), "\n\n" * ("keep-alives" in dialect.habits))
 
-    def send(self, status: int, body: object, before: str = "") -> None:
+    def send(self, exchange: Exchange, status: int, body: object, before: str = "") -> None:
         kind, text = ("text/plain", body) if isinstance(body, str) else ("application/json", before + self.encode(body))
-        self.wfile.write(f"HTTP/1.1 {status} X\r\ncontent-type: {kind}\r\ncontent-length: {len(text.encode())}\r\n\r\n{text}"
-                         .encode())
+        exchange.send(status, text, kind)
 
     def encode(self, value: object) -> str:
-        return json.dumps(value, ensure_ascii=self.server.is_ascii, separators=(",", ":"))
+        return json.dumps(value, ensure_ascii=self.is_ascii, separators=(",", ":"))
 
-    def stream(self, events: list, is_broken: bool = False) -> None:
-        server, habits = self.server, self.server.dialect.habits
-        self.wfile.write(b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n")
+    def stream(self, exchange: Exchange, events: list, is_broken: bool = False) -> None:
+        habits = self.dialect.habits
+        exchange.begin(200, {"content-type": "text/event-stream", "transfer-encoding": "chunked"})
         lines = [": keep-alive"] * ("keep-alives" in habits)
         lines += ["data: " + (event if isinstance(event, str) else self.encode(event)) for event in events]
         first_call = next((at for at, line in enumerate(lines) if '"tool_calls":[' in line), len(lines) // 2)
-        for part, pause in [(lines[:first_call], server.pause), (lines[first_call:], 0)]:
+        for part, pause in [(lines[:first_call], self.pause), (lines[first_call:], 0)]:
             data = "".join(line + ("\r\n\r\n" if "CRLF" in habits else "\n\n") for line in part).encode()
             # Some cuts are anywhere, and some where they hurt: inside a character or the end of a line.
             tender = [found.start() for found in re.finditer(rb"[\x80-\xbf\n]", data)]
-            cuts = {*server.dice.choices(range(len(data)), k=6), *server.dice.choices(tender, k=4)} if data else ()
+            cuts = {*self.dice.choices(range(len(data)), k=6), *self.dice.choices(tender, k=4)} if data else ()
             for start, end in itertools.pairwise(sorted({0, *cuts, len(data)})):
-                self.wfile.write(b"%x\r\n%s\r\n" % (end - start, data[start:end]))
+                exchange.wfile.write(b"%x\r\n%s\r\n" % (end - start, data[start:end]))
             time.sleep(pause)
-        self.close_connection = is_broken
+        exchange.close_connection = is_broken
         if not is_broken:
-            self.wfile.write(b"0\r\n\r\n")
+            exchange.wfile.write(b"0\r\n\r\n")
 
-    def log_message(self, *_: object) -> None:
-        pass
+
+def pieces(text: str) -> list[str]:
+    return re.findall(r"(?s).{1,3}", text)
 
 
 def as_event(error: object) -> object:

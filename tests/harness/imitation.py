@@ -21,7 +21,10 @@ import time
 import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Any
 
+# Other suites copy this file to their hosts, so it imports nothing of the harness.
+Json = dict[str, Any]
 WORDS = [" north", " by", " east", " the", " ship", " holds", " her", " course", ",", ' "aye"', "\n", " tide"]
 # Ids below 256 are bytes.
 VOCABULARY = [bytes([byte]) for byte in range(256)] + [word.encode() for word in WORDS]
@@ -62,14 +65,15 @@ def decode(ids: list[int]) -> str:
     return b"".join(VOCABULARY[token] for token in ids).decode(errors="replace")
 
 
-def tokens(prompt: list[int], request: dict) -> Iterator[int]:
-    dice, answer = random.Random(request.get("seed")), []
+def tokens(prompt: list[int], request: Json) -> Iterator[int]:
+    dice = random.Random(request.get("seed"))
+    answer: list[int] = []
 
     def score(token: int) -> float:
         logit = zlib.crc32(repr((last, token)).encode()) % 1000 / 300 + request.get("logit_bias", {}).get(str(token), 0)
         count = answer.count(token)
         logit -= request.get("frequency_penalty", 0) * count + request.get("presence_penalty", 0) * bool(count)
-        return logit + request.get("temperature", 1) * 4 * dice.random()
+        return float(logit + request.get("temperature", 1) * 4 * dice.random())
 
     while True:
         last = (prompt + answer)[-8:]
@@ -80,7 +84,7 @@ def tokens(prompt: list[int], request: dict) -> Iterator[int]:
         yield answer[-1]
 
 
-def steps(prompt: list[int], request: dict, limit: int) -> Iterator[tuple[int, str, str | None]]:
+def steps(prompt: list[int], request: Json, limit: int) -> Iterator[tuple[int, str, str | None]]:
     """Each token with the text that it releases, and the last one with the reason."""
     stops = request.get("stop", [])
     held = max((len(stop) - 1 for stop in stops), default=0)
@@ -97,9 +101,10 @@ def steps(prompt: list[int], request: dict, limit: int) -> Iterator[tuple[int, s
             return
 
 
-def delta(request: dict, pieces: list[tuple[int, str]]) -> dict:
+def delta(request: Json, pieces: list[tuple[int, str]]) -> Json:
     """Sorts pieces of text by their position, as a parser would: into reasoning, content, and two tool calls."""
-    fields, calls = {}, {}
+    fields: Json = {}
+    calls: dict[int, Json] = {}
     for position, text in pieces:
         if "tools" in request and position >= 4:
             index = int(position >= 14)
@@ -116,7 +121,8 @@ def delta(request: dict, pieces: list[tuple[int, str]]) -> dict:
 
 class Imitation:
     def __init__(self) -> None:
-        self.settings, self.requests, self.running, self.generated = Settings(), [], 0, 0
+        self.settings, self.running, self.generated = Settings(), 0, 0
+        self.requests: list[Json] = []
         self.queued, self.slots = 0, functools.cache(lambda count: asyncio.Semaphore(count or 10**6))
         self.stopping, self.can_sleep, self.is_asleep = asyncio.Event(), False, False
 
@@ -125,8 +131,8 @@ class Imitation:
             first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
             headers = {name.lower(): value for name, value in (line.split(": ", 1) for line in lines)}
             request = json.loads(await reader.readexactly(int(headers.get("content-length", 0))) or "{}")
-            if self.settings.slots:
-                asyncio.create_task(reader.read()).add_done_callback(asyncio.current_task().cancel)
+            if self.settings.slots and (task := asyncio.current_task()):
+                asyncio.create_task(reader.read()).add_done_callback(task.cancel)
             if answer := await self.answer(first.split()[1], headers, request, writer):
                 status, body = answer
                 body = body if status == 200 else {"error": {"message": body, "code": status}}
@@ -135,7 +141,7 @@ class Imitation:
                 writer.write(b"HTTP/1.0 %d X\r\n%scontent-length: %d\r\n\r\n%s" % (status, wait, len(body), body))
                 await writer.drain()
 
-    async def answer(self, path: str, headers: dict, request: dict, writer: asyncio.StreamWriter) -> tuple | None:
+    async def answer(self, path: str, headers: Json, request: Json, writer: asyncio.StreamWriter) -> tuple[int, object] | None:
         settings = self.settings
         if path == "/control":
             self.settings, requests, self.requests = Settings(**vars(settings) | request), self.requests, []
@@ -185,7 +191,7 @@ class Imitation:
                     self.slots(settings.slots).release()
         return 404, "Not Found"
 
-    async def generate(self, request: dict, writer: asyncio.StreamWriter) -> tuple | None:
+    async def generate(self, request: Json, writer: asyncio.StreamWriter) -> tuple[int, object] | None:
         is_chat, settings = "messages" in request, self.settings
         prompt = json.dumps(request["messages"]) if is_chat else request["prompt"]
         prompt = list(f"{zlib.crc32(prompt.encode()):08x}".encode()) if isinstance(prompt, str) else prompt
@@ -197,7 +203,7 @@ class Imitation:
         last = {"system_fingerprint": settings.fingerprint}
         wants_usage = settings.reports_usage and request.get("stream_options", {}).get("include_usage")
 
-        def send(choices: list[dict], **more: object) -> None:
+        def send(choices: list[Json], **more: object) -> None:
             if request.get("stream"):
                 chunk = json.dumps(names | {"choices": choices} | more, separators=(",", ":"), ensure_ascii=False)
                 writer.write(f"data: {chunk}\n\n".encode())
@@ -209,7 +215,9 @@ class Imitation:
             writer.write(b"HTTP/1.0 200 OK\r\ncontent-type: text/event-stream\r\n\r\n")
         if is_chat:
             send([{"index": 0, "delta": {"role": "assistant", "content": ""}}], prompt_token_ids=shown(prompt))
-        ids, pieces, whole, count = [], [], "", 0
+        ids: list[int] = []
+        pieces: list[tuple[int, str]] = []
+        whole, count = "", 0
         for position, (token, text, reason) in enumerate(steps(prompt, request, limit)):
             await asyncio.sleep(settings.step)
             while self.settings.hangs:
@@ -222,7 +230,7 @@ class Imitation:
             ids, pieces, whole = [*ids, token], [*pieces, (position, text)], whole + text
             if len(ids) < settings.group and not reason:
                 continue
-            choice = {"delta": delta(request, pieces)} if is_chat else {
+            choice: Json = {"delta": delta(request, pieces)} if is_chat else {
                 "text": "".join(text for _, text in pieces),
                 "prompt_token_ids": shown(prompt) if pieces[0][0] == 0 else None}
             logprobs = {"content": [{"token": decode([token])} for token in ids]} if request.get("logprobs") else None
@@ -240,10 +248,10 @@ class Imitation:
         return None
 
 
-async def join_group(options: argparse.Namespace) -> list:
+async def join_group(options: argparse.Namespace) -> list[object]:
     """Returns the connections to the other processes, when all have come. Like vLLM, it then ignores their loss."""
     if options.node_rank == 0:
-        workers = asyncio.Queue()
+        workers: asyncio.Queue[object] = asyncio.Queue()
         await asyncio.start_server(lambda *both: workers.put_nowait(both), options.master_addr, options.master_port)
         return [await workers.get() for _ in range(options.nnodes - 1)]
     assert options.headless, "only rank 0 has an API"
@@ -271,7 +279,7 @@ async def main() -> None:
     imitation.settings = Settings(**{"name": options.served_model_name or "m"} | options.settings)
     imitation.can_sleep = options.enable_sleep_mode
     await asyncio.sleep(options.load_seconds)
-    imitation.group = await join_group(options) if options.nnodes > 1 else []
+    _connections = await join_group(options) if options.nnodes > 1 else []
     if options.headless:
         await asyncio.Event().wait()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, imitation.stopping.set)

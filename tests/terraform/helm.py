@@ -28,10 +28,10 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 ROOT = Path(__file__).resolve().parents[2]
-sys.path += [str(ROOT / "tests" / name) for name in ["fleets", "hosts"]]
+sys.path += [str(ROOT / name) for name in ["tests", "tests/hosts", "scripts"]]
 
-import kubernetes
 import machines
+from harness import kubernetes
 from machines import cache, call
 
 CHART = ROOT / "packaging/helm/rhumb"
@@ -480,7 +480,7 @@ def run(step: Callable[[], None]) -> None:
 def main() -> None:
     global is_shown
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--binary", type=Path, default=kubernetes.peers.TARGET / "debug/rhumb")
+    parser.add_argument("--binary", type=Path, default=ROOT / "target/debug/rhumb")
     parser.add_argument("--short", action="store_true", help="for CI")
     parser.add_argument("--show", action="store_true", help="print the commands and their output")
     options = parser.parse_args()

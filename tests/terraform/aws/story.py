@@ -25,7 +25,7 @@ from .api import CREDENTIALS, IMAGES, client
 from .instances import Cloud, image
 from .network import ACME, OPERATOR
 
-sys.path += [str(REPOSITORY / "tests" / it) for it in ("fleets", "engines", "bench")]
+sys.path.append(str(REPOSITORY / "tests"))
 
 REGIONS = {"us": "us-east-1", "eu": "eu-central-1", "ap": "ap-south-1"}
 DOMAIN = "api.example.com"
@@ -48,7 +48,7 @@ module "ap" { edges = { min_size = 1 } }
 
 def gpu_image():
     """A fake driver with one GPU, and a wheel with the imitation of vLLM in the version that the module pins."""
-    from cluster import fake_driver
+    from harness.tools import fake_driver
 
     version = re.search(r"vllm==([\d.]+)", (REPOSITORY / "terraform/modules/aws-region/variables.tf").read_text())[1]
     with zipfile.ZipFile(wheel := io.BytesIO(), "w") as archive:

@@ -1,84 +1,17 @@
 """Each dialect, through each API, whole and streamed. Each cell has a server of its own, of which the edge knows nothing."""
 
 import itertools
-import json
-import random
-import re
 import traceback
+from argparse import Namespace
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-import peers
-from apis import SCHEMAS, SYSTEM, WAYS, Chats, Client, Messages, Reply, parts
-from dialects import DIALECTS, Dialect, GiveUp
-from rig import Rig
-from strict import Strict, Turn
+import pytest
+from harness import Sandbox, eventually
 
-FIRST, SECOND, REMINDER = "The ship is at 54° north.", "Which course?", "<reminder>Mind the reef.</reminder>"
-
-
-class Cell:
-    """A model on servers of these dialects, and one way to ask it."""
-
-    def __init__(self, rig: Rig, seed: int, name: str, way: str, *dialects: Dialect) -> None:
-        self.rig, self.name, self.model = rig, f"{name}; {way}", f"model-{next(rig.numbers)}"
-        self.api, self.stream = WAYS[way]
-        self.dice = random.Random(f"{seed} {self.name}")
-        self.servers = [Strict(dialect, f"{seed} {self.name} {number}") for number, dialect in enumerate(dialects)]
-        self.server, self.dialect = self.servers[0], dialects[0]
-        # What the servers have accepted, in order.
-        self.turns: list[Turn] = []
-        for server in self.servers:
-            server.turns = self.turns
-        # Claude Code asks for one of these.
-        self.limit = self.dice.choice([32000, 64000])
-        self.key = self.other_key = rig.key
-        # The usage that clients were told, and the ids of requests to explain.
-        self.told, self.requests = [0, 0], []
-
-    def client(self, **settings: object) -> Client:
-        client = self.api(self.rig.sandbox.edge, self.key, self.model, self.stream, self.limit)
-        vars(client).update(settings)
-        return client
-
-    def rejections(self) -> list[str]:
-        return [words for server in self.servers for words in server.rejections]
-
-    def assert_complete(self, client: Client, reply: Reply) -> None:
-        """The client has what the model said last."""
-        assert reply.end == "stop", f"{reply}; the server rejected {self.rejections()[-12:]}"
-        turn = self.turns[-1]
-        names = {tool["function"]["name"]: client.names[list(SCHEMAS).index(tool["function"]["description"])]
-                 for tool in turn.chat.tools}
-        assert (reply.text, reply.thought) == (turn.text, turn.thought), f"{reply}, thought {reply.thought!r}"
-        assert [(call.name, json.loads(call.arguments or "null")) for call in reply.calls] == [
-            (names[call.name], json.loads(call.arguments or "{}")) for call in turn.calls], reply
-
-    def converse(self, padding: str = "") -> list[tuple[Reply, Turn]]:
-        """Three turns. Both sides must get all that the other has said."""
-        client, said, results, done = self.client(), [SYSTEM, FIRST + padding, SECOND], [], []
-        reply = client.say(*said[1:])
-        for number in range(3):
-            self.assert_complete(client, reply)
-            chat = self.turns[-1].chat
-            heard = "".join(part.get("text", "") for message in chat.messages for part in parts(message.get("content")))
-            assert re.search(".*".join(map(re.escape, said)), heard, re.DOTALL), f"the server lacks one of {said[1:]}"
-            assert [text_of(message) for message in chat.messages if message["role"] == "tool"] == results, chat.messages[1:]
-            assert [(call["function"]["name"], json.loads(call["function"]["arguments"])) for call in chat.calls] == [
-                (call.name, json.loads(call.arguments or "{}")) for _, turn in done for call in turn.calls], chat.calls
-            done.append((reply, self.turns[-1]))
-            if number < 2:
-                answers = {call: f"result {number}.{position}" for position, call in enumerate(reply.calls)}
-                results += answers.values()
-                said += [reply.text, *answers.values(), *[REMINDER] * number]
-                reply = client.answer(answers, *[REMINDER] * number)
-        ids = [call.id for reply, _ in done for call in reply.calls]
-        assert self.api is Chats or len(set(ids)) == len(ids) and all(re.fullmatch(r"[\w-]+", one) for one in ids), ids
-        return done
-
-
-def text_of(message: dict) -> str:
-    return "".join(part["text"] for part in parts(message["content"]))
+from .apis import WAYS, Client, Messages, Reply
+from .cells import SECOND, Cell, offer
+from .dialects import DIALECTS, GiveUp
 
 
 def three_turns(cell: Cell) -> None:
@@ -154,7 +87,7 @@ def a_response_that_is_always_given_up_ends_with_the_reason(cell: Cell) -> None:
     for how in cell.dialect.gives_up:
         # Responses in between keep the circuit breaker closed.
         for _ in range(3):
-            peers.eventually("the server is in use", lambda: cell.client(is_agent=False, limit=99).say("Hello").end, 20)
+            eventually("the server is in use", lambda: cell.client(is_agent=False, limit=99).say("Hello").end, 20)
         reply = give_up(cell, how, 100)[1]
         assert reply.error, (how, reply)
 
@@ -177,19 +110,13 @@ def check(cells: list[Cell], *tests: Callable[[Cell], None]) -> list[str]:
         return list(itertools.chain(*pool.map(failures, cells)))
 
 
-def offer(rig: Rig, cells: list[Cell]) -> None:
-    rig.offer({cell.model: [server.address for server in cell.servers] for cell in cells})
-    # An edge starts to learn afresh once it has recognised Ollama.
-    ollamas = [cell.server for cell in cells if "ollama" in cell.dialect.habits]
-    peers.eventually("Ollama is recognised", lambda: all(
-        re.search("/api/version.*/v1/models", " ".join(server.probes)) for server in ollamas))
-
-
-def run(rig: Rig, seed: int, only: str) -> None:
-    print(f"    --seed {seed}")
-    cells = [Cell(rig, seed, name, way, dialect) for name, dialect in DIALECTS.items() if only in name for way in WAYS]
-    offer(rig, cells)
-    (tenant, key), other_key = rig.tenant(), rig.tenant()[1]
+@pytest.mark.short
+def test_the_table_of_dialects(sandbox: Sandbox, options: Namespace) -> None:
+    """One edge serves all cells, so what it learns of one server must not harm another."""
+    print(f"--seed {options.seed}")
+    cells = [Cell(sandbox, options.seed, name, way, dialect) for name, dialect in DIALECTS.items() if options.row in name for way in WAYS]
+    offer(sandbox, *cells)
+    (tenant, key), other_key = sandbox.tenant(), sandbox.tenant().key
     for cell in cells:
         cell.key = key
     failures = check(cells, three_turns)
@@ -202,14 +129,14 @@ def run(rig: Rig, seed: int, only: str) -> None:
     failures += check(good, tool_choice_is_honoured_or_rejected, a_response_that_is_always_given_up_ends_with_the_reason)
 
     def wrong_bills() -> list[str]:
-        rows = json.loads(rig.run("usage", "--tenant", tenant, "--by", "model", "--json"))["by"]
+        rows = sandbox.json("usage", "--tenant", tenant, "--by", "model")["by"]
         billed = {row["model"]: [row["prompt_tokens"], row["completion_tokens"]] for row in rows}
         return [f"{cell.name}: told {cell.told}, billed {billed.get(cell.model)}"
                 for cell in good if cell.told != billed.get(cell.model)]
 
     try:
-        peers.eventually("the ledger has what the clients were told", lambda: not wrong_bills(), 10)
+        eventually("the ledger has what the clients were told", lambda: not wrong_bills(), 10)
     except TimeoutError:
         failures += wrong_bills()
-    print(f"    {sum(not any(one.startswith(cell.name) for one in failures) for cell in cells)} of {len(cells)} cells pass")
+    print(f"{sum(not any(one.startswith(cell.name) for one in failures) for cell in cells)} of {len(cells)} cells pass")
     assert cells and not failures, "\n" + "\n".join(failures)

@@ -1,14 +1,12 @@
 """The table of resumes in docs/servers.md: each kind of answer is cut at several places, and compared with the answer that
 the engine gives without Rhumb."""
 
-import json
+import pytest
+from harness import Sandbox, ask, eventually
 
-import peers
-from rig import Rig, ask
+from .apis import NOTE, TOOLS
 
-SCHEMA = {"type": "object", "properties": {"text": {"type": "string"}}, "required": ["text"]}
-FORMAT = {"type": "json_schema", "json_schema": {"name": "note", "schema": SCHEMA}}
-TOOLS = [{"type": "function", "function": {"name": "note", "parameters": SCHEMA}}]
+FORMAT = {"type": "json_schema", "json_schema": {"name": "note", "schema": NOTE}}
 USAGE = {"stream_options": {"include_usage": True}}
 IDS, REPLAY, EITHER = {"ids"}, {"replay"}, {"ids", "replay"}
 
@@ -37,11 +35,12 @@ def rows(kind: str, text: str) -> dict[str, tuple[dict, set[str]]]:
     return rows
 
 
-def run(rig: Rig, kind: str) -> None:
-    first = rig.engine(kind)
+@pytest.mark.engines("imitation", "llama.cpp", "vllm", short="llama.cpp")
+def test_a_stream_that_is_cut_gives_the_same_answer(sandbox: Sandbox, kind: str) -> None:
+    first = sandbox.engine(kind)
     # Servers group tokens as they like. Real ones are slow to start, so one of them stands behind both proxies.
-    model, plan = rig.model_with_cuts(first, rig.engine(group=2) if kind == "imitation" else first)
-    tenant, key = rig.tenant()
+    model, plan = sandbox.model_with_cuts(first, sandbox.engine(group=2) if kind == "imitation" else first)
+    tenant, key = sandbox.tenant()
     billed = [0, 0]
     for name, (body, allowed) in rows(kind, ask(first.address, {}).joined()["content"]).items():
         direct, usage = ask(first.address, body), ask(first.address, body | USAGE).joined()["usage"]
@@ -49,7 +48,7 @@ def run(rig: Rig, kind: str) -> None:
         for cuts in [[], [4, 2], *([cut] for cut in range(2, last + 2, 1 if kind == "imitation" else 3)), [last]]:
             # Uncut answers in between keep the circuit breakers closed.
             for planned in (cuts, [], []):
-                answer = rig.ask_cut(model, plan, planned, body, key)
+                answer = sandbox.ask_cut(model, plan, planned, body, key)
                 assert answer.is_done and answer.joined() == direct.joined(), \
                     f"{name}, cut at {planned}: {answer.error}\n{answer.joined()}\n{direct.joined()}"
                 billed = [billed[0] + usage[0], billed[1] + usage[1]]
@@ -57,13 +56,8 @@ def run(rig: Rig, kind: str) -> None:
                     ways.add("replay" if plan.requests[-1] == plan.requests[0] else "ids")
         # Before its first text, an answer is always replayed.
         assert ways & allowed and ways <= allowed | REPLAY, f"{name}: resumed by {ways}"
-        print(f"    {name}: the same answer, by {' and '.join(sorted(ways))}")
-
-    def ledger() -> list[int]:
-        usage = json.loads(rig.run("usage", "--tenant", tenant, "--json"))
-        return [usage["prompt_tokens"], usage["completion_tokens"]]
-
-    peers.eventually(f"the ledger has {billed} tokens, not {ledger()}", lambda: ledger() == billed)
+        print(f"{name}: the same answer, by {' and '.join(sorted(ways))}")
+    eventually(f"the ledger has {billed} tokens, not {sandbox.billed(tenant)}", lambda: sandbox.billed(tenant) == billed)
     # A low temperature keeps the built-in model to whole characters.
-    sampled = rig.ask_cut(model, plan, [8], {"temperature": 0.3, "ignore_eos": True} | USAGE)
+    sampled = sandbox.ask_cut(model, plan, [8], {"temperature": 0.3, "ignore_eos": True} | USAGE)
     assert sampled.resumed and sampled.joined()["usage"][1] == 24 and plan.requests[0] != plan.requests[1], sampled

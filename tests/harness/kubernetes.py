@@ -1,8 +1,9 @@
 """A real Kubernetes with one node, whose pods run programs of the host. It needs root.
 
-    kubernetes.isolate()
-    with kubernetes.Cluster() as cluster:
-        cluster.deployment("web", ["/busybox", "httpd", "-f", "-p", "8000"], replicas=1)
+    @pytest.mark.isolated(needs=[kubernetes.install])
+    def test_a_pod():
+        with kubernetes.Cluster() as cluster:
+            cluster.deployment("web", ["/busybox", "httpd", "-f", "-p", "8000"], replicas=1)
 
 It has Services and DNS only on request, enforces no NetworkPolicy, and has no cgroups, so limits are not enforced either.
 It changes no kernel setting of the host.
@@ -22,10 +23,11 @@ import tempfile
 from collections.abc import Iterable
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "bench"))
+import cache
 
-import peers
-from peers import cache
+from .tools import ROOT
+from .waiting import eventually
+from .web import Json
 
 CONDA = {"kubernetes-server": "1.34.3", "kubernetes-client": "1.34.3", "etcd": "3.4.16", "coredns": "1.8.4"}
 # Unpacked, since installing them would start services.
@@ -42,25 +44,25 @@ KERNEL_SETTINGS = {"vm/overcommit_memory": 1, "vm/panic_on_oom": 0, "kernel/pani
 
 
 def install() -> list[Path]:
-    """The directories with the programs; the last has the CNI plugins. Raises `cache.NoConda`."""
+    """The directories with the programs; the last has the CNI plugins."""
     conda = [cache.conda(name, f"{name}={version}") / "bin" for name, version in CONDA.items()]
     debian = cache.debian("containerd", DEBIAN)
     return [*conda, *(debian / path for path in ["bin", "usr/bin", "usr/sbin", "usr/lib/cni"])]
 
 
-def isolate() -> None:
-    """Starts the calling script again in its own network, mount and PID namespaces, unless it already runs there.
-
-    That network has only loopback and the pods, so install everything else before this call.
-    """
-    if ISOLATED in os.environ:
-        return
-    install()
-    sys.stdout.flush()
+def isolated(command: Iterable[object]) -> list[str]:
+    """The command in its own network, mount and PID namespaces. That network has only loopback, so install all tools first."""
     # The shell stays as process 1, to reap orphans. What the cluster writes is in /run, and goes with the namespace.
-    init = 'ip link set lo up && mount -t tmpfs tmpfs /run && "$@"; exit $?'
-    command = [*UNSHARE, "--net", "sh", "-c", init, "sh", sys.executable, *sys.orig_argv[1:]]
-    os.execvpe(command[0], command, os.environ | {ISOLATED: "1"})
+    init = f'ip link set lo up && mount -t tmpfs tmpfs /run && {ISOLATED}=1 "$@"; exit $?'
+    return [*UNSHARE, "--net", "sh", "-c", init, "sh", *map(str, command)]
+
+
+def isolate() -> None:
+    """For a script outside pytest: starts it again in such namespaces, unless it already runs there."""
+    if ISOLATED not in os.environ:
+        install()
+        sys.stdout.flush()
+        os.execvp(UNSHARE[0], isolated([sys.executable, *sys.orig_argv[1:]]))
 
 
 class Cluster:
@@ -72,18 +74,19 @@ class Cluster:
         self.options = [*map(str, images), *["--services"] * has_services]
 
     def __enter__(self) -> "Cluster":
-        assert ISOLATED in os.environ, "call kubernetes.isolate() first"
+        assert ISOLATED in os.environ, "it needs the marker `isolated`, or a call of `isolate`"
         self.env = os.environ | {"PATH": os.pathsep.join([*map(str, install()), os.environ["PATH"]])}
-        self.folder = Path(tempfile.mkdtemp(dir="/run"))
+        self.directory = Path(tempfile.mkdtemp(dir="/run"))
         token = secrets.token_hex()
-        (self.folder / "tokens.csv").write_text(f"{token},admin,1,system:masters\n")
+        (self.directory / "tokens.csv").write_text(f"{token},admin,1,system:masters\n")
         self.admin = self.write_kubeconfig("admin", token)
         shell(f"ip link add cni0 address 02:00:00:00:00:01 type bridge; ip address add {NODE}/24 dev cni0; ip link set cni0 up")
         shell(f"ip route add {SERVICES} dev cni0")
-        self.node = subprocess.Popen([*UNSHARE, sys.executable, "-B", __file__, *self.options], cwd=self.folder, env=self.env)
+        self.node = subprocess.Popen([*UNSHARE, sys.executable, "-B", "-m", __name__, *self.options], cwd=self.directory,
+                                     env=self.env | {"PYTHONPATH": f"{ROOT}/tests:{ROOT}/scripts"})
         try:
-            peers.eventually("the node is ready", self.is_ready, 300)
-            self.kubectl("apply", "-f", peers.ROOT / "packaging/kubernetes/rbac.yaml")
+            eventually("the node is ready", self.is_ready, 300)
+            self.kubectl("apply", "-f", ROOT / "packaging/kubernetes/rbac.yaml")
             self.kubeconfig = self.kubeconfig_of("rhumb-scaler")
         except BaseException as error:
             self.__exit__(type(error))
@@ -97,13 +100,13 @@ class Cluster:
                 os.kill(int(child), signal.SIGTERM)
         self.node.wait()
         shell("ip link delete cni0")
-        for log in self.folder.glob("*.log") if error else []:
+        for log in self.directory.glob("*.log") if error else []:
             print(f"--- {log.name}", *(line[:300] for line in log.read_text().splitlines()[-5:]), sep="\n", file=sys.stderr)
-        shutil.rmtree(self.folder)
+        shutil.rmtree(self.directory)
 
     def is_ready(self) -> bool:
         assert self.node.poll() is None, "the node has stopped"
-        if not (self.folder / "started").exists():
+        if not (self.directory / "started").exists():
             return False
         try:
             nodes = self.get("nodes")["items"]
@@ -112,8 +115,8 @@ class Cluster:
             return False
 
     def write_kubeconfig(self, name: str, token: str) -> Path:
-        cluster = {"server": f"https://{NODE}:6443", "certificate-authority": str(self.folder / "certs/apiserver.crt")}
-        return write(self.folder / f"{name}.kubeconfig", {
+        cluster = {"server": f"https://{NODE}:6443", "certificate-authority": str(self.directory / "certs/apiserver.crt")}
+        return write(self.directory / f"{name}.kubeconfig", {
             "apiVersion": "v1", "kind": "Config", "current-context": "test",
             "clusters": [{"name": "test", "cluster": cluster}], "users": [{"name": name, "user": {"token": token}}],
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": name}}]})
@@ -124,32 +127,32 @@ class Cluster:
 
     def kubectl(self, *arguments: object, stdin: str = "") -> str:
         """As the administrator."""
-        command = ["kubectl", "--kubeconfig", self.admin, "--cache-dir", self.folder / "cache", *arguments]
+        command = ["kubectl", "--kubeconfig", self.admin, "--cache-dir", self.directory / "cache", *arguments]
         done = subprocess.run(list(map(str, command)), input=stdin, env=self.env, capture_output=True, text=True, timeout=120)
         if done.returncode:
             raise RuntimeError(f"kubectl {' '.join(map(str, arguments))}: {done.stderr}")
         return done.stdout
 
-    def get(self, *arguments: object) -> dict:
-        return json.loads(self.kubectl("get", *arguments, "--output", "json"))
+    def get(self, *arguments: object) -> Json:
+        return dict(json.loads(self.kubectl("get", *arguments, "--output", "json")))
 
-    def apply(self, manifest: dict) -> None:
+    def apply(self, manifest: Json) -> None:
         self.kubectl("apply", "-f", "-", stdin=json.dumps(manifest))
 
-    def deployment(self, name: str, command: list, mounts: Iterable[Path] = (), replicas: int = 0, **container: object) -> None:
+    def deployment(self, name: str, command: list[object], mounts: Iterable[Path] = (), replicas: int = 0, **container: object) -> None:
         """Creates a Deployment of such pods as `pod_spec` describes, with the label `app=NAME`."""
         labels = {"app": name}
         template = {"metadata": {"labels": labels}, "spec": pod_spec(command, mounts, **container)}
         self.apply({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
                     "spec": {"replicas": replicas, "selector": {"matchLabels": labels}, "template": template}})
 
-    def pods(self, name: str) -> dict[str, dict]:
+    def pods(self, name: str) -> dict[str, Json]:
         """The pods of a Deployment that are not terminating, by name."""
         pods = self.get("pods", "--selector", f"app={name}")["items"]
         return {pod["metadata"]["name"]: pod for pod in pods if "deletionTimestamp" not in pod["metadata"]}
 
 
-def pod_spec(command: list, mounts: Iterable[Path] = (), **container: object) -> dict:
+def pod_spec(command: list[object], mounts: Iterable[Path] = (), **container: object) -> Json:
     """A pod that sees /busybox, and the host's /usr and `mounts` read-only. It is killed a second after SIGTERM.
 
     `container` adds fields such as `readinessProbe`.
@@ -188,8 +191,8 @@ def run_node(images: list[str], has_services: bool) -> None:
         start("containerd --config containerd.toml"),
     ]
     for image in ["image.tar", *images]:
-        peers.eventually(f"{image} is imported", lambda: succeeds(f"ctr -n k8s.io images import {image}"))
-    peers.eventually("the API server is ready", lambda: succeeds(f"kubectl {admin} --cache-dir cache get --raw /readyz"), 240)
+        eventually(f"{image} is imported", lambda: succeeds(f"ctr -n k8s.io images import {image}"))
+    eventually("the API server is ready", lambda: succeeds(f"kubectl {admin} --cache-dir cache get --raw /readyz"), 240)
     servers += [
         start(f"""kube-controller-manager {admin} --secure-port 0 --leader-elect=false --flex-volume-plugin-dir flex
               --service-account-private-key-file accounts.key --root-ca-file certs/apiserver.crt"""),
@@ -258,7 +261,7 @@ def configure(here: Path, has_services: bool) -> None:
         "resolvConf": "", "volumePluginDir": str(here / "flex"), "authorization": {"mode": "AlwaysAllow"},
         "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}}})
     # One image, for the sandbox of a pod and for its containers. The host's /usr completes it.
-    layer = archive({"busybox": Path(shutil.which("busybox")).read_bytes()}, links=["bin", "lib", "lib64"])
+    layer = archive({"busybox": Path(shutil.which("busybox") or "busybox").read_bytes()}, links=["bin", "lib", "lib64"])
     config = {"os": "linux", "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine],
               "config": {"Cmd": ["/busybox", "sleep", "2000000000"]},
               "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]}}

@@ -1,13 +1,11 @@
 """Rollouts, splits and fallback models."""
 
 import collections
+import os
 import uuid
 
-import engines
-import kubernetes
-import peers
-from cluster import Clients, Cluster
-from rig import Answer
+import pytest
+from harness import Clients, Cluster, Response, Sandbox, engines, eventually, kubernetes, tools
 
 QUICKLY = ["--step-time", "1s", "--tolerance", "20"]
 TOO_LONG = (400, "This model's maximum context length is 1024 tokens. However, you requested 2000 tokens.")
@@ -21,11 +19,8 @@ def chat(opening: str | None = None, turns: int = 0, **more: object) -> dict:
 
 
 def server(cluster: Cluster, version: str | None, region: str = "us-east", model: str = "m") -> engines.Engine:
-    engine = engines.Engine("imitation", cluster.folder)
-    cluster.callback(engine.kill)
-    stated = ["--version", version] if version else []
-    node = cluster.json("node", "add", f"http://{engine.address}", "--region", region, "--model", f"{model}=m", *stated)["node"]
-    peers.eventually("it serves", lambda: (node, "serving") in [(one["name"], one["state"]) for one in cluster.status()["servers"]])
+    engine, stated = cluster.engine(), ["--version", version] if version else []
+    cluster.until_server(cluster.add(engine.address, "--region", region, "--model", f"{model}=m", *stated), state="serving")
     return engine
 
 
@@ -39,23 +34,23 @@ def until(cluster: Cluster, seconds: int = 90, model: str = "m", **fields: objec
         assert now["state"] in ("running", "paused", fields.get("state")), now
         return fields.items() <= now.items()
 
-    peers.eventually(f"the rollout has {fields}", holds, seconds)
+    eventually(f"the rollout has {fields}", holds, seconds)
 
 
-def versions(answers: list[Answer]) -> collections.Counter:
+def versions(answers: list[Response]) -> collections.Counter:
     assert all(one.is_done for one in answers), [(one.status, one.error) for one in answers if not one.is_done][:3]
     return collections.Counter(one.version for one in answers)
 
 
 def billed(cluster: Cluster, requests: int, by: str = "version", *options: str) -> dict[str, dict]:
-    peers.eventually(f"{requests} requests are billed", lambda: cluster.json("usage", *options)["requests"] >= requests)
+    eventually(f"{requests} requests are billed", lambda: cluster.json("usage", *options)["requests"] >= requests)
     usage = cluster.json("usage", "--by", by, *options)
     assert usage["requests"] == requests, usage
     return {row.get("version_name", row[by]): row for row in usage["by"]}
 
 
-def a_failing_version_is_rolled_back_unnoticed(cluster: Cluster) -> None:
-    cluster.start()
+@pytest.mark.short
+def test_a_failing_version_is_rolled_back_unnoticed(cluster: Cluster) -> None:
     server(cluster, "v1")
     cluster.run("model", "price", "m", "--input", "1", "--output", "1")
     new = server(cluster, "v2")
@@ -66,7 +61,7 @@ def a_failing_version_is_rolled_back_unnoticed(cluster: Cluster) -> None:
     assert "in progress" in cluster.attempt("rollout", "start", "m", "v2").stderr, "its settings differ"
     assert "during a rollout" in cluster.attempt("deployment", "apply", "--model", "m", "--version", "v2").stderr
 
-    peers.eventually("the edge follows", lambda: cluster.ask(body=chat()).version == "v2")
+    eventually("the edge follows", lambda: cluster.ask(body=chat()).version == "v2")
     conversations = [{cluster.ask(body=chat(f"case {number}", turns)).version for turns in range(3)} for number in range(40)]
     assert all(len(seen) == 1 for seen in conversations) and 2 <= conversations.count({"v2"}) <= 20, conversations
 
@@ -74,19 +69,18 @@ def a_failing_version_is_rolled_back_unnoticed(cluster: Cluster) -> None:
     with Clients(cluster, 2, chat) as clients:
         until(cluster, state="rolled-back")
     cluster.show("rollout", "status", "m")
-    assert "more attempts fail" in rollout(cluster)["timeline"][-1]["text"] and set(versions(clients.answers)) == {"v1"}
-    assert any("other-version" in cluster.run("request", "explain", one.id) for one in clients.answers[:60])
+    assert "more attempts fail" in rollout(cluster)["timeline"][-1]["text"] and set(versions(clients.responses)) == {"v1"}
+    assert any("other-version" in cluster.run("request", "explain", one.id) for one in clients.responses[:60])
     assert cluster.attempt("rollout", "status", "m", "--wait").returncode == 1
     assert all(row["cost"] != "0" for row in cluster.json("usage", "--by", "version")["by"]), "v2 has the price of v1"
 
 
-def the_old_version_takes_over_from_one_that_hangs_or_is_full(cluster: Cluster) -> None:
-    cluster.start()
+def test_the_old_version_takes_over_from_one_that_hangs_or_is_full(cluster: Cluster) -> None:
     server(cluster, "v1")
     new = server(cluster, "v2")
     cluster.run("rollout", "start", "m", "v2", "--steps", "50")
     until(cluster, percents={"us-east": 50})
-    peers.eventually("both respond", lambda: len(versions([cluster.ask(body=chat()) for _ in range(8)])) == 2)
+    eventually("both respond", lambda: len(versions([cluster.ask(body=chat()) for _ in range(8)])) == 2)
 
     def bad(measure: str) -> int:
         return sum(row["new_bad"] for row in rollout(cluster)["evidence"] if row["measure"] == measure)
@@ -94,11 +88,10 @@ def the_old_version_takes_over_from_one_that_hangs_or_is_full(cluster: Cluster) 
     for fault, measure in [({"hangs": True}, "failed"), ({"hangs": False, "request_error": (429, "busy")}, "no-room")]:
         new.control(**fault)
         with Clients(cluster, 3, lambda: chat(stream=False)):
-            peers.eventually(f"it counts as {measure}", lambda measure=measure: bad(measure) >= 5)
+            eventually(f"it counts as {measure}", lambda measure=measure: bad(measure) >= 5)
 
 
-def a_stream_is_resumed_on_its_own_version_or_not_at_all(cluster: Cluster) -> None:
-    cluster.start()
+def test_a_stream_is_resumed_on_its_own_version_or_not_at_all(cluster: Cluster) -> None:
     server(cluster, "v1")
     new = [server(cluster, "v2") for _ in range(2)]
     cluster.run("split", "set", "m", "v2=100")
@@ -113,20 +106,20 @@ def a_stream_is_resumed_on_its_own_version_or_not_at_all(cluster: Cluster) -> No
     once = iter([True])
     answer = cluster.ask(body=chat(max_tokens=200), on_chunk=kill_its_server)
     assert (answer.version, answer.is_done, answer.resumed) == ("v2", True, "exact"), (answer.error, answer.resumed)
-    peers.eventually("the edge knows", lambda: [one["state"] for one in cluster.status()["servers"]].count("serving") == 2)
+    eventually("the edge knows", lambda: [one["state"] for one in cluster.status()["servers"]].count("serving") == 2)
     once = iter([True])
     answer = cluster.ask(body=chat(max_tokens=500), on_chunk=kill_its_server)
     assert (answer.version, answer.error) == ("v2", "stream_interrupted"), (answer.version, answer.resumed)
     assert cluster.ask(body=chat()).version == "v1"
 
 
-def shares_pins_and_shadows(cluster: Cluster) -> None:
-    cluster.start()
+@pytest.mark.short
+def test_shares_pins_and_shadows(cluster: Cluster) -> None:
     for region in "us-east", "eu-west":
         server(cluster, "v1", region)
     server(cluster, "v2")
     shadow = server(cluster, "v3")
-    pinned, european = cluster.tenant("pinned"), cluster.tenant("european", "--regions", "eu-west")
+    pinned, european = cluster.tenant(name="pinned").key, cluster.tenant("--regions", "eu-west", name="european").key
     cluster.run("split", "set", "m", "v2=50")
     cluster.run("split", "pin", "m", "pinned", "v2")
     cluster.run("split", "shadow", "m", "v3=100")
@@ -134,35 +127,35 @@ def shares_pins_and_shadows(cluster: Cluster) -> None:
     shadow.control()
 
     def ask(key: str | None, count: int) -> collections.Counter:
-        return versions([cluster.ask(key, chat()) for _ in range(count)])
+        return versions([cluster.ask(body=chat(), key=key) for _ in range(count)])
 
     assert ask(european, 20) == {"v1": 20} and not shadow.control(), "neither v2 nor v3 runs in its region"
     shared = ask(None, 60)
     assert 15 <= shared["v2"] <= 45 and ask(pinned, 20) == {"v2": 20}, shared
     copies = []
-    peers.eventually("all were copied", lambda: copies.extend(shadow.control()) or len(copies) == 80)
+    eventually("all were copied", lambda: copies.extend(shadow.control()) or len(copies) == 80)
     usage = billed(cluster, 100)
     assert {name: row["requests"] for name, row in usage.items()} == {"v1": 20 + shared["v1"], "v2": 20 + shared["v2"]}
 
     cluster.run("split", "set", "m", "v2=50", "--by-tenant")
     assert len(ask(None, 20)) == 1
     cluster.run("split", "pin", "m", "european", "v2")
-    assert cluster.ask(european, chat()).status == 503, "a pin does not give way"
+    assert cluster.ask(body=chat(), key=european).status == 503, "a pin does not give way"
     cluster.run("split", "remove", "m")
     assert ask(pinned, 5) == {"v1": 5}
 
 
-def fallback_models_respond_at_their_own_price(cluster: Cluster) -> None:
-    cluster.start()
+@pytest.mark.short
+def test_fallback_models_respond_at_their_own_price(cluster: Cluster) -> None:
     own, small, long = (server(cluster, None, model=name) for name in ["m", "small", "long"])
     server(cluster, None, "eu-west", "provider")
     for name, price in [("m", 1), ("small", 10), ("long", 100), ("provider", 1000)]:
         cluster.run("model", "price", name, "--input", 0, "--output", price * 1000)
     cluster.run("model", "set", "m", "--fallbacks", "small,provider", "--long-context", "long")
-    key, american = cluster.tenant("lenient", "--fallbacks"), cluster.tenant("american", "--fallbacks", "--regions", "us-east")
+    key, american = cluster.tenant("--fallbacks", name="lenient").key, cluster.tenant("--fallbacks", "--regions", "us-east", name="american").key
 
     def model(key: str | None) -> str | int:
-        answer = cluster.ask(key, chat(max_tokens=1))
+        answer = cluster.ask(body=chat(max_tokens=1), key=key)
         assert {chunk["model"] for chunk in answer.chunks} <= {answer.model or "m"}, answer
         return answer.model if answer.is_done else answer.status
 
@@ -184,43 +177,41 @@ def fallback_models_respond_at_their_own_price(cluster: Cluster) -> None:
     assert len(long.control()) == 1
 
 
-def a_rollout_outlives_its_leader_and_stands_still_without_one(cluster: Cluster) -> None:
-    cluster.start()
+def test_a_rollout_outlives_its_leader_and_stands_still_without_one(cluster: Cluster) -> None:
     cluster.add_two_voters()
     for version in None, "v2":
         server(cluster, version)
     cluster.run("freeze", "--reason", "INC-7")
     assert "INC-7" in cluster.attempt("rollout", "start", "m", "v2").stderr
     cluster.run("freeze", "--for", "1s")
-    peers.eventually("the freeze expires", lambda: not cluster.attempt("rollout", "start", "m", "v2", "--steps", "30,60", *QUICKLY).returncode)
+    eventually("the freeze expires", lambda: not cluster.attempt("rollout", "start", "m", "v2", "--steps", "30,60", *QUICKLY).returncode)
     until(cluster, percents={"us-east": 30})
     voters = [cluster.hosts[name] for name in ["c1", "c2", "c3"]]
     for host in voters:
         host.kill("control-plane")
     with Clients(cluster, 2, chat) as clients:
-        peers.eventually("requests are served", lambda: len(clients.answers) > 200)
-        assert 30 <= versions(clients.answers[:200])["v2"] <= 90
+        eventually("requests are served", lambda: len(clients.responses) > 200)
+        assert 30 <= versions(clients.responses[:200])["v2"] <= 90
         for host in voters:
             host.start("control-plane")
         until(cluster, percents={"us-east": 60})
-        [leader] = [voter["name"] for voter in cluster.status()["voters"] if voter["leads_intent"]]
-        cluster.hosts[leader.split("/")[1]].kill("control-plane")
+        cluster.leader().kill("control-plane")
         until(cluster, state="promoted")
-    peers.eventually("only v2 serves", lambda: {cluster.ask(body=chat()).version for _ in range(20)} == {"v2"})
+    eventually("only v2 serves", lambda: {cluster.ask(body=chat()).version for _ in range(20)} == {"v2"})
 
 
-def llama_cpp_in_a_sandbox(cluster: Cluster) -> None:
+def test_llama_cpp_in_a_sandbox(new_sandbox: Sandbox) -> None:
     """A good version and a bad one, whose context is too short for half of the prompts."""
-    command = engines.llama_cpp()
-    cluster.start_sandbox(command.program[0].parent, "--regions", "us-east,eu-west")
+    new_sandbox.export({"PATH": f"{tools.llama_server().parent}:{os.environ['PATH']}"})
+    cluster = new_sandbox.start("--regions", "us-east,eu-west")
     flags = ["--threads", 1, "--parallel", 2, "--metrics"]
-    cluster.run("model", "add", "m", engines.gguf(), "--name", "v1", "--engine", "llama.cpp", "--", *flags, "--ctx-size", 2048)
+    cluster.run("model", "add", "m", tools.gguf(), "--name", "v1", "--engine", "llama.cpp", "--", *flags, "--ctx-size", 2048)
     for name, context in [("v2", 3072), ("short", 512)]:
         cluster.run("model", "add", "m", "--from", "v1", "--name", name, "--engine", "llama.cpp", "--", *flags, "--ctx-size", context)
     cluster.run("deployment", "apply", "--model", "m", "--version", "v1", "--regions", "us-east,eu-west", "--min", 2, "--max", 2, "--slots", 2)
-    european = cluster.tenant("european", "--regions", "eu-west")
+    european = cluster.tenant("--regions", "eu-west", name="european").key
     for key in None, european:
-        peers.eventually("v1 serves", lambda key=key: cluster.ask(key, chat()).is_done)
+        eventually("v1 serves", lambda key=key: cluster.ask(body=chat(), key=key).is_done)
 
     def mixed() -> dict:
         return chat(uuid.uuid4().hex + " tide" * (uuid.uuid4().int % 2) * 300)
@@ -232,13 +223,12 @@ def llama_cpp_in_a_sandbox(cluster: Cluster) -> None:
         cluster.run("rollout", "start", "m", "short", "--steps", "25,50", *QUICKLY)
         until(cluster, 300, state="rolled-back")
         cluster.show("rollout", "status", "m")
-        peers.eventually("only v2 runs", lambda: len(cluster.json("plan", "explain")) == 1)
+        eventually("only v2 runs", lambda: len(cluster.json("plan", "explain")) == 1)
         cluster.show("model", "show", "m")
-    assert {"v1", "v2", "short"} <= set(versions(clients.answers))
+    assert {"v1", "v2", "short"} <= set(versions(clients.responses))
 
 
-def a_version_that_never_starts_costs_nothing(cluster: Cluster) -> None:
-    cluster.start()
+def test_a_version_that_never_starts_costs_nothing(cluster: Cluster) -> None:
     cluster.agent("n1", gpus=2)
     cluster.deploy({"min": 1, "max": 1}, gpus=1)
     cluster.until(serving=1)
@@ -246,17 +236,17 @@ def a_version_that_never_starts_costs_nothing(cluster: Cluster) -> None:
     with Clients(cluster, 1, chat):
         done = cluster.attempt("rollout", "start", "m", "typo", "--wait")
     assert done.returncode == 1 and "does not start in us-east" in done.stdout, done
-    peers.eventually("its GPU is free", lambda: cluster.json("capacity")["rows"][0]["free"] == 1)
+    eventually("its GPU is free", lambda: cluster.json("capacity")["rows"][0]["free"] == 1)
 
 
-def pods_of_two_versions(cluster: Cluster) -> None:
+@pytest.mark.isolated(needs=[kubernetes.install, engines.llama_cpp])
+def test_pods_of_two_versions(new_cluster: Cluster) -> None:
     command = engines.llama_cpp()
     [program] = command.program
-    kubernetes.isolate()
     with kubernetes.Cluster() as k8s:
         for name in "blue", "green":
-            k8s.deployment(name, [program, *command.args, "--host", "0.0.0.0", "--port", 8000], [program.parents[1], engines.gguf()])
-        cluster.start({"KUBECONFIG": str(k8s.kubeconfig)})
+            k8s.deployment(name, [program, *command.args, "--host", "0.0.0.0", "--port", 8000], [program.parents[1], tools.gguf()])
+        cluster = new_cluster.start({"KUBECONFIG": str(k8s.kubeconfig)})
         scaler = {"kind": "kubernetes", "namespace": "default", "deployment": "blue", "port": 8000}
         cluster.deploy({"min": 2, "max": 2}, {"kind": "llama.cpp", "args": []}, {"us-east": {"scaler": scaler}})
         cluster.until(serving=2)
@@ -265,12 +255,5 @@ def pods_of_two_versions(cluster: Cluster) -> None:
             cluster.run("rollout", "start", "m", "v2", "--steps", "50", *QUICKLY)
             until(cluster, 180, state="promoted")
             green = set(k8s.pods("green"))
-            peers.eventually("the old pods are gone", lambda: not k8s.pods("blue"), 90)
+            eventually("the old pods are gone", lambda: not k8s.pods("blue"), 90)
         assert len(green) == 2 and set(k8s.pods("green")) == green
-
-
-CASES = [
-    a_failing_version_is_rolled_back_unnoticed, a_stream_is_resumed_on_its_own_version_or_not_at_all, shares_pins_and_shadows,
-    fallback_models_respond_at_their_own_price, a_rollout_outlives_its_leader_and_stands_still_without_one,
-    the_old_version_takes_over_from_one_that_hangs_or_is_full, llama_cpp_in_a_sandbox, a_version_that_never_starts_costs_nothing, pods_of_two_versions,
-]

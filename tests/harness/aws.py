@@ -1,43 +1,36 @@
 """An Auto Scaling group in moto, which imitates AWS. Its instances are only records: nothing boots."""
 
 import os
-import subprocess
-import sys
 import urllib.parse
 import urllib.request
 from pathlib import Path
 from xml.etree import ElementTree
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "bench"))
-
-import peers
-from peers import cache
+from . import tools
+from .processes import Process, free_port
+from .waiting import eventually
+from .web import get
 
 REGION = "us-east-1"
 VERSIONS = {"autoscaling": "2011-01-01", "ec2": "2016-11-15"}
-
-
-def install() -> Path:
-    return cache.pip("moto", "moto[server]") / "bin/moto_server"
 
 
 class Aws:
     """A context manager. Voters need the variables in `env`, and `scaler` is the group as a scaler."""
 
     def __init__(self, group: str = "gpus", maximum: int = 5) -> None:
-        self.group, self.maximum, self.port = group, maximum, peers.free_port()
+        self.group, self.maximum, self.port = group, maximum, free_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self.scaler = {"kind": "aws", "region": REGION, "group": group}
         # With static credentials, nothing asks a metadata service.
         self.env = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_ENDPOINT_URL_AUTO_SCALING": self.url}
 
     def __enter__(self) -> "Aws":
-        # The kernel ends it if this thread is killed. It would otherwise load a thousand machine images.
-        command = ["setpriv", "--pdeathsig", "KILL", install(), "-H", "127.0.0.1", "-p", str(self.port)]
-        self.process = subprocess.Popen(command, env=os.environ | self.env | {"MOTO_EC2_LOAD_DEFAULT_AMIS": "false"},
-                                        stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        # It would otherwise load a thousand machine images.
+        env = self.env | {"MOTO_EC2_LOAD_DEFAULT_AMIS": "false"}
+        self.process = Process([tools.moto(), "-H", "127.0.0.1", "-p", self.port], Path(os.devnull), env)
         try:
-            peers.eventually("moto is up", lambda: peers.get(f"127.0.0.1:{self.port}", "/moto-api/")[0] == 200, 120)
+            eventually("moto is up", lambda: get(f"127.0.0.1:{self.port}", "/moto-api/")[0] == 200, 120)
             image = self.call("RegisterImage", "ec2", Name="engine").findtext(".//{*}imageId")
             data = {"LaunchTemplateData.ImageId": image, "LaunchTemplateData.InstanceType": "g5.xlarge"}
             self.call("CreateLaunchTemplate", "ec2", LaunchTemplateName="engine", **data)
@@ -50,8 +43,7 @@ class Aws:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.process.kill()
-        self.process.wait()
+        self.process.end()
 
     def call(self, action: str, service: str = "autoscaling", **fields: object) -> ElementTree.Element:
         form = urllib.parse.urlencode({"Action": action, "Version": VERSIONS[service], **fields}).encode()
@@ -65,12 +57,12 @@ class Aws:
         return self.call("DescribeAutoScalingGroups", **{"AutoScalingGroupNames.member.1": self.group})
 
     def desired(self) -> int:
-        return int(self.describe().findtext(".//{*}DesiredCapacity"))
+        return int(self.describe().findtext(".//{*}DesiredCapacity", ""))
 
     def instances(self) -> dict[str, bool]:
         """Their ids, and whether each is protected from scale-in."""
         members = self.describe().iterfind(".//{*}Instances/{*}member")
-        return {one.findtext("{*}InstanceId"): one.findtext("{*}ProtectedFromScaleIn") == "true" for one in members}
+        return {one.findtext("{*}InstanceId", ""): one.findtext("{*}ProtectedFromScaleIn") == "true" for one in members}
 
     def set_desired(self, capacity: int) -> None:
         self.call("SetDesiredCapacity", AutoScalingGroupName=self.group, DesiredCapacity=capacity)

@@ -6,17 +6,16 @@ import signal
 import time
 from collections.abc import Callable
 
-import peers
-from hosted import Host
-from probes import Stage, apply, listing, stream
-from rig import Rig
+import pytest
+from harness import Agent, Sandbox, free_port
+from harness.servers import stream
 
 CALL = {"index": 0, "id": "c1", "type": "function", "function": {"name": "get_weather", "arguments": '{"city":"Paris"}'},
         "extra_content": {"signature": "s"}}
 
 
-def report(rig: Rig, node: str, *options: object) -> tuple[int, dict[str, dict]]:
-    done = rig.attempt("node", "test", node, "--json", *options)
+def report(sandbox: Sandbox, node: str, *options: object) -> tuple[int, dict[str, dict]]:
+    done = sandbox.attempt("node", "test", node, "--json", *options)
     assert done.stdout, done.stderr
     return done.returncode, {check["check"]: check for check in json.loads(done.stdout)["checks"]}
 
@@ -54,7 +53,7 @@ def provider(**faults: object) -> Callable[[dict], tuple[int, object]]:
     return generate
 
 
-def a_test_tells_the_faults_of_a_server_from_those_of_its_model(rig: Rig) -> None:
+def test_a_test_tells_the_faults_of_a_server_from_those_of_its_model(sandbox: Sandbox) -> None:
     garbled = CALL | {"function": {"name": "functions.weather", "arguments": "{}"}}
     for faults, code, expected, words in [
         ({}, 0, {}, "with the result of a tool"),
@@ -71,77 +70,67 @@ def a_test_tells_the_faults_of_a_server_from_those_of_its_model(rig: Rig) -> Non
         ({"reasoning": (400, "m does not support thinking")}, 0, {"reasoning": "unsupported"}, "edges leave it out"),
         ({"counts": False}, 0, {"usage": "unsupported"}, "bills are estimates"),
     ]:
-        server = Stage(rig, {"/v1/models": listing("acme", {"id": "m"})}, provider(**faults))
-        model, [node] = rig.model(server)
-        result, checks = report(rig, node)
+        server = sandbox.stage(generate=provider(**faults))
+        model, [node] = sandbox.model(server)
+        result, checks = report(sandbox, node)
         assert (result, other_than_works(checks)) == (code, expected | {"resume": "unsupported"}), (faults, checks)
         assert words in json.dumps(checks), (faults, checks)
         assert sum(body["max_completion_tokens"] for body in server.bodies if server.generate(body)[0] == 200) <= 2000
         if "thinking" in str(faults):
-            route = rig.run("route", "explain", "--model", model, "--from", "us-east", "--json")
+            route = sandbox.run("route", "explain", "--model", model, "--from", "us-east", "--json")
             assert [(lesson["node"], lesson["tenants"]) for lesson in json.loads(route)["learned"]] == [(node, 1)]
-    assert [report(rig, node, "--require", checks)[0] for checks in ("tools,images", "usage")] == [0, 1]
+    assert [report(sandbox, node, "--require", checks)[0] for checks in ("tools,images", "usage")] == [0, 1]
 
 
-def a_test_needs_an_operator_and_costs_tenants_nothing(rig: Rig) -> None:
-    server = Stage(rig, {"/v1/models": listing("acme", {"id": "m"})}, provider(plain=(502, "\x1b[2Jbad gateway")))
-    (model, [node]), requests = rig.model(server), rig.metric("requests_total")
+def test_a_test_needs_an_operator_and_costs_tenants_nothing(sandbox: Sandbox) -> None:
+    server = sandbox.stage(generate=provider(plain=(502, "\x1b[2Jbad gateway")))
+    (model, [node]), requests = sandbox.model(server), sandbox.metric("requests_total")
     for _ in range(6):
-        done = rig.attempt("node", "test", node)
+        done = sandbox.attempt("node", "test", node)
         assert done.returncode == 1 and "bad gateway" in done.stdout and "\x1b" not in done.stdout, done
-    assert rig.metric("requests_total") == requests
-    assert f"test model {model} of node/{node}" in rig.run("audit", "list")
+    assert sandbox.metric("requests_total") == requests
+    assert f"test model {model} of node/{node}" in sandbox.run("audit", "list")
     server.generate = provider()
-    assert rig.ask(model).is_done, "its circuit breaker is closed"
+    assert sandbox.ask(model).is_done, "its circuit breaker is closed"
 
-    login = rig.run("operator", "invite", "guest", "--level", "viewer").split("rhumb login ")[1].split()[:2]
-    context, asked = rig.folder / "guest/context.toml", len(server.bodies)
-    assert rig.attempt("login", *login, "--context", context).returncode == 0
-    assert "needs level operator" in rig.attempt("node", "test", node, "--context", context).stderr
+    login = sandbox.run("operator", "invite", "guest", "--level", "viewer").split("rhumb login ")[1].split()[:2]
+    context, asked = sandbox.directory / "guest/context.toml", len(server.bodies)
+    assert sandbox.attempt("login", *login, "--context", context).returncode == 0
+    assert "needs level operator" in sandbox.attempt("node", "test", node, "--context", context).stderr
     assert len(server.bodies) == asked
 
 
-def a_test_says_why_it_cannot_run(rig: Rig) -> None:
-    engine = rig.engine()
-    node = apply(rig, "two", engine.address, "m", "other")
+def test_a_test_says_why_it_cannot_run(sandbox: Sandbox) -> None:
+    engine = sandbox.engine()
+    node = sandbox.add_unasked("two", engine.address, "m", "other")
     for arguments, message in [
         (["us-east/none"], "node/us-east/none: not found"),
         (["us-east/n1"], "is a region agent"),
         ([node], "name one with `--model`: m, other"),
         ([node, "--model", "third"], "does not serve third"),
         ([node, "--model", "m", "--from", "mars"], "no such edge"),
-        ([apply(rig, "dead", f"127.0.0.1:{peers.free_port()}", "m")], "the server is down (cannot connect"),
+        ([sandbox.add_unasked("dead", f"127.0.0.1:{free_port()}", "m")], "the server is down (cannot connect"),
     ]:
-        done = rig.attempt("node", "test", *arguments)
+        done = sandbox.attempt("node", "test", *arguments)
         assert (done.returncode, done.stdout) == (1, "") and message in done.stderr, done
-    assert "`served_as`" in report(rig, node, "--model", "other")[1]["streams"]["fix"]
+    assert "`served_as`" in report(sandbox, node, "--model", "other")[1]["streams"]["fix"]
     engine.control(hangs=True)
-    began, (code, checks) = time.monotonic(), report(rig, node, "--model", "m")
+    began, (code, checks) = time.monotonic(), report(sandbox, node, "--model", "m")
     assert (code, checks["streams"]["result"]) == (1, "fails") and time.monotonic() - began < 60, checks
-    os.kill(engine.process.child.pid, signal.SIGSTOP)
-    assert "the server is down" in rig.attempt("node", "test", node, "--model", "m").stderr
-    os.kill(engine.process.child.pid, signal.SIGCONT)
+    os.kill(engine.process.pid, signal.SIGSTOP)
+    assert "the server is down" in sandbox.attempt("node", "test", node, "--model", "m").stderr
+    os.kill(engine.process.pid, signal.SIGCONT)
 
 
-def a_test_of_llama_cpp_under_an_agent(rig: Rig) -> None:
-    Host(rig, "llama.cpp").start("one", "two")
-    code, checks = report(rig, "us-east/one")
+@pytest.mark.short
+def test_a_test_of_llama_cpp_under_an_agent(sandbox: Sandbox) -> None:
+    Agent(sandbox, "llama.cpp").start("one", "two")
+    code, checks = report(sandbox, "us-east/one")
     assert (code, other_than_works(checks)) == (0, {"tools": "unsupported", "images": "unsupported", "reasoning": "unproven"}), checks
     assert checks["resume"]["detail"] == "by token ids and by replay" and "--mmproj" in checks["images"]["fix"], checks
 
 
-def a_test_of_ollama(rig: Rig) -> None:
-    code, checks = report(rig, rig.add(rig.engine("ollama").address))
+def test_a_test_of_ollama(sandbox: Sandbox) -> None:
+    code, checks = report(sandbox, sandbox.add(sandbox.engine("ollama").address))
     assert (code, other_than_works(checks).keys()) == (0, {"tools", "images", "reasoning", "resume"}), checks
     assert "does not support tools" in checks["tools"]["detail"] and "ollama show" in checks["tools"]["fix"], checks
-
-
-CASES = {
-    "llama.cpp": [a_test_of_llama_cpp_under_an_agent],
-    "ollama": [a_test_of_ollama],
-    "imitation": [
-        a_test_tells_the_faults_of_a_server_from_those_of_its_model,
-        a_test_needs_an_operator_and_costs_tenants_nothing,
-        a_test_says_why_it_cannot_run,
-    ],
-}

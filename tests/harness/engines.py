@@ -1,0 +1,104 @@
+"""Starts engines. The real ones run the built-in model, so that no download is needed and tokens are cheap."""
+
+import json
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from . import tools
+from .processes import Process, cpu_seconds, free_port
+from .waiting import eventually
+from .web import Json, get, metric, request
+
+MODELFILE = """TEMPLATE "{{ range .Messages }}<|{{ .Role }}|>{{ .Content }}<|end|>{{ end }}<|assistant|>"
+PARAMETER stop <|end|>
+PARAMETER num_thread 1
+"""
+
+
+class Command(NamedTuple):
+    # The `kind` of a node that an agent starts with it.
+    kind: str
+    program: list[str | Path]
+    # The arguments that come before those of the node.
+    first: list[str]
+    args: list[object]
+    env: dict[str, str]
+
+
+class Engine:
+    """One server on a port of its own. It calls its model `m`."""
+
+    def __init__(self, kind: str, spawn: Callable[..., Process], directory: Path) -> None:
+        self.kind, self.spawn, self.directory, self.port = kind, spawn, directory, free_port()
+        self.name, self.address = f"{kind}-{self.port}", f"127.0.0.1:{self.port}"
+        self.start()
+
+    def start(self) -> None:
+        command = COMMANDS[self.kind]()
+        listen, env = ["--host", "127.0.0.1", "--port", self.port], command.env
+        if self.kind == "ollama":
+            places = {"OLLAMA_HOST": self.address, "OLLAMA_MODELS": str(self.directory / self.name), "HOME": str(self.directory)}
+            listen, env = [], env | places
+        self.process = self.spawn(self.name, [*command.program, *command.first, *command.args, *listen], env)
+        eventually(f"{self.kind} is up", self.is_up, 600)
+        if self.kind == "ollama":
+            (file := self.directory / "Modelfile").write_text(f"FROM {tools.gguf()}\n{MODELFILE}")
+            subprocess.run([*command.program, "create", "m", "-f", file], env=os.environ | env, capture_output=True, check=True)
+
+    def is_up(self) -> bool:
+        self.process.assert_running()
+        return get(self.address, "/v1/models")[0] == 200
+
+    def control(self, **settings: object) -> list[Json]:
+        return control(self.address, **settings)
+
+    def running(self) -> float:
+        if self.kind == "ollama":
+            # It has no metrics, so the CPU time of a moment must tell.
+            before = cpu_seconds(pids := self.process.pids())
+            time.sleep(0.02)
+            return cpu_seconds(pids) - before
+        return metric(self.address, "vllm:num_requests_running", "llamacpp:requests_processing")
+
+    def kill(self) -> None:
+        self.process.end()
+
+
+def control(address: str, **settings: Any) -> list[Json]:
+    """Changes settings of the imitation. Returns the requests of clients since the last call."""
+    with request(address, "/control", settings, timeout=10) as response:
+        assert response.status == 200, response.read()
+        return list(json.load(response))
+
+
+def imitation() -> Command:
+    return Command("vllm", [sys.executable, Path(__file__).with_name("imitation.py")], ["serve"], [], {})
+
+
+def llama_cpp(slots: int = 8) -> Command:
+    program = tools.llama_server()
+    # With a KV cache of half precision, a token that was prefilled has other values than one that was generated.
+    exact = ["--cache-type-k", "f32", "--cache-type-v", "f32", "--flash-attn", "off"]
+    args = ["--model", tools.gguf(), "--alias", "m", "--threads", 1, "--parallel", slots, "--ctx-size", 8192, "--metrics", *exact]
+    return Command("llama.cpp", [program], [], args, {})
+
+
+def ollama() -> Command:
+    env = {"OLLAMA_NO_CLOUD": "1", "OLLAMA_NUM_PARALLEL": "8", "OLLAMA_CONTEXT_LENGTH": "1024"}
+    return Command("ollama", [tools.ollama()], ["serve"], [], env)
+
+
+def vllm() -> Command:
+    args = [tools.MODEL / "house", "--served-model-name", "m", "--dtype", "float32", "--enforce-eager",
+            "--enable-auto-tool-choice", "--tool-call-parser", "hermes"]
+    env = {"VLLM_CPU_KVCACHE_SPACE": "1", "VLLM_CPU_OMP_THREADS_BIND": "nobind", "OMP_NUM_THREADS": "1",
+           "VLLM_HOST_IP": "127.0.0.1", "VLLM_NO_USAGE_STATS": "1"}
+    return Command("vllm", [tools.vllm()], ["serve"], args, env)
+
+
+COMMANDS: dict[str, Callable[[], Command]] = {"imitation": imitation, "llama.cpp": llama_cpp, "ollama": ollama, "vllm": vllm}
