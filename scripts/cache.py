@@ -27,8 +27,8 @@ ENTRIES_KEPT = 2
 IN_USE_SECONDS = 2 * 60 * 60
 
 
-class NoConda(OSError):
-    """This machine cannot install from conda-forge."""
+class CannotInstall(Exception):
+    """Its message names the entry."""
 
 
 def cached(name: str, key: object, install: Callable[[Path], object]) -> Path:
@@ -43,7 +43,10 @@ def cached(name: str, key: object, install: Callable[[Path], object]) -> Path:
             stamp.unlink(missing_ok=True)
             shutil.rmtree(entry, ignore_errors=True)
             entry.mkdir()
-            install(entry)
+            try:
+                install(entry)
+            except (OSError, subprocess.CalledProcessError) as error:
+                raise CannotInstall(f"cannot install {name}: {error}") from error
         stamp.touch()
         prune(name)
     return entry
@@ -88,12 +91,12 @@ def pip_install(python: Path, *arguments: object) -> None:
 
 
 def conda(name: str, package: str) -> Path:
-    """An environment with a package of conda-forge. Raises `NoConda`."""
+    """An environment with a package of conda-forge."""
 
     def create(entry: Path) -> None:
         program = next(filter(None, map(shutil.which, ["micromamba", "mamba", "conda"])), None)
         if not program:
-            raise NoConda(f"{name} needs micromamba or conda on PATH")
+            raise FileNotFoundError("it needs micromamba or conda on PATH")
         # It rejects a directory that it has not created.
         entry.rmdir()
         run(program, "create", "-qy", "-p", entry, "-c", "conda-forge", package)
@@ -128,5 +131,7 @@ if __name__ == "__main__":
                 print(cached(name, key, lambda entry: run(*command, entry)))
             case _:
                 sys.exit(__doc__)
-    except (OSError, subprocess.CalledProcessError) as error:
+    except CannotInstall as error:
+        sys.exit(str(error))
+    except OSError as error:
         sys.exit(f"cannot install {name}: {error}")
