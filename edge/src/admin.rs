@@ -1,5 +1,6 @@
 //! The pages for operators: health, metrics, and why a request went where it went. Clients must not reach this port.
 
+mod checkup;
 pub(crate) mod other_edges;
 pub(crate) mod route_page;
 pub(crate) mod server_tests;

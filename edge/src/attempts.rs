@@ -6,12 +6,12 @@
 //! Batch requests [`hold`] back and [`preempt`] for others, and those for a [`cold`] model wait for a replica.
 //! [`blame`] decides whether an error is the fault of a server or of the request.
 
+pub(crate) mod ask;
 pub(crate) mod attempt;
 pub(crate) mod blame;
 pub(crate) mod hold;
 pub(crate) mod lease;
 pub(crate) mod patience;
-pub(crate) mod resume_buffer;
 
 mod cold;
 mod preempt;
@@ -19,14 +19,14 @@ mod race;
 pub(crate) mod resume;
 
 use crate::Edge;
+use crate::admit::Admitted;
 use crate::attempts::attempt::{Answering, Attempt, Failed, NodeFailed, Rejection, purpose_as_str};
 use crate::attempts::blame::{Suspect, Suspects};
 use crate::attempts::lease::Lease;
 use crate::decision_log::{Decision, Event, predicted};
 use crate::demand::Counted;
-use crate::request::admit::Admitted;
-use crate::request::refusal::{self, Refusal};
-use crate::request::stop::Stop;
+use crate::refusal::stop::Stop;
+use crate::refusal::{self, Refusal};
 use crate::rollouts::Observed;
 use crate::tenant_table::Residency;
 use bytes::Bytes;

@@ -2,8 +2,8 @@
 //!
 //! Steps are kept as values; they are turned into JSON only when an operator asks for a request.
 
-use crate::request::admit::Admitted;
-use crate::traces::context::Context;
+use crate::admit::Admitted;
+use crate::trace_context::Context;
 use parking_lot::Mutex;
 use routing::Prediction;
 use std::collections::VecDeque;

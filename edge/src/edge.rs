@@ -2,7 +2,6 @@
 
 use crate::alarm;
 use crate::attempts::hold::Held;
-use crate::attempts::resume_buffer::{RESUME_BYTES_MAX, ResumeBuffer};
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::decision_log::DecisionLog;
@@ -16,7 +15,8 @@ use crate::quota::Quotas;
 use crate::quota::estimate::Estimates;
 use crate::quota::store::Store;
 use crate::random;
-use crate::request::refusal::Refusal;
+use crate::refusal::Refusal;
+use crate::response::resume_buffer::{RESUME_BYTES_MAX, ResumeBuffer};
 use crate::rollouts::Rollouts;
 use crate::servers::Servers;
 use crate::tenant_table::TenantTable;

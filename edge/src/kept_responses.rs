@@ -3,7 +3,7 @@
 //! This edge has a copy of its own answers, so a conversation that stays here needs no voter.
 
 use crate::Edge;
-use crate::request::refusal::Refusal;
+use crate::refusal::Refusal;
 use client::responses::remote::{Remote, Unreachable};
 use client::responses::store::Store;
 use client::responses::{ItemsId, Owner, SWEEP_EVERY};

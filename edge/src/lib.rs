@@ -20,6 +20,7 @@
 //! - [`clock`] and [`random`] are the only sources of time and randomness for decisions; [`alarm`] has cheap timers.
 
 mod admin;
+mod admit;
 mod alarm;
 mod answer;
 mod attempts;
@@ -28,23 +29,31 @@ pub mod config;
 mod decision_log;
 mod demand;
 mod edge;
+mod golden;
 mod intent;
 mod kept_responses;
 mod metrics;
+mod models;
 mod network;
+mod outcome;
 mod probe;
 mod quota;
 mod random;
 mod ready;
+mod refusal;
+mod relay;
 mod request;
 mod request_record;
 mod response;
 mod rollouts;
 mod servers;
+mod shadow;
 mod shutdown;
 mod start;
 mod tenant_table;
+mod trace_context;
 mod traces;
+mod translate;
 mod usage_log;
 mod waking;
 

@@ -4,7 +4,7 @@ mod breakdown;
 pub(crate) mod gen_ai;
 mod series;
 
-use crate::request::fault::{Cause, Fault};
+use crate::outcome::{Cause, Fault};
 use crate::request_record::Ended;
 use crate::response::progress::NotResumable;
 use breakdown::{Breakdown, Registered};

@@ -7,13 +7,11 @@
 //! - [`over_limit`]: the error that the client of a refused request sees.
 //! - [`headers`]: the headers that tell clients what is left.
 //! - [`store`]: where credit is taken from: this edge's own buckets, or those of its region in `redis`.
-//! - [`buckets`]: the buckets of one tenant.
 //! - [`ask`]: asks the voters of the control plane for credit.
 //!
 //! This file holds the buckets of all tenants.
 
 pub(crate) mod ask;
-pub(crate) mod buckets;
 pub(crate) mod charge;
 pub(crate) mod estimate;
 pub(crate) mod headers;

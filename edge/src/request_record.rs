@@ -2,14 +2,14 @@
 //! record, updates the metrics, completes the entry in the decision log, offers its trace and writes the access log.
 
 use crate::Edge;
+use crate::admit::Admitted;
 use crate::decision_log::{Decision, Ending, Event};
 use crate::metrics::Finished;
 use crate::metrics::gen_ai::Operation;
+use crate::outcome::{Cause, Fault};
 use crate::quota::estimate::Size;
 use crate::quota::reserve::{Reservation, Used};
-use crate::request::admit::Admitted;
-use crate::request::fault::{Cause, Fault};
-use crate::request::refusal::Refusal;
+use crate::refusal::Refusal;
 use crate::response::progress::{Delivered, Exactness};
 use crate::usage_log::OpenRecord;
 use std::net::SocketAddr;

@@ -1,8 +1,5 @@
-//! Reads the answers of nodes, and relays them to clients.
+//! Reads the responses of nodes, and keeps what a resume needs of them.
 
-pub(crate) mod delivery;
-pub(crate) mod keep_alive;
-pub(crate) mod pass_through;
 pub(crate) mod progress;
-pub(crate) mod relay;
+pub(crate) mod resume_buffer;
 pub(crate) mod stream;

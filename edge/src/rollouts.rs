@@ -1,15 +1,13 @@
 //! The edge's part in rollouts: it reports how attempts went, asks [`golden`] prompts, and sends [`shadow`] requests.
 
-mod golden;
-pub(crate) mod shadow;
-
 use crate::Edge;
+use crate::admit::Admitted;
 use crate::attempts::Attempts;
 use crate::decision_log::Decision;
-use crate::request::admit::Admitted;
-use crate::request::stop::Stop;
-use crate::response::delivery::Delivery;
+use crate::refusal::stop::Stop;
+use crate::relay::delivery::Delivery;
 use crate::response::progress::{Progress, data_of};
+use crate::{golden, shadow};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rollout::tally::{Attempt, Draw, End, Tally};
@@ -23,9 +21,9 @@ use types::{NodeKey, TenantName};
 
 #[derive(Default)]
 pub(crate) struct Rollouts {
-    tally: Mutex<Tally>,
-    golden: golden::Schedule,
-    shadows: shadow::Room,
+    pub(crate) tally: Mutex<Tally>,
+    pub(crate) golden: golden::Schedule,
+    pub(crate) shadows: shadow::Room,
 }
 
 /// An attempt that is evidence, until it ends.
@@ -110,7 +108,11 @@ impl Edge {
     }
 
     /// Runs a request that has no client, no limits and no usage record. `None` if its response breaks off.
-    async fn complete_unseen(&self, admitted: &Admitted, body: Bytes) -> Result<Option<Progress>, Stop> {
+    pub(crate) async fn complete_unseen(
+        &self,
+        admitted: &Admitted,
+        body: Bytes,
+    ) -> Result<Option<Progress>, Stop> {
         let decision = Decision::unlisted(admitted.tenant.clone());
         let mut attempts = Attempts::new(self, admitted, &decision, body);
         let answering = attempts.begin().await?;

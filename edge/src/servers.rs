@@ -2,9 +2,6 @@
 //!
 //! Probes and requests write it. What routing needs of it goes on to [`routing::Health`].
 
-pub(crate) mod ask;
-pub(crate) mod checkup;
-
 use crate::Edge;
 use crate::network::upstream::key_of;
 use arc_swap::ArcSwap;

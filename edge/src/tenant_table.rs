@@ -3,10 +3,11 @@
 //! Rows point into the snapshot that this edge holds anyway, so a key costs one pointer. A tenant's policy is looked up
 //! for each request, so a policy of many tenants changes in one place.
 
+pub(crate) mod buckets;
 mod row;
 
-use crate::quota::buckets::TenantQuota;
 use ::quota::Subject;
+use buckets::TenantQuota;
 use client::responses::Owner;
 use client::{Changed, Event, Snapshot};
 use parking_lot::RwLock;

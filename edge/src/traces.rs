@@ -2,10 +2,9 @@
 //!
 //! Nothing is traced while a request runs. When it has ended, its entry in the decision log may be kept. So failures and
 //! slow requests always have a trace, and the others cost next to nothing. One task turns what is kept into [`spans`],
-//! and [`export`]s them to a [`collector`]. The [`context`] joins them with those of the client and the engine.
+//! and [`export`]s them to a [`collector`]. The [`Context`] joins them with those of the client and the engine.
 
 mod collector;
-pub(crate) mod context;
 mod export;
 mod spans;
 
@@ -14,7 +13,7 @@ pub(crate) use collector::Collector;
 
 use crate::decision_log::Decision;
 use crate::metrics::{Finished, Metrics};
-use context::Context;
+use crate::trace_context::Context;
 use parking_lot::Mutex;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;

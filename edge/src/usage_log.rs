@@ -14,7 +14,7 @@ pub(crate) mod spool;
 
 use crate::config::WhenFull;
 use crate::metrics::Metrics;
-use crate::request::refusal::Refusal;
+use crate::refusal::Refusal;
 use export::Destinations;
 use spool::{Spool, SpoolError};
 use std::sync::Arc;

@@ -4,10 +4,10 @@
 //! A test takes longer than a voter waits, so it runs by itself, and the operator asks for its result by its id.
 
 use crate::Edge;
+use crate::admin::checkup::Examiner;
 use crate::admin::route_page::{learned, pinned};
 use crate::probe::server::ServerProbe;
 use crate::servers::Server;
-use crate::servers::checkup::Examiner;
 use http::StatusCode;
 use parking_lot::Mutex;
 use proto::v1::{ProcessAnswer, TestServerRequest};

@@ -3,6 +3,7 @@
 pub(crate) mod pass_through;
 mod server;
 
+use crate::admit::Admitted;
 use crate::alarm::{self, Alarm};
 use crate::attempts::blame::Suspect;
 use crate::attempts::lease::Lease;
@@ -10,7 +11,6 @@ use crate::attempts::resume::Interrupted;
 use crate::decision_log::{Decision, Event};
 use crate::edge::PAUSE_MAX;
 use crate::network::upstream::{Upstream, UpstreamError, retry_after};
-use crate::request::admit::Admitted;
 use crate::response::progress::{Exactness, NotResumable, Origin};
 use crate::response::stream::{Stream, StreamError};
 use bytes::Bytes;

@@ -5,11 +5,11 @@
 //! one fails a plain request too. A request that fails the same way on servers that serve others is at fault itself.
 
 use crate::Edge;
+use crate::admit::Admitted;
+use crate::attempts::ask::{Question, Unanswered};
 use crate::attempts::lease::Lease;
 use crate::probe::server::ServerProbe;
-use crate::request::admit::Admitted;
 use crate::servers::Server;
-use crate::servers::ask::{Question, Unanswered};
 use futures_util::future::join_all;
 use openai::Endpoint;
 use openai::reply::{Cause, ServerError};

@@ -9,7 +9,7 @@ use super::attempt::Attempt;
 use super::resume::Resumed;
 use crate::decision_log::Event;
 use crate::demand::Counted;
-use crate::request::refusal::Refusal;
+use crate::refusal::Refusal;
 use parking_lot::Mutex;
 use routing::round::ATTEMPT_TIME_MIN;
 use routing::{BatchId, NoRoute, Purpose};

@@ -3,10 +3,10 @@
 use super::Attempts;
 use crate::Edge;
 use crate::attempts::attempt::{Answering, Failed};
-use crate::attempts::resume_buffer::Kept;
 use crate::decision_log::Event;
-use crate::request::refusal::Refusal;
+use crate::refusal::Refusal;
 use crate::response::progress::{Delivered, NotResumable, Origin, Progress};
+use crate::response::resume_buffer::Kept;
 use bytes::Bytes;
 use routing::round::{PREEMPTIONS_MAX, RESUMES_MAX, Round, SECOND_AGAIN_AFTER};
 use routing::{NoRoute, Purpose, Ticket, Turn};

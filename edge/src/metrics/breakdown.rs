@@ -6,7 +6,7 @@
 use super::gen_ai::{self, GenAi, Operation};
 use super::series::Series;
 use super::{Finished, GAP_SECONDS};
-use crate::request::fault::{Cause, Fault};
+use crate::outcome::{Cause, Fault};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use prometheus::core::{Collector, Desc};

@@ -2,7 +2,7 @@
 
 use super::series::Series;
 use super::{FIRST_TOKEN_SECONDS, Finished};
-use crate::request::fault::Cause;
+use crate::outcome::Cause;
 use crate::request::receive::Target;
 use openai::Endpoint;
 use prometheus::{Histogram, IntCounter};

@@ -6,7 +6,7 @@ use super::balancers::Balancers;
 use crate::alarm::timeout;
 use crate::kept_responses::Keeper;
 use crate::quota::headers::RateLimits;
-use crate::request::refusal::{self, Refusal};
+use crate::refusal::{self, Refusal};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http::header::{self, AsHeaderName};

@@ -1,8 +1,8 @@
 //! How much one request needs of each limit that applies to it.
 
-use super::buckets::{Bucket, Scope};
 use super::estimate::{Expected, Tokens};
 use crate::tenant_table::Caller;
+use crate::tenant_table::buckets::{Bucket, Scope};
 use ::quota::{CREDIT_MAX, Credit, LimitSpec, LocalBucket, Request, UNIT, units};
 use std::time::Duration;
 use types::intent::Limit;

@@ -11,10 +11,10 @@
 
 mod connection;
 
-use super::buckets::{Bucket, Scope};
 use super::store::{Claim, Conditions, Denied, QuotaStore};
 use crate::config::REDIS_PASSWORD;
 use crate::metrics::Metrics;
+use crate::tenant_table::buckets::{Bucket, Scope};
 use crate::tenant_table::{TenantEntries, TenantEntry};
 use ::quota::shared_bucket::SHARED_BUCKET_MAX;
 use ::quota::{Credit, LimitSpec, LocalBucket, Shortage, Subject};

@@ -1,9 +1,9 @@
 //! Takes credit for requests from a store: this edge's own buckets, or those that its region shares.
 
-use super::buckets::{Bucket, Scope, TenantQuota};
 use super::charge::Charge;
 #[cfg(feature = "redis")]
 use super::redis::Redis;
+use crate::tenant_table::buckets::{Bucket, Scope, TenantQuota};
 use ::quota::{Contact, LimitSpec, LocalBucket, Request, Shortage};
 use std::collections::BTreeMap;
 use std::time::Duration;

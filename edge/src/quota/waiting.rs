@@ -1,8 +1,8 @@
 //! A request that waits for credit.
 
-use super::buckets::Scope;
 use super::charge::Charge;
 use crate::tenant_table::TenantEntry;
+use crate::tenant_table::buckets::Scope;
 use ::quota::Request;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Finds the tenant by the API key, before any of the body is read.
 
 use crate::network::client::Client;
-use crate::request::refusal::Refusal;
+use crate::refusal::Refusal;
 use crate::tenant_table::{Caller, KeyRefused, TenantTable};
 use http::header::{AUTHORIZATION, HeaderName};
 use types::{ApiKey, UnixMs};

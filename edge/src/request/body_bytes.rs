@@ -1,6 +1,6 @@
 //! Bounds what the requests of one tenant hold of the edge: their number, and the bytes of their bodies.
 
-use crate::request::refusal::Refusal;
+use crate::refusal::Refusal;
 use crate::tenant_table::TenantEntry;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

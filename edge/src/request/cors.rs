@@ -1,7 +1,7 @@
 //! Lets pages of the listed origins use this edge from a browser. Without a list, browsers refuse all pages.
 
 use crate::network::client::Client;
-use crate::request::stop::Stop;
+use crate::refusal::stop::Stop;
 use crate::request_record::Record;
 
 /// Adds the headers for the page's origin to the answer. Returns true if the request was only a browser's question

@@ -2,9 +2,9 @@
 
 use crate::alarm::timeout;
 use crate::network::client::{Api, Client};
+use crate::refusal::Refusal;
+use crate::refusal::stop::Stop;
 use crate::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
-use crate::request::refusal::Refusal;
-use crate::request::stop::Stop;
 use bytes::{Bytes, BytesMut};
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, HeaderName, TRANSFER_ENCODING};
 use openai::Endpoint;

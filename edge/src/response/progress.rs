@@ -1,6 +1,6 @@
 //! The answer that the client gets, assembled from one or more streams.
 
-use crate::attempts::resume_buffer::Kept;
+use crate::response::resume_buffer::Kept;
 use crate::response::stream::Batch;
 use crate::servers::Run;
 use openai::chunk::{CHAT_CHUNK, TEXT_COMPLETION};

@@ -8,10 +8,10 @@
 //!
 //! Only names and numbers that Rhumb or its operators have chosen are copied, and nothing that a client has written.
 
-use super::context::{Context, Part};
 use crate::metrics::Finished;
 use crate::metrics::gen_ai::{Operation, PROVIDER};
-use crate::request::fault::Cause;
+use crate::outcome::Cause;
+use crate::trace_context::{Context, Part};
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue, any_value};
 use opentelemetry_proto::tonic::trace::v1::span::{self, SpanKind};
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;

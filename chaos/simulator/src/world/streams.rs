@@ -1,5 +1,5 @@
 //! Responses that have begun, and their resumes when they break or fall silent. It follows
-//! `edge/src/response/delivery.rs`.
+//! `edge/src/relay/delivery.rs`.
 
 use super::attempts::Attempt;
 use super::{Event, Request, World, version};

@@ -7,12 +7,12 @@
 use super::server::uneditable;
 use super::{Attempt, Failed, NodeFailed, REFUSAL_BYTES_MAX, REFUSAL_DEADLINE, Rejection, load_of};
 use crate::attempts::Attempts;
+use crate::attempts::ask::error_of;
 use crate::attempts::lease::Lease;
 use crate::network::upstream::{Upstream, UpstreamError, retry_after};
+use crate::refusal::Refusal;
+use crate::refusal::stop::Stop;
 use crate::request::receive;
-use crate::request::refusal::Refusal;
-use crate::request::stop::Stop;
-use crate::servers::ask::error_of;
 use bytes::Bytes;
 use openai::ErrorObject;
 use openai::reply::{Cause, ServerError};

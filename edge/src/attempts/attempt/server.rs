@@ -1,15 +1,15 @@
 //! Attempts at servers without an agent: what they are asked, and what their errors mean for the next attempt.
 
 use super::{Attempt, Failed, Head, NodeFailed, Rejection};
+use crate::attempts::ask::{Asked, Question, Unanswered};
 use crate::attempts::blame::Suspect;
 use crate::attempts::resume::Interrupted;
 use crate::decision_log::Event;
 use crate::network::upstream::UpstreamError;
 use crate::probe::server::ServerProbe;
-use crate::request::refusal;
+use crate::refusal;
 use crate::response::progress::{Exactness, NotResumable, Origin};
 use crate::response::stream::{Stream, outcome_of};
-use crate::servers::ask::{Asked, Question, Unanswered};
 use crate::servers::{Run, Server};
 use openai::reply::{Cause, ServerError};
 use openai::{Endpoint, ErrorObject};

@@ -1,6 +1,8 @@
 //! The errors that API clients get: one table of statuses, types, codes and messages, in the form that OpenAI SDKs
 //! expect.
 
+pub(crate) mod stop;
+
 use crate::quota::over_limit::OverLimit;
 use bytes::Bytes;
 use openai::reply::ServerError;

@@ -1,7 +1,10 @@
 //! Admits a request: finds its model version, reserves what it may use of its tenant's limits, and opens its usage
 //! record.
 
+pub(crate) mod course;
+
 use crate::Edge;
+use crate::admit::course::Course;
 use crate::demand::Counted;
 use crate::network::client::Client;
 use crate::quota::charge::ExpectedUse;
@@ -9,9 +12,8 @@ use crate::quota::estimate::Size;
 use crate::quota::headers::RateLimits;
 use crate::quota::reserve::{Reservation, reserve};
 use crate::random;
-use crate::request::course::Course;
+use crate::refusal::Refusal;
 use crate::request::prefix;
-use crate::request::refusal::Refusal;
 use crate::request_record::Record;
 use crate::tenant_table::Caller;
 use daemon::sabotage;

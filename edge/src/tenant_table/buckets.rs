@@ -14,22 +14,22 @@ pub(crate) struct TenantQuota {
     /// Boxed, because a tree node has room for eleven, and most tenants have two.
     buckets: Mutex<BTreeMap<Scope, Box<Bucket>>>,
     /// Notified when the answer to an ask arrives.
-    pub(super) answered: Notify,
+    pub(crate) answered: Notify,
 }
 
 /// One of a tenant's limits.
 pub(crate) type Scope = (Subject, Limit);
 
 #[derive(Debug, Clone)]
-pub(super) struct Bucket {
-    pub(super) local: LocalBucket,
+pub(crate) struct Bucket {
+    pub(crate) local: LocalBucket,
     /// The limit as the last request knew it.
-    pub(super) spec: LimitSpec,
+    pub(crate) spec: LimitSpec,
 }
 
 impl TenantQuota {
     /// What to ask for the tenant's buckets and to return from them. Drops buckets that are not in use.
-    pub(super) fn asks(
+    pub(crate) fn asks(
         &self,
         tenant: &TenantName,
         contact: &Contact,
@@ -50,11 +50,11 @@ impl TenantQuota {
         asks
     }
 
-    pub(super) fn is_resting(&self) -> bool {
+    pub(crate) fn is_resting(&self) -> bool {
         self.buckets().values().all(|bucket| bucket.local.is_resting())
     }
 
-    pub(super) fn buckets(&self) -> MutexGuard<'_, BTreeMap<Scope, Box<Bucket>>> {
+    pub(crate) fn buckets(&self) -> MutexGuard<'_, BTreeMap<Scope, Box<Bucket>>> {
         self.buckets.lock()
     }
 }

@@ -1,9 +1,9 @@
 //! `GET /v1/models`: the models that a key may use.
 
 use crate::Edge;
+use crate::admit;
 use crate::network::client::{Api, Client};
-use crate::request::admit;
-use crate::request::stop::Stop;
+use crate::refusal::stop::Stop;
 use crate::request_record::Record;
 use crate::tenant_table::Caller;
 use openai::messages::models as anthropic;

@@ -6,17 +6,17 @@ use types::RequestId;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Context {
     /// The client's, or else the id of the request, so that one id finds both.
-    pub(super) trace_id: [u8; 16],
-    pub(super) parent: Option<[u8; 8]>,
+    pub(crate) trace_id: [u8; 16],
+    pub(crate) parent: Option<[u8; 8]>,
     /// Engines need to know this before anybody knows whether the request is slow.
-    pub(super) is_sampled: bool,
+    pub(crate) is_sampled: bool,
     /// Random. The ids of all spans count from it, so none needs to be stored.
     first_span: u64,
 }
 
 /// The spans of one attempt.
 #[derive(Clone, Copy)]
-pub(super) enum Part {
+pub(crate) enum Part {
     Attempt = 1,
     Queue,
     Engine,
@@ -24,7 +24,7 @@ pub(super) enum Part {
 
 impl Context {
     /// A malformed header begins a new trace, as the standard says.
-    pub(super) fn new(id: RequestId, traceparent: Option<&str>) -> Self {
+    pub(crate) fn new(id: RequestId, traceparent: Option<&str>) -> Self {
         let first_span = u128::from_be_bytes(*id.as_bytes()) as u64;
         let own = Self { trace_id: *id.as_bytes(), parent: None, is_sampled: false, first_span };
         traceparent.and_then(|header| own.continuing(header)).unwrap_or(own)
@@ -43,11 +43,11 @@ impl Context {
         String::from_utf8(header.into()).expect("hexadecimal digits are ASCII")
     }
 
-    pub(super) fn root_id(&self) -> [u8; 8] {
+    pub(crate) fn root_id(&self) -> [u8; 8] {
         self.first_span.to_be_bytes()
     }
 
-    pub(super) fn span_id(&self, step: usize, part: Part) -> [u8; 8] {
+    pub(crate) fn span_id(&self, step: usize, part: Part) -> [u8; 8] {
         self.first_span.wrapping_add(step as u64 * 4 + part as u64).to_be_bytes()
     }
 

@@ -11,7 +11,7 @@ use crate::attempts::lease::Lease;
 use crate::attempts::patience::Patience;
 use crate::attempts::resume::Unsaved;
 use crate::decision_log::{Decision, Event};
-use crate::request::refusal;
+use crate::refusal;
 use crate::response::progress::{NotResumable, Progress};
 use crate::response::stream::StreamError;
 use openai::reply::{Cause, ServerError};

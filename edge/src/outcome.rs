@@ -1,6 +1,6 @@
 //! Whose fault it is that a request was not served. Objectives count only the operator's.
 
-use crate::request::refusal::Refusal;
+use crate::refusal::Refusal;
 use routing::NoRoute;
 use types::intent::Limit;
 

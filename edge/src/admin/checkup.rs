@@ -3,11 +3,11 @@
 //! They take the way of a client's from the server's dialect on. Routing never hears of them, so they count for no
 //! tenant, limit or circuit breaker.
 
+use crate::attempts::ask::{Asked, Question, Unanswered};
 use crate::network::upstream::UpstreamError;
 use crate::probe::server::ServerProbe;
 use crate::response::stream::StreamError;
 use crate::servers::Run;
-use crate::servers::ask::{Asked, Question, Unanswered};
 use std::sync::Arc;
 use std::time::Duration;
 use stock::Transcript;

@@ -1,18 +1,19 @@
 //! Relays pass-through answers to the client. The edge only reads their usage, and estimates one that is missing.
 
 use crate::Edge;
+use crate::admit::Admitted;
+use crate::admit::course;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::{
     ANSWER_MAX, First, JSON, PassThroughAnswer, PassThroughRequest, has_type, next_part,
 };
 use crate::decision_log::Decision;
 use crate::network::client::Client;
-use crate::request::admit::Admitted;
-use crate::request::stop::Stop;
-use crate::request::{course, receive};
+use crate::refusal::stop::Stop;
+use crate::relay::delivery::cut_off;
+use crate::relay::keep_alive::KeepAlive;
+use crate::request::receive;
 use crate::request_record::{Ended, Record};
-use crate::response::delivery::cut_off;
-use crate::response::keep_alive::KeepAlive;
 use crate::response::progress::Delivered;
 use bytes::Bytes;
 use openai::reply::{Billed, Meter, Reader, UsageSearch};

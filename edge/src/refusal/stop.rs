@@ -1,7 +1,7 @@
 //! Why the handling of a request ends before its answer does.
 
 use crate::network::client::{BodyError, ClientGone};
-use crate::request::refusal::Refusal;
+use crate::refusal::Refusal;
 use bytes::Bytes;
 
 pub(crate) enum Stop {

@@ -2,13 +2,13 @@
 //! all that is written to the client is translated back.
 
 use crate::Edge;
+use crate::admit;
 use crate::kept_responses::Keeper;
 use crate::network::client::Client;
 use crate::quota::estimate::Size;
-use crate::request::admit;
+use crate::refusal::Refusal;
+use crate::refusal::stop::Stop;
 use crate::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
-use crate::request::refusal::Refusal;
-use crate::request::stop::Stop;
 use crate::request::{prefix, receive};
 use crate::request_record::Record;
 use crate::tenant_table::Caller;

@@ -2,10 +2,10 @@
 //! to residency. It gets one attempt, and waits for nothing.
 
 use crate::Edge;
-use crate::request::admit::Admitted;
-use crate::request::course::Course;
-use crate::request::refusal::Refusal;
-use crate::request::stop::Stop;
+use crate::admit::Admitted;
+use crate::admit::course::Course;
+use crate::refusal::Refusal;
+use crate::refusal::stop::Stop;
 use bytes::Bytes;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -13,7 +13,7 @@ use types::ModelVersion;
 use types::intent::Resume;
 
 /// In KiB of bodies.
-pub(super) struct Room(Arc<Semaphore>);
+pub(crate) struct Room(Arc<Semaphore>);
 
 pub(crate) fn send(edge: &Arc<Edge>, original: &Admitted, version: ModelVersion, body: Bytes) {
     let kib = u32::try_from(body.len() >> 10).unwrap_or(u32::MAX).max(REQUEST_KIB_MIN);

@@ -1,10 +1,10 @@
 //! Asks both versions of a rollout its golden prompts, before the new one gets traffic and for as long as it does.
 
 use crate::Edge;
-use crate::request::admit::Admitted;
-use crate::request::course::Course;
-use crate::request::refusal::Refusal;
-use crate::request::stop::Stop;
+use crate::admit::Admitted;
+use crate::admit::course::Course;
+use crate::refusal::Refusal;
+use crate::refusal::stop::Stop;
 use parking_lot::Mutex;
 use routing::RoutingTable;
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use types::intent::{Golden, Rollout};
 use types::{ModelName, ModelVersion, RegionName, UnixMs};
 
 #[derive(Default)]
-pub(super) struct Schedule(Mutex<HashMap<ModelName, Due>>);
+pub(crate) struct Schedule(Mutex<HashMap<ModelName, Due>>);
 
 struct Due {
     /// The rollout and its stage at the last round.
@@ -25,7 +25,7 @@ struct Due {
 }
 
 impl Schedule {
-    pub(super) fn ask_due(&self, edge: &Arc<Edge>, table: &RoutingTable) {
+    pub(crate) fn ask_due(&self, edge: &Arc<Edge>, table: &RoutingTable) {
         let (mut all, now) = (self.0.lock(), Instant::now());
         all.retain(|model, due| {
             due.at.is_none() || table.traffic.get(model).is_some_and(|it| it.rollout.is_some())

@@ -4,14 +4,14 @@
 //! usage record, for what has responded.
 
 use crate::Edge;
+use crate::admit::{self, Admitted};
 use crate::decision_log::Event;
 use crate::network::client::Client;
 use crate::quota::charge::ExpectedUse;
 use crate::quota::estimate::Size;
 use crate::quota::reserve::reserve;
-use crate::request::admit::{self, Admitted};
-use crate::request::refusal::Refusal;
-use crate::request::stop::Stop;
+use crate::refusal::Refusal;
+use crate::refusal::stop::Stop;
 use crate::request_record::Record;
 use crate::tenant_table::Caller;
 use bytes::Bytes;

@@ -1,15 +1,19 @@
 //! Relays the answer from the nodes to the client.
 
+pub(crate) mod delivery;
+pub(crate) mod keep_alive;
+pub(crate) mod pass_through;
+
+use crate::admit::course;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::Answering;
 use crate::network::client::Client;
-use crate::request::course;
-use crate::request::fault::Cause;
-use crate::request::refusal::Refusal;
-use crate::request::stop::Stop;
+use crate::outcome::Cause;
+use crate::refusal::Refusal;
+use crate::refusal::stop::Stop;
+use crate::relay::delivery::{Delivery, Lost};
+use crate::relay::keep_alive::KeepAlive;
 use crate::request_record::{Ended, Record};
-use crate::response::delivery::{Delivery, Lost};
-use crate::response::keep_alive::KeepAlive;
 use bytes::Bytes;
 use openai::BrokenAnswer;
 use std::pin::pin;
