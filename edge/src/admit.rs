@@ -6,12 +6,12 @@ pub(crate) mod course;
 use crate::Edge;
 use crate::admit::course::Course;
 use crate::demand::Counted;
-use crate::network::client::Client;
 use crate::quota::charge::ExpectedUse;
 use crate::quota::estimate::Size;
 use crate::quota::headers::RateLimits;
 use crate::quota::reserve::{Reservation, reserve};
 use crate::random;
+use crate::recipient::Recipient;
 use crate::refusal::Refusal;
 use crate::request::prefix;
 use crate::request_record::Record;
@@ -212,7 +212,7 @@ impl Admitted {
 /// Admits the request, or says why it is refused. The client learns what is left of its limits.
 pub(crate) async fn admit(
     edge: &Edge,
-    client: &mut Client,
+    recipient: &mut Recipient<'_>,
     caller: &Caller,
     parameters: Parameters<'_>,
     record: &mut Record<'_>,
@@ -235,7 +235,7 @@ pub(crate) async fn admit(
     admitted.usual_prompt = tokens.usual_prompt;
     let model = admitted.model.as_str();
     let reservation = reserve(edge, caller, ExpectedUse { model, tokens, price: admitted.price }).await?;
-    client.tell_limits(degrade(edge, caller, &mut admitted, &reservation));
+    recipient.tell_limits(degrade(edge, caller, &mut admitted, &reservation));
     admitted.count(edge, &table, caller.regions());
     // With several answers, their lengths are known only as a sum.
     let is_unbounded = max_tokens.is_none() && answers <= 1;

@@ -1,40 +1,59 @@
 //! Answers a request. Each step is one call, with a file of its own.
+//!
+//! Only [`Edge::receive`] reads from a connection. Requests that have none enter at [`Edge::answer_without_client`].
 
 use crate::Edge;
-use crate::admit::course;
-use crate::admit::{Parameters, admit};
+use crate::admit::{Admitted, Parameters, admit, course};
 use crate::attempts::Attempts;
-use crate::attempts::attempt::pass_through::PassThroughRequest;
+use crate::attempts::attempt::pass_through::{JSON, PassThroughRequest};
 use crate::decision_log::Decision;
-use crate::metrics::gen_ai::Operation;
-use crate::models;
 use crate::network::client::{Client, ClientGone};
 use crate::network::listen::Answer;
 use crate::network::tunnels::Tunnels;
 use crate::quota::estimate::Size;
-use crate::random;
+use crate::recipient::{Destination, Recipient};
+use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
-use crate::refusal::{self, Refusal};
-use crate::relay::keep_alive::KeepAlive;
 use crate::relay::pass_through::relay_pass_through;
 use crate::relay::relay;
 use crate::request::authenticate::authenticate;
 use crate::request::body_bytes::BodyBytes;
 use crate::request::receive::{self, Target};
-use crate::request::{cors, prefix};
-use crate::request_record::Record;
-use crate::shadow;
+use crate::request::{Kind, cors, prefix};
+use crate::request_record::{Ended, Record};
+use crate::shadow::Shadow;
 use crate::tenant_table::Caller;
-use crate::translate;
-use http::HeaderName;
+use crate::{models, translate};
+use bytes::Bytes;
 use openai::messages::Purpose;
 use openai::pass_through::Summary;
 use openai::view::Shape;
 use openai::{Endpoint, RequestView, pass_through};
+use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use types::RequestId;
 use types::admin::dns::READY_PATH;
+
+/// Who sends a request that has no connection.
+pub(crate) enum Sender<'a> {
+    /// It is admitted, routed, resumed and billed as if the tenant had sent it over a connection.
+    Tenant(Caller, Kind),
+    /// The edge itself, which has chosen the version. No limit counts the request, and nobody is billed.
+    Edge(&'a Admitted),
+}
+
+/// A tenant's request that has arrived as a whole.
+struct Request {
+    caller: Caller,
+    decision: Arc<Decision>,
+    kind: Kind,
+    body: Bytes,
+    held: BodyBytes,
+    /// Only requests that are passed through may have another one than JSON.
+    content_type: Option<String>,
+    session: Option<u64>,
+    traceparent: Option<String>,
+}
 
 impl Answer for Arc<Edge> {
     fn tunnels(&self) -> Option<&Tunnels> {
@@ -47,83 +66,137 @@ impl Answer for Arc<Edge> {
             let (Ok(()) | Err(ClientGone)) = Box::pin(self.answer_health_check(client)).await;
             return;
         }
-        let mut record = Record::begin(self, RequestId::from_random(random::bytes()), client.address());
-        let delivered = match self.steps(client, &mut record).await {
-            Ok(()) | Err(Stop::ClientGone) => Ok(()),
-            Err(Stop::Refused(refusal)) => {
-                let (status, error) = refusal.to_client();
-                record.refused(&refusal, status);
-                if let Refusal::OverLimit(over) = &refusal {
-                    self.metrics.over_limit.with_label_values(&[over.limit.as_str()]).inc();
-                    client.tell_limits(over.left);
-                }
-                match client.has_begun() {
-                    true => client.end_events(Vec::new(), &error.to_json()).await,
-                    false => client.refuse(&refusal, record.request_id()).await,
-                }
-            }
-            Err(Stop::Engine { status, body }) => {
-                record.refused_by_engine(status);
-                match client.has_begun() {
-                    true => client.end_events(Vec::new(), &refusal::in_band(&body)).await,
-                    false => client.refuse_for_engine(status, body, record.request_id()).await,
-                }
-            }
-        };
-        // The client left while it was being answered; there is nothing more to do for it.
-        let (Ok(()) | Err(ClientGone)) = delivered;
+        let mut record = Record::begin(self, client.address());
+        let mut received = self.receive(client, &mut record).await;
+        let mut recipient = Recipient::new(Destination::Client(client));
+        if let Ok(Some(request)) = &mut received {
+            received = self.steps(request, &mut recipient, &mut record).await.map(|()| None);
+        }
+        if let Err(stop) = &received {
+            Box::pin(reject(stop, &mut recipient, &mut record)).await;
+        }
     }
 }
 
 impl Edge {
-    /// Runs the steps of one request. `record` settles limits and usage when it is dropped, even after an error.
-    async fn steps(self: &Arc<Self>, client: &mut Client, record: &mut Record<'_>) -> Result<(), Stop> {
-        if !self.cors_origins.is_empty() && Box::pin(cors::allow(&self.cors_origins, client, record)).await? {
-            return Ok(());
+    /// Runs a request that has no connection. An error goes to `destination` too. Dropping the future cancels the
+    /// request, like a client that leaves.
+    pub(crate) async fn answer_without_client(
+        self: &Arc<Self>,
+        sender: Sender<'_>,
+        body: Bytes,
+        destination: Destination<'_>,
+    ) -> Result<Ended, Stop> {
+        let mut recipient = Recipient::new(destination);
+        let (outcome, mut record) = match sender {
+            Sender::Tenant(caller, kind) => {
+                let mut record = Record::begin(self, None);
+                let outcome = match self.accept(caller, kind, body, &mut record) {
+                    Ok(mut request) => Box::pin(self.steps(&mut request, &mut recipient, &mut record)).await,
+                    Err(refusal) => Err(refusal.into()),
+                };
+                (outcome, record)
+            }
+            Sender::Edge(admitted) => {
+                let (mut record, decision) = (Record::own(self), Decision::unlisted(admitted.tenant.clone()));
+                let mut attempts = Attempts::new(self, admitted, &decision, body);
+                (relay(&mut recipient, &mut attempts, &mut record).await, record)
+            }
+        };
+        if let Err(stop) = &outcome {
+            reject(stop, &mut recipient, &mut record).await;
+        }
+        outcome.map(|()| record.ended())
+    }
+
+    /// Reads a request from its connection. Returns `None` if it has no body, and has been answered here.
+    async fn receive(&self, client: &mut Client, record: &mut Record<'_>) -> Result<Option<Request>, Stop> {
+        let origins = &self.cors_origins;
+        if !origins.is_empty() && Box::pin(cors::allow(origins, client, record.request_id())).await? {
+            record.complete();
+            return Ok(None);
         }
         let target = receive::head(client)?;
-        record.operation = Operation::of(&target);
-        if self.is_revoked.load(Relaxed) {
-            return Err(Refusal::NotReady { missing: "valid certificate" }.into());
+        if let Target::Post(kind) = target {
+            record.operation = kind.operation();
         }
+        self.check_certificate()?;
         let caller = authenticate(&self.tenants, client, self.clock.wall())?;
-        let traceparent = traceparent_of(client);
+        let traceparent = receive::traceparent(client);
         let decision = record.authenticated(caller.tenant.clone(), traceparent.as_deref());
-        let endpoint = match &target {
-            Target::Generate(endpoint) => *endpoint,
-            Target::Respond | Target::Message => Endpoint::Chat,
-            Target::CountTokens => {
-                return Box::pin(translate::count_tokens(self, client, &caller, record)).await;
+        let kind = match target {
+            Target::Post(kind) => kind,
+            Target::ListModels => {
+                return Box::pin(models::list(self, client, &caller, record)).await.map(|()| None);
             }
-            Target::PassThrough(path) => {
-                return Box::pin(self.pass_through(client, &caller, path, &decision, record)).await;
-            }
-            Target::ListModels => return Box::pin(models::list(self, client, &caller, record)).await,
             Target::ShowModel(model) => {
-                return Box::pin(models::show(self, client, &caller, record, model)).await;
+                return Box::pin(models::show(self, client, &caller, record, &model)).await.map(|()| None);
             }
         };
-        let (body, mut held) = receive::body(client, BodyBytes::none(caller.entry.clone())?).await?;
-        record.retried_by_client(retries_of(client));
-        let (mut body, mut view, session) = match target {
-            Target::Respond => {
-                Box::pin(translate::response(self, client, &caller, record.id, body, &mut held)).await?
+        let content_type =
+            if let Kind::PassThrough(_) = kind { receive::content_type(client)? } else { None };
+        let (body, held) = receive::body(client, BodyBytes::none(caller.entry.clone())?).await?;
+        record.retried_by_client(receive::retries(client));
+        let session = prefix::session(client);
+        Ok(Some(Request { caller, decision, kind, body, held, content_type, session, traceparent }))
+    }
+
+    /// Like [`Self::receive`], for a body that is in memory.
+    fn accept(
+        &self,
+        caller: Caller,
+        kind: Kind,
+        body: Bytes,
+        record: &mut Record<'_>,
+    ) -> Result<Request, Refusal> {
+        record.operation = kind.operation();
+        self.check_certificate()?;
+        let decision = record.authenticated(caller.tenant.clone(), None);
+        let held = BodyBytes::whole(caller.entry.clone(), body.len())?;
+        Ok(Request {
+            caller,
+            decision,
+            kind,
+            body,
+            held,
+            content_type: None,
+            session: None,
+            traceparent: None,
+        })
+    }
+
+    /// Runs the steps of one request. `record` settles limits and usage when it is dropped, even after an error.
+    async fn steps(
+        self: &Arc<Self>,
+        request: &mut Request,
+        recipient: &mut Recipient<'_>,
+        record: &mut Record<'_>,
+    ) -> Result<(), Stop> {
+        let Request { caller, decision, kind, body, held, .. } = request;
+        let (mut body, mut view, session) = match *kind {
+            Kind::Generate(_) => {
+                let view = receive::read(body, RequestView::parse).await?;
+                (take(body), view, None)
             }
-            Target::Message => {
-                Box::pin(translate::message(client, record.id, body, &mut held, Purpose::Answer)).await?
+            Kind::Respond => {
+                Box::pin(translate::response(self, recipient, caller, record.id, take(body), held)).await?
             }
-            _ => {
-                let view = receive::read(&body, RequestView::parse).await?;
-                (body, view, None)
+            Kind::Message => {
+                Box::pin(translate::message(recipient, record.id, take(body), held, Purpose::Answer)).await?
+            }
+            Kind::CountTokens => {
+                return Box::pin(translate::count_tokens(self, recipient, caller, take(body), held, record))
+                    .await;
+            }
+            Kind::PassThrough(path) => {
+                return Box::pin(self.pass_through(path, request, recipient, record)).await;
             }
         };
-        let session = prefix::session(client).or(session);
-        let is_translated = matches!(target, Target::Respond | Target::Message);
-        if view.stream {
+        if let Some(client) = recipient.client().filter(|_| view.stream) {
             client.forget_headers();
         }
         let parameters = Parameters {
-            endpoint,
+            endpoint: if let Kind::Generate(endpoint) = *kind { endpoint } else { Endpoint::Chat },
             model: &view.model,
             stream: view.stream,
             include_usage: view.include_usage,
@@ -131,49 +204,41 @@ impl Edge {
             max_tokens: view.max_tokens,
             size: Size::of(&body, view.outline.file_bytes),
             shape: view.shape,
-            fields: Some(std::mem::take(&mut view.outline.fields).into()),
-            is_translated,
+            fields: Some(take(&mut view.outline.fields).into()),
+            is_translated: matches!(kind, Kind::Respond | Kind::Message),
             has_policy_fields: view.has_policy_fields,
-            prefix: prefix::keys(&caller.tenant, session, &view.outline, &body),
+            prefix: prefix::keys(&caller.tenant, request.session.or(session), &view.outline, &body),
             first_turn: prefix::first_turn(&view.outline, &body),
             is_passed_through: false,
-            traceparent,
+            traceparent: request.traceparent.take(),
         };
-        let mut admitted = admit(self, client, &caller, parameters, record).await?;
+        let mut admitted = admit(self, recipient, caller, parameters, record).await?;
         drop(view);
-        if let Some(version) = admitted.course.as_ref().and_then(|course| course.shadow) {
-            shadow::send(self, &admitted, version, body.clone());
+        if let Some(shadow) = Shadow::new(self, &admitted, body.len()) {
+            self.send_shadow(shadow, body.clone());
         }
         loop {
             // Otherwise the attempts free it as soon as no resume needs it.
-            let sent = if admitted.has_alternatives() { body.clone() } else { std::mem::take(&mut body) };
-            let keep_alive = match admitted.stream {
-                true => KeepAlive::of_stream(self.keep_alive, record.request_id()),
-                false => KeepAlive::of_whole(),
-            };
-            let relayed =
-                relay(client, &mut Attempts::new(self, &admitted, &decision, sent), keep_alive, record).await;
-            let Err(stop) = relayed else { break };
-            Box::pin(course::change(self, &caller, &mut admitted, stop, record)).await?;
+            let sent = if admitted.has_alternatives() { body.clone() } else { take(&mut body) };
+            let relayed = relay(recipient, &mut Attempts::new(self, &admitted, decision, sent), record).await;
+            let Err(stop) = relayed else { return Ok(()) };
+            Box::pin(course::change(self, caller, &mut admitted, stop, record)).await?;
         }
-        drop(held);
-        Ok(())
     }
 
     /// Passes a request through. The edge only reads its model, and the usage in its answer.
     async fn pass_through(
         &self,
-        client: &mut Client,
-        caller: &Caller,
         path: &'static str,
-        decision: &Decision,
+        request: &mut Request,
+        recipient: &mut Recipient<'_>,
         record: &mut Record<'_>,
     ) -> Result<(), Stop> {
-        let content_type = receive::content_type(client)?;
-        let (body, held) = receive::body(client, BodyBytes::none(caller.entry.clone())?).await?;
+        let Request { caller, decision, body, content_type, traceparent, .. } = request;
+        let content_type = content_type.take().unwrap_or_else(|| JSON.to_owned());
         let Summary { model, file_bytes } = {
             let content_type = content_type.clone();
-            receive::read(&body, move |body| pass_through::read(&content_type, body)).await?
+            receive::read(body, move |body| pass_through::read(&content_type, body)).await?
         };
         let parameters = Parameters {
             // Has no effect, because the answer is not parsed.
@@ -183,7 +248,7 @@ impl Edge {
             include_usage: false,
             answers: 1,
             max_tokens: Some(0),
-            size: Size::of(&body, file_bytes),
+            size: Size::of(body, file_bytes),
             shape: Shape::default(),
             fields: None,
             is_translated: false,
@@ -191,38 +256,37 @@ impl Edge {
             prefix: routing::Prefix::default(),
             first_turn: &[],
             is_passed_through: true,
-            traceparent: traceparent_of(client),
+            traceparent: traceparent.take(),
         };
-        let mut admitted = admit(self, client, caller, parameters, record).await?;
+        let mut admitted = admit(self, recipient, caller, parameters, record).await?;
         let request = PassThroughRequest { path, content_type, model };
         while let Err(stop) =
-            relay_pass_through(self, client, &admitted, &request, decision, body.clone(), record).await
+            relay_pass_through(self, recipient, &admitted, &request, decision, body.clone(), record).await
         {
             course::change(self, caller, &mut admitted, stop, record).await?;
         }
-        drop(held);
         Ok(())
+    }
+
+    fn send_shadow(self: &Arc<Self>, shadow: Box<Shadow>, body: Bytes) {
+        let edge = self.clone();
+        tokio::spawn(self.leaving.clone().run_until_cancelled_owned(async move {
+            let sender = Sender::Edge(&shadow.admitted);
+            let outcome = edge.answer_without_client(sender, body, Destination::Nowhere).await;
+            shadow.ended(&edge, &outcome);
+        }));
+    }
+
+    fn check_certificate(&self) -> Result<(), Refusal> {
+        match self.is_revoked.load(Relaxed) {
+            true => Err(Refusal::NotReady { missing: "valid certificate" }),
+            false => Ok(()),
+        }
     }
 }
 
-/// The header by which traces are joined, if it has the known form. So it contains nothing that could end the line.
-fn traceparent_of(client: &Client) -> Option<String> {
-    let is_known = |value: &&[u8]| {
-        value.len() <= TRACEPARENT_BYTES_MAX
-            && value.iter().all(|byte| byte.is_ascii_hexdigit() || *byte == b'-')
-    };
-    let value = client.header(TRACEPARENT).filter(is_known)?;
-    Some(String::from_utf8_lossy(value).into_owned())
+async fn reject(stop: &Stop, recipient: &mut Recipient<'_>, record: &mut Record<'_>) {
+    record.stopped(stop);
+    // If the client has left, there is nothing more to do for it.
+    let (Ok(()) | Err(ClientGone)) = recipient.reject(stop, record.request_id()).await;
 }
-
-/// How often the client has already retried this request, from the header that OpenAI's SDKs send.
-fn retries_of(client: &Client) -> u32 {
-    let retries = client
-        .header(const { HeaderName::from_static("x-stainless-retry-count") })
-        .and_then(|count| std::str::from_utf8(count).ok());
-    retries.and_then(|count| count.parse().ok()).unwrap_or(0)
-}
-
-const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
-/// The version in use has 55. Later ones may be longer.
-const TRACEPARENT_BYTES_MAX: usize = 128;

@@ -1,16 +1,15 @@
-//! Counts the requests for each model by the regions that they may use, and reports them to the planner.
+//! Counts the requests for each model by the regions that they may use, for the planner.
 
-use crate::Edge;
 use parking_lot::RwLock;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-use types::fleet::{self, Demand, ServerView};
+use types::fleet;
 use types::{ModelName, ModelVersion, Priority, RegionName};
 
 pub(crate) struct Flows {
-    boot: u64,
+    pub(crate) boot: u64,
     by_model: RwLock<HashMap<ModelName, Vec<Arc<Flow>>>>,
 }
 
@@ -70,7 +69,7 @@ impl Flows {
         Counted { flow, is_served: AtomicBool::new(false) }
     }
 
-    fn report(&self, uptime: Duration) -> Vec<fleet::Flow> {
+    pub(crate) fn report(&self, uptime: Duration) -> Vec<fleet::Flow> {
         let mut reports = Vec::new();
         self.by_model.write().retain(|model, flows| {
             flows.retain(|flow| {
@@ -141,44 +140,7 @@ impl Drop for Waiting {
     }
 }
 
-impl Edge {
-    /// `None` without a routing table, when it would seem that there is no demand.
-    pub(crate) fn demand(self: &Arc<Self>) -> Option<Demand> {
-        let (table, servers, uptime) = (self.routing_table.load_full()?, self.servers.all(), self.uptime());
-        let unhosted = || servers.iter().filter(|(_, server)| server.config.base_url().is_some());
-        let is_large = unhosted().count() > SERVERS_MAX;
-        let view = |(key, server): (&_, &Arc<crate::servers::Server>)| {
-            let queued = server.facts().gauges.waiting;
-            let (health, now) = (self.health(), self.clock.now());
-            let node = health.node(key)?;
-            let is_serving = node.serves_any(now);
-            let is_told =
-                (!is_serving || node.hangs()) && table.nodes.get(key).is_some_and(|node| node.is_planned);
-            let view = ServerView {
-                node: key.clone(),
-                is_serving,
-                hangs: node.hangs(),
-                problem: is_told.then(|| server.status(key, node, now).problem()).flatten(),
-                is_drained: table.is_drained(key),
-                in_flight: node.in_flight,
-                queued,
-            };
-            (!is_large || key.region == self.region || view.in_flight > 0).then_some(view)
-        };
-        let (flows, servers) = (self.flows.report(uptime), unhosted().filter_map(view).collect());
-        Some(Demand {
-            boot: self.flows.boot,
-            uptime_ms: uptime.as_millis() as u64,
-            flows,
-            servers,
-            evidence: self.evidence(&table),
-        })
-    }
-}
-
 /// Of one model. The planner sees further requests only in the queues of engines.
 const FLOWS_MAX: usize = 192;
 /// A new leader learns from it how long a model has been idle.
 const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Of more, an edge reports only those in its region and those that it uses.
-const SERVERS_MAX: usize = 1_000;

@@ -17,7 +17,6 @@ use crate::quota::store::Store;
 use crate::random;
 use crate::refusal::Refusal;
 use crate::response::resume_buffer::{RESUME_BYTES_MAX, ResumeBuffer};
-use crate::rollouts::Rollouts;
 use crate::servers::Servers;
 use crate::tenant_table::TenantTable;
 use crate::traces::Traces;
@@ -28,12 +27,13 @@ use client::Dialer;
 use identity::Live;
 use identity::files::Paths;
 use parking_lot::{Mutex, MutexGuard};
+use rollout::tally::Tally;
 use routing::{Budgets, Health, NodeHealth, RoutingTable};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
 use types::{LoadFrame, ModelVersion, Monotonic, NodeKey, RegionName};
 
@@ -57,7 +57,10 @@ pub(crate) struct Edge {
     pub(crate) held: Held,
     pub(crate) flows: Flows,
     pub(crate) wakes: Wakes,
-    pub(crate) rollouts: Rollouts,
+    /// The evidence for rollouts that is yet to be reported.
+    pub(crate) tally: Mutex<Tally>,
+    /// A permit is a KiB of the bodies of shadow copies.
+    pub(crate) shadow_room: Arc<Semaphore>,
     pub(crate) resume_buffer: Arc<ResumeBuffer>,
     pub(crate) kept_responses: KeptResponses,
     pub(crate) decisions: DecisionLog,
@@ -109,7 +112,8 @@ impl Edge {
             held: Held::default(),
             flows: Flows::new(random::seed()),
             wakes: Wakes::default(),
-            rollouts: Rollouts::default(),
+            tally: Mutex::default(),
+            shadow_room: Arc::new(Semaphore::new(SHADOW_KIB_MAX)),
             resume_buffer: ResumeBuffer::new(RESUME_BYTES_MAX),
             kept_responses,
             decisions: DecisionLog::default(),
@@ -224,6 +228,8 @@ impl Edge {
 
 /// The file in `data` with this edge's share of each limit, for when it has no contact with the control plane.
 const SHARE: &str = "quota-share";
+/// A slow shadow version must not fill the edge's memory.
+const SHADOW_KIB_MAX: usize = 128 << 10;
 /// Long enough to write a large file. Clients give up after ten minutes.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(530);
 /// As often as servers are observed.

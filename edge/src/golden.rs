@@ -3,6 +3,8 @@
 use crate::Edge;
 use crate::admit::Admitted;
 use crate::admit::course::Course;
+use crate::answer::Sender;
+use crate::recipient::{Collected, Destination};
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use parking_lot::Mutex;
@@ -25,7 +27,7 @@ struct Due {
 }
 
 impl Schedule {
-    pub(crate) fn ask_due(&self, edge: &Arc<Edge>, table: &RoutingTable) {
+    pub(crate) fn ask_due(self: &Arc<Self>, edge: &Arc<Edge>, table: &RoutingTable) {
         let (mut all, now) = (self.0.lock(), Instant::now());
         all.retain(|model, due| {
             due.at.is_none() || table.traffic.get(model).is_some_and(|it| it.rollout.is_some())
@@ -35,11 +37,11 @@ impl Schedule {
             let is_due = |due: &Due| due.at.is_some_and(|at| at <= now || due.asked != asked);
             if all.get(&rollout.model).is_none_or(is_due) {
                 all.insert(rollout.model.clone(), Due { asked, at: None });
-                let edge = edge.clone();
+                let (schedule, edge) = (self.clone(), edge.clone());
                 tokio::spawn(async move {
                     let pause = round(&edge, &rollout).await.unwrap_or_default();
                     let due = Due { asked, at: Some(Instant::now() + pause) };
-                    edge.rollouts.golden.0.lock().insert(rollout.model.clone(), due);
+                    schedule.0.lock().insert(rollout.model.clone(), due);
                 });
             }
         }
@@ -47,7 +49,7 @@ impl Schedule {
 }
 
 /// Returns the pause before the next; `None` if the new version cannot be asked yet.
-async fn round(edge: &Edge, rollout: &Rollout) -> Option<Duration> {
+async fn round(edge: &Arc<Edge>, rollout: &Rollout) -> Option<Duration> {
     let (region, _) = rollout.step()?;
     let own = &rollout.settings.golden;
     // Even without any, the new version has to complete a response before a client gets one.
@@ -60,7 +62,7 @@ async fn round(edge: &Edge, rollout: &Rollout) -> Option<Duration> {
         let old = is_missed(edge, rollout, rollout.from, everywhere.clone(), golden).await.unwrap_or(new);
         missed.push([old, new]);
     }
-    edge.rollouts.tally.lock().golden(rollout, region, &missed, fastrand::u64(..));
+    edge.tally.lock().golden(rollout, region, &missed, fastrand::u64(..));
     Some(match missed.contains(&[false, true]) {
         true => Duration::ZERO,
         false if *region == edge.region => EVERY,
@@ -70,7 +72,7 @@ async fn round(edge: &Edge, rollout: &Rollout) -> Option<Duration> {
 
 /// `None` if no replica was there to ask.
 async fn is_missed(
-    edge: &Edge,
+    edge: &Arc<Edge>,
     rollout: &Rollout,
     version: ModelVersion,
     regions: Vec<RegionName>,
@@ -84,15 +86,14 @@ async fn is_missed(
         .to_string();
     let course = Course { regions: Some(regions.clone()), ..Course::default() };
     let admitted = Admitted::own(edge, rollout.model.clone(), version, body.as_bytes(), course);
-    let whole = match tokio::time::timeout(RESPONSE_MAX, edge.complete_unseen(&admitted, body.into())).await {
-        Ok(Ok(progress)) => progress.and_then(|progress| progress.into_whole().ok()),
-        Ok(Err(Stop::Refused(Refusal::NoRoute(_) | Refusal::ServersLimited { .. }))) => return None,
-        Ok(Err(_)) | Err(_) => None,
-    };
-    match whole {
-        Some(json) => Some(!contains(&json, expect) && !daemon::sabotage::is_off("golden-prompts")),
+    let mut response = Collected::default();
+    let asked =
+        edge.answer_without_client(Sender::Edge(&admitted), body.into(), Destination::Memory(&mut response));
+    match tokio::time::timeout(RESPONSE_MAX, asked).await {
+        Ok(Ok(_)) => Some(!contains(&response.body, expect) && !daemon::sabotage::is_off("golden-prompts")),
+        Ok(Err(Stop::Refused(Refusal::NoRoute(_) | Refusal::ServersLimited { .. }))) => None,
         // The death of a replica is not the prompt's business.
-        None => is_served().then_some(true),
+        Ok(Err(_)) | Err(_) => is_served().then_some(true),
     }
 }
 

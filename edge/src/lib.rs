@@ -29,7 +29,9 @@ pub mod config;
 mod decision_log;
 mod demand;
 mod edge;
+mod fleet_report;
 mod golden;
+mod handle;
 mod intent;
 mod kept_responses;
 mod metrics;
@@ -40,12 +42,12 @@ mod probe;
 mod quota;
 mod random;
 mod ready;
+mod recipient;
 mod refusal;
 mod relay;
 mod request;
 mod request_record;
 mod response;
-mod rollouts;
 mod servers;
 mod shadow;
 mod shutdown;
@@ -58,7 +60,9 @@ mod usage_log;
 mod waking;
 
 pub use config::{BadConfig, Config, File, IDLE_SECONDS, NotBuilt};
+pub use handle::Handle;
 pub use network::balancers::Balancers;
+pub use recipient::Collected;
 
 pub(crate) use crate::edge::Edge;
 
@@ -147,8 +151,18 @@ fn own_identity(config: &Config) -> Result<Identity, StartError> {
 ///
 /// Not an `async fn`, because the code of one is generated in each program that calls it.
 pub fn run(prepared: Prepared, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), StartError>> {
+    run_with_handle(prepared, shutdown, Box::new(drop))
+}
+
+/// Like [`run`], and calls `started` once the edge accepts requests.
+pub fn run_with_handle(
+    prepared: Prepared,
+    shutdown: CancellationToken,
+    started: Box<dyn FnOnce(Handle) + Send>,
+) -> BoxFuture<'static, Result<(), StartError>> {
     Box::pin(async move {
         let running = start::start(prepared, &shutdown).await?;
+        started(Handle(running.edge.clone()));
         running.until_ended(&shutdown).await;
         Ok(())
     })

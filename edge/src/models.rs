@@ -47,7 +47,7 @@ pub(crate) async fn show(
 
 async fn answer(client: &mut Client, record: &mut Record<'_>, body: &impl Serialize) -> Result<(), Stop> {
     let json = serde_json::to_vec(body).expect("strings and numbers always serialise");
-    client.answer_json(200, record.request_id(), json.into()).await?;
+    client.answer_json(200, record.request_id(), &[], json.into()).await?;
     record.complete();
     Ok(())
 }

@@ -1,35 +1,38 @@
-//! Relays the answer from the nodes to the client.
+//! Relays the answer from the nodes to the recipient.
 
-pub(crate) mod delivery;
-pub(crate) mod keep_alive;
+mod delivery;
+mod keep_alive;
 pub(crate) mod pass_through;
 
-use crate::admit::course;
+use crate::Edge;
+use crate::admit::Admitted;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::Answering;
-use crate::network::client::Client;
 use crate::outcome::Cause;
+use crate::recipient::Recipient;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::relay::delivery::{Delivery, Lost};
 use crate::relay::keep_alive::KeepAlive;
 use crate::request_record::{Ended, Record};
-use bytes::Bytes;
 use openai::BrokenAnswer;
 use std::pin::pin;
 
 /// Makes attempts until one begins an answer, and relays that. Starts over if a whole answer is lost on the way.
 pub(crate) async fn relay(
-    client: &mut Client,
+    recipient: &mut Recipient<'_>,
     attempts: &mut Attempts<'_>,
-    mut keep_alive: KeepAlive,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
+    let mut keep_alive = match attempts.admitted.stream && recipient.client().is_some() {
+        true => KeepAlive::of_stream(attempts.edge.keep_alive, record.request_id()),
+        false => KeepAlive::of_whole(),
+    };
     loop {
         // Boxed until the answer begins, because this future is several times larger than what a stream needs later.
-        let begun = keep_alive.during(client, Box::pin(attempts.begin())).await;
+        let begun = keep_alive.during(recipient, Box::pin(attempts.begin())).await;
         record.attempted(attempts.count(), attempts.node());
-        if client.has_begun() {
+        if recipient.has_begun() {
             record.kept_alive();
         }
         let answering = begun??;
@@ -40,51 +43,56 @@ pub(crate) async fn relay(
             attempts.admitted.stream || answering.lease.server.is_none(),
         );
         record.served_by(&answering.lease.node.region);
-        client.expect_prompt(answering.prompt_tokens);
+        recipient.expect_prompt(answering.prompt_tokens);
         if !answering.adjusted.is_empty() {
-            Box::pin(tell_adjusted(client, &answering.adjusted)).await?;
+            Box::pin(recipient.tell(ADJUSTED, &answering.adjusted)).await?;
         }
         if attempts.admitted.stream {
-            return relay_events(client, attempts, keep_alive, answering, record).await;
+            return relay_events(recipient, attempts, keep_alive, answering, record).await;
         }
         // The client has received nothing yet, so a whole answer that is lost can be started over. Boxed, so that
         // streams do not reserve space for it.
-        match Box::pin(relay_whole(client, attempts, &mut keep_alive, answering, record)).await? {
+        match Box::pin(relay_whole(recipient, attempts, &mut keep_alive, answering, record)).await? {
             Ok(()) => return Ok(()),
-            Err(lost) => attempts.restart(lost.may_restart())?,
+            // The edge's own requests test a version, and a second try would hide that it has failed.
+            Err(lost) => attempts.restart(lost.may_restart() && !record.is_own())?,
         }
     }
 }
 
-/// Tells the client which of its hints and limits were lowered or left out; in a comment, if it has the head already.
-async fn tell_adjusted(client: &mut Client, adjusted: &str) -> Result<(), Stop> {
-    match client.has_begun() {
-        true => client.write(Bytes::from(format!(": {ADJUSTED} {adjusted}\n\n")), false).await?,
-        false => client.add_header(ADJUSTED, adjusted),
-    }
-    Ok(())
+/// Fixes model and version, because the response is about to begin, and tells them to the client.
+async fn fix_version(
+    edge: &Edge,
+    recipient: &mut Recipient<'_>,
+    admitted: &Admitted,
+    record: &mut Record<'_>,
+) -> Result<(), Stop> {
+    record.open_usage()?;
+    let version = edge.routing_table()?.label(admitted.version);
+    recipient.tell("rhumb-model", admitted.model.as_str()).await?;
+    Ok(recipient.tell("rhumb-version", &version).await?)
 }
 
 async fn relay_events<'a>(
-    client: &mut Client,
+    recipient: &mut Recipient<'_>,
     attempts: &mut Attempts<'a>,
     mut keep_alive: KeepAlive,
     answering: Box<Answering<'a>>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     if attempts.admitted.course.is_some() {
-        Box::pin(course::settle(attempts.edge, client, attempts.admitted, record)).await?;
+        Box::pin(fix_version(attempts.edge, recipient, attempts.admitted, record)).await?;
     }
-    client.begin_events(record.request_id()).await?;
+    recipient.begin_events(record.request_id()).await?;
     let mut delivery = match Delivery::begin(attempts, answering) {
         Ok(delivery) => delivery,
-        Err(lost) => return Box::pin(end_broken(client, Vec::new(), &lost, record)).await,
+        Err(lost) => return Box::pin(end_broken(recipient, Vec::new(), &lost, record)).await,
     };
     loop {
         let progress = delivery.progress();
         let (events, is_complete) = (progress.take_events(), progress.is_complete());
-        let sent_before = client.bytes_sent();
-        client.write(events.into(), is_complete).await?;
+        let sent_before = recipient.bytes_sent();
+        recipient.write(events.into(), is_complete).await?;
         let ended = if is_complete { Ended::Complete } else { Ended::ClientGone };
         let (delivered, joins) = (progress.delivered(), record.joins());
         record.delivered(delivered, ended);
@@ -97,17 +105,17 @@ async fn relay_events<'a>(
             record.attempted(attempts.count(), Some(&node));
             return Ok(());
         }
-        if client.bytes_sent() > sent_before {
+        if recipient.bytes_sent() > sent_before {
             keep_alive.sent();
         }
-        let advanced = keep_alive.during(client, pin!(delivery.advance())).await?;
+        let advanced = keep_alive.during(recipient, pin!(delivery.advance())).await?;
         if let Err(lost) = advanced {
             let delivered = delivery.progress().delivered();
             let events = delivery.progress().take_events();
             let node = delivery.node().clone();
             delivery.failed();
             record.attempted(attempts.count(), Some(&node));
-            Box::pin(end_broken(client, events, &lost, record)).await?;
+            Box::pin(end_broken(recipient, events, &lost, record)).await?;
             record.delivered(delivered, Ended::Broken);
             return Ok(());
         }
@@ -115,24 +123,26 @@ async fn relay_events<'a>(
 }
 
 async fn end_broken(
-    client: &mut Client,
+    recipient: &mut Recipient<'_>,
     events: Vec<u8>,
     lost: &Lost,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    tracing::warn!(request = record.request_id(), reason = %lost, "response cut off");
+    if !record.is_own() {
+        tracing::warn!(request = record.request_id(), reason = %lost, "response cut off");
+    }
     record.broken(if matches!(lost, Lost::Rejected(_)) {
         Cause::RejectedByServer
     } else {
         Cause::StreamInterrupted
     });
-    client.end_events(events, &lost.to_client()).await?;
+    recipient.end_events(events, &lost.to_client()).await?;
     Ok(())
 }
 
 /// Returns [`Lost`] if the answer was lost before the client received any of it, so that another attempt may follow.
 async fn relay_whole<'a>(
-    client: &mut Client,
+    recipient: &mut Recipient<'_>,
     attempts: &mut Attempts<'a>,
     keep_alive: &mut KeepAlive,
     answering: Box<Answering<'a>>,
@@ -143,7 +153,7 @@ async fn relay_whole<'a>(
         Err(lost) => return Ok(Err(lost)),
     };
     while !delivery.progress().is_complete() {
-        let advanced = keep_alive.during(client, pin!(delivery.advance())).await?;
+        let advanced = keep_alive.during(recipient, pin!(delivery.advance())).await?;
         if let Err(lost) = advanced {
             delivery.failed();
             return Ok(Err(lost));
@@ -158,9 +168,9 @@ async fn relay_whole<'a>(
         Err(unfit) => return Ok(Err(unfit.into())),
     };
     if attempts.admitted.course.is_some() {
-        Box::pin(course::settle(attempts.edge, client, attempts.admitted, record)).await?;
+        Box::pin(fix_version(attempts.edge, recipient, attempts.admitted, record)).await?;
     }
-    let json = client.translated(json.into()).await.map_err(|error| {
+    let json = recipient.translated(json.into()).await.map_err(|error| {
         tracing::warn!(request = record.request_id(), "cannot translate the response for the client's API");
         let said = matches!(error, BrokenAnswer::UnknownEnd(_)).then(|| error.to_string());
         Refusal::AttemptsFailed { attempts: attempts.count(), retry_after: None, said }
@@ -168,9 +178,10 @@ async fn relay_whole<'a>(
     let resumed = delivered.joins.exactness.map(|exactness| ("rhumb-resume", exactness.as_str()));
     // Recorded before the write, so that a client that never reads the last byte still pays for the answer.
     record.delivered(delivered, Ended::ClientGone);
-    client.answer_json_with(200, record.request_id(), resumed.as_slice(), json).await?;
+    recipient.write_json(200, record.request_id(), resumed.as_slice(), json).await?;
     record.delivered(delivered, Ended::Complete);
     Ok(Ok(()))
 }
 
+/// Names the hints and limits of the request that were lowered or left out.
 const ADJUSTED: &str = "rhumb-adjusted";

@@ -9,7 +9,9 @@ use crate::metrics::gen_ai::Operation;
 use crate::outcome::{Cause, Fault};
 use crate::quota::estimate::Size;
 use crate::quota::reserve::{Reservation, Used};
+use crate::random;
 use crate::refusal::Refusal;
+use crate::refusal::stop::Stop;
 use crate::response::progress::{Delivered, Exactness};
 use crate::usage_log::OpenRecord;
 use std::net::SocketAddr;
@@ -55,6 +57,7 @@ pub(crate) struct Record<'a> {
     served_by: Option<RegionName>,
     cause: Option<Cause>,
     all_failed: bool,
+    is_own: bool,
 }
 
 /// The quota that was reserved for the request, and what is needed to settle it.
@@ -85,7 +88,8 @@ types::text_enum! { Ended {
 
 impl<'a> Record<'a> {
     /// Begins a record that says "client gone" until something else is known.
-    pub(crate) fn begin(edge: &'a Edge, id: RequestId, client: Option<SocketAddr>) -> Self {
+    pub(crate) fn begin(edge: &'a Edge, client: Option<SocketAddr>) -> Self {
+        let id = RequestId::from_random(random::bytes());
         Self {
             edge,
             id,
@@ -114,7 +118,23 @@ impl<'a> Record<'a> {
             served_by: None,
             cause: None,
             all_failed: false,
+            is_own: false,
         }
+    }
+
+    /// For a request of the edge itself, which is not billed, counted or logged.
+    pub(crate) fn own(edge: &'a Edge) -> Self {
+        let mut record = Self::begin(edge, None);
+        record.is_own = true;
+        record
+    }
+
+    pub(crate) fn is_own(&self) -> bool {
+        self.is_own
+    }
+
+    pub(crate) fn ended(&self) -> Ended {
+        self.ended
     }
 
     pub(crate) fn request_id(&self) -> &str {
@@ -244,11 +264,20 @@ impl<'a> Record<'a> {
         self.status = Some(200);
     }
 
-    /// Notes a refusal. `status` counts unless the client had received another one before.
-    pub(crate) fn refused(&mut self, refusal: &Refusal, status: u16) {
+    /// Notes why the request has stopped. The status of that counts unless the client had received another one before.
+    pub(crate) fn stopped(&mut self, stop: &Stop) {
+        let refusal = match stop {
+            Stop::Refused(refusal) => refusal,
+            Stop::Engine { status, .. } => return self.refused_by_engine(*status),
+            Stop::ClientGone => return,
+        };
+        let (status, _) = refusal.to_client();
         self.status.get_or_insert(status);
         (self.ended, self.cause) = (Ended::Refused, Some(Cause::of_refusal(refusal, status)));
         self.all_failed = matches!(refusal, Refusal::AttemptsFailed { .. } | Refusal::ServersLimited { .. });
+        if let Refusal::OverLimit(over) = refusal {
+            self.edge.metrics.over_limit.with_label_values(&[over.limit.as_str()]).inc();
+        }
     }
 
     /// The same for an engine's error that is passed on.
@@ -371,6 +400,9 @@ impl Record<'_> {
 
 impl Drop for Record<'_> {
     fn drop(&mut self) {
+        if self.is_own {
+            return;
+        }
         let cost = self.settle().unwrap_or_default();
         self.close();
         let (finished, metrics) = (self.finished(cost), &self.edge.metrics);

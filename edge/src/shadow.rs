@@ -1,4 +1,4 @@
-//! Sends a copy of a request to another version, and drops the response. The copy is routed as its tenant's, so it keeps
+//! A copy of a request for another version, whose response is dropped. The copy is routed as its tenant's, so it keeps
 //! to residency. It gets one attempt, and waits for nothing.
 
 use crate::Edge;
@@ -6,42 +6,43 @@ use crate::admit::Admitted;
 use crate::admit::course::Course;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
-use bytes::Bytes;
-use std::sync::Arc;
-use tokio::sync::Semaphore;
-use types::ModelVersion;
+use crate::request_record::Ended;
+use tokio::sync::OwnedSemaphorePermit;
 use types::intent::Resume;
 
-/// In KiB of bodies.
-pub(crate) struct Room(Arc<Semaphore>);
-
-pub(crate) fn send(edge: &Arc<Edge>, original: &Admitted, version: ModelVersion, body: Bytes) {
-    let kib = u32::try_from(body.len() >> 10).unwrap_or(u32::MAX).max(REQUEST_KIB_MIN);
-    let room = edge.rollouts.shadows.0.clone().try_acquire_many_owned(kib);
-    let (Ok(room), Ok(table)) = (room, edge.routing_table()) else { return count(edge, original, "skipped") };
-    let mut admitted = Admitted {
-        version,
-        resume: Resume::Off,
-        course: Some(Box::new(Course { is_tentative: true, ..Course::default() })),
-        ..original.copy()
-    };
-    admitted.count(edge, &table, edge.tenants.residency(&admitted.tenant).regions());
-    let edge = edge.clone();
-    tokio::spawn(edge.leaving.clone().run_until_cancelled_owned(async move {
-        let outcome = match edge.complete_unseen(&admitted, body).await {
-            Ok(Some(_)) => "complete",
-            Err(Stop::Engine { .. }) => "rejected",
-            Err(Stop::Refused(Refusal::NoRoute(_) | Refusal::Starting { .. })) => "no-capacity",
-            Ok(None) | Err(_) => "failed",
-        };
-        count(&edge, &admitted, outcome);
-        drop(room);
-    }));
+pub(crate) struct Shadow {
+    pub(crate) admitted: Admitted,
+    _room: OwnedSemaphorePermit,
 }
 
-impl Default for Room {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(ROOM_KIB)))
+impl Shadow {
+    /// `None` unless the request was drawn for a copy, and the edge has room for one.
+    pub(crate) fn new(edge: &Edge, original: &Admitted, body_bytes: usize) -> Option<Box<Self>> {
+        let version = original.course.as_ref()?.shadow?;
+        let kib = u32::try_from(body_bytes >> 10).unwrap_or(u32::MAX).max(REQUEST_KIB_MIN);
+        let room = edge.shadow_room.clone().try_acquire_many_owned(kib);
+        let (Ok(room), Ok(table)) = (room, edge.routing_table()) else {
+            count(edge, original, "skipped");
+            return None;
+        };
+        let mut admitted = Admitted {
+            version,
+            resume: Resume::Off,
+            course: Some(Box::new(Course { is_tentative: true, ..Course::default() })),
+            ..original.copy()
+        };
+        admitted.count(edge, &table, edge.tenants.residency(&admitted.tenant).regions());
+        Some(Box::new(Self { admitted, _room: room }))
+    }
+
+    pub(crate) fn ended(&self, edge: &Edge, outcome: &Result<Ended, Stop>) {
+        let outcome = match outcome {
+            Ok(Ended::Complete) => "complete",
+            Err(Stop::Engine { .. }) => "rejected",
+            Err(Stop::Refused(Refusal::NoRoute(_) | Refusal::Starting { .. })) => "no-capacity",
+            Ok(_) | Err(_) => "failed",
+        };
+        count(edge, &self.admitted, outcome);
     }
 }
 
@@ -49,6 +50,5 @@ fn count(edge: &Edge, admitted: &Admitted, outcome: &str) {
     edge.metrics.shadow_requests.with_label_values(&[admitted.model.as_str(), outcome]).inc();
 }
 
-/// A slow version must not fill the edge's memory. That is at most 2,048 requests.
-const ROOM_KIB: usize = 128 << 10;
+/// So an edge has at most 2,048 copies in flight.
 const REQUEST_KIB_MIN: u32 = 64;

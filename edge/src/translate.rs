@@ -4,8 +4,8 @@
 use crate::Edge;
 use crate::admit;
 use crate::kept_responses::Keeper;
-use crate::network::client::Client;
 use crate::quota::estimate::Size;
+use crate::recipient::Recipient;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
@@ -25,7 +25,7 @@ type Chat = (Bytes, RequestView, Option<u64>);
 
 pub(crate) async fn response(
     edge: &Arc<Edge>,
-    client: &mut Client,
+    recipient: &mut Recipient<'_>,
     caller: &Caller,
     id: RequestId,
     body: Bytes,
@@ -45,13 +45,13 @@ pub(crate) async fn response(
         receive::read_as_large_as(bytes, &body, parse).await?;
     if let Some((owner, input)) = owner.zip(input_to_keep) {
         held.grow(input.len() + translated.chat.len())?;
-        client.keep_response(Keeper { edge: edge.clone(), owner, id, input });
+        recipient.keep_response(Keeper { edge: edge.clone(), owner, id, input });
     }
-    into_chat(client, &body, translated, held).await
+    into_chat(recipient, &body, translated, held).await
 }
 
 pub(crate) async fn message(
-    client: &mut Client,
+    recipient: &mut Recipient<'_>,
     id: RequestId,
     body: Bytes,
     held: &mut BodyBytes,
@@ -59,11 +59,11 @@ pub(crate) async fn message(
 ) -> Result<Chat, Refusal> {
     let translated =
         receive::read(&body, move |body| messages::translate(body, &id.to_string(), purpose)).await?;
-    into_chat(client, &body, translated, held).await
+    into_chat(recipient, &body, translated, held).await
 }
 
 async fn into_chat(
-    client: &mut Client,
+    recipient: &mut Recipient<'_>,
     original: &[u8],
     translated: Translated,
     held: &mut BodyBytes,
@@ -73,7 +73,7 @@ async fn into_chat(
         return Err(Refusal::BodyTooLarge { max: BODY_BYTES_MAX });
     }
     held.grow(chat.len())?;
-    client.translate(translation);
+    recipient.translate(translation);
     let (unread, chat) = (chat.len() - outline.prompt.len(), Bytes::from(chat));
     let view = receive::read_as_large_as(unread, &chat, |chat| RequestView::of(chat, outline)).await?;
     Ok((chat, view, prefix::session_in(original, session)))
@@ -83,16 +83,19 @@ async fn into_chat(
 /// size. Anthropic calls its own count an estimate too.
 pub(crate) async fn count_tokens(
     edge: &Edge,
-    client: &mut Client,
+    recipient: &mut Recipient<'_>,
     caller: &Caller,
+    body: Bytes,
+    held: &mut BodyBytes,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    let (body, mut held) = receive::body(client, BodyBytes::none(caller.entry.clone())?).await?;
-    let (chat, view, _) = message(client, record.id, body, &mut held, Purpose::Count).await?;
+    let (chat, view, _) = message(recipient, record.id, body, held, Purpose::Count).await?;
     let (_, model) = admit::model(&*edge.routing_table()?, caller, &view.model)?;
     let size = Size::of(&chat, view.outline.file_bytes);
     let tokens = edge.estimates.expected(model.version, size, None, 1).usual_prompt;
-    client.answer_json(200, record.request_id(), format!(r#"{{"input_tokens":{tokens}}}"#).into()).await?;
+    recipient
+        .write_json(200, record.request_id(), &[], format!(r#"{{"input_tokens":{tokens}}}"#).into())
+        .await?;
     record.complete();
     Ok(())
 }

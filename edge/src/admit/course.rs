@@ -6,7 +6,6 @@
 use crate::Edge;
 use crate::admit::{self, Admitted};
 use crate::decision_log::Event;
-use crate::network::client::Client;
 use crate::quota::charge::ExpectedUse;
 use crate::quota::estimate::Size;
 use crate::quota::reserve::reserve;
@@ -14,7 +13,6 @@ use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::request_record::Record;
 use crate::tenant_table::Caller;
-use bytes::Bytes;
 use openai::ErrorObject;
 use rollout::tally::Draw;
 use routing::traffic::{Drawer, Drawn};
@@ -165,24 +163,6 @@ pub(crate) async fn change(
         }
         course = admitted.course.take().unwrap_or_default();
     }
-}
-
-/// Fixes model and version, because the response is about to begin, and tells them to the client.
-pub(crate) async fn settle(
-    edge: &Edge,
-    client: &mut Client,
-    admitted: &Admitted,
-    record: &mut Record<'_>,
-) -> Result<(), Stop> {
-    record.open_usage()?;
-    let version = edge.routing_table()?.label(admitted.version);
-    for (name, value) in [("rhumb-model", admitted.model.as_str()), ("rhumb-version", &version)] {
-        match client.has_begun() {
-            true => client.write(Bytes::from(format!(": {name} {value}\n\n")), false).await?,
-            false => client.add_header(name, value),
-        }
-    }
-    Ok(())
 }
 
 fn changed(

@@ -2,8 +2,8 @@
 //! account.
 
 use crate::Edge;
+use crate::attempts::observed::Observed;
 use crate::network::upstream::Upstream;
-use crate::rollouts::Observed;
 use crate::servers::Server;
 use rollout::tally::End;
 use routing::{Choice, InFlight, Node, Outcome, Yields};

@@ -3,8 +3,6 @@
 use super::series::Series;
 use super::{FIRST_TOKEN_SECONDS, Finished};
 use crate::outcome::Cause;
-use crate::request::receive::Target;
-use openai::Endpoint;
 use prometheus::{Histogram, IntCounter};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,19 +29,6 @@ pub(super) struct GenAi {
     output_tokens: IntCounter,
     /// To the first token, and per further one; `None` if the operation generates none.
     pace: Option<(Histogram, Histogram)>,
-}
-
-impl Operation {
-    /// `None` if no engine is needed.
-    pub(crate) fn of(target: &Target) -> Option<Self> {
-        match target {
-            Target::Generate(Endpoint::Chat) | Target::Respond | Target::Message => Some(Self::Chat),
-            Target::Generate(Endpoint::Completions) => Some(Self::TextCompletion),
-            Target::PassThrough("/v1/embeddings") => Some(Self::Embeddings),
-            Target::PassThrough(_) => Some(Self::Other),
-            Target::CountTokens | Target::ListModels | Target::ShowModel(_) => None,
-        }
-    }
 }
 
 impl GenAi {

@@ -4,16 +4,11 @@ mod in_place;
 
 use super::balancers::Balancers;
 use crate::alarm::timeout;
-use crate::kept_responses::Keeper;
-use crate::quota::headers::RateLimits;
-use crate::refusal::{self, Refusal};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http::header::{self, AsHeaderName};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use openai::sse::write_event;
-use openai::translate::Translation;
-use openai::{BrokenAnswer, ErrorObject};
+use openai::ErrorObject;
 use pingora_core::ErrorType;
 use pingora_core::protocols::http::ServerSession;
 use pingora_http::{RequestHeader, ResponseHeader};
@@ -57,11 +52,8 @@ pub(crate) struct Client {
     sent: Pace,
     /// Set after an error in the body: it is unknown where the next request begins.
     lost_track: bool,
-    /// Translates answers for clients of the Responses API and of Anthropic's.
-    translation: Option<Box<Translation>>,
-    keeper: Option<Box<Keeper>>,
-    /// The client's limits, which are sent with the head of the answer.
-    rate_limits: RateLimits,
+    /// The headers about the client's limits, which are sent with the head of the answer.
+    rate_limits: HeaderMap,
 }
 
 /// Bounds the total time that the edge waits for a client. Each byte adds some time. A timeout that started again
@@ -95,9 +87,7 @@ impl Client {
             received: Pace::default(),
             sent: Pace::default(),
             lost_track: false,
-            translation: None,
-            keeper: None,
-            rate_limits: RateLimits::default(),
+            rate_limits: HeaderMap::new(),
         }
     }
 
@@ -105,39 +95,13 @@ impl Client {
         self.session
     }
 
-    /// Translates everything that is sent from now on.
-    pub(crate) fn translate(&mut self, translation: Translation) {
-        self.translation = Some(Box::new(translation));
-    }
-
-    /// Keeps the response before the client learns that it is complete.
-    pub(crate) fn keep_response(&mut self, keeper: Keeper) {
-        self.keeper = Some(Box::new(keeper));
-    }
-
-    async fn keep_if_complete(&mut self) {
-        if self.keeper.is_some()
-            && let Some(output) = self.translation.as_mut().and_then(|translation| translation.take_output())
-            && let Some(keeper) = self.keeper.take()
-        {
-            Box::pin(keeper.keep(output)).await;
-        }
-    }
-
-    /// For APIs that tell the length of the prompt before the answer.
-    pub(crate) fn expect_prompt(&mut self, tokens: u64) {
-        if let Some(translation) = &mut self.translation {
-            translation.expect_prompt(tokens);
-        }
-    }
-
-    /// The bytes of the answer so far. A translation has none for some events.
+    /// The bytes of the answer so far.
     pub(crate) fn bytes_sent(&self) -> u64 {
         self.sent.bytes
     }
 
     /// Sends what is left of the client's limits with the head of the answer.
-    pub(crate) fn tell_limits(&mut self, limits: RateLimits) {
+    pub(crate) fn tell_limits(&mut self, limits: HeaderMap) {
         self.rate_limits = limits;
     }
 
@@ -270,26 +234,8 @@ impl Client {
         ClientGone
     }
 
-    /// Translates a complete chat answer if the client uses another API.
-    pub(crate) async fn translated(&mut self, chat: Bytes) -> Result<Bytes, BrokenAnswer> {
-        let Some(translation) = &mut self.translation else { return Ok(chat) };
-        let answer = translation.whole(&chat)?;
-        self.keep_if_complete().await;
-        Ok(answer.into())
-    }
-
-    /// Sends a complete answer.
+    /// Sends a complete answer, with `more` than the usual headers.
     pub(crate) async fn answer_json(
-        &mut self,
-        status: u16,
-        request_id: &str,
-        json: Bytes,
-    ) -> Result<(), ClientGone> {
-        self.answer_json_with(status, request_id, &[], json).await
-    }
-
-    /// Like [`Self::answer_json`], with more headers.
-    pub(crate) async fn answer_json_with(
         &mut self,
         status: u16,
         request_id: &str,
@@ -308,7 +254,8 @@ impl Client {
         headers: &[(&'static str, &str)],
         body: Bytes,
     ) -> Result<(), ClientGone> {
-        self.write_whole(status, self.headers_of(headers), body).await
+        let headers = self.headers_of(headers);
+        self.write_whole(status, headers, body).await
     }
 
     async fn write_whole(
@@ -317,8 +264,6 @@ impl Client {
         mut headers: HeaderMap,
         body: Bytes,
     ) -> Result<(), ClientGone> {
-        // The translation is only for streams.
-        self.translation = None;
         headers.insert(header::CONTENT_LENGTH, body.len().into());
         let body = if self.is_head_request() { Bytes::new() } else { body };
         self.write_head(status, headers).await?;
@@ -370,15 +315,7 @@ impl Client {
     }
 
     /// Sends a part of a stream.
-    pub(crate) async fn write(&mut self, mut part: Bytes, last: bool) -> Result<(), ClientGone> {
-        if let Some(translation) = &mut self.translation {
-            part = translation.events(&part).into();
-            self.keep_if_complete().await;
-            // An empty chunk would end the answer.
-            if part.is_empty() && !last {
-                return Ok(());
-            }
-        }
+    pub(crate) async fn write(&mut self, part: Bytes, last: bool) -> Result<(), ClientGone> {
         let length = part.len();
         let mut writing = pin!(self.session.write_response_body(part, last));
         // Usually there is room at once, so no timeout is needed.
@@ -401,57 +338,6 @@ impl Client {
         Ok(())
     }
 
-    /// Ends a stream that cannot be completed. SDKs treat a regular end as success, so this sends the remaining
-    /// events and then the error as an event, without `[DONE]`.
-    pub(crate) async fn end_events(&mut self, mut events: Vec<u8>, error: &str) -> Result<(), ClientGone> {
-        write_event(&mut events, None, error.as_bytes());
-        self.write(events.into(), true).await
-    }
-
-    pub(crate) async fn refuse(&mut self, refusal: &Refusal, request_id: &str) -> Result<(), ClientGone> {
-        let (status, error) = refusal.to_client();
-        let mut headers = vec![JSON, ("x-request-id", request_id)];
-        let retry_after = refusal.retry_after().map(retry_after);
-        if let Some([seconds, millis]) = &retry_after {
-            headers.extend([("retry-after", seconds.as_str()), ("retry-after-ms", millis.as_str())]);
-        }
-        if let Some(allowed) = refusal.allowed_methods() {
-            headers.push(("allow", allowed));
-        }
-        if !refusal.retry_helps() {
-            headers.push(("x-should-retry", "false"));
-        }
-        let (status, body) =
-            self.reworded(status, &error, request_id).unwrap_or_else(|| (status, error.to_json()));
-        self.answer(status, &headers, body.into()).await
-    }
-
-    /// Passes on that an engine has refused the request.
-    pub(crate) async fn refuse_for_engine(
-        &mut self,
-        status: u16,
-        body: Bytes,
-        request_id: &str,
-    ) -> Result<(), ClientGone> {
-        match self.reworded(status, &ErrorObject::of_engine(&body), request_id) {
-            Some((status, body)) => self.answer_json(status, request_id, body.into()).await,
-            None => self.answer_json(status, request_id, refusal::whole(body)).await,
-        }
-    }
-
-    /// Status and body of an error, if this client needs another form or other names than clients of chats.
-    fn reworded(&self, status: u16, error: &ErrorObject, request_id: &str) -> Option<(u16, String)> {
-        let renamed = self.translation.as_ref().and_then(|translation| translation.renamed(error));
-        match self.api {
-            Api::OpenAi => Some((status, renamed?.to_json())),
-            Api::Anthropic => Some(openai::messages::error::translate(
-                status,
-                renamed.as_ref().unwrap_or(error),
-                request_id,
-            )),
-        }
-    }
-
     /// Sends an error if the answer has not begun. Otherwise the answer stays incomplete.
     pub(super) async fn refuse_after_panic(&mut self) {
         if self.state == State::Asked {
@@ -462,8 +348,8 @@ impl Client {
         self.state = State::Broken;
     }
 
-    fn headers_of(&self, listed: &[(&'static str, &str)]) -> HeaderMap {
-        with_headers(self.rate_limits.headers(), listed)
+    fn headers_of(&mut self, listed: &[(&'static str, &str)]) -> HeaderMap {
+        with_headers(std::mem::take(&mut self.rate_limits), listed)
     }
 
     async fn write_head(&mut self, status: u16, mut headers: HeaderMap) -> Result<(), ClientGone> {
@@ -537,12 +423,6 @@ fn ours(value: &str) -> HeaderValue {
     HeaderValue::from_str(value).expect("made by us, from visible ASCII")
 }
 
-/// The time in seconds and in milliseconds, which SDKs prefer. It is rounded up, because a client that retries too
-/// early is refused again.
-fn retry_after(wait: Duration) -> [String; 2] {
-    [1_000_000_000, 1_000_000].map(|unit| wait.as_nanos().div_ceil(unit).to_string())
-}
-
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const EVENTS: (&str, &str) = ("content-type", "text/event-stream");
 /// nginx holds answers back otherwise.
@@ -574,13 +454,5 @@ mod tests {
         assert_eq!(time_of(2048, Duration::from_secs(1)), Duration::from_secs(600));
         // Without bytes, there is no additional time.
         assert_eq!(time_of(0, Duration::from_secs(11)), Duration::ZERO);
-    }
-
-    #[test]
-    fn retry_after_is_rounded_up() {
-        let headers = |millis| retry_after(Duration::from_millis(millis));
-        assert_eq!(headers(1900), ["2", "1900"]);
-        assert_eq!(headers(2000), ["2", "2000"]);
-        assert_eq!(retry_after(Duration::from_micros(1_000_001)), ["2", "1001"]);
     }
 }

@@ -9,7 +9,8 @@
 //! Most failures show within the first interval.
 
 use crate::alarm::Alarm;
-use crate::network::client::{Client, ClientGone};
+use crate::network::client::ClientGone;
+use crate::recipient::Recipient;
 use bytes::Bytes;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -41,25 +42,25 @@ impl KeepAlive {
     /// Runs `work`, and stops if the client leaves. The caller pins it, because pinning it here would store it twice.
     pub(crate) async fn during<T>(
         &mut self,
-        client: &mut Client,
+        recipient: &mut Recipient<'_>,
         mut work: impl Future<Output = T> + Unpin,
     ) -> Result<T, ClientGone> {
         loop {
             tokio::select! {
                 biased;
                 done = &mut work => return Ok(done),
-                ClientGone = client.gone() => return Err(ClientGone),
+                ClientGone = recipient.gone() => return Err(ClientGone),
                 () = self.due() => {}
             }
             // Outside of `select!`, which could cancel it half-way. Boxed, because it is rare.
-            Box::pin(self.send_comment(client)).await?;
+            Box::pin(self.send_comment(recipient)).await?;
         }
     }
 
     /// Sends a comment, after the head if that is missing.
-    async fn send_comment(&mut self, client: &mut Client) -> Result<(), ClientGone> {
-        client.begin_events(&self.request_id).await?;
-        client.write(Bytes::from_static(COMMENT), false).await?;
+    async fn send_comment(&mut self, recipient: &mut Recipient<'_>) -> Result<(), ClientGone> {
+        recipient.begin_events(&self.request_id).await?;
+        recipient.write(Bytes::from_static(COMMENT), false).await?;
         self.sent();
         Ok(())
     }

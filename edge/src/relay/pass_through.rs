@@ -1,14 +1,14 @@
 //! Relays pass-through answers to the client. The edge only reads their usage, and estimates one that is missing.
 
+use super::fix_version;
 use crate::Edge;
 use crate::admit::Admitted;
-use crate::admit::course;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::{
     ANSWER_MAX, First, JSON, PassThroughAnswer, PassThroughRequest, has_type, next_part,
 };
 use crate::decision_log::Decision;
-use crate::network::client::Client;
+use crate::recipient::Recipient;
 use crate::refusal::stop::Stop;
 use crate::relay::delivery::cut_off;
 use crate::relay::keep_alive::KeepAlive;
@@ -26,7 +26,7 @@ use stock::response::{with_model, with_prompt_tokens};
 /// Relays a pass-through answer to the client.
 pub(crate) async fn relay_pass_through(
     edge: &Edge,
-    client: &mut Client,
+    recipient: &mut Recipient<'_>,
     admitted: &Admitted,
     request: &PassThroughRequest,
     decision: &Decision,
@@ -36,7 +36,7 @@ pub(crate) async fn relay_pass_through(
     let mut attempts = Attempts::new(edge, admitted, decision, body).within(ANSWER_MAX);
     // No comments can be sent before an answer of unknown format.
     let mut keep_alive = KeepAlive::of_whole();
-    let begun = keep_alive.during(client, Box::pin(attempts.begin_pass_through(request))).await?;
+    let begun = keep_alive.during(recipient, Box::pin(attempts.begin_pass_through(request))).await?;
     record.attempted(attempts.count(), attempts.node());
     let PassThroughAnswer { mut lease, mut upstream, first } = begun?;
     let First { mut part, mut has_ended } = first;
@@ -62,7 +62,7 @@ pub(crate) async fn relay_pass_through(
     }
     if !is_refusal && meter.is_prompt_estimated() && (has_ended || !is_json && !is_events) {
         let tokens = meter.billed().prompt;
-        client.add_header("rhumb-estimated-tokens", &tokens.to_string());
+        recipient.tell("rhumb-estimated-tokens", &tokens.to_string()).await?;
         if is_json && WITH_PROMPT_TOKENS.contains(&request.path) {
             let told = receive::read(&part, move |json| with_prompt_tokens(json, tokens)).await;
             part = told.map_or(part, Bytes::from);
@@ -77,23 +77,23 @@ pub(crate) async fn relay_pass_through(
         length = Some(part.len() as u64);
     }
     if admitted.course.is_some() {
-        course::settle(edge, client, admitted, record).await?;
+        fix_version(edge, recipient, admitted, record).await?;
     }
     match is_refusal {
         true => record.refused_by_engine(status),
         false => record.served_by(&lease.node.region),
     }
-    client.begin(status, content_type.as_deref(), length, record.request_id()).await?;
+    recipient.begin(status, content_type.as_deref(), length, record.request_id()).await?;
     loop {
         // Recorded before the write, so that a client that never reads the last byte still pays for the answer.
         if !is_refusal {
             record.delivered(delivered(&meter), Ended::ClientGone);
         }
-        client.write(part, has_ended).await?;
+        recipient.write(part, has_ended).await?;
         if has_ended {
             break;
         }
-        match keep_alive.during(client, pin!(next_part(&mut upstream))).await? {
+        match keep_alive.during(recipient, pin!(next_part(&mut upstream))).await? {
             Ok(next) => (has_ended, part) = (next.is_none(), next.unwrap_or_default()),
             Err(error) => {
                 tracing::warn!(node = %lease.node, request = record.request_id(), %error, "response cut off");
@@ -101,7 +101,7 @@ pub(crate) async fn relay_pass_through(
                 record.delivered(delivered(&meter), Ended::Broken);
                 if is_events {
                     // The blank line ends an incomplete event.
-                    client.end_events(b"\n\n".to_vec(), &cut_off().to_json()).await?;
+                    recipient.end_events(b"\n\n".to_vec(), &cut_off().to_json()).await?;
                 }
                 // Other formats have no place for an error. The missing end shows the client that the answer is
                 // incomplete.

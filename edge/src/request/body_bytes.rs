@@ -20,6 +20,15 @@ impl BodyBytes {
         if before >= TENANT_REQUESTS_MAX { Err(Refusal::TooManyRequests) } else { Ok(held) }
     }
 
+    /// Counts a request whose body is in memory.
+    pub(crate) fn whole(tenant: Arc<TenantEntry>, bytes: usize) -> Result<Self, Refusal> {
+        if bytes > BODY_BYTES_MAX {
+            return Err(Refusal::BodyTooLarge { max: BODY_BYTES_MAX });
+        }
+        let mut held = Self::none(tenant)?;
+        held.grow(bytes).map(|()| held)
+    }
+
     /// Counts `total` bytes for this request, unless the tenant's requests hold too many.
     pub(crate) fn grow(&mut self, total: usize) -> Result<(), Refusal> {
         let more = total.saturating_sub(self.held);

@@ -2,15 +2,10 @@
 
 use crate::network::client::Client;
 use crate::refusal::stop::Stop;
-use crate::request_record::Record;
 
 /// Adds the headers for the page's origin to the answer. Returns true if the request was only a browser's question
 /// before the real one, and has been answered.
-pub(crate) async fn allow(
-    origins: &[String],
-    client: &mut Client,
-    record: &mut Record<'_>,
-) -> Result<bool, Stop> {
+pub(crate) async fn allow(origins: &[String], client: &mut Client, request_id: &str) -> Result<bool, Stop> {
     client.add_header("vary", "origin");
     let origin = client.header("origin").unwrap_or_default();
     let allowed = origins.iter().find(|allowed| *allowed == "*" || allowed.as_bytes() == origin);
@@ -25,9 +20,8 @@ pub(crate) async fn allow(
     client.add_header("access-control-allow-headers", "*, authorization");
     client.add_header("access-control-allow-methods", "GET, POST");
     client.add_header("access-control-max-age", "600");
-    client.begin(204, None, None, record.request_id()).await?;
+    client.begin(204, None, None, request_id).await?;
     client.write(bytes::Bytes::new(), true).await?;
-    record.complete();
     Ok(true)
 }
 

@@ -4,6 +4,7 @@ use crate::alarm::timeout;
 use crate::network::client::{Api, Client};
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
+use crate::request::Kind;
 use crate::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
 use bytes::{Bytes, BytesMut};
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, HeaderName, TRANSFER_ENCODING};
@@ -13,14 +14,7 @@ use std::time::Duration;
 /// The operation that a method and a path request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Target {
-    Generate(Endpoint),
-    /// A chat in the form of the Responses API.
-    Respond,
-    /// A chat in the form of Anthropic's API.
-    Message,
-    CountTokens,
-    /// One of [`openai::pass_through::PATHS`].
-    PassThrough(&'static str),
+    Post(Kind),
     ListModels,
     ShowModel(String),
 }
@@ -53,9 +47,9 @@ fn asks_for_websocket(client: &Client) -> bool {
     client.method() == "GET" && protocols.any(|name| name.trim_ascii().eq_ignore_ascii_case(b"websocket"))
 }
 
-fn target(method: &str, path: &str) -> Result<Target, Refusal> {
-    let post = |target| match method {
-        "POST" => Ok(target),
+pub(crate) fn target(method: &str, path: &str) -> Result<Target, Refusal> {
+    let post = |kind| match method {
+        "POST" => Ok(Target::Post(kind)),
         _ => Err(Refusal::WrongMethod { allowed: "POST" }),
     };
     let get = |target| match method {
@@ -63,13 +57,13 @@ fn target(method: &str, path: &str) -> Result<Target, Refusal> {
         _ => Err(Refusal::WrongMethod { allowed: "GET, HEAD" }),
     };
     match path {
-        "/v1/chat/completions" => post(Target::Generate(Endpoint::Chat)),
-        "/v1/completions" => post(Target::Generate(Endpoint::Completions)),
-        "/v1/responses" => post(Target::Respond),
-        "/v1/messages" => post(Target::Message),
-        "/v1/messages/count_tokens" => post(Target::CountTokens),
+        "/v1/chat/completions" => post(Kind::Generate(Endpoint::Chat)),
+        "/v1/completions" => post(Kind::Generate(Endpoint::Completions)),
+        "/v1/responses" => post(Kind::Respond),
+        "/v1/messages" => post(Kind::Message),
+        "/v1/messages/count_tokens" => post(Kind::CountTokens),
         "/v1/models" => get(Target::ListModels),
-        _ if let Some(path) = openai::pass_through::path(path) => post(Target::PassThrough(path)),
+        _ if let Some(path) = openai::pass_through::path(path) => post(Kind::PassThrough(path)),
         _ => match path.strip_prefix("/v1/models/").and_then(percent_decoded) {
             Some(model) if !model.is_empty() => get(Target::ShowModel(model)),
             _ => Err(Refusal::UnknownPath { path: path.chars().take(PATH_SHOWN_MAX).collect() }),
@@ -95,13 +89,30 @@ pub(crate) fn percent_decoded(text: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// The `content-type` of the body. JSON is the default.
-pub(crate) fn content_type(client: &Client) -> Result<String, Refusal> {
-    let Some(kind) = client.header("content-type") else { return Ok("application/json".to_owned()) };
+pub(crate) fn content_type(client: &Client) -> Result<Option<String>, Refusal> {
+    let Some(kind) = client.header("content-type") else { return Ok(None) };
     let kind = std::str::from_utf8(kind).ok().filter(|kind| {
         kind.len() <= CONTENT_TYPE_BYTES_MAX && kind.bytes().all(|byte| matches!(byte, b' '..=b'~'))
     });
-    kind.map(str::to_owned).ok_or(Refusal::ContentType)
+    Ok(Some(kind.ok_or(Refusal::ContentType)?.to_owned()))
+}
+
+/// The header by which traces are joined, if it has the known form. So it contains nothing that could end the line.
+pub(crate) fn traceparent(client: &Client) -> Option<String> {
+    let is_known = |value: &&[u8]| {
+        value.len() <= TRACEPARENT_BYTES_MAX
+            && value.iter().all(|byte| byte.is_ascii_hexdigit() || *byte == b'-')
+    };
+    let value = client.header(TRACEPARENT).filter(is_known)?;
+    Some(String::from_utf8_lossy(value).into_owned())
+}
+
+/// How often the client has already retried this request, from the header that OpenAI's SDKs send.
+pub(crate) fn retries(client: &Client) -> u32 {
+    let retries = client
+        .header(const { HeaderName::from_static("x-stainless-retry-count") })
+        .and_then(|count| std::str::from_utf8(count).ok());
+    retries.and_then(|count| count.parse().ok()).unwrap_or(0)
 }
 
 /// Receives the whole body in one piece, because a later attempt may have to send it again.
@@ -182,6 +193,9 @@ fn announced_length(client: &Client) -> usize {
     length.map_or(0, |length| length.trim().parse().unwrap_or(usize::MAX))
 }
 
+const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
+/// The version in use has 55. Later ones may be longer.
+const TRACEPARENT_BYTES_MAX: usize = 128;
 const TOO_LARGE: Refusal = Refusal::BodyTooLarge { max: BODY_BYTES_MAX };
 /// 32 MiB at 2 Mbit/s.
 const BODY_DEADLINE: Duration = Duration::from_secs(140);
@@ -200,10 +214,10 @@ mod tests {
 
     #[test]
     fn only_exact_paths_are_accepted() {
-        let chat = Target::Generate(Endpoint::Chat);
+        let chat = Target::Post(Kind::Generate(Endpoint::Chat));
         assert_eq!(target("POST", "/v1/chat/completions"), Ok(chat));
         assert_eq!(target("GET", "/v1/models/meta%2FLlama"), Ok(Target::ShowModel("meta/Llama".into())));
-        assert_eq!(target("POST", "/v1/rerank"), Ok(Target::PassThrough("/v1/rerank")));
+        assert_eq!(target("POST", "/v1/rerank"), Ok(Target::Post(Kind::PassThrough("/v1/rerank"))));
         let wrong = Err(Refusal::WrongMethod { allowed: "POST" });
         for path in ["/v1/chat/completions", "/v1/responses", "/v1/embeddings"] {
             assert_eq!(target("BREW", path), wrong, "{path}");

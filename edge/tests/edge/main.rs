@@ -33,6 +33,7 @@ mod servers;
 mod takeover;
 mod usage;
 mod waits;
+mod without_client;
 mod world;
 
 /// The allocator of the binary, so that measurements of memory apply to it.

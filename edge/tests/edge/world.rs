@@ -156,8 +156,12 @@ impl Scene {
     }
 
     pub async fn start_as(self, file: File) -> World {
+        self.around(run(file.clone()), file).await
+    }
+
+    /// For an edge that was started with `file`.
+    pub async fn around(self, Running { run, shutdown }: Running, file: File) -> World {
         let (listen, admin) = (file.listen.unwrap(), file.admin);
-        let Running { run, shutdown } = run(file.clone());
         // This is the last socket that an edge opens.
         while TcpStream::connect(admin).await.is_err() {
             assert!(!run.is_finished(), "{:?}", run.await);

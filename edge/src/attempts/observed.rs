@@ -1,30 +1,15 @@
-//! The edge's part in rollouts: it reports how attempts went, asks [`golden`] prompts, and sends [`shadow`] requests.
+//! Notes how an attempt goes that is evidence in a rollout, and adds it to the edge's tally.
 
 use crate::Edge;
 use crate::admit::Admitted;
-use crate::attempts::Attempts;
-use crate::decision_log::Decision;
-use crate::refusal::stop::Stop;
-use crate::relay::delivery::Delivery;
 use crate::response::progress::{Progress, data_of};
-use crate::{golden, shadow};
-use bytes::Bytes;
-use parking_lot::Mutex;
-use rollout::tally::{Attempt, Draw, End, Tally};
-use routing::RoutingTable;
+use rollout::tally::{Attempt, Draw, End};
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use types::evidence::{Arm, Batch};
+use types::evidence::Arm;
 use types::intent::Rollout;
 use types::{NodeKey, TenantName};
-
-#[derive(Default)]
-pub(crate) struct Rollouts {
-    pub(crate) tally: Mutex<Tally>,
-    pub(crate) golden: golden::Schedule,
-    pub(crate) shadows: shadow::Room,
-}
 
 /// An attempt that is evidence, until it ends.
 pub(crate) struct Observed {
@@ -57,7 +42,7 @@ impl Observed {
     }
 
     pub(crate) fn patience(&self, edge: &Edge) -> Option<Duration> {
-        edge.rollouts.tally.lock().patience(&self.rollout)
+        edge.tally.lock().patience(&self.rollout)
     }
 
     /// `events` may be a whole response. Only those up to the first content are parsed.
@@ -93,38 +78,7 @@ impl Observed {
         };
         let version = if draw.arm == Arm::New { "new" } else { "old" };
         edge.metrics.rollout_attempts.with_label_values(&[rollout.model.as_str(), version, outcome]).inc();
-        edge.rollouts.tally.lock().attempt(rollout, draw, tenant, node, attempt);
-    }
-}
-
-impl Edge {
-    /// For each report to the voters. Without them nobody would read golden responses, so this also asks for those.
-    pub(crate) fn evidence(self: &Arc<Self>, table: &RoutingTable) -> Vec<Batch> {
-        self.rollouts.golden.ask_due(self, table);
-        self.rollouts.tally.lock().report(|model, started| {
-            let rollout = table.traffic.get(model).and_then(|traffic| traffic.rollout.as_ref());
-            rollout.is_some_and(|rollout| rollout.started_unix_ms == started)
-        })
-    }
-
-    /// Runs a request that has no client, no limits and no usage record. `None` if its response breaks off.
-    pub(crate) async fn complete_unseen(
-        &self,
-        admitted: &Admitted,
-        body: Bytes,
-    ) -> Result<Option<Progress>, Stop> {
-        let decision = Decision::unlisted(admitted.tenant.clone());
-        let mut attempts = Attempts::new(self, admitted, &decision, body);
-        let answering = attempts.begin().await?;
-        let Ok(mut delivery) = Delivery::begin(&mut attempts, answering) else { return Ok(None) };
-        while !delivery.progress().is_complete() {
-            drop(delivery.progress().take_events());
-            if delivery.advance().await.is_err() {
-                delivery.failed();
-                return Ok(None);
-            }
-        }
-        Ok(Some(delivery.served()))
+        edge.tally.lock().attempt(rollout, draw, tenant, node, attempt);
     }
 }
 

@@ -1,0 +1,26 @@
+//! Lets the program that runs an edge send it a tenant's requests without a connection. Tests use it.
+
+use crate::Edge;
+use crate::answer::Sender;
+use crate::recipient::{Collected, Destination};
+use crate::request::receive::{self, Target};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use std::sync::Arc;
+use types::ApiKey;
+
+pub struct Handle(pub(crate) Arc<Edge>);
+
+impl Handle {
+    /// `None` if the key is not valid, or the path takes no `POST`.
+    pub fn post(&self, key: &ApiKey, path: &str, body: Bytes) -> Option<BoxFuture<'_, Collected>> {
+        let Ok(Target::Post(kind)) = receive::target("POST", path) else { return None };
+        let sender = Sender::Tenant(self.0.tenants.owner(key, self.0.clock.wall()).ok()?, kind);
+        Some(Box::pin(async move {
+            let mut response = Collected::default();
+            // The response has the error too.
+            let _ = self.0.answer_without_client(sender, body, Destination::Memory(&mut response)).await;
+            response
+        }))
+    }
+}
