@@ -4,12 +4,11 @@
 pub(crate) mod course;
 
 use crate::Edge;
-use crate::admit::course::Course;
-use crate::demand::Counted;
+use crate::admitted::{Admitted, Course};
 use crate::quota::charge::ExpectedUse;
 use crate::quota::estimate::Size;
 use crate::quota::headers::RateLimits;
-use crate::quota::reserve::{Reservation, reserve};
+use crate::quota::reserve::Reservation;
 use crate::random;
 use crate::recipient::Recipient;
 use crate::refusal::Refusal;
@@ -20,11 +19,10 @@ use daemon::sabotage;
 use openai::Endpoint;
 use openai::outline::Field;
 use openai::view::Shape;
-use routing::{Model, Prefix, RoutingTable, Waits};
+use routing::{Model, Prefix, RoutingTable};
 use std::sync::Arc;
-use std::time::Duration;
-use types::intent::{EnginePriority, NearAction, PromptCache, Resume};
-use types::{ModelName, ModelVersion, Price, Priority, RegionName, RequestId, TenantName, UnixMs};
+use types::intent::{NearAction, Resume};
+use types::{ModelName, Priority};
 
 /// The parameters of a request that the edge needs to know.
 pub(crate) struct Parameters<'a> {
@@ -52,163 +50,6 @@ pub(crate) struct Parameters<'a> {
     pub(crate) traceparent: Option<String>,
 }
 
-/// An admitted request: what all its attempts have in common.
-pub(crate) struct Admitted {
-    pub(crate) endpoint: Endpoint,
-    pub(crate) model: ModelName,
-    /// Whether the body names the model by an alias of the tenant.
-    pub(crate) is_aliased: bool,
-    pub(crate) version: ModelVersion,
-    /// The price of the version at admission. Later changes do not apply to this request.
-    pub(crate) price: Option<Price>,
-    pub(crate) waits: Waits,
-    pub(crate) priority: Priority,
-    pub(crate) resume: Resume,
-    pub(crate) engine_priority: EnginePriority,
-    pub(crate) prompt_cache: PromptCache,
-    /// Whether the body may have `priority` or `cache_salt`.
-    pub(crate) has_policy_fields: bool,
-    pub(crate) shape: Shape,
-    /// Where the body has its fields, for edits.
-    pub(crate) fields: Option<Arc<Vec<Field>>>,
-    /// Whether the edge has written the body for a client of another API.
-    pub(crate) is_translated: bool,
-    /// Estimated from the length of the body.
-    pub(crate) prompt_tokens: u64,
-    /// What a server usually counts for such a prompt. It is billed if the server does not report it.
-    pub(crate) usual_prompt: u64,
-    pub(crate) prefix: Prefix,
-    /// Whether the client wants a stream. Agents always send one.
-    pub(crate) stream: bool,
-    pub(crate) include_usage: bool,
-    /// The number of answers that the client wants.
-    pub(crate) answers: u64,
-    /// Whether the edge passes the request and its answer through without parsing them.
-    pub(crate) is_passed_through: bool,
-    /// The same for all attempts, so that they all sample the same tokens.
-    pub(crate) seed: u64,
-    /// Its [`RequestId`], as headers have it.
-    pub(crate) id: String,
-    /// The client's own header, for servers that trace requests.
-    pub(crate) traceparent: Option<String>,
-    pub(crate) created: UnixMs,
-    pub(crate) tenant: TenantName,
-    /// The most tokens that the tenant's policy allows near a limit. Servers without an agent do not get it.
-    pub(crate) max_tokens: Option<u32>,
-    /// How long it may wait for a replica; `None` unless its model is scaled.
-    pub(crate) hold: Option<Duration>,
-    /// Set once it is within its tenant's limits.
-    pub(crate) counted: Option<Counted>,
-    /// `None` unless its model has fallbacks, or versions that are named or several.
-    pub(crate) course: Option<Box<Course>>,
-}
-
-impl Admitted {
-    /// A chat that the edge itself asks, and that has no tenant. Its limit is only a bound, as in a translation.
-    pub(crate) fn own(
-        edge: &Edge,
-        model: ModelName,
-        version: ModelVersion,
-        body: &[u8],
-        course: Course,
-    ) -> Self {
-        let prompt_tokens = Size::of(body, 0).tokens();
-        Self {
-            endpoint: Endpoint::Chat,
-            model,
-            is_aliased: false,
-            version,
-            price: None,
-            waits: Waits::default(),
-            priority: Priority::default(),
-            resume: Resume::Off,
-            engine_priority: EnginePriority::default(),
-            prompt_cache: PromptCache::default(),
-            has_policy_fields: false,
-            shape: Shape::default(),
-            fields: None,
-            is_translated: true,
-            prompt_tokens,
-            usual_prompt: prompt_tokens,
-            prefix: Prefix::default(),
-            stream: false,
-            include_usage: false,
-            answers: 1,
-            is_passed_through: false,
-            seed: 0,
-            id: RequestId::from_random(random::bytes()).to_string(),
-            traceparent: None,
-            created: edge.clock.wall(),
-            tenant: "rhumb-golden".parse().expect("it is a name"),
-            max_tokens: None,
-            hold: None,
-            counted: None,
-            course: Some(Box::new(course)),
-        }
-    }
-
-    /// With a new id, and without its place in the demand and its course.
-    pub(crate) fn copy(&self) -> Self {
-        let (model, prefix, tenant) = (self.model.clone(), self.prefix.clone(), self.tenant.clone());
-        Self {
-            model,
-            prefix,
-            tenant,
-            id: RequestId::from_random(random::bytes()).to_string(),
-            fields: self.fields.clone(),
-            traceparent: None,
-            counted: None,
-            course: None,
-            ..*self
-        }
-    }
-
-    pub(crate) fn has_alternatives(&self) -> bool {
-        self.course.as_ref().is_some_and(|course| course.has_alternatives())
-    }
-
-    pub(crate) fn is_tentative(&self) -> bool {
-        self.course.as_ref().is_some_and(|course| course.is_tentative)
-    }
-
-    /// Makes it a request for the deployed version of another model.
-    pub(crate) fn aim_at(
-        &mut self,
-        edge: &Edge,
-        table: &RoutingTable,
-        caller: &Caller,
-        name: ModelName,
-        model: Model,
-    ) {
-        let regions = table.regions_for(name.as_str(), &caller.tenant, caller.regions());
-        self.version = routing::version(&mut edge.health(), model, regions.as_deref(), edge.clock.now());
-        (self.hold, self.waits, self.model) =
-            (table.scaled.get(&name).map(|scaled| scaled.hold), model.waits, name);
-    }
-
-    /// Counts it as demand for its version.
-    pub(crate) fn count(&mut self, edge: &Edge, table: &RoutingTable, residency: Option<&[RegionName]>) {
-        let regions = table.regions_for(self.model.as_str(), &self.tenant, residency);
-        let is_deployed = |model: &Model| model.version == self.version || model.former == Some(self.version);
-        let is_other = self.course.is_some() && !table.models.get(&self.model).is_some_and(is_deployed);
-        let version = is_other.then_some(self.version);
-        self.counted = Some(edge.flows.count(&self.model, version, regions.as_deref(), self.priority));
-    }
-
-    /// Applies the tenant's policy for requests near a limit.
-    fn degrade(&mut self, action: NearAction) {
-        match action {
-            NearAction::LowerClass => {
-                self.priority = match self.priority {
-                    Priority::Interactive => Priority::Standard,
-                    Priority::Standard | Priority::Batch => Priority::Batch,
-                };
-            }
-            NearAction::CapOutput { max_tokens } => self.max_tokens = Some(max_tokens),
-        }
-    }
-}
-
 /// Admits the request, or says why it is refused. The client learns what is left of its limits.
 pub(crate) async fn admit(
     edge: &Edge,
@@ -234,7 +75,7 @@ pub(crate) async fn admit(
     let tokens = edge.estimates.expected(admitted.version, size, max_tokens, answers);
     admitted.usual_prompt = tokens.usual_prompt;
     let model = admitted.model.as_str();
-    let reservation = reserve(edge, caller, ExpectedUse { model, tokens, price: admitted.price }).await?;
+    let reservation = edge.reserve(caller, ExpectedUse { model, tokens, price: admitted.price }).await?;
     recipient.tell_limits(degrade(edge, caller, &mut admitted, &reservation));
     admitted.count(edge, &table, caller.regions());
     // With several answers, their lengths are known only as a sum.
@@ -303,7 +144,7 @@ fn prepare(
 fn degrade(edge: &Edge, caller: &Caller, admitted: &mut Admitted, reservation: &Reservation) -> RateLimits {
     let mut left = reservation.left();
     // An edge without a voter holds only its own small share, so it cannot know how much is left.
-    let is_known = edge.quotas.contact().is_connected(edge.uptime());
+    let is_known = edge.quotas.contact().is_connected(edge.clock.uptime());
     if let Some(action) = left.degrade(caller.near_limit().filter(|_| is_known)) {
         admitted.degrade(action);
         let action = match action {

@@ -3,13 +3,15 @@
 //! Only [`Edge::receive`] reads from a connection. Requests that have none enter at [`Edge::answer_without_client`].
 
 use crate::Edge;
-use crate::admit::{Admitted, Parameters, admit, course};
+use crate::admit::{Parameters, admit, course};
+use crate::admitted::Admitted;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::{JSON, PassThroughRequest};
 use crate::decision_log::Decision;
 use crate::network::client::{Client, ClientGone};
 use crate::network::listen::Answer;
 use crate::network::tunnels::Tunnels;
+use crate::outcome::Ended;
 use crate::quota::estimate::Size;
 use crate::recipient::{Destination, Recipient};
 use crate::refusal::Refusal;
@@ -20,10 +22,10 @@ use crate::request::authenticate::authenticate;
 use crate::request::body_bytes::BodyBytes;
 use crate::request::receive::{self, Target};
 use crate::request::{Kind, cors, prefix};
-use crate::request_record::{Ended, Record};
+use crate::request_record::Record;
 use crate::shadow::Shadow;
 use crate::tenant_table::Caller;
-use crate::{models, translate};
+use crate::{models, parse, translate};
 use bytes::Bytes;
 use openai::messages::Purpose;
 use openai::pass_through::Summary;
@@ -175,7 +177,7 @@ impl Edge {
         let Request { caller, decision, kind, body, held, .. } = request;
         let (mut body, mut view, session) = match *kind {
             Kind::Generate(_) => {
-                let view = receive::read(body, RequestView::parse).await?;
+                let view = parse::read(body, RequestView::parse).await?;
                 (take(body), view, None)
             }
             Kind::Respond => {
@@ -238,7 +240,7 @@ impl Edge {
         let content_type = content_type.take().unwrap_or_else(|| JSON.to_owned());
         let Summary { model, file_bytes } = {
             let content_type = content_type.clone();
-            receive::read(body, move |body| pass_through::read(&content_type, body)).await?
+            parse::read(body, move |body| pass_through::read(&content_type, body)).await?
         };
         let parameters = Parameters {
             // Has no effect, because the answer is not parsed.

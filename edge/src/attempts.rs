@@ -9,18 +9,18 @@
 pub(crate) mod ask;
 pub(crate) mod attempt;
 pub(crate) mod blame;
-pub(crate) mod hold;
 pub(crate) mod lease;
 pub(crate) mod patience;
 
 mod cold;
+mod hold;
 mod observed;
 mod preempt;
 mod race;
 pub(crate) mod resume;
 
 use crate::Edge;
-use crate::admit::Admitted;
+use crate::admitted::Admitted;
 use crate::attempts::attempt::{Answering, Attempt, Failed, NodeFailed, Rejection, purpose_as_str};
 use crate::attempts::blame::{Suspect, Suspects};
 use crate::attempts::lease::Lease;

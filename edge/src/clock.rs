@@ -1,6 +1,6 @@
 //! The clock that the edge's decisions use. Nothing else reads the time for them.
 
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use types::{Monotonic, UnixMs};
 
 #[derive(Debug, Clone, Copy)]
@@ -15,6 +15,10 @@ impl Clock {
 
     pub(crate) fn now(&self) -> Monotonic {
         Monotonic::from_micros(u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX))
+    }
+
+    pub(crate) fn uptime(&self) -> Duration {
+        self.now().since(Monotonic::default())
     }
 
     /// The time of day, for records, for operators and for the expiry of keys.

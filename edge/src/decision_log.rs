@@ -2,7 +2,6 @@
 //!
 //! Steps are kept as values; they are turned into JSON only when an operator asks for a request.
 
-use crate::admit::Admitted;
 use crate::trace_context::Context;
 use parking_lot::Mutex;
 use routing::Prediction;
@@ -122,10 +121,9 @@ impl Decision {
         }
     }
 
-    pub(crate) fn version_chosen(&self, admitted: &Admitted, name: Option<VersionName>) {
+    pub(crate) fn version_chosen(&self, model: ModelName, version: ModelVersion, name: Option<VersionName>) {
         let mut progress = self.progress.lock();
-        progress.model = Some(admitted.model.clone());
-        (progress.version, progress.version_name) = (Some(admitted.version), name);
+        (progress.model, progress.version, progress.version_name) = (Some(model), Some(version), name);
     }
 
     /// Returns the number of attempts, for all models that were tried.

@@ -1,29 +1,31 @@
 //! The state that all requests of an edge share: tables, quotas, the health of nodes, connections and metrics.
 
 use crate::alarm;
-use crate::attempts::hold::Held;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::decision_log::DecisionLog;
 use crate::demand::Flows;
-use crate::intent::Refusals;
-use crate::kept_responses::KeptResponses;
+use crate::held::Held;
 use crate::metrics::Metrics;
 use crate::network::upstream::Upstreams;
 use crate::network::workers::Workers;
 use crate::quota::Quotas;
+use crate::quota::charge::ExpectedUse;
 use crate::quota::estimate::Estimates;
+use crate::quota::over_limit::OverLimit;
+use crate::quota::reserve::{Reservation, reserve};
 use crate::quota::store::Store;
 use crate::random;
 use crate::refusal::Refusal;
 use crate::response::resume_buffer::{RESUME_BYTES_MAX, ResumeBuffer};
 use crate::servers::Servers;
-use crate::tenant_table::TenantTable;
+use crate::tenant_table::{Caller, TenantTable};
 use crate::traces::Traces;
 use crate::usage_log::Recorder;
 use crate::waking::Wakes;
 use arc_swap::ArcSwapOption;
 use client::Dialer;
+use client::responses::remote::Remote;
 use identity::Live;
 use identity::files::Paths;
 use parking_lot::{Mutex, MutexGuard};
@@ -35,7 +37,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
-use types::{LoadFrame, ModelVersion, Monotonic, NodeKey, RegionName};
+use types::{LoadFrame, ModelVersion, NodeKey, RegionName, ServerStatus};
 
 /// What all requests of one edge share.
 pub(crate) struct Edge {
@@ -43,14 +45,15 @@ pub(crate) struct Edge {
     pub(crate) dialer: Dialer,
     pub(crate) clock: Clock,
     pub(crate) tenants: TenantTable,
-    pub(crate) quotas: Quotas,
+    pub(crate) quotas: Arc<Quotas>,
     pub(crate) estimates: Estimates,
     /// `None` until the first one has been loaded.
     pub(crate) routing_table: ArcSwapOption<RoutingTable>,
     pub(crate) table_changed: Notify,
     /// Notified when a node goes down or comes back.
     pub(crate) node_changed: Notify,
-    pub(crate) refusals: Refusals,
+    /// Why the last update of each interest was rejected. The entry goes when a later update is accepted.
+    pub(crate) refusals: Mutex<BTreeMap<&'static str, String>>,
     pub(crate) health: Mutex<Health>,
     pub(crate) servers: Servers,
     pub(crate) budgets: Mutex<Budgets>,
@@ -62,7 +65,8 @@ pub(crate) struct Edge {
     /// A permit is a KiB of the bodies of shadow copies.
     pub(crate) shadow_room: Arc<Semaphore>,
     pub(crate) resume_buffer: Arc<ResumeBuffer>,
-    pub(crate) kept_responses: KeptResponses,
+    pub(crate) kept_responses: Mutex<client::responses::store::Store>,
+    pub(crate) kept_at_voters: Remote,
     pub(crate) decisions: DecisionLog,
     pub(crate) upstreams: Upstreams,
     pub(crate) workers: Workers,
@@ -92,7 +96,7 @@ impl Edge {
         workers: Workers,
         metrics: Arc<Metrics>,
         usage_recorder: Arc<Recorder>,
-        kept_responses: KeptResponses,
+        kept_at_voters: Remote,
     ) -> Self {
         let identity = dialer.identity();
         Self {
@@ -100,12 +104,12 @@ impl Edge {
             region: config.region.clone(),
             clock: Clock::start(),
             tenants: TenantTable::default(),
-            quotas: Quotas::open(config.data.join(SHARE), store),
+            quotas: Arc::new(Quotas::open(config.data.join(SHARE), store)),
             estimates: Estimates::default(),
             routing_table: ArcSwapOption::empty(),
             table_changed: Notify::new(),
             node_changed: Notify::new(),
-            refusals: Refusals::default(),
+            refusals: Mutex::default(),
             health: Mutex::new(Health::new(random::seed())),
             servers: Servers::default(),
             budgets: Mutex::default(),
@@ -115,7 +119,8 @@ impl Edge {
             tally: Mutex::default(),
             shadow_room: Arc::new(Semaphore::new(SHADOW_KIB_MAX)),
             resume_buffer: ResumeBuffer::new(RESUME_BYTES_MAX),
-            kept_responses,
+            kept_responses: Mutex::default(),
+            kept_at_voters,
             decisions: DecisionLog::default(),
             upstreams: Upstreams::new(
                 &Paths::in_dir(&config.identity).authority,
@@ -141,8 +146,12 @@ impl Edge {
         self.routing_table.load_full().ok_or(Refusal::NotReady { missing: "routing table" })
     }
 
-    pub(crate) fn uptime(&self) -> Duration {
-        self.clock.now().since(Monotonic::default())
+    pub(crate) fn reserve<'a>(
+        &'a self,
+        caller: &'a Caller,
+        expected: ExpectedUse<'a>,
+    ) -> impl Future<Output = Result<Reservation, Box<OverLimit>>> {
+        reserve(&self.quotas, &self.clock, &self.metrics, caller, expected)
     }
 
     /// Uses a new routing table. Requests in progress stay where they are.
@@ -185,6 +194,15 @@ impl Edge {
 
     pub(crate) fn budgets(&self) -> MutexGuard<'_, Budgets> {
         self.budgets.lock()
+    }
+
+    pub(crate) fn server_statuses(&self) -> Vec<ServerStatus> {
+        self.servers.all().keys().filter_map(|key| self.server_status(key)).collect()
+    }
+
+    pub(crate) fn server_status(&self, key: &NodeKey) -> Option<ServerStatus> {
+        let server = self.servers.all().get(key)?.clone();
+        Some(server.status(key, self.health().node(key)?, self.clock.now()))
     }
 
     pub(crate) fn update_load(&self, node: &NodeKey, version: ModelVersion, frame: Option<LoadFrame>) {

@@ -9,7 +9,7 @@ use types::fleet::{Demand, ServerView};
 /// `None` without a routing table, when it would seem that there is no demand. Without reports nobody would read the
 /// responses to golden prompts, so this also asks those that are due.
 pub(crate) fn next(edge: &Arc<Edge>, golden: &Arc<Schedule>) -> Option<Demand> {
-    let (table, servers, uptime) = (edge.routing_table.load_full()?, edge.servers.all(), edge.uptime());
+    let (table, servers, uptime) = (edge.routing_table.load_full()?, edge.servers.all(), edge.clock.uptime());
     let unhosted = || servers.iter().filter(|(_, server)| server.config.base_url().is_some());
     let is_large = unhosted().count() > SERVERS_MAX;
     let view = |(key, server): (&_, &Arc<Server>)| {

@@ -1,8 +1,7 @@
 //! Asks both versions of a rollout its golden prompts, before the new one gets traffic and for as long as it does.
 
 use crate::Edge;
-use crate::admit::Admitted;
-use crate::admit::course::Course;
+use crate::admitted::{Admitted, Course};
 use crate::answer::Sender;
 use crate::recipient::{Collected, Destination};
 use crate::refusal::Refusal;

@@ -9,9 +9,7 @@ use crate::network::tls::Certificates;
 use client::follow::OpenError;
 use client::{Changed, Dialer, Follower, FollowerState, Interest, Snapshot, VoterList};
 use daemon::sabotage;
-use parking_lot::{Mutex, MutexGuard};
 use routing::from_intent;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -29,10 +27,6 @@ type Consumer = Box<dyn FnMut(&Snapshot, Changed<'_>) -> Result<(), String> + Se
 
 /// The current revision of both followers, by the name of the interest.
 pub(crate) type FollowerStates = [(&'static str, watch::Receiver<FollowerState>); 2];
-
-/// Why the last update of each interest was rejected. The entry goes when a later update is accepted.
-#[derive(Debug, Default)]
-pub(crate) struct Refusals(Mutex<BTreeMap<&'static str, String>>);
 
 /// Loads the last good snapshots from disk, if there are any.
 pub(crate) fn open(
@@ -97,15 +91,9 @@ impl Followers {
     }
 }
 
-impl Refusals {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<&'static str, String>> {
-        self.0.lock()
-    }
-}
-
 /// The tables that this edge still needs before it can serve, one line each with the reason.
 pub(crate) fn missing_tables(edge: &Edge) -> Vec<String> {
-    let refused = edge.refusals.all();
+    let refused = edge.refusals.lock();
     let tables = [
         (ROUTING, "routing table", edge.routing_table.load().is_some()),
         (TENANTS, "tenant table", edge.tenants.is_loaded()),
@@ -127,7 +115,7 @@ fn consumer(
     let edge = edge.clone();
     Box::new(move |snapshot, changed| {
         let taken = take(&edge, snapshot, changed).map_err(|problems| summary(&problems));
-        let mut refused = edge.refusals.all();
+        let mut refused = edge.refusals.lock();
         match &taken {
             Ok(()) => drop(refused.remove(name)),
             Err(problem) => {

@@ -4,19 +4,12 @@
 
 use crate::Edge;
 use crate::refusal::Refusal;
-use client::responses::remote::{Remote, Unreachable};
-use client::responses::store::Store;
+use client::responses::remote::Unreachable;
 use client::responses::{ItemsId, Owner, SWEEP_EVERY};
 use openai::responses::{Earlier, References};
-use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use types::RequestId;
-
-pub(crate) struct KeptResponses {
-    store: Mutex<Store>,
-    remote: Remote,
-}
 
 /// A response that is to be kept when it is complete.
 pub(crate) struct Keeper {
@@ -24,12 +17,6 @@ pub(crate) struct Keeper {
     pub(crate) owner: Owner,
     pub(crate) id: RequestId,
     pub(crate) input: String,
-}
-
-impl KeptResponses {
-    pub(crate) fn new(remote: Remote) -> Self {
-        Self { store: Mutex::default(), remote }
-    }
 }
 
 impl Edge {
@@ -43,12 +30,12 @@ impl Edge {
         let outputs = references.outputs.into_iter().filter_map(id(false));
         let mut ids: Vec<_> = references.previous.and_then(id(true)).into_iter().chain(outputs).collect();
         let keep = self.keeps_responses_for(owner).unwrap_or_default();
-        let mut found = self.kept_responses.store.lock().get(owner, &ids, keep, self.uptime());
+        let mut found = self.kept_responses.lock().get(owner, &ids, keep, self.clock.uptime());
         found.sort_by_key(|(id, _)| *id);
         ids.retain(|id| found.binary_search_by_key(id, |(id, _)| *id).is_err());
         if !ids.is_empty() {
             let residency = self.tenants.residency(&owner.tenant);
-            let fetched = self.kept_responses.remote.fetch(owner, &ids, residency.regions()).await;
+            let fetched = self.kept_at_voters.fetch(owner, &ids, residency.regions()).await;
             found.extend(fetched.map_err(|Unreachable| Refusal::KeptResponsesUnreachable)?);
         }
         let mut earlier = Earlier::default();
@@ -63,20 +50,20 @@ impl Edge {
     pub(crate) async fn keep_sweeping_responses(self: Arc<Self>) {
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
-            let mut store = self.kept_responses.store.lock();
-            store.sweep(|owner| self.keeps_responses_for(owner), self.uptime());
+            let mut store = self.kept_responses.lock();
+            store.sweep(|owner| self.keeps_responses_for(owner), self.clock.uptime());
             self.metrics.kept_response_bytes.set(store.bytes().try_into().unwrap_or(i64::MAX));
         }
     }
 
     /// Gives voters back the copies that they have lost. Never returns.
     pub(crate) async fn keep_refilling_voters(self: Arc<Self>) {
-        let KeptResponses { store, remote } = &self.kept_responses;
+        let (store, remote) = (&self.kept_responses, &self.kept_at_voters);
         let held = |region: &_| {
             let policy = |owner: &_| self.tenants.policy_of_owner(owner);
             store.lock().all(
                 |owner| policy(owner).is_some_and(|it| it.keeps_responses_in(region).is_some()),
-                self.uptime(),
+                self.clock.uptime(),
             )
         };
         remote.keep_refilling(|| store.lock().bytes() == 0, held).await;
@@ -98,12 +85,13 @@ impl Keeper {
             .map(|(is_input, json)| (ItemsId { response: id, is_input }, json.into()));
         if policy.keeps_responses_in(&edge.region).is_some() {
             for items in &items {
-                edge.kept_responses.store.lock().put(&owner, items, edge.uptime());
+                edge.kept_responses.lock().put(&owner, items, edge.clock.uptime());
             }
         }
         // While no voter answers, not every response should wait for one.
-        let wait = if edge.quotas.contact().is_connected(edge.uptime()) { COPY_WAIT } else { Duration::ZERO };
-        if !edge.kept_responses.remote.keep(&owner, &items, policy.regions.as_deref(), wait).await {
+        let wait =
+            if edge.quotas.contact().is_connected(edge.clock.uptime()) { COPY_WAIT } else { Duration::ZERO };
+        if !edge.kept_at_voters.keep(&owner, &items, policy.regions.as_deref(), wait).await {
             edge.metrics.responses_not_copied.inc();
         }
     }

@@ -4,9 +4,7 @@ mod breakdown;
 pub(crate) mod gen_ai;
 mod series;
 
-use crate::outcome::{Cause, Fault};
-use crate::request_record::Ended;
-use crate::response::progress::NotResumable;
+use crate::outcome::{Cause, Ended, Fault, NotResumable};
 use breakdown::{Breakdown, Registered};
 use gen_ai::Operation;
 use prometheus::{

@@ -1,8 +1,44 @@
-//! Whose fault it is that a request was not served. Objectives count only the operator's.
+//! How a request ends, and whose fault it is if it was not served. Objectives count only the operator's faults.
 
-use crate::refusal::Refusal;
-use routing::NoRoute;
-use types::intent::Limit;
+/// How a request ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ended {
+    Complete,
+    Refused,
+    ClientGone,
+    /// The stream broke and could not be resumed.
+    Broken,
+}
+
+types::text_enum! { Ended {
+    Complete: "complete",
+    Refused: "refused",
+    ClientGone: "client-gone",
+    Broken: "broken",
+} }
+
+/// Why an answer could not be resumed if its stream broke.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NotResumable {
+    /// The tenant's policy turns resumes off.
+    Policy,
+    /// The client wants several answers, but only one sequence of tokens can be resumed.
+    SeveralAnswers,
+    /// The server has no agent, and is not an engine whose streams the edge can read.
+    Plain,
+    /// The request has images or audio, which token ids do not describe.
+    Media,
+    /// The edge's resume buffer is full, or the answer is too long to be resumed.
+    Buffer,
+}
+
+types::text_enum! { NotResumable {
+    Policy: "policy",
+    SeveralAnswers: "several-answers",
+    Plain: "plain",
+    Media: "media",
+    Buffer: "buffer",
+} }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
@@ -79,28 +115,6 @@ impl Fault {
 }
 
 impl Cause {
-    pub(crate) fn of_refusal(refusal: &Refusal, status: u16) -> Self {
-        match (refusal, status) {
-            (Refusal::UnknownModel { .. }, _) => Self::ModelNotFound,
-            (Refusal::ModelNotAllowed { .. }, _) => Self::ModelNotAllowed,
-            (Refusal::NoRoute(NoRoute::Residency), _) => Self::NoAllowedRegion,
-            (Refusal::ServersLimited { .. } | Refusal::NoRoute(NoRoute::RateLimited { .. }), _) => {
-                Self::ServersLimited
-            }
-            (Refusal::NoRoute(_), _) => Self::NoCapacity,
-            (Refusal::Starting { .. }, _) => Self::ModelStarting,
-            (Refusal::AttemptsFailed { .. }, _) => Self::UpstreamFailed,
-            (Refusal::UsageLogFull, _) => Self::UsageLogFull,
-            (Refusal::OverLimit(over), _) if over.limit == Limit::BudgetPerMonth && over.wait.is_none() => {
-                Self::Budget
-            }
-            (_, 401) => Self::InvalidKey,
-            (_, 429) => Self::RateLimit,
-            (_, 500..) => Self::NotReady,
-            _ => Self::InvalidRequest,
-        }
-    }
-
     /// For an engine's error that is passed on.
     pub(crate) fn of_engine(status: u16) -> Self {
         match status {

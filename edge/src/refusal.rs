@@ -3,6 +3,7 @@
 
 pub(crate) mod stop;
 
+use crate::outcome::Cause;
 use crate::quota::over_limit::OverLimit;
 use bytes::Bytes;
 use openai::reply::ServerError;
@@ -125,6 +126,29 @@ impl Refusal {
         let about_model =
             matches!(self, Self::UnknownModel { .. } | Self::ModelNotAllowed { .. } | Self::NotServed { .. });
         (status, if about_model { error.about("model") } else { error })
+    }
+
+    /// `status` is that of [`Self::to_client`].
+    pub(crate) fn cause(&self, status: u16) -> Cause {
+        match (self, status) {
+            (Self::UnknownModel { .. }, _) => Cause::ModelNotFound,
+            (Self::ModelNotAllowed { .. }, _) => Cause::ModelNotAllowed,
+            (Self::NoRoute(NoRoute::Residency), _) => Cause::NoAllowedRegion,
+            (Self::ServersLimited { .. } | Self::NoRoute(NoRoute::RateLimited { .. }), _) => {
+                Cause::ServersLimited
+            }
+            (Self::NoRoute(_), _) => Cause::NoCapacity,
+            (Self::Starting { .. }, _) => Cause::ModelStarting,
+            (Self::AttemptsFailed { .. }, _) => Cause::UpstreamFailed,
+            (Self::UsageLogFull, _) => Cause::UsageLogFull,
+            (Self::OverLimit(over), _) if over.limit == Limit::BudgetPerMonth && over.wait.is_none() => {
+                Cause::Budget
+            }
+            (_, 401) => Cause::InvalidKey,
+            (_, 429) => Cause::RateLimit,
+            (_, 500..) => Cause::NotReady,
+            _ => Cause::InvalidRequest,
+        }
     }
 
     /// How long the client should wait before it tries again.

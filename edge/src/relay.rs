@@ -5,16 +5,16 @@ mod keep_alive;
 pub(crate) mod pass_through;
 
 use crate::Edge;
-use crate::admit::Admitted;
+use crate::admitted::Admitted;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::Answering;
-use crate::outcome::Cause;
+use crate::outcome::{Cause, Ended};
 use crate::recipient::Recipient;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::relay::delivery::{Delivery, Lost};
 use crate::relay::keep_alive::KeepAlive;
-use crate::request_record::{Ended, Record};
+use crate::request_record::Record;
 use openai::BrokenAnswer;
 use std::pin::pin;
 

@@ -2,11 +2,11 @@
 //! record, updates the metrics, completes the entry in the decision log, offers its trace and writes the access log.
 
 use crate::Edge;
-use crate::admit::Admitted;
+use crate::admitted::Admitted;
 use crate::decision_log::{Decision, Ending, Event};
 use crate::metrics::Finished;
 use crate::metrics::gen_ai::Operation;
-use crate::outcome::{Cause, Fault};
+use crate::outcome::{Cause, Ended, Fault};
 use crate::quota::estimate::Size;
 use crate::quota::reserve::{Reservation, Used};
 use crate::random;
@@ -68,23 +68,6 @@ struct Reserved {
     /// The request is for one answer, and the client set no limit on its length.
     is_unbounded: bool,
 }
-
-/// How a request ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ended {
-    Complete,
-    Refused,
-    ClientGone,
-    /// The stream broke and could not be resumed.
-    Broken,
-}
-
-types::text_enum! { Ended {
-    Complete: "complete",
-    Refused: "refused",
-    ClientGone: "client-gone",
-    Broken: "broken",
-} }
 
 impl<'a> Record<'a> {
     /// Begins a record that says "client gone" until something else is known.
@@ -158,7 +141,7 @@ impl<'a> Record<'a> {
         (self.model, self.version) = (Some(admitted.model.clone()), Some(admitted.version));
         (self.is_batch, self.is_paced) = (admitted.priority == Priority::Batch, admitted.stream);
         if let Some(decision) = &self.decision {
-            decision.version_chosen(admitted, name.cloned());
+            decision.version_chosen(admitted.model.clone(), admitted.version, name.cloned());
         }
     }
 
@@ -273,7 +256,7 @@ impl<'a> Record<'a> {
         };
         let (status, _) = refusal.to_client();
         self.status.get_or_insert(status);
-        (self.ended, self.cause) = (Ended::Refused, Some(Cause::of_refusal(refusal, status)));
+        (self.ended, self.cause) = (Ended::Refused, Some(refusal.cause(status)));
         self.all_failed = matches!(refusal, Refusal::AttemptsFailed { .. } | Refusal::ServersLimited { .. });
         if let Refusal::OverLimit(over) = refusal {
             self.edge.metrics.over_limit.with_label_values(&[over.limit.as_str()]).inc();

@@ -2,7 +2,6 @@
 //!
 //! Probes and requests write it. What routing needs of it goes on to [`routing::Health`].
 
-use crate::Edge;
 use crate::network::upstream::key_of;
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
@@ -121,20 +120,7 @@ impl Server {
         let key = key_of(&self.config);
         key.as_ref().and_then(ServerKey::reveal).is_some_and(|key| stock::redact(body, key))
     }
-}
 
-impl Edge {
-    pub(crate) fn server_statuses(&self) -> Vec<ServerStatus> {
-        self.servers.all().keys().filter_map(|key| self.server_status(key)).collect()
-    }
-
-    pub(crate) fn server_status(&self, key: &NodeKey) -> Option<ServerStatus> {
-        let server = self.servers.0.load().get(key)?.clone();
-        Some(server.status(key, self.health().node(key)?, self.clock.now()))
-    }
-}
-
-impl Server {
     pub(crate) fn facts(&self) -> MutexGuard<'_, Facts> {
         self.facts.lock()
     }

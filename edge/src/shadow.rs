@@ -2,11 +2,10 @@
 //! to residency. It gets one attempt, and waits for nothing.
 
 use crate::Edge;
-use crate::admit::Admitted;
-use crate::admit::course::Course;
+use crate::admitted::{Admitted, Course};
+use crate::outcome::Ended;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
-use crate::request_record::Ended;
 use tokio::sync::OwnedSemaphorePermit;
 use types::intent::Resume;
 

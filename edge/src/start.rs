@@ -4,11 +4,11 @@ use crate::admin::other_edges::OtherEdges;
 use crate::admin::server_tests::ServerTests;
 use crate::admin::{self, Pages};
 use crate::config::Config;
-use crate::kept_responses::KeptResponses;
 use crate::metrics::Metrics;
 use crate::network::admin_port::AdminPort;
 use crate::network::listen::Listener;
 use crate::network::workers::Workers;
+use crate::prepare::{Prepared, StartError};
 use crate::quota::ask::EdgeClient;
 use crate::quota::store::{Embedded, Store};
 use crate::shutdown::{Running, Tasks};
@@ -17,7 +17,7 @@ use crate::usage_log::Recorder;
 use crate::usage_log::export::Destinations;
 use crate::usage_log::ship::keep_shipping;
 use crate::usage_log::spool::{Spool, SpoolError};
-use crate::{Edge, Prepared, StartError, fleet_report, intent, probe};
+use crate::{Edge, fleet_report, intent, probe};
 use client::attend::Process;
 use client::responses::remote::Remote;
 use client::{Dialer, VoterList};
@@ -69,7 +69,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let store = quota_store(&config, &cluster, &metrics)?;
     let dialer = Dialer::new(identity.clone()).through(config.dial_map.clone());
     let voters = VoterList::open(config.control_plane.clone(), &config.data);
-    let kept = KeptResponses::new(Remote::new(dialer.clone(), voters.clone()));
+    let kept = Remote::new(dialer.clone(), voters.clone());
     let edge =
         Edge::new(&config, &dialer, store, workers.clone(), metrics.clone(), usage_recorder.clone(), kept);
     let emptied = CancellationToken::new();
@@ -136,10 +136,11 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     #[cfg(feature = "redis")]
     if let Store::Redis(redis) = edge.quotas.store() {
         let edge = edge.clone();
-        let tenants = move || (edge.quotas.tenants(), edge.uptime());
+        let tenants = move || (edge.quotas.tenants(), edge.clock.uptime());
         background.spawn(redis.clone().run(tenants, stop.clone()));
     }
-    let quota_client = EdgeClient(edge.clone());
+    let quota_client =
+        EdgeClient { quotas: edge.quotas.clone(), clock: edge.clock, metrics: edge.metrics.clone() };
     background.spawn(quota_client::keep_asking(dialer.clone(), voters.clone(), quota_client, stop.clone()));
     if let Some(exporting) = exporting {
         background.spawn(exporting);
@@ -209,7 +210,8 @@ fn quota_store(config: &Config, cluster: &str, metrics: &Arc<Metrics>) -> Result
     use crate::quota::redis::{Redis, RedisConfig};
     metrics.quota_store_is("embedded");
     let Some(address) = &config.redis else { return Ok(Store::Embedded(Embedded)) };
-    let redis = RedisConfig::new(address, format!("rhumb:{cluster}:{}", config.region));
+    let password = std::env::var(crate::config::REDIS_PASSWORD).ok();
+    let redis = RedisConfig::new(address, password, format!("rhumb:{cluster}:{}", config.region));
     let redis = redis.map_err(StartError::Redis)?;
     Ok(Store::Redis(Arc::new(Redis::new(redis, metrics.clone()))))
 }

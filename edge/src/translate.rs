@@ -4,12 +4,13 @@
 use crate::Edge;
 use crate::admit;
 use crate::kept_responses::Keeper;
+use crate::parse;
 use crate::quota::estimate::Size;
 use crate::recipient::Recipient;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
-use crate::request::{prefix, receive};
+use crate::request::prefix;
 use crate::request_record::Record;
 use crate::tenant_table::Caller;
 use bytes::Bytes;
@@ -33,16 +34,13 @@ pub(crate) async fn response(
 ) -> Result<Chat, Refusal> {
     let owner = caller.owner_of_responses();
     let earlier = match &owner {
-        Some(owner) => {
-            Some(edge.earlier_responses(owner, receive::read(&body, References::of).await?).await?)
-        }
+        Some(owner) => Some(edge.earlier_responses(owner, parse::read(&body, References::of).await?).await?),
         None => None,
     };
     let bytes = body.len() + earlier.as_ref().map_or(0, Earlier::bytes);
     held.grow(bytes)?;
     let parse = move |body: &[u8]| ResponsesRequest::parse(body, &id.to_string(), earlier.as_ref());
-    let ResponsesRequest { translated, input_to_keep } =
-        receive::read_as_large_as(bytes, &body, parse).await?;
+    let ResponsesRequest { translated, input_to_keep } = parse::read_as_large_as(bytes, &body, parse).await?;
     if let Some((owner, input)) = owner.zip(input_to_keep) {
         held.grow(input.len() + translated.chat.len())?;
         recipient.keep_response(Keeper { edge: edge.clone(), owner, id, input });
@@ -58,7 +56,7 @@ pub(crate) async fn message(
     purpose: Purpose,
 ) -> Result<Chat, Refusal> {
     let translated =
-        receive::read(&body, move |body| messages::translate(body, &id.to_string(), purpose)).await?;
+        parse::read(&body, move |body| messages::translate(body, &id.to_string(), purpose)).await?;
     into_chat(recipient, &body, translated, held).await
 }
 
@@ -75,7 +73,7 @@ async fn into_chat(
     held.grow(chat.len())?;
     recipient.translate(translation);
     let (unread, chat) = (chat.len() - outline.prompt.len(), Bytes::from(chat));
-    let view = receive::read_as_large_as(unread, &chat, |chat| RequestView::of(chat, outline)).await?;
+    let view = parse::read_as_large_as(unread, &chat, |chat| RequestView::of(chat, outline)).await?;
     Ok((chat, view, prefix::session_in(original, session)))
 }
 

@@ -1,9 +1,9 @@
 //! Wakes a replica for requests that have none, and knows how long they would wait. [`routing::wake`] decides which.
 
-use crate::Edge;
+use crate::network::upstream::Upstreams;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use routing::wake::{Awaited, awaited};
+use routing::wake::Awaited;
 use routing::{RoutingTable, ScaledReplica};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use types::fleet::Waking;
-use types::{ModelName, ModelVersion, NodeKey, NodeName, RegionName, header};
+use types::{ModelName, NodeKey, NodeName, header};
 
 #[derive(Default)]
 pub(crate) struct Wakes {
@@ -68,34 +68,26 @@ impl Wakes {
         entry.expires = entry.expires.max(now + 2 * AGAIN_AFTER);
         entry.start.clone()
     }
-}
 
-impl Edge {
     /// Returns how long a replica will probably take, which is zero if that is not known, or `None` if none will come. To
     /// be repeated after [`AGAIN_AFTER`] for as long as a request waits.
     pub(crate) async fn wake(
         &self,
         model: &ModelName,
-        version: ModelVersion,
-        regions: Option<&[RegionName]>,
+        Awaited { replica, nodes, start: usual }: Awaited,
+        table: &RoutingTable,
+        upstreams: &Upstreams,
     ) -> Option<Duration> {
-        let (table, now) = (self.routing_table.load_full()?, Instant::now());
-        let Awaited { replica, nodes, start: usual } = awaited(
-            &table,
-            &self.health(),
-            table.scaled.get(model)?.pools_of(version),
-            regions,
-            &self.region,
-        )?;
+        let now = Instant::now();
         let (replica, usual) =
             (replica.filter(|replica| !replica.agents.is_empty()), usual.unwrap_or_default());
         let is_only_one = nodes.len() == 1;
-        self.wakes.wait_for(nodes, now);
-        let start = self.wakes.start((model.clone(), replica.as_ref().map(|it| it.name.clone())), usual, now);
+        self.wait_for(nodes, now);
+        let start = self.start((model.clone(), replica.as_ref().map(|it| it.name.clone())), usual, now);
         let mut start = start.lock().await;
         if let Some(replica) = replica.filter(|_| start.asked_at.is_none_or(|at| at + AGAIN_AFTER <= now)) {
             if let Some(Waking { elapsed_ms, waits_for_gpus, is_quick }) =
-                self.ask_agents(&table, &replica).await
+                Self::ask_agents(upstreams, table, &replica).await
             {
                 let began = Instant::now().checked_sub(Duration::from_millis(elapsed_ms));
                 (start.began, start.is_quick) = (began.unwrap_or(start.began), is_quick);
@@ -110,13 +102,17 @@ impl Edge {
     }
 
     /// Returns the answer of the one that gets the requests.
-    async fn ask_agents(&self, table: &RoutingTable, replica: &ScaledReplica) -> Option<Waking> {
+    async fn ask_agents(
+        upstreams: &Upstreams,
+        table: &RoutingTable,
+        replica: &ScaledReplica,
+    ) -> Option<Waking> {
         let (path, headers) = (
             format!("{}{}", header::WAKE_PATH, replica.name),
             [(header::PROTOCOL, header::PROTOCOL_VERSION)],
         );
         let ask = async |agent: &NodeKey| {
-            let sent = self.upstreams.send(table.nodes.get(agent)?, "POST", &path, &headers, &[], ASK_MAX);
+            let sent = upstreams.send(table.nodes.get(agent)?, "POST", &path, &headers, &[], ASK_MAX);
             let mut answer = sent.await.ok()?;
             let (status, body) = (answer.status(), answer.read_all(ANSWER_BYTES_MAX, ASK_MAX).await.ok()??);
             answer.release();

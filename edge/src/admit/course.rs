@@ -4,11 +4,10 @@
 //! usage record, for what has responded.
 
 use crate::Edge;
-use crate::admit::{self, Admitted};
+use crate::admit;
+use crate::admitted::{Admitted, Course};
 use crate::decision_log::Event;
 use crate::quota::charge::ExpectedUse;
-use crate::quota::estimate::Size;
-use crate::quota::reserve::reserve;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::request_record::Record;
@@ -17,35 +16,8 @@ use openai::ErrorObject;
 use rollout::tally::Draw;
 use routing::traffic::{Drawer, Drawn};
 use routing::{NoRoute, RoutingTable};
-use std::collections::VecDeque;
-use std::sync::Arc;
+use types::ModelName;
 use types::evidence::Arm;
-use types::intent::Rollout;
-use types::{ModelName, ModelVersion, RegionName};
-
-#[derive(Default)]
-pub(crate) struct Course {
-    pub(crate) conversation: u64,
-    pub(crate) size: Size,
-    /// The client's own limit.
-    pub(crate) max_tokens: Option<u64>,
-    /// Its first attempt is evidence in this rollout.
-    pub(crate) trial: Option<(Arc<Rollout>, Draw)>,
-    pub(crate) shadow: Option<ModelVersion>,
-    /// Another version of the same model.
-    pub(crate) stand_in: Option<ModelVersion>,
-    /// Its version is on trial and gets one attempt. After any error, the deployed one takes over.
-    pub(crate) is_tentative: bool,
-    /// The models that are left to try.
-    pub(crate) fallbacks: VecDeque<ModelName>,
-    pub(crate) long_context: Option<ModelName>,
-    /// The model that the client has asked for and why it did not respond, once a fallback is tried.
-    pub(crate) asked: Option<(ModelName, Refusal)>,
-    /// Another model has been tried.
-    pub(crate) has_turned: bool,
-    /// For a request of the edge itself, in place of a tenant's residency.
-    pub(crate) regions: Option<Vec<RegionName>>,
-}
 
 impl Course {
     /// Draws the version of `admitted`, which has the deployed one so far.
@@ -94,15 +66,6 @@ impl Course {
         if !self.fallbacks.is_empty() && table.scaled.contains_key(model) {
             self.fallbacks.push_back(model.clone());
         }
-    }
-
-    pub(crate) fn has_alternatives(&self) -> bool {
-        self.stand_in.is_some() || !self.fallbacks.is_empty() || self.long_context.is_some()
-    }
-
-    /// Whether something else is tried rather than a wait for a replica.
-    pub(crate) fn is_impatient(&self) -> bool {
-        self.is_tentative || !self.fallbacks.is_empty()
     }
 }
 
@@ -155,7 +118,7 @@ pub(crate) async fn change(
         record.release();
         let tokens = edge.estimates.expected(admitted.version, size, max_tokens, admitted.answers);
         let expected = ExpectedUse { model: admitted.model.as_str(), tokens, price: admitted.price };
-        if let Ok(reservation) = reserve(edge, caller, expected).await {
+        if let Ok(reservation) = edge.reserve(caller, expected).await {
             admitted.usual_prompt = tokens.usual_prompt;
             record.reserved(reservation, admitted.price, size, max_tokens.is_none() && admitted.answers <= 1);
             changed(edge, &table, caller, admitted, why, record);

@@ -5,8 +5,8 @@
 use crate::alarm::timeout;
 use crate::decision_log::{Decision, Event};
 use crate::network::upstream::{Upstream, UpstreamError, retry_after};
+use crate::parse;
 use crate::probe::server::ServerProbe;
-use crate::request::receive;
 use crate::response::stream::{Stream, StreamError};
 use crate::servers::{Run, Server};
 use bytes::Bytes;
@@ -106,7 +106,7 @@ impl<'a> Question<'a> {
         loop {
             let (terms, dialect, replayed) =
                 (self.terms.clone(), negotiation.dialect(), self.replayed.clone());
-            let call = receive::read(&self.body, move |body| terms.call(body, &dialect, replayed.as_deref()));
+            let call = parse::read(&self.body, move |body| terms.call(body, &dialect, replayed.as_deref()));
             match self.send(call.await?).await {
                 Ok(asked) => {
                     if let Some(run) = run.as_ref().filter(|_| self.terms.stream || negotiation.has_changed())
@@ -177,7 +177,7 @@ impl<'a> Question<'a> {
         let next = move |body: &[u8]| {
             negotiation.rejected(error, is_repeated, &terms, body).map(|change| (negotiation, change))
         };
-        let (negotiation, change) = receive::read(&self.body, next).await?;
+        let (negotiation, change) = parse::read(&self.body, next).await?;
         self.to.edge.metrics.asked_again.inc();
         if let Some(decision) = self.decision {
             decision.add(Event::AskedAgain { status, change });

@@ -3,7 +3,7 @@
 pub(crate) mod pass_through;
 mod server;
 
-use crate::admit::Admitted;
+use crate::admitted::Admitted;
 use crate::alarm::{self, Alarm};
 use crate::attempts::blame::Suspect;
 use crate::attempts::lease::Lease;
@@ -11,7 +11,8 @@ use crate::attempts::resume::Interrupted;
 use crate::decision_log::{Decision, Event};
 use crate::edge::PAUSE_MAX;
 use crate::network::upstream::{Upstream, UpstreamError, retry_after};
-use crate::response::progress::{Exactness, NotResumable, Origin};
+use crate::outcome::NotResumable;
+use crate::response::progress::{Exactness, Origin};
 use crate::response::stream::{Stream, StreamError};
 use bytes::Bytes;
 use openai::reply::ServerError;

@@ -5,7 +5,7 @@
 //! one fails a plain request too. A request that fails the same way on servers that serve others is at fault itself.
 
 use crate::Edge;
-use crate::admit::Admitted;
+use crate::admitted::Admitted;
 use crate::attempts::ask::{Question, Unanswered};
 use crate::attempts::lease::Lease;
 use crate::probe::server::ServerProbe;

@@ -4,11 +4,11 @@
 //! starts all the same.
 
 use super::attempt::{Attempt, NodeFailed};
-use super::hold::Rank;
 use super::resume::Resumed;
 use super::{Attempts, allowed};
 use crate::Edge;
-use crate::admit::Admitted;
+use crate::admitted::Admitted;
+use crate::held::Rank;
 use crate::refusal::Refusal;
 use crate::waking::AGAIN_AFTER;
 use routing::{Choice, Health, NoRoute, NodeHealth, Purpose, Reason};
@@ -114,9 +114,11 @@ impl<'a> Attempts<'a> {
 async fn keep_waking(edge: &Edge, admitted: &Admitted, until: Instant) -> Option<Duration> {
     loop {
         let (table, residency) = (edge.routing_table().ok()?, edge.tenants.residency(&admitted.tenant));
-        let left = edge
-            .wake(&admitted.model, admitted.version, allowed(&table, admitted, &residency).as_deref())
-            .await?;
+        let pools = table.scaled.get(&admitted.model)?.pools_of(admitted.version);
+        let regions = allowed(&table, admitted, &residency);
+        let awaited =
+            routing::wake::awaited(&table, &edge.health(), pools, regions.as_deref(), &edge.region)?;
+        let left = edge.wakes.wake(&admitted.model, awaited, &table, &edge.upstreams).await?;
         let Some(slack) = until.checked_duration_since(Instant::now() + left) else { return Some(left) };
         drop(table);
         let is_leaving = edge.leaving.is_cancelled();

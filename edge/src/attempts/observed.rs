@@ -1,7 +1,7 @@
 //! Notes how an attempt goes that is evidence in a rollout, and adds it to the edge's tally.
 
 use crate::Edge;
-use crate::admit::Admitted;
+use crate::admitted::Admitted;
 use crate::response::progress::{Progress, data_of};
 use rollout::tally::{Attempt, Draw, End};
 use serde_json::Value;

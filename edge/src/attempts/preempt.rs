@@ -4,7 +4,7 @@
 use super::Attempts;
 use super::attempt::{Answering, Attempt, Failed};
 use crate::decision_log::Event;
-use crate::request::receive;
+use crate::parse;
 use crate::response::progress::Progress;
 use routing::Yields;
 use routing::round::PREEMPTIONS_MAX;
@@ -53,6 +53,6 @@ impl<'a> Attempts<'a> {
         let is_due = self.preemptions_left() > 0 && !progress.has_finished() && transcript.is_plain_ids();
         let Some(engine) = origin.run.engine().filter(|_| is_due) else { return false };
         let endpoint = self.admitted.endpoint;
-        receive::read(&self.body, move |body| stock::can_pause(engine, endpoint, body)).await
+        parse::read(&self.body, move |body| stock::can_pause(engine, endpoint, body)).await
     }
 }

@@ -7,7 +7,7 @@ mod load;
 use super::{ANSWER_MAX, Frames, INTERVAL};
 use crate::Edge;
 use crate::network::upstream::UpstreamError;
-use crate::request::receive;
+use crate::parse;
 use crate::servers::{Fault, Run, Server};
 use bytes::Bytes;
 use routing::{Node, NodeHealth};
@@ -55,7 +55,7 @@ impl ServerProbe<'_> {
         let (status, body) = listed.map_err(|error| self.fault_of(&error))?;
         let pinned = self.server.config.dialect;
         let listing = match status {
-            200..300 => receive::read(&body, move |body| Listing::parse(body, pinned)).await,
+            200..300 => parse::read(&body, move |body| Listing::parse(body, pinned)).await,
             404 if let Some(url) = self.url_without_v1().await => {
                 return Err(Fault {
                     condition: Condition::WrongUrl,

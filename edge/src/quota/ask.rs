@@ -1,40 +1,44 @@
 //! Asks the voters of the control plane for credit.
 
-use crate::Edge;
+use super::Quotas;
+use crate::clock::Clock;
+use crate::metrics::Metrics;
 use ::quota::{Ask, Message, Share};
 use quota_client::AllocatorClient;
 use std::sync::Arc;
 use std::time::Instant;
 
 /// An edge as a client of the voters.
-pub(crate) struct EdgeClient(pub(crate) Arc<Edge>);
+pub(crate) struct EdgeClient {
+    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) clock: Clock,
+    pub(crate) metrics: Arc<Metrics>,
+}
 
 impl AllocatorClient for EdgeClient {
     fn asks(&self) -> Vec<Ask> {
-        let edge = &self.0;
-        let asks = edge.quotas.asks(edge.uptime(), edge.clock.wall());
-        let active = edge.quotas.tenants.lock().active.len();
-        edge.metrics.quota_tenants.set(i64::try_from(active).unwrap_or(i64::MAX));
+        let asks = self.quotas.asks(self.clock.uptime(), self.clock.wall());
+        let active = self.quotas.tenants.lock().active.len();
+        self.metrics.quota_tenants.set(i64::try_from(active).unwrap_or(i64::MAX));
         asks
     }
 
     fn is_idle(&self) -> bool {
-        self.0.quotas.tenants.lock().active.is_empty()
+        self.quotas.tenants.lock().active.is_empty()
     }
 
     fn urgent_asks(&self) -> Vec<Ask> {
-        self.0.quotas.urgent_asks(self.0.uptime(), self.0.clock.wall())
+        self.quotas.urgent_asks(self.clock.uptime(), self.clock.wall())
     }
 
     async fn is_urgent(&self) {
-        self.0.quotas.is_urgent.notified().await;
+        self.quotas.is_urgent.notified().await;
     }
 
     fn granted(&self, Message { grants, round_trip, .. }: Message, share: Option<Share>) {
-        let edge = &self.0;
-        let now = edge.uptime();
+        let now = self.clock.uptime();
         let changed = {
-            let mut contact = edge.quotas.contact.lock();
+            let mut contact = self.quotas.contact.lock();
             let before = contact.share();
             contact.received(share, now);
             contact.set_round_trip(round_trip, now);
@@ -42,10 +46,10 @@ impl AllocatorClient for EdgeClient {
         };
         if let Some(share) = changed {
             // This writes a few bytes, and only when edges come or go.
-            edge.quotas.save_share(share);
+            self.quotas.save_share(share);
         }
         for grant in grants {
-            let entry = edge.quotas.tenants.lock().wake(&grant.limit.tenant).cloned();
+            let entry = self.quotas.tenants.lock().wake(&grant.limit.tenant).cloned();
             // The tenant was deleted, so its credit is lost.
             let Some(entry) = entry else { continue };
             let scope = (grant.limit.subject.clone(), grant.limit.limit);
@@ -57,13 +61,13 @@ impl AllocatorClient for EdgeClient {
             quota.answered.notify_waiters();
             if grant.recall.is_some() {
                 // Another edge waits for credit that may be idle here.
-                edge.quotas.ask_soon(&grant.limit.tenant);
+                self.quotas.ask_soon(&grant.limit.tenant);
             }
         }
     }
 
     fn lost(&self) {
-        let mut tenants = self.0.quotas.tenants.lock();
+        let mut tenants = self.quotas.tenants.lock();
         tenants.wake_all();
         for entry in tenants.active.values() {
             entry.quota().buckets().values_mut().for_each(|bucket| bucket.local.connection_changed());
@@ -71,14 +75,14 @@ impl AllocatorClient for EdgeClient {
     }
 
     fn voters_to_probe(&self) -> Option<u32> {
-        let contact = self.0.quotas.contact();
-        let is_alone = !contact.is_connected(self.0.uptime());
+        let contact = self.quotas.contact();
+        let is_alone = !contact.is_connected(self.clock.uptime());
         Some(contact.share().voters).filter(|voters| is_alone && *voters > 0)
     }
 
     fn no_leader_until(&self, until: Instant) {
-        let now = self.0.uptime();
+        let now = self.clock.uptime();
         let until = now + until.saturating_duration_since(Instant::now());
-        self.0.quotas.contact.lock().set_no_leader_until(until, now);
+        self.quotas.contact.lock().set_no_leader_until(until, now);
     }
 }

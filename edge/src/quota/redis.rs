@@ -12,7 +12,6 @@
 mod connection;
 
 use super::store::{Claim, Conditions, Denied, QuotaStore};
-use crate::config::REDIS_PASSWORD;
 use crate::metrics::Metrics;
 use crate::tenant_table::buckets::{Bucket, Scope};
 use crate::tenant_table::{TenantEntries, TenantEntry};
@@ -55,10 +54,9 @@ enum Logged {
 }
 
 impl RedisConfig {
-    /// The password comes from the environment.
-    pub(crate) fn new(address: &str, prefix: String) -> RedisResult<Self> {
+    pub(crate) fn new(address: &str, password: Option<String>, prefix: String) -> RedisResult<Self> {
         let client = Client::open(address)?;
-        let Ok(password) = std::env::var(REDIS_PASSWORD) else { return Ok(Self { client, prefix }) };
+        let Some(password) = password else { return Ok(Self { client, prefix }) };
         let info = client.get_connection_info();
         let settings = info.redis_settings().clone().set_password(password);
         Ok(Self { client: Client::open(info.clone().set_redis_settings(settings))?, prefix })

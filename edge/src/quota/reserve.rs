@@ -1,11 +1,13 @@
 //! Reserves credit for one request, and settles what it used.
 
+use super::Quotas;
 use super::charge::{Charge, ExpectedUse, charges, nanos};
 use super::headers::RateLimits;
 use super::over_limit::OverLimit;
 use super::store::{Claim, Conditions, QuotaStore};
 use super::waiting::Waiting;
-use crate::Edge;
+use crate::clock::Clock;
+use crate::metrics::Metrics;
 use crate::tenant_table::{Caller, TenantEntry};
 use ::quota::wait::RETRY_AFTER_UNANSWERED;
 use ::quota::{Contact, Kind, LocalBucket, Shortage, UNIT, Wait, Window, units};
@@ -35,25 +37,27 @@ pub(crate) struct Used {
 /// Reserves what a request is expected to use, or says which limit has no room for it. It waits only for the
 /// allocator's answer.
 pub(crate) async fn reserve(
-    edge: &Edge,
+    quotas: &Quotas,
+    clock: &Clock,
+    metrics: &Metrics,
     caller: &Caller,
     expected: ExpectedUse<'_>,
 ) -> Result<Reservation, Box<OverLimit>> {
-    let charges = charges(caller, expected, edge.clock.wall());
+    let charges = charges(caller, expected, clock.wall());
     if charges.is_empty() || daemon::sabotage::is_off("limits") {
         return Ok(Reservation::default());
     }
     let quota = caller.entry.quota();
     let fails_open = caller.on_stale() == OnStale::Open;
-    let arrived = edge.uptime();
+    let arrived = clock.uptime();
     let claim = Claim { tenant: &caller.tenant, quota, charges, fails_open, arrived };
-    let mut pending = Pending { edge, caller, claim };
+    let mut pending = Pending { quotas, clock, metrics, caller, claim };
     let mut waiting = None;
     loop {
         let mut answered = std::pin::pin!(quota.answered.notified());
         answered.as_mut().enable();
         let conditions = pending.conditions();
-        let Some((at, shortage)) = edge.quotas.store().take(&mut pending.claim, conditions).await else {
+        let Some((at, shortage)) = quotas.store().take(&mut pending.claim, conditions).await else {
             return Ok(pending.reservation());
         };
         match shortage {
@@ -65,9 +69,9 @@ pub(crate) async fn reserve(
         if waiting.register(&pending.claim.charges, at) {
             continue;
         }
-        edge.quotas.ask_soon(&caller.tenant);
+        quotas.ask_soon(&caller.tenant);
         let wait = loop {
-            match pending.wait(&edge.quotas.contact(), edge.uptime()) {
+            match pending.wait(&quotas.contact(), clock.uptime()) {
                 Wait::For(time) if timeout(time, answered.as_mut()).await.is_err() => {}
                 wait => break wait,
             }
@@ -88,16 +92,18 @@ pub(crate) async fn reserve(
 
 /// A reservation that has not succeeded yet.
 struct Pending<'a> {
-    edge: &'a Edge,
+    quotas: &'a Quotas,
+    clock: &'a Clock,
+    metrics: &'a Metrics,
     caller: &'a Caller,
     claim: Claim<'a>,
 }
 
 impl Pending<'_> {
     fn conditions(&self) -> Conditions {
-        let Self { edge, caller, .. } = self;
-        edge.quotas.begin_use(&caller.tenant, &caller.entry);
-        let (contact, now) = (edge.quotas.contact().with_policy(caller.on_stale()), edge.uptime());
+        let Self { quotas, clock, caller, .. } = self;
+        quotas.begin_use(&caller.tenant, &caller.entry);
+        let (contact, now) = (quotas.contact().with_policy(caller.on_stale()), clock.uptime());
         let left = match self.wait(&contact, now) {
             Wait::For(left) => left,
             Wait::Unanswered | Wait::Alone => Duration::ZERO,
@@ -110,24 +116,22 @@ impl Pending<'_> {
     }
 
     fn reservation(self) -> Reservation {
-        if !self.edge.quotas.contact().is_connected(self.edge.uptime()) {
-            self.edge.metrics.paid_alone.inc();
+        if !self.quotas.contact().is_connected(self.clock.uptime()) {
+            self.metrics.paid_alone.inc();
         }
         Reservation { entry: Some(self.caller.entry.clone()), charges: self.claim.charges }
     }
 
     /// When a limit that is used up has room again; `None` if clients should not wait that long.
     fn retry_after(&self, at: usize, wait: Duration) -> Option<Duration> {
-        let now = self.edge.clock.wall();
+        let now = self.clock.wall();
         let scope = &self.claim.charges[at].scope;
         let quota = self.caller.entry.quota();
         let has_reservations =
             quota.buckets().get(scope).is_some_and(|bucket| bucket.local.has_reservations());
         match scope.1 {
             // Running requests may give much back. And an edge that is alone spends its share of a day evenly.
-            _ if has_reservations || !self.edge.quotas.contact().is_connected(self.edge.uptime()) => {
-                Some(wait)
-            }
+            _ if has_reservations || !self.quotas.contact().is_connected(self.clock.uptime()) => Some(wait),
             Limit::TokensPerDay => Some(Duration::from_millis(Window::day(now).ends.0.saturating_sub(now.0))),
             Limit::BudgetPerMonth => None,
             _ => Some(wait),
@@ -216,7 +220,6 @@ fn left(entry: &TenantEntry, charges: &[Charge]) -> RateLimits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::quota::Quotas;
     use crate::quota::store::{Embedded, Store};
     use ::quota::{Credit, Grant, LimitId, LimitSpec, Share, Subject};
     use std::path::PathBuf;

@@ -2,18 +2,19 @@
 
 use super::fix_version;
 use crate::Edge;
-use crate::admit::Admitted;
+use crate::admitted::Admitted;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::{
     ANSWER_MAX, First, JSON, PassThroughAnswer, PassThroughRequest, has_type, next_part,
 };
 use crate::decision_log::Decision;
+use crate::outcome::Ended;
+use crate::parse;
 use crate::recipient::Recipient;
 use crate::refusal::stop::Stop;
 use crate::relay::delivery::cut_off;
 use crate::relay::keep_alive::KeepAlive;
-use crate::request::receive;
-use crate::request_record::{Ended, Record};
+use crate::request_record::Record;
 use crate::response::progress::Delivered;
 use bytes::Bytes;
 use openai::reply::{Billed, Meter, Reader, UsageSearch};
@@ -64,7 +65,7 @@ pub(crate) async fn relay_pass_through(
         let tokens = meter.billed().prompt;
         recipient.tell("rhumb-estimated-tokens", &tokens.to_string()).await?;
         if is_json && WITH_PROMPT_TOKENS.contains(&request.path) {
-            let told = receive::read(&part, move |json| with_prompt_tokens(json, tokens)).await;
+            let told = parse::read(&part, move |json| with_prompt_tokens(json, tokens)).await;
             part = told.map_or(part, Bytes::from);
             length = Some(part.len() as u64);
         }
@@ -73,7 +74,7 @@ pub(crate) async fn relay_pass_through(
     let is_empty = lease.observed.is_some() && has_ended && has_no_results(&part);
     if admitted.course.as_ref().is_some_and(|course| course.has_turned) && is_json && has_ended {
         let model = admitted.model.to_string();
-        part = receive::read(&part, move |json| with_model(json, model)).await.map_or(part, Bytes::from);
+        part = parse::read(&part, move |json| with_model(json, model)).await.map_or(part, Bytes::from);
         length = Some(part.len() as u64);
     }
     if admitted.course.is_some() {

@@ -159,34 +159,6 @@ pub(crate) async fn body(client: &mut Client, mut held: BodyBytes) -> Result<(By
     Ok((body, held))
 }
 
-/// Parses a complete body. Large ones are parsed on another thread, so that the streams of this one do not wait.
-pub(crate) async fn read<T: Send + 'static>(
-    body: &Bytes,
-    read: impl FnOnce(&[u8]) -> T + Send + 'static,
-) -> T {
-    read_as_large_as(body.len(), body, read).await
-}
-
-/// The same for a body that stands for `bytes`, with all that it refers to.
-pub(crate) async fn read_as_large_as<T: Send + 'static>(
-    bytes: usize,
-    body: &Bytes,
-    read: impl FnOnce(&[u8]) -> T + Send + 'static,
-) -> T {
-    if bytes <= READ_AT_ONCE_BYTES {
-        return read(body);
-    }
-    let body = body.clone();
-    match tokio::task::spawn_blocking(move || read(&body)).await {
-        Ok(read) => read,
-        Err(failed) => match failed.try_into_panic() {
-            Ok(panic) => std::panic::resume_unwind(panic),
-            // The runtime is shutting down, and the request ends with it.
-            Err(_) => std::future::pending().await,
-        },
-    }
-}
-
 fn announced_length(client: &Client) -> usize {
     let length = client.header(CONTENT_LENGTH).and_then(|length| std::str::from_utf8(length).ok());
     // A length that does not fit into a number is too long in any case.
@@ -201,8 +173,6 @@ const TOO_LARGE: Refusal = Refusal::BodyTooLarge { max: BODY_BYTES_MAX };
 const BODY_DEADLINE: Duration = Duration::from_secs(140);
 /// The most memory to reserve for an announced length before the bytes arrive.
 const FIRST_CAPACITY: usize = 1 << 20;
-/// Scanning this takes a fraction of a millisecond, and translating it about one.
-const READ_AT_ONCE_BYTES: usize = 256 << 10;
 /// The boundary of a form has at most 70 bytes.
 const CONTENT_TYPE_BYTES_MAX: usize = 256;
 const PATH_SHOWN_MAX: usize = 128;

@@ -1,5 +1,6 @@
 //! The answer that the client gets, assembled from one or more streams.
 
+use crate::outcome::NotResumable;
 use crate::response::resume_buffer::Kept;
 use crate::response::stream::Batch;
 use crate::servers::Run;
@@ -87,21 +88,6 @@ pub(crate) enum Exactness {
     Exact,
     /// Only the text so far is known to be the same, or the engines differ in their configuration.
     Approximate,
-}
-
-/// Why an answer could not be resumed if its stream broke.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NotResumable {
-    /// The tenant's policy turns resumes off.
-    Policy,
-    /// The client wants several answers, but only one sequence of tokens can be resumed.
-    SeveralAnswers,
-    /// The server has no agent, and is not an engine whose streams the edge can read.
-    Plain,
-    /// The request has images or audio, which token ids do not describe.
-    Media,
-    /// The edge's resume buffer is full, or the answer is too long to be resumed.
-    Buffer,
 }
 
 /// The form in which the client gets the answer.
@@ -360,14 +346,6 @@ impl Progress {
 types::text_enum! { Exactness {
     Exact: "exact",
     Approximate: "approximate",
-} }
-
-types::text_enum! { NotResumable {
-    Policy: "policy",
-    SeveralAnswers: "several-answers",
-    Plain: "plain",
-    Media: "media",
-    Buffer: "buffer",
 } }
 
 /// Usually nothing is waiting, and nothing has to be copied.

@@ -10,9 +10,9 @@ use crate::attempts::Attempts;
 use crate::attempts::ask::error_of;
 use crate::attempts::lease::Lease;
 use crate::network::upstream::{Upstream, UpstreamError, retry_after};
+use crate::parse;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
-use crate::request::receive;
 use bytes::Bytes;
 use openai::ErrorObject;
 use openai::reply::{Cause, ServerError};
@@ -106,8 +106,7 @@ impl<'a> Attempt<'a> {
             Some(server) => {
                 let engine = server.run().and_then(|run| run.engine());
                 let (adapter, content_type) = (self.adapter(server), request.content_type.clone());
-                let adapted =
-                    receive::read(&self.body, move |body| adapter.apply(engine, &content_type, body));
+                let adapted = parse::read(&self.body, move |body| adapter.apply(engine, &content_type, body));
                 adapted.await.map_err(uneditable)?.map_or_else(|| self.body.clone(), Bytes::from)
             }
             None => self.body.clone(),

@@ -1,7 +1,7 @@
 //! Tells routing each second how busy a server is, and whether it makes progress.
 
 use super::{ANSWER_MAX, INTERVAL, ServerProbe};
-use crate::request::receive;
+use crate::parse;
 use crate::servers::Run;
 use futures_util::future::try_join_all;
 use routing::Observation;
@@ -106,7 +106,7 @@ impl ServerProbe<'_> {
         let pages =
             try_join_all(paths.iter().map(|path| self.fetch(path.as_ref(), None, INTERVAL))).await.ok()?;
         let page = pages.iter().map(|(_, page)| &page[..]).collect::<Vec<_>>().join(&b'\n').into();
-        Some(receive::read(&page, move |page| Gauges::parse(engine, page)).await)
+        Some(parse::read(&page, move |page| Gauges::parse(engine, page)).await)
     }
 }
 

@@ -1,12 +1,11 @@
 //! The destinations of exported usage records, and a task for each log and destination.
 
-use crate::StartError;
 use crate::config::Config;
 use crate::metrics::UsageMetrics;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
-use usage::export::{Exported, Exporter, Files, Sink, Store};
+use usage::export::{Exported, Exporter, Files, Sink, Store, StoreError};
 use usage::{EdgeId, UsageLog};
 
 /// All configured destinations.
@@ -27,7 +26,7 @@ pub(crate) struct Export {
 
 impl Destinations {
     /// Creates the folder if it does not exist. Blocks.
-    pub(crate) fn open(config: &Config) -> Result<Self, StartError> {
+    pub(crate) fn open(config: &Config) -> Result<Self, StoreError> {
         Ok(Self {
             files: config.export.as_ref().map(Store::create).transpose()?,
             #[cfg(feature = "kafka")]

@@ -1,7 +1,6 @@
 //! Stands in for the export in builds without it. An edge that is configured to export does not start in such a build.
 
-use crate::StartError;
-use crate::config::Config;
+use crate::config::{Config, NotBuilt};
 use crate::metrics::UsageMetrics;
 use std::sync::Arc;
 use usage::{EdgeId, UsageLog};
@@ -11,7 +10,7 @@ pub(crate) struct Destinations;
 pub(crate) enum Export {}
 
 impl Destinations {
-    pub(crate) fn open(_: &Config) -> Result<Self, StartError> {
+    pub(crate) fn open(_: &Config) -> Result<Self, NotBuilt> {
         Ok(Self)
     }
 

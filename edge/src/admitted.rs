@@ -1,0 +1,211 @@
+//! What admission has decided for a request. Its attempts and its record go by that.
+
+use crate::Edge;
+use crate::demand::Counted;
+use crate::quota::estimate::Size;
+use crate::random;
+use crate::refusal::Refusal;
+use crate::tenant_table::Caller;
+use openai::Endpoint;
+use openai::outline::Field;
+use openai::view::Shape;
+use rollout::tally::Draw;
+use routing::{Model, Prefix, RoutingTable, Waits};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+use types::intent::{EnginePriority, NearAction, PromptCache, Resume, Rollout};
+use types::{ModelName, ModelVersion, Price, Priority, RegionName, RequestId, TenantName, UnixMs};
+
+/// An admitted request: what all its attempts have in common.
+pub(crate) struct Admitted {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) model: ModelName,
+    /// Whether the body names the model by an alias of the tenant.
+    pub(crate) is_aliased: bool,
+    pub(crate) version: ModelVersion,
+    /// The price of the version at admission. Later changes do not apply to this request.
+    pub(crate) price: Option<Price>,
+    pub(crate) waits: Waits,
+    pub(crate) priority: Priority,
+    pub(crate) resume: Resume,
+    pub(crate) engine_priority: EnginePriority,
+    pub(crate) prompt_cache: PromptCache,
+    /// Whether the body may have `priority` or `cache_salt`.
+    pub(crate) has_policy_fields: bool,
+    pub(crate) shape: Shape,
+    /// Where the body has its fields, for edits.
+    pub(crate) fields: Option<Arc<Vec<Field>>>,
+    /// Whether the edge has written the body for a client of another API.
+    pub(crate) is_translated: bool,
+    /// Estimated from the length of the body.
+    pub(crate) prompt_tokens: u64,
+    /// What a server usually counts for such a prompt. It is billed if the server does not report it.
+    pub(crate) usual_prompt: u64,
+    pub(crate) prefix: Prefix,
+    /// Whether the client wants a stream. Agents always send one.
+    pub(crate) stream: bool,
+    pub(crate) include_usage: bool,
+    /// The number of answers that the client wants.
+    pub(crate) answers: u64,
+    /// Whether the edge passes the request and its answer through without parsing them.
+    pub(crate) is_passed_through: bool,
+    /// The same for all attempts, so that they all sample the same tokens.
+    pub(crate) seed: u64,
+    /// Its [`RequestId`], as headers have it.
+    pub(crate) id: String,
+    /// The client's own header, for servers that trace requests.
+    pub(crate) traceparent: Option<String>,
+    pub(crate) created: UnixMs,
+    pub(crate) tenant: TenantName,
+    /// The most tokens that the tenant's policy allows near a limit. Servers without an agent do not get it.
+    pub(crate) max_tokens: Option<u32>,
+    /// How long it may wait for a replica; `None` unless its model is scaled.
+    pub(crate) hold: Option<Duration>,
+    /// Set once it is within its tenant's limits.
+    pub(crate) counted: Option<Counted>,
+    /// `None` unless its model has fallbacks, or versions that are named or several.
+    pub(crate) course: Option<Box<Course>>,
+}
+
+/// How the version of a request was drawn, and what else may respond to it.
+#[derive(Default)]
+pub(crate) struct Course {
+    pub(crate) conversation: u64,
+    pub(crate) size: Size,
+    /// The client's own limit.
+    pub(crate) max_tokens: Option<u64>,
+    /// Its first attempt is evidence in this rollout.
+    pub(crate) trial: Option<(Arc<Rollout>, Draw)>,
+    pub(crate) shadow: Option<ModelVersion>,
+    /// Another version of the same model.
+    pub(crate) stand_in: Option<ModelVersion>,
+    /// Its version is on trial and gets one attempt. After any error, the deployed one takes over.
+    pub(crate) is_tentative: bool,
+    /// The models that are left to try.
+    pub(crate) fallbacks: VecDeque<ModelName>,
+    pub(crate) long_context: Option<ModelName>,
+    /// The model that the client has asked for and why it did not respond, once a fallback is tried.
+    pub(crate) asked: Option<(ModelName, Refusal)>,
+    /// Another model has been tried.
+    pub(crate) has_turned: bool,
+    /// For a request of the edge itself, in place of a tenant's residency.
+    pub(crate) regions: Option<Vec<RegionName>>,
+}
+
+impl Admitted {
+    /// A chat that the edge itself asks, and that has no tenant. Its limit is only a bound, as in a translation.
+    pub(crate) fn own(
+        edge: &Edge,
+        model: ModelName,
+        version: ModelVersion,
+        body: &[u8],
+        course: Course,
+    ) -> Self {
+        let prompt_tokens = Size::of(body, 0).tokens();
+        Self {
+            endpoint: Endpoint::Chat,
+            model,
+            is_aliased: false,
+            version,
+            price: None,
+            waits: Waits::default(),
+            priority: Priority::default(),
+            resume: Resume::Off,
+            engine_priority: EnginePriority::default(),
+            prompt_cache: PromptCache::default(),
+            has_policy_fields: false,
+            shape: Shape::default(),
+            fields: None,
+            is_translated: true,
+            prompt_tokens,
+            usual_prompt: prompt_tokens,
+            prefix: Prefix::default(),
+            stream: false,
+            include_usage: false,
+            answers: 1,
+            is_passed_through: false,
+            seed: 0,
+            id: RequestId::from_random(random::bytes()).to_string(),
+            traceparent: None,
+            created: edge.clock.wall(),
+            tenant: "rhumb-golden".parse().expect("it is a name"),
+            max_tokens: None,
+            hold: None,
+            counted: None,
+            course: Some(Box::new(course)),
+        }
+    }
+
+    /// With a new id, and without its place in the demand and its course.
+    pub(crate) fn copy(&self) -> Self {
+        let (model, prefix, tenant) = (self.model.clone(), self.prefix.clone(), self.tenant.clone());
+        Self {
+            model,
+            prefix,
+            tenant,
+            id: RequestId::from_random(random::bytes()).to_string(),
+            fields: self.fields.clone(),
+            traceparent: None,
+            counted: None,
+            course: None,
+            ..*self
+        }
+    }
+
+    pub(crate) fn has_alternatives(&self) -> bool {
+        self.course.as_ref().is_some_and(|course| course.has_alternatives())
+    }
+
+    pub(crate) fn is_tentative(&self) -> bool {
+        self.course.as_ref().is_some_and(|course| course.is_tentative)
+    }
+
+    /// Makes it a request for the deployed version of another model.
+    pub(crate) fn aim_at(
+        &mut self,
+        edge: &Edge,
+        table: &RoutingTable,
+        caller: &Caller,
+        name: ModelName,
+        model: Model,
+    ) {
+        let regions = table.regions_for(name.as_str(), &caller.tenant, caller.regions());
+        self.version = routing::version(&mut edge.health(), model, regions.as_deref(), edge.clock.now());
+        (self.hold, self.waits, self.model) =
+            (table.scaled.get(&name).map(|scaled| scaled.hold), model.waits, name);
+    }
+
+    /// Counts it as demand for its version.
+    pub(crate) fn count(&mut self, edge: &Edge, table: &RoutingTable, residency: Option<&[RegionName]>) {
+        let regions = table.regions_for(self.model.as_str(), &self.tenant, residency);
+        let is_deployed = |model: &Model| model.version == self.version || model.former == Some(self.version);
+        let is_other = self.course.is_some() && !table.models.get(&self.model).is_some_and(is_deployed);
+        let version = is_other.then_some(self.version);
+        self.counted = Some(edge.flows.count(&self.model, version, regions.as_deref(), self.priority));
+    }
+
+    /// Applies the tenant's policy for requests near a limit.
+    pub(crate) fn degrade(&mut self, action: NearAction) {
+        match action {
+            NearAction::LowerClass => {
+                self.priority = match self.priority {
+                    Priority::Interactive => Priority::Standard,
+                    Priority::Standard | Priority::Batch => Priority::Batch,
+                };
+            }
+            NearAction::CapOutput { max_tokens } => self.max_tokens = Some(max_tokens),
+        }
+    }
+}
+
+impl Course {
+    pub(crate) fn has_alternatives(&self) -> bool {
+        self.stand_in.is_some() || !self.fallbacks.is_empty() || self.long_context.is_some()
+    }
+
+    /// Whether something else is tried rather than a wait for a replica.
+    pub(crate) fn is_impatient(&self) -> bool {
+        self.is_tentative || !self.fallbacks.is_empty()
+    }
+}
