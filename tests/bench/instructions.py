@@ -19,10 +19,10 @@ PHASES = {
     "scanning the body": r"openai::(view|outline|scan|depth)|stock::(terms|adapt|request|dialect|edited)|Size::of",
     "timers": r"tokio::time::sleep|time::(entry|wheel)|process_at|time::source|alarm::(Alarm|sleep)",
     "upstream": r"network::(plain|upstream)",
-    "admission and limits": r"request::admit|quota::",
+    "admission and limits": r"edge::admit|quota::|tenant_table::buckets",
     "authentication": r"authenticate|tenant_table",
     "id, record, metrics, explain": r"request_record|decision_log|edge::traces|prometheus::|RequestId",
-    "futures": r"edge::(answer|attempts|response|servers|network)",
+    "futures": r"edge::(answer|attempts|relay|recipient|response|servers|network)",
     "scheduler": r"scheduler::current_thread",
 }
 EVERY_SECOND = r"edge::probe|edge::admin|axum::|tonic::|rustls::|h2::|hyper::|parquet|client::(quota|follow|signal|attend)|quota::ask"
