@@ -2,7 +2,7 @@
 
 use crate::files::{self, Named};
 use crate::results::Results;
-use crate::stage::Site;
+use crate::site::Site;
 use crate::{host, injector, run, simulate};
 use clap::{Args, Subcommand};
 use serde_json::json;

@@ -18,7 +18,7 @@ pub use memory::can_limit_memory;
 pub use processes::until_gone;
 
 use crate::injector::Order;
-use crate::stage::Site;
+use crate::site::Site;
 use futures_util::future::LocalBoxFuture;
 use scenario::Fault;
 use scenario::fault::Hits;

@@ -5,11 +5,11 @@
 
 pub mod follower;
 pub mod policy;
-pub mod units;
 
 use crate::faults;
 use crate::injector::{Order, line};
-use crate::stage::{Site, process_of};
+use crate::site::{Site, units};
+use crate::stage::process_of;
 use anyhow::Context;
 use client::drill::{self, Hit, Part, Progress};
 use follower::Told;

@@ -5,7 +5,8 @@
 //! order, and the injector reports the outcome.
 
 use crate::faults;
-use crate::stage::{Permit, Site};
+use crate::lease::Permit;
+use crate::site::Site;
 use crate::timeline::names;
 use anyhow::Context;
 use scenario::observation::Outcome;

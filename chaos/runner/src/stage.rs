@@ -1,21 +1,19 @@
-//! Where a drill runs, and what the runner can see of it: `in_sandbox`, or `in_cluster` with a `plan` and a `lease`.
+//! Where a drill runs, and what the runner can see of it: `in_sandbox`, or `in_cluster` with a `plan`.
 
 mod equipment;
 mod in_cluster;
 mod in_sandbox;
-mod lease;
 mod new_sandbox;
 mod plan;
-mod site;
 
 pub use equipment::{
     CLOCK, DISK, GPUS, OTHER_WEIGHTS, REDIS, RESOLVER, cloud, copy_weights, directory as equipment_of,
 };
-pub use lease::Permit;
-pub use site::{Site, instance};
 
 use crate::cli::Run as Options;
 use crate::injector::{Injector, Order};
+use crate::lease::Permit;
+use crate::site::Site;
 use in_cluster::InCluster;
 use in_sandbox::{InSandbox, processes};
 use load::target::Target;

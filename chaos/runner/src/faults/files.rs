@@ -2,7 +2,8 @@
 
 use super::{Bite, Making, PROCESSES, counted};
 use crate::misbehave::{self, Plan};
-use crate::stage::{CLOCK, RESOLVER, instance};
+use crate::site::instance;
+use crate::stage::{CLOCK, RESOLVER};
 use anyhow::Context;
 use chaos::resolver::Resolver;
 use scenario::fault::{Damage, File, Misbehaviour};

@@ -1,7 +1,7 @@
 //! Faults of the emulated links between regions.
 
 use super::{Bite, Making, counted, firewall};
-use crate::stage::Site;
+use crate::site::Site;
 use chaos::network::{Faults, LinkReport};
 use sandbox::control::{Answer, Question};
 use scenario::Fault;

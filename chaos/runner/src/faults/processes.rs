@@ -1,7 +1,7 @@
 //! Faults of processes, by signals.
 
 use super::{Bite, Making, PROCESSES, counted};
-use crate::stage::Site;
+use crate::site::Site;
 use anyhow::Context;
 use futures_util::future::try_join_all;
 use nix::sys::signal::{SIGCONT, SIGKILL, SIGSTOP, SIGTERM, Signal, kill as send};

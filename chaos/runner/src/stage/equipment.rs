@@ -1,7 +1,8 @@
 //! What a sandbox needs before it starts, so that faults can reach its clocks, disks, engines and services.
 
-use super::{Unable, instance, possible_victims, processes};
+use super::{Unable, possible_victims, processes};
 use crate::faults;
+use crate::site::instance;
 use anyhow::Context;
 use chaos::disk::Disk;
 use chaos::equipment::{Equipment, Libraries, has_compiler, libfaketime};

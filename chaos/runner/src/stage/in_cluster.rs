@@ -1,9 +1,10 @@
 //! A drill against a real cluster, which the runner sees as any operator does.
 
-use super::lease::{Holder, Permit};
 use super::plan::{self, Roster};
-use super::{Place, Site, Stage, Unable, choose, equipment, possible_victims, process_of};
+use super::{Place, Stage, Unable, choose, equipment, possible_victims, process_of};
 use crate::cli::Run as Options;
+use crate::lease::{Holder, Permit};
+use crate::site::Site;
 use anyhow::Context;
 use client::drill::{Plan, TooWide};
 use client::operator::processes::Process as Running;

@@ -1,8 +1,9 @@
 //! A drill in a sandbox, whose processes and files the runner sees directly.
 
 use super::new_sandbox::NewSandbox;
-use super::{Place, Site, Stage, choose, equipment, possible_victims, site};
+use super::{Place, Stage, choose, equipment, possible_victims};
 use crate::cli::Run as Options;
+use crate::site::{self, Site};
 use crate::timeline::names;
 use anyhow::Context;
 use futures_util::future::join_all;

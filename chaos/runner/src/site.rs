@@ -1,6 +1,7 @@
 //! How faults reach processes, their files and the command line.
 
-use crate::host::units;
+pub mod units;
+
 use anyhow::{Context, bail};
 use nix::unistd::Pid;
 use sandbox::control::{self, Answer, Question};
@@ -106,7 +107,7 @@ impl Site {
 
     /// Where the equipment of a process has its files.
     pub fn equipment(&self, process: &Process) -> PathBuf {
-        super::equipment::directory(&self.paths(), &instance(process))
+        crate::stage::equipment_of(&self.paths(), &instance(process))
     }
 
     fn host(&self, process: &Process) -> anyhow::Result<Host> {
