@@ -1,23 +1,19 @@
 //! The clients of a drill: their tenants, their requests, and the responses that they would get without faults.
 
-use crate::run::Running;
+use crate::site;
 use crate::stage::{self, OTHER_WEIGHTS, Stage};
 use anyhow::Context;
-use fastrand::Rng;
-use futures_util::StreamExt;
 use futures_util::future::join_all;
-use futures_util::stream::FuturesUnordered;
 use load::prompt::Prompt;
-use load::record::{Outcome, Received, Record};
+use load::record::{Outcome, Received};
 use load::send::Client;
 use scenario::Drill;
-use scenario::checks::UNWRITTEN;
 use scenario::drill::{Command, Tenant};
-use scenario::observation::{End, Known, Request, Tokens};
+use scenario::observation::{End, Known};
 use serde_json::{Value, json};
 use std::time::Duration;
 use terminal::say;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use types::{RegionName, TenantName};
 
@@ -28,8 +24,8 @@ pub struct Clients {
     placeholders: Vec<(String, String)>,
     /// Those of the drill, and last the one that asks for undisturbed responses.
     tenants: Vec<Created>,
-    chats: Vec<Chat>,
-    is_deterministic: bool,
+    pub chats: Vec<Chat>,
+    pub is_deterministic: bool,
 }
 
 struct Created {
@@ -39,10 +35,10 @@ struct Created {
     key: Option<(String, String, Client)>,
 }
 
-struct Chat {
+pub struct Chat {
     prompt: String,
-    body: Value,
-    undisturbed: Received,
+    pub body: Value,
+    pub undisturbed: Received,
 }
 
 impl Clients {
@@ -69,7 +65,7 @@ impl Clients {
         join_all(creations).await.into_iter().collect::<anyhow::Result<()>>()?;
         if stage.is_new() {
             let paths = stage.site.paths();
-            self.placeholders.push(("cloud".to_owned(), format!("http://{}/scale", stage::cloud(&paths)?)));
+            self.placeholders.push(("cloud".to_owned(), format!("http://{}/scale", site::cloud(&paths)?)));
             if drill.commands().any(|command| command.0.contains(OTHER_WEIGHTS)) {
                 self.placeholders
                     .push((OTHER_WEIGHTS.to_owned(), stage::copy_weights(&paths)?.display().to_string()));
@@ -111,83 +107,6 @@ impl Clients {
             }
         };
         join_all(self.chats.iter().enumerate().map(ask)).await.into_iter().collect()
-    }
-
-    pub async fn send_load(&self, running: &Running<'_>) {
-        let weights = running.drill.tenants.iter().enumerate();
-        let lots = Vec::from_iter(weights.flat_map(|(at, it)| std::iter::repeat_n(at, it.weight as usize)));
-        let edges = Vec::from_iter(0..self.client(0).targets.len());
-        let (rate, rng) = (running.drill.load.rate, Rng::with_seed(running.seed));
-        self.send(running, (&lots, &edges), rate, rng, &running.over).await;
-    }
-
-    /// Sends requests of any of these tenants to any of these edges, at random times, until `stop`.
-    pub async fn send(
-        &self,
-        running: &Running<'_>,
-        (tenants, edges): (&[usize], &[usize]),
-        rate: u32,
-        mut rng: Rng,
-        stop: &CancellationToken,
-    ) {
-        let (mut open, mut next) = (FuturesUnordered::new(), running.now());
-        while !stop.is_cancelled() || !open.is_empty() {
-            tokio::select! {
-                () = sleep_until(running.began + next), if !stop.is_cancelled() => {
-                    if open.len() < OPEN_MAX {
-                        let (tenant, edge) = (tenants[rng.usize(..tenants.len())], edges[rng.usize(..edges.len())]);
-                        open.push(self.request(running, tenant, edge, &self.chats[rng.usize(..CHATS)], next));
-                    }
-                    next += Duration::from_secs_f64(-(1.0 - rng.f64()).ln() / f64::from(rate));
-                }
-                Some(request) = open.next() => running.requests.borrow_mut().extend(request),
-                () = stop.cancelled(), if !stop.is_cancelled() => {}
-            }
-        }
-    }
-
-    /// `None` if the drill is aborted meanwhile.
-    async fn request(
-        &self,
-        running: &Running<'_>,
-        tenant: usize,
-        edge: usize,
-        chat: &Chat,
-        at: Duration,
-    ) -> Option<Request> {
-        let (client, Chat { body, undisturbed, .. }) = (self.client(tenant), chat);
-        // Each is a conversation of its own, to routing and to the judge of rollouts.
-        let mut body = body.clone();
-        body["prompt_cache_key"] = at.as_nanos().to_string().into();
-        let Record { seen, end: ended, outcome, .. } =
-            client.post(edge, at, body.to_string().into(), running.began, &running.abort).await;
-        let gaps = || seen.gaps.iter().map(|gap| Duration::from_micros((*gap).into()));
-        let times = seen.first_token.into_iter().chain(gaps()).scan(Duration::ZERO, |at, gap| {
-            *at += gap;
-            Some(*at)
-        });
-        let durable = times.filter(|at| *at + UNWRITTEN <= ended).count() as u64;
-        let all = undisturbed.output_tokens.max(running.drill.load.tokens.into());
-        let without_text =
-            if self.is_deterministic { all.saturating_sub(undisturbed.gaps.len() as u64 + 1) } else { all };
-        let most = if outcome == Outcome::Served {
-            seen.output_tokens
-        } else {
-            all.min(seen.output_tokens + without_text)
-        };
-        (outcome != Outcome::Abandoned).then(|| Request {
-            tenant,
-            edge: client.targets[edge].region.as_ref().and_then(|region| region.parse().ok()),
-            sent: at,
-            first_token: seen.first_token,
-            ended,
-            pause: gaps().max().unwrap_or_default(),
-            end: end(&outcome),
-            differs: outcome == Outcome::Served && self.is_deterministic && !is_same(&seen, undisturbed),
-            id: seen.request_id.clone(),
-            prompt_tokens: undisturbed.prompt_tokens,
-            tokens: Tokens { least: seen.output_tokens, most, durable },
-        })
     }
 
     pub fn client(&self, tenant: usize) -> &Client {
@@ -296,12 +215,12 @@ fn policy(tenant: &Tenant) -> String {
     options
 }
 
-fn is_same(one: &Received, other: &Received) -> bool {
+pub fn is_same(one: &Received, other: &Received) -> bool {
     let of = |it: &Received| (it.text_hash, it.output_tokens, it.prompt_tokens);
     of(one) == of(other)
 }
 
-fn end(outcome: &Outcome) -> End {
+pub fn end(outcome: &Outcome) -> End {
     let Some(cause) = outcome.cause() else { return End::Served };
     match (cause.status, cause.code.as_str()) {
         (Some(429), "rate_limit_exceeded") => End::Limited,
@@ -316,8 +235,6 @@ fn end(outcome: &Outcome) -> End {
 const CHATS: usize = 18;
 /// Longer than an edge holds a request.
 const TIMEOUT: Duration = Duration::from_secs(70);
-/// Arrivals beyond it are left out. Each needs a file descriptor.
-const OPEN_MAX: usize = 4_000;
 const STEADY_WITHIN: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_millis(250);
 const KEY_MARGIN: Duration = Duration::from_secs(15 * 60);

@@ -8,40 +8,26 @@ mod files;
 mod firewall;
 mod fleet;
 mod links;
+mod making;
 mod memory;
 mod operators;
 mod processes;
 mod services;
 mod voters;
 
+pub use firewall::EXEMPT_GROUP;
 pub use memory::can_limit_memory;
 pub use processes::until_gone;
 
-use crate::injector::Order;
+use crate::order::Order;
 use crate::site::Site;
-use futures_util::future::LocalBoxFuture;
+use making::Making;
 use scenario::Fault;
 use scenario::fault::Hits;
 use scenario::observation::Outcome;
-use scenario::target::{Process, Victim};
-use std::cell::RefCell;
-use std::time::Duration;
 use terminal::failure;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-/// A fault while it is made.
-struct Making<'a> {
-    site: &'a Site,
-    order: &'a Order,
-    deadline: Instant,
-    end: &'a CancellationToken,
-    undo: RefCell<Vec<LocalBoxFuture<'a, anyhow::Result<()>>>>,
-    violation: RefCell<Option<String>>,
-}
-
-/// How the fault is known to have had an effect.
-type Bite = anyhow::Result<Option<String>>;
 
 /// Makes a fault, and reverts it after its time or at `end`. Fails if it could not be made, and nothing is left of it.
 pub async fn make(site: &Site, order: &Order, end: &CancellationToken) -> anyhow::Result<Outcome> {
@@ -104,36 +90,3 @@ pub async fn rescue(site: &Site, order: &Order) -> anyhow::Result<bool> {
     }
     Ok(true)
 }
-
-impl<'a> Making<'a> {
-    fn processes(&self) -> impl Iterator<Item = &'a Process> + use<'a> {
-        self.order.victims.iter().filter_map(Victim::process)
-    }
-
-    /// The last one runs first.
-    fn undo(&self, undo: impl Future<Output = anyhow::Result<()>> + 'a) {
-        self.undo.borrow_mut().push(Box::pin(undo));
-    }
-
-    /// Waits for the end of the fault.
-    async fn hold(&self) {
-        self.end.run_until_cancelled(sleep_until(self.deadline)).await;
-    }
-
-    /// Waits, and returns whether the fault still lasts.
-    async fn lasts_after(&self, wait: Duration) -> bool {
-        tokio::select! {
-            biased;
-            () = self.hold() => false,
-            () = sleep(wait) => true,
-        }
-    }
-}
-
-/// The bite of a fault that has affected `count` things, such as "killed 3 processes".
-fn counted(verb: &str, count: impl TryInto<u64>, (one, many): (&str, &str)) -> Bite {
-    let count = count.try_into().unwrap_or(0);
-    Ok((count > 0).then(|| format!("{verb} {count} {}", if count == 1 { one } else { many })))
-}
-
-const PROCESSES: (&str, &str) = ("process", "processes");

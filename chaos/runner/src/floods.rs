@@ -1,7 +1,8 @@
 //! Floods. The runner makes them itself, so they end with it.
 
-use crate::injector::Order;
-use crate::run::Running;
+use crate::order::Order;
+use crate::running::Running;
+use crate::traffic;
 use fastrand::Rng;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -36,7 +37,7 @@ pub async fn flood(running: &Running<'_>, order: &Order) -> anyhow::Result<Outco
                     .unwrap_or(0);
                 let sent = || running.requests.borrow().iter().filter(|it| it.tenant == tenant).count();
                 let before = sent();
-                clients.send(running, (&[tenant], &edges), *rate, Rng::with_seed(order.seed), &stop).await;
+                traffic::send(running, (&[tenant], &edges), *rate, Rng::with_seed(order.seed), &stop).await;
                 (sent() - before, "requests")
             }
             Flood::Connections => {

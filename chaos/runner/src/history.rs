@@ -1,6 +1,5 @@
 //! The load `history`: the clients of [`consistency`] at the voters of a new sandbox, and the checks of what they saw.
 
-use crate::run::Running;
 use crate::stage::Stage;
 use anyhow::Context;
 use consistency::{Load, Summary};
@@ -63,14 +62,14 @@ impl History {
     }
 
     /// Ends the load. Its history is kept with the sandbox's files if it is wrong.
-    pub async fn checks(&self, running: &Running<'_>) -> Vec<Check> {
+    pub async fn checks(&self, faults: usize, tell: impl Fn(&str)) -> Vec<Check> {
         let patience = if self.has_stalled() { Duration::ZERO } else { self.patience };
         let (history, converged) = self.supervising(self.load.finish(patience)).await;
-        let (summary, faults) = (Summary::of(history), running.faults.borrow().len());
+        let summary = Summary::of(history);
         if !summary.is_good() {
             let path = self.paths.data().join("history.txt");
             if std::fs::write(&path, summary.explain()).is_ok() {
-                running.tell(&format!("the contradictions are explained in {}", path.display()));
+                tell(&format!("the contradictions are explained in {}", path.display()));
             }
         }
         let (wait, hits, restarts) =

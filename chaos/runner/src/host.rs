@@ -7,9 +7,9 @@ pub mod follower;
 pub mod policy;
 
 use crate::faults;
-use crate::injector::{Order, line};
-use crate::site::{Site, units};
-use crate::stage::process_of;
+use crate::injector::line;
+use crate::order::Order;
+use crate::site::{Site, process_of, units};
 use anyhow::Context;
 use client::drill::{self, Hit, Part, Progress};
 use follower::Told;
@@ -48,7 +48,7 @@ pub async fn serve(id: u64) -> anyhow::Result<()> {
     let role = std::fs::read_to_string(directory.join("role")).context("no role has asked for this fault")?;
     let user = User::from_name(&format!("rhumb-{}", role.trim()))?.context("the role has no user")?;
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["drill", "follow"]).env_clear().uid(user.uid.as_raw()).gid(follower::GROUP);
+    command.args(["drill", "follow"]).env_clear().uid(user.uid.as_raw()).gid(faults::EXEMPT_GROUP);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     let (progress, told) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
     let mut follower = Follower { progress, told: BufReader::new(told.take(TOLD_BYTES_MAX)).lines() };

@@ -6,14 +6,12 @@
 
 use crate::faults;
 use crate::lease::Permit;
+use crate::order::{Order, names};
 use crate::site::Site;
-use crate::timeline::names;
 use anyhow::Context;
 use scenario::observation::Outcome;
-use scenario::target::Victim;
-use scenario::{Fault, Time};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use std::io::Write;
 use std::process::Stdio;
 use terminal::failure;
@@ -22,15 +20,6 @@ use tokio::process::{ChildStdin, ChildStdout, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Order {
-    pub fault: Fault,
-    pub victims: Vec<Victim>,
-    pub lasts: Time,
-    /// For what the fault leaves open.
-    pub seed: u64,
-}
-
 /// The runner's end.
 pub enum Injector<'a> {
     Child {
@@ -38,7 +27,7 @@ pub enum Injector<'a> {
         orders: ChildStdin,
         reports: BufReader<ChildStdout>,
     },
-    /// Those of [`crate::host`].
+    /// The injectors on the hosts of a cluster.
     Hosts(&'a Permit<'a>),
 }
 

@@ -1,14 +1,16 @@
 //! `rhumb drill`: runs the drills of [`scenario`] with real processes.
 //!
-//! In reading order:
-//! - [`cli`]: the commands; `files`: finds drills; `results`: prints and saves reports
-//! - `run`: one drill from start to end, on a `stage`
-//! - `clients` send the load, `timeline` starts the faults, `watch` looks on, and `live` shows it
-//! - `history`: the load of the voters, and its checks
-//! - [`injector`]: the process that makes one fault and reverts it, with the library in `faults`
-//! - `host`: the same on the hosts of a cluster
-//! - `floods`: faults that the runner makes itself; [`misbehave`]: the faults of engines
-//! - `simulate`: the same files in the simulator
+//! In reading order; a module uses only those of its own line and of later ones:
+//! - [`cli`]: the commands
+//! - `run`: one drill from start to end; `simulate`: the same files in the simulator
+//! - `timeline` starts the faults, `floods` are those that the runner makes itself, and `watch` looks on
+//! - `traffic`: the load; `running`: what all of these share; `live` shows it
+//! - `clients`: tenants and their undisturbed responses; `history`: the load of the voters, and its checks
+//! - `stage`: the sandbox or cluster
+//! - `options`: those of `run`; `files`: finds drills; `results`: prints and saves reports
+//! - [`injector`]: the process that makes one fault and reverts it; `host`: the same in a cluster, under a `lease`
+//! - `faults`: the library of faults; [`misbehave`]: those of engines
+//! - `order`: which fault to make; `site`: how it reaches processes and files
 
 pub mod cli;
 mod clients;
@@ -21,10 +23,14 @@ pub mod injector;
 mod lease;
 mod live;
 pub mod misbehave;
+mod options;
+mod order;
 mod results;
 mod run;
+mod running;
 mod simulate;
 mod site;
 mod stage;
 mod timeline;
+mod traffic;
 mod watch;

@@ -1,46 +1,22 @@
 //! Runs drills, each from start to end.
 
-use crate::cli::Run as Options;
 use crate::clients::Clients;
 use crate::files::Named;
 use crate::history::History;
-use crate::live::Live;
+use crate::options::Options;
+use crate::running::Running;
 use crate::stage::{Stage, Unable};
-use crate::{timeline, watch};
+use crate::{timeline, traffic, watch};
 use futures_util::future::join_all;
-use scenario::checks::{self, Class};
-use scenario::observation::{Applied, Request};
 use scenario::report::Run;
 use scenario::validate::LASTS_MAX;
 use scenario::{Drill, Observation, Report, Verdict};
-use std::cell::{OnceCell, RefCell};
 use std::process::ExitCode;
-use std::time::Duration;
 use terminal::failure::{self, WrongUsage};
 use terminal::table::printable;
 use terminal::{say, stdout};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-/// What all parts of a running drill share. They run on one thread.
-pub struct Running<'a> {
-    pub drill: &'a Drill,
-    pub stage: &'a Stage,
-    pub clients: &'a Clients,
-    pub history: Option<&'a History>,
-    pub seed: u64,
-    pub began: Instant,
-    pub live: Live,
-    pub requests: RefCell<Vec<Request>>,
-    /// Those that have not ended yet end in the far future.
-    pub faults: RefCell<Vec<Applied>>,
-    /// Ends all faults early.
-    pub abort: CancellationToken,
-    /// Ends the load.
-    pub over: CancellationToken,
-    why_aborted: OnceCell<String>,
-}
 
 // The workers carry connections, and the clients of a history.
 #[tokio::main(worker_threads = 2)]
@@ -120,7 +96,7 @@ async fn one(
     let report = match interrupted.run_until_cancelled(prepared).await {
         Some(Ok(history)) => {
             let running = Running::new(&drill, &stage, &clients, history.as_ref(), seed, interrupted);
-            Run { drill: &drill, ..run }.judge(&running.observe().await)
+            Run { drill: &drill, ..run }.judge(&observe(running).await)
         }
         Some(Err(error)) => run.unrun(
             Verdict::Invalid,
@@ -137,84 +113,53 @@ async fn one(
     Ok(report)
 }
 
-impl<'a> Running<'a> {
-    fn new(
-        drill: &'a Drill,
-        stage: &'a Stage,
-        clients: &'a Clients,
-        history: Option<&'a History>,
-        seed: u64,
-        stop: &CancellationToken,
-    ) -> Self {
-        let (requests, faults, over, why_aborted) = Default::default();
-        let (began, live, abort) = (Instant::now(), Live::new(drill), stop.child_token());
-        Self { drill, stage, clients, history, seed, began, live, requests, faults, abort, over, why_aborted }
-    }
-
-    async fn observe(self) -> Observation {
-        let course = async {
-            let expectations = join_all(self.drill.expectations.iter().map(|it| watch::expect(&self, it)));
-            let ((), expectations) = tokio::join!(timeline::play(&self), expectations);
-            let of_history =
-                join_all(self.history.map(|it| self.abort.run_until_cancelled(it.checks(&self))));
-            let (healthy_at, of_history) =
-                tokio::join!(self.abort.run_until_cancelled(watch::recovery(&self)), of_history);
-            self.over.cancel();
-            (healthy_at.flatten(), of_history.into_iter().flatten().flatten().chain(expectations).collect())
-        };
-        let ((healthy_at, more_checks), (), work, lookups, ()) = tokio::join!(
-            course,
-            self.clients.send_load(&self),
-            watch::work(&self),
-            watch::lookups(&self),
-            watch::guard(&self),
+async fn observe(running: Running<'_>) -> Observation {
+    let course = async {
+        let expectations = join_all(running.drill.expectations.iter().map(|it| watch::expect(&running, it)));
+        let ((), expectations) = tokio::join!(timeline::play(&running), expectations);
+        let faults = running.faults.borrow().len();
+        let of_history = join_all(
+            running
+                .history
+                .map(|it| running.abort.run_until_cancelled(it.checks(faults, |what| running.tell(what)))),
         );
-        let aborted = self
-            .why_aborted
-            .get()
-            .cloned()
-            .or_else(|| self.abort.is_cancelled().then(|| INTERRUPTED.to_owned()));
-        if self.stage.is_gone() {
-            // Its faults have ended with it.
-            self.faults.borrow_mut().iter_mut().for_each(|it| it.outcome.not_reverted = None);
-        }
-        let ledger = match aborted {
-            Some(_) => Err("the drill was aborted".to_owned()),
-            None => watch::ledger(&self).await,
-        };
-        self.live.end();
-        Observation {
-            comparison: self.clients.comparison(),
-            leaks: self.stage.logs_with(&self.clients.secrets()).await,
-            requests: self.requests.into_inner(),
-            faults: self.faults.into_inner(),
-            ledger,
-            lookups,
-            healthy_at,
-            work,
-            more_checks,
-            aborted,
-        }
+        let (healthy_at, of_history) =
+            tokio::join!(running.abort.run_until_cancelled(watch::recovery(&running)), of_history);
+        running.over.cancel();
+        (healthy_at.flatten(), of_history.into_iter().flatten().flatten().chain(expectations).collect())
+    };
+    let ((healthy_at, more_checks), (), work, lookups, ()) = tokio::join!(
+        course,
+        traffic::send_load(&running),
+        watch::work(&running),
+        watch::lookups(&running),
+        watch::guard(&running),
+    );
+    let aborted = running
+        .why_aborted
+        .get()
+        .cloned()
+        .or_else(|| running.abort.is_cancelled().then(|| INTERRUPTED.to_owned()));
+    if running.stage.is_gone() {
+        // Its faults have ended with it.
+        running.faults.borrow_mut().iter_mut().for_each(|it| it.outcome.not_reverted = None);
     }
-
-    pub fn now(&self) -> Duration {
-        self.began.elapsed()
-    }
-
-    pub fn tell(&self, what: &str) {
-        self.live.tell(self.now(), what);
-    }
-
-    pub fn give_up(&self, why: String) {
-        if !self.abort.is_cancelled() {
-            self.tell(&format!("aborting: {why}"));
-            self.why_aborted.get_or_init(|| why);
-            self.abort.cancel();
-        }
-    }
-
-    pub fn class(&self, request: &Request) -> Class {
-        checks::class(self.drill, &self.faults.borrow(), request)
+    let ledger = match aborted {
+        Some(_) => Err("the drill was aborted".to_owned()),
+        None => watch::ledger(&running).await,
+    };
+    running.live.end();
+    Observation {
+        comparison: running.clients.comparison(),
+        leaks: running.stage.logs_with(&running.clients.secrets()).await,
+        requests: running.requests.into_inner(),
+        faults: running.faults.into_inner(),
+        ledger,
+        lookups,
+        healthy_at,
+        work,
+        more_checks,
+        aborted,
     }
 }
 

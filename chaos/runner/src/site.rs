@@ -18,7 +18,7 @@ use std::time::Duration;
 use terminal::say;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
-use types::RegionName;
+use types::{NodeKey, RegionName, access};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -107,7 +107,7 @@ impl Site {
 
     /// Where the equipment of a process has its files.
     pub fn equipment(&self, process: &Process) -> PathBuf {
-        crate::stage::equipment_of(&self.paths(), &instance(process))
+        equipment_of(&self.paths(), &instance(process))
     }
 
     fn host(&self, process: &Process) -> anyhow::Result<Host> {
@@ -206,4 +206,31 @@ pub fn instance(process: &Process) -> Instance {
     Instance { region: process.region.clone(), role: started(process.role) }
 }
 
+/// `None` for an operator.
+pub fn process_of(role: access::Role, host: &NodeKey) -> Option<Process> {
+    let role = Role::ALL.into_iter().find(|it| access_role(*it) == Some(role))?;
+    Some(Process { role, region: host.region.clone(), host: host.node.clone() })
+}
+
+/// `None` for engines.
+pub fn access_role(role: Role) -> Option<access::Role> {
+    role.as_str().parse().ok()
+}
+
+pub fn equipment_of(paths: &Paths, instance: &Instance) -> PathBuf {
+    paths.role_dir(instance).join("drill")
+}
+
+/// Where the webhook of `no-capacity` listens: next to the sandbox's one address for clients.
+pub fn cloud(paths: &Paths) -> anyhow::Result<SocketAddr> {
+    Ok((sandbox::kept_layout(paths)?.anycast()[0].ip(), CLOUD_PORT).into())
+}
+
+/// The files in the directory of a process's equipment.
+pub const CLOCK: &str = "clock";
+pub const DISK: &str = "disk";
+pub const GPUS: &str = "gpus";
+pub const REDIS: &str = "redis.json";
+pub const RESOLVER: &str = "resolver-outage";
+const CLOUD_PORT: u16 = 7900;
 const COMMAND_MAX: Duration = Duration::from_secs(120);

@@ -1,34 +1,35 @@
 //! Where a drill runs, and what the runner can see of it: `in_sandbox`, or `in_cluster` with a `plan`.
 
+mod cast;
 mod equipment;
 mod in_cluster;
 mod in_sandbox;
 mod new_sandbox;
 mod plan;
 
-pub use equipment::{
-    CLOCK, DISK, GPUS, OTHER_WEIGHTS, REDIS, RESOLVER, cloud, copy_weights, directory as equipment_of,
-};
+pub use cast::Unable;
+pub use equipment::{OTHER_WEIGHTS, copy_weights};
 
-use crate::cli::Run as Options;
-use crate::injector::{Injector, Order};
+use crate::injector::Injector;
 use crate::lease::Permit;
+use crate::options::Options;
+use crate::order::Order;
 use crate::site::Site;
+use cast::{Opened, processes};
 use in_cluster::InCluster;
-use in_sandbox::{InSandbox, processes};
+use in_sandbox::InSandbox;
 use load::target::Target;
 use operator::Cluster;
 use scenario::drill::{Command, Load};
 use scenario::observation::Known;
-use scenario::target::{Inventory, Process, Role, Victim};
+use scenario::target::{Inventory, Victim};
 use scenario::{Drill, Step};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
-use terminal::failure::WrongUsage;
 use terminal::table::printable;
 use tokio::time::{Instant, sleep};
-use types::{ModelName, NodeKey, RegionName, access};
+use types::{ModelName, NodeKey, RegionName};
 
 pub struct Stage {
     pub site: Site,
@@ -44,10 +45,6 @@ enum Place {
     Cluster(Box<InCluster>),
 }
 
-/// Why a drill cannot run here, which makes it skipped.
-#[derive(Debug)]
-pub struct Unable(pub String);
-
 impl Stage {
     pub fn kind(options: &Options) -> scenario::report::Stage {
         match options.context {
@@ -59,14 +56,19 @@ impl Stage {
     /// Also returns the drill with the regions of this stage.
     pub async fn open(file: &Drill, options: &Options) -> anyhow::Result<(Self, Drill)> {
         let (stage, drill) = match &options.context {
-            Some(context) => InCluster::open(context, file, options).await?,
-            None => InSandbox::open(file, options).await?,
+            Some(context) => Self::new(InCluster::open(context, file, options).await?, Place::Cluster),
+            None => Self::new(InSandbox::open(file, options).await?, Place::Sandbox),
         };
         if !stage.is_new() && !stage.is_healthy().await {
             stage.close(false).await;
             anyhow::bail!("a drill needs a healthy start; `rhumb status` shows what is wrong");
         }
         Ok((stage, drill))
+    }
+
+    fn new<P>(opened: Opened<P>, to_place: fn(Box<P>) -> Place) -> (Self, Drill) {
+        let Opened { place, site, regions, model, cluster, drill } = opened;
+        (Self { site, regions, model, cluster, place: to_place(Box::new(place)) }, drill)
     }
 
     /// What each fault would hit.
@@ -178,54 +180,6 @@ impl Stage {
         }
     }
 }
-
-/// `None` for an operator.
-pub fn process_of(role: access::Role, host: &NodeKey) -> Option<Process> {
-    let role = Role::ALL.into_iter().find(|it| access_role(*it) == Some(role))?;
-    Some(Process { role, region: host.region.clone(), host: host.node.clone() })
-}
-
-/// `None` for engines.
-fn access_role(role: Role) -> Option<access::Role> {
-    role.as_str().parse().ok()
-}
-
-fn choose(
-    own: &[RegionName],
-    wished: Option<Vec<RegionName>>,
-    real: &[RegionName],
-) -> anyhow::Result<Vec<RegionName>> {
-    let chosen = wished.unwrap_or_else(|| own.to_vec());
-    let is_distinct = chosen.iter().enumerate().all(|(at, it)| !chosen[..at].contains(it));
-    if chosen.len() >= own.len() && is_distinct && chosen.iter().all(|region| real.contains(region)) {
-        return Ok(chosen);
-    }
-    let list = |names: &[RegionName]| Vec::from_iter(names.iter().map(RegionName::as_str)).join(",");
-    if real.len() < own.len() {
-        let problem = format!("the drill needs {} regions, and there is only {}", own.len(), list(real));
-        return Err(WrongUsage(problem).into());
-    }
-    let (own, real) = (list(own), list(real));
-    Err(WrongUsage(format!(
-        "the drill is written for {own}; name as many of {real} in their place with `--regions`"
-    ))
-    .into())
-}
-
-fn possible_victims(
-    step: &scenario::Step,
-    processes: &[Process],
-) -> anyhow::Result<Vec<scenario::target::Victim>> {
-    step.possible_victims(processes).map_err(|bad| WrongUsage(bad.to_string()).into())
-}
-
-impl std::fmt::Display for Unable {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Unable {}
 
 /// Several elections.
 const ELECTED_WITHIN: Duration = Duration::from_secs(30);

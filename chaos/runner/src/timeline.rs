@@ -1,14 +1,15 @@
 //! Starts each fault at its time, and records its result.
 
+use crate::floods;
 use crate::history::History;
-use crate::run::Running;
-use crate::{floods, injector};
+use crate::order::{Order, names};
+use crate::running::Running;
 use anyhow::Context;
 use fastrand::Rng;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use scenario::observation::{Applied, Outcome};
-use scenario::target::{Regions, Victim};
+use scenario::target::Regions;
 use scenario::{Fault, Step};
 use std::cell::RefCell;
 use std::time::Duration;
@@ -64,7 +65,7 @@ async fn apply(running: &Running<'_>, step: &Step, seed: u64) -> anyhow::Result<
     let permit = running.abort.run_until_cancelled(running.stage.permit(step, &victims)).await;
     let Some(permit) = permit.transpose()? else { return Ok(()) };
     let fault = filled(running, &step.fault);
-    let order = injector::Order { fault, victims: victims.clone(), lasts: step.lasts, seed };
+    let order = Order { fault, victims: victims.clone(), lasts: step.lasts, seed };
     let began = |began| {
         let what = [step.fault.describe(), names(&victims)].join("  ");
         running.tell(&what);
@@ -98,11 +99,4 @@ fn filled(running: &Running<'_>, fault: &Fault) -> Fault {
     fault
 }
 
-pub fn names(victims: &[Victim]) -> String {
-    let mut names = Vec::from_iter(victims.iter().take(NAMED_MAX).map(ToString::to_string));
-    names.extend((victims.len() > NAMED_MAX).then(|| format!("and {} more", victims.len() - NAMED_MAX)));
-    names.join(", ")
-}
-
 const NOT_YET: Duration = Duration::from_secs(1 << 24);
-const NAMED_MAX: usize = 6;

@@ -1,6 +1,6 @@
 //! What the runner finds out beside the clients' view: health, the ledger, where the work goes, and whether to abort.
 
-use crate::run::Running;
+use crate::running::Running;
 use futures_util::future::join_all;
 use operator::usage::{self, Query};
 use scenario::checks::{UNWRITTEN, billable};

@@ -1,7 +1,8 @@
 //! Faults of disks, through the library that `chaos::disk` describes.
 
-use super::{Bite, Making, counted, processes};
-use crate::stage::DISK;
+use super::making::{Bite, Making, PROCESSES, counted};
+use super::processes;
+use crate::site::DISK;
 use chaos::disk::{Disk, DiskFaults};
 use nix::sys::signal::SIGKILL;
 use scenario::Fault;
@@ -39,8 +40,7 @@ pub async fn cut_power(it: &Making<'_>) -> Bite {
     processes::until_gone(&pids).await;
     let lost = disks(it).iter().map(|disk| disk.lose_unsynced(&mut rng)).sum::<std::io::Result<usize>>()?;
     it.hold().await;
-    Ok(counted("killed", killed, super::PROCESSES)?
-        .map(|bite| format!("{bite}; {lost} writes were not synced")))
+    Ok(counted("killed", killed, PROCESSES)?.map(|bite| format!("{bite}; {lost} writes were not synced")))
 }
 
 fn disks(it: &Making<'_>) -> Vec<Disk> {

@@ -1,9 +1,8 @@
 //! Faults that are made by changing a file: a damaged one, or one that tells equipment what to do.
 
-use super::{Bite, Making, PROCESSES, counted};
+use super::making::{Bite, Making, PROCESSES, counted};
 use crate::misbehave::{self, Plan};
-use crate::site::instance;
-use crate::stage::{CLOCK, RESOLVER};
+use crate::site::{CLOCK, RESOLVER, instance};
 use anyhow::Context;
 use chaos::resolver::Resolver;
 use scenario::fault::{Damage, File, Misbehaviour};

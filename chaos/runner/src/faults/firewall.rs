@@ -1,8 +1,7 @@
 //! Faults of the links between a real host and those of other regions, by a table of nftables. Its addresses expire, so
 //! the fault ends even if nothing is left to revert it.
 
-use super::{Bite, Making, counted};
-use crate::host::follower::GROUP;
+use super::making::{Bite, Making, counted};
 use anyhow::Context;
 use client::drill::NFT;
 use scenario::Fault;
@@ -41,7 +40,7 @@ pub async fn disturb(it: &Making<'_>, fault: u64, peers: &[(RegionName, String)]
             chain hit {{ {rules} }}
             chain outgoing {{
                 type filter hook output priority filter - 1;
-                meta skgid {GROUP} add @follower {{ tcp sport }} accept
+                meta skgid {EXEMPT_GROUP} add @follower {{ tcp sport }} accept
                 ip daddr @receivers4 goto hit
                 ip6 daddr @receivers6 goto hit
             }}
@@ -91,3 +90,5 @@ const DROP: &str = "counter name hits drop;";
 const RESET: &str = "tcp flags & rst == rst accept; counter name hits reject with tcp reset;";
 /// A black hole ends like this. Only connections that send meanwhile are lost.
 const RESETS_FOR: Duration = Duration::from_secs(1);
+/// The group of nobody. Its connections pass, so that a host still learns when to end the fault.
+pub const EXEMPT_GROUP: u32 = 65_534;

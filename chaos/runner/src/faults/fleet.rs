@@ -1,7 +1,7 @@
 //! Faults of what the planner builds on: GPUs, and a cloud.
 
-use super::{Bite, Making, counted};
-use crate::stage::{GPUS, cloud};
+use super::making::{Bite, Making, counted};
+use crate::site::{GPUS, cloud};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;

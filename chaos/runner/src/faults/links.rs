@@ -1,6 +1,7 @@
 //! Faults of the emulated links between regions.
 
-use super::{Bite, Making, counted, firewall};
+use super::firewall;
+use super::making::{Bite, Making, counted};
 use crate::site::Site;
 use chaos::network::{Faults, LinkReport};
 use sandbox::control::{Answer, Question};

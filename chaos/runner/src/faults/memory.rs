@@ -1,6 +1,7 @@
 //! A limit on memory, by a cgroup of version 1 or 2.
 
-use super::{Bite, Making, PROCESSES, counted, processes};
+use super::making::{Bite, Making, PROCESSES, counted};
+use super::processes;
 use anyhow::Context;
 use nix::unistd::{AccessFlags, Pid, access};
 use std::fs;

@@ -1,6 +1,6 @@
 //! What operators do, on purpose or by mistake.
 
-use super::{Bite, Making, counted};
+use super::making::{Bite, Making, counted};
 use sandbox::view::metrics;
 use scenario::drill::Command;
 use std::collections::BTreeSet;

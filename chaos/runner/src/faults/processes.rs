@@ -1,6 +1,6 @@
 //! Faults of processes, by signals.
 
-use super::{Bite, Making, PROCESSES, counted};
+use super::making::{Bite, Making, PROCESSES, counted};
 use crate::site::Site;
 use anyhow::Context;
 use futures_util::future::try_join_all;

@@ -1,7 +1,8 @@
 //! Faults of what edges use beside the cluster: Redis, and the store for usage records.
 
-use super::{Bite, Making, counted, processes};
-use crate::stage::REDIS;
+use super::making::{Bite, Making, counted};
+use super::processes;
+use crate::site::{REDIS, equipment_of};
 use nix::unistd::Pid;
 use sandbox::layout::{Instance, Role};
 use sandbox::view::metrics;
@@ -51,7 +52,7 @@ pub async fn wipe_redis(it: &Making<'_>) -> Bite {
 }
 
 fn redis_servers(it: &Making<'_>) -> anyhow::Result<Vec<(i32, SocketAddr)>> {
-    let file = |edge: Instance| crate::stage::equipment_of(&it.site.paths(), &edge).join(REDIS);
+    let file = |edge: Instance| equipment_of(&it.site.paths(), &edge).join(REDIS);
     edges(it)?.into_iter().map(|edge| Ok(serde_json::from_slice(&fs::read(file(edge))?)?)).collect()
 }
 

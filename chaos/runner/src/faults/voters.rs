@@ -1,6 +1,7 @@
 //! What operators do to voters: they swap data directories, replace members, and move the lead.
 
-use super::{Bite, Making, counted, disks, processes};
+use super::making::{Bite, Making, counted};
+use super::{disks, processes};
 use crate::site::instance;
 use anyhow::Context;
 use chaos::disk::copy;

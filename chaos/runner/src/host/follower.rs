@@ -91,8 +91,6 @@ async fn ask(
     }
 }
 
-/// The group of nobody. Faults of links let its connections pass.
-pub const GROUP: u32 = 65_534;
 pub const REPORTS_FOR: Duration = Duration::from_secs(30);
 /// The hosts of one fault begin this far apart.
 const ASK_EVERY: Duration = Duration::from_millis(100);

@@ -1,8 +1,8 @@
 //! What a sandbox needs before it starts, so that faults can reach its clocks, disks, engines and services.
 
-use super::{Unable, possible_victims, processes};
+use super::cast::{Unable, possible_victims, processes};
 use crate::faults;
-use crate::site::instance;
+use crate::site::{CLOCK, DISK, GPUS, REDIS, RESOLVER, equipment_of, instance};
 use anyhow::Context;
 use chaos::disk::Disk;
 use chaos::equipment::{Equipment, Libraries, has_compiler, libfaketime};
@@ -118,7 +118,7 @@ pub fn install(drill: &Drill, layout: &Layout, paths: &Paths) -> anyhow::Result<
     };
     let (libraries, mut servers) = (Libraries::prepare(wanted, paths.data())?, Vec::new());
     for (instance, needs) in &needs {
-        let (home, mut added) = (directory(paths, instance), Additions::default());
+        let (home, mut added) = (equipment_of(paths, instance), Additions::default());
         std::fs::create_dir_all(&home)?;
         let mut preloaded = Vec::new();
         for need in needs {
@@ -166,10 +166,6 @@ pub fn install(drill: &Drill, layout: &Layout, paths: &Paths) -> anyhow::Result<
         std::fs::write(paths.overrides(instance), added.settings.to_string())?;
     }
     Ok(servers)
-}
-
-pub fn directory(paths: &Paths, instance: &Instance) -> PathBuf {
-    paths.role_dir(instance).join("drill")
 }
 
 impl Additions {
@@ -229,11 +225,6 @@ fn fake_driver(paths: &Paths) -> anyhow::Result<String> {
     Ok(directory.display().to_string())
 }
 
-/// Where the webhook of `no-capacity` listens: next to the sandbox's one address for clients.
-pub fn cloud(paths: &Paths) -> anyhow::Result<std::net::SocketAddr> {
-    Ok((sandbox::kept_layout(paths)?.anycast()[0].ip(), CLOUD_PORT).into())
-}
-
 /// Makes a second version of the sandbox's model, which differs only in white space. Returns its directory.
 pub fn copy_weights(paths: &Paths) -> anyhow::Result<PathBuf> {
     let original =
@@ -258,11 +249,4 @@ const VLLM: &str = r#"while [ $# -gt 1 ]; do
 done
 exec "$home/rhumb" engine --model "$home"/../../../../models/* --listen "$host:$port" --served-name "$name" \
     --threads 1 --step-time 40ms --faults "$home""#;
-const CLOUD_PORT: u16 = 7900;
 pub const OTHER_WEIGHTS: &str = "other_weights";
-/// Files in the [`directory`] of a process.
-pub const CLOCK: &str = "clock";
-pub const DISK: &str = "disk";
-pub const GPUS: &str = "gpus";
-pub const REDIS: &str = "redis.json";
-pub const RESOLVER: &str = "resolver-outage";

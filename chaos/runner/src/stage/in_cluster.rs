@@ -1,10 +1,11 @@
 //! A drill against a real cluster, which the runner sees as any operator does.
 
+use super::cast::{Opened, Unable, choose, possible_victims};
+use super::equipment;
 use super::plan::{self, Roster};
-use super::{Place, Stage, Unable, choose, equipment, possible_victims, process_of};
-use crate::cli::Run as Options;
 use crate::lease::{Holder, Permit};
-use crate::site::Site;
+use crate::options::Options;
+use crate::site::{Site, process_of};
 use anyhow::Context;
 use client::drill::{Plan, TooWide};
 use client::operator::processes::Process as Running;
@@ -62,7 +63,7 @@ struct Cast {
 }
 
 impl InCluster {
-    pub async fn open(context: &Path, file: &Drill, options: &Options) -> anyhow::Result<(Stage, Drill)> {
+    pub async fn open(context: &Path, file: &Drill, options: &Options) -> anyhow::Result<Opened<Self>> {
         let Cast { cluster, model, drill, hosts, running, roster, name_server, plan, too_wide, refusals } =
             cast(context, file, options).await?;
         if let Some(why) = too_wide {
@@ -93,7 +94,7 @@ impl InCluster {
         let (steps, preparing) = (drill.steps.clone(), RwLock::default());
         let place = Self { roster, name_server, steps, urls, authority, holder, preparing, running };
         let (site, regions) = (Site::Cluster { context: context.to_owned() }, drill.regions.clone());
-        Ok((Stage { site, regions, model, cluster, place: Place::Cluster(Box::new(place)) }, drill))
+        Ok(Opened { place, site, regions, model, cluster, drill })
     }
 
     /// The plan, and why it would not run.

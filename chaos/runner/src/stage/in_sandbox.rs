@@ -1,10 +1,11 @@
 //! A drill in a sandbox, whose processes and files the runner sees directly.
 
+use super::cast::{Opened, choose, possible_victims, processes};
+use super::equipment;
 use super::new_sandbox::NewSandbox;
-use super::{Place, Stage, choose, equipment, possible_victims};
-use crate::cli::Run as Options;
-use crate::site::{self, Site};
-use crate::timeline::names;
+use crate::options::Options;
+use crate::order::names;
+use crate::site::Site;
 use anyhow::Context;
 use futures_util::future::join_all;
 use load::target::Target;
@@ -17,7 +18,6 @@ use sandbox::view::metrics;
 use scenario::Drill;
 use scenario::drill::{Entrance, Load};
 use scenario::observation::Known;
-use scenario::target::{Process, Role};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::SocketAddr;
@@ -35,7 +35,7 @@ pub struct InSandbox {
 }
 
 impl InSandbox {
-    pub async fn open(file: &Drill, options: &Options) -> anyhow::Result<(Stage, Drill)> {
+    pub async fn open(file: &Drill, options: &Options) -> anyhow::Result<Opened<Self>> {
         let (layout, regions, drill) = cast(file, options)?;
         let (site, new) = match options.site()? {
             Some(site) => (site, None),
@@ -51,8 +51,7 @@ impl InSandbox {
         let _lock = site.lock_for_drill()?;
         let model = options.model.clone().map_or_else(|| sandbox::served_model::name(&paths), Ok)?;
         let (cluster, layout) = (operator::context::open(&paths.context())?, sandbox::kept_layout(&paths)?);
-        let place = Place::Sandbox(Box::new(Self { layout, paths, new, _lock }));
-        Ok((Stage { site, regions, model, cluster, place }, drill))
+        Ok(Opened { place: Self { layout, paths, new, _lock }, site, regions, model, cluster, drill })
     }
 
     pub fn rehearse(file: &Drill, options: &Options) -> anyhow::Result<String> {
@@ -159,16 +158,6 @@ fn cast(file: &Drill, options: &Options) -> anyhow::Result<(Layout, Vec<RegionNa
     }
     equipment::check(&drill, options.site()?.is_none())?;
     Ok((layout, regions, drill))
-}
-
-pub fn processes(layout: &Layout) -> Vec<Process> {
-    let of_host = |host: Host| {
-        let roles = Role::ALL.into_iter().filter(|role| host.has(site::started(*role)));
-        let process =
-            |role| Process { role, region: host.region.clone(), host: host.process(site::started(role)) };
-        Vec::from_iter(roles.map(process))
-    };
-    layout.hosts().flat_map(of_host).collect()
 }
 
 const METRIC_WITHIN: Duration = Duration::from_millis(400);

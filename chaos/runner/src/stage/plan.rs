@@ -1,7 +1,8 @@
 //! What a drill would do to the hosts of a cluster, and whether it may.
 
-use super::{Unable, access_role};
+use super::cast::Unable;
 use crate::host::policy::{Policy, is_for_hosts};
+use crate::site::access_role;
 use client::OperatorError;
 use client::drill::{self, Hit, NFT, Offer, Part, Plan, TooWide};
 use client::operator::processes::Process as Running;
