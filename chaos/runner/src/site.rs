@@ -93,7 +93,7 @@ impl Site {
         if self.is_host() && process.role != Role::Engine { units::stop(process.role) } else { Ok(()) }
     }
 
-    fn is_host(&self) -> bool {
+    pub fn is_host(&self) -> bool {
         matches!(self, Self::Host { .. })
     }
 
@@ -232,5 +232,7 @@ pub const DISK: &str = "disk";
 pub const GPUS: &str = "gpus";
 pub const REDIS: &str = "redis.json";
 pub const RESOLVER: &str = "resolver-outage";
+/// The default of `drain_seconds`, which the edges and agents of a new sandbox get.
+pub const DRAIN_SECONDS: u32 = 30;
 const CLOUD_PORT: u16 = 7900;
 const COMMAND_MAX: Duration = Duration::from_secs(120);

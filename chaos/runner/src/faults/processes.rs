@@ -1,7 +1,7 @@
 //! Faults of processes, by signals.
 
 use super::making::{Bite, Making, PROCESSES, counted};
-use crate::site::Site;
+use crate::site::{DRAIN_SECONDS, Site};
 use anyhow::Context;
 use futures_util::future::try_join_all;
 use nix::sys::signal::{SIGCONT, SIGKILL, SIGSTOP, SIGTERM, Signal, kill as send};
@@ -33,7 +33,9 @@ async fn end_with(it: &Making<'_>, how: Signal, engines: Option<u32>) -> anyhow:
     };
     try_join_all(it.processes().zip(&found).map(keep_down)).await?;
     it.hold().await;
-    until_gone(&found.concat()).await;
+    // A sandbox cannot start a process that still drains. On a host, systemd waits for it.
+    let drain = Duration::from_secs(if it.site.is_host() { 0 } else { DRAIN_SECONDS.into() });
+    wait_for_exit(&found.concat(), drain + GONE_WITHIN).await;
     Ok(ended)
 }
 
@@ -123,7 +125,11 @@ fn runs(pid: &Pid) -> bool {
 }
 
 pub async fn until_gone(pids: &[Pid]) {
-    let deadline = Instant::now() + GONE_WITHIN;
+    wait_for_exit(pids, GONE_WITHIN).await;
+}
+
+async fn wait_for_exit(pids: &[Pid], timeout: Duration) {
+    let deadline = Instant::now() + timeout;
     while pids.iter().any(runs) && Instant::now() < deadline {
         sleep(LOOK_EVERY).await;
     }
@@ -161,7 +167,6 @@ async fn revive(site: &Site, process: &Process) -> anyhow::Result<()> {
 const PERIOD: Duration = Duration::from_millis(100);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 const LIFE_MS: std::ops::Range<u64> = 50..1_000;
-/// Longer than a role of a sandbox drains.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
 const READY_WITHIN: Duration = Duration::from_secs(10);
 const RUNS_WITHIN: Duration = Duration::from_secs(30);

@@ -2,7 +2,7 @@
 
 use super::cast::{Unable, possible_victims, processes};
 use crate::faults;
-use crate::site::{CLOCK, DISK, GPUS, REDIS, RESOLVER, equipment_of, instance};
+use crate::site::{CLOCK, DISK, DRAIN_SECONDS, GPUS, REDIS, RESOLVER, equipment_of, instance};
 use anyhow::Context;
 use chaos::disk::Disk;
 use chaos::equipment::{Equipment, Libraries, has_compiler, libfaketime};
@@ -27,6 +27,8 @@ enum Need {
     Redis,
     /// So that a run of a minute includes several snapshots and purges of the log.
     Snapshots,
+    /// The deadline of production. That of a sandbox is short, so that Ctrl-C ends it soon.
+    Drain,
     Gpus,
     Cloud,
     /// Nothing is installed, but the fault is too much for a sandbox that is in use.
@@ -110,6 +112,9 @@ pub fn install(drill: &Drill, layout: &Layout, paths: &Paths) -> anyhow::Result<
     for voter in layout.instances().filter(|it| drill.load.history && it.role == Role::ControlPlane) {
         needs.entry(voter).or_default().insert(Need::Snapshots);
     }
+    for server in [Role::Edge, Role::RegionAgent].into_iter().flat_map(all) {
+        needs.entry(server).or_default().insert(Need::Drain);
+    }
     let is_needed = |need| needs.values().any(|needs| needs.contains(&need));
     let wanted = Equipment {
         clocks: is_needed(Need::Clock),
@@ -156,6 +161,7 @@ pub fn install(drill: &Drill, layout: &Layout, paths: &Paths) -> anyhow::Result<
                     added.environment.push(("RHUMB_SECRET_DRILL", format!("whsec_{}", "A".repeat(32))));
                 }
                 Need::Snapshots => added.set("snapshot_every", 500),
+                Need::Drain => added.set("drain_seconds", DRAIN_SECONDS),
                 Need::NewSandbox => {}
             }
         }
