@@ -37,6 +37,7 @@ fn cases(report: &Report) -> Vec<Case<'_>> {
         let element = match check.result {
             CheckResult::Passed => None,
             CheckResult::Failed => Some("failure"),
+            CheckResult::Invalid => Some("error"),
             CheckResult::NotApplicable => Some("skipped"),
         };
         Case { name: &check.name, element, message: check.detail.clone() }

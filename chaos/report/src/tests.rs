@@ -34,6 +34,7 @@ fn report(text: &str, seconds: usize, faults: u64) -> Report {
         seed: u64::MAX,
         verdict: Verdict::Failed,
         reason: Some(text()),
+        starvation: Some(text()),
         checks: results.map(|result| Check { name: text(), result, detail: text() }).into(),
         faults: (0..faults).map(fault).collect(),
         requests,
@@ -86,6 +87,14 @@ fn junit_shows_every_verdict_without_checks() {
         let xml = junit(&[Report { verdict, checks: Vec::new(), ..report("why", 0, 0) }]);
         assert!(xml.contains(&format!(">{verdict}: why</{mark}>")), "{xml}");
     }
+}
+
+#[test]
+fn an_invalid_check_shows_as_neither_passed_nor_failed() {
+    let checks = vec![Check::new("failover", CheckResult::Invalid, "too late".to_owned())];
+    let reports = [Report { verdict: Verdict::Invalid, checks, ..report("a", 0, 0) }];
+    assert!(junit(&reports).contains(r#"tests="2" failures="0" errors="2" skipped="0""#));
+    assert!(html(&reports).contains(r#"invalid</span></td><th scope="row">failover</th>"#));
 }
 
 #[test]

@@ -23,8 +23,8 @@ pub enum Command {
     },
     /// Run drills with real processes, each in a new sandbox unless you name a target
     ///
-    /// Exits with 0 if all passed, 1 if one failed, 3 if it was aborted, 4 if a fault had no effect, 5 if this host
-    /// cannot make a fault, and 6 if a fault was not reverted. Ctrl-C reverts all faults.
+    /// Exits with 0 if all passed, 1 if one failed, 3 if it was aborted, 4 if a fault had no effect or this host was
+    /// starved of CPU time, 5 if it cannot make a fault, and 6 if a fault was not reverted. Ctrl-C reverts all faults.
     Run(Box<Options>),
     /// Run drills in the simulator, with many seeds
     Simulate(simulate::Options),

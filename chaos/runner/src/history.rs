@@ -61,8 +61,8 @@ impl History {
         self.stall.get().is_some()
     }
 
-    /// Ends the load. Its history is kept with the sandbox's files if it is wrong.
-    pub async fn checks(&self, faults: usize, tell: impl Fn(&str)) -> Vec<Check> {
+    /// Ends the load, and returns the checks without and with a deadline. A wrong history is kept in the sandbox.
+    pub async fn checks(&self, faults: usize, tell: impl Fn(&str)) -> (Vec<Check>, Vec<Check>) {
         let patience = if self.has_stalled() { Duration::ZERO } else { self.patience };
         let (history, converged) = self.supervising(self.load.finish(patience)).await;
         let summary = Summary::of(history);
@@ -80,12 +80,12 @@ impl History {
             Check::new(name, found.is_ok(), found.unwrap_or_else(|it| it))
         };
         let converged = converged.map_err(|error| failure::chain(&error).join(": "));
-        vec![
-            Check::new(HISTORY, summary.is_good(), summary.to_string()),
+        let timed = vec![
             check("writes continued", self.stall.get().cloned().map_or(Ok(continued), Err)),
             check("voters and subscribers converged", converged.map(|it| format!("at revision {it}"))),
             Check::new("faults hit writes in flight", hits > 0, format!("{hits} of {faults}")),
-        ]
+        ];
+        (vec![Check::new(HISTORY, summary.is_good(), summary.to_string())], timed)
     }
 
     /// Waits until every voter follows a leader, and then for a write.

@@ -4,7 +4,7 @@
 //! - [`cli`]: the commands
 //! - `run`: one drill from start to end; `simulate`: the same files in the simulator
 //! - `timeline` starts the faults, `floods` are those that the runner makes itself, and `watch` looks on
-//! - `traffic`: the load; `running`: what all of these share; `live` shows it
+//! - `traffic`: the load; `running`: what all of these share; `live` shows it; `cpu`: what the host gives it
 //! - `clients`: tenants and their undisturbed responses; `history`: the load of the voters, and its checks
 //! - `stage`: the sandbox or cluster
 //! - `options`: those of `run`; `files`: finds drills; `results`: prints and saves reports
@@ -14,6 +14,7 @@
 
 pub mod cli;
 mod clients;
+mod cpu;
 mod faults;
 mod files;
 mod floods;

@@ -44,6 +44,9 @@ pub struct Options {
     /// Repeat the arrivals and choices of an earlier run
     #[arg(long, value_name = "N")]
     pub(crate) seed: Option<u64>,
+    /// Run a drill up to this often while it is invalid, with the same seed; one that fails is never repeated
+    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "context", value_parser = clap::value_parser!(u32).range(1..=10))]
+    pub(crate) attempts: u32,
     /// Show what each fault would hit, and change nothing
     #[arg(long, conflicts_with_all = ["json", "html", "junit"])]
     pub(crate) dry_run: bool,

@@ -84,6 +84,7 @@ fn text(report: &Report) -> String {
         let mark = match it.result {
             CheckResult::Passed => "  ok",
             CheckResult::Failed => "  FAILED",
+            CheckResult::Invalid => "  invalid",
             CheckResult::NotApplicable => "  n/a",
         };
         vec![mark.to_owned(), printable(&it.name), printable(&it.detail)]

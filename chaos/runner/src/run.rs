@@ -6,7 +6,7 @@ use crate::history::History;
 use crate::options::Options;
 use crate::running::Running;
 use crate::stage::{Stage, Unable};
-use crate::{timeline, traffic, watch};
+use crate::{cpu, timeline, traffic, watch};
 use futures_util::future::join_all;
 use scenario::report::Run;
 use scenario::validate::LASTS_MAX;
@@ -42,7 +42,14 @@ pub async fn all(mut drills: Vec<Named>, options: &Options) -> anyhow::Result<Ex
             continue;
         }
         say!("{}: {}", printable(name), printable(&drill.title));
-        let report = one(name, drill, seed, options, &interrupted).await?;
+        let mut report = one(name, drill, seed, options, &interrupted).await?;
+        for attempt in 2..=options.attempts {
+            if report.verdict != Verdict::Invalid || interrupted.is_cancelled() {
+                break;
+            }
+            say!("  attempt {attempt}, because {}", printable(report.reason.as_deref().unwrap_or_default()));
+            report = one(name, drill, seed, options, &interrupted).await?;
+        }
         options.results.print_one(&report)?;
         let is_last =
             interrupted.is_cancelled() || report.verdict == Verdict::NotReverted && options.site()?.is_some();
@@ -57,15 +64,10 @@ pub async fn all(mut drills: Vec<Named>, options: &Options) -> anyhow::Result<Ex
     }
     options.results.print_all(&reports)?;
     if options.sabotage {
-        let blind = Vec::from_iter(
-            reports.iter().filter(|it| it.verdict != Verdict::Failed).map(|it| it.name.as_str()),
-        );
-        anyhow::ensure!(
-            blind.is_empty(),
-            "these drills do not fail without their safeguard: {}",
-            blind.join(", ")
-        );
-        return Ok(ExitCode::SUCCESS);
+        reports.retain(|it| it.verdict != Verdict::Failed);
+        let blind = reports.iter().filter(|it| it.verdict != Verdict::Invalid);
+        let blind = Vec::from_iter(blind.map(|it| it.name.as_str())).join(", ");
+        anyhow::ensure!(blind.is_empty(), "these drills do not fail without their safeguard: {blind}");
     }
     Ok(reports.iter().map(|it| it.verdict).max().map_or(0, Verdict::exit_code).into())
 }
@@ -79,13 +81,16 @@ async fn one(
 ) -> anyhow::Result<Report> {
     let run = Run { name, drill: file, stage: Stage::kind(options), seed };
     let never_began = || run.unrun(Verdict::Aborted, INTERRUPTED.to_owned());
-    let (stage, drill) = match interrupted.run_until_cancelled(Stage::open(file, options)).await {
+    let (is_new, opening) =
+        (options.site()?.is_none(), interrupted.run_until_cancelled(Stage::open(file, options)));
+    let (opened, cpu) = cpu::during(is_new.then(std::process::id), opening).await;
+    let (stage, drill) = match opened {
         Some(Ok(opened)) => opened,
         Some(Err(error)) if error.is::<WrongUsage>() => return Err(error),
-        Some(Err(error)) => {
-            let verdict = if error.is::<Unable>() { Verdict::Skipped } else { Verdict::Aborted };
-            return Ok(run.unrun(verdict, failure::chain(&error).join(": ")));
+        Some(Err(error)) if error.is::<Unable>() => {
+            return Ok(run.unrun(Verdict::Skipped, failure::chain(&error).join(": ")));
         }
+        Some(Err(error)) => return Ok(run.unstarted(failure::chain(&error).join(": "), &cpu)),
         None => return Ok(never_began()),
     };
     let mut clients = Clients::new(file, &stage);
@@ -118,18 +123,17 @@ async fn observe(running: Running<'_>) -> Observation {
         let expectations = join_all(running.drill.expectations.iter().map(|it| watch::expect(&running, it)));
         let ((), expectations) = tokio::join!(timeline::play(&running), expectations);
         let faults = running.faults.borrow().len();
-        let of_history = join_all(
-            running
-                .history
-                .map(|it| running.abort.run_until_cancelled(it.checks(faults, |what| running.tell(what)))),
+        let history = async { Some(running.history?.checks(faults, |what| running.tell(what)).await) };
+        let (healthy_at, history) = tokio::join!(
+            running.abort.run_until_cancelled(watch::recovery(&running)),
+            running.abort.run_until_cancelled(history),
         );
-        let (healthy_at, of_history) =
-            tokio::join!(running.abort.run_until_cancelled(watch::recovery(&running)), of_history);
         running.over.cancel();
-        (healthy_at.flatten(), of_history.into_iter().flatten().flatten().chain(expectations).collect())
+        let (more_checks, timed_checks) = history.flatten().unwrap_or_default();
+        (healthy_at.flatten(), more_checks, [timed_checks, expectations].concat())
     };
-    let ((healthy_at, more_checks), (), work, lookups, ()) = tokio::join!(
-        course,
+    let (((healthy_at, more_checks, timed_checks), cpu), (), work, lookups, ()) = tokio::join!(
+        cpu::during(running.stage.sandbox_pid(), course),
         traffic::send_load(&running),
         watch::work(&running),
         watch::lookups(&running),
@@ -159,6 +163,8 @@ async fn observe(running: Running<'_>) -> Observation {
         healthy_at,
         work,
         more_checks,
+        timed_checks,
+        cpu,
         aborted,
     }
 }

@@ -91,6 +91,12 @@ impl Stage {
             && matches!(sandbox::claim::holder(&self.site.paths()), Ok(None))
     }
 
+    /// The process of `rhumb up`; `None` in a cluster.
+    pub fn sandbox_pid(&self) -> Option<u32> {
+        let Place::Sandbox(_) = self.place else { return None };
+        sandbox::claim::holder(&self.site.paths()).ok()??.pid
+    }
+
     /// Requests that may fail before a drill without its own limit is aborted.
     pub fn failed_max(&self) -> Option<u64> {
         matches!(self.place, Place::Cluster(_)).then_some(FAILED_IN_CLUSTER_MAX)

@@ -3,8 +3,9 @@
 use crate::drill::{Drill, Tenant};
 use crate::fault::Fault;
 use crate::observation::{Applied, Billed, End, Known, Observation, Request};
-use crate::report::Check;
-use crate::target::{Role, Victim};
+use crate::report::{Check, CheckResult};
+use crate::starvation;
+use crate::target::{Process, Role, Victim};
 use crate::time::Time;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +21,7 @@ pub enum Class {
 }
 
 /// Whether it holds, and what was seen.
-type Finding = Known<(bool, String)>;
+type Finding = Known<(CheckResult, String)>;
 
 pub fn all(drill: &Drill, seen: &Observation) -> Vec<Check> {
     let objectives = &drill.objectives;
@@ -42,7 +43,7 @@ pub fn all(drill: &Drill, seen: &Observation) -> Vec<Check> {
     }
     let within = |limit: Time, measured: Option<Duration>| {
         let measured = measured.ok_or("no request was served then")?;
-        Ok((measured <= limit.0, format!("{} ms, of at most {limit}", measured.as_millis())))
+        Ok((timed(seen, measured <= limit.0), format!("{} ms, of at most {limit}", measured.as_millis())))
     };
     findings.extend(objectives.failover.map(|limit| ("failover", within(limit, failover(seen)))));
     let protected = seen.requests.iter().filter(|it| !drill.tenants[it.tenant].may_fail);
@@ -54,10 +55,20 @@ pub fn all(drill: &Drill, seen: &Observation) -> Vec<Check> {
         objectives.unserved.map(|limit| ("longest time without service", within(limit, unserved(seen)))),
     );
     let check = |(name, finding): (&str, Finding)| match finding {
-        Ok((holds, detail)) => Check::new(name, holds, detail),
+        Ok((result, detail)) => Check::new(name, result, detail),
         Err(detail) => Check::not_applicable(name, detail),
     };
-    findings.into_iter().map(check).chain(seen.more_checks.iter().cloned()).collect()
+    let excuse = |it: &Check| match it.result {
+        CheckResult::Failed => Check { result: timed(seen, false), ..it.clone() },
+        _ => it.clone(),
+    };
+    let others = seen.more_checks.iter().cloned().chain(seen.timed_checks.iter().map(excuse));
+    findings.into_iter().map(check).chain(others).collect()
+}
+
+/// The result of a check that a lack of CPU time can break. All other checks fail on any host.
+fn timed(seen: &Observation, holds: bool) -> CheckResult {
+    if !holds && starvation::find(&seen.cpu).is_some() { CheckResult::Invalid } else { holds.into() }
 }
 
 pub fn class(drill: &Drill, faults: &[Applied], request: &Request) -> Class {
@@ -80,14 +91,17 @@ fn overlaps(fault: &Applied, request: &Request) -> bool {
 }
 
 fn hits_edge(fault: &Applied, request: &Request) -> bool {
-    let mut edges = fault.victims.iter().filter_map(Victim::process).filter(|it| it.role == Role::Edge);
-    edges.any(|edge| request.edge.as_ref().is_none_or(|region| *region == edge.region))
+    edges(fault).any(|edge| request.edge.as_ref().is_none_or(|region| *region == edge.region))
+}
+
+fn edges(fault: &Applied) -> impl Iterator<Item = &Process> {
+    fault.victims.iter().filter_map(Victim::process).filter(|it| it.role == Role::Edge)
 }
 
 fn responses(drill: &Drill, seen: &Observation) -> Finding {
     let mut ids = BTreeSet::new();
     if let Some(id) = seen.requests.iter().filter_map(|it| it.id.as_ref()).find(|id| !ids.insert(*id)) {
-        return Ok((false, format!("two responses have the id {id}")));
+        return Ok((CheckResult::Failed, format!("two responses have the id {id}")));
     }
     let failed =
         Vec::from_iter(seen.requests.iter().filter(|it| class(drill, &seen.faults, it) == Class::Failed));
@@ -96,14 +110,14 @@ fn responses(drill: &Drill, seen: &Observation) -> Finding {
         let cause = first.end.cause().unwrap_or(UNLIMITED);
         detail += &format!(", first at {:.1} s with {cause}", first.sent.as_secs_f64());
     }
-    Ok((failed.len() as u64 <= drill.objectives.failed && !seen.requests.is_empty(), detail))
+    Ok((timed(seen, failed.len() as u64 <= drill.objectives.failed && !seen.requests.is_empty()), detail))
 }
 
 fn streams(seen: &Observation) -> Finding {
     seen.comparison.clone()?;
     let served = seen.requests.iter().filter(|it| it.end == End::Served).count();
     let different = seen.requests.iter().filter(|it| it.differs).count();
-    Ok((different == 0, format!("{different} of {served} differ")))
+    Ok(((different == 0).into(), format!("{different} of {served} differ")))
 }
 
 /// The least and the most that the ledger may have of a tenant. They are equal if all its requests were served or
@@ -134,7 +148,9 @@ pub fn billable(tenant: usize, requests: &[Request], faults: &[Applied]) -> [Bil
 }
 
 fn ledger(drill: &Drill, seen: &Observation) -> Finding {
-    let ledger = seen.ledger.as_ref()?;
+    let (ledger, mut short) = (seen.ledger.as_ref()?, None);
+    // An edge that waits for a core writes its records late, and so loses more of them when it dies.
+    let is_edge_lost = seen.faults.iter().any(|it| it.fault.is_fatal() && edges(it).next().is_some());
     for (at, tenant) in drill.tenants.iter().enumerate() {
         let billed = ledger.get(at).cloned().unwrap_or_default();
         let [least, most] = billable(at, &seen.requests, &seen.faults);
@@ -145,15 +161,20 @@ fn ledger(drill: &Drill, seen: &Observation) -> Finding {
         ] {
             if !(least..=most).contains(&billed) {
                 let counted = if least == most { least.to_string() } else { format!("{least} to {most}") };
-                return Ok((
-                    false,
-                    format!("it has {billed} {what} of {}, whose clients count {counted}", tenant.name),
-                ));
+                let detail =
+                    format!("it has {billed} {what} of {}, whose clients count {counted}", tenant.name);
+                if billed > most || !is_edge_lost {
+                    return Ok((CheckResult::Failed, detail));
+                }
+                short.get_or_insert(detail);
             }
         }
     }
+    if let Some(detail) = short {
+        return Ok((timed(seen, false), detail));
+    }
     let (requests, tokens) = ledger.iter().fold((0, 0), |sum, it| (sum.0 + it.requests, sum.1 + it.tokens));
-    Ok((true, format!("{requests} requests and {tokens} output tokens")))
+    Ok((CheckResult::Passed, format!("{requests} requests and {tokens} output tokens")))
 }
 
 /// In every span of time, a tenant gets at most a burst and its rate. `docs/limits.md` allows each edge that is cut
@@ -178,7 +199,7 @@ fn limits(drill: &Drill, seen: &Observation) -> Finding {
             {
                 let name = &tenant.name;
                 return Ok((
-                    false,
+                    CheckResult::Failed,
                     format!(
                         "{name} got {count} requests from {from} to {to:.1} s, with {per_minute} a minute"
                     ),
@@ -191,7 +212,11 @@ fn limits(drill: &Drill, seen: &Observation) -> Finding {
             admitted.len()
         ));
     }
-    if details.is_empty() { Err("no tenant has a limit".to_owned()) } else { Ok((true, details.join("; "))) }
+    if details.is_empty() {
+        Err("no tenant has a limit".to_owned())
+    } else {
+        Ok((CheckResult::Passed, details.join("; ")))
+    }
 }
 
 fn residency(drill: &Drill, seen: &Observation) -> Finding {
@@ -202,11 +227,11 @@ fn residency(drill: &Drill, seen: &Observation) -> Finding {
     let mut requests = 0;
     for (tenant, billed) in bound {
         if let Some(region) = billed.regions.iter().find(|it| !tenant.regions.contains(it)) {
-            return Ok((false, format!("{region} served {}", tenant.name)));
+            return Ok((CheckResult::Failed, format!("{region} served {}", tenant.name)));
         }
         requests += billed.requests;
     }
-    Ok((true, format!("{requests} requests stayed in their regions")))
+    Ok((CheckResult::Passed, format!("{requests} requests stayed in their regions")))
 }
 
 fn is_mistake(fault: &Fault) -> bool {
@@ -216,16 +241,16 @@ fn is_mistake(fault: &Fault) -> bool {
 fn violations(seen: &Observation, is_meant: impl Fn(&Fault) -> bool, without: &str) -> Finding {
     let meant = Vec::from_iter(seen.faults.iter().filter(|it| is_meant(&it.fault)));
     match meant.iter().find_map(|it| it.outcome.violation.clone()) {
-        Some(violation) => Ok((false, violation)),
+        Some(violation) => Ok((CheckResult::Failed, violation)),
         None if meant.is_empty() => Err(without.to_owned()),
-        None => Ok((true, format!("{0} of {0}", meant.len()))),
+        None => Ok((CheckResult::Passed, format!("{0} of {0}", meant.len()))),
     }
 }
 
 fn lookups(seen: &Observation) -> Finding {
     let it = seen.lookups.clone()?;
     Ok((
-        it.empty + it.lost == 0,
+        if it.empty > 0 { CheckResult::Failed } else { timed(seen, it.lost == 0) },
         format!("{} answers, {} without an address; {} lost", it.answered, it.empty, it.lost),
     ))
 }
@@ -233,7 +258,7 @@ fn lookups(seen: &Observation) -> Finding {
 fn leaks(seen: &Observation) -> Finding {
     let logs = seen.leaks.as_ref()?;
     Ok((
-        logs.is_empty(),
+        logs.is_empty().into(),
         if logs.is_empty() { "none found".to_owned() } else { format!("found in {}", logs.join(", ")) },
     ))
 }
@@ -241,7 +266,7 @@ fn leaks(seen: &Observation) -> Finding {
 fn reverted(seen: &Observation) -> Finding {
     let left = Vec::from_iter(seen.faults.iter().filter_map(|it| it.outcome.not_reverted.as_deref()));
     Ok((
-        left.is_empty(),
+        left.is_empty().into(),
         if left.is_empty() { format!("{0} of {0}", seen.faults.len()) } else { left.join("; ") },
     ))
 }
@@ -254,11 +279,14 @@ fn recovery(drill: &Drill, seen: &Observation) -> Finding {
     let (limit, end) =
         (drill.objectives.recovery, seen.faults.iter().map(|it| it.ended).max().unwrap_or_default());
     let Some(healthy) = seen.healthy_at else {
-        return Ok((false, format!("still not healthy {limit} after the last fault")));
+        return Ok((timed(seen, false), format!("still not healthy {limit} after the last fault")));
     };
     let failures = seen.requests.iter().filter(|it| it.end.cause().is_some());
     let took = failures.map(|it| it.sent).fold(healthy, Ord::max).saturating_sub(end);
-    Ok((took <= limit.0, format!("{:.1} s after the last fault, of at most {limit}", took.as_secs_f64())))
+    Ok((
+        timed(seen, took <= limit.0),
+        format!("{:.1} s after the last fault, of at most {limit}", took.as_secs_f64()),
+    ))
 }
 
 fn failover(seen: &Observation) -> Option<Duration> {

@@ -4,6 +4,7 @@
 //! - [`drill`]: the file; its [`fault`]s, their [`target`]s, and [`time`]s; [`validate`]: what makes no sense
 //! - `shuffle`: draws the timeline of a drill that leaves it to the seed
 //! - [`observation`]: what clients and operators saw in a run
+//! - [`starvation`]: whether the host gave it enough CPU time
 //! - [`checks`]: the questions that every drill asks; [`report`]: the results, and the verdict
 
 pub mod checks;
@@ -12,6 +13,7 @@ pub mod fault;
 pub mod observation;
 pub mod report;
 mod shuffle;
+pub mod starvation;
 pub mod target;
 pub mod time;
 pub mod validate;

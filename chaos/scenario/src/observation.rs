@@ -2,6 +2,7 @@
 
 use crate::fault::Fault;
 use crate::report::Check;
+use crate::starvation::CpuSample;
 use crate::target::Victim;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,8 +26,12 @@ pub struct Observation {
     pub healthy_at: Option<Duration>,
     /// For each second, the requests that each region's nodes got.
     pub work: Vec<BTreeMap<RegionName, u64>>,
-    /// Results of the drill's expectations, and of other checks that only the runner can make.
+    /// Checks that only the runner can make, and that no lack of CPU time excuses.
     pub more_checks: Vec<Check>,
+    /// The drill's expectations, and the runner's other checks that have a deadline.
+    pub timed_checks: Vec<Check>,
+    /// Empty in a cluster, whose hosts the runner does not measure, and in the simulator.
+    pub cpu: Vec<CpuSample>,
     pub aborted: Option<String>,
 }
 

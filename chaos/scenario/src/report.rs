@@ -4,6 +4,7 @@ use crate::checks::{self, Class, percentile};
 use crate::drill::{Drill, Incident, Promise};
 use crate::fault::Fault;
 use crate::observation::{Observation, Outcome};
+use crate::starvation::{self, CpuSample};
 use crate::time::millis;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -22,6 +23,8 @@ pub struct Report {
     pub verdict: Verdict,
     /// Null if it passed.
     pub reason: Option<String>,
+    /// Null unless the host was short of CPU time. A drill can pass all the same.
+    pub starvation: Option<String>,
     pub checks: Vec<Check>,
     pub faults: Vec<FaultReport>,
     pub requests: Counts,
@@ -45,7 +48,7 @@ pub enum Verdict {
     Passed,
     /// A fault cannot be made here.
     Skipped,
-    /// A fault had no effect, so the drill shows nothing.
+    /// A fault had no effect, or the host was starved, so the drill shows nothing.
     Invalid,
     Aborted,
     Failed,
@@ -65,6 +68,8 @@ pub struct Check {
 pub enum CheckResult {
     Passed,
     Failed,
+    /// It does not hold, which the starved host can explain.
+    Invalid,
     NotApplicable,
 }
 
@@ -142,10 +147,15 @@ impl Verdict {
     }
 }
 
+impl From<bool> for CheckResult {
+    fn from(holds: bool) -> Self {
+        if holds { Self::Passed } else { Self::Failed }
+    }
+}
+
 impl Check {
-    pub fn new(name: impl Into<String>, holds: bool, detail: String) -> Self {
-        let result = if holds { CheckResult::Passed } else { CheckResult::Failed };
-        Self { name: name.into(), result, detail }
+    pub fn new(name: impl Into<String>, result: impl Into<CheckResult>, detail: String) -> Self {
+        Self { name: name.into(), result: result.into(), detail }
     }
 
     pub fn not_applicable(name: impl Into<String>, why: impl Into<String>) -> Self {
@@ -179,6 +189,7 @@ impl Run<'_> {
             seed: self.seed,
             verdict,
             reason: Some(reason),
+            starvation: None,
             checks: Vec::new(),
             faults: Vec::new(),
             requests: Counts::default(),
@@ -187,10 +198,18 @@ impl Run<'_> {
         }
     }
 
+    /// The report of a drill whose stage did not open. `cpu` is what its new sandbox got meanwhile.
+    pub fn unstarted(self, why: String, cpu: &[CpuSample]) -> Report {
+        let Some(starvation) = starvation::find(cpu) else { return self.unrun(Verdict::Aborted, why) };
+        let report = self.unrun(Verdict::Invalid, format!("{starvation}; {why}"));
+        Report { starvation: Some(starvation), ..report }
+    }
+
     pub fn judge(self, seen: &Observation) -> Report {
         let checks = checks::all(self.drill, seen);
         let (verdict, reason) = verdict(self.drill, seen, &checks);
-        let mut report = Report { reason, checks, ..self.unrun(verdict, String::new()) };
+        let starvation = starvation::find(&seen.cpu);
+        let mut report = Report { reason, starvation, checks, ..self.unrun(verdict, String::new()) };
         let second_of = |time: Duration| usize::try_from(time.as_secs()).unwrap_or(usize::MAX);
         let count = seen.requests.iter().map(|it| second_of(it.sent) + 1).max().unwrap_or(0);
         let mut waits = vec![Vec::new(); count];
@@ -240,6 +259,9 @@ fn verdict(drill: &Drill, seen: &Observation, checks: &[Check]) -> (Verdict, Opt
     // Only drains and mistakes have a check for their violations.
     if let Some(violation) = violation {
         return (Verdict::Failed, Some(violation));
+    }
+    if checks.iter().any(|it| it.result == CheckResult::Invalid) {
+        return (Verdict::Invalid, starvation::find(&seen.cpu));
     }
     if seen.faults.len() < drill.steps.len() {
         return (

@@ -5,7 +5,8 @@ use scenario::Verdict;
 use scenario::checks::HISTORY;
 use scenario::fault::Repeat;
 use scenario::observation::{End, Lookups, Request};
-use scenario::report::{Check, CheckResult};
+use scenario::report::{Check, CheckResult, Run, Stage};
+use scenario::starvation::{self, CpuSample};
 use std::collections::BTreeSet;
 
 type Change = fn(&mut World);
@@ -15,12 +16,24 @@ const LEDGER: &str = "ledger equals the clients' count";
 
 /// All checks apply to it.
 fn world() -> World {
-    World::new(&[
+    let mut world = World::new(&[
         "kind='kill', targets=['engine/us-east']",
         "kind='drain', targets=['region-agent/ap-south']",
         "kind='command', run='apply', rejected='no'",
         "kind='kill', targets=['edge/eu-west']",
-    ])
+    ]);
+    world.seen.timed_checks.push(Check::new("expected", true, String::new()));
+    world
+}
+
+fn sample(lasted_ms: u64, ran_ms: u64, waited_ms: u64, others_ms: u64) -> CpuSample {
+    let [ran, waited, others] = [ran_ms, waited_ms, others_ms].map(ms);
+    CpuSample { began: ms(3_000), ended: ms(3_000 + lasted_ms), ran, waited, others }
+}
+
+fn starved(mut world: World) -> World {
+    world.seen.cpu.push(sample(1_000, 100, 50_000, 1_900));
+    world
 }
 
 fn failed(world: &World) -> Vec<String> {
@@ -32,40 +45,48 @@ fn text() -> Option<String> {
     Some("why".to_owned())
 }
 
+/// What a starved host can cause. An edge dies in this world, so that includes a ledger that is short.
+const TIMED: &[(&str, Change)] = &[
+    (RESPONSES, |it| it.seen.requests[11].end = End::Error("503".into())),
+    (LEDGER, |it| it.billed().requests -= 1),
+    (LEDGER, |it| it.billed().tokens -= 1),
+    (LEDGER, |it| it.billed().prompt_tokens -= 1),
+    (LEDGER, |it| it.seen.ledger = Ok(Vec::new())),
+    ("the name resolved", |it| it.seen.lookups = Ok(Lookups { answered: 9, empty: 0, lost: 1 })),
+    ("back to normal", |it| it.seen.healthy_at = None),
+    ("back to normal", |it| it.seen.healthy_at = Some(ms(20_001))),
+    ("back to normal", |it| {
+        it.drill.objectives.failed = 1;
+        it.seen.requests[21].end = End::Error("503".into());
+    }),
+    ("failover", |it| it.seen.requests[11].first_token = Some(ms(12_101))),
+    ("longest pause in a stream", |it| it.seen.requests[11].pause = ms(1_001)),
+    ("longest time without service", |it| {
+        it.seen.requests[12..15].iter_mut().for_each(|it| it.first_token = None);
+    }),
+    ("expected", |it| it.seen.timed_checks[0].result = CheckResult::Failed),
+];
+
+/// What nothing excuses.
+const STRICT: &[(&str, Change)] = &[
+    (RESPONSES, |it| it.seen.requests[1].id = it.seen.requests[2].id.clone()),
+    ("streams equal undisturbed ones", |it| it.seen.requests[11].differs = true),
+    (LEDGER, |it| it.billed().requests += 1),
+    (LEDGER, |it| it.billed().tokens += 1),
+    (LEDGER, |it| it.billed().prompt_tokens += 1),
+    ("limits held", |it| it.drill.tenants[0].requests_per_minute = Some(40)),
+    ("no forbidden region served", |it| it.billed().regions.push(region("eu-west"))),
+    ("no drained region served", |it| it.seen.faults[1].outcome.violation = text()),
+    ("mistakes were rejected", |it| it.seen.faults[2].outcome.violation = text()),
+    ("the name resolved", |it| it.seen.lookups = Ok(Lookups { answered: 9, empty: 1, lost: 0 })),
+    ("no key or prompt in a log", |it| it.seen.leaks = Ok(vec!["edge.log".into()])),
+    ("all faults reverted", |it| it.seen.faults[0].outcome.not_reverted = text()),
+    (HISTORY, |it| it.seen.more_checks = vec![Check::new(HISTORY, false, String::new())]),
+];
+
 #[test]
 fn each_check_fails_alone() {
-    let spoilers: &[(&str, Change)] = &[
-        (RESPONSES, |it| it.seen.requests[11].end = End::Error("503".into())),
-        (RESPONSES, |it| it.seen.requests[1].id = it.seen.requests[2].id.clone()),
-        ("streams equal undisturbed ones", |it| it.seen.requests[11].differs = true),
-        (LEDGER, |it| it.billed().requests -= 1),
-        (LEDGER, |it| it.billed().requests += 1),
-        (LEDGER, |it| it.billed().tokens -= 1),
-        (LEDGER, |it| it.billed().tokens += 1),
-        (LEDGER, |it| it.billed().prompt_tokens -= 1),
-        (LEDGER, |it| it.billed().prompt_tokens += 1),
-        (LEDGER, |it| it.seen.ledger = Ok(Vec::new())),
-        ("limits held", |it| it.drill.tenants[0].requests_per_minute = Some(40)),
-        ("no forbidden region served", |it| it.billed().regions.push(region("eu-west"))),
-        ("no drained region served", |it| it.seen.faults[1].outcome.violation = text()),
-        ("mistakes were rejected", |it| it.seen.faults[2].outcome.violation = text()),
-        ("the name resolved", |it| it.seen.lookups = Ok(Lookups { answered: 9, empty: 1, lost: 0 })),
-        ("the name resolved", |it| it.seen.lookups = Ok(Lookups { answered: 9, empty: 0, lost: 1 })),
-        ("no key or prompt in a log", |it| it.seen.leaks = Ok(vec!["edge.log".into()])),
-        ("all faults reverted", |it| it.seen.faults[0].outcome.not_reverted = text()),
-        ("back to normal", |it| it.seen.healthy_at = None),
-        ("back to normal", |it| it.seen.healthy_at = Some(ms(20_001))),
-        ("back to normal", |it| {
-            it.drill.objectives.failed = 1;
-            it.seen.requests[21].end = End::Error("503".into());
-        }),
-        (HISTORY, |it| it.seen.more_checks = vec![Check::new(HISTORY, false, String::new())]),
-        ("failover", |it| it.seen.requests[11].first_token = Some(ms(12_101))),
-        ("longest pause in a stream", |it| it.seen.requests[11].pause = ms(1_001)),
-        ("longest time without service", |it| {
-            it.seen.requests[12..15].iter_mut().for_each(|it| it.first_token = None);
-        }),
-    ];
+    let spoilers = [TIMED, STRICT].concat();
     for (row, (check, spoil)) in spoilers.iter().enumerate() {
         let mut world = world();
         spoil(&mut world);
@@ -75,6 +96,69 @@ fn each_check_fails_alone() {
     assert!(checks.iter().all(|it| it.result == CheckResult::Passed), "{checks:#?}");
     let names = BTreeSet::from_iter(checks.iter().map(|it| it.name.as_str()));
     assert_eq!(names, spoilers.iter().map(|(name, _)| *name).collect(), "each check needs a row");
+}
+
+#[test]
+fn a_host_starves_a_drill_that_waits_while_others_take_its_cores() {
+    for (case, sample, is_starved) in [
+        ("a quiet host", sample(1_000, 600, 500, 50), false),
+        ("all processes are paused", sample(1_000, 0, 0, 2_000), false),
+        ("a busy host", sample(1_000, 600, 19_999, 1_400), false),
+        ("a starved host", sample(1_000, 600, 20_000, 1_400), true),
+        ("a long sample of a busy host", sample(3_000, 1_800, 30_000, 4_200), false),
+        ("a long sample of a starved host", sample(3_000, 1_800, 90_000, 4_200), true),
+        ("roles spin on the only core", sample(1_000, 950, 30_000, 50), false),
+        ("roles spin for a moment", sample(1_000, 800, 25_000, 100), false),
+        ("roles spin on a large, busy host", sample(1_000, 4_000, 30_000, 12_000), false),
+    ] {
+        assert_eq!(starvation::find(&[sample]).is_some(), is_starved, "{case}");
+    }
+    for (waited_ms, is_starved) in [(40_000, false), (100_000, true)] {
+        let mut samples = [sample(1_000, 600, 5_000, 1_400); 30];
+        samples[10].waited = ms(waited_ms);
+        assert_eq!(starvation::find(&samples).is_some(), is_starved, "one second with {waited_ms} ms");
+    }
+}
+
+#[test]
+fn starvation_makes_a_missed_deadline_invalid_and_excuses_nothing_else() {
+    let report = starved(world()).report();
+    assert_eq!((report.verdict, report.starvation.is_some()), (Verdict::Passed, true));
+    for (check, delay) in TIMED {
+        let mut world = starved(world());
+        delay(&mut world);
+        let report = world.report();
+        assert_eq!((report.verdict, report.reason), (Verdict::Invalid, report.starvation), "{check}");
+        let invalid = report.checks.iter().filter(|it| it.result == CheckResult::Invalid);
+        assert_eq!(Vec::from_iter(invalid.map(|it| it.name.as_str())), [*check]);
+    }
+    for (check, spoil) in STRICT {
+        let mut world = starved(world());
+        world.seen.requests[11].pause = ms(1_001);
+        spoil(&mut world);
+        assert!(world.report().verdict >= Verdict::Failed && failed(&world) == [*check], "{check}");
+    }
+}
+
+#[test]
+fn starvation_excuses_a_short_ledger_only_after_an_edges_death_and_if_nothing_is_billed_twice() {
+    for (target, tokens, verdict) in [
+        ("edge/eu-west", 300, Verdict::Invalid),
+        ("edge/eu-west", 301, Verdict::Failed),
+        ("engine/us-east", 300, Verdict::Failed),
+    ] {
+        let mut world = starved(World::new(&[&format!("kind='kill', targets=['{target}']")]));
+        (world.billed().requests, world.billed().tokens) = (29, tokens);
+        assert_eq!(world.report().verdict, verdict, "{target} {tokens}");
+    }
+}
+
+#[test]
+fn a_sandbox_that_does_not_start_is_invalid_only_on_a_starved_host() {
+    for (world, verdict) in [(world(), Verdict::Aborted), (starved(world()), Verdict::Invalid)] {
+        let run = Run { name: "test", drill: &world.drill, stage: Stage::Sandbox, seed: 1 };
+        assert_eq!(run.unstarted("why".to_owned(), &world.seen.cpu).verdict, verdict);
+    }
 }
 
 #[test]

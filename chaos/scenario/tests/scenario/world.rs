@@ -52,6 +52,8 @@ impl World {
             healthy_at: Some(ms(16_000)),
             work: Vec::new(),
             more_checks: vec![Check::new(scenario::checks::HISTORY, true, String::new())],
+            timed_checks: Vec::new(),
+            cpu: Vec::new(),
             aborted: None,
         };
         Self { drill, seen }

@@ -177,6 +177,8 @@ impl<'p> Play<'p> {
                 .map(|second| names().zip(second.sent.iter().map(|it| u64::from(*it))).collect())
                 .collect(),
             more_checks: drill.expectations.iter().map(unasked).chain(history).collect(),
+            timed_checks: Vec::new(),
+            cpu: Vec::new(),
             aborted: None,
         }
     }
