@@ -23,18 +23,12 @@ mod gate {
     }
 }
 
-/// Objectives of time are left out, since they measure this machine. So does the usual load: on busy cores, the regions
-/// that are left cannot carry it and shed requests.
+/// An invalid run shows nothing, so it is repeated, and never passes. One that fails is not repeated.
 fn passes(drill: &str) {
-    let output = rhumb(&["drill", "run", drill, "--rate", "10", "--json"]).output().unwrap();
-    let report = report(&output);
-    let is_timed =
-        |check: &Value| check["name"] == "failover" || check["name"].as_str().unwrap().starts_with("longest");
-    let failed =
-        Vec::from_iter(report["checks"].as_array().unwrap().iter().filter(|it| it["result"] == "failed"));
-    let is_only_slow = report["verdict"] == "failed" && failed.iter().all(|check| is_timed(check));
-    let seen = format!("{} with seed {}: {failed:#?}\n{}", report["reason"], report["seed"], stderr(&output));
-    assert!(report["verdict"] == "passed" || is_only_slow, "{seen}");
+    let output = rhumb(&["drill", "run", drill, "--attempts", "3", "--json"]).output().unwrap();
+    let mut report = report(&output);
+    report["seconds"].take();
+    assert!(output.status.success() && report["verdict"] == "passed", "{report:#}\n{}", stderr(&output));
 }
 
 fn report(output: &Output) -> Value {
@@ -44,7 +38,8 @@ fn report(output: &Output) -> Value {
 
 #[test]
 fn a_drill_fails_without_its_safeguard() {
-    let output = rhumb(&["drill", "run", "half-streams", "--sabotage", "--json"]).output().unwrap();
+    let output =
+        rhumb(&["drill", "run", "half-streams", "--sabotage", "--attempts", "3", "--json"]).output().unwrap();
     let reason = report(&output)["reason"].to_string();
     assert!(output.status.success() && reason.contains("one response per request"), "{reason}");
 }
