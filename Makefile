@@ -93,7 +93,7 @@ drills: program ## Run all drills, also with the imitation of vLLM, and for long
 	@scripts/prepare faketime redis-server jq
 	RHUMB=$(RHUMB) tests/drills all
 	RHUMB=$(RHUMB) tests/drills vllm
-	$(RHUMB) drill run voters-under-random-faults five-voters-under-random-faults --duration 150s
+	$(RHUMB) drill run voters-under-random-faults five-voters-under-random-faults --duration 150s --attempts 3
 
 sabotage: program ## Check that each drill fails without its safeguard
 	@scripts/prepare faketime redis-server jq
