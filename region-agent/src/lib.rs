@@ -39,6 +39,7 @@ pub mod processes;
 pub mod replicas;
 mod servers;
 mod slots;
+pub mod supervisor;
 
 pub use agent::{StartError, load_identity, run};
 pub use config::{Config, ConfigError, File, Problem};

@@ -3,8 +3,8 @@
 mod gpus;
 
 use crate::dispatch::{CLASSES, QueueStatus};
-use crate::replicas::life::Stage;
 use crate::replicas::status::NodeStatus;
+use crate::supervisor::life::Stage;
 use client::FollowerState;
 use parking_lot::Mutex;
 use prometheus::{

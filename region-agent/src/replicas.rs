@@ -2,18 +2,18 @@
 //! tells the supervisors.
 //!
 //! [`placement`] makes the plan. Each replica has a number, which determines its port, and a supervisor
-//! ([`supervise`]) that follows its [`life`]: it starts the process ([`launch`]), probes it and publishes
+//! ([`built_in`]) that follows its life: it starts the process ([`launch`]), probes it and publishes
 //! its [`status`]. The number is free again when the supervisor has ended.
 
+pub(crate) mod built_in;
 pub(crate) mod clock;
 pub mod launch;
-pub mod life;
 pub mod placement;
 pub mod status;
-mod supervise;
 
 use crate::node::Node;
 use crate::processes::Purpose;
+use built_in::Supervisor;
 use launch::Launcher;
 use placement::{Current, Desired, Plan, Progress, ReplicaSet, ReplicaSpec};
 use status::{NodeStatus, ReplicaStatus};
@@ -21,7 +21,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use supervise::Supervisor;
 use tokio::sync::watch;
 use tokio::task::{self, JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;

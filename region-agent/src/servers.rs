@@ -1,13 +1,13 @@
 //! Runs the stock engines that this node hosts: vLLM, llama.cpp and SGLang, or whatever is attached.
 //!
 //! Edges treat them like any server: they probe them, read their load and resume their streams. The agent adds what only
-//! the host can do. [`supervise`] starts an engine's [`process`], restarts it when it exits or the [`watchdog`] finds it
+//! the host can do. [`stock`] starts an engine's [`process`], restarts it when it exits or the [`watchdog`] finds it
 //! hung, and drains it. [`proxy`] lets edges reach it, and tells them the state of the [`server`] if it cannot serve.
 
 mod process;
 pub(crate) mod proxy;
 pub(crate) mod server;
-pub(crate) mod supervise;
+pub(crate) mod stock;
 mod watchdog;
 
 use crate::config::Config;
@@ -16,7 +16,7 @@ use crate::processes::Processes;
 use crate::replicas::placement::Desired;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use supervise::Supervisor;
+use stock::Supervisor;
 use tokio::sync::watch;
 use tokio::task::{self, JoinSet};
 use tokio_util::sync::CancellationToken;

@@ -11,7 +11,7 @@ use super::{Host, sleep};
 use crate::engine_logs;
 use crate::gpus::Claim;
 use crate::servers::server::{Server, State};
-use crate::servers::supervise::{Once, Supervisor};
+use crate::servers::stock::{Once, Supervisor};
 use futures_util::future::OptionFuture;
 use std::future::pending;
 use std::net::SocketAddr;

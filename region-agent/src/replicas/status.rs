@@ -1,7 +1,7 @@
 //! What each replica of this node does now: written by its supervisor, read by the planner and by operators.
 
-use crate::replicas::life::Stage;
 use crate::replicas::placement::{Progress, ReplicaSet, ReplicaSpec};
+use crate::supervisor::life::Stage;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Tells from an engine's metrics whether it still computes. Its health page does not: vLLM's stays green while the
 //! worker hangs. Pure.
 
-use crate::replicas::life::Event;
+use crate::supervisor::life::Event;
 use stock::Gauges;
 
 #[derive(Debug, Default)]

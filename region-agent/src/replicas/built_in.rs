@@ -1,4 +1,4 @@
-//! Supervises one replica until it is told to drain: waits for the next event, asks [`crate::replicas::life`] what to
+//! Supervises one replica until it is told to drain: waits for the next event, asks [`crate::supervisor::life`] what to
 //! do, and does it.
 
 use crate::engine::Engine;
@@ -7,9 +7,9 @@ use crate::node::Node;
 use crate::processes::Process;
 use crate::replicas::clock::Clock;
 use crate::replicas::launch::Launcher;
-use crate::replicas::life::{Action, Event, Life, Patience, Stage};
 use crate::replicas::placement::ReplicaSpec;
 use crate::replicas::status::NodeStatus;
+use crate::supervisor::life::{Action, Event, Life, Patience, Stage};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use outbound::probe::Probe;

@@ -1,0 +1,3 @@
+//! What the supervisors of all engines share.
+
+pub mod life;
