@@ -130,6 +130,13 @@ impl Edge {
             .unwrap();
         soon(self.sender.clone().send_request(request)).await.unwrap()
     }
+
+    /// Sends such a request to a stock engine.
+    pub async fn ask_server(&self, name: &str, gate: &str) -> Response<Incoming> {
+        let request = Request::post(format!("http://n1{}{name}/v1/chat/completions", header::SERVERS_PATH));
+        let request = request.header(header::PROTOCOL, "1").body(Full::from(gate.to_owned())).unwrap();
+        soon(self.sender.clone().send_request(request)).await.unwrap()
+    }
 }
 
 /// A stand-in engine waits here before it ends its answer.

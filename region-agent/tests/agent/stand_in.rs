@@ -18,7 +18,8 @@ const ARGUMENTS: &str = "STAND_IN_ARGUMENTS";
 pub const OVERLOAD: &str = "overload";
 static PROBED: OnceLock<Notify> = OnceLock::new();
 
-/// Runs as an engine when an agent starts it through the script, and does nothing as a test.
+/// Runs as an engine when an agent starts it through the script, and does nothing as a test. The flags say
+/// whether it is the built-in engine or a stock one.
 ///
 /// The body of a request is the address of a gate. The first event comes at once. The last one comes when the gate
 /// closes the connection.
@@ -26,7 +27,11 @@ static PROBED: OnceLock<Notify> = OnceLock::new();
 #[ignore = "the other tests start this as their engine"]
 fn stand_in() {
     let Ok(arguments) = std::env::var(ARGUMENTS) else { return };
-    let listen = argument(&arguments, "--listen");
+    if arguments.contains("--port") {
+        let listen = ["--host", "--port"].map(|flag| argument(&arguments, flag)).join(":");
+        let pages = Router::new().route("/v1/models", get("{}")).route("/metrics", get(""));
+        return serve(&listen, pages);
+    }
     assert_eq!(std::env::var("RHUMB_LIFELINE").unwrap(), "stdin");
     std::thread::spawn(|| {
         std::io::copy(&mut std::io::stdin(), &mut std::io::sink()).unwrap();
@@ -34,16 +39,17 @@ fn stand_in() {
     });
     let replica = argument(&arguments, "--replica");
     eprintln!("arguments: {arguments}");
+    let load = "boot=1 seq=1 state=serving kv_free=5";
+    let pages = Router::new()
+        .route("/readyz", get(async move || ([(HeaderName::from_static("rhumb-replica"), replica)], "ok")))
+        .route("/livez", get(livez))
+        .route("/rhumb/v1/load", get(async move || load));
+    serve(&argument(&arguments, "--listen"), pages);
+}
+
+fn serve(listen: &str, pages: Router) {
+    let pages = pages.route("/v1/chat/completions", post(answer));
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let load = "boot=1 seq=1 state=serving kv_free=5";
-        let pages = Router::new()
-            .route(
-                "/readyz",
-                get(async move || ([(HeaderName::from_static("rhumb-replica"), replica)], "ok")),
-            )
-            .route("/livez", get(livez))
-            .route("/rhumb/v1/load", get(async move || load))
-            .route("/v1/chat/completions", post(answer));
         axum::serve(tokio::net::TcpListener::bind(listen).await.unwrap(), pages).await.unwrap();
     });
 }
