@@ -138,7 +138,8 @@ def mmdb(country: str) -> bytes:
     fields = lambda **pairs: bytes([0xE0 + len(pairs)]) + b"".join(text(key) + value for key, value in pairs.items())
     number = lambda value: bytes([0xA1, value])
     metadata = fields(node_count=b"\xc1\1", record_size=number(24), ip_version=number(4), database_type=text("test"),
-                      binary_format_major_version=number(2), binary_format_minor_version=number(0), build_epoch=b"\1\2\1")
+                      binary_format_major_version=number(2), binary_format_minor_version=number(0), build_epoch=b"\1\2\1",
+                      description=fields(), languages=b"\0\4")
     return (17).to_bytes(3) * 2 + bytes(16) + fields(country=fields(iso_code=text(country))) + b"\xab\xcd\xefMaxMind.com" + metadata
 
 

@@ -1,17 +1,12 @@
-//! Reads files in the MaxMind DB format, version 2: a binary tree over the bits of an address, the records that its
-//! leaves point to, and metadata.
-//!
-//! The crate `maxminddb` trusts the tree: it indexes past the end of a damaged file, and follows loops. Here, each read
-//! is checked and each loop has a limit.
+//! Turns a file in the MaxMind DB format into maps.
 
 mod metadata;
 mod records;
 mod tree;
-mod value;
 
-use self::metadata::Metadata;
+use maxminddb::MaxMindDbError;
+
 use self::records::Records;
-use self::tree::Tree;
 use crate::atlas::Map;
 use crate::family::Family;
 
@@ -25,10 +20,10 @@ pub enum BadMmdb {
     Compressed,
     #[error("the file does not end with MaxMind DB metadata; it is truncated, or in another format")]
     NoMetadata,
-    #[error("the file has version {0} of the MaxMind DB format, not 2")]
-    Version(u64),
+    #[error("the file's metadata is invalid: {0}")]
+    Metadata(String),
     #[error("the file is damaged: {0}")]
-    Damaged(&'static str),
+    Damaged(String),
     #[error("the file has more than {} networks", tree::BLOCKS_MAX)]
     TooManyNetworks,
     #[error("{database} has no countries or coordinates of public addresses; use a country or city database")]
@@ -43,14 +38,26 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(String, [Map; 2]), BadMmdb> {
     if bytes.len() > MMDB_BYTES_MAX {
         return Err(BadMmdb::TooLarge);
     }
-    let (body, metadata) = Metadata::split_from(bytes)?;
-    let (tree, data) = Tree::split_from(body, &metadata)?;
-    let mut records = Records::new(data);
-    let v4 = tree.blocks(Family::V4, &mut records)?;
-    let v6 = tree.blocks(Family::V6, &mut records)?;
+    let reader = metadata::open(bytes)?;
+    let mut records = Records::new();
+    let v4 = tree::blocks(&reader, Family::V4, &mut records)?;
+    let v6 = tree::blocks(&reader, Family::V6, &mut records)?;
     let locations = records.into_locations();
     let maps = [Map::new(Family::V4, &v4, locations.clone()), Map::new(Family::V6, &v6, locations)];
-    Ok((metadata.source(), maps))
+    Ok((metadata::source(reader.metadata()), maps))
+}
+
+fn damaged(error: MaxMindDbError) -> BadMmdb {
+    BadMmdb::Damaged(cause(error))
+}
+
+/// Leaves out the kind of the error and its offset, which do not help an operator.
+fn cause(error: MaxMindDbError) -> String {
+    match error {
+        MaxMindDbError::InvalidDatabase { message, .. } | MaxMindDbError::Decoding { message, .. } => message,
+        MaxMindDbError::ResourceLimit { message, .. } => format!("a record is too large ({message})"),
+        other => other.to_string(),
+    }
 }
 
 /// Several times the size of common databases of cities.

@@ -10,16 +10,17 @@
 
 use std::collections::BTreeMap;
 
+use maxminddb::LookupResult;
+use serde::Deserialize;
+use serde_json::Value;
 use types::Place;
 
-use super::BadMmdb;
-use super::value::Value;
+use super::{BadMmdb, damaged};
 use crate::atlas::{self, Location, UNKNOWN};
 use crate::countries::{self, Country};
 
 /// Numbers the distinct locations of a data section.
-pub(super) struct Records<'a> {
-    data: &'a [u8],
+pub(super) struct Records {
     countries: BTreeMap<Country, Place>,
     locations: Vec<Option<Location>>,
     by_location: BTreeMap<(Option<Country>, [u64; 2]), u32>,
@@ -27,18 +28,33 @@ pub(super) struct Records<'a> {
     by_offset: BTreeMap<usize, u32>,
 }
 
-impl<'a> Records<'a> {
-    pub fn new(data: &'a [u8]) -> Self {
+/// Other fields, such as the names of a city in all languages, are skipped without being decoded.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Record {
+    country_code: Value,
+    country: Value,
+    location: Value,
+    latitude: Value,
+    longitude: Value,
+    lat: Value,
+    lng: Value,
+}
+
+impl Records {
+    pub fn new() -> Self {
         let (by_location, by_offset) = Default::default();
-        Self { data, countries: countries::all().collect(), locations: vec![None], by_location, by_offset }
+        Self { countries: countries::all().collect(), locations: vec![None], by_location, by_offset }
     }
 
-    /// The index of a record's location.
-    pub fn location_at(&mut self, offset: usize) -> Result<u32, BadMmdb> {
+    /// The index of a network's location.
+    pub fn location_of(&mut self, network: &LookupResult<'_, &[u8]>) -> Result<u32, BadMmdb> {
+        let Some(offset) = network.offset() else { return Ok(UNKNOWN) };
         if let Some(index) = self.by_offset.get(&offset) {
             return Ok(*index);
         }
-        let index = self.decode(offset)?.map_or(UNKNOWN, |location| self.index_of(location));
+        let location = network.decode().map_err(damaged)?.and_then(|record| self.locate(&record));
+        let index = location.map_or(UNKNOWN, |location| self.index_of(location));
         if self.by_offset.len() < CACHED_MAX {
             self.by_offset.insert(offset, index);
         }
@@ -56,29 +72,22 @@ impl<'a> Records<'a> {
         })
     }
 
-    fn decode(&self, offset: usize) -> Result<Option<Location>, BadMmdb> {
-        let keys = ["country_code", "country", "location", "latitude", "longitude", "lat", "lng"];
-        let [code, country, location, latitude, longitude, lat, lng] =
-            Value::at(self.data, offset)?.fields(keys)?;
-        let [iso_code] = country.fields(["iso_code"])?;
-        let country = [code, iso_code, country].into_iter().find_map(|code| match code {
-            Value::Text(code) => Country::parse(code),
-            _ => None,
-        });
-        let coordinates = [location.fields(["latitude", "longitude"])?, [latitude, longitude], [lat, lng]];
+    fn locate(&self, record: &Record) -> Option<Location> {
+        let Record { country_code, country, location, latitude, longitude, lat, lng } = record;
+        let codes = [country_code, &country["iso_code"], country];
+        let country = codes.into_iter().find_map(|code| Country::parse(code.as_str()?.as_bytes()));
+        let coordinates =
+            [[&location["latitude"], &location["longitude"]], [latitude, longitude], [lat, lng]];
         let place =
             coordinates.into_iter().find_map(place).or_else(|| self.countries.get(&country?).copied());
-        Ok(place.map(|place| Location { country, place }))
+        place.map(|place| Location { country, place })
     }
 }
 
 /// Whole degrees are at most 80 km off, less than a millisecond, and let neighbouring networks merge.
-fn place(coordinates: [Value<'_>; 2]) -> Option<Place> {
-    let [latitude, longitude] = coordinates.map(|degrees| match degrees {
-        Value::Float(degrees) => Some(degrees),
-        Value::Text(degrees) => str::from_utf8(degrees).ok()?.parse().ok(),
-        _ => None,
-    });
+fn place(coordinates: [&Value; 2]) -> Option<Place> {
+    let [latitude, longitude] =
+        coordinates.map(|degrees| degrees.as_f64().or_else(|| degrees.as_str()?.parse().ok()));
     let (latitude, longitude) = (latitude?, longitude?);
     // Some vendors write zeros for unknown.
     let is_known = Place { latitude, longitude }.is_on_earth() && (latitude, longitude) != (0.0, 0.0);

@@ -111,19 +111,27 @@ fn errors_name_the_cause() {
         file.bytes()
     };
     let shared = (1..32).map(|next| [Link::Node(next); 2]).chain([[Link::Nothing; 2]]).collect();
+    // Each of its 2^60 paths ends at the root of IPv4.
+    let mut aliases = File::with([("3.0.0.0/8", code("NZ"))]);
+    let first = aliases.nodes.len();
+    aliases.nodes.extend((1..60).map(|next| [Link::Node(first + next); 2]).chain([[Link::Node(96); 2]]));
+    aliases.link("2a00::/16", Link::Node(first));
     let nested = (0..20_000).flat_map(|_| [1, 4]).chain(text("deep")).collect();
     for (bytes, cause) in [
         (Vec::new(), "empty"),
         (b"\x1f\x8b\x08".to_vec(), "compressed"),
         (good[..good.len() / 2].to_vec(), "truncated"),
-        (good[good.len() / 2..].to_vec(), "shorter than"),
+        (good[good.len() / 2..].to_vec(), "search tree extends beyond"),
         (good[6..].to_vec(), "does not end where"),
         (changed(|file| file.link_bits = 0), "metadata"),
-        (changed(|file| file.link("9.0.0.0/8", Link::Node(100))), "loop"),
+        (changed(|file| file.link("9.0.0.0/8", Link::Node(100))), "cycle"),
         (File { nodes: shared, ..File::of_version(4, []) }.bytes(), "too many paths"),
-        (changed(|file| file.link("9.0.0.0/8", Link::Record(9999))), "beyond the end"),
-        (changed(|file| file.data[..2].copy_from_slice(&pointer(0))), "points to a pointer"),
-        (File::with([("1.0.0.0/8", vec![("names", nested)])]).bytes(), "too large"),
+        (aliases.bytes(), "too many paths"),
+        (changed(|file| file.link("9.0.0.0/8", Link::Record(9999))), "invalid location"),
+        (changed(|file| file.data[..2].copy_from_slice(&pointer(0))), "depth"),
+        (File::with([("1.0.0.0/8", vec![("names", nested)])]).bytes(), "depth"),
+        (File::with([("1.0.0.0/8", vec![("country", pointer(0))])]).bytes(), "depth"),
+        (File::with([("1.0.0.0/8", vec![("names", vec![31, 4, 0xff, 0xff, 0xff])])]).bytes(), "too large"),
         (File::with([("1.0.0.0/8", vec![("asn", unsigned(1))])]).bytes(), "no countries"),
     ] {
         let error = Atlas::from_mmdb(&bytes).err().unwrap().to_string();
@@ -143,5 +151,33 @@ fn no_damaged_byte_causes_a_panic() {
             let found = Atlas::from_mmdb(&bytes).ok().and_then(|atlas| atlas.find([1, 2, 3, 4].into()));
             assert!(found.is_none_or(|found| found.place.is_on_earth()));
         }
+    }
+}
+
+#[test]
+fn no_mutation_causes_a_panic_or_a_loop() {
+    for seed in 0..5_000 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut file = File { link_bits: [24, 28, 32][random.usize(..3)], ..layouts() };
+        let (nodes, data) = (file.nodes.len(), file.data.len());
+        for _ in 0..random.usize(..3) {
+            let link = [Link::Node(random.usize(..nodes)), Link::Record(random.usize(..data))];
+            file.nodes[random.usize(..nodes)][random.usize(..2)] = link[random.usize(..2)];
+        }
+        for _ in 0..random.usize(..3) {
+            file.data[random.usize(..data - 1)..][..2].copy_from_slice(&pointer(random.u8(..)));
+        }
+        let mut bytes = file.bytes();
+        for _ in 0..random.usize(..3) {
+            let at = random.usize(..bytes.len());
+            let cut = at..bytes.len().min(at + random.usize(..3));
+            bytes.splice(cut, (0..random.usize(..3)).map(|_| random.u8(..)));
+        }
+        let atlas = std::panic::catch_unwind(|| Atlas::from_mmdb(&bytes));
+        let found = atlas
+            .unwrap_or_else(|_| panic!("seed {seed}"))
+            .ok()
+            .and_then(|atlas| atlas.find([1, 2, 3, 4].into()));
+        assert!(found.is_none_or(|found| found.place.is_on_earth()), "seed {seed}");
     }
 }

@@ -16,8 +16,8 @@ pub enum Link {
 pub struct File {
     pub nodes: Vec<[Link; 2]>,
     pub data: Vec<u8>,
-    pub link_bits: u32,
-    pub ip_version: u32,
+    pub link_bits: u8,
+    pub ip_version: u8,
 }
 
 impl File {
@@ -26,7 +26,7 @@ impl File {
         Self::of_version(6, networks)
     }
 
-    pub fn of_version(ip_version: u32, networks: impl IntoIterator<Item = (&'static str, Fields)>) -> Self {
+    pub fn of_version(ip_version: u8, networks: impl IntoIterator<Item = (&'static str, Fields)>) -> Self {
         let mut file = Self { nodes: vec![[Link::Nothing; 2]], data: Vec::new(), link_bits: 24, ip_version };
         for (network, fields) in networks {
             file.link(network, Link::Record(file.data.len()));
@@ -75,12 +75,15 @@ impl File {
             });
         }
         let metadata = map(vec![
-            ("binary_format_major_version", unsigned(2)),
-            ("build_epoch", unsigned(1_709_164_800)),
+            ("binary_format_major_version", short(2)),
+            ("binary_format_minor_version", short(0)),
+            ("build_epoch", [[4, 2].as_slice(), &1_709_164_800_u32.to_be_bytes()].concat()),
             ("database_type", text("GeoLite2-Test")),
-            ("ip_version", unsigned(self.ip_version)),
+            ("description", map(Vec::new())),
+            ("ip_version", short(self.ip_version)),
+            ("languages", array(text("en"))),
             ("node_count", unsigned(count as u32)),
-            ("record_size", unsigned(self.link_bits)),
+            ("record_size", short(self.link_bits)),
         ]);
         [&bytes[..], &[0; 16], &self.data, b"\xab\xcd\xefMaxMind.com", &metadata].concat()
     }
@@ -88,6 +91,10 @@ impl File {
 
 pub fn text(text: &str) -> Vec<u8> {
     [&[2 << 5 | text.len() as u8], text.as_bytes()].concat()
+}
+
+fn short(number: u8) -> Vec<u8> {
+    vec![5 << 5 | 1, number]
 }
 
 pub fn unsigned(number: u32) -> Vec<u8> {
