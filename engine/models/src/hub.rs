@@ -21,11 +21,11 @@ use engine::manifest::Manifest;
 use engine::model::config;
 use std::path::{Path, PathBuf};
 use weights::Digests;
-use weights::hub::{FileAt, Http, HubError, HubModel, Settings, is_commit};
+use weights::hub::{FileAt, HubError, HubModel, Repository, Settings, is_commit};
 
 /// The download of one model at one commit.
 struct Fetch<'a> {
-    http: Http,
+    repository: Repository,
     cache: &'a Cache,
     digests: Digests,
     model: &'a HubModel,
@@ -85,16 +85,14 @@ async fn download(
     settings: &Settings,
     on_progress: &mut dyn FnMut(Progress),
 ) -> Result<String, DownloadError> {
-    if settings.is_offline {
-        return Err(HubError::Offline { model: model.clone() }.into());
-    }
-    let http = Http::new(settings)?;
+    let mut repository = Repository::open(model.clone(), settings)?;
     let commit = match is_commit(revision) {
         true => revision.to_owned(),
-        false => http.commit(model, revision, CONFIG).await?,
+        false => repository.http.commit(model, revision, CONFIG).await?,
     };
     cache.prepare(revision, &commit)?;
-    let fetch = Fetch { http, cache, digests: settings.digests(), model, commit };
+    repository.model = model.at(&commit);
+    let fetch = Fetch { repository, cache, digests: settings.digests(), model, commit };
     for name in NEEDED {
         if !fetch.small(name, on_progress).await? {
             return Err(fetch.missing(name));
@@ -120,7 +118,7 @@ impl Fetch<'_> {
             return Ok(true);
         }
         let Some(file) = self.look_up(name).await? else { return Ok(false) };
-        download::file(&self.http, self.cache, &self.digests, &file, &mut |event| {
+        download::file(&self.repository, self.cache, &self.digests, &file, &mut |event| {
             if event == Progress::Elsewhere {
                 on_progress(event);
             }
@@ -134,7 +132,7 @@ impl Fetch<'_> {
         if self.cache.is_absent(&self.commit, name) {
             return Ok(None);
         }
-        let file = self.http.look_up(self.model, &self.commit, name).await?;
+        let file = self.repository.http.look_up(self.model, &self.commit, name).await?;
         if file.is_none() {
             self.cache.mark_absent(&self.commit, name);
         }
@@ -169,7 +167,7 @@ impl Fetch<'_> {
         let total = files.iter().map(|file| file.size).sum();
         let mut before = 0;
         for file in files {
-            download::file(&self.http, self.cache, &self.digests, file, &mut |event| {
+            download::file(&self.repository, self.cache, &self.digests, file, &mut |event| {
                 on_progress(match event {
                     Progress::Bytes { done, .. } => Progress::Bytes { done: before + done, total },
                     Progress::Elsewhere => event,

@@ -8,26 +8,28 @@ mod model;
 mod settings;
 
 pub use error::HubError;
-pub use http::{FileAt, Http, root};
+pub use http::{FileAt, Http};
 pub use model::{BadHubModel, HubModel, is_commit};
 pub use settings::Settings;
 
-use crate::source::{Chunks, Source, SourceError};
+use self::http::root;
+use crate::source::{Chunks, Reader, Source, SourceError};
 use ::http::StatusCode;
 use ::http::header::CONTENT_RANGE;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt};
 use std::ops::Range;
+use types::ModelVersion;
 use types::intent::ModelFile;
 
 /// The files of a model at one commit.
-pub(crate) struct Repository {
-    http: Http,
-    pub(crate) model: HubModel,
+pub struct Repository {
+    pub http: Http,
+    pub model: HubModel,
 }
 
 impl Repository {
-    pub(crate) fn open(model: HubModel, settings: &Settings) -> Result<Self, HubError> {
+    pub fn open(model: HubModel, settings: &Settings) -> Result<Self, HubError> {
         if settings.is_offline {
             return Err(HubError::Offline { model });
         }
@@ -46,21 +48,34 @@ impl Repository {
         file.ok_or_else(|| self.http.not_a_hub(&format!("it lists {name}, but does not have it")))
     }
 
+    /// Reads a file from an offset to its end, for a user who has no other source.
+    pub fn reader<'a>(&'a self, file: &'a FileAt, offset: u64) -> Reader<'a> {
+        // The hub does not look at the digest.
+        let whole = ModelFile { bytes: file.size, digest: ModelVersion::from_digest([0; 32]) };
+        let mut reader = Reader::new(self, &file.name, whole, offset..file.size, self.http.silence_max);
+        reader.long_pause = Some(self.http.pause);
+        reader
+    }
+
     fn revision(&self) -> &str {
         self.model.revision().unwrap_or("main")
     }
 
     async fn get(&self, name: &str, file: ModelFile, range: Range<u64>) -> Result<Chunks, SourceError> {
         let url = self.http.url(&self.model, self.revision(), name);
-        let response = self.http.get(&url, range.start, Some(range.end - 1)).await;
+        let response = self.http.get(&url, &range).await;
         let response = response.map_err(|error| SourceError::Passing(error.to_string()))?;
         let size = match response.status() {
             StatusCode::PARTIAL_CONTENT => {
-                let range = response.headers().get(CONTENT_RANGE).and_then(|range| range.to_str().ok());
-                range.and_then(|range| range.rsplit_once('/')?.1.parse().ok())
+                let sent = response.headers().get(CONTENT_RANGE).and_then(|sent| sent.to_str().ok());
+                if let Some(sent) = sent.filter(|sent| !sent.starts_with(&format!("bytes {}-", range.start)))
+                {
+                    return Err(SourceError::Lasting(format!("asked for byte {}, got {sent}", range.start)));
+                }
+                sent.and_then(|sent| sent.rsplit_once('/')?.1.parse().ok())
             }
             StatusCode::OK if range == (0..file.bytes) => response.content_length(),
-            StatusCode::OK => return Err(SourceError::Lasting("the server ignores ranges".to_owned())),
+            StatusCode::OK => return Err(SourceError::IgnoresRanges),
             StatusCode::NOT_FOUND => return Err(SourceError::Lasting("not found".to_owned())),
             StatusCode::RANGE_NOT_SATISFIABLE => {
                 return Err(SourceError::Lasting("it has changed: it is shorter now".to_owned()));

@@ -30,7 +30,7 @@ pub use digests::Digests;
 pub use metrics::Metrics;
 pub use progress::size;
 pub use region::{Catalog, Cluster, Holding, Peer, ranked};
-pub use source::{Chunks, Source, SourceError};
+pub use source::{Chunks, Reader, Source, SourceError};
 pub use store::{Lease, Options, Store};
 
 /// Runs work that blocks on another thread, and passes its panic on.

@@ -185,6 +185,7 @@ impl Attempt {
                     errors += 1;
                     sleep(stall / 30).await;
                 }
+                Ok(Err(error @ SourceError::IgnoresRanges)) => return Err(error.to_string()),
                 Err(_) => {}
             }
             sleep(POLL.delay(polls)).await;

@@ -28,15 +28,19 @@ pub enum SourceError {
     Passing(String),
     #[error("{0}")]
     Lasting(String),
+    #[error("the server ignores ranges")]
+    IgnoresRanges,
 }
 
 /// Reads exactly one range, and continues where a response broke off.
-pub(crate) struct Reader<'a> {
+pub struct Reader<'a> {
     source: &'a dyn Source,
     name: &'a str,
     file: ModelFile,
     left: Range<u64>,
     stall: Duration,
+    /// Set if there is no other source to turn to. It then tries more often, with this pause, and also after a stall.
+    pub(crate) long_pause: Option<Duration>,
     chunks: Option<Chunks>,
 }
 
@@ -55,11 +59,11 @@ impl<'a> Reader<'a> {
         range: Range<u64>,
         stall: Duration,
     ) -> Self {
-        Self { source, name, file, left: range, stall, chunks: None }
+        Self { source, name, file, left: range, stall, long_pause: None, chunks: None }
     }
 
     /// `None` after the last byte.
-    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, SourceError> {
+    pub async fn next(&mut self) -> Result<Option<Bytes>, SourceError> {
         if self.left.is_empty() {
             // A response that is dropped before its end takes its connection with it.
             if let Some(mut chunks) = self.chunks.take() {
@@ -69,13 +73,16 @@ impl<'a> Reader<'a> {
         }
         let stall = self.stall;
         let stalled = |_| SourceError::Passing(format!("no data for {} s", stall.as_secs()));
+        let (attempts_max, pause) =
+            self.long_pause.map_or((ATTEMPTS_MAX, PAUSE), |pause| (LONG_ATTEMPTS_MAX, pause));
         let mut attempts = 1;
         loop {
-            match timeout(stall, self.attempt()).await.map_err(stalled)? {
-                Err(SourceError::Passing(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
-                chunk => return chunk.map(Some),
+            match timeout(stall, self.attempt()).await.map_err(stalled) {
+                Err(stalled) if self.long_pause.is_none() => return Err(stalled),
+                Err(_) | Ok(Err(SourceError::Passing(_))) if attempts < attempts_max => attempts += 1,
+                chunk => return chunk?.map(Some),
             }
-            sleep(PAUSE).await;
+            sleep(pause).await;
         }
     }
 
@@ -108,4 +115,5 @@ pub(crate) const PART_BYTES: u64 = 64 << 20;
 pub(crate) const STALL: Duration = Duration::from_secs(30);
 /// In a row, without a byte.
 const ATTEMPTS_MAX: u32 = 3;
+const LONG_ATTEMPTS_MAX: u32 = 6;
 const PAUSE: Duration = Duration::from_millis(300);

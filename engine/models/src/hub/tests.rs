@@ -4,6 +4,7 @@ use super::*;
 use crate::tiny;
 use server::{BIG, COMMIT, Server, hex};
 use std::path::Path;
+use std::time::Duration;
 
 async fn fetched(name: &str, server: &Server, cache: &Path) -> Result<PathBuf, DownloadError> {
     let model = name.parse().unwrap();
@@ -79,7 +80,8 @@ async fn an_interrupted_download_continues() {
         let storage = hub.log.iter().filter(|(request, ..)| request.contains("/storage"));
         storage.map(|(_, range, _)| range.clone()).collect()
     };
-    assert_eq!(ranges, [None, Some("bytes=150-".to_owned()), Some("bytes=300-".to_owned())]);
+    let from = |first: usize| Some(format!("bytes={first}-{}", tiny::files().pop().unwrap().1.len() - 1));
+    assert_eq!(ranges, [from(0), from(150), from(300)]);
 
     // An attempt without any progress gives up, and the next command continues.
     let here = tempfile::tempdir().unwrap();
@@ -91,7 +93,30 @@ async fn an_interrupted_download_continues() {
     server.hub().cut = None;
     server.hub().log.clear();
     fetched("owner/tiny", &server, here.path()).await.unwrap();
-    assert!(server.hub().log.iter().any(|(_, range, _)| range.as_deref() == Some("bytes=100-")));
+    assert!(server.hub().log.iter().any(|(_, range, _)| *range == from(100)));
+}
+
+#[tokio::test]
+async fn a_stalled_download_continues() {
+    let (server, here) = (Server::start(tiny::files()), tempfile::tempdir().unwrap());
+    server.hub().cut = Some(300);
+    server.hub().stalls = true;
+    let settings = Settings { silence_max: Duration::from_secs(1), ..server.settings(here.path()) };
+    let (folder, _) = fetch(&"owner/tiny".parse().unwrap(), &settings, &mut |_| ()).await.unwrap();
+    assert_eq!(std::fs::read(folder.join(BIG)).unwrap(), tiny::files().pop().unwrap().1);
+}
+
+#[tokio::test]
+async fn a_mirror_that_ignores_ranges_sends_the_file_again() {
+    let (server, here) = (Server::start(tiny::files()), tempfile::tempdir().unwrap());
+    server.hub().ignores_ranges = true;
+    server.hub().cut = Some(150);
+    let error = fetched("owner/tiny", &server, here.path()).await.unwrap_err().to_string();
+    assert!(error.contains("ignores ranges"), "{error}");
+    assert_eq!(part(here.path()).metadata().unwrap().len(), 150);
+    server.hub().cut = None;
+    let folder = fetched("owner/tiny", &server, here.path()).await.unwrap();
+    assert_eq!(std::fs::read(folder.join(BIG)).unwrap(), tiny::files().pop().unwrap().1);
 }
 
 #[tokio::test]
@@ -104,7 +129,7 @@ async fn only_content_with_the_right_digest_gets_into_the_cache() {
 
     let length = tiny::files().pop().unwrap().1.len();
     for (storage, expected) in
-        [(vec![7; length], "is damaged"), (vec![7; length + 1], "longer than announced")]
+        [(vec![7; length], "is damaged"), (vec![7; length + 1], &format!("bytes instead of {length}"))]
     {
         let here = tempfile::tempdir().unwrap();
         server.hub().storage = Some(storage);

@@ -8,6 +8,7 @@ use http::{HeaderMap, HeaderValue, Method};
 use reqwest::{Client, Response, Url};
 use serde::Deserialize;
 use std::error::Error;
+use std::ops::Range;
 use std::time::Duration;
 use types::ModelVersion;
 
@@ -16,7 +17,6 @@ use types::ModelVersion;
 pub struct FileAt {
     pub name: String,
     pub commit: String,
-    pub url: Url,
     pub size: u64,
     /// SHA-256 of a large file, Git's object id of a small one.
     pub etag: String,
@@ -28,8 +28,8 @@ pub struct Http {
     token: Option<HeaderValue>,
     /// Timeouts until the head of an answer: for the description of a file, and for its content.
     answer_max: Duration,
-    pub silence_max: Duration,
-    pub pause: Duration,
+    pub(super) silence_max: Duration,
+    pub(super) pause: Duration,
 }
 
 impl FileAt {
@@ -40,7 +40,7 @@ impl FileAt {
 }
 
 impl Http {
-    pub fn new(settings: &Settings) -> Result<Self, HubError> {
+    pub(super) fn new(settings: &Settings) -> Result<Self, HubError> {
         let host = || settings.endpoint.clone();
         let strange = |problem: &str| HubError::NotAHub { host: host(), problem: problem.to_owned() };
         let endpoint: Url = settings.endpoint.parse().map_err(|_| strange("it is not a URL"))?;
@@ -139,16 +139,13 @@ impl Http {
         else {
             return Err(self.not_a_hub(&format!("it does not send the size and digest of {name}")));
         };
-        Ok(Some(FileAt { name: name.to_owned(), commit: commit.to_owned(), url, size, etag }))
+        Ok(Some(FileAt { name: name.to_owned(), commit: commit.to_owned(), size, etag }))
     }
 
-    /// The content of a file from byte `from` on, and up to `last` if that is given, wherever it is stored.
-    pub async fn get(&self, url: &Url, from: u64, last: Option<u64>) -> Result<Response, HubError> {
-        let range = match last {
-            Some(last) => Some(format!("bytes={from}-{last}")),
-            None => (from > 0).then(|| format!("bytes={from}-")),
-        };
-        self.ask(&Method::GET, url, range.as_deref(), self.silence_max).await
+    /// A range of a file, wherever it is stored. The range is not empty.
+    pub(super) async fn get(&self, url: &Url, range: &Range<u64>) -> Result<Response, HubError> {
+        let range = format!("bytes={}-{}", range.start, range.end - 1);
+        self.ask(&Method::GET, url, Some(&range), self.silence_max).await
     }
 
     /// The hub's own answer, before a redirect to the storage.
@@ -266,7 +263,7 @@ fn host(url: &Url) -> String {
 }
 
 /// The innermost cause says what happened.
-pub fn root(error: &(dyn Error + 'static)) -> String {
+pub(super) fn root(error: &(dyn Error + 'static)) -> String {
     let mut innermost = error;
     while let Some(cause) = innermost.source() {
         innermost = cause;

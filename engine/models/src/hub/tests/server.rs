@@ -20,6 +20,9 @@ pub struct Hub {
     pub refusal: Option<(u16, &'static str)>,
     /// The storage closes the connection after this many bytes of a body.
     pub cut: Option<usize>,
+    /// The storage falls silent instead of closing the connection.
+    pub stalls: bool,
+    pub ignores_ranges: bool,
     /// The storage has other content than the hub announces.
     pub storage: Option<Vec<u8>>,
     /// Wrong commit and size of the large file, if the hub should lie.
@@ -76,6 +79,7 @@ impl Server {
         hub.log.push((format!("{method} {path}"), head("range:"), head("authorization:")));
         let (status, more, body) = hub.respond(path, head("range:"), self.port);
         let cut = hub.cut.filter(|cut| path.starts_with("/storage") && *cut < body.len());
+        let stalls = hub.stalls;
         drop(hub);
         let length = if more.contains("content-length") {
             String::new()
@@ -86,7 +90,7 @@ impl Server {
         if method == "GET" {
             connection.write_all(&body[..cut.unwrap_or(body.len())]).ok()?;
         }
-        cut.is_none().then_some(())
+        (cut.is_none() || stalls).then_some(())
     }
 }
 
@@ -100,7 +104,8 @@ impl Hub {
             |name: &str| self.files.iter().find(|(known, _)| *known == name).map(|(_, content)| content);
         if path.starts_with("/storage") {
             let all = self.storage.as_ref().or_else(|| content(BIG)).unwrap();
-            let Some(from) = range.and_then(|range| range[6..].strip_suffix('-')?.parse::<usize>().ok())
+            let range = range.filter(|_| !self.ignores_ranges);
+            let Some(from) = range.and_then(|range| range[6..].split_once('-')?.0.parse::<usize>().ok())
             else {
                 return (200, String::new(), all.clone());
             };
