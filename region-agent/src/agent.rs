@@ -105,8 +105,7 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     let replicas = replicas.run(with_planned, drain.clone());
     let host = Host { node: node.clone(), config: Arc::new(config.clone()), processes: processes.clone() };
     let planned = pools::run(host.clone(), intent.desired.clone(), built_in, drain.clone());
-    let servers =
-        servers::run(node.clone(), host.config, processes.clone(), intent.desired.clone(), drain.clone());
+    let servers = servers::run(host, intent.desired.clone(), drain.clone());
     let engines = [tokio::spawn(replicas), tokio::spawn(servers), tokio::spawn(planned)];
 
     let close = CancellationToken::new();

@@ -12,8 +12,8 @@
 //!
 //! Stock engines, such as vLLM, are no replicas: [`servers`] runs them, and passes requests on as they are.
 //! [`pools`] runs the replicas of both kinds that the planner has put here, on [`gpus`] that it claims, and
-//! [`inventory`] tells the planner how they are. [`processes`] of both kinds outlive an agent that is replaced.
-//! No replica starts before its [`files`] are fetched and verified.
+//! [`inventory`] tells the planner how they are. The [`processes`] of both kinds have the same [`supervisor`], and
+//! outlive an agent that is replaced. No replica starts before its [`files`] are fetched and verified.
 //!
 //! Around all of it: [`agent`] starts and stops everything, [`config`] holds the settings and [`node`] what all parts share.
 //! [`load`] is what edges learn of this node; [`admin`] and [`metrics`] are for operators.

@@ -1,19 +1,20 @@
 //! Runs the replicas that the intent wants on this node: when the intent or a replica changes, makes a new plan and
 //! tells the supervisors.
 //!
-//! [`placement`] makes the plan. Each replica has a number, which determines its port, and a supervisor
-//! ([`built_in`]) that follows its life: it starts the process ([`launch`]), probes it and publishes
-//! its [`status`]. The number is free again when the supervisor has ended.
+//! [`placement`] makes the plan. Each replica has a number, which determines its port, and a
+//! [`supervisor`] of its [`built_in`] engine, which starts the process ([`launch`]), probes it and publishes its
+//! [`status`]. The number is free again when the supervisor has ended.
 
 pub(crate) mod built_in;
-pub(crate) mod clock;
 pub mod launch;
 pub mod placement;
 pub mod status;
 
 use crate::node::Node;
 use crate::processes::Purpose;
-use built_in::Supervisor;
+use crate::supervisor;
+use crate::supervisor::life::{Life, Patience};
+use built_in::BuiltIn;
 use launch::Launcher;
 use placement::{Current, Desired, Plan, Progress, ReplicaSet, ReplicaSpec};
 use status::{NodeStatus, ReplicaStatus};
@@ -158,18 +159,21 @@ impl Replicas {
             status.by_number.insert(number, ReplicaStatus::new(address, spec.clone(), starts));
         });
         let drain_max = watch::Sender::new(self.options.drain);
-        let supervisor = Supervisor {
+        let engine = BuiltIn {
             node: self.options.node.clone(),
             launcher: self.options.launcher.clone(),
             number,
             address,
             spec: spec.clone(),
-            starts,
+            files: None,
             drain_max: drain_max.subscribe(),
             status: self.status.clone(),
         };
         let drain = CancellationToken::new();
-        let supervisor = self.supervisors.spawn(supervisor.run(drain.clone())).id();
+        let (node, told) = (self.options.node.clone(), drain.clone());
+        let life = Life::new(starts, Patience::BUILT_IN_ENGINE);
+        let supervise = async move { supervisor::keep_running(engine, life, &node.metrics, &told).await };
+        let supervisor = self.supervisors.spawn(supervise).id();
         self.supervised.insert(number, Supervised { spec, drain, drain_max, supervisor });
     }
 

@@ -1,8 +1,9 @@
 //! Runs the stock engines that this node hosts: vLLM, llama.cpp and SGLang, or whatever is attached.
 //!
 //! Edges treat them like any server: they probe them, read their load and resume their streams. The agent adds what only
-//! the host can do. [`stock`] starts an engine's [`process`], restarts it when it exits or the [`watchdog`] finds it
-//! hung, and drains it. [`proxy`] lets edges reach it, and tells them the state of the [`server`] if it cannot serve.
+//! the host can do. A supervisor starts the [`process`] of a [`stock`] engine, restarts it when it exits or the
+//! [`watchdog`] finds it hung, and drains it. [`proxy`] lets edges reach it, and tells them the state of the [`server`]
+//! if it cannot serve.
 
 mod process;
 pub(crate) mod proxy;
@@ -10,13 +11,10 @@ pub(crate) mod server;
 pub(crate) mod stock;
 mod watchdog;
 
-use crate::config::Config;
-use crate::node::Node;
-use crate::processes::Processes;
+use crate::pools::Host;
 use crate::replicas::placement::Desired;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use stock::Supervisor;
 use tokio::sync::watch;
 use tokio::task::{self, JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -32,9 +30,7 @@ struct Supervised {
 
 /// Follows the intent until `drain`; returns when all engines have finished and ended.
 pub(crate) async fn run(
-    node: Arc<Node>,
-    config: Arc<Config>,
-    processes: Arc<Processes>,
+    host: Host,
     mut intent: watch::Receiver<Option<Arc<Desired>>>,
     drain: CancellationToken,
 ) {
@@ -52,16 +48,10 @@ pub(crate) async fn run(
         for (name, supervision) in desired.servers.iter().filter(|_| !is_draining) {
             supervised.entry(name.clone()).or_insert_with(|| {
                 info!(server = %name, "adding server");
-                let (server, drain) = (node.servers.add(name), drain.child_token());
-                let supervisor = Supervisor {
-                    node: node.clone(),
-                    config: config.clone(),
-                    processes: processes.clone(),
-                    server,
-                    drain: drain.clone(),
-                    once: None,
-                };
-                let supervisor = supervisors.spawn(supervisor.run(supervision.clone())).id();
+                let (server, drain) = (host.node.servers.add(name), drain.child_token());
+                let supervisor = supervisors
+                    .spawn(stock::run(host.clone(), server, supervision.clone(), drain.clone()))
+                    .id();
                 Supervised { supervision: supervision.clone(), drain, supervisor }
             });
         }
@@ -71,7 +61,7 @@ pub(crate) async fn run(
             Some(ended) = supervisors.join_next_with_id() => {
                 let id = ended.map_or_else(note_panic, |(id, ())| id);
                 for (name, _) in supervised.extract_if(.., |_, server| server.supervisor == id) {
-                    node.servers.remove(&name);
+                    host.node.servers.remove(&name);
                     info!(server = %name, "server removed");
                 }
             }

@@ -1,4 +1,4 @@
-//! Runs one planned replica of a stock engine, as its orders say.
+//! Runs one planned replica of a stock engine, as its orders say. The [`supervisor`] runs each of its starts.
 //!
 //! ```text
 //! Stopped ──run──▶ gets files, then GPUs ──▶ Starting ──▶ Serving ──rest, stop──▶ Draining ──▶ Stopped
@@ -11,19 +11,17 @@ use super::{Host, sleep};
 use crate::engine_logs;
 use crate::gpus::Claim;
 use crate::servers::server::{Server, State};
-use crate::servers::stock::{Once, Supervisor};
-use futures_util::future::OptionFuture;
-use std::future::pending;
+use crate::servers::stock::{PoolMember, StockEngine};
+use crate::supervisor;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use types::fleet::Phase;
-use types::intent::{Launch, Supervision};
-use types::{Backoff, Condition, ModelVersion, NodeName};
+use types::intent::Launch;
+use types::{Condition, ModelVersion, NodeName};
 use weights::{Lease, arguments};
 
 /// Without a sender, it stops and is forgotten. `drain` is how long its requests may take.
@@ -60,11 +58,8 @@ impl Replica {
                 _ = self.until(|order| order != Order::Run) => None,
                 prepared = self.prepare(inherited) => Some(prepared),
             };
-            match OptionFuture::from(prepared.map(|(gpus, launch, files)| self.serve(gpus, launch, files)))
-                .await
-                .flatten()
-            {
-                Some(ended) => self.back_off(ended).await,
+            match prepared {
+                Some((gpus, launch, files)) => self.serve(gpus, launch, files).await,
                 None => self.failures = 0,
             }
             if *self.orders.borrow() != Order::Run {
@@ -173,37 +168,33 @@ impl Replica {
         }
     }
 
-    /// Runs the engine once. Returns its last state, unless it was ordered to end.
-    async fn serve(&self, mut gpus: Claim, launch: Launch, _files: Option<Lease>) -> Option<State> {
-        let Host { node, config, processes } = self.host.clone();
-        let (server, stop) = (node.servers.add(&self.name), CancellationToken::new());
-        let once = Some(Once {
-            devices: gpus.devices(),
-            program: self.stock.program.clone(),
-            is_worker: self.is_worker(),
-        });
-        let supervisor =
-            Supervisor { node, config, processes, server: server.clone(), drain: stop.clone(), once };
+    /// Runs the engine once. If it ends without an order, this also waits until it may start again.
+    async fn serve(&mut self, mut gpus: Claim, launch: Launch, files: Option<Lease>) {
+        let (host, server) = (self.host.clone(), self.host.node.servers.add(&self.name));
+        let (devices, program) = (gpus.devices(), self.stock.program.clone());
+        let uuids = devices.uuids.clone();
+        let member = Some(PoolMember { devices, program, is_worker: self.is_worker() });
+        let engine = StockEngine { host, server: server.clone(), launch, member };
+        let mut life = engine.life();
+        life.retries = self.failures;
         self.set_starting("");
-        let uuids = gpus.devices().uuids;
-        let obey = async {
+        let drain = async {
             tokio::select! {
                 () = self.obey(&server, &mut gpus) => {}
                 () = self.until_dead(&server, &uuids) => {}
             }
-            stop.cancel();
-            pending::<()>().await;
         };
-        tokio::select! {
-            () = supervisor.run(Supervision::Launch(launch)) => {}
-            () = obey => {}
-        }
+        let rest = supervisor::run_once(&engine, &mut life, &self.host.node.metrics, drain).await;
         self.host.node.servers.remove(&self.name);
-        if stop.is_cancelled() || *self.orders.borrow() != Order::Run {
-            return None;
-        }
+        let Some(delay) = rest.filter(|_| *self.orders.borrow() == Order::Run) else {
+            self.failures = 0;
+            return;
+        };
         gpus.distrust();
-        Some(server.state().clone())
+        drop((gpus, files));
+        self.failures = life.retries;
+        let detail = server.state().detail.clone();
+        self.back_off(delay, detail).await;
     }
 
     /// Returns when a GPU is lost and the engine has stopped computing. It then starts again on others, also without a
@@ -303,15 +294,13 @@ impl Replica {
     }
 
     /// A process of a group cannot join the others again, so the planner replaces the whole group.
-    async fn back_off(&mut self, ended: State) {
-        let has_served = ended.ready_at.is_some_and(|at| at.elapsed() > SERVED_WELL);
-        self.failures = if has_served { 1 } else { self.failures + 1 };
+    async fn back_off(&self, delay: Duration, detail: String) {
         let is_group = self.stock.rank.is_some();
         self.set(
             if is_group || self.failures >= FAILURES_MAX { Phase::Failed } else { Phase::Starting },
-            ended.detail,
+            detail,
         );
-        let pause = if is_group { Duration::MAX } else { BACKOFF.delay(self.failures - 1) };
+        let pause = if is_group { Duration::MAX } else { delay };
         let _ = timeout(pause, self.until(|order| order != Order::Run)).await;
     }
 
@@ -324,5 +313,3 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 const FIRST_PROBE_IN: Duration = Duration::from_secs(2);
 const MISSED_PROBES_MAX: u32 = 2;
 const FAILURES_MAX: u32 = 3;
-const SERVED_WELL: Duration = Duration::from_secs(60);
-const BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), max: Duration::from_secs(30) };

@@ -5,7 +5,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio_util::task::TaskTracker;
 use types::fleet::Occupancy;
 use types::{Condition, NodeName};
@@ -34,8 +34,6 @@ pub(crate) struct State {
     /// How long its last start took.
     #[serde(skip)]
     pub(crate) start: Option<Duration>,
-    #[serde(skip)]
-    pub(crate) ready_at: Option<Instant>,
     /// Probes in a row that found it not computing.
     #[serde(skip)]
     pub(crate) missed_probes: u32,
@@ -66,7 +64,6 @@ impl Servers {
             pid: None,
             starts: 0,
             start: None,
-            ready_at: None,
             missed_probes: 0,
             is_shared: false,
             load: None,

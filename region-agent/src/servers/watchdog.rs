@@ -5,7 +5,7 @@ use crate::supervisor::life::Event;
 use stock::Gauges;
 
 #[derive(Debug, Default)]
-pub(super) struct Watchdog {
+pub(crate) struct Watchdog {
     before: Gauges,
     /// How many more probes must find no requests, before the engine counts as unused.
     idle_probes_left: u32,

@@ -1,14 +1,14 @@
-//! The life of one replica: its process starts, serves, ends, and is started again.
+//! The life of one engine: its process starts, serves, ends, and is started again.
 //!
 //! ```text
 //!           start            ready             exit, or killed after missed probes
 //! Resting ────────> Starting ──────> Serving ───────────────┐
 //!    ^                 │ exit, or killed after the deadline │
 //!    └─────────────────┴────────────────────────────────────┘
-//! drain: Resting ──> Over     Starting, Serving ──> Draining ──stop, exit──> Over
+//! drain: Starting, Serving ──> Draining ──stop, exit──> Over
 //! ```
 //!
-//! Pure: [`crate::replicas::supervise`] waits for the next event, asks this module what to do, and does it.
+//! Pure: [`crate::supervisor`] waits for the next event, asks this module what to do, and does it.
 
 use std::time::Duration;
 use types::{Backoff, Monotonic};
@@ -49,7 +49,7 @@ pub enum Event {
     ProbeMissed,
     /// The probe timed out, but the engine sent tokens meanwhile.
     ProbeLate,
-    /// The process ended, or could not be started.
+    /// The process ended.
     Exited,
     /// Finish the running requests, and do not start again.
     Drain,
@@ -61,9 +61,6 @@ pub enum Event {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     Nothing,
-    Start {
-        start: u32,
-    },
     /// Give it requests. Repeated after each probe, because a broken connection suspends the replica.
     Announce,
     /// Give it no more requests.
@@ -102,9 +99,7 @@ types::text_enum! { Stage {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    Resting {
-        until: Monotonic,
-    },
+    Resting,
     Starting {
         deadline: Monotonic,
     },
@@ -119,23 +114,20 @@ enum Phase {
 }
 
 impl Life {
-    /// Starts at once. `starts` counts earlier starts with the same number.
-    pub fn new(starts: u32, patience: Patience, now: Monotonic) -> Self {
-        Self { phase: Phase::Resting { until: now }, starts, is_failing: false, retries: 0, patience }
+    /// `starts` counts earlier starts with the same number.
+    pub fn new(starts: u32, patience: Patience) -> Self {
+        Self { phase: Phase::Resting, starts, is_failing: false, retries: 0, patience }
+    }
+
+    /// Ends the rest, and returns the number of earlier starts.
+    pub fn start(&mut self, now: Monotonic) -> u32 {
+        self.phase = Phase::Starting { deadline: now + self.patience.start };
+        self.starts += 1;
+        self.starts - 1
     }
 
     pub fn on(&mut self, event: Event, now: Monotonic) -> Action {
         match (self.phase, event) {
-            (Phase::Resting { until }, Event::Woke) if now >= until => {
-                let start = self.starts;
-                self.starts += 1;
-                self.phase = Phase::Starting { deadline: now + self.patience.start };
-                Action::Start { start }
-            }
-            (Phase::Resting { .. }, Event::Drain) => {
-                self.phase = Phase::Over;
-                Action::Finish
-            }
             (Phase::Starting { .. }, Event::Ready) => {
                 self.phase = Phase::Serving { since: now, missed: 0 };
                 self.is_failing = false;
@@ -166,9 +158,9 @@ impl Life {
             }
             (Phase::Serving { since, .. }, Event::Exited) => {
                 self.note_service(since, now);
-                self.rest(now)
+                Action::Rest(self.rest())
             }
-            (Phase::Starting { .. } | Phase::Ending, Event::Exited) => self.rest(now),
+            (Phase::Starting { .. } | Phase::Ending, Event::Exited) => Action::Rest(self.rest()),
             (Phase::Starting { .. } | Phase::Serving { .. } | Phase::Ending, Event::Drain) => {
                 self.phase = Phase::Draining;
                 Action::Withdraw
@@ -185,9 +177,8 @@ impl Life {
     /// When [`Event::Woke`] is due.
     pub fn wakes_at(&self) -> Option<Monotonic> {
         match self.phase {
-            Phase::Resting { until } => Some(until),
             Phase::Starting { deadline } => Some(deadline),
-            Phase::Serving { .. } | Phase::Ending | Phase::Draining | Phase::Over => None,
+            Phase::Resting | Phase::Serving { .. } | Phase::Ending | Phase::Draining | Phase::Over => None,
         }
     }
 
@@ -196,7 +187,7 @@ impl Life {
             Phase::Starting { .. } => Stage::Starting,
             Phase::Serving { .. } => Stage::Serving,
             Phase::Draining => Stage::Draining,
-            Phase::Resting { .. } | Phase::Ending | Phase::Over => Stage::Gone,
+            Phase::Resting | Phase::Ending | Phase::Over => Stage::Gone,
         }
     }
 
@@ -207,12 +198,13 @@ impl Life {
         }
     }
 
-    fn rest(&mut self, now: Monotonic) -> Action {
+    /// The process has ended, or could not be started. Returns the delay before the next start.
+    pub fn rest(&mut self) -> Duration {
         self.is_failing = true;
         let rest = BACKOFF.delay(self.retries);
         self.retries += 1;
-        self.phase = Phase::Resting { until: now + rest };
-        Action::Rest(rest)
+        self.phase = Phase::Resting;
+        rest
     }
 }
 
@@ -229,25 +221,23 @@ mod tests {
     }
 
     fn serving_since(millis: u64) -> Life {
-        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE, at(millis));
-        assert_eq!(life.on(Event::Woke, at(millis)), Action::Start { start: 0 });
+        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE);
+        assert_eq!(life.start(at(millis)), 0);
         assert_eq!(life.on(Event::Ready, at(millis)), Action::Announce);
         life
     }
 
     #[test]
     fn each_restart_has_another_number_and_a_longer_delay() {
-        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE, at(0));
+        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE);
         let mut now = at(0);
         for (start, rest_ms) in
             [200, 400, 800, 1600, 3200, 6400, 12_800, 25_600, 30_000, 30_000].into_iter().enumerate()
         {
-            assert_eq!(life.on(Event::Woke, now), Action::Start { start: start as u32 });
+            assert_eq!(life.start(now), start as u32);
             let rest = Duration::from_millis(rest_ms);
             assert_eq!(life.on(Event::Exited, now), Action::Rest(rest));
             assert_eq!(life.stage(), Stage::Gone);
-            assert_eq!(life.wakes_at(), Some(now + rest));
-            assert_eq!(life.on(Event::Woke, now), Action::Nothing, "woke too early");
             now = now + rest;
         }
     }
@@ -255,10 +245,10 @@ mod tests {
     #[test]
     fn a_minute_of_service_makes_the_next_delay_short_again() {
         for (served_ms, rest_ms) in [(59_999, 400), (60_000, 200)] {
-            let mut life = Life::new(0, Patience::BUILT_IN_ENGINE, at(0));
-            life.on(Event::Woke, at(0));
+            let mut life = Life::new(0, Patience::BUILT_IN_ENGINE);
+            life.start(at(0));
             life.on(Event::Exited, at(0));
-            life.on(Event::Woke, at(200));
+            life.start(at(200));
             life.on(Event::Ready, at(200));
             let rest = Action::Rest(Duration::from_millis(rest_ms));
             assert_eq!(life.on(Event::Exited, at(200 + served_ms)), rest);
@@ -282,8 +272,8 @@ mod tests {
 
     #[test]
     fn a_start_that_hangs_is_killed_and_repeated() {
-        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE, at(0));
-        life.on(Event::Woke, at(0));
+        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE);
+        life.start(at(0));
         assert_eq!(life.on(Event::Woke, at(119_999)), Action::Nothing);
         assert_eq!(life.on(Event::Woke, at(120_000)), Action::Kill(KillReason::NotReadyInTime));
         assert_eq!(life.on(Event::Ready, at(120_001)), Action::Nothing, "too late");
@@ -292,26 +282,26 @@ mod tests {
 
     #[test]
     fn it_is_failing_from_its_exit_until_it_serves_again() {
-        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE, at(0));
-        life.on(Event::Woke, at(0));
+        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE);
+        life.start(at(0));
         assert!(!life.is_failing);
         life.on(Event::Exited, at(1));
         assert!(life.is_failing);
-        life.on(Event::Woke, at(500));
+        life.start(at(500));
         assert!(life.is_failing, "it has not served yet");
         life.on(Event::Ready, at(501));
         assert!(!life.is_failing);
 
-        let mut hangs = Life::new(0, Patience::BUILT_IN_ENGINE, at(0));
-        hangs.on(Event::Woke, at(0));
+        let mut hangs = Life::new(0, Patience::BUILT_IN_ENGINE);
+        hangs.start(at(0));
         hangs.on(Event::Woke, at(120_000));
         assert!(hangs.is_failing);
     }
 
     #[test]
     fn starts_are_counted_on_from_earlier_replicas() {
-        let mut life = Life::new(3, Patience::BUILT_IN_ENGINE, at(0));
-        assert_eq!(life.on(Event::Woke, at(0)), Action::Start { start: 3 });
+        let mut life = Life::new(3, Patience::BUILT_IN_ENGINE);
+        assert_eq!(life.start(at(0)), 3);
         assert_eq!(life.starts, 4);
     }
 
@@ -325,12 +315,10 @@ mod tests {
         assert_eq!(serving.on(Event::Exited, at(4)), Action::Finish);
         assert_eq!(serving.on(Event::Woke, at(999_999)), Action::Nothing);
 
-        let mut starting = Life::new(0, Patience::BUILT_IN_ENGINE, at(0));
-        starting.on(Event::Woke, at(0));
+        let mut starting = Life::new(0, Patience::BUILT_IN_ENGINE);
+        starting.start(at(0));
         assert_eq!(starting.on(Event::Drain, at(1)), Action::Withdraw);
         assert_eq!(starting.on(Event::Ready, at(2)), Action::Nothing);
         assert_eq!(starting.on(Event::Exited, at(3)), Action::Finish);
-
-        assert_eq!(Life::new(0, Patience::BUILT_IN_ENGINE, at(0)).on(Event::Drain, at(0)), Action::Finish);
     }
 }
