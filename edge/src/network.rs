@@ -35,6 +35,7 @@ mod proxy_header;
 pub(crate) mod round_trips;
 mod slots;
 mod socket;
+pub(crate) mod stopwatch;
 pub(crate) mod tls;
 pub(crate) mod tunnels;
 pub(crate) mod upstream;

@@ -4,6 +4,7 @@
 pub(crate) mod server;
 
 use crate::Edge;
+use crate::network::stopwatch;
 use crate::servers::{Fault, Server};
 use routing::{Health, Node, NodeHealth};
 use server::ServerProbe;
@@ -150,7 +151,7 @@ async fn ask(edge: &Arc<Edge>, on: &Handle, target: &Arc<Target>, patience: Dura
     let asked = Instant::now();
     let mut load = {
         let (edge, target) = (edge.clone(), target.clone());
-        AbortOnDropHandle::new(on.spawn(async move { load(&edge, &target).await }))
+        AbortOnDropHandle::new(on.spawn(async move { stopwatch::timed(load(&edge, &target)).await }))
     };
     // It ends before the probe's own timeout does, so that a late answer is never taken for an error.
     while asked.elapsed() + patience < ANSWER_MAX {
@@ -158,12 +159,13 @@ async fn ask(edge: &Arc<Edge>, on: &Handle, target: &Arc<Target>, patience: Dura
             record_late(edge, target, asked.elapsed());
             continue;
         };
-        let answered = answered.unwrap_or_else(|_| Err(down("the probe ended unexpectedly".to_owned())));
+        let ended = |_| (Err(down("the probe ended unexpectedly".to_owned())), Duration::ZERO);
+        let (answered, round_trip) = answered.unwrap_or_else(ended);
         if let Some(server) = &target.server {
             let mut facts = server.facts();
             (facts.probe_fault, facts.is_probe_late) = (answered.as_ref().err().cloned(), false);
         }
-        record(edge, target, answered.as_ref(), asked.elapsed());
+        record(edge, target, answered.as_ref(), round_trip);
         return answered.ok();
     }
     None

@@ -396,5 +396,5 @@ const PROBES_GOOD_MIN: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// An answer to a probe has space for about two hundred versions.
 const VERSIONS_MAX: usize = 256;
-/// May include setting up a connection. Nothing on Earth is further away.
+/// Nothing on Earth is further away.
 const RTT_US_MAX: u64 = 2_000_000;

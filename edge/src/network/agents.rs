@@ -4,6 +4,7 @@
 //! wakes up a hundred times a second. After a renewal or a revocation, new streams use new connections. Those on old ones
 //! continue.
 
+use super::stopwatch;
 use super::tunnels::Tunnels;
 use super::upstream::{Cause, UpstreamError};
 use super::workers::{self, Workers};
@@ -94,6 +95,7 @@ impl Agents {
         let dialled = timeout(CONNECT_WITH_TLS_MAX, Box::pin(self.dial(address, &agent.server_name))).await;
         let dialled = dialled.unwrap_or_else(|_| Err("the TLS handshake took too long".into()));
         let (connection, session) = dialled.map_err(UpstreamError::Connect)?;
+        stopwatch::restart();
         pool.connections.lock().push(Pooled { connection, address, identity, used: Instant::now() });
         Ok(Opened { session, is_reused: false })
     }

@@ -3,6 +3,7 @@
 use super::lookup::Lookups;
 use super::plain_body::{Chunk, Framing};
 use super::plain_connection::{Answer, Connection, Stream};
+use super::stopwatch;
 use super::upstream::UpstreamError;
 use super::workers;
 use crate::alarm::timeout;
@@ -131,6 +132,7 @@ impl Plain {
             let connected = timeout(CONNECT_MAX, Box::pin(self.connect(&server.url))).await;
             let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
             let connection = connected.map_err(|error| UpstreamError::Connect(error.into()))?;
+            stopwatch::restart();
             exchange(&server, connection, method, path, headers, body).await.map_err(|failed| failed.error)
         };
         let answered = timeout(head_deadline, pin!(answered)).await;

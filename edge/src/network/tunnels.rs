@@ -112,6 +112,7 @@ impl Tunnels {
                 }
             }
             tokio::time::timeout_at(deadline, arrived).await.map_err(|_| NOT_CONNECTED)?;
+            super::stopwatch::restart();
         }
     }
 

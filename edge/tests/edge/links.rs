@@ -38,7 +38,6 @@ async fn time_of(world: &World, options: &str) -> Duration {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_node_is_soon_avoided_and_used_again_once_it_answers() {
     let (world, link) = behind_a_link("us-east", Duration::ZERO).await;
-    world.until_near_is_nearest().await;
     time_of(&world, STREAM).await;
     // A running stream keeps the node in use, as load would.
     world.near.will([Act::WaitAfter(1)]);
@@ -63,6 +62,30 @@ async fn a_silent_node_is_soon_avoided_and_used_again_once_it_answers() {
         world.near.seen().pop().ok_or(world.admin("/route?model=m").await.body)
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_handshake_does_not_count_as_distance() {
+    let scene = Scene::set().await;
+    let link = Link::to(scene.near.address, Duration::ZERO).await;
+    link.hold();
+    let mut resources = scene.resources();
+    place(&mut resources, intent::node("us-east", "n1", link.address));
+    let world = scene.start_from(&resources).await;
+    // The handshake with the near node lasts from one probe of the other to the next.
+    for _ in 0..2 {
+        world.far.until_probed().await;
+    }
+    let released = Instant::now();
+    link.release();
+    let measured = kit::eventually("the near node is measured", async || {
+        let route: serde_json::Value =
+            serde_json::from_str(&world.admin("/route?model=m").await.body).ok()?;
+        let near = route["candidates"].as_array()?.iter().find(|it| it["node"] == "us-east/n1")?;
+        near["predicted"]["rtt_us"].as_u64().filter(|us| *us > 0).map(Duration::from_micros)
+    })
+    .await;
+    assert!(measured <= released.elapsed(), "{measured:?}, {:?} after the link opened", released.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]

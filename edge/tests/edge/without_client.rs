@@ -36,7 +36,6 @@ async fn start(scene: Scene, change: impl FnOnce(&mut Vec<Resource>)) -> (World,
         edge::run_with_handle(prepared, shutdown.clone(), Box::new(|handle| drop(started.send(handle))));
     let world = scene.around(Running { run: tokio::spawn(run), shutdown: shutdown.drop_guard() }, file).await;
     world.until_ready().await;
-    world.until_near_is_nearest().await;
     (world, voter, handle.await.unwrap())
 }
 

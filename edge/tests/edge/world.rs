@@ -189,9 +189,7 @@ impl World {
     pub async fn start_as(change: impl FnOnce(File) -> File) -> Self {
         let scene = Scene::stored().await;
         let file = change(scene.file(None));
-        let world = scene.start_as(file).await;
-        world.until_near_is_nearest().await;
-        world
+        scene.start_as(file).await
     }
 
     /// Starts an edge that gets its snapshots from a voter, and waits until it is ready.
@@ -200,7 +198,6 @@ impl World {
         let voter = scene.voter(scene.resources()).await;
         let world = scene.start(Some(&voter)).await;
         world.until_ready().await;
-        world.until_near_is_nearest().await;
         (world, voter)
     }
 
@@ -243,17 +240,6 @@ impl World {
 
     pub async fn until_ready(&self) {
         eventually_within("it is ready", SOON, async || self.admin("/readyz").await.status == 200).await;
-    }
-
-    /// The first probe includes a handshake, which on a busy machine can take longer than the way to the far node.
-    pub async fn until_near_is_nearest(&self) {
-        kit::eventually("the near node is measured as near", async || {
-            let route = self.admin("/route?model=m").await.body;
-            let choice = &serde_json::from_str::<serde_json::Value>(&route).unwrap_or_default()["choice"];
-            let is_near = matches!(choice["predicted"]["rtt_us"].as_u64(), Some(1..50_000));
-            (choice["node"] == "us-east/n1" && is_near).then_some(()).ok_or(route)
-        })
-        .await;
     }
 
     pub async fn admin(&self, path: &str) -> Got {
