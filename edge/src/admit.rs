@@ -91,7 +91,7 @@ pub(crate) async fn admit(
         started_unix_ms: record.started,
         price: admitted.price,
     };
-    record.admitted(opened, !admitted.has_alternatives())?;
+    record.admitted(opened, !admitted.has_alternatives()).await?;
     Ok(admitted)
 }
 

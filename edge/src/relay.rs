@@ -67,7 +67,7 @@ async fn fix_version(
     admitted: &Admitted,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    record.open_usage()?;
+    record.open_usage().await?;
     let version = edge.routing_table()?.label(admitted.version);
     recipient.tell("rhumb-model", admitted.model.as_str()).await?;
     Ok(recipient.tell("rhumb-version", &version).await?)

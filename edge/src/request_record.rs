@@ -164,11 +164,11 @@ impl<'a> Record<'a> {
     }
 
     /// Opens the usage record, unless its model and version may still change.
-    pub(crate) fn admitted(&mut self, opened: Opened, is_final: bool) -> Result<(), Refusal> {
+    pub(crate) async fn admitted(&mut self, opened: Opened, is_final: bool) -> Result<(), Refusal> {
         // Near a limit, its class may have been lowered.
         self.is_batch = opened.class == Priority::Batch;
         match is_final {
-            true => self.usage = Some(self.edge.usage_recorder.begin(opened)?),
+            true => self.usage = Some(self.edge.usage_recorder.begin(opened).await?),
             false => self.unopened = Some(Box::new(opened)),
         }
         Ok(())
@@ -191,9 +191,9 @@ impl<'a> Record<'a> {
     }
 
     /// Opens the usage record, unless that has been done.
-    pub(crate) fn open_usage(&mut self) -> Result<(), Refusal> {
+    pub(crate) async fn open_usage(&mut self) -> Result<(), Refusal> {
         if let Some(opened) = self.unopened.take() {
-            self.admitted(*opened, true)?;
+            self.admitted(*opened, true).await?;
             self.usage.iter().for_each(|usage| usage.served(self.served()));
         }
         Ok(())
@@ -302,8 +302,8 @@ impl Record<'_> {
     /// Closes the usage record.
     fn close(&mut self) {
         // If the log is full, nothing has been delivered that it would miss.
-        let _ = self.open_usage();
-        let Some(usage) = self.usage.take() else { return };
+        let begin = || self.edge.usage_recorder.begin_now(*self.unopened.take()?).ok();
+        let Some(usage) = self.usage.take().or_else(begin) else { return };
         let outcome = match self.ended {
             _ if std::thread::panicking() => Outcome::Failed,
             Ended::Complete => Outcome::Complete,

@@ -51,8 +51,17 @@ impl Recorder {
     }
 
     /// Opens a record for the request. If the log is full, the request is only added to a sum, or refused if operators
-    /// chose that.
-    pub(crate) fn begin(&self, opened: Opened) -> Result<OpenRecord, Refusal> {
+    /// chose that. Before it is refused, it waits for a writer that is only behind.
+    pub(crate) async fn begin(&self, opened: Opened) -> Result<OpenRecord, Refusal> {
+        if self.when_full == WhenFull::Count {
+            return self.begin_now(opened);
+        }
+        // Boxed, because the future of each request would be larger.
+        let begun = Box::pin(self.log.begin_or_wait(opened)).await;
+        begun.map(OpenRecord::Recorded).map_err(|_| Refusal::UsageLogFull)
+    }
+
+    pub(crate) fn begin_now(&self, opened: Opened) -> Result<OpenRecord, Refusal> {
         match self.log.begin(opened.clone()) {
             Ok(ticket) => Ok(OpenRecord::Recorded(ticket)),
             Err(_) if self.when_full == WhenFull::Count => Ok(OpenRecord::Counted(Box::new(opened))),

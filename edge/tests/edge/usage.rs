@@ -211,6 +211,9 @@ async fn a_record_begins_with_its_request_even_if_the_upload_is_slow() {
     assert!(record.started_unix_ms.0 <= uploading, "{uploading} {record:?}");
 }
 
+/// A narrow log keeps a sixteenth of its size free, and the room for one record.
+const NARROW_FULL_BYTES: f64 = 970_000.0;
+
 /// Starts an edge with a small usage log, and a voter that accepts no usage.
 async fn narrow(when_full: WhenFull) -> (World, Voter) {
     let scene = Scene::set().await;
@@ -227,23 +230,17 @@ async fn narrow(when_full: WhenFull) -> (World, Voter) {
 async fn a_full_log_refuses_requests_until_it_has_room() {
     let (world, voter) = narrow(WhenFull::Refuse).await;
     let mut connection = Connection::open(world.edge).await.unwrap();
-    let (mut asked, mut served) = (0, 0);
-    // A log whose writer lags is full for a moment, and then has room again.
-    let refused = loop {
-        asked += 1;
-        assert!(asked < 100_000, "{served} were served");
-        if connection.ask(&request("")).await.unwrap().status == 200 {
-            served += 1;
-            continue;
-        }
-        let again = world.ask("").await;
-        served += u64::from(again.status == 200);
-        if again.status != 200 && world.metric("rhumb_edge_usage_full").await == Some(1.0) {
-            break again;
-        }
-    };
+    let mut served = 0;
+    while connection.ask(&request("")).await.unwrap().status == 200 {
+        served += 1;
+        assert!(served < 100_000);
+    }
+    let bytes = world.metric("rhumb_edge_usage_bytes").await;
+    assert!(bytes > Some(NARROW_FULL_BYTES), "refused after {served} requests, at {bytes:?} bytes");
+    let refused = world.ask("").await;
     assert!(refused.status == 503 && refused.body.contains("usage_log_full"), "{refused:?}");
     assert!(refused.headers.contains_key("retry-after"));
+    assert_eq!(world.metric("rhumb_edge_usage_full").await, Some(1.0));
     voter.accept_usage(true);
     voter.until_counted(served).await;
     eventually_within("the log has room", SOON, async || world.ask("").await.status == 200).await;

@@ -21,7 +21,7 @@
 //! | Records of a dead edge are closed as `edge-lost`, with at least the tokens of the last mark on disk and at most those passed to [`Ticket::progress`] | marks are written every `sync_interval` for each record with progress |
 //! | (log id, sequence) identifies a record for ever | sequences only grow. Those that may have been in damaged data are skipped, which leaves gaps. Only synced records are returned to readers |
 //! | Damage costs only the frame that it hits | readers continue at the next frame with a valid checksum and count what was lost. An unreadable page counts as damage once another sync has succeeded |
-//! | No request waits for a disk | a write to the journal copies some bytes in memory. One thread does the rest, and [`UsageLog::begin`] returns [`Full`] instead of waiting |
+//! | No request waits for a disk | a write to the journal copies some bytes in memory. One thread does the rest, and [`UsageLog::begin`] returns [`Full`] instead of waiting. Only [`UsageLog::begin_or_wait`] waits, in place of `queue` |
 //! | The log takes at most `bytes_max`, and its journal 1/64 of that (at most 16 MiB) | space for closing each open record is reserved. Only marks can be left out, which is counted |
 //! | Nothing is dropped silently | [`UsageLog::status`] counts refused requests, missing marks, failed writes and syncs, and damage, and tells since when the log is full |
 //!
@@ -325,8 +325,19 @@ impl UsageLog {
     ///
     /// # Errors If there is no room for the record in memory or on disk.
     pub fn begin(&self, opened: Opened) -> Result<Ticket, Full> {
+        self.shared.begin(self.record(opened))
+    }
+
+    /// Like [`Self::begin`], but if only the writer is behind, waits up to 2 s for it.
+    ///
+    /// # Errors If the log is full, or its disk fails.
+    pub async fn begin_or_wait(&self, opened: Opened) -> Result<Ticket, Full> {
+        self.shared.begin_or_wait(self.record(opened)).await
+    }
+
+    fn record(&self, opened: Opened) -> Record {
         let Opened { id, tenant, key, model, version, class, started_unix_ms, price } = opened;
-        self.shared.begin(Record {
+        Record {
             id,
             tenant,
             key,
@@ -345,7 +356,7 @@ impl UsageLog {
             resumed: 0,
             price,
             witness: None,
-        })
+        }
     }
 
     /// Counts usage for which no record could begin. The sums are kept in disk space that was reserved for them, and

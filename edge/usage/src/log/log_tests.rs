@@ -2,6 +2,7 @@ use super::disk::tape::STARTS_FULL;
 use super::harness::{Log, closed, opened, request, served, small};
 use super::*;
 use crate::tally::Tally;
+use std::task::Poll;
 
 fn directory() -> tempfile::TempDir {
     tempfile::tempdir().unwrap()
@@ -455,4 +456,55 @@ fn a_hanging_disk_refuses_new_records_and_blocks_nothing() {
     ticket.close(closed(1));
     log.log.shared.state().writing_since = None;
     log.begin(3).close(closed(1));
+}
+
+/// Runs requests that need no wait, until one does. Returns the one that waits.
+async fn until_one_waits(log: &UsageLog) -> Result<impl Future<Output = Result<Ticket, Full>>, Full> {
+    loop {
+        let mut begin = Box::pin(log.begin_or_wait(opened(1)));
+        match std::future::poll_fn(|context| Poll::Ready(begin.as_mut().poll(context))).await {
+            Poll::Ready(ticket) => ticket?.close(closed(1)),
+            Poll::Pending => return Ok(begin),
+        }
+    }
+}
+
+/// The writer is as late as it can be: it only runs while a request waits.
+#[tokio::test(start_paused = true)]
+async fn a_lagging_writer_refuses_nothing_until_the_log_is_full() {
+    let directory = directory();
+    let options = Options { bytes_max: RESERVE_BYTES + (512 << 10), ..small() };
+    let (Log { log, mut writer }, _) = Log::open(directory.path(), options);
+    let why = loop {
+        let begun = until_one_waits(&log).await.inspect(|_| {
+            assert!(log.shared.state().is_urgent, "the writer does not wait for its interval");
+            writer.step(false);
+        });
+        match async { begun?.await }.await {
+            Ok(ticket) => ticket.close(closed(1)),
+            Err(why) => break why,
+        }
+    };
+    writer.step(true);
+    let status = log.status();
+    assert_eq!((why, status.refused), (Full::Spool, 1), "{status:?}");
+    let free = options.bytes_max - status.bytes;
+    assert!(free < 2 * options.segment_bytes && status.full.is_some(), "{status:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_waits_two_seconds_for_a_writer_that_never_catches_up() {
+    let (_directory, log) = new_log();
+    let began = tokio::time::Instant::now();
+    let waiting = until_one_waits(&log.log).await.unwrap();
+    assert_eq!((waiting.await.err(), began.elapsed()), (Some(Full::Queue), Duration::from_secs(2)));
+}
+
+#[test]
+fn the_writer_wakes_before_a_small_journal_is_full() {
+    let (_directory, log) = new_log();
+    (0..40).for_each(|id| log.begin(id).close(closed(1)));
+    let due = std::time::Instant::now() + Duration::from_secs(20);
+    log.log.shared.wait(due);
+    assert!(std::time::Instant::now() < due, "it slept until its interval ended");
 }

@@ -1,7 +1,7 @@
 //! State that the edge's threads, the writer and readers share under one lock, which is held only briefly.
 
 use crate::log::frame::RECORD_FRAME_MAX;
-use crate::log::journal::Journal;
+use crate::log::journal::{self, Journal};
 use crate::log::journal_entry::Draft;
 use crate::log::recent::Recent;
 use crate::log::reserve::RESERVE_BYTES;
@@ -13,7 +13,7 @@ use crate::tally::{Tallies, TallyOf};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use types::UnixMs;
 use types::roll_up::{EdgeId, LogId, Sums};
 
@@ -29,6 +29,10 @@ pub(crate) struct Shared {
     pub(crate) edge: EdgeId,
     state: Mutex<State>,
     wake: Condvar,
+    /// With this many commands, the writer does not wait for the end of its interval.
+    queue_wakes: usize,
+    /// Notified after each step of the writer.
+    pub(crate) stepped: Notify,
     /// Recently closed records, which readers need not read from disk.
     recent: Mutex<Recent>,
     /// The last sequence that is on disk.
@@ -44,9 +48,13 @@ pub(crate) struct State {
     /// Since when the writer has been waiting for the disk.
     pub(crate) writing_since: Option<Instant>,
     is_stopping: bool,
+    /// A record could not begin because of what is queued.
+    pub(crate) is_urgent: bool,
     pub(crate) next_number: u64,
     /// Records whose closing frame is not on disk yet.
     pub(crate) held: u64,
+    /// The held records that have ended. Once written, they take far less space than is reserved for them.
+    pub(crate) ended: u64,
     pub(crate) segments: Segments,
     /// Size of the segments and the reserve. Cached, because each new request needs it.
     bytes: u64,
@@ -78,7 +86,9 @@ impl Shared {
     pub(crate) fn new(options: Options, log: LogId, edge: EdgeId, state: State, last_sequence: u64) -> Self {
         let closed = watch::Sender::new(last_sequence);
         let recent = Mutex::new(Recent::after(last_sequence));
-        Self { options, log, edge, state: Mutex::new(state), wake: Condvar::new(), recent, closed }
+        let queue_wakes = (journal::size(options.bytes_max) / JOURNAL_BYTES_PER_COMMAND) as usize;
+        let (state, wake, stepped) = (Mutex::new(state), Condvar::new(), Notify::new());
+        Self { options, log, edge, state, wake, queue_wakes, stepped, recent, closed }
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -91,19 +101,50 @@ impl Shared {
     }
 
     pub(crate) fn begin(self: &Arc<Self>, record: Record) -> Result<Ticket, Full> {
-        let mut draft = Draft::opened(&record);
-        let mut state = self.state();
-        if let Err(why) = state.room(&self.options).and_then(|()| state.open(&mut draft)) {
-            state.counts.refused += 1;
-            state.full.get_or_insert_with(|| FullSince { why, since: now() });
-            return Err(why);
+        let state = self.open(&mut Draft::opened(&record)).map_err(|why| self.refuse(why))?;
+        Ok(self.ticket(state, record))
+    }
+
+    pub(crate) async fn begin_or_wait(self: &Arc<Self>, record: Record) -> Result<Ticket, Full> {
+        let (mut draft, mut deadline) = (Draft::opened(&record), None);
+        loop {
+            let stepped = self.stepped.notified();
+            let why = match self.open(&mut draft) {
+                Ok(state) => return Ok(self.ticket(state, record)),
+                Err(why) => why,
+            };
+            let deadline = *deadline.get_or_insert_with(|| tokio::time::Instant::now() + WRITING_MAX);
+            if why != Full::Queue || tokio::time::timeout_at(deadline, stepped).await.is_err() {
+                return Err(self.refuse(why));
+            }
         }
+    }
+
+    /// Writes the opening of the next record to the journal, and keeps the lock for [`Self::ticket`].
+    fn open(&self, draft: &mut Draft) -> Result<MutexGuard<'_, State>, Full> {
+        let mut state = self.state();
+        let opened = state.room(&self.options).and_then(|()| state.open(draft));
+        if opened == Err(Full::Queue) && !state.queue.is_empty() {
+            state.is_urgent = true;
+            self.wake.notify_one();
+        }
+        opened.map(|()| state)
+    }
+
+    fn refuse(&self, why: Full) -> Full {
+        let mut state = self.state();
+        state.counts.refused += 1;
+        state.full.get_or_insert_with(|| FullSince { why, since: now() });
+        why
+    }
+
+    fn ticket(self: &Arc<Self>, mut state: MutexGuard<'_, State>, record: Record) -> Ticket {
         let number = state.next_number;
         state.next_number = number.saturating_add(1);
         state.held += 1;
         let live = Arc::new(Live::new(number, record));
         self.queue(state, Command::Open(live.clone()));
-        Ok(Ticket::new(live, self.clone()))
+        Ticket::new(live, self.clone())
     }
 
     /// `is_news` is false if the writer will write the record anyway.
@@ -119,12 +160,13 @@ impl Shared {
         let mut draft = Draft::closed(&closed);
         let mut state = self.state();
         state.write_event(live.number, &mut draft);
+        state.ended += 1;
         self.queue(state, Command::Close(live.clone(), closed));
     }
 
     fn queue(&self, mut state: MutexGuard<'_, State>, command: Command) {
         state.queue.push(command);
-        if state.queue.len() == QUEUE_WAKES {
+        if state.queue.len() == self.queue_wakes {
             drop(state);
             self.wake.notify_one();
         }
@@ -156,7 +198,7 @@ impl Shared {
         loop {
             let left = due.saturating_duration_since(Instant::now());
             let is_stuck = state.stuck.is_some();
-            let has_work = !is_stuck && state.queue.len() >= QUEUE_WAKES;
+            let has_work = !is_stuck && (state.is_urgent || state.queue.len() >= self.queue_wakes);
             if has_work || state.is_stopping || left.is_zero() {
                 return state.is_stopping;
             }
@@ -209,8 +251,10 @@ impl State {
             journal,
             writing_since: None,
             is_stopping: false,
+            is_urgent: false,
             next_number,
             held: 0,
+            ended: 0,
             segments,
             shipped,
             tallies_changed: false,
@@ -243,10 +287,10 @@ impl State {
             return Err(Full::Records);
         }
         let left = options.bytes_max.saturating_sub(options.segment_bytes);
-        if self.reserved_bytes().saturating_add(RESERVED_PER_RECORD) > left {
-            Err(Full::Spool)
-        } else {
-            Ok(())
+        match self.reserved_bytes().saturating_add(RESERVED_PER_RECORD).saturating_sub(left) {
+            0 => Ok(()),
+            missing if missing <= self.ended.saturating_mul(RESERVED_PER_RECORD) => Err(Full::Queue),
+            _ => Err(Full::Spool),
         }
     }
 
@@ -262,7 +306,12 @@ impl State {
     /// Writes the opening of the next record to the journal.
     fn open(&mut self, draft: &mut Draft) -> Result<(), Full> {
         let journal = self.journal.as_mut().ok_or(Full::NoSpace)?;
-        if journal.write(self.next_number, draft, true) { Ok(()) } else { Err(Full::Queue) }
+        match journal.write(self.next_number, draft, true) {
+            true => Ok(()),
+            // The writer has nothing to catch up on, so the write itself has failed.
+            false if self.queue.is_empty() && self.writing_since.is_none() => Err(Full::Failing),
+            false => Err(Full::Queue),
+        }
     }
 
     /// If the journal is full, the event stays in memory until the disk accepts writes again. The same applies while
@@ -281,8 +330,9 @@ pub(crate) fn now() -> UnixMs {
     UnixMs(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// With this many commands, the writer does not wait for the end of its interval.
-const QUEUE_WAKES: usize = QUEUE_MAX / 4;
+/// A command stands for about 200 bytes of the journal, so the writer wakes before half of the room for new records is
+/// used. With the largest journal, that is at a quarter of [`QUEUE_MAX`].
+const JOURNAL_BYTES_PER_COMMAND: u64 = 1024;
 /// Slow disks need a tenth of a second.
 const WRITING_MAX: Duration = Duration::from_secs(2);
 /// For the frames that open it, update it, write it again and close it.

@@ -26,7 +26,7 @@ impl Default for Options {
 /// `UsageLog::count_without_detail`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Full {
-    #[error("{QUEUE_MAX} commands are waiting to be written to the usage log")]
+    #[error("the usage log's writer is behind")]
     Queue,
     #[error("{RECORDS_MAX} usage records are open")]
     Records,

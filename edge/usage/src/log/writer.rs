@@ -114,6 +114,7 @@ impl Writer {
             tallies_may_be_logged: false,
         };
         writer.shared.state().held = start.unwritten.len() as u64;
+        writer.shared.state().ended = start.unwritten.len() as u64;
         for (number, record, base) in start.unwritten {
             let sequence = writer.sequence();
             frame::append_close(&mut writer.frames, number, sequence, &record);
@@ -178,11 +179,13 @@ impl Writer {
         }
         self.clean();
         self.shared.state().writing_since = None;
+        self.shared.stepped.notify_waiters();
     }
 
     fn take_queue(&mut self) {
         let (queue, journal) = {
             let mut state = self.shared.state();
+            state.is_urgent = false;
             (std::mem::take(&mut state.queue), state.journal.as_ref().map(Journal::next))
         };
         for command in &queue {
@@ -465,6 +468,7 @@ impl Writer {
                         recent.push((sequence, record));
                         state.segments.remove_open(base);
                         state.held = state.held.saturating_sub(1);
+                        state.ended = state.ended.saturating_sub(1);
                         last_sequence = sequence;
                     }
                     Effect::Tallies { sequence } => {

@@ -62,13 +62,11 @@ async fn take(log: &UsageLog, mut after: u64, count: usize) -> (Vec<Item>, u64) 
 async fn fill(log: &UsageLog) -> (u64, Ticket) {
     let (mut begun, mut last) = (0, None);
     loop {
-        match begin(log, begun) {
+        match log.begin_or_wait(opened(begun.into())).await {
             Ok(ticket) => {
                 begun += 1;
                 last.replace(ticket).into_iter().for_each(close);
             }
-            // The writer will catch up.
-            Err(Full::Queue) => tokio::task::yield_now().await,
             Err(why) => {
                 assert_eq!(why, Full::NoSpace);
                 return (begun, last.unwrap());
