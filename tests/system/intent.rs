@@ -19,6 +19,19 @@ fn new_key(world: &World, tenant: &str) -> (String, String) {
     (made["key"].as_str().unwrap().to_owned(), made["id"].as_str().unwrap().to_owned())
 }
 
+/// Makes a change, which all edges use when this returns.
+fn confirmed(world: &World, arguments: &[&str]) {
+    let change = world.json(&[arguments, &["--json"]].concat());
+    assert_eq!(change["unconfirmed_edges"], Value::Array(Vec::new()), "{arguments:?}");
+}
+
+/// `key create` does not wait for edges. They get changes in order, so a later one confirms the key too.
+fn confirmed_key(world: &World, tenant: &str) -> (String, String) {
+    let (key, id) = new_key(world, tenant);
+    confirmed(world, &["key", "revoke", &new_key(world, tenant).1]);
+    (key, id)
+}
+
 fn ask(world: &World, region: usize, key: &str) -> Answer {
     world.post_as(key, region, CHAT, &world.chat("Hello", r#","max_tokens":1"#))
 }
@@ -38,14 +51,11 @@ fn changes_arrive_everywhere_and_outlive_the_control_plane() {
 
 fn a_key_works_at_every_edge_until_it_is_revoked(world: &World) {
     world.done(&["tenant", "create", "acme"]);
-    let (key, id) = new_key(world, "acme");
-    for region in 0..3 {
-        eventually("the key opens the edge", LONG, || ask(world, region, &key).status == 200);
-    }
-    world.done(&["key", "revoke", &id]);
-    for region in 0..3 {
-        eventually("the key is revoked", LONG, || ask(world, region, &key).status == 401);
-    }
+    let (key, id) = confirmed_key(world, "acme");
+    let statuses = || [0, 1, 2].map(|region| ask(world, region, &key).status);
+    assert_eq!(statuses(), [200; 3], "the key is new");
+    confirmed(world, &["key", "revoke", &id]);
+    assert_eq!(statuses(), [401; 3], "the key is revoked");
 }
 
 fn a_drain_costs_no_request(world: &World) {
@@ -254,8 +264,8 @@ fn an_old_file_opens_no_revoked_key(world: &World, file: &str) {
     world.done(&["key", "revoke", &id]);
     let refused = refused(world, &["apply", "-f", file, "--yes"]);
     assert!(refused.contains(&format!("key/{id}: was revoked at revision")), "{refused}");
-    world.done(&["apply", "-f", file, "--yes", "--restore"]);
-    eventually("the key opens again", LONG, || ask(world, 0, &key).status == 200);
+    confirmed(world, &["apply", "-f", file, "--yes", "--restore"]);
+    assert_eq!(ask(world, 0, &key).status, 200, "the key opens again");
     world.done(&["key", "revoke", &id]);
 }
 
@@ -299,6 +309,6 @@ fn certificates_are_renewed_while_a_stream_runs() {
     let stream = world.stream(0, CHAT, &world.chat("Hello", long));
     assert!(stream.is_complete(), "{:?}", stream.data.last());
     assert_eq!(world.hello(0).status, 200);
-    let (key, _) = new_key(&world, "default");
-    eventually("the control plane is still connected", LONG, || ask(&world, 0, &key).status == 200);
+    let (key, _) = confirmed_key(&world, "default");
+    assert_eq!(ask(&world, 0, &key).status, 200, "the control plane is still connected");
 }
