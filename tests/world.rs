@@ -207,7 +207,7 @@ impl World {
     }
 
     /// The head of a request with this sandbox's key.
-    fn head(&self, method_and_path: &str) -> String {
+    pub fn head(&self, method_and_path: &str) -> String {
         format!("{method_and_path} HTTP/1.1\r\nhost: rhumb\r\nauthorization: Bearer {}\r\n", self.key())
     }
 

@@ -1,6 +1,8 @@
 //! What clients get when processes die.
 
 use crate::world::{CHAT, Events, LONG, World, eventually};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
 fn long(tokens: usize) -> String {
@@ -73,19 +75,32 @@ fn an_edge_dies_and_comes_back(world: &World) {
 }
 
 fn a_stopping_edge_finishes_its_streams(world: &World) {
+    // An edge that waited for this deadline would outlast the test.
+    let path = world.data().join(format!("regions/{}/edge/edge.toml", world.region(1)));
+    let mut config: toml::Table = std::fs::read_to_string(&path).unwrap().parse().unwrap();
+    config["drain_seconds"] = 3600.into();
+    std::fs::write(path, config.to_string()).unwrap();
+    world.kill("edge", world.region(1));
+    world.revive("edge", world.region(1));
     let [edge] = world.pids("edge", world.region(1))[..] else { panic!("one edge per region") };
-    let mut is_stopping = false;
     let body = world.chat("Tell me about Rhumb.", &long(60));
+    // The stream may end at any time, but this request lasts until its body is sent.
+    let mut upload = TcpStream::connect(world.edge(1)).unwrap();
+    let head = world.head(&format!("POST {CHAT}"));
+    write!(upload, "{head}content-length: {}\r\nexpect: 100-continue\r\n\r\n", body.len()).unwrap();
+    upload.read_exact(&mut [0; "HTTP/1.1 100".len()]).unwrap();
+    let mut is_stopping = false;
     let stream = world.stream_with(1, CHAT, &body, |events| {
         if events.data.len() == 3 && !std::mem::replace(&mut is_stopping, true) {
             crate::world::terminate(edge);
-            eventually("no new connection is taken", LONG, || {
-                std::net::TcpStream::connect(world.edge(1)).is_err()
-            });
+            eventually("no new connection is taken", LONG, || TcpStream::connect(world.edge(1)).is_err());
+            upload.write_all(body.as_bytes()).unwrap();
         }
         true
     });
     assert!(stream.is_complete(), "{stream:?}");
+    let response = std::io::read_to_string(upload).unwrap_or_default();
+    assert!(response.contains("data: [DONE]"), "the port closes before requests end: {response}");
     eventually("the edge ends when its last stream has", LONG, || {
         world.pids("edge", world.region(1)).is_empty()
     });
