@@ -2,7 +2,7 @@
 
 use crate::world::{Answer, CHAT, LONG, World, eventually};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tempfile::TempDir;
 use usage::{EdgeId, Item, Options, Outcome, Record, UsageLog};
 
@@ -32,12 +32,16 @@ fn own_shares(bucket: u64) -> u64 {
     3 * (bucket / 6 + 1)
 }
 
-/// The status of a request with a small limit. On a busy machine the leader's answer may come too late. The client is
-/// then told to retry in exactly half a second, as SDKs do.
-fn status(world: &World, key: &str, region: usize) -> u16 {
+/// A request with a small limit. On a busy machine the leader's answer may come too late. The client is then told to
+/// retry in exactly half a second, as SDKs do.
+fn ask_leader(world: &World, region: usize, key: &str, max_tokens: u32) -> Answer {
     let is_answered = |answer: &Answer| answer.header("retry-after-ms") != Some("500");
-    eventually("the leader answers in time", LONG, || Some(ask(world, region, key, 1)).filter(is_answered))
-        .status
+    let ask = || Some(ask(world, region, key, max_tokens)).filter(is_answered);
+    eventually("the leader answers in time", LONG, ask)
+}
+
+fn status(world: &World, key: &str, region: usize) -> u16 {
+    ask_leader(world, region, key, 1).status
 }
 
 fn a_new_tenant_of_a_young_cluster_has_its_burst_at_once(world: &World) {
@@ -145,10 +149,8 @@ fn near_a_limit_answers_are_capped(world: &World) {
     // Ten at once, then one per second: less than the requests need, however slow the answers are.
     let limits = ["--requests-per-minute", "60", "--burst", "10s", "--near-limit", "50%:cap-output=2"];
     let key = world.tenant("near", &limits);
-    // On a busy machine, a distant leader may answer too late.
-    let is_served = |answer: &Answer| answer.status == 200;
-    let first = eventually("it is served", LONG, || Some(ask(world, 0, &key, 6)).filter(is_served));
-    assert_eq!(first.header("rhumb-degraded"), None);
+    let first = ask_leader(world, 0, &key, 6);
+    assert_eq!((first.status, first.header("rhumb-degraded")), (200, None), "{first:?}");
     let is_capped = |answer: &Answer| answer.header("rhumb-degraded") == Some("cap-output=2");
     let capped = (0..60).map(|_| ask(world, 0, &key, 6)).find(is_capped).expect("half of it is used");
     assert_eq!(capped.json()["usage"]["completion_tokens"], 2);
@@ -186,19 +188,13 @@ fn limits_hold_without_a_control_plane(world: &World) {
     }
     (0..12).for_each(|number| until_served(world, number % 3, &held));
     // The remaining voter cannot lead: each edge has a third, or a sixth if the policy says `floor`.
-    let thirds = |of: &str| {
-        let rates: Vec<f64> = (0..6).map(|_| rate(world, &held)).take_while(|rate| *rate < 3.0).collect();
-        assert!(rates.len() < 6, "{of}: {rates:?} each second");
-    };
-    thirds("one voter lives");
+    until_hold_is_ahead(world, &held, &floor);
     world.kill("control-plane", world.region(0));
-    thirds("no voter lives");
-    for (key, most) in [(&held, 4.0), (&floor, 2.0)] {
-        eventually("the edge uses its share", LONG, || {
-            let rate = rate(world, key);
-            assert!(rate <= most + 0.4, "{rate} each second, of {most}");
-            rate >= most * 0.4
-        });
+    until_hold_is_ahead(world, &held, &floor);
+    // That the whole shares can be used is a matter of time, which the simulation of `quota` checks.
+    let (served, seconds) = until_hold_is_ahead(world, &held, &floor);
+    for (served, per_second) in served.into_iter().zip([4.0, 2.0]) {
+        assert!(f64::from(served) <= per_second * seconds + 1.0, "{served} in {seconds} s, at {per_second}");
     }
 }
 
@@ -207,14 +203,18 @@ fn until_served(world: &World, region: usize, key: &str) {
     eventually("a request is served", LONG, || ask(world, region, key, 1).status == 200);
 }
 
-/// Requests per second that an edge accepts after its bucket is empty.
-fn rate(world: &World, key: &str) -> f64 {
-    while ask(world, 0, key, 1).status == 200 {}
-    let (began, mut served) = (Instant::now(), 0);
-    while began.elapsed() < Duration::from_secs(4) {
-        served += u32::from(ask(world, 0, key, 1).status == 200);
-    }
-    f64::from(served) / began.elapsed().as_secs_f64()
+/// Empties the buckets of both tenants at one edge, and then uses all that they get, until both were served and `held`
+/// clearly more often. Returns how often, and in how many seconds. A pause can only favour `floor`, whose time begins
+/// earlier and ends later.
+fn until_hold_is_ahead(world: &World, held: &str, floor: &str) -> ([u32; 2], f64) {
+    let use_up = |key| (0..).find(|_| ask(world, 0, key, 1).status != 200).unwrap();
+    let began = Instant::now();
+    let (mut served, _) = ([0; 2], [floor, held].map(use_up));
+    eventually("`hold` allows more than `floor`", LONG, || {
+        served = [served[0] + use_up(held), served[1] + use_up(floor)];
+        (served[1] >= 2 && served[0] >= served[1] + 5).then_some(()).ok_or(served)
+    });
+    (served, began.elapsed().as_secs_f64())
 }
 
 /// No voter takes usage records any more.

@@ -202,6 +202,22 @@ fn with_hold_all_of_a_limit_is_usable_while_there_can_be_no_leader() {
 }
 
 #[test]
+fn without_a_leader_one_of_three_edges_can_use_a_third_with_hold_and_a_sixth_with_floor() {
+    for (on_stale, per_second) in [(OnStale::Hold, 4), (OnStale::Floor, 2)] {
+        for first_dead in [0, 1] {
+            let mut world = World::new(3, 3, 1, requests(720, 10));
+            world.on_stale = on_stale;
+            load(&mut world, 24, SECOND, SECOND * 100, |_, _| 0);
+            world.run(SECOND * 30);
+            (first_dead..3).for_each(|voter| world.kill(Process::Voter(voter)));
+            world.run(SECOND * 100);
+            let admitted = admitted_between(&world, SECOND * 50, SECOND * 100);
+            assert!(admitted.abs_diff(per_second * 50) <= 2, "{on_stale:?}, {first_dead} alive: {admitted}");
+        }
+    }
+}
+
+#[test]
 fn a_region_behind_a_cut_has_its_share_of_small_limits() {
     let mut world = World::new(4, 3, 3, requests(48, 60));
     load(&mut world, 2, SECOND, SECOND * 150, |_, number| 6 + number as usize % 3);
