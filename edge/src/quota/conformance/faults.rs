@@ -12,7 +12,8 @@ use crate::tenant_table::TenantEntry;
 use crate::tenant_table::buckets::TenantQuota;
 use ::quota::{Contact, Credit, Grant, LimitId, LimitSpec, Share, Shortage, Subject, UNIT, units};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use types::TenantName;
 use types::intent::Limit;
@@ -54,9 +55,10 @@ const FAULTS: &[Fault] = &[
     ("without its scripts", "", |server| server.ask(&["SCRIPT", "FLUSH"]).unwrap(), |_| {}),
 ];
 
-/// Three edges of one region get twice the limit, in real time. Returns how it was too slow, if it was.
-async fn inject((name, reason, begin, end): &Fault) -> Option<String> {
-    let mut server = server()?;
+/// Three edges of one region get twice the limit, on a paused clock.
+async fn inject((name, reason, begin, end): &Fault) {
+    let Some(mut server) = server() else { return };
+    let mut pace = Some(server.pace_clock());
     let (limit, spec) = requests(6_000, 2);
     let mut world = World::new(11, 1, 3, &[(limit, spec)], &|_| server.store());
     let stop = CancellationToken::new();
@@ -73,6 +75,8 @@ async fn inject((name, reason, begin, end): &Fault) -> Option<String> {
     world.run(SECOND * 2).await;
     assert!(stores.iter().all(|redis| redis.is_up()), "{name}: not in use before");
     begin(&mut server);
+    // The clock must not wait for a server that is silent.
+    pace.take_if(|_| *reason == "timeout");
     world.run(SECOND * 2 + MS * 1_200).await;
     let is_lost = !reason.is_empty();
     assert_eq!(stores.iter().all(|redis| !redis.is_up()), is_lost, "{name}");
@@ -88,6 +92,7 @@ async fn inject((name, reason, begin, end): &Fault) -> Option<String> {
     );
     let served = world.ratio(0, SECOND * 2 + MS * 300, SECOND * 3 + MS * 200);
     end(&mut server);
+    let _pace = pace.unwrap_or_else(|| server.pace_clock());
     let well = Instant::now();
     world.run(world.now + MS * 20).await;
     while !stores.iter().all(|redis| redis.is_up()) {
@@ -97,11 +102,10 @@ async fn inject((name, reason, begin, end): &Fault) -> Option<String> {
     let back = well.elapsed();
     world.run(SECOND * 5).await;
     let (slowest, beyond) = (world.slowest, world.beyond(0, spec.capacity));
-    let seen =
-        format!("{name}: {served:.2} of the limit meanwhile, slowest {slowest:?}, back after {back:?}");
-    println!("{seen}");
+    assert!(slowest <= MS * 200, "{name}: a request waited {slowest:?}");
+    assert!(served > 0.8, "{name}: {served} of the limit was served meanwhile");
+    assert!(back <= SECOND, "{name}: in use again after {back:?}");
     assert!(beyond <= 0.0, "{name}: {beyond} beyond the limit");
-    (slowest > MS * 200 || served <= 0.5 || back > SECOND).then_some(seen)
 }
 
 /// Each fault runs on its own thread, since some of them block.
@@ -110,10 +114,8 @@ fn no_request_waits_for_a_faulty_server() {
     std::thread::scope(|threads| {
         for fault in FAULTS {
             threads.spawn(|| {
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-                // A busy machine makes a run slower, never faster. So the best of three counts.
-                let slow: Option<Vec<String>> = (0..3).map(|_| runtime.block_on(inject(fault))).collect();
-                assert_eq!(slow, None);
+                let mut runtime = tokio::runtime::Builder::new_current_thread();
+                runtime.enable_all().start_paused(true).build().unwrap().block_on(inject(fault));
             });
         }
     });

@@ -4,11 +4,14 @@ use crate::metrics::Metrics;
 use crate::quota::redis::{Redis, RedisConfig};
 use crate::quota::store::Store;
 use kit::blocking::eventually_within;
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
+use tokio_util::task::AbortOnDropHandle;
 
 /// A server on a Unix socket in its own directory. It ends when this is dropped.
 pub(crate) struct Server {
@@ -83,6 +86,24 @@ impl Server {
         other.kill();
         std::fs::rename(&self.socket, &other.socket).unwrap();
         self.socket = other.socket.clone();
+    }
+
+    /// Lets a paused clock advance by a millisecond only after the server has responded, until the result is dropped.
+    /// So the server is fast on that clock, however busy the machine is. A killed server refuses at once.
+    pub(crate) fn pace_clock(&self) -> AbortOnDropHandle<()> {
+        let socket = self.socket.clone();
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            loop {
+                // Other tasks send their commands first, and the server responds to those before it does to this one.
+                tokio::task::yield_now().await;
+                let _ = UnixStream::connect(&socket).and_then(|mut server| {
+                    server.write_all(b"PING\r\n")?;
+                    server.read_exact(&mut [0])
+                });
+                tokio::task::yield_now().await;
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        }))
     }
 
     pub(crate) fn config(&self) -> RedisConfig {

@@ -12,7 +12,8 @@ use ::quota::{
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 use types::intent::Limit;
 use types::{TenantName, UnixMs};
 
@@ -56,7 +57,7 @@ pub(crate) struct World {
     voters: Vec<(Allocator, u64)>,
     central: Allocator,
     edges_per_voter: usize,
-    /// When the world began, if it runs in real time.
+    /// When the world began, if it runs on tokio's clock.
     pub(crate) paced: Option<Instant>,
     /// When and at which edge a request was admitted, and what it used of each limit.
     pub(crate) admitted: Vec<(Duration, usize, Vec<Credit>)>,
@@ -128,7 +129,7 @@ impl World {
     async fn reach(&mut self, at: Duration) {
         self.now = match self.paced {
             Some(began) => {
-                tokio::time::sleep_until((began + at).into()).await;
+                tokio::time::sleep_until(began + at).await;
                 began.elapsed().max(at)
             }
             None => at,
@@ -142,7 +143,7 @@ impl World {
                 self.push(MS * 100, Event::EdgeTick(edge));
                 #[cfg(feature = "redis")]
                 if let (Store::Redis(redis), None) = (&self.edges[edge].store, self.paced) {
-                    // In real time, the store's own loop does this.
+                    // In a paced world, the store's own loop does this.
                     redis.connect_if_lost().await;
                     redis.sync(vec![(self.tenant.clone(), self.edges[edge].entry.clone())], now).await;
                 }
