@@ -136,9 +136,15 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         ],
     ),
     // It tries the decisions that edges and voters make, not copies. Only `growth` reads a clock.
-    ("simulator", "chaos/simulator", false, &["types", "routing", "quota", "planner", "scenario"]),
+    (
+        "simulator",
+        "chaos/simulator",
+        false,
+        &["types", "routing", "quota", "planner", "scenario", "fleet-model"],
+    ),
+    ("fleet-model", "chaos/fleet-model", true, &["types"]),
     ("history", "chaos/history", true, &["types"]),
-    ("fleet-simulator", "chaos/fleet", false, &["types", "planner", "routing", "simulator"]),
+    ("fleet-simulator", "chaos/fleet", false, &["types", "planner", "routing", "fleet-model"]),
     // Only a dev-dependency. Tests of the packages that it uses do without it.
     ("kit", "tests/kit", false, &["types", "identity", "proto"]),
     ("workspace-hack", "lib/workspace-hack", false, &[]),

@@ -1,7 +1,7 @@
 //! The agents of all regions: they run the replicas of the pools, and report them.
 
 use crate::REGIONS;
-use crate::store::Store;
+use fleet_model::Store;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use types::fleet::{GpuReport, Inventory, Occupancy, Phase, ReplicaReport};

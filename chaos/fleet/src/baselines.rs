@@ -3,8 +3,8 @@
 use crate::agents::{Agents, GPUS};
 use crate::edge::Edge;
 use crate::load::Arrival;
-use crate::store::Store;
 use crate::{REGIONS, name};
+use fleet_model::Store;
 use std::collections::VecDeque;
 use types::fleet::Phase;
 use types::intent::{Deployment, Pool, PoolKey, Replica, ReplicaSpec, ReplicaState, Resource};

@@ -26,7 +26,7 @@ mod world;
 pub use tally::{Figures, Minute, Tally};
 pub use world::{Autoscaler, Settings, simulate};
 
-use simulator::name;
+use fleet_model::name;
 use types::Monotonic;
 
 /// The regions, with their latitude and longitude. Each has its day by its longitude.

@@ -1,7 +1,7 @@
 //! The intent that a run begins with.
 
 use crate::{REGIONS, name};
-pub(crate) use simulator::store::Store;
+use fleet_model::Store;
 use types::intent::{Deployment, EngineKind, EngineSettings, Needs, Placement, Scaling};
 use types::{ModelName, Place};
 

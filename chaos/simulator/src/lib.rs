@@ -5,28 +5,24 @@
 //! for replicas. Processes, links, elections and clients are models.
 //!
 //! In reading order: [`plan`] describes a simulation, [`arrivals`] the requests, [`node`] what serves them, and
-//! [`store`] the intent. [`world`] runs the events, and [`tally`] has the results. [`drill`] does all this for a drill
+//! [`fleet_model`] the intent. [`world`] runs the events, and [`tally`] has the results. [`drill`] does all this for a drill
 //! file.
 
 pub mod arrivals;
 pub mod drill;
 mod node;
 pub mod plan;
-pub mod store;
 pub mod tally;
 mod world;
 
 pub use plan::{Arrivals, Fault, Life, LinkState, NodePlan, Plan, Process, Settings};
 pub use tally::Tally;
 
+use fleet_model::name;
+
 /// Runs a simulation.
 pub fn run(plan: &Plan) -> Tally {
     let mut world = world::World::new(plan);
     world.finish(plan.lasts);
     world.tally
-}
-
-/// Parses a name that the simulator has made up.
-pub fn name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
-    text.parse().expect("the simulator's own names are valid")
 }

@@ -3,7 +3,7 @@
 use super::{Event, World, version};
 use crate::name;
 use crate::plan::{Life, Plan, RegionPlan};
-use crate::store::Store;
+use fleet_model::Store;
 use planner::Intent;
 use routing::RoutingTable;
 use std::collections::BTreeSet;

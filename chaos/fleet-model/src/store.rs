@@ -70,7 +70,7 @@ impl Store {
     }
 }
 
-pub(crate) fn agent_key(region: &RegionName, number: usize) -> NodeKey {
+pub fn agent_key(region: &RegionName, number: usize) -> NodeKey {
     NodeKey { region: region.clone(), node: name(&format!("n{number}")) }
 }
 
