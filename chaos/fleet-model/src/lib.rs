@@ -1,8 +1,26 @@
-//! A model of the intent, for all simulations of the planner.
+//! A model of agents and of the intent, for all simulations of the planner.
+//!
+//! A simulation applies the planner's writes to a [`Store`], calls [`Fleet::step`], and gives [`Fleet::reports`] to the
+//! planner. Requests are its own business: it sets the load of each [`Process`], and reads its phase. A fault of a host
+//! is a field of [`Agent`], and one of a version is an argument of its engine, in `process.rs`.
 
+mod agent;
+mod fleet;
+mod process;
 mod store;
 
+pub use agent::Agent;
+pub use fleet::{Fleet, Turn};
+pub use process::{Order, Process};
 pub use store::{Store, agent_key};
+
+use types::fleet::Flow;
+use types::{ModelName, Priority, RegionName};
+
+/// What an edge reports before the first request.
+pub fn flow(model: ModelName, regions: Option<Vec<RegionName>>, priority: Priority) -> Flow {
+    Flow { model, version: None, regions, priority, arrived: 0, served: 0, open: 0, held: 0, idle_ms: 0 }
+}
 
 /// Parses a name that a simulation has made up.
 pub fn name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {

@@ -1,10 +1,10 @@
-//! The intent. Changes are applied as a voter would: together, and only if each expects the stored revision.
+//! The intent. A planner's changes are applied as a voter would: together, and only if each expects the stored revision.
 
 use crate::name;
 use std::collections::BTreeMap;
 use types::intent::{
-    Agent, Change, Deployment, Expect, Model, Node, NodeKind, Operation, Pool, Region, Resource, ResourceId,
-    Revision, Stored, Zone,
+    Agent, Change, Deployment, DrainScope, Expect, Model, Node, NodeKind, Operation, Pool, PoolKey, Region,
+    Resource, ResourceId, Revision, Stored, Zone,
 };
 use types::{NodeKey, Place, RegionName, UnixMs};
 
@@ -35,38 +35,56 @@ impl Store {
     }
 
     pub fn put(&mut self, resource: Resource) {
-        self.apply(vec![Change { expect: Expect::Anything, operation: Operation::Put(resource) }]);
+        self.write([Operation::Put(resource)]);
     }
 
-    /// There is one writer, and it reads the latest revision. So a stale change is a bug of the planner.
-    pub fn apply(&mut self, changes: Vec<Change>) {
+    /// The write of an operator, which expects nothing.
+    pub fn write(&mut self, operations: impl IntoIterator<Item = Operation>) {
         self.revision.0 += 1;
-        for Change { expect, operation } in changes {
-            let (id, before) = match operation {
+        for operation in operations {
+            match operation {
                 Operation::Put(resource) => {
-                    let id = resource.id();
                     let stored = Stored { resource, revision: self.revision, created_unix_ms: UnixMs(0) };
-                    (id.clone(), self.resources.insert(id, stored))
+                    self.resources.insert(stored.resource.id(), stored)
                 }
-                Operation::Delete(id) => (id.clone(), self.resources.remove(&id)),
+                Operation::Delete(id) => self.resources.remove(&id),
             };
-            let actual = before.map_or(Expect::Absent, |before| Expect::Revision(before.revision));
-            assert!(expect == Expect::Anything || expect == actual, "{id}: {expect:?}, but {actual:?}");
         }
     }
 
-    pub fn pools(&self) -> impl Iterator<Item = &Pool> {
-        self.resources.values().filter_map(|stored| match &stored.resource {
-            Resource::Pool(pool) => Some(&**pool),
-            _ => None,
+    /// The planner reads the latest revision, so a stale change is its bug. So is one that could be applied twice.
+    pub fn apply(&mut self, changes: &[Change]) {
+        assert!(self.accepts(changes), "{changes:#?}");
+        self.write(changes.iter().map(|change| change.operation.clone()));
+        assert!(!self.accepts(changes), "a repeated write must change nothing");
+    }
+
+    fn accepts(&self, changes: &[Change]) -> bool {
+        changes.iter().all(|change| {
+            let stored = self.resources.get(&change.operation.id());
+            change.expect == stored.map_or(Expect::Absent, |stored| Expect::Revision(stored.revision))
         })
     }
 
-    pub fn agents(&self) -> impl Iterator<Item = &NodeKey> {
-        self.resources.values().filter_map(|stored| match &stored.resource {
-            Resource::Node(node) => Some(&node.key),
-            _ => None,
-        })
+    pub fn all(&self) -> impl Iterator<Item = &Resource> {
+        self.resources.values().map(|stored| &stored.resource)
+    }
+
+    pub fn pools(&self) -> impl Iterator<Item = &Pool> {
+        self.all().filter_map(|it| if let Resource::Pool(pool) = it { Some(&**pool) } else { None })
+    }
+
+    pub fn pool(&self, key: &PoolKey) -> Option<&Pool> {
+        self.pools().find(|pool| pool.key == *key)
+    }
+
+    pub fn nodes(&self) -> impl Iterator<Item = &NodeKey> {
+        self.all().filter_map(|it| if let Resource::Node(node) = it { Some(&node.key) } else { None })
+    }
+
+    pub fn is_drained(&self, node: &NodeKey) -> bool {
+        let scopes = [DrainScope::Node(node.clone()), DrainScope::Region(node.region.clone())];
+        scopes.into_iter().any(|scope| self.resources.contains_key(&ResourceId::Drain(scope)))
     }
 }
 

@@ -34,9 +34,9 @@ impl Agents {
             GpuReport { name: "NVIDIA H100 80GB HBM3".to_owned(), memory_mib: 81_559, ..Default::default() };
         let (engines, gpus) = ([Engine::Vllm].into(), vec![gpu; GPUS as usize]);
         let inventory = Arc::new(Inventory { engines, gpus, ..Inventory::default() });
-        let inventories = store.agents().map(|key| (key.clone(), inventory.clone())).collect();
+        let inventories = store.nodes().map(|key| (key.clone(), inventory.clone())).collect();
         Self {
-            nodes: store.agents().cloned().collect(),
+            nodes: store.nodes().cloned().collect(),
             replicas: BTreeMap::new(),
             lost: None,
             inventories,

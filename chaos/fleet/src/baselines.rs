@@ -114,8 +114,7 @@ pub(crate) fn resize(store: &mut Store, agents: &Agents, deployment: &Deployment
         }
         for number in 0..missing {
             let used = |node| replicas.iter().filter(|replica| replica.nodes.contains(node)).count();
-            let mut nodes =
-                store.agents().filter(|agent| agent.region == key.region).map(|agent| &agent.node);
+            let mut nodes = store.nodes().filter(|agent| agent.region == key.region).map(|agent| &agent.node);
             let Some(node) = nodes.find(|node| used(*node) < GPUS as usize) else { break };
             let (name, nodes) = (name(&format!("r{}-{number}", store.revision.0)), vec![node.clone()]);
             replicas.push(Replica { name, state: ReplicaState::Active, spec: 0, nodes, external: None });

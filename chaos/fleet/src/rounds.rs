@@ -57,7 +57,7 @@ pub fn time(nodes: u32, models: u32, replicas_per_model: u32, rounds: u32) -> Ve
             planner.round(&Facts { intent, nodes, edges, scalers, now: clock(now_ms), wall: UnixMs(0) });
         let [intent_ms, round_ms] = [indexed - began, indexed.elapsed()].map(|it| it.as_secs_f64() * 1000.0);
 
-        round.changes.into_iter().for_each(|changes| store.apply(changes));
+        round.changes.iter().for_each(|changes| store.apply(changes));
         let mut started = 0;
         agents.follow(&store, now_ms, |_, is_start| started += usize::from(is_start));
         agents.advance(now_ms);

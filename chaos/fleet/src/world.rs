@@ -124,7 +124,7 @@ impl World {
                     now: clock(self.now_ms),
                     wall: UnixMs(self.now_ms.into()),
                 });
-                round.changes.into_iter().for_each(|changes| self.store.apply(changes));
+                round.changes.iter().for_each(|changes| self.store.apply(changes));
                 None
             }
             Decider::Rule(rule) => Some(rule.targets(&self.edges, self.now_ms)),

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 use types::RegionName;
-use types::intent::{Change, Deployment, Drain, DrainScope, Expect, Operation, Placement, Resource, Version};
+use types::intent::{Deployment, Drain, DrainScope, Operation, Placement, Resource, Version};
 
 pub(super) struct Control {
     pub(super) store: Store,
@@ -54,7 +54,7 @@ impl Control {
             Drain { scope: DrainScope::Region(region.clone()), reason: String::new(), until_unix_ms: None };
         let drain = Resource::Drain(drain);
         let operation = if is_drained { Operation::Put(drain) } else { Operation::Delete(drain.id()) };
-        self.store.apply(vec![Change { expect: Expect::Anything, operation }]);
+        self.store.write([operation]);
     }
 }
 

@@ -66,7 +66,7 @@ impl World<'_> {
             wall: UnixMs(self.now.as_millis() as u64),
         });
         self.tally.work.planner_rounds.extend(stopwatch.map(|began| began.elapsed()));
-        round.changes.into_iter().for_each(|changes| self.control.store.apply(changes));
+        round.changes.iter().for_each(|changes| self.control.store.apply(changes));
         self.follow_pools(&nodes);
     }
 

@@ -105,7 +105,7 @@ fn edit(world: &mut World, rng: &mut Rng) {
 
 /// Ends the faults that pass. Drains, faulty GPUs, limits and the load stay.
 fn calm(world: &mut World) {
-    for agent in world.agents.values_mut() {
+    for agent in world.fleet.agents.values_mut() {
         (agent.is_down, agent.is_silent, agent.hangs) = (false, false, false);
     }
     world.traffic.edges.values_mut().for_each(|edge| edge.is_silent = false);

@@ -2,26 +2,21 @@
 //!
 //! A replica has 8 slots and a request holds one for 8 s, so one request a second keeps one replica busy.
 
-mod agent;
 mod cloud;
 mod limits;
 mod traffic;
 
-pub use agent::Agent;
 pub use cloud::Cloud;
+pub use fleet_model::{Agent, name};
 pub use traffic::Traffic;
 
+use fleet_model::{Fleet, Store};
 use planner::{Facts, Intent, Planner, Round};
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt::Debug;
-use std::str::FromStr;
 use std::sync::Arc;
 use types::admin::fleet::{Capacity, ModelPlan, RegionPlan};
 use types::fleet::{Demand, Inventory, Phase, ScalerReport};
-use types::intent::{
-    Change, Deployment, Expect, Operation, Pool, PoolKey, ReplicaState, Resource, ResourceId, Revision,
-    Stored,
-};
+use types::intent::{Deployment, Operation, Pool, PoolKey, ReplicaState, Resource};
 use types::{Monotonic, NodeKey, UnixMs};
 
 /// The model of most tests.
@@ -35,7 +30,7 @@ pub struct World {
     /// How many seconds reports take to reach the planner.
     pub lag: usize,
     pub loses_writes: bool,
-    pub agents: BTreeMap<NodeKey, Agent>,
+    pub fleet: Fleet,
     pub clouds: BTreeMap<PoolKey, Cloud>,
     pub traffic: Traffic,
     /// The leader's last.
@@ -52,22 +47,11 @@ pub struct World {
     heard_at: BTreeMap<NodeKey, u64>,
 }
 
-/// What the voters keep.
-#[derive(Default)]
-pub struct Store {
-    resources: BTreeMap<ResourceId, Stored>,
-    intent: Intent,
-}
-
 #[derive(Default)]
 struct Reports {
     nodes: BTreeMap<NodeKey, Arc<Inventory>>,
     edges: BTreeMap<NodeKey, Arc<Demand>>,
     scalers: BTreeMap<PoolKey, Result<ScalerReport, String>>,
-}
-
-pub fn name<T: FromStr<Err: Debug>>(text: &str) -> T {
-    text.parse().unwrap()
 }
 
 impl World {
@@ -96,7 +80,7 @@ impl World {
             "node",
             &format!("node = '{node}'\nzone = '{zone}'\ningress = '[::1]:1'\nserver_name = 'n'"),
         );
-        self.agents.entry(name(node)).or_insert(Agent::new(gpus))
+        self.fleet.agents.entry(name(node)).or_insert(Agent::new(gpus, START_SECONDS as u32 * 1_000))
     }
 
     /// A server that an operator adds. Without an agent, it serves immediately.
@@ -121,12 +105,12 @@ impl World {
     pub fn edit(&mut self, edit: impl FnOnce(&mut Deployment)) {
         let mut deployment = self.deployment(CHAT).unwrap().clone();
         edit(&mut deployment);
-        self.store.write([Operation::Put(Resource::Deployment(Box::new(deployment)))]);
+        self.store.put(Resource::Deployment(Box::new(deployment)));
     }
 
     pub fn put(&mut self, kind: &str, text: &str) {
         let table = toml::Table::from_iter([(kind.to_owned(), text.parse::<toml::Table>().unwrap().into())]);
-        self.store.write([Operation::Put(table.try_into().unwrap())]);
+        self.store.put(table.try_into().unwrap());
     }
 
     pub fn delete(&mut self, id: &str) {
@@ -134,11 +118,15 @@ impl World {
     }
 
     pub fn agent(&mut self, node: &str) -> &mut Agent {
-        self.agents.get_mut(&name(node)).unwrap()
+        self.fleet.agents.get_mut(&name(node)).unwrap()
     }
 
     pub fn agents_in(&mut self, region: &str) -> impl Iterator<Item = &mut Agent> {
-        self.agents.iter_mut().filter(move |(key, _)| key.region.as_str() == region).map(|(_, agent)| agent)
+        self.fleet
+            .agents
+            .iter_mut()
+            .filter(move |(key, _)| key.region.as_str() == region)
+            .map(|(_, agent)| agent)
     }
 
     /// The scaler of `chat` in a region.
@@ -197,7 +185,8 @@ impl World {
         }
         let (mut leader, mut follower) =
             (std::mem::take(&mut self.leader), std::mem::take(&mut self.follower));
-        let (facts, none) = (self.facts(), BTreeMap::new());
+        let intent = self.intent();
+        let (facts, none) = (self.facts(&intent), BTreeMap::new());
         let without_scalers = Facts { scalers: &none, ..facts };
         follower.round(&without_scalers);
         let round = leader.round(if self.unasked > 0 { &without_scalers } else { &facts });
@@ -215,14 +204,10 @@ impl World {
             reports.scalers.extend(cloud.step(key, &self.store, self.second).map(|it| (key.clone(), it)));
         }
         cloud::run_machines(self);
-        for (key, agent) in &mut self.agents {
-            agent.step(key, &self.store, &self.traffic, self.second);
-        }
-        agent::end_broken_groups(&mut self.agents, &self.store);
+        self.fleet.step(&self.store, self.second * 1_000);
         reports.edges = traffic::step(self);
-        for (key, agent) in &self.agents {
-            reports.nodes.extend(agent.report(key, &self.traffic).map(|it| (key.clone(), Arc::new(it))));
-        }
+        self.fleet.processes_mut().for_each(|process| process.load = self.traffic.load(&process.key));
+        reports.nodes = self.fleet.reports();
         reports
     }
 
@@ -238,26 +223,29 @@ impl World {
 
     fn commit(&mut self) {
         for host in self.round.gone_hosts.clone() {
-            assert!(!self.agents.contains_key(&host), "{host} still exists");
+            assert!(!self.fleet.agents.contains_key(&host), "{host} still exists");
             self.delete(&format!("node/{host}"));
         }
         for changes in self.round.changes.clone() {
             let before: Vec<Pool> = self.store.pools().cloned().collect();
-            assert!(self.store.apply(&changes), "{changes:#?}");
-            assert!(!self.store.apply(&changes), "a repeated write must change nothing");
+            self.store.apply(&changes);
             self.writes += 1;
             limits::check(self, &before);
         }
     }
 
-    fn facts(&self) -> Facts<'_> {
+    fn intent(&self) -> Intent {
+        Intent::new(self.store.revision, self.store.resources.values())
+    }
+
+    fn facts<'a>(&'a self, intent: &'a Intent) -> Facts<'a> {
         let Reports { nodes, edges, scalers } = &self.heard;
         let now = Monotonic::from_micros(self.second * 1_000_000);
-        Facts { intent: &self.store.intent, nodes, edges, scalers, now, wall: UnixMs(self.wall_ms) }
+        Facts { intent, nodes, edges, scalers, now, wall: UnixMs(self.wall_ms) }
     }
 
     pub fn capacity(&self) -> Capacity {
-        planner::capacity(&self.facts())
+        planner::capacity(&self.facts(&self.intent()))
     }
 
     pub fn has(&self, id: &str) -> bool {
@@ -265,7 +253,10 @@ impl World {
     }
 
     pub fn deployment(&self, model: &str) -> Option<&Deployment> {
-        self.store.deployments().find(|deployment| deployment.model.as_str() == model)
+        self.store.all().find_map(|resource| match resource {
+            Resource::Deployment(it) if it.model.as_str() == model => Some(&**it),
+            _ => None,
+        })
     }
 
     /// That of `chat`.
@@ -297,11 +288,11 @@ impl World {
 
     /// The processes that agents have begun to start.
     pub fn starts(&self) -> u32 {
-        self.agents.values().map(|agent| agent.starts).sum()
+        self.fleet.agents.values().map(|agent| agent.starts).sum()
     }
 
     pub fn phases(&self) -> Vec<Phase> {
-        self.agents.values().flat_map(|agent| agent.processes.values().map(|it| it.phase)).collect()
+        self.fleet.processes().map(|process| process.phase).collect()
     }
 
     pub fn plan(&self) -> &ModelPlan {
@@ -329,53 +320,5 @@ impl World {
             }
         }
         text
-    }
-}
-
-impl Store {
-    fn write(&mut self, operations: impl IntoIterator<Item = Operation>) {
-        let revision = Revision(self.intent.revision().0 + 1);
-        for operation in operations {
-            self.resources.remove(&operation.id());
-            if let Operation::Put(resource) = operation {
-                self.resources
-                    .insert(resource.id(), Stored { resource, revision, created_unix_ms: UnixMs(0) });
-            }
-        }
-        self.intent = Intent::new(revision, self.resources.values());
-    }
-
-    /// All or nothing.
-    fn apply(&mut self, changes: &[Change]) -> bool {
-        let holds = changes.iter().all(|change| {
-            let stored = self.resources.get(&change.operation.id());
-            change.expect == stored.map_or(Expect::Absent, |stored| Expect::Revision(stored.revision))
-        });
-        if holds {
-            self.write(changes.iter().map(|change| change.operation.clone()));
-        }
-        holds
-    }
-
-    fn all(&self) -> impl Iterator<Item = &Resource> {
-        self.resources.values().map(|stored| &stored.resource)
-    }
-
-    fn deployments(&self) -> impl Iterator<Item = &Deployment> {
-        self.all().filter_map(|it| if let Resource::Deployment(it) = it { Some(&**it) } else { None })
-    }
-
-    fn pools(&self) -> impl Iterator<Item = &Pool> {
-        self.intent.pools().map(|(pool, _)| pool)
-    }
-
-    fn pool(&self, key: &PoolKey) -> Option<&Pool> {
-        self.pools().find(|pool| pool.key == *key)
-    }
-
-    fn is_drained(&self, node: &NodeKey) -> bool {
-        use types::intent::DrainScope::{Node, Region};
-        let scopes = [Node(node.clone()), Region(node.region.clone())];
-        scopes.into_iter().any(|scope| self.resources.contains_key(&ResourceId::Drain(scope)))
     }
 }

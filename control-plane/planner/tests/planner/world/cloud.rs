@@ -165,7 +165,7 @@ pub(super) fn run_machines(world: &mut World) {
             }
         }
         for node in cloud.added.iter().filter(|node| !running.contains(node)) {
-            if world.agents.remove(node).is_none() {
+            if world.fleet.agents.remove(node).is_none() {
                 world.delete(&format!("node/{node}"));
             }
         }

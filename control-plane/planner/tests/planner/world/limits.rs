@@ -72,7 +72,7 @@ fn check_node(world: &World, node: &NodeKey, started: &Replica) {
         let here = pool.replicas.iter().filter(|it| runs(Some(it.state)) && it.nodes.contains(&node.node));
         needs.extend(here.map(|replica| &pool.spec(replica).unwrap().needs));
     }
-    let inventory = &world.agents[node].inventory;
+    let inventory = &world.fleet.agents[node].inventory;
     let fits = needs.iter().map(|needs| usize::from(needs.gpus)).sum::<usize>() <= inventory.gpus.len()
         && needs.iter().map(|needs| needs.memory_gib).sum::<u32>() <= inventory.memory_gib;
     assert!(fits && !world.store.is_drained(node), "{node} is overbooked or drained\n{}", world.explain());

@@ -81,17 +81,7 @@ impl World {
             Some(stream) => stream.per_second = per_second,
             None if per_second == 0 => {}
             None => {
-                let flow = Flow {
-                    model,
-                    version: None,
-                    regions,
-                    priority,
-                    arrived: 0,
-                    served: 0,
-                    open: 0,
-                    held: 0,
-                    idle_ms: 0,
-                };
+                let flow = fleet_model::flow(model, regions, priority);
                 self.traffic.streams.push(Stream { origin, per_second, flow, held: Vec::new() });
             }
         }
@@ -213,8 +203,9 @@ fn wake(world: &mut World, at: usize) -> bool {
     let mut pools: Vec<&Pool> =
         store.pools().filter(|it| stream.may_use(&it.key.model, &it.key.region)).collect();
     pools.sort_by_key(|pool| pool.key.region != stream.origin);
-    let is_up =
-        |node: NodeKey| !store.is_drained(&node) && world.agents.get(&node).is_some_and(|it| !it.is_down);
+    let is_up = |node: NodeKey| {
+        !store.is_drained(&node) && world.fleet.agents.get(&node).is_some_and(|it| !it.is_down)
+    };
     let replicas = pools.iter().flat_map(|pool| pool.replicas.iter().map(move |replica| (*pool, replica)));
     let usable: Vec<(&Pool, &Replica)> = replicas
         .filter(|(pool, it)| !it.state.is_leaving() && it.nodes.iter().all(|node| is_up(pool.node(node))))
@@ -222,7 +213,8 @@ fn wake(world: &mut World, at: usize) -> bool {
     let Some((pool, first)) = usable.first() else { return pools.iter().any(|pool| !pool.is_blocked) };
     if usable.iter().all(|(_, replica)| replica.state == ReplicaState::Standby) {
         for node in &first.nodes {
-            let process = world.agents.get_mut(&pool.node(node)).unwrap().processes.get_mut(&first.name);
+            let process =
+                world.fleet.agents.get_mut(&pool.node(node)).unwrap().processes.get_mut(&first.name);
             process.into_iter().for_each(|process| process.is_woken = true);
         }
     }
@@ -246,10 +238,9 @@ pub(super) fn servers(world: &World) -> Vec<Server> {
         servers.extend((!is_worker).then_some(server));
     };
     let phase = |is_up| if is_up { Phase::Serving } else { Phase::Starting };
-    for (host, agent) in &world.agents {
-        for (node, process) in &agent.processes {
-            let key = NodeKey { region: host.region.clone(), node: node.clone() };
-            add(key, &process.model, process.phase, Some(host), 1);
+    for (host, agent) in &world.fleet.agents {
+        for process in agent.processes.values() {
+            add(process.key.clone(), &process.order.model, process.phase, Some(host), 1);
         }
     }
     for (pool, cloud) in world.clouds.iter().filter_map(|(key, cloud)| Some((store.pool(key)?, cloud))) {
