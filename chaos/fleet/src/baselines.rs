@@ -1,10 +1,10 @@
 //! The autoscalers that the planner is compared with. They write pools too, so replicas and routing treat all alike.
 
-use crate::agents::{Agents, GPUS};
 use crate::edge::Edge;
 use crate::load::Arrival;
+use crate::store::GPUS;
 use crate::{REGIONS, name};
-use fleet_model::Store;
+use fleet_model::{Fleet, Store};
 use std::collections::VecDeque;
 use types::fleet::Phase;
 use types::intent::{Deployment, Pool, PoolKey, Replica, ReplicaSpec, ReplicaState, Resource};
@@ -93,19 +93,24 @@ impl Foresight {
 }
 
 /// Writes the pools for these numbers. As with the planner, starts are cancelled first, and then the emptiest drain.
-pub(crate) fn resize(store: &mut Store, agents: &Agents, deployment: &Deployment, targets: Targets) {
+pub(crate) fn resize(store: &mut Store, fleet: &Fleet, deployment: &Deployment, targets: Targets) {
     for ((region, ..), target) in REGIONS.into_iter().zip(targets) {
         let key = PoolKey { region: name(region), model: deployment.model.clone(), track: 0 };
-        let stored = store.pools().find(|pool| pool.key == key);
-        let seen = |replica: &Replica| stored.and_then(|pool| agents.replicas.get(&pool.node(&replica.name)));
+        let stored = store.pool(&key);
+        let seen = |replica: &Replica| stored.and_then(|pool| fleet.replica(&pool.node(&replica.name)));
         let mut replicas = stored.map(|pool| pool.replicas.clone()).unwrap_or_default();
         replicas.retain(|replica| seen(replica).is_some_and(|it| it.phase != Phase::Stopped));
         let mut active: Vec<_> = replicas.iter_mut().filter(|it| it.state == ReplicaState::Active).collect();
         let missing = (target as usize).saturating_sub(active.len());
         if active.len() > target as usize {
             active.sort_by_key(|replica| {
-                seen(replica)
-                    .map(|it| (it.phase == Phase::Starting, std::cmp::Reverse(it.requests()), it.ready_ms))
+                seen(replica).map(|it| {
+                    (
+                        it.phase == Phase::Starting,
+                        std::cmp::Reverse(it.load.running + it.load.queued),
+                        it.since_ms,
+                    )
+                })
             });
             active
                 .iter_mut()

@@ -1,7 +1,7 @@
 //! One edge: the real code of [`routing`], what its probes tell it, and what it reports to the planner.
 
-use crate::agents::Agents;
 use crate::{REGIONS, clock, name};
+use fleet_model::{Fleet, Process};
 use routing::{Health, Observation};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,29 +19,17 @@ pub(crate) struct Edge {
 
 impl Edge {
     pub(crate) fn new(region: usize, model: &ModelName) -> Self {
-        let (arrived, served, open, held, idle_ms) = Default::default();
-        let (model, priority) = (model.clone(), Priority::Standard);
         Self {
             key: name(&format!("{}/edge", REGIONS[region].0)),
             health: Health::new(region as u64),
             held: VecDeque::new(),
-            flow: Flow {
-                model,
-                version: None,
-                regions: None,
-                priority,
-                arrived,
-                served,
-                open,
-                held,
-                idle_ms,
-            },
+            flow: fleet_model::flow(model.clone(), None, Priority::Standard),
             open_at_ms: 0,
         }
     }
 
     /// To be called every second. Each replica's metrics are read, as a real edge does.
-    pub(crate) fn probe(&mut self, agents: &Agents, version: ModelVersion, slots: u32, now_ms: u32) {
+    pub(crate) fn probe(&mut self, fleet: &Fleet, version: ModelVersion, slots: u32, now_ms: u32) {
         let frames =
             [(version, LoadFrame { state: LoadState::Serving, replicas: 1, slots, ..Default::default() })];
         let now = clock(now_ms);
@@ -49,23 +37,16 @@ impl Edge {
         let is_due = now_ms % 4_000 == 1_000;
         // Routing takes the round trip to another region from its distance.
         let rtt = Duration::from_micros(500);
-        for agent in agents.nodes.iter().filter(|_| is_due || agents.lost.is_some()) {
-            match agents.lost.is_some_and(|lost| agent.region.as_str() == REGIONS[lost].0) {
-                true => self.health.probe_missed(agent, now),
-                false => self.health.probe_answered(agent, &[], rtt, now),
-            }
+        for (key, _) in fleet.agents.iter().filter(|(_, agent)| is_due && !agent.is_down) {
+            self.health.probe_answered(key, &[], rtt, now);
         }
-        for (key, replica) in &agents.replicas {
-            if agents.lost == Some(replica.region) {
-                self.health.probe_missed(key, now);
-            } else if replica.phase == Phase::Serving {
-                if is_due || now_ms < replica.ready_ms + 2_000 {
-                    self.health.probe_answered(key, &frames, rtt, now);
-                }
-                let (running, waiting) = (Some(replica.running), Some(replica.queue.len() as u32));
-                let seen = Observation { has_worked: Some(true), running, waiting, ..Observation::default() };
-                self.health.server_observed(key, &seen, now);
+        for Process { key, since_ms, load, .. } in fleet.processes().filter(|it| it.phase == Phase::Serving) {
+            if is_due || u64::from(now_ms) < since_ms + 2_000 {
+                self.health.probe_answered(key, &frames, rtt, now);
             }
+            let (running, waiting) = (Some(load.running), Some(load.queued));
+            let seen = Observation { has_worked: Some(true), running, waiting, ..Observation::default() };
+            self.health.server_observed(key, &seen, now);
         }
         if self.flow.open > 0 {
             self.open_at_ms = now_ms;

@@ -4,8 +4,7 @@
 //! |---|---|
 //! | [`load`] | the requests: a trace, shifted over five regions and over days that differ |
 //! | [`world`] | one run: the clock, and the way of each request |
-//! | [`store`] | the intent that a run begins with |
-//! | [`agents`] | replicas that start, queue and drain, and the reports about them |
+//! | [`store`] | the intent and the agents that a run begins with; [`fleet_model`] runs their replicas |
 //! | [`edge`] | the real routing, and the reports of an edge |
 //! | [`baselines`] | the autoscalers to compare with |
 //! | [`tally`] | the figures of a run |
@@ -14,7 +13,6 @@
 //! The same load and settings always give the same figures. A request holds its slot for a time that depends only on its
 //! tokens: neither caches, nor the size of a batch, nor the network are simulated.
 
-mod agents;
 mod baselines;
 mod edge;
 pub mod load;
@@ -27,7 +25,7 @@ pub use tally::{Figures, Minute, Tally};
 pub use world::{Autoscaler, Settings, simulate};
 
 use fleet_model::name;
-use types::Monotonic;
+use types::{Monotonic, NodeKey};
 
 /// The regions, with their latitude and longitude. Each has its day by its longitude.
 const REGIONS: [(&str, i32, i32); 5] = [
@@ -37,6 +35,11 @@ const REGIONS: [(&str, i32, i32); 5] = [
     ("us-east", 39, -77),
     ("us-west", 46, -120),
 ];
+
+/// The position of a node's region in [`REGIONS`].
+fn region_of(node: &NodeKey) -> usize {
+    REGIONS.iter().position(|it| it.0 == node.region.as_str()).expect("all nodes are in these regions")
+}
 
 fn clock(ms: u32) -> Monotonic {
     Monotonic::from_micros(u64::from(ms) * 1000)

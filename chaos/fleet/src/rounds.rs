@@ -1,6 +1,5 @@
 //! Times rounds of the planner with a large fleet.
 
-use crate::agents::Agents;
 use crate::edge::Edge;
 use crate::store::{self, deployment};
 use crate::{REGIONS, clock, name};
@@ -24,9 +23,9 @@ pub struct Timed {
 /// Each model has requests in all regions. The first round places all replicas. In the last but one, one model grows,
 /// and in the last all do.
 pub fn time(nodes: u32, models: u32, replicas_per_model: u32, rounds: u32) -> Vec<Timed> {
-    let mut store = store::with_nodes(nodes / REGIONS.len() as u32);
+    let (mut store, mut fleet) = store::with_nodes(nodes / REGIONS.len() as u32, 0);
     let models: Vec<ModelName> = (0..models).map(|number| name(&format!("model-{number}"))).collect();
-    let (mut agents, mut planner) = (Agents::new(&store, 0), Planner::default());
+    let mut planner = Planner::default();
     let round = |number: u32| {
         let now_ms = number * 1000;
         let (changed, min) = match rounds - number {
@@ -48,7 +47,7 @@ pub fn time(nodes: u32, models: u32, replicas_per_model: u32, rounds: u32) -> Ve
         let demand = Arc::new(Demand { boot: 1, uptime_ms: now_ms.into(), flows, ..Demand::default() });
         let edges =
             &(0..REGIONS.len()).map(|at| (Edge::new(at, &name("model")).key, demand.clone())).collect();
-        let (nodes, scalers) = (agents.report(), &BTreeMap::new());
+        let (nodes, scalers) = (&fleet.reports(), &BTreeMap::new());
 
         let began = Instant::now();
         let intent = &Intent::new(store.revision, store.resources.values());
@@ -58,12 +57,11 @@ pub fn time(nodes: u32, models: u32, replicas_per_model: u32, rounds: u32) -> Ve
         let [intent_ms, round_ms] = [indexed - began, indexed.elapsed()].map(|it| it.as_secs_f64() * 1000.0);
 
         round.changes.iter().for_each(|changes| store.apply(changes));
-        let mut started = 0;
-        agents.follow(&store, now_ms, |_, is_start| started += usize::from(is_start));
-        agents.advance(now_ms);
-        let serving = agents.replicas.values_mut().filter(|replica| replica.phase == Phase::Serving);
-        serving.for_each(|replica| replica.running = SLOTS / 2);
-        Timed { replicas: agents.replicas.len(), started, intent_ms, round_ms }
+        let started =
+            fleet.step(&store, now_ms.into()).iter().filter(|turn| turn.from == Phase::Stopped).count();
+        let serving = fleet.processes_mut().filter(|replica| replica.phase == Phase::Serving);
+        serving.for_each(|replica| replica.load.running = SLOTS / 2);
+        Timed { replicas: fleet.processes().count(), started, intent_ms, round_ms }
     };
     (1..=rounds).map(round).collect()
 }

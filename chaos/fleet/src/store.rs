@@ -1,18 +1,19 @@
-//! The intent that a run begins with.
+//! The intent and the agents that a run begins with.
 
 use crate::{REGIONS, name};
-use fleet_model::Store;
+use fleet_model::{Agent, Fleet, Store};
 use types::intent::{Deployment, EngineKind, EngineSettings, Needs, Placement, Scaling};
 use types::{ModelName, Place};
 
 /// All regions, each with this number of agents.
-pub(crate) fn with_nodes(nodes: u32) -> Store {
-    let mut store = Store::default();
+pub(crate) fn with_nodes(nodes: u32, start_ms: u32) -> (Store, Fleet) {
+    let (mut store, mut fleet) = (Store::default(), Fleet::default());
     for (region, latitude, longitude) in REGIONS {
         let place = Place { latitude: latitude.into(), longitude: longitude.into() };
         store.add_region(&name(region), place, nodes as usize);
     }
-    store
+    fleet.agents.extend(store.nodes().map(|key| (key.clone(), Agent::new(GPUS as usize, start_ms))));
+    (store, fleet)
 }
 
 /// Runs a model with vLLM in all regions, on one GPU a replica.
@@ -26,3 +27,6 @@ pub(crate) fn deployment(model: &ModelName, slots: u32, scaling: Scaling) -> Dep
         scaling: Some(scaling),
     }
 }
+
+/// The GPUs of each node.
+pub(crate) const GPUS: u32 = 8;

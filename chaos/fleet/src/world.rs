@@ -3,14 +3,13 @@
 
 mod requests;
 
-use crate::agents::{Agents, GPUS};
 use crate::baselines::{Foresight, Rule, resize};
 use crate::edge::Edge;
 use crate::load::Arrival;
-use crate::store;
+use crate::store::{self, GPUS};
 use crate::tally::Tally;
-use crate::{REGIONS, clock, name};
-use fleet_model::Store;
+use crate::{REGIONS, clock, name, region_of};
+use fleet_model::{Fleet, Process, Store, Turn};
 use planner::{Facts, Intent, Planner};
 use requests::Requests;
 use routing::RoutingTable;
@@ -56,7 +55,7 @@ struct World {
     /// Both follow the store.
     intent: Intent,
     table: RoutingTable,
-    agents: Agents,
+    fleet: Fleet,
     edges: Vec<Edge>,
     requests: Requests,
     tally: Tally,
@@ -73,15 +72,14 @@ pub fn simulate(load: &[Arrival], settings: Settings) -> Tally {
             Decider::Foresight(Foresight::new(load, slots, busy, start_ms + round_seconds * 1000))
         }
     };
-    let mut store = store::with_nodes(scaling.max.div_ceil(2 * GPUS));
+    let (mut store, fleet) = store::with_nodes(scaling.max.div_ceil(2 * GPUS), start_ms);
     let deployment = store::deployment(&name("model"), slots, scaling);
     store.deploy(deployment.clone());
-    let agents = Agents::new(&store, start_ms);
     let edges = (0..REGIONS.len()).map(|region| Edge::new(region, &deployment.model)).collect();
     let (intent, table, tally) = Default::default();
     let requests = Requests::new(deployment.served_version());
     let mut world =
-        World { settings, deployment, store, intent, table, agents, edges, requests, tally, now_ms: 0 };
+        World { settings, deployment, store, intent, table, fleet, edges, requests, tally, now_ms: 0 };
     world.follow();
     let mut load = load.iter().peekable();
     for second in 1..=settings.seconds {
@@ -103,11 +101,16 @@ pub fn simulate(load: &[Arrival], settings: Settings) -> Tally {
 
 impl World {
     fn second(&mut self) {
-        let paid = self.agents.replicas.values().filter(|replica| replica.phase != Phase::Stopped).count();
+        let paid = self.fleet.processes().filter(|replica| replica.phase != Phase::Stopped).count();
         self.tally.minute(self.now_ms - 1).replica_seconds += paid as u64;
-        self.agents.advance(self.now_ms);
+        self.fleet.step(&self.store, self.now_ms.into());
+        // A lost region has no processes, but edges probe all that the intent has there.
+        let lost = self.fleet.agents.iter().find(|(_, agent)| agent.is_down).map(|(key, _)| &key.region);
+        for key in self.table.nodes.keys().filter(|key| Some(&key.region) == lost) {
+            self.edges.iter_mut().for_each(|edge| edge.health.probe_missed(key, clock(self.now_ms)));
+        }
         for at in 0..self.edges.len() {
-            self.edges[at].probe(&self.agents, self.requests.version, self.settings.slots, self.now_ms);
+            self.edges[at].probe(&self.fleet, self.requests.version, self.settings.slots, self.now_ms);
             self.release(at);
         }
     }
@@ -118,7 +121,7 @@ impl World {
                 let report = |edge: &Edge| (edge.key.clone(), Arc::new(edge.report(self.now_ms)));
                 let round = planner.round(&Facts {
                     intent: &self.intent,
-                    nodes: self.agents.report(),
+                    nodes: &self.fleet.reports(),
                     edges: &self.edges.iter().map(report).collect(),
                     scalers: &BTreeMap::new(),
                     now: clock(self.now_ms),
@@ -131,7 +134,7 @@ impl World {
             Decider::Foresight(foresight) => Some(foresight.targets(self.now_ms)),
         };
         if let Some(targets) = targets {
-            resize(&mut self.store, &self.agents, &self.deployment, targets);
+            resize(&mut self.store, &self.fleet, &self.deployment, targets);
         }
         if self.store.revision != self.intent.revision() {
             self.follow();
@@ -145,7 +148,16 @@ impl World {
         let table = routing::from_intent::build(resources, &self.edges[0].key.region);
         self.table = table.expect("edges accept every pool that the planner writes");
         self.edges.iter_mut().for_each(|edge| edge.health.follow(&self.table));
-        self.agents
-            .follow(&self.store, now_ms, |region, is_start| self.tally.turned(region, is_start, now_ms));
+        for Turn { replica, from, to } in self.fleet.step(&self.store, now_ms.into()) {
+            match (from, to) {
+                (_, None) => assert_eq!(from, Phase::Stopped, "{replica} was removed before it had drained"),
+                (Phase::Stopped, _) => self.tally.turned(region_of(&replica), true, now_ms),
+                (Phase::Starting, Some(Phase::Stopped)) | (_, Some(Phase::Draining)) => {
+                    self.tally.turned(region_of(&replica), false, now_ms);
+                }
+                _ => {}
+            }
+        }
+        assert!(!self.fleet.processes().any(Process::waits), "a replica was placed where no GPU is free");
     }
 }

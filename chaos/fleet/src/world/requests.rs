@@ -1,12 +1,12 @@
 //! The way of a request: it may wait at its edge, is routed, may wait at its replica, and then holds a slot.
 
 use super::World;
-use crate::clock;
 use crate::load::{Arrival, prefill_ms};
+use crate::{clock, region_of};
 use fastrand::Rng;
 use routing::{Family, InFlight, NoRoute, Outcome, Prefix, Purpose, RouteRequest, route};
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::time::Duration;
 use types::fleet::Phase;
 use types::{ModelVersion, NodeKey, Priority};
@@ -16,6 +16,8 @@ pub(super) struct Requests {
     pub(super) version: ModelVersion,
     all: Vec<Request>,
     free: Vec<usize>,
+    /// The requests that wait for a slot, by replica.
+    queues: BTreeMap<NodeKey, VecDeque<usize>>,
     events: BinaryHeap<Reverse<(u32, Event, usize)>>,
     rng: Rng,
 }
@@ -35,7 +37,8 @@ enum Event {
 
 impl Requests {
     pub(super) fn new(version: ModelVersion) -> Self {
-        Self { version, all: Vec::new(), free: Vec::new(), events: BinaryHeap::new(), rng: Rng::with_seed(0) }
+        let (all, free, queues, events) = Default::default();
+        Self { version, all, free, queues, events, rng: Rng::with_seed(0) }
     }
 }
 
@@ -90,18 +93,19 @@ impl World {
                 now,
                 self.requests.rng.u64(..),
             );
-            let replica = routed.as_ref().ok().and_then(|choice| self.agents.replicas.get_mut(&choice.node));
+            let replica = routed.as_ref().ok().and_then(|choice| self.fleet.replica_mut(&choice.node));
             let may_wait = self.now_ms - arrival.at_ms < self.settings.scaling.hold_seconds * 1000;
             // An attempt at a replica that is down fails, and is repeated.
             match (routed, replica.filter(|replica| replica.phase == Phase::Serving)) {
                 (Ok(choice), Some(replica)) => {
                     let in_flight = edge.health.begin(&choice.node, choice.cost, now);
                     self.requests.all[number].attempt = Some((choice.node, in_flight));
-                    if replica.running < self.settings.slots {
-                        replica.running += 1;
+                    if replica.load.running < self.settings.slots {
+                        replica.load.running += 1;
                         self.begin(number);
                     } else {
-                        replica.queue.push_back(number);
+                        replica.load.queued += 1;
+                        self.requests.queues.entry(replica.key.clone()).or_default().push_back(number);
                     }
                 }
                 (Err(NoRoute::Shed { .. }), _) => self.close(number, None),
@@ -115,14 +119,17 @@ impl World {
     /// The requests at its replicas begin again elsewhere, and so are late.
     pub(super) fn lose(&mut self, region: usize) {
         for (number, request) in self.requests.all.iter_mut().enumerate() {
-            let attempt = request.attempt.take_if(|(key, _)| self.agents.replicas[key].region == region);
+            let attempt = request.attempt.take_if(|(key, _)| region_of(key) == region);
             let Some((key, in_flight)) = attempt else { continue };
             let edge = &mut self.edges[usize::from(request.arrival.region)];
             edge.health.end(&key, in_flight, Outcome::Failed, clock(self.now_ms));
             edge.held.push_front(number);
         }
         self.requests.events.retain(|Reverse((.., number))| self.requests.all[*number].attempt.is_some());
-        self.agents.lose(region);
+        self.requests.queues.retain(|key, _| region_of(key) != region);
+        for (_, agent) in self.fleet.agents.iter_mut().filter(|(key, _)| region_of(key) == region) {
+            agent.is_down = true;
+        }
     }
 
     fn begin(&mut self, number: usize) {
@@ -159,14 +166,15 @@ impl World {
         };
         self.edges[at].health.end(&key, in_flight, Outcome::Served, clock(self.now_ms));
         self.edges[at].flow.served += 1;
-        let replica =
-            self.agents.replicas.get_mut(&key).expect("a replica is removed only after it has drained");
-        let region = replica.region;
-        match replica.queue.pop_front() {
-            Some(next) => self.begin(next),
-            None => replica.running -= 1,
+        let replica = self.fleet.replica_mut(&key).expect("a replica is removed only after it has drained");
+        match self.requests.queues.get_mut(&key).and_then(VecDeque::pop_front) {
+            Some(next) => {
+                replica.load.queued -= 1;
+                self.begin(next);
+            }
+            None => replica.load.running -= 1,
         }
-        self.close(number, Some(region));
+        self.close(number, Some(region_of(&key)));
         self.release(at);
     }
 
