@@ -78,7 +78,7 @@ pub(crate) struct World<'p> {
     /// When each process last asked for credit between its ticks, or will.
     urged: BTreeMap<Process, Duration>,
     control: control::Control,
-    fleet: scaling::Fleet,
+    scaling: scaling::Scaling,
 }
 
 struct Edge {
@@ -186,6 +186,7 @@ impl<'p> World<'p> {
             edges: Vec::new(),
             numbers: nodes.iter().enumerate().map(|(at, node)| (node.key.clone(), at)).collect(),
             reports: vec![None; nodes.len()],
+            scaling: scaling::Scaling::new(&nodes),
             nodes,
             voters: (0..plan.voters()).map(|_| allocators::Voter::new(plan, Duration::ZERO)).collect(),
             attempts: Vec::new(),
@@ -193,7 +194,6 @@ impl<'p> World<'p> {
             limits: limits::of(plan),
             urged: BTreeMap::new(),
             control: control::Control::new(plan),
-            fleet: scaling::Fleet::default(),
         };
         for region in 0..plan.regions.len() {
             for edge in plan.edges_of(region) {

@@ -74,7 +74,7 @@ impl World<'_> {
     pub(super) fn open_central(&mut self, leader: usize) {
         let central = Allocator::new(Issuer::Central).with_members(self.voters.len());
         self.voters[leader].central = Some(Source::new(central, self.now));
-        self.fleet.planner = planner::Planner::default();
+        self.scaling.planner = planner::Planner::default();
     }
 
     pub(super) fn depose(&mut self, leader: usize) {

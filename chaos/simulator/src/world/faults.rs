@@ -34,8 +34,7 @@ impl World<'_> {
             Fault::SignalsStop => self.signals_stopped = true,
             Fault::Drained { region, is_drained } => self.drain(region, is_drained),
             Fault::NoCapacity { region, is_exhausted } => {
-                self.fleet.exhausted.remove(&region);
-                self.fleet.exhausted.extend(is_exhausted.then_some(region));
+                self.scaling.exhaust(&self.plan.regions[region].name, is_exhausted);
             }
             Fault::Flood(flood) => self.floods(flood),
         }

@@ -3,40 +3,47 @@
 use super::control::{MODEL, WEIGHTS};
 use super::{Part, SECOND, World};
 use crate::name;
+use crate::node::Node;
 use crate::plan::{Life, Plan, Process};
+use fleet_model::{Agent, Fleet};
 use planner::{Facts, Planner};
 use scenario::drill::Tenant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use types::fleet::{Demand, Flow, Inventory, Occupancy, Phase, ReplicaReport};
-use types::intent::ReplicaState;
-use types::{NodeKey, NodeName, UnixMs};
+use types::fleet::{Demand, Flow, Occupancy, Phase};
+use types::{NodeKey, RegionName, UnixMs};
 
-#[derive(Default)]
-pub(super) struct Fleet {
+pub(super) struct Scaling {
     /// Each leader begins with a new one.
     pub(super) planner: Planner,
-    /// The regions without capacity.
-    pub(super) exhausted: BTreeSet<usize>,
-    /// By node.
-    replicas: BTreeMap<usize, BTreeMap<NodeName, Phase>>,
+    fleet: Fleet,
     /// When each edge last had a request open.
     open_at: BTreeMap<usize, Duration>,
 }
 
+impl Scaling {
+    pub(super) fn new(nodes: &[Node]) -> Self {
+        let mut fleet = Fleet::default();
+        for node in nodes {
+            let agent = fleet.agents.entry(node.key.clone()).or_default();
+            (agent.start_ms, agent.inventory.files) =
+                (SECOND.as_millis() as u32, [WEIGHTS.to_owned()].into());
+        }
+        Self { planner: Planner::default(), fleet, open_at: BTreeMap::new() }
+    }
+
+    /// A region has no capacity, or has it again.
+    pub(super) fn exhaust(&mut self, region: &RegionName, is_exhausted: bool) {
+        let agents = self.fleet.agents.iter_mut().filter(|(key, _)| key.region == *region);
+        agents.for_each(|(_, agent)| agent.is_exhausted = is_exhausted);
+    }
+}
+
 pub(super) fn flows(plan: &Plan) -> Vec<Flow> {
-    let flow = |tenant: &Tenant| Flow {
-        model: name(MODEL),
-        version: None,
-        regions: (!tenant.regions.is_empty())
-            .then(|| Vec::from_iter(BTreeSet::from_iter(tenant.regions.clone()))),
-        priority: tenant.priority,
-        arrived: 0,
-        served: 0,
-        open: 0,
-        held: 0,
-        idle_ms: 0,
+    let flow = |Tenant { regions, priority, .. }: &Tenant| {
+        let regions = (!regions.is_empty()).then(|| Vec::from_iter(BTreeSet::from_iter(regions.clone())));
+        fleet_model::flow(name(MODEL), regions, *priority)
     };
     plan.tenants.iter().map(flow).collect()
 }
@@ -44,20 +51,34 @@ pub(super) fn flows(plan: &Plan) -> Vec<Flow> {
 impl World<'_> {
     /// To be called every second, which is also how long a replica takes to start.
     pub(super) fn scale(&mut self) {
-        self.advance_replicas();
-        if self.leader.is_none() {
-            return;
-        }
         let in_touch = Vec::from_iter((0..self.plan.regions.len()).map(|region| self.is_in_touch(region)));
         let reports = |process| {
             in_touch[self.region_of(process)] && matches!(self.life(process), Life::Up | Life::Draining)
         };
-        let nodes = Vec::from_iter((0..self.nodes.len()).filter(|node| reports(Process::Node(*node))));
+        let silent = Vec::from_iter((0..self.nodes.len()).map(|node| !reports(Process::Node(node))));
         let edges = Vec::from_iter((0..self.edges.len()).filter(|edge| reports(Process::Edge(*edge))));
-        let inventories = nodes.iter().map(|node| self.inventory(*node)).collect();
+        for (key, agent) in &mut self.scaling.fleet.agents {
+            let (at, slots) = (self.numbers[key], self.plan.node.slots as u32);
+            (agent.is_silent, agent.inventory.is_draining) =
+                (silent[at], self.nodes[at].life == Life::Draining);
+            share_load(agent, self.nodes[at].load(), slots * self.nodes[at].replicas);
+        }
+        self.step_agents();
+        if self.leader.is_none() {
+            return;
+        }
+        let mut inventories = self.scaling.fleet.reports();
+        // The engines of a node die and start together, which only the node knows.
+        for (_, inventory) in
+            inventories.iter_mut().filter(|(key, _)| !self.nodes[self.numbers[*key]].is_ready(self.now))
+        {
+            let serving =
+                Arc::make_mut(inventory).replicas.iter_mut().filter(|it| it.phase == Phase::Serving);
+            serving.for_each(|replica| replica.phase = Phase::Starting);
+        }
         let demands = edges.into_iter().map(|edge| self.demand(edge)).collect();
         let (now, stopwatch) = (self.clock(), self.stopwatch());
-        let round = self.fleet.planner.round(&Facts {
+        let round = self.scaling.planner.round(&Facts {
             intent: &self.control.intent,
             nodes: &inventories,
             edges: &demands,
@@ -67,83 +88,22 @@ impl World<'_> {
         });
         self.tally.work.planner_rounds.extend(stopwatch.map(|began| began.elapsed()));
         round.changes.iter().for_each(|changes| self.control.store.apply(changes));
-        self.follow_pools(&nodes);
+        self.step_agents();
     }
 
-    fn advance_replicas(&mut self) {
-        for (at, replicas) in &mut self.fleet.replicas {
-            let node = &mut self.nodes[*at];
-            let fits = node.load().running as usize <= self.plan.node.slots * node.replicas as usize;
-            for phase in replicas.values_mut() {
-                *phase = match *phase {
-                    Phase::Starting => Phase::Serving,
-                    Phase::Draining if fits => Phase::Stopped,
-                    phase => phase,
-                };
-            }
-            node.replicas = replicas.values().filter(|phase| **phase == Phase::Serving).count() as u32;
-        }
-    }
-
-    /// These agents start and drain replicas as the pools say.
-    fn follow_pools(&mut self, nodes: &[usize]) {
-        let mut wishes: BTreeMap<usize, Vec<(NodeName, bool)>> = BTreeMap::new();
-        for pool in self.control.store.pools() {
-            for wish in &pool.replicas {
-                let runs = matches!(wish.state, ReplicaState::Active | ReplicaState::Warming);
-                wishes
-                    .entry(self.numbers[&pool.node(&wish.nodes[0])])
-                    .or_default()
-                    .push((wish.name.clone(), runs));
+    fn step_agents(&mut self) {
+        self.scaling.fleet.step(&self.control.store, self.now.as_millis() as u64);
+        for (key, agent) in &self.scaling.fleet.agents {
+            let (node, processes) = (&mut self.nodes[self.numbers[key]], || agent.processes.values());
+            node.replicas = processes().filter(|process| process.phase == Phase::Serving).count() as u32;
+            if agent.is_exhausted && processes().any(fleet_model::Process::waits) {
+                *self.harm.entry(Part::Cloud(node.region)).or_default() += 1;
             }
         }
-        for node in nodes {
-            let (before, region) =
-                (self.fleet.replicas.remove(node).unwrap_or_default(), self.nodes[*node].region);
-            let mut replicas = BTreeMap::new();
-            for (name, runs) in wishes.remove(node).unwrap_or_default() {
-                let phase = match (before.get(&name).copied().unwrap_or(Phase::Stopped), runs) {
-                    (Phase::Stopped | Phase::Failed, true) if self.fleet.exhausted.contains(&region) => {
-                        self.harmed(Part::Cloud(region));
-                        Phase::Failed
-                    }
-                    (Phase::Stopped | Phase::Failed, true) => Phase::Starting,
-                    (Phase::Draining, true) => Phase::Serving,
-                    (Phase::Starting | Phase::Serving | Phase::Failed, false) => Phase::Draining,
-                    (phase, _) => phase,
-                };
-                replicas.insert(name, phase);
-            }
-            self.nodes[*node].replicas =
-                replicas.values().filter(|phase| **phase == Phase::Serving).count() as u32;
-            self.fleet.replicas.insert(*node, replicas);
-        }
-    }
-
-    fn inventory(&self, at: usize) -> (NodeKey, Arc<Inventory>) {
-        let (node, mut replicas) = (&self.nodes[at], Vec::new());
-        let (Occupancy { running, queued }, mut serving) = (node.load(), 0);
-        for (name, phase) in self.fleet.replicas.get(&at).into_iter().flatten() {
-            let mut report =
-                ReplicaReport { name: Some(name.clone()), phase: *phase, ..ReplicaReport::default() };
-            if *phase == Phase::Serving && !node.is_ready(self.now) {
-                report.phase = Phase::Starting;
-            } else if *phase == Phase::Serving {
-                // These parts add up to the whole.
-                let part = |whole: u32| (whole + serving) / node.replicas;
-                report.load = Occupancy { running: part(running), queued: part(queued) };
-                report.start_ms = Some(SECOND.as_millis() as u32);
-                serving += 1;
-            }
-            replicas.push(report);
-        }
-        let (is_draining, files) = (node.life == Life::Draining, [WEIGHTS.to_owned()].into());
-        let inventory = Inventory { is_draining, files, replicas, ..Inventory::default() };
-        (node.key.clone(), Arc::new(inventory))
     }
 
     fn demand(&mut self, at: usize) -> (NodeKey, Arc<Demand>) {
-        let (edge, open_at) = (&self.edges[at], self.fleet.open_at.entry(at).or_default());
+        let (edge, open_at) = (&self.edges[at], self.scaling.open_at.entry(at).or_default());
         if !edge.open.is_empty() {
             *open_at = self.now;
         }
@@ -166,5 +126,20 @@ impl World<'_> {
         let key =
             NodeKey { region: self.plan.regions[edge.region].name.clone(), node: name(&format!("e{at}")) };
         (key, Arc::new(Demand { boot, uptime_ms, flows: merged, ..Demand::default() }))
+    }
+}
+
+/// A node has one queue. Its replicas that serve share the load, and those that drain what exceeds their `slots`.
+fn share_load(agent: &mut Agent, Occupancy { running, queued }: Occupancy, slots: u32) {
+    let shares =
+        [(Phase::Serving, running.min(slots), queued), (Phase::Draining, running.saturating_sub(slots), 0)];
+    for (phase, running, queued) in shares {
+        let processes = Vec::from_iter(agent.processes.values_mut().filter(|process| process.phase == phase));
+        let count = processes.len() as u32;
+        for (number, process) in (0..).zip(processes) {
+            // These parts add up to the whole.
+            process.load =
+                Occupancy { running: (running + number) / count, queued: (queued + number) / count };
+        }
     }
 }
