@@ -140,9 +140,10 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "simulator",
         "chaos/simulator",
         false,
-        &["types", "routing", "quota", "planner", "scenario", "fleet-model"],
+        &["types", "routing", "quota", "planner", "scenario", "fleet-model", "quota-model"],
     ),
     ("fleet-model", "chaos/fleet-model", true, &["types"]),
+    ("quota-model", "chaos/quota-model", true, &["quota"]),
     ("history", "chaos/history", true, &["types"]),
     ("fleet-simulator", "chaos/fleet", false, &["types", "planner", "routing", "fleet-model"]),
     // Only a dev-dependency. Tests of the packages that it uses do without it.

@@ -188,7 +188,7 @@ impl<'p> World<'p> {
             reports: vec![None; nodes.len()],
             scaling: scaling::Scaling::new(&nodes),
             nodes,
-            voters: (0..plan.voters()).map(|_| allocators::Voter::new(plan, Duration::ZERO)).collect(),
+            voters: (0..plan.voters()).map(|at| allocators::Voter::new(plan, at, Duration::ZERO)).collect(),
             attempts: Vec::new(),
             signals_stopped: false,
             limits: limits::of(plan),

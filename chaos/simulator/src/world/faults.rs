@@ -73,7 +73,7 @@ impl World<'_> {
         match process {
             Process::Edge(edge) => self.edge_becomes(edge, life, starts),
             Process::Node(node) => self.node_becomes(node, life, starts),
-            Process::Voter(voter) if starts => self.voters[voter] = Voter::new(self.plan, self.now),
+            Process::Voter(voter) if starts => self.voters[voter] = Voter::new(self.plan, voter, self.now),
             Process::Voter(voter) => {
                 self.voters[voter].life = life;
                 if self.life(process) == Life::Down {

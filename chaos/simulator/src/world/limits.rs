@@ -1,12 +1,10 @@
 //! Limits at edges: requests take credit from the real buckets, or wait while the edge asks its voter.
 
-use super::network::Message;
 use super::{Event, SECOND, World};
 use crate::name;
 use crate::plan::{Life, Plan, Process};
-use quota::{
-    Ask, Contact, LimitId, LimitSpec, LocalBucket, Quorum, Receipt, Share, Shortage, Subject, UNIT, Wait,
-};
+use quota::{Contact, LimitId, LimitSpec, LocalBucket, Quorum, Shortage, Subject, UNIT, Wait};
+use quota_model::{Message, Process as Peer, Session};
 use scenario::drill::Tenant;
 use scenario::observation::End;
 use std::collections::BTreeMap;
@@ -15,8 +13,8 @@ use types::intent::{self, OnStale};
 
 pub(super) struct Limit {
     tenant: usize,
-    pub(super) id: LimitId,
-    pub(super) spec: LimitSpec,
+    id: LimitId,
+    spec: LimitSpec,
 }
 
 /// What one edge has and knows.
@@ -28,22 +26,6 @@ pub(super) struct Credit {
     contact: Contact,
     quorum: Quorum,
     pub(super) up: Option<Session>,
-}
-
-/// A connection to the voter that gives credit.
-#[derive(Clone, Copy)]
-pub(super) struct Session {
-    pub(super) voter: usize,
-    pub(super) id: u64,
-    pub(super) grants_seen: u64,
-    pub(super) levels_seen: u64,
-    pub(super) received_at: Duration,
-}
-
-pub(super) struct Asks {
-    pub(super) session: Session,
-    pub(super) asks: Vec<Ask>,
-    pub(super) receipt: Receipt,
 }
 
 pub(super) fn of(plan: &Plan) -> Vec<Limit> {
@@ -132,23 +114,11 @@ impl World<'_> {
         }
     }
 
-    pub(super) fn edge_granted(
-        &mut self,
-        edge: usize,
-        session: u64,
-        message: quota::Message,
-        millionths: u32,
-    ) {
+    pub(super) fn edge_granted(&mut self, edge: usize, message: Message) {
         let Credit { buckets, contact, up: Some(up), .. } = &mut self.edges[edge].credit else { return };
-        if up.id != session {
-            return;
-        }
-        up.received_at = self.now;
-        contact.received((millionths > 0).then_some(Share { millionths, voters: 0 }), self.now);
-        contact.set_round_trip(message.round_trip, self.now);
-        let is_recalled = message.grants.iter().any(|grant| grant.recall.is_some());
-        for grant in message.grants {
-            up.grants_seen += u64::from(grant.recall.is_none());
+        let Some(grants) = up.receive(message, contact, self.now) else { return };
+        let is_recalled = grants.iter().any(|grant| grant.recall.is_some());
+        for grant in grants {
             let limit = position(&self.limits, &grant.limit);
             buckets.entry(limit).or_default().granted(&grant, &self.limits[limit].spec, self.now);
         }
@@ -170,7 +140,10 @@ impl World<'_> {
     pub(super) fn urge(&mut self, process: Process) {
         match process {
             Process::Edge(edge) => self.edge_asks(edge, false),
-            Process::Voter(voter) if self.voters[voter].life == Life::Up => self.voter_asks(voter, false),
+            Process::Voter(voter) if self.voters[voter].life == Life::Up => {
+                self.voters[voter].quota.ask(false, self.now);
+                self.deliver(voter);
+            }
             _ => {}
         }
     }
@@ -213,7 +186,7 @@ impl World<'_> {
     /// An edge leaves a voter that is silent, and returns to that of its own region.
     fn choose_voter(&mut self, edge: usize) {
         let (region, up) = (self.edges[edge].region, self.edges[edge].credit.up);
-        let serves = |voter: &usize| self.reaches_voter(region, *voter) && self.voters[*voter].is_open;
+        let serves = |voter: &usize| self.reaches_voter(region, *voter) && self.voters[*voter].quota.is_open;
         let nearest =
             (0..self.voters.len()).filter(serves).min_by_key(|voter| self.links[region][*voter].latency);
         let stays = |up: Session| {
@@ -232,27 +205,13 @@ impl World<'_> {
         };
         let (asks, up) = (Vec::from_iter(buckets.iter_mut().filter_map(ask)), *up);
         if also_idle || !asks.is_empty() {
-            self.send_asks(Process::Edge(edge), up, asks, None);
+            self.send_quota(Peer::Edge(edge), Peer::Voter(up.voter), up.asks(asks));
         }
     }
 
     pub(super) fn open_session(&mut self, voter: usize) -> Session {
         self.scheduled += 1;
-        Session { voter, id: self.scheduled, grants_seen: 0, levels_seen: 0, received_at: self.now }
-    }
-
-    pub(super) fn send_asks(
-        &mut self,
-        from: Process,
-        session: Session,
-        asks: Vec<Ask>,
-        report: Option<quota::Report>,
-    ) {
-        let (here, there) = (self.region_of(from), session.voter);
-        let round_trip = report.is_none().then(|| self.travel(here, there, 1) + self.travel(there, here, 1));
-        let receipt = Receipt { round_trip, levels_seen: Some(session.levels_seen), report };
-        self.tally.work.quota_messages += 1;
-        self.send(from, Process::Voter(there), Message::Asks(Box::new(Asks { session, asks, receipt })));
+        Session::new(voter, self.scheduled, self.now)
     }
 
     /// The connections from one region to the voter of another break.
@@ -260,13 +219,18 @@ impl World<'_> {
         for edge in self.plan.edges_of(region) {
             self.edges[edge].credit.up.take_if(|up| up.voter == voter);
         }
-        if self.voters.get(region).and_then(|own| own.up).is_some_and(|up| up.voter == voter) {
-            self.lose_leader(region);
+        if self.voters.get(region).and_then(|own| own.quota.up).is_some_and(|up| up.voter == voter) {
+            self.voters[region].quota.lose_leader(self.now);
+            self.deliver(region);
         }
     }
 }
 
-pub(super) fn position(limits: &[Limit], id: &LimitId) -> usize {
+pub(super) fn spec(limits: &[Limit], id: &LimitId) -> Option<LimitSpec> {
+    Some(limits[position(limits, id)].spec)
+}
+
+fn position(limits: &[Limit], id: &LimitId) -> usize {
     limits.iter().position(|limit| limit.id == *id).expect("all credit is for a limit of the plan")
 }
 

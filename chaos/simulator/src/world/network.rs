@@ -1,7 +1,6 @@
 //! Messages between processes. As with TCP, a connection delivers them in order, or breaks.
 
 use super::attempts::Failure;
-use super::limits::Asks;
 use super::{Event, Part, World};
 use crate::plan::{LinkState, Plan, Process};
 use std::collections::BTreeMap;
@@ -30,12 +29,8 @@ pub(super) enum Message {
         attempt: usize,
         failure: Failure,
     },
-    Asks(Box<Asks>),
-    Grants {
-        session: u64,
-        message: Box<quota::Message>,
-        share_millionths: u32,
-    },
+    /// With its sender.
+    Quota(quota_model::Process, Box<quota_model::Message>),
 }
 
 pub(super) fn links(plan: &Plan) -> Vec<Vec<Link>> {
@@ -100,10 +95,9 @@ impl World<'_> {
             Message::Attempt(attempt) => self.reaches(attempt),
             Message::Tokens { attempt, position, frame } => self.tokens(attempt, position, frame),
             Message::Failed { attempt, failure } => self.attempt_failed(attempt, failure),
-            Message::Asks(asks) => self.asked(from, self.region_of(to), &asks),
-            Message::Grants { session, message, share_millionths } => match to {
-                Process::Edge(edge) => self.edge_granted(edge, session, *message, share_millionths),
-                _ => self.voter_granted(there, session, *message),
+            Message::Quota(sender, message) => match to {
+                Process::Edge(edge) => self.edge_granted(edge, *message),
+                _ => self.voter_receives(sender, there, *message),
             },
         }
     }
