@@ -1,47 +1,22 @@
 //! A simulated world: regions with a voter and some edges each, links with delays and cuts, and requests for one limit.
-//! It runs in one thread from one seed. Only messages, elections and the ledger are simulated; the rest is the real
-//! code.
+//! It runs in one thread from one seed. Messages, elections, the ledger and [`quota_model`] are simulated; the rest
+//! is the real code.
 
-use quota::contact::WITHHELD_AFTER;
 use quota::{
-    Allocator, Ask, ClientId, Contact, Credit, Grant, Issuer, Kind, LimitId, LimitSpec, LocalBucket, Quorum,
-    Receipt, Share, Subject, UNIT,
+    Ask, Contact, Credit, Grant, Kind, LimitId, LimitSpec, LocalBucket, Quorum, Share, Subject, UNIT,
 };
+use quota_model::{Message, Session};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use types::intent::{Limit, OnStale};
 
 mod failures;
-mod messages;
 mod requests;
+
+pub use quota_model::Process;
 
 pub const MS: Duration = Duration::from_millis(1);
 pub const SECOND: Duration = Duration::from_secs(1);
-
-/// A process: the voter of a region, or one of its edges.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Process {
-    Voter(usize),
-    Edge(usize),
-}
-
-enum Message {
-    Asks {
-        session: u64,
-        seen: u64,
-        asks: Vec<Ask>,
-        receipt: Receipt,
-    },
-    Grants {
-        session: u64,
-        message: quota::Message,
-        share: u32,
-    },
-    /// The leader ends the stream.
-    End {
-        session: u64,
-    },
-}
 
 enum Event {
     Arrives {
@@ -71,32 +46,8 @@ enum Event {
     Learns(usize),
 }
 
-/// A client's connection to the voter that gives it credit.
-#[derive(Default)]
-struct Upstream {
-    to: Option<usize>,
-    session: u64,
-    seen: u64,
-    levels_seen: u64,
-    received_at: Duration,
-}
-
-struct Client {
-    process: Process,
-    acked: Duration,
-    share: u32,
-}
-
 pub struct Voter {
-    allocator: Allocator,
-    opened: Duration,
-    /// The central allocator and when it opened, only at the leader.
-    central: Option<(Allocator, Duration)>,
-    up: Upstream,
-    clients: BTreeMap<u64, Client>,
-    central_clients: BTreeMap<u64, Process>,
-    /// Whether edges are served: from the first message of a leader until the leader is lost.
-    is_open: bool,
+    quota: quota_model::Voter,
     /// The leader has changed, which this voter does not know yet.
     is_behind: bool,
     alive: bool,
@@ -107,7 +58,7 @@ pub struct Edge {
     /// The limit as the last request knew it.
     spec: LimitSpec,
     contact: Contact,
-    up: Upstream,
+    up: Option<Session>,
     waiting: Vec<requests::Waiting>,
     pub was_alone: bool,
     pub alive: bool,
@@ -161,20 +112,9 @@ pub struct World {
 }
 
 impl Voter {
-    fn new(voters: usize, opened: Duration) -> Self {
-        let mut allocator = Allocator::new(Issuer::Voter { of: u32::try_from(voters).unwrap() });
-        allocator.lost_parent(Duration::ZERO);
-        Self {
-            allocator,
-            opened,
-            central: None,
-            up: Upstream::default(),
-            clients: BTreeMap::new(),
-            central_clients: BTreeMap::new(),
-            is_open: false,
-            is_behind: false,
-            alive: true,
-        }
+    fn new(number: usize, voters: usize, edges_per_region: usize, now: Duration) -> Self {
+        let home = number * edges_per_region..(number + 1) * edges_per_region;
+        Self { quota: quota_model::Voter::new(number, voters, home, now), is_behind: false, alive: true }
     }
 }
 
@@ -184,7 +124,7 @@ impl Edge {
             bucket: LocalBucket::default(),
             spec,
             contact: Contact::new(share),
-            up: Upstream::default(),
+            up: None,
             waiting: Vec::new(),
             was_alone: false,
             alive: true,
@@ -208,7 +148,9 @@ impl World {
             limit,
             events: BTreeMap::new(),
             number: 0,
-            voters: (0..regions).map(|_| Voter::new(regions, Duration::ZERO)).collect(),
+            voters: (0..regions)
+                .map(|at| Voter::new(at, regions, edges_per_region, Duration::ZERO))
+                .collect(),
             edges: (0..regions * edges_per_region).map(|_| Edge::new(spec, Share::default())).collect(),
             edges_per_region,
             leader: None,
@@ -325,10 +267,46 @@ impl World {
         Duration::from_micros(base + self.rng.u64(0..base / 4))
     }
 
-    fn send(&mut self, from: Process, to: Process, message: Message) {
+    fn send(&mut self, from: Process, to: Process, mut message: Message) {
+        message.measure(|| self.delay(from, to) + self.delay(to, from));
         let at = self.now + self.delay(from, to);
         let at = *self.arrivals.entry((from, to)).and_modify(|last| *last = at.max(*last)).or_insert(at);
         self.push(at - self.now, Event::Arrives { from, to, message });
+    }
+
+    /// Puts what a voter has sent on the links.
+    fn deliver(&mut self, voter: usize) {
+        for (to, message) in self.voters[voter].quota.take_sent() {
+            self.send(Process::Voter(voter), to, message);
+        }
+    }
+
+    fn arrive(&mut self, from: Process, to: Process, message: Message) {
+        match to {
+            Process::Voter(voter) if self.voters[voter].alive => {
+                let spec = self.spec_of(to);
+                let draws = matches!((from, &message), (Process::Voter(_), Message::Asks { asks, .. }) if !asks.is_empty());
+                if draws && let Some(unused) = self.unused_if_overdrawn(spec) {
+                    self.voters[voter].quota.overdrawn(&self.limit, spec, unused, self.now);
+                }
+                let quota = &mut self.voters[voter].quota;
+                if quota.receive(from, message, |_| Some(spec), self.now) {
+                    quota.ask(false, self.now);
+                }
+                self.deliver(voter);
+            }
+            Process::Edge(edge) => {
+                let Edge { bucket, spec, contact, up: Some(up), alive: true, .. } = &mut self.edges[edge]
+                else {
+                    return;
+                };
+                let Some(grants) = up.receive(message, contact, self.now) else { return };
+                grants.iter().for_each(|grant| bucket.granted(grant, spec, self.now));
+                self.serve(edge);
+                self.edge_asks(edge, false);
+            }
+            Process::Voter(_) => {}
+        }
     }
 
     fn happen(&mut self, event: Event) {
@@ -365,7 +343,9 @@ impl World {
             Event::Leads(leader) => self.open_central(leader),
             Event::Learns(voter) => {
                 self.voters[voter].is_behind = false;
-                self.follow(voter);
+                let leader = self.session_with_leader(voter);
+                self.voters[voter].quota.follow(leader, self.now);
+                self.deliver(voter);
             }
         }
     }
@@ -398,8 +378,8 @@ impl World {
     }
 
     fn open_central(&mut self, leader: usize) {
-        let central = Allocator::new(Issuer::Central).with_members(self.voters.len());
-        (self.leader, self.voters[leader].central) = (Some(leader), Some((central, self.now)));
+        self.leader = Some(leader);
+        self.voters[leader].quota.lead(self.now);
     }
 
     /// Dials the voters, as edges do while none answers. Nothing can be learned of a voter behind a cut.
@@ -421,94 +401,29 @@ impl World {
     }
 
     fn tick_voter(&mut self, voter: usize) {
-        let now = self.now;
-        let Voter { allocator, opened, clients, is_open, .. } = &mut self.voters[voter];
-        if *is_open && !allocator.serves_clients(now - *opened) {
-            *is_open = false;
-            for session in std::mem::take(clients).into_keys() {
-                allocator.client_gone(ClientId(session), now - *opened);
-            }
-        }
-        if now.as_secs().is_multiple_of(60) {
-            let Voter { allocator, opened, central, .. } = &mut self.voters[voter];
-            allocator.forget(now - *opened);
-            central.iter_mut().for_each(|(allocator, opened)| allocator.forget(now - *opened));
-        }
-        self.withhold(voter);
-        self.tick_central(voter);
-        self.follow(voter);
-        self.voter_asks(voter, true);
-    }
-
-    /// Connects a voter to the leader that it knows, or notices that the leader is silent.
-    fn follow(&mut self, voter: usize) {
-        let now = self.now;
-        let is_reached = |leader: &usize| !self.is_cut(Process::Voter(voter), Process::Voter(*leader));
-        let leader = self.leader.filter(is_reached).filter(|_| !self.voters[voter].is_behind);
-        let up = &self.voters[voter].up;
-        let is_silent = now.saturating_sub(up.received_at) > MS * 1_500;
-        if up.to.is_some() && (is_silent || leader.is_some_and(|leader| Some(leader) != up.to)) {
-            self.lose_leader(voter);
-        }
-        let Voter { allocator, opened, up, .. } = &mut self.voters[voter];
-        let Some(leader) = leader.filter(|_| up.to.is_none()) else { return };
-        self.next_session += 1;
-        let session = self.next_session;
-        *up = Upstream { to: Some(leader), session, received_at: now, ..Upstream::default() };
-        let (asks, report) = allocator.report(now - *opened);
-        let receipt = Receipt { round_trip: None, levels_seen: Some(0), report: Some(report) };
-        self.send(
-            Process::Voter(voter),
-            Process::Voter(leader),
-            Message::Asks { session, seen: 0, asks, receipt },
-        );
-    }
-
-    fn lose_leader(&mut self, voter: usize) {
-        let Voter { allocator, opened, up, .. } = &mut self.voters[voter];
-        *up = Upstream::default();
-        let grants = allocator.lost_parent(self.now - *opened);
-        self.send_to_edges(voter, grants, None);
-    }
-
-    fn tick_central(&mut self, leader: usize) {
-        let (now, spec) = (self.now, self.spec_of(Process::Voter(leader)));
-        let Some((allocator, opened)) = &mut self.voters[leader].central else { return };
-        let (asks, mut replies) = allocator.tick(now - *opened);
-        // The ledger answers at once here.
-        for ask in asks {
+        let (leader, spec) = (self.session_with_leader(voter), self.spec_of(Process::Voter(voter)));
+        // The ledger responds immediately here.
+        let draw = |ask: Ask| {
             let drawn = self.drawn.entry(spec.kind).or_default();
             let credit = ask.want.min(spec.capacity - *drawn).max(0);
             *drawn += credit;
             let retry_after = (credit == 0).then_some(SECOND);
-            let grant = Grant { retry_after, ..Grant::new(ask.limit, credit) };
-            replies.extend(allocator.granted(&grant, spec, now - *opened));
-        }
-        self.send_to_voters(leader, replies, None);
+            Some((Grant { retry_after, ..Grant::new(ask.limit, credit) }, spec))
+        };
+        self.voters[voter].quota.tick(leader, draw, self.now);
+        self.deliver(voter);
     }
 
-    /// What silent edges issue themselves is not issued here.
-    fn withhold(&mut self, voter: usize) {
-        let now = self.now;
-        let of = u32::try_from(self.voters.len()).unwrap();
-        let Voter { allocator, clients, opened, .. } = &mut self.voters[voter];
-        let silent: u32 = clients
-            .values()
-            .filter(|client| now.saturating_sub(client.acked) > WITHHELD_AFTER)
-            .map(|client| client.share)
-            .sum();
-        // Shares are of the whole limit, of which this voter issues 1/(2 × of).
-        allocator.withhold(silent.saturating_mul(2 * of), now - *opened);
+    /// A new one, if the voter knows a leader and reaches it.
+    fn session_with_leader(&mut self, voter: usize) -> Option<Session> {
+        let is_reached = |leader: &usize| !self.is_cut(Process::Voter(voter), Process::Voter(*leader));
+        let leader = self.leader.filter(is_reached).filter(|_| !self.voters[voter].is_behind)?;
+        Some(self.open_session(leader))
     }
 
-    fn voter_asks(&mut self, voter: usize, also_idle: bool) {
-        let now = self.now;
-        let Voter { allocator, opened, up, .. } = &mut self.voters[voter];
-        let (asks, replies) = allocator.tick(now - *opened);
-        if let Some(leader) = up.to.filter(|_| !allocator.is_orphan() && (also_idle || !asks.is_empty())) {
-            self.send_asks(Process::Voter(voter), leader, asks);
-        }
-        self.send_to_edges(voter, replies, None);
+    fn open_session(&mut self, voter: usize) -> Session {
+        self.next_session += 1;
+        Session::new(voter, self.next_session, self.now)
     }
 
     fn tick_edge(&mut self, edge: usize) {
@@ -518,29 +433,19 @@ impl World {
         {
             self.edges[edge].contact.set_no_leader_until(until, now);
         }
-        let up = &self.edges[edge].up;
-        if up.to.is_none() || now.saturating_sub(up.received_at) > SECOND {
-            let home = self.region_of(edge);
-            let count = self.voters.len();
-            let next = match up.to {
-                None => home,
-                Some(voter) => (voter + 1) % count,
-            };
-            self.connect(edge, next);
+        match self.edges[edge].up {
+            None => self.connect(edge, self.region_of(edge)),
+            Some(up) if now - up.received_at > SECOND => {
+                self.connect(edge, (up.voter + 1) % self.voters.len());
+            }
+            Some(_) => {}
         }
         self.edge_asks(edge, true);
         self.serve(edge);
     }
 
     fn connect(&mut self, edge: usize, voter: usize) {
-        self.next_session += 1;
-        let up = Upstream {
-            to: Some(voter),
-            session: self.next_session,
-            received_at: self.now,
-            ..Upstream::default()
-        };
-        self.edges[edge].up = up;
+        self.edges[edge].up = Some(self.open_session(voter));
         self.edges[edge].bucket.connection_changed();
     }
 
@@ -548,13 +453,10 @@ impl World {
         let now = self.now;
         let Edge { bucket, up, spec, contact, .. } = &mut self.edges[edge];
         // An edge that was sent away sends nothing.
-        if !up.to.is_some_and(|voter| self.voters[voter].is_open) {
-            return;
-        }
+        let Some(up) = up.filter(|up| self.voters[up.voter].quota.is_open) else { return };
         let asks: Vec<Ask> = bucket.ask(&self.limit, spec, contact, now).into_iter().collect();
         if also_idle || !asks.is_empty() {
-            let voter = up.to.unwrap();
-            self.send_asks(Process::Edge(edge), voter, asks);
+            self.send(Process::Edge(edge), Process::Voter(up.voter), up.asks(asks));
         }
     }
 }

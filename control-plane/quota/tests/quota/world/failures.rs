@@ -1,7 +1,6 @@
 //! Faults of processes and of the links between them.
 
-use super::{Edge, Event, Message, Process, Upstream, Voter, World};
-use quota::ClientId;
+use super::{Edge, Event, Process, Voter, World};
 
 impl World {
     /// Ends a process. It comes back with [`Self::start`], an edge with an empty bucket.
@@ -9,13 +8,9 @@ impl World {
         match process {
             Process::Voter(voter) => {
                 self.voters[voter].alive = false;
-                self.voters[voter].central = None;
                 // The leader notices that the connection is gone.
-                let session = self.voters[voter].up.session;
-                if let Some((central, opened)) =
-                    self.leader.and_then(|leader| self.voters[leader].central.as_mut())
-                {
-                    central.client_gone(ClientId(session), self.now - *opened);
+                if let Some(up) = self.voters[voter].quota.die() {
+                    self.voters[up.voter].quota.disconnect(up, self.now);
                 }
                 if self.leader == Some(voter) {
                     self.leader = None;
@@ -46,21 +41,16 @@ impl World {
     /// A leader lives, but leads no more.
     pub fn depose(&mut self, leader: usize) {
         self.leader.take_if(|current| *current == leader);
-        let kind = self.spec_of(Process::Voter(leader)).kind;
-        let Voter { allocator, opened, central, central_clients, .. } = &mut self.voters[leader];
-        let Some((central, central_opened)) = central.take() else { return };
-        allocator.central_closed(&central, self.now - central_opened, self.now - *opened);
-        allocator.take_drawn(central, |_| Some(kind), self.now - *opened);
-        for (session, process) in std::mem::take(central_clients) {
-            self.send(Process::Voter(leader), process, Message::End { session });
-        }
+        let spec = self.spec_of(Process::Voter(leader));
+        self.voters[leader].quota.depose(|_| Some(spec), self.now);
+        self.deliver(leader);
     }
 
     pub fn start(&mut self, process: Process) {
         self.quorums.remove(&process);
         match process {
             Process::Voter(voter) if !self.voters[voter].alive => {
-                self.voters[voter] = Voter::new(self.voters.len(), self.now);
+                self.voters[voter] = Voter::new(voter, self.voters.len(), self.edges_per_region, self.now);
             }
             Process::Edge(edge) if !self.edges[edge].alive => {
                 let spec = self.spec_of(process);
@@ -97,10 +87,8 @@ impl World {
 
     /// An edge's connection breaks, which its voter notices, and the edge connects to `voter`.
     pub fn reconnect(&mut self, edge: usize, voter: usize) {
-        let Upstream { to: Some(former), session, .. } = self.edges[edge].up else { return };
-        let Voter { allocator, opened, clients, .. } = &mut self.voters[former];
-        clients.remove(&session);
-        allocator.client_gone(ClientId(session), self.now - *opened);
+        let Some(up) = self.edges[edge].up else { return };
+        self.voters[up.voter].quota.disconnect(up, self.now);
         self.connect(edge, voter);
     }
 }
