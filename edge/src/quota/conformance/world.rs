@@ -7,9 +7,8 @@ use crate::quota::redis::Redis;
 use crate::quota::store::{Claim, Conditions, QuotaStore, Store};
 use crate::quota::waiting::Waiting;
 use crate::tenant_table::TenantEntry;
-use ::quota::{
-    Allocator, Ask, ClientId, Contact, Credit, Grant, Issuer, LimitId, LimitSpec, Share, Shortage, Subject,
-};
+use ::quota::{Contact, Credit, LimitId, LimitSpec, Share, Shortage, Subject};
+use quota_model::{Message, Process, Session, Voter};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,10 +25,7 @@ pub(crate) type Needs = Vec<(Credit, Credit)>;
 enum Event {
     EdgeTick(usize),
     VoterTick(usize),
-    AsksVoter { edge: usize, seen: u64, asks: Vec<Ask> },
-    AsksLeader { voter: usize, seen: u64, asks: Vec<Ask> },
-    GrantsEdge { edge: usize, grants: Vec<Grant> },
-    GrantsVoter { voter: usize, grants: Vec<Grant> },
+    Arrives { from: Process, to: Process, message: Box<Message> },
     Request { edge: usize, needs: Needs },
     GivesUp { edge: usize, number: u64 },
     Settles { edge: usize, needs: Needs },
@@ -39,7 +35,7 @@ struct Edge {
     store: Store,
     contact: Contact,
     entry: Arc<TenantEntry>,
-    seen: u64,
+    up: Session,
     waiting: Vec<(u64, Duration, Needs, Waiting)>,
 }
 
@@ -54,9 +50,8 @@ pub(crate) struct World {
     events: BTreeMap<(Duration, u64), Event>,
     number: u64,
     edges: Vec<Edge>,
-    voters: Vec<(Allocator, u64)>,
-    central: Allocator,
-    edges_per_voter: usize,
+    /// The first one leads.
+    voters: Vec<Voter>,
     /// When the world began, if it runs on tokio's clock.
     pub(crate) paced: Option<Instant>,
     /// When and at which edge a request was admitted, and what it used of each limit.
@@ -82,10 +77,10 @@ impl World {
             store: store(edge / edges_per_voter),
             contact: Contact::new(Share::default()),
             entry: Arc::default(),
-            seen: 0,
+            // Events have numbers that are higher, for the sessions of voters.
+            up: Session::new(edge / edges_per_voter, edge as u64, Duration::ZERO),
             waiting: Vec::new(),
         };
-        let of = u32::try_from(voters).unwrap();
         let mut world = Self {
             now: Duration::ZERO,
             rng: fastrand::Rng::with_seed(seed),
@@ -95,9 +90,8 @@ impl World {
             events: BTreeMap::new(),
             number: 0,
             edges: (0..voters * edges_per_voter).map(edge).collect(),
-            voters: (0..voters).map(|_| (Allocator::new(Issuer::Voter { of }), 0)).collect(),
-            central: Allocator::new(Issuer::Central),
-            edges_per_voter,
+            // Edges get no shares, so all credit comes through their stores.
+            voters: (0..voters).map(|voter| Voter::new(voter, voters, 0..0, Duration::ZERO)).collect(),
             paced: None,
             admitted: Vec::new(),
             refused: Vec::new(),
@@ -107,6 +101,7 @@ impl World {
             let after = Duration::from_micros(world.rng.u64(0..100_000));
             world.push(after, Event::EdgeTick(edge));
         }
+        world.voters[0].lead(Duration::ZERO);
         for voter in 0..voters {
             world.push(MS, Event::VoterTick(voter));
         }
@@ -151,56 +146,21 @@ impl World {
             }
             Event::VoterTick(voter) => {
                 self.push(MS * 50, Event::VoterTick(voter));
-                self.voter_asks(voter, true);
-                let (_, replies) = self.central.tick(now);
-                self.send_to_voters(replies);
+                self.voters[voter].tick(Some(Session::new(0, self.number, now)), |_| None, now);
+                self.deliver(voter);
             }
-            Event::AsksVoter { edge, seen, asks } => {
-                let (voter, client) = (edge / self.edges_per_voter, ClientId(edge as u64));
-                let mut replies = Vec::new();
-                for ask in &asks {
-                    match self.spec(&ask.limit) {
-                        Some(spec) => replies.extend(self.voters[voter].0.ask(client, seen, ask, spec, now)),
-                        None => {
-                            let retry_after = Some(MS * 500);
-                            let limit = ask.limit.clone();
-                            replies.push((client, Grant { retry_after, ..Grant::new(limit, 0) }));
-                        }
-                    }
+            Event::Arrives { from, to: Process::Voter(voter), message } => {
+                let known = || self.limits.iter().filter(|_| !self.deleted);
+                let specs = |id: &LimitId| known().find(|(limit, _)| limit == id).map(|(_, spec)| *spec);
+                if self.voters[voter].receive(from, *message, specs, now) {
+                    self.voters[voter].ask(false, now);
                 }
-                self.push(MS / 2, Event::GrantsEdge { edge, grants: Vec::new() });
-                self.send_to_edges(replies);
-                self.voter_asks(voter, false);
+                self.deliver(voter);
             }
-            Event::AsksLeader { voter, seen, asks } => {
-                let mut replies = Vec::new();
-                for ask in &asks {
-                    if let Some(spec) = self.spec(&ask.limit) {
-                        replies.extend(self.central.ask(ClientId(voter as u64), seen, ask, spec, now));
-                    }
-                }
-                let recalls = self.central.recalls(now);
-                self.send_to_voters(replies);
-                for voter in 0..self.voters.len() {
-                    self.push(self.to_leader(voter), Event::GrantsVoter { voter, grants: recalls.clone() });
-                }
-            }
-            Event::GrantsVoter { voter, grants } => {
-                let mut replies = Vec::new();
-                for grant in grants {
-                    let Some(spec) = self.spec(&grant.limit) else { continue };
-                    let (allocator, seen) = &mut self.voters[voter];
-                    *seen += u64::from(grant.recall.is_none());
-                    replies.extend(allocator.granted(&grant, spec, now));
-                }
-                self.send_to_edges(replies);
-                self.voter_asks(voter, false);
-            }
-            Event::GrantsEdge { edge, grants } => {
-                let Edge { contact, entry, seen, .. } = &mut self.edges[edge];
-                contact.received(None, now);
+            Event::Arrives { to: Process::Edge(edge), message, .. } => {
+                let Edge { contact, entry, up, .. } = &mut self.edges[edge];
+                let grants = up.receive(*message, contact, now).unwrap_or_default();
                 for grant in &grants {
-                    *seen += 1;
                     let scope = (grant.limit.subject.clone(), grant.limit.limit);
                     if let Some(bucket) = entry.quota().buckets().get_mut(&scope) {
                         let spec = bucket.spec;
@@ -298,40 +258,25 @@ impl World {
         let asks =
             self.edges[edge].entry.quota().asks(&self.tenant, &self.edges[edge].contact, self.now, UnixMs(0));
         if also_idle || !asks.is_empty() {
-            let seen = self.edges[edge].seen;
-            self.push(MS / 2, Event::AsksVoter { edge, seen, asks });
+            let up = self.edges[edge].up;
+            self.send(Process::Edge(edge), Process::Voter(up.voter), up.asks(asks));
         }
     }
 
-    fn voter_asks(&mut self, voter: usize, also_idle: bool) {
-        let (allocator, seen) = &mut self.voters[voter];
-        let (seen, (asks, replies)) = (*seen, allocator.tick(self.now));
-        if also_idle || !asks.is_empty() {
-            self.push(self.to_leader(voter), Event::AsksLeader { voter, seen, asks });
-        }
-        self.send_to_edges(replies);
-    }
-
-    fn send_to_edges(&mut self, replies: Vec<(ClientId, Grant)>) {
-        for (ClientId(edge), grant) in replies {
-            self.push(MS / 2, Event::GrantsEdge { edge: edge as usize, grants: vec![grant] });
+    fn deliver(&mut self, voter: usize) {
+        for (to, message) in self.voters[voter].take_sent() {
+            self.send(Process::Voter(voter), to, message);
         }
     }
 
-    fn send_to_voters(&mut self, replies: Vec<(ClientId, Grant)>) {
-        for (ClientId(voter), grant) in replies {
-            let voter = voter as usize;
-            self.push(self.to_leader(voter), Event::GrantsVoter { voter, grants: vec![grant] });
-        }
-    }
-
-    /// The first voter leads.
-    fn to_leader(&self, voter: usize) -> Duration {
-        if voter == 0 { MS / 10 } else { MS * 40 }
-    }
-
-    fn spec(&self, id: &LimitId) -> Option<LimitSpec> {
-        self.limits.iter().find(|(limit, _)| limit == id && !self.deleted).map(|(_, spec)| *spec)
+    fn send(&mut self, from: Process, to: Process, mut message: Message) {
+        let delay = match (from, to) {
+            (Process::Edge(_), _) | (_, Process::Edge(_)) => MS / 2,
+            _ if from == to => MS / 10,
+            _ => MS * 40,
+        };
+        message.measure(|| delay * 2);
+        self.push(delay, Event::Arrives { from, to, message: Box::new(message) });
     }
 
     fn push(&mut self, after: Duration, event: Event) {
