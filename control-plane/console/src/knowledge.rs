@@ -7,7 +7,7 @@ use crate::{Firsthand, Site};
 use operator::access::{self, Approvals};
 use operator::status::{self, Status};
 use operator::usage::{self, Report};
-use operator::{Cluster, Error, Resources, audit, explain, fleet, moment, rollout};
+use operator::{Cluster, Error, Resources, audit, explain, fleet, moment, rollout, traffic};
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -87,8 +87,7 @@ impl Knowledge {
         let (site, meter) = (self.site.clone(), self.meter.clone());
         let read = async move {
             let (at, pages) = (moment::now(), site.ask_edges(TRAFFIC_PATH).await);
-            let edges = pages.into_iter().filter_map(|(edge, page)| Some((edge, explain::page(&page)?)));
-            Ok(meter.lock().measure(edges.collect(), at))
+            Ok(meter.lock().measure(traffic::from_pages(pages), at))
         };
         self.rates.get(patience, read).await
     }

@@ -1,7 +1,7 @@
 //! Places regions, their names and the traffic between them on the world map, whose units are degrees. Pure.
 
-use crate::rates::Counts;
 use operator::status::{Region, State};
+use operator::traffic::Counts;
 use serde::Serialize;
 use types::{Place, RegionName};
 

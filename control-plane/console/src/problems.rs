@@ -3,8 +3,9 @@
 //! It begins with the findings of `rhumb status`, and adds what only traffic shows.
 
 use crate::Firsthand;
-use crate::rates::{Counts, Rates};
+use crate::rates::Rates;
 use operator::status::{Finding, Region, State, Status};
+use operator::traffic::Counts;
 use operator::{fleet, moment};
 use serde::Serialize;
 use std::collections::BTreeMap;

@@ -1,14 +1,15 @@
 //! Turns the counters of edges into the traffic of the last two minutes. Pure.
 
+use operator::traffic::{Counters, Counts};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::time::Duration;
 use types::admin::traffic::Traffic;
 use types::{NodeKey, RegionName, UnixMs};
 
 #[derive(Default)]
 pub(crate) struct Meter {
-    /// An edge that misses a measurement keeps its counters, so that its requests count in the next.
-    edges: BTreeMap<NodeKey, (UnixMs, Traffic)>,
+    counters: Counters,
     /// When an edge of each region last responded.
     heard: BTreeMap<RegionName, UnixMs>,
     measured: Option<UnixMs>,
@@ -29,37 +30,19 @@ pub(crate) struct Rates {
     pub(crate) history: Vec<(f64, Counts)>,
 }
 
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Counts {
-    pub(crate) seconds: f64,
-    pub(crate) requests: u64,
-    pub(crate) tokens: u64,
-    pub(crate) limited: u64,
-    pub(crate) in_time: u64,
-    pub(crate) slow: u64,
-    /// By code.
-    pub(crate) failures: BTreeMap<String, u64>,
-    /// Attempts by the regions of their edge and of their node.
-    pub(crate) flows: BTreeMap<(RegionName, RegionName), u64>,
-    /// By the region of their node.
-    pub(crate) failed_attempts: BTreeMap<RegionName, u64>,
-}
-
 impl Meter {
     pub(crate) fn measure(&mut self, edges: Vec<(NodeKey, Traffic)>, now: UnixMs) -> Rates {
         let age = |then: UnixMs| now.0.saturating_sub(then.0) as f64 / 1e3;
         // After a time without visitors, it is unknown when the requests came.
-        self.edges.retain(|_, (then, _)| age(*then) <= GAP_SECONDS_MAX);
+        self.counters.forget(Duration::from_secs_f64(GAP_SECONDS_MAX), now);
         let seconds =
             self.measured.replace(now).map(age).filter(|gap| (0.001..=GAP_SECONDS_MAX).contains(gap));
-        let in_flight = edges.iter().map(|(_, traffic)| traffic.in_flight).fold(0, u64::saturating_add);
+        let mut in_flight = 0_u64;
         let mut counts = Counts { seconds: seconds.unwrap_or_default(), ..Counts::default() };
-        for (edge, traffic) in edges {
-            if let Some((_, before)) = self.edges.get(&edge) {
-                counts.add(&Counts::between(&edge.region, before, &traffic));
-            }
-            self.heard.insert(edge.region.clone(), now);
-            self.edges.insert(edge, (now, traffic));
+        for (region, reading) in self.counters.read(edges, now) {
+            in_flight = in_flight.saturating_add(reading.in_flight);
+            counts.add(&reading.counts);
+            self.heard.insert(region, now);
         }
         self.heard.retain(|_, then| age(*then) < SILENT_SECONDS.end);
         let silent = self.heard.iter().filter(|(_, then)| SILENT_SECONDS.contains(&age(**then)));
@@ -79,76 +62,6 @@ impl Meter {
         };
         let history = self.history.iter().map(|(then, counts)| (age(*then), counts.clone())).collect();
         Rates { in_flight, silent, now: within(NOW_SECONDS), lately: within(LATELY_SECONDS), history }
-    }
-}
-
-impl Counts {
-    /// `None` before there are two measurements.
-    pub(crate) fn per_second(&self, count: u64) -> Option<f64> {
-        (self.seconds > 0.0).then(|| count as f64 / self.seconds)
-    }
-
-    /// Attempts per second that went to this region, and did not fail there.
-    pub(crate) fn served(&self, region: &RegionName) -> Option<f64> {
-        let failed = self.failed_attempts.get(region).copied().unwrap_or_default();
-        self.per_second(self.attempts(|_, to| to == region).saturating_sub(failed))
-    }
-
-    pub(crate) fn failed(&self) -> u64 {
-        self.failures.values().copied().fold(0, u64::saturating_add)
-    }
-
-    /// The attempts of the flows that `is_meant`, by the regions of edge and node.
-    pub(crate) fn attempts(&self, is_meant: impl Fn(&RegionName, &RegionName) -> bool) -> u64 {
-        let flows = self.flows.iter().filter(|((from, to), _)| is_meant(from, to));
-        flows.map(|(_, sent)| *sent).fold(0, u64::saturating_add)
-    }
-
-    fn between(from: &RegionName, before: &Traffic, now: &Traffic) -> Self {
-        let restarted = Traffic::default();
-        let before = if now.requests < before.requests { &restarted } else { before };
-        let risen = |count: &dyn Fn(&Traffic) -> u64| count(now).saturating_sub(count(before));
-        let attempts = |traffic: &Traffic, to| traffic.attempts.get(to).copied().unwrap_or_default();
-        let failures = now
-            .failures
-            .keys()
-            .map(|code| (code.to_string(), risen(&|it| *it.failures.get(code).unwrap_or(&0))));
-        let regions = || now.attempts.keys();
-        Self {
-            seconds: 0.0,
-            requests: risen(&|it| it.requests),
-            tokens: risen(&|it| it.completion_tokens),
-            limited: risen(&|it| it.limited),
-            in_time: risen(&|it| it.in_time),
-            slow: risen(&|it| it.slow),
-            failures: failures.collect(),
-            flows: regions()
-                .map(|to| ((from.clone(), to.clone()), risen(&|it| attempts(it, to).sent)))
-                .collect(),
-            failed_attempts: regions().map(|to| (to.clone(), risen(&|it| attempts(it, to).failed))).collect(),
-        }
-    }
-
-    fn add(&mut self, more: &Self) {
-        fn add_each<K: Ord + Clone>(sums: &mut BTreeMap<K, u64>, more: &BTreeMap<K, u64>) {
-            for (key, count) in more.iter().filter(|(_, count)| **count > 0) {
-                let sum = sums.entry(key.clone()).or_default();
-                *sum = sum.saturating_add(*count);
-            }
-        }
-        self.seconds += more.seconds;
-        for (sum, count) in [
-            (&mut self.requests, more.requests),
-            (&mut self.tokens, more.tokens),
-            (&mut self.limited, more.limited),
-            (&mut self.in_time, more.in_time),
-            (&mut self.slow, more.slow),
-        ] {
-            *sum = sum.saturating_add(count);
-        }
-        add_each(&mut self.failures, &more.failures);
-        add_each(&mut self.flows, &more.flows);
-        add_each(&mut self.failed_attempts, &more.failed_attempts);
     }
 }
 

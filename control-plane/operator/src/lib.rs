@@ -11,7 +11,7 @@
 //! - [`model`], [`price`], [`deployment`]; [`region`]; [`node`], [`drain`]
 //! - [`domain`]: the global name, with its keys and certificates
 //! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`join_token`], [`api_token`], [`audit`]
-//! - [`status`], with [`hosts`]; [`explain`]; [`fleet`]
+//! - [`status`], with [`hosts`]; [`explain`]; [`fleet`]; [`traffic`]
 //! - [`moment`]: the clock, and times as text
 
 pub mod access;
@@ -49,6 +49,7 @@ pub mod seed;
 pub mod split;
 pub mod status;
 pub mod tenant;
+pub mod traffic;
 pub mod upgrade;
 pub mod usage;
 pub mod version;

@@ -1,23 +1,23 @@
 //! Measures the state of any cluster, through its voters.
 
-use super::frame::risen;
-use super::measure::{EdgeCounts, EdgeMeasurement, EdgeState, Measurement};
+use super::measure::{EdgeState, Measurement};
 use crate::status::{Expected, RegionStatus, Status};
 use operator::status::{self, Region, State, Status as ClusterStatus};
-use operator::{Cluster, explain};
-use std::collections::{BTreeMap, BTreeSet};
+use operator::{Cluster, explain, traffic};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use types::access::Role;
-use types::admin::traffic::{TRAFFIC_PATH, Traffic};
-use types::{Monotonic, NodeKey, RegionName};
+use types::admin::traffic::TRAFFIC_PATH;
+use types::{Monotonic, RegionName};
 
 pub struct Remote {
     cluster: Cluster,
     /// The context file.
     file: PathBuf,
     began: Instant,
-    totals: Totals,
+    /// The regions in which an edge has ever responded.
+    with_edges: BTreeSet<RegionName>,
     /// Of the last status that had any. Without a voter they are shown as unknown.
     regions: Vec<RegionName>,
     doubts: Doubts,
@@ -32,18 +32,10 @@ struct Doubts {
     down: BTreeSet<(RegionName, Role)>,
 }
 
-/// The counters of each region, which only rise while its edges come, go and restart.
-#[derive(Default)]
-struct Totals {
-    /// With the time of their last response.
-    edges: BTreeMap<NodeKey, (Duration, Traffic)>,
-    regions: BTreeMap<RegionName, EdgeCounts>,
-}
-
 impl Remote {
     pub fn new(cluster: Cluster, file: PathBuf) -> Self {
-        let (totals, doubts) = Default::default();
-        Self { cluster, file, began: Instant::now(), totals, regions: Vec::new(), doubts }
+        let (with_edges, doubts) = Default::default();
+        Self { cluster, file, began: Instant::now(), with_edges, regions: Vec::new(), doubts }
     }
 
     pub async fn measure(&mut self) -> Measurement {
@@ -58,8 +50,8 @@ impl Remote {
                 .errors
                 .extend(std::mem::take(&mut cluster.voters).into_iter().find_map(|voter| voter.problem));
         }
-        let pages = pages.into_iter().filter_map(|(edge, page)| Some((edge, explain::page(&page)?)));
-        let counts = self.totals.add(pages, at);
+        let traffic = traffic::from_pages(pages);
+        self.with_edges.extend(traffic.iter().map(|(edge, _)| edge.region.clone()));
         self.doubts.count_voters(cluster.voters.iter().filter(|voter| voter.answers).count(), at);
         let unknown = |name: &RegionName| Region { state: State::Unknown, ..Region::new(name.clone(), &[]) };
         let mut regions =
@@ -67,7 +59,7 @@ impl Remote {
         self.regions = regions.iter().map(|region| region.name.clone()).collect();
         let mut edges = Vec::new();
         for Region { name, state, .. } in &mut regions {
-            let has_vanished = cluster.regions.is_some() && self.totals.regions.contains_key(name);
+            let has_vanished = cluster.regions.is_some() && self.with_edges.contains(name);
             let mut edge = match edge_state(&cluster, name) {
                 EdgeState::Unknown if has_vanished => EdgeState::Down,
                 edge => edge,
@@ -81,7 +73,7 @@ impl Remote {
             if edge == EdgeState::Down && matches!(state, State::Serving | State::Idle) {
                 (*state, cluster.healthy) = (State::Degraded, false);
             }
-            edges.push(EdgeMeasurement { state: edge, counts: counts.get(name).copied() });
+            edges.push(edge);
         }
         let regions = regions.into_iter().map(|region| with_voters(&cluster, region)).collect();
         Measurement {
@@ -90,6 +82,7 @@ impl Remote {
             status: Status { cluster, regions },
             knows_agents: false,
             edges,
+            traffic,
             links: None,
         }
     }
@@ -114,30 +107,6 @@ impl Doubts {
     }
 }
 
-impl Totals {
-    /// Returns those of the regions in which an edge has responded.
-    fn add(
-        &mut self,
-        edges: impl Iterator<Item = (NodeKey, Traffic)>,
-        at: Duration,
-    ) -> BTreeMap<RegionName, EdgeCounts> {
-        let mut seen = BTreeMap::new();
-        self.regions.values_mut().for_each(|total| total.in_flight = 0);
-        for (edge, now) in edges {
-            let then = self.edges.get(&edge).map_or(&now, |(_, then)| then);
-            let total = self.regions.entry(edge.region.clone()).or_default();
-            total.in_flight += now.in_flight;
-            total.requests += risen(then.requests, now.requests);
-            total.failed += risen(then.unserved, now.unserved);
-            total.tokens += risen(then.completion_tokens, now.completion_tokens);
-            seen.insert(edge.region.clone(), *total);
-            self.edges.insert(edge, (at, now));
-        }
-        self.edges.retain(|_, (then, _)| at - *then < ABSENCE_MAX);
-        seen
-    }
-}
-
 /// That of the region's worst edge.
 fn edge_state(cluster: &ClusterStatus, region: &RegionName) -> EdgeState {
     let hosts = || cluster.hosts.0.iter().filter(|host| host.name.region == *region && !host.has_vanished());
@@ -159,34 +128,10 @@ fn with_voters(cluster: &ClusterStatus, region: Region) -> RegionStatus {
 
 /// A ping, the wait for its reply, and the first report to another voter.
 const RECONNECT_MAX: Duration = Duration::from_secs(13);
-/// After that, an edge counts as a new one.
-const ABSENCE_MAX: Duration = Duration::from_secs(600);
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn edges_that_come_go_and_restart_invent_no_requests() {
-        let mut totals = Totals::default();
-        let mut add = |edges: &[(&str, u64)]| {
-            let edge = |(name, requests): &(&str, u64)| {
-                (name.parse().unwrap(), Traffic { requests: *requests, ..Traffic::default() })
-            };
-            totals
-                .add(edges.iter().map(edge), Duration::ZERO)
-                .into_values()
-                .next()
-                .map(|counts| counts.requests)
-        };
-        assert_eq!(add(&[("r/a", 500)]), Some(0));
-        assert_eq!(add(&[("r/a", 510), ("r/b", 9_000)]), Some(10));
-        assert_eq!(add(&[("r/b", 9_005)]), Some(15));
-        assert_eq!(add(&[("r/b", 2)]), Some(17));
-        assert_eq!(add(&[]), None);
-        assert_eq!(add(&[("r/a", 7)]), Some(24), "since its restart");
-        assert_eq!(add(&[("r/b", 5)]), Some(27), "while it reached no voter");
-    }
 
     #[test]
     fn a_lost_voter_excuses_only_new_silence_and_only_for_a_while() {

@@ -2,10 +2,12 @@
 
 use crate::link;
 use crate::status::RegionStatus;
-use crate::view::measure::{EdgeCounts, EdgeMeasurement, EdgeState, Measurement};
+use crate::view::measure::{EdgeState, Measurement};
 use chaos::network::LinkReport;
 use operator::status::State;
+use operator::traffic::{Counters, Counts, Reading};
 use serde::Serialize;
+use std::time::Duration;
 use types::{Monotonic, RegionName, UnixMs};
 
 /// What `rhumb top --json` and `rhumb sandbox watch --json` print, one line per measurement.
@@ -27,6 +29,8 @@ pub struct Frame {
     error: Option<String>,
     #[serde(skip)]
     taken: Monotonic,
+    #[serde(skip)]
+    counters: Counters,
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -47,9 +51,9 @@ pub struct Region {
     pub running: Option<u64>,
     /// Null if the region has no voter.
     pub voter: Option<Voter>,
-    /// The last counters of its edge, and their time.
+    /// When one of its edges last responded.
     #[serde(skip)]
-    counts: Option<(Monotonic, EdgeCounts)>,
+    read_at: Option<Monotonic>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -73,12 +77,24 @@ pub struct Link {
 impl Frame {
     pub fn of(measurement: Measurement, before: Option<&Self>) -> Self {
         let seconds = before.map(|before| measurement.at.since(before.taken).as_secs_f64());
+        let mut counters = before.map(|before| before.counters.clone()).unwrap_or_default();
+        let readings = counters.read(measurement.traffic, measurement.clock);
+        counters.forget(SILENCE_MAX, measurement.clock);
         let leader = measurement.status.cluster.leader;
         let regions = measurement.status.regions.into_iter().zip(measurement.edges);
         let regions = regions.map(|(status, edge)| {
             let known = before
                 .and_then(|before| before.regions.iter().find(|known| known.name == status.region.name));
-            Region::of(status, measurement.knows_agents, edge, measurement.at, leader.as_ref(), known)
+            let reading = readings.get(&status.region.name);
+            Region::of(
+                status,
+                measurement.knows_agents,
+                edge,
+                reading,
+                measurement.at,
+                leader.as_ref(),
+                known,
+            )
         });
         let links = measurement.links.map(|links| {
             let known = before.and_then(|before| before.links.as_deref()).unwrap_or_default();
@@ -101,6 +117,7 @@ impl Frame {
             events: Vec::new(),
             error: measurement.status.cluster.errors.into_iter().next(),
             taken: measurement.at,
+            counters,
         };
         if let Some(before) = before {
             frame.events = frame.since(before);
@@ -161,20 +178,17 @@ impl Region {
     fn of(
         status: RegionStatus,
         knows_agents: bool,
-        edge: EdgeMeasurement,
+        edge: EdgeState,
+        reading: Option<&Reading>,
         at: Monotonic,
         leader: Option<&RegionName>,
         before: Option<&Self>,
     ) -> Self {
-        let counts = edge.counts;
-        let last = before.and_then(|before| before.counts);
+        let last = before.and_then(|before| before.read_at);
         // After a gap, the rates cover the whole gap.
-        let since =
-            last.zip(counts).map(|((then_at, then), now)| (then, now, at.since(then_at).as_secs_f64()));
-        let per_second = |count: fn(&EdgeCounts) -> u64| {
-            since.map(|(then, now, seconds)| rate(risen(count(&then), count(&now)), seconds))
-        };
-        let failed = since.map_or(0, |(then, now, _)| risen(then.failed, now.failed));
+        let per_second =
+            |count: fn(&Counts) -> u64| Some(rate(count(&reading?.counts), at.since(last?).as_secs_f64()));
+        let failed = reading.map_or(0, |reading| reading.counts.unserved);
         let has_responded = match knows_agents {
             true => status.wanted.replicas > 0 || status.wanted.is_idle,
             false => !matches!(status.region.state, State::Down | State::Unknown),
@@ -187,8 +201,8 @@ impl Region {
             });
         Self {
             state: status.region.state,
-            edge: edge.state,
-            streams: counts.map(|counts| counts.in_flight),
+            edge,
+            streams: reading.map(|reading| reading.in_flight),
             requests_per_second: per_second(|counts| counts.requests),
             tokens_per_second: per_second(|counts| counts.tokens),
             failed: before.map_or(0, |before| before.failed) + failed,
@@ -197,7 +211,7 @@ impl Region {
             queued: has_responded.then_some(status.region.queued),
             running: has_responded.then_some(status.region.running),
             voter,
-            counts: counts.map(|counts| (at, counts)).or(last),
+            read_at: reading.map(|_| at).or(last),
             name: status.region.name,
         }
     }
@@ -258,7 +272,7 @@ types::text_enum! { Voter {
 } }
 
 /// A lower value means that the process was restarted and counts from 0.
-pub(super) fn risen(then: u64, now: u64) -> u64 {
+fn risen(then: u64, now: u64) -> u64 {
     now.checked_sub(then).unwrap_or(now)
 }
 
@@ -266,6 +280,9 @@ pub(super) fn risen(then: u64, now: u64) -> u64 {
 fn rate(count: u64, seconds: f64) -> f64 {
     if seconds <= 0.0 { 0.0 } else { (count as f64 / seconds * 10.0).round() / 10.0 }
 }
+
+/// After that, an edge counts as a new one.
+const SILENCE_MAX: Duration = Duration::from_secs(600);
 
 #[cfg(test)]
 mod tests {

@@ -8,7 +8,7 @@ use crate::layout::{Host, Layout, Role};
 use crate::paths::Paths;
 use crate::replicas;
 use crate::status::{Probed, Status};
-use crate::view::metrics::{samples, total};
+use crate::view::metrics::total;
 use chaos::network::{LinkReport, Network};
 use futures_util::future::join_all;
 use http::StatusCode;
@@ -17,8 +17,9 @@ use outbound::probe::{self, ProbeError};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
+use types::admin::traffic::{TRAFFIC_PATH, Traffic};
 use types::intent::Drain;
-use types::{Monotonic, RegionName, UnixMs};
+use types::{Monotonic, NodeKey, RegionName, UnixMs};
 
 /// What is needed to measure a sandbox.
 pub struct Instruments {
@@ -48,15 +49,11 @@ pub struct Measurement {
     /// Only the agents themselves tell how many replicas there should be.
     pub knows_agents: bool,
     /// In the order of regions.
-    pub edges: Vec<EdgeMeasurement>,
+    pub edges: Vec<EdgeState>,
+    /// The counters of the edges that have responded.
+    pub traffic: Vec<(NodeKey, Traffic)>,
     /// None if `up` does not respond.
     pub links: Option<Vec<LinkReport>>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct EdgeMeasurement {
-    pub state: EdgeState,
-    pub counts: Option<EdgeCounts>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -70,16 +67,6 @@ pub enum EdgeState {
     Down,
     /// The voters know none in this region.
     Unknown,
-}
-
-/// Counters of an edge since its start, and its running requests.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct EdgeCounts {
-    pub in_flight: u64,
-    pub requests: u64,
-    /// Rejected or cut off.
-    pub failed: u64,
-    pub tokens: u64,
 }
 
 impl Instruments {
@@ -101,12 +88,14 @@ impl Instruments {
         }
         let cluster = ClusterStatus { leader, revision, drains: self.drains.clone(), ..Default::default() };
         let edges = regions.iter().map(|region| region.edge).collect();
+        let traffic = regions.iter().filter_map(|region| region.traffic.clone()).collect();
         Ok(Measurement {
             at: Monotonic::from_micros(u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)),
             clock: operator::moment::now(),
             status: Status::new(cluster, regions.into_iter().map(|region| region.probed)),
             knows_agents: true,
             edges,
+            traffic,
             links,
         })
     }
@@ -141,7 +130,8 @@ impl Instruments {
 
 struct RegionMeasurement {
     probed: Probed,
-    edge: EdgeMeasurement,
+    edge: EdgeState,
+    traffic: Option<(NodeKey, Traffic)>,
     voter: Option<VoterMeasurement>,
 }
 
@@ -161,7 +151,7 @@ async fn region(host: Host) -> RegionMeasurement {
         Some((ready.is_ok(), page.ok()?))
     };
     let edge =
-        async { tokio::join!(page(admin(Role::Edge), "/readyz"), page(admin(Role::Edge), "/metrics")) };
+        async { tokio::join!(page(admin(Role::Edge), "/readyz"), page(admin(Role::Edge), TRAFFIC_PATH)) };
     let (agent, voter, (edge_ready, edge_page)) = tokio::join!(agent, voter, edge);
     let edge_state = match edge_ready {
         Ok(_) => EdgeState::Ready,
@@ -178,25 +168,12 @@ async fn region(host: Host) -> RegionMeasurement {
             leads: (number("rhumb_control_plane_leader") == 1).then(|| host.region.clone()),
         }
     });
+    let key = NodeKey { region: host.region.clone(), node: host.process(Role::Edge) };
     RegionMeasurement {
         probed: Probed { host, is_edge_ready: edge_state == EdgeState::Ready, is_voter_ready, agent },
-        edge: EdgeMeasurement { state: edge_state, counts: edge_page.ok().map(|page| EdgeCounts::of(&page)) },
+        edge: edge_state,
+        traffic: edge_page.ok().and_then(|page| Some((key, serde_json::from_str(&page).ok()?))),
         voter,
-    }
-}
-
-impl EdgeCounts {
-    fn of(page: &str) -> Self {
-        let count = |name| total(page, name).unwrap_or(0);
-        let failed = samples(page, "rhumb_edge_requests_total")
-            .filter(|(labels, _)| FAILED.iter().any(|outcome| labels.contains(outcome)))
-            .map(|(_, value)| value as u64);
-        Self {
-            in_flight: count("rhumb_edge_requests_in_flight"),
-            requests: count("rhumb_edge_requests_total"),
-            failed: failed.sum(),
-            tokens: count("rhumb_edge_completion_tokens_total"),
-        }
     }
 }
 
@@ -216,24 +193,5 @@ async fn page(address: std::net::SocketAddr, path: &str) -> Result<String, NoPag
     }
 }
 
-/// Results of requests that count as failures for clients.
-const FAILED: [&str; 2] = ["\"refused\"", "\"broken\""];
 /// Shorter than the interval, so that one role that hangs does not stop the view.
 const ANSWER_MAX: Duration = Duration::from_millis(800);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn counters_of_an_edge_are_read() {
-        let page = "rhumb_edge_requests_in_flight 4\n\
-                    rhumb_edge_requests_total{outcome=\"complete\"} 90\n\
-                    rhumb_edge_requests_total{outcome=\"client-gone\"} 5\n\
-                    rhumb_edge_requests_total{outcome=\"refused\"} 3\n\
-                    rhumb_edge_requests_total{outcome=\"broken\"} 2\n\
-                    rhumb_edge_completion_tokens_total 1234\n";
-        let expected = EdgeCounts { in_flight: 4, requests: 100, failed: 5, tokens: 1234 };
-        assert_eq!(EdgeCounts::of(page), expected);
-    }
-}

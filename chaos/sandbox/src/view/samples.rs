@@ -3,9 +3,10 @@
 use crate::layout::{Host, Layout};
 use crate::status::tests::{drains, probed};
 use crate::status::{Probed, Status};
-use crate::view::measure::{EdgeCounts, EdgeMeasurement, EdgeState, Measurement};
+use crate::view::measure::{EdgeState, Measurement};
 use chaos::network::{Faults, LinkReport};
 use operator::status::Status as ClusterStatus;
+use types::admin::traffic::Traffic;
 use types::{Monotonic, RegionName, UnixMs};
 
 /// What is wrong in a sandbox.
@@ -32,20 +33,20 @@ pub fn measurement(layout: &Layout, seconds: u64, faults: &Trouble) -> Measureme
         true => Probed::down(host),
         false => Probed { is_edge_ready: !is(&faults.hanging, &host.region), ..probed(host, 2, 2) },
     });
-    let edges = (1..).zip(&hosts).map(|(at, host)| {
-        if is(&faults.down, &host.region) {
-            return EdgeMeasurement { state: EdgeState::Down, counts: None };
-        }
-        if is(&faults.hanging, &host.region) {
-            return EdgeMeasurement { state: EdgeState::Hangs, counts: None };
-        }
-        let counts = EdgeCounts {
+    let edge = |host: &Host| match &host.region {
+        region if is(&faults.down, region) => EdgeState::Down,
+        region if is(&faults.hanging, region) => EdgeState::Hangs,
+        _ => EdgeState::Ready,
+    };
+    let traffic = (1..).zip(&hosts).filter(|(_, host)| edge(host) == EdgeState::Ready).map(|(at, host)| {
+        let traffic = Traffic {
             in_flight: 3 * at,
             requests: 7 * at * seconds,
-            failed: seconds / 5,
-            tokens: 150 * at * seconds,
+            unserved: seconds / 5,
+            completion_tokens: 150 * at * seconds,
+            ..Traffic::default()
         };
-        EdgeMeasurement { state: EdgeState::Ready, counts: Some(counts) }
+        (format!("{}/e1", host.region).parse().unwrap(), traffic)
     });
     let leads = |region: &RegionName| !faults.has_no_leader && !is(&faults.down, region);
     let leader = Some(hosts[0].region.clone()).filter(leads);
@@ -75,7 +76,8 @@ pub fn measurement(layout: &Layout, seconds: u64, faults: &Trouble) -> Measureme
         clock: UnixMs(1_763_660_531_000 + seconds * 1000),
         status,
         knows_agents: true,
-        edges: edges.collect(),
+        edges: hosts.iter().map(edge).collect(),
+        traffic: traffic.collect(),
         links: Some(links.collect()),
     }
 }
