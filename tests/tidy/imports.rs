@@ -7,7 +7,7 @@ use super::{root, rust_files_below};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-const ONE_WAY: &[&str] = &["edge"];
+const ONE_WAY: &[&str] = &["edge", "chaos/runner"];
 
 /// What each top-level module uses. What `lib.rs` defines itself counts as the module `lib`, which uses all others.
 type Graph = BTreeMap<String, BTreeSet<String>>;
