@@ -26,13 +26,12 @@ async fn open_connections_go_on_and_new_ones_show_the_new_certificate() {
     subscription.send(put(1, 2, "b")).await;
     watched.sees(2, &["a", "b"]).await;
     assert!(voter.subscriptions.try_recv().is_err(), "the stream is still the first");
+    let shown = || voter.server.clients().chunk_by(PartialEq::eq).count();
+    eventually("three certificates were shown", async || shown() >= 3).await;
     let is_newest = |saved: Identity| saved.not_after() == world.live.current().not_after();
     eventually("the newest certificate is saved", async || Identity::load(&dir).is_ok_and(is_newest)).await;
     stop.cancel();
     renewing.await.unwrap();
-    let mut shown = voter.server.clients();
-    shown.dedup();
-    assert!(shown.len() >= 3, "{} certificates were shown", shown.len());
     assert!(Identity::load(&dir).unwrap().not_after() > first);
     watched.stop().await;
 }
