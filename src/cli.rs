@@ -505,7 +505,7 @@ fn check(config: &Config, role: ConfiguredRole) -> anyhow::Result<ExitCode> {
 
 impl Engine {
     async fn config(self) -> anyhow::Result<engine::Config> {
-        let Found { folder, manifest, name, .. } = model::find(&self.model).await?;
+        let Found { directory, manifest, name, .. } = model::find(&self.model).await?;
         let cores = || {
             let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
             cores.min(THREADS_MAX)
@@ -513,12 +513,12 @@ impl Engine {
         let threads = NonZeroUsize::new(self.threads.unwrap_or_else(cores));
         let version = self.version.map(|it| it.to_string()).unwrap_or_default();
         let listen = match self.faults {
-            Some(directory) => runner::misbehave::stand_before_engine(self.listen, version, directory)?,
+            Some(faults) => runner::misbehave::stand_before_engine(self.listen, version, faults)?,
             None => self.listen,
         };
         Ok(engine::Config {
             listen,
-            model_dir: folder,
+            model_dir: directory,
             version: self.version,
             replica: self.replica,
             served_name: self.served_name.unwrap_or(name),

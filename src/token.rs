@@ -18,7 +18,7 @@ use terminal::failure::{Problems, TryLater, WrongUsage};
 use terminal::say;
 use time::OffsetDateTime;
 use types::access::join::{
-    Answer, Applicant, Application, Credentials, Question, Surroundings, Welcome, port,
+    Applicant, Application, Credentials, Outcome, Question, Surroundings, Welcome, port,
 };
 use types::access::{Digest, Grant, Secret, Token};
 use types::{BadHostPort, HostPort, NodeKey};
@@ -93,7 +93,7 @@ pub async fn look(
             }
         }
     };
-    let Answer::Offer { cluster, grant, is_for_group, surroundings } = answered.answer else {
+    let Outcome::Offer { cluster, grant, is_for_group, surroundings } = answered.outcome else {
         bail!(UNEXPECTED)
     };
     if let Some(offset) = operator::status::clock_offset(answered.clock_ahead_ms) {
@@ -141,7 +141,7 @@ pub async fn redeem(
     let keys = names.iter().map(|_| Renewal::begin()).collect::<Result<Vec<_>, _>>()?;
     let requests = names.iter().zip(&keys).map(|(name, key)| (name.role, key.request().to_owned())).collect();
     let question = Question::Join(Application { credentials, requests, host });
-    let Answer::Welcome(welcome) = join::ask(voter, token.pin, &question).await.map_err(failed)?.answer
+    let Outcome::Welcome(welcome) = join::ask(voter, token.pin, &question).await.map_err(failed)?.outcome
     else {
         bail!(UNEXPECTED)
     };

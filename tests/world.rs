@@ -26,7 +26,7 @@ pub struct World {
 
 /// An answer to a request.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Response {
     pub status: u16,
     pub headers: Vec<(String, String)>,
     pub body: String,
@@ -211,17 +211,17 @@ impl World {
         format!("{method_and_path} HTTP/1.1\r\nhost: rhumb\r\nauthorization: Bearer {}\r\n", self.key())
     }
 
-    pub fn get(&self, region: usize, path: &str) -> Answer {
+    pub fn get(&self, region: usize, path: &str) -> Response {
         send(self.edge(region), &self.head(&format!("GET {path}")), "")
     }
 
     /// With another key than the sandbox's own.
-    pub fn post_as(&self, key: &str, region: usize, path: &str, body: &str) -> Answer {
+    pub fn post_as(&self, key: &str, region: usize, path: &str, body: &str) -> Response {
         let head = format!("POST {path} HTTP/1.1\r\nhost: rhumb\r\nauthorization: Bearer {key}\r\n");
         send(self.edge(region), &head, body)
     }
 
-    pub fn post(&self, region: usize, path: &str, body: &str) -> Answer {
+    pub fn post(&self, region: usize, path: &str, body: &str) -> Response {
         self.post_as(self.key(), region, path, body)
     }
 
@@ -298,7 +298,7 @@ impl World {
     }
 
     /// Asks a region's edge for one token.
-    pub fn hello(&self, region: usize) -> Answer {
+    pub fn hello(&self, region: usize) -> Response {
         self.post(region, CHAT, &self.chat("Hello", r#","max_tokens":1"#))
     }
 
@@ -362,7 +362,7 @@ pub fn processes_of(data: &std::path::Path) -> Vec<i32> {
     pids.filter(names_it).collect()
 }
 
-impl Answer {
+impl Response {
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|_| panic!("no JSON: {self:?}"))
     }
@@ -425,9 +425,9 @@ pub fn is_alive(pid: i32) -> bool {
 }
 
 /// Sends one request on its own connection. Adds the length of the body and the end of the head.
-pub fn send(to: SocketAddr, head: &str, body: &str) -> Answer {
+pub fn send(to: SocketAddr, head: &str, body: &str) -> Response {
     let mut reader = open(to, &format!("{head}connection: close\r\n"), body).unwrap();
-    read_answer(&mut reader).unwrap()
+    read_response(&mut reader).unwrap()
 }
 
 fn metric(admin: SocketAddr, name: &str, part: &str) -> f64 {
@@ -450,7 +450,7 @@ fn open(to: SocketAddr, head: &str, body: &str) -> Option<BufReader<TcpStream>> 
     Some(BufReader::new(stream))
 }
 
-pub fn read_answer(reader: &mut BufReader<TcpStream>) -> Option<Answer> {
+pub fn read_response(reader: &mut BufReader<TcpStream>) -> Option<Response> {
     let (status, headers) = read_head(reader)?;
     let length = headers.iter().find(|(name, _)| name == "content-length").map(|(_, value)| value);
     let mut body = Vec::new();
@@ -463,11 +463,11 @@ pub fn read_answer(reader: &mut BufReader<TcpStream>) -> Option<Answer> {
             reader.read_to_end(&mut body).ok()?;
         }
     }
-    Some(Answer { status, headers, body: String::from_utf8(body).unwrap() })
+    Some(Response { status, headers, body: String::from_utf8(body).unwrap() })
 }
 
 /// Only the status, for an answer without a body.
-pub fn read_answer_head(reader: &mut BufReader<TcpStream>) -> u16 {
+pub fn read_response_head(reader: &mut BufReader<TcpStream>) -> u16 {
     read_head(reader).unwrap().0
 }
 

@@ -134,9 +134,9 @@ fn changes(mut log: &[u8]) -> io::Result<Vec<Change<'_>>> {
     Ok(changes)
 }
 
-fn paths_by_inode(folder: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
+fn paths_by_inode(directory: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
     let mut paths = BTreeMap::new();
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
             paths.append(&mut paths_by_inode(&entry.path())?);

@@ -44,9 +44,9 @@ pub fn remove_leftovers(pid: u32) {
 
 /// Where Debian and others install it.
 pub fn libfaketime() -> Option<PathBuf> {
-    let folders = std::fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|entry| entry.path());
-    let folders = folders.chain(["/usr/lib", "/usr/lib64"].map(PathBuf::from));
-    folders.map(|folder| folder.join("faketime/libfaketime.so.1")).find(|library| library.exists())
+    let directories = std::fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|entry| entry.path());
+    let directories = directories.chain(["/usr/lib", "/usr/lib64"].map(PathBuf::from));
+    directories.map(|directory| directory.join("faketime/libfaketime.so.1")).find(|library| library.exists())
 }
 
 pub fn has_compiler() -> bool {

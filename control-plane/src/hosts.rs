@@ -83,10 +83,10 @@ impl Cluster {
     /// Connects to a host that joins. Returns the address that has worked, or why none has.
     pub(crate) async fn reach_host(&self, address: &HostPort, proof: &[u8]) -> Result<SocketAddr, String> {
         let mut stream = self.dialer.open(address).await.map_err(|error| error.to_string())?;
-        let (peer, mut answer) =
+        let (peer, mut response) =
             (stream.peer_addr().map_err(|error| error.to_string())?, vec![0; proof.len()]);
-        let read = timeout(PROOF_WITHIN, stream.read_exact(&mut answer)).await;
-        if !matches!(read, Ok(Ok(_))) || answer != proof {
+        let read = timeout(PROOF_WITHIN, stream.read_exact(&mut response)).await;
+        if !matches!(read, Ok(Ok(_))) || response != proof {
             return Err("another host or process listens there".to_owned());
         }
         Ok(if let HostPort::Address(address) = address { *address } else { peer })

@@ -6,7 +6,7 @@
 
 use crate::cluster::Cluster;
 use futures_util::future::join_all;
-use identity::stranger::Stranger;
+use identity::stranger::UnauthenticatedPeer;
 use identity::{Name, Subject};
 use proto::v1;
 use proto::v1::change_members_request::Change as MemberChange;
@@ -17,7 +17,7 @@ use time::OffsetDateTime;
 use tonic::{Code, Status};
 use tracing::{debug, info};
 use types::access::join::{
-    Answer, Applicant, Application, Credentials, DIALLED, Member, Question, Reply, Surroundings, Welcome,
+    Applicant, Application, Credentials, DIALLED, Member, Outcome, Question, Reply, Surroundings, Welcome,
     port,
 };
 use types::access::{Action, Enrolment, Grant, Invitation, Record, Role};
@@ -25,28 +25,30 @@ use types::intent::{Agent, Change, Expect, Node, NodeKind, Operation, Resource, 
 use types::{HostPort, NodeKey, RegionName, ZoneName};
 
 impl Cluster {
-    pub(crate) async fn receive(&self, stranger: Stranger, question: Question) -> Reply {
+    pub(crate) async fn receive(&self, peer: UnauthenticatedPeer, question: Question) -> Reply {
         let answered = match question {
-            Question::Time => Ok(Answer::Time),
+            Question::Time => Ok(Outcome::Time),
             Question::Look(credentials) => {
-                self.invitation(&credentials).await.map(|invitation| Answer::Offer {
+                self.invitation(&credentials).await.map(|invitation| Outcome::Offer {
                     cluster: self.cluster.clone(),
                     surroundings: Some(self.surroundings(&invitation.grant)),
                     grant: invitation.grant,
                     is_for_group: invitation.uses > 1,
                 })
             }
-            Question::Join(application) => self.join(&stranger, application).await.map(Answer::Welcome),
-            Question::Return(request) => self.readmit(&stranger, &request).await.map(Answer::Renewed),
+            Question::Join(application) => self.join(&peer, application).await.map(Outcome::Welcome),
+            Question::Return(request) => self.readmit(&peer, &request).await.map(Outcome::Renewed),
         };
-        let answer = answered.unwrap_or_else(|status| {
-            debug!(from = %stranger.from, why = status.message(), "caller without a valid certificate rejected");
+        let outcome = answered.unwrap_or_else(|status| {
+            debug!(from = %peer.from, why = status.message(), "caller without a valid certificate rejected");
             match status.code() {
-                Code::FailedPrecondition | Code::InvalidArgument => Answer::Refused(status.message().to_owned()),
-                _ => Answer::Unavailable(status.message().to_owned()),
+                Code::FailedPrecondition | Code::InvalidArgument => {
+                    Outcome::Refused(status.message().to_owned())
+                }
+                _ => Outcome::Unavailable(status.message().to_owned()),
             }
         });
-        Reply { unix_ms: raft::now(), answer }
+        Reply { unix_ms: raft::now(), outcome }
     }
 
     async fn invitation(&self, Credentials { token, claim }: &Credentials) -> Result<Invitation, Status> {
@@ -90,7 +92,7 @@ impl Cluster {
         }
     }
 
-    async fn join(&self, stranger: &Stranger, application: Application) -> Result<Welcome, Status> {
+    async fn join(&self, peer: &UnauthenticatedPeer, application: Application) -> Result<Welcome, Status> {
         let Application { credentials, requests, host: applicant } = application;
         let Invitation { digest: token, grant, .. } = self.invitation(&credentials).await?;
         let authority = self.renew.signer()?;
@@ -121,7 +123,7 @@ impl Cluster {
         };
 
         let address = applicant.as_ref().map(|host| host.address.clone()).unwrap_or_default();
-        let from = stranger.from.ip().to_canonical().to_string();
+        let from = peer.from.ip().to_canonical().to_string();
         let public_address = applicant.as_ref().and_then(|host| host.public_address);
         let enrolment = Enrolment { invitation: token, claim, address, from, public_address };
         if let Err(status) = self.guard.commit(first.holder(), Action::Enrol(enrolment), changes, None).await
@@ -149,7 +151,7 @@ impl Cluster {
             let signed = self.renew.sign(&Subject { name: name.clone(), enrolled }, request).await?;
             certificates.insert(name.role, signed.certificate);
         }
-        info!(name = %first, from = %stranger.from, token = token.short(), "joined");
+        info!(name = %first, from = %peer.from, token = token.short(), "joined");
         let members =
             self.listed(applicant.as_ref().map(|_| &first.region), |member| Some(member.id) != voter);
         let authority = authority.certificate().to_owned();
@@ -275,9 +277,9 @@ impl Cluster {
     }
 
     /// Renews a certificate that is not valid yet, or one that has expired if an admin has just allowed that for its host.
-    async fn readmit(&self, stranger: &Stranger, request: &str) -> Result<String, Status> {
-        let was = stranger.was.as_ref().filter(|was| was.name.cluster == self.cluster);
-        if let Some(was) = was.filter(|_| !stranger.has_expired) {
+    async fn readmit(&self, peer: &UnauthenticatedPeer, request: &str) -> Result<String, Status> {
+        let was = peer.was.as_ref().filter(|was| was.name.cluster == self.cluster);
+        if let Some(was) = was.filter(|_| !peer.has_expired) {
             self.guard.level(&was.name).map_err(|status| refused(status.message()))?;
             return Ok(self.renew.sign(was, request).await?.certificate);
         }
@@ -291,10 +293,7 @@ impl Cluster {
             )));
         }
         self.guard
-            .record(
-                &was.name,
-                format!("renew an expired certificate from {}", stranger.from.ip().to_canonical()),
-            )
+            .record(&was.name, format!("renew an expired certificate from {}", peer.from.ip().to_canonical()))
             .await?;
         Ok(self.renew.sign(was, request).await?.certificate)
     }

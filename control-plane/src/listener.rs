@@ -8,7 +8,7 @@ use hyper::body::Incoming;
 use identity::server::{
     Bounds, Event, Peer, Server, Service, UNAUTHENTICATED_MAX, UNAUTHENTICATED_PER_HOST_MAX,
 };
-use identity::stranger::Stranger;
+use identity::stranger::UnauthenticatedPeer;
 use identity::{Live, Role};
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -64,8 +64,8 @@ impl Service for Calls {
         }
     }
 
-    async fn receive(&self, stranger: Stranger, question: Question) -> Option<Reply> {
-        Some(self.cluster.receive(stranger, question).await)
+    async fn receive(&self, peer: UnauthenticatedPeer, question: Question) -> Option<Reply> {
+        Some(self.cluster.receive(peer, question).await)
     }
 
     fn count(&self, event: Event) {

@@ -83,20 +83,20 @@ impl Processes {
                         send(0, to_process::Message::Trust(proto::json::text(&told)))?;
                     }
                 }
-                Some((question, answer)) = questions.recv() => {
+                Some((question, response)) = questions.recv() => {
                     number += 1;
-                    asked.retain(|_, answer| !answer.is_closed());
-                    asked.insert(number, answer);
+                    asked.retain(|_, response| !response.is_closed());
+                    asked.insert(number, response);
                     send(number, question)?;
                 }
                 next = received.message() => match next? {
                     None => return Ok(()),
-                    Some(v1::FromProcess { number: RECALL, message: Some(from_process::Message::Answer(answer)) }) => {
-                        restored::recall(&cluster.raft, identity, name, &answer.body);
+                    Some(v1::FromProcess { number: RECALL, message: Some(from_process::Message::Answer(response)) }) => {
+                        restored::recall(&cluster.raft, identity, name, &response.body);
                     }
-                    Some(v1::FromProcess { number, message: Some(from_process::Message::Answer(answer)) }) => {
+                    Some(v1::FromProcess { number, message: Some(from_process::Message::Answer(response)) }) => {
                         // The operator may have left.
-                        let _ = asked.remove(&number).map(|asker| asker.send(answer));
+                        let _ = asked.remove(&number).map(|asker| asker.send(response));
                     }
                     Some(v1::FromProcess { message: Some(from_process::Message::Status(status)), .. }) => {
                         if prost::Message::encoded_len(&status) > STATUS_BYTES_MAX {
@@ -139,9 +139,9 @@ impl Processes {
 
     async fn ask(&self, run: u64, question: to_process::Message) -> Answered {
         let gone = || Status::unavailable("the process has left this voter, or is too busy");
-        let (answer, answered) = oneshot::channel();
-        self.find(run).ok_or_else(gone)?.1.try_send((question, answer)).map_err(|_| gone())?;
-        let answered = timeout(ANSWER_MAX, answered).await;
+        let (response, answered) = oneshot::channel();
+        self.find(run).ok_or_else(gone)?.1.try_send((question, response)).map_err(|_| gone())?;
+        let answered = timeout(RESPONSE_TIMEOUT, answered).await;
         answered
             .map_err(|_| Status::deadline_exceeded("the process did not respond in time"))?
             .map(Response::new)
@@ -268,7 +268,7 @@ fn as_json(value: &impl serde::Serialize) -> Answered {
 
 /// Processes send their status every two seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// It may take a DNS lookup and two connections.
 const FOLLOW_EVERY: Duration = Duration::from_secs(10);
 /// The number of that question. The others count from 1.

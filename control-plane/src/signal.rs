@@ -63,7 +63,7 @@ impl Signal {
     /// Publishes the reports each second, until `stop`.
     pub(crate) async fn publish(self) {
         let Shared { reports, boards, own, all, metrics, stop, .. } = &*self.shared;
-        let mut second = tokio::time::interval(PICTURE_EVERY);
+        let mut second = tokio::time::interval(SNAPSHOT_EVERY);
         second.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while stop.run_until_cancelled(second.tick()).await.is_some() {
             let now = Instant::now();
@@ -86,16 +86,16 @@ impl Signal {
     ) -> BoxStream<'static, Result<v1::Picture, Status>> {
         let state = Some((source.subscribe(), self.shared.stop.clone()));
         stream::unfold(state, async |state| {
-            let (mut pictures, stop) = state?;
+            let (mut snapshots, stop) = state?;
             let changed = tokio::select! {
                 () = stop.cancelled() => false,
-                changed = pictures.changed() => changed.is_ok(),
+                changed = snapshots.changed() => changed.is_ok(),
             };
             if !changed {
                 return Some((Err(shutting_down()), None));
             }
-            let picture = pictures.borrow_and_update().as_ref().clone();
-            Some((Ok(picture), Some((pictures, stop))))
+            let snapshot = snapshots.borrow_and_update().as_ref().clone();
+            Some((Ok(snapshot), Some((snapshots, stop))))
         })
         .boxed()
     }
@@ -152,7 +152,7 @@ impl v1::signal_server::Signal for Signal {
     }
 }
 
-const PICTURE_EVERY: Duration = Duration::from_secs(1);
+const SNAPSHOT_EVERY: Duration = Duration::from_secs(1);
 /// Agents report each second. After this silence, the agent or its host is considered gone.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Enough for a node with the largest number of versions.

@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_answer_is_split_and_the_first_part_has_the_totals() {
+    fn a_long_response_is_split_and_the_first_part_has_the_totals() {
         for (count, sizes) in [(0, vec![0]), (3, vec![3]), (500, vec![500]), (1_001, vec![500, 500, 1])] {
             let groups =
                 (0..count).map(|hour| (Group { hour: Some(hour), ..Group::default() }, Sums::default()));

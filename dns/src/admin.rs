@@ -2,7 +2,7 @@
 
 use crate::inputs::Inputs;
 use crate::metrics;
-use crate::steer::Courses;
+use crate::steer::Plans;
 use arc_swap::ArcSwap;
 use axum::Router;
 use axum::extract::{Query, State};
@@ -22,7 +22,7 @@ use types::admin::dns::{DomainLookup, EdgeSeen, Lookup, OnMap};
 
 pub(crate) struct Pages {
     pub(crate) inputs: watch::Receiver<Inputs>,
-    pub(crate) courses: Arc<ArcSwap<Courses>>,
+    pub(crate) plans: Arc<ArcSwap<Plans>>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) follower: watch::Receiver<FollowerState>,
     pub(crate) dialer: Dialer,
@@ -71,12 +71,12 @@ impl Pages {
         if intent.is_some_and(|intent| (1..=down.len()).contains(&intent.fleet.edges.len())) {
             down = vec![format!("it reaches no edge, so it answers as if all were up; {}", down[0])];
         }
-        let zones = Vec::from_iter(self.courses.load().values().filter_map(|course| course.problem.clone()));
+        let zones = Vec::from_iter(self.plans.load().values().filter_map(|plan| plan.problem.clone()));
         zones.into_iter().chain(map_problem).chain(down).collect()
     }
 
     pub(crate) fn edges(&self) -> Vec<EdgeSeen> {
-        let (Inputs { intent, health, .. }, courses) = (self.inputs.borrow().clone(), self.courses.load());
+        let (Inputs { intent, health, .. }, plans) = (self.inputs.borrow().clone(), self.plans.load());
         let Some(intent) = intent else { return Vec::new() };
         let seen = |(address, edge): (&SocketAddr, &Edge)| {
             let check = health.of(*address);
@@ -87,9 +87,8 @@ impl Pages {
                 Some(Check::Misplaced(_)) => "misplaced",
                 Some(Check::NotReady | Check::Failed(_)) | None => "down",
             };
-            let percent = courses
-                .iter()
-                .map(|(name, it)| (name.clone(), (it.levels.of(*address) * 100.0).round() as u8));
+            let percent =
+                plans.iter().map(|(name, it)| (name.clone(), (it.levels.of(*address) * 100.0).round() as u8));
             let (hosts, problem) = (edge.hosts.clone(), check.and_then(Check::problem));
             EdgeSeen { address: *address, hosts, state: state.into(), problem, percent: percent.collect() }
         };
@@ -97,16 +96,15 @@ impl Pages {
     }
 
     fn lookup(&self, address: IpAddr) -> Lookup {
-        let (Inputs { intent, health, atlas, measured, .. }, courses) =
-            (self.inputs.borrow().clone(), self.courses.load());
+        let (Inputs { intent, health, atlas, measured, .. }, plans) =
+            (self.inputs.borrow().clone(), self.plans.load());
         let mut domains = Vec::new();
         for (intent, domain) in intent.iter().flat_map(|it| it.domains.iter().map(move |domain| (it, domain)))
         {
-            let Some(course) = courses.get(&domain.name) else { continue };
-            let situation =
-                Situation { domain, fleet: &intent.fleet, health: &health, levels: &course.levels };
-            let (area, scope) = course.locator.table.locate(address);
-            let nearest = course.locator.areas.get(usize::from(area)).cloned().unwrap_or_default();
+            let Some(plan) = plans.get(&domain.name) else { continue };
+            let situation = Situation { domain, fleet: &intent.fleet, health: &health, levels: &plan.levels };
+            let (area, scope) = plan.locator.table.locate(address);
+            let nearest = plan.locator.areas.get(usize::from(area)).cloned().unwrap_or_default();
             let answers = domain.names().map(|(name, allowed)| {
                 let shares =
                     [Family::V4, Family::V6].map(|family| situation.shares(allowed, &nearest, family));
@@ -119,7 +117,7 @@ impl Pages {
                         .collect(),
                 )
             });
-            let (answers, by) = (answers.collect(), course.locator.reason(address).into());
+            let (answers, by) = (answers.collect(), plan.locator.reason(address).into());
             domains.push(DomainLookup { domain: domain.name.clone(), by, nearest, scope, answers });
         }
         let measured = measured.of(Network::around(address)).into_iter();

@@ -43,9 +43,9 @@ pub(crate) fn text(pages: &Pages) -> String {
     let states = ["serving", "isolated", "drained", "down", "misplaced"];
     let states = states.map(|state| (state, edges.iter().filter(|edge| edge.state == state).count() as u64));
     page.gauge("edges", "Addresses of edges by the result of their health checks.", "state", &states);
-    let courses = pages.courses.load();
-    let signed = courses.iter().filter_map(|(domain, course)| {
-        let until = course.zone.as_ref()?.0.signed_until()?.duration_since(UNIX_EPOCH).ok()?;
+    let plans = pages.plans.load();
+    let signed = plans.iter().filter_map(|(domain, plan)| {
+        let until = plan.zone.as_ref()?.0.signed_until()?.duration_since(UNIX_EPOCH).ok()?;
         Some((domain.as_str(), until.as_secs()))
     });
     let help = "When the first DNSSEC signature expires, in Unix time.";

@@ -82,7 +82,7 @@ pub fn run(
         let voters = VoterList::open(file.control_plane, &file.data);
         let pages = Arc::new(Pages {
             inputs: inputs.subscribe(),
-            courses: steering.courses.clone(),
+            plans: steering.plans.clone(),
             counters: server.counters(),
             follower: follower.state(),
             dialer: dialer.clone(),

@@ -23,14 +23,14 @@ pub(crate) struct Steering {
     is_shifting: bool,
     pub(crate) catalog: Arc<ArcSwap<Catalog>>,
     /// What is behind the catalog, for operators.
-    pub(crate) courses: Arc<ArcSwap<Courses>>,
+    pub(crate) plans: Arc<ArcSwap<Plans>>,
 }
 
-pub(crate) type Courses = BTreeMap<DomainName, Course>;
+pub(crate) type Plans = BTreeMap<DomainName, Plan>;
 
 /// How the clients of one domain are steered now.
 #[derive(Clone)]
-pub(crate) struct Course {
+pub(crate) struct Plan {
     pub(crate) levels: Levels,
     pub(crate) locator: Arc<Locator>,
     /// The last one without errors, with the locator that its areas belong to.
@@ -40,8 +40,8 @@ pub(crate) struct Course {
 
 impl Steering {
     pub(crate) fn new(region: RegionName) -> Self {
-        let (signatures, catalog, courses) = Default::default();
-        Self { region, signatures, updated: Instant::now(), is_shifting: false, catalog, courses }
+        let (signatures, catalog, plans) = Default::default();
+        Self { region, signatures, updated: Instant::now(), is_shifting: false, catalog, plans }
     }
 
     /// Never returns.
@@ -58,28 +58,27 @@ impl Steering {
         // Time counts towards a shift only since the change that began it.
         let elapsed = if self.is_shifting { self.updated.elapsed() } else { Duration::ZERO };
         (self.updated, self.is_shifting) = (Instant::now(), false);
-        let before = self.courses.load_full();
-        let course = |domain: &Domain| {
-            (domain.name.clone(), self.course(domain, intent, inputs, before.get(&domain.name), elapsed))
+        let before = self.plans.load_full();
+        let plan = |domain: &Domain| {
+            (domain.name.clone(), self.plan(domain, intent, inputs, before.get(&domain.name), elapsed))
         };
-        let courses: Courses = intent.domains.iter().map(course).collect();
+        let plans: Plans = intent.domains.iter().map(plan).collect();
         // Resolvers that are refused ask a name server whose edges and keys are current.
         let is_silent =
             inputs.is_revoked || sabotage::is_off("fail-open") && !inputs.health.down().is_empty();
-        let zones =
-            courses.values().filter(|_| !is_silent).filter_map(|course| course.zone.clone()).collect();
+        let zones = plans.values().filter(|_| !is_silent).filter_map(|plan| plan.zone.clone()).collect();
         self.catalog.store(Arc::new(Catalog::new(zones)));
-        self.courses.store(Arc::new(courses));
+        self.plans.store(Arc::new(plans));
     }
 
-    fn course(
+    fn plan(
         &mut self,
         domain: &Domain,
         intent: &Intent,
         inputs: &Inputs,
-        before: Option<&Course>,
+        before: Option<&Plan>,
         elapsed: Duration,
-    ) -> Course {
+    ) -> Plan {
         let (fleet, none) = (&intent.fleet, Levels::default());
         let locator = before.map(|it| it.locator.clone()).filter(|it| it.fits(domain, fleet, inputs));
         let locator = locator.unwrap_or_else(|| Arc::new(Locator::new(domain, fleet, inputs, &self.region)));
@@ -103,7 +102,7 @@ impl Steering {
                 (before.and_then(|before| before.zone.clone()), Some(problem))
             }
         };
-        Course { levels, locator, zone, problem }
+        Plan { levels, locator, zone, problem }
     }
 }
 

@@ -4,7 +4,7 @@
 pub(crate) mod course;
 
 use crate::Edge;
-use crate::admitted::{Admitted, Course};
+use crate::admitted::{Admitted, Plan};
 use crate::quota::charge::ExpectedUse;
 use crate::quota::estimate::Size;
 use crate::quota::headers::RateLimits;
@@ -31,7 +31,7 @@ pub(crate) struct Parameters<'a> {
     pub(crate) stream: bool,
     pub(crate) include_usage: bool,
     /// The number of answers that the client wants.
-    pub(crate) answers: u64,
+    pub(crate) choices: u64,
     /// The most tokens that an answer may have, if the client set a limit.
     pub(crate) max_tokens: Option<u64>,
     pub(crate) size: Size,
@@ -58,28 +58,28 @@ pub(crate) async fn admit(
     parameters: Parameters<'_>,
     record: &mut Record<'_>,
 ) -> Result<Admitted, Refusal> {
-    let Parameters { answers, max_tokens, size, .. } = parameters;
+    let Parameters { choices, max_tokens, size, .. } = parameters;
     let table = edge.routing_table()?;
     let first_turn = parameters.first_turn;
     let mut admitted = prepare(edge, &table, caller, parameters, record)?;
     if table.traffic.contains_key(&admitted.model) {
         let conversation = prefix::conversation(&caller.tenant, &admitted.prefix, first_turn);
-        let mut course = Box::new(Course { conversation, size, max_tokens, ..Course::default() });
-        course.allow_fallbacks(&table, caller, &admitted.model);
-        course.draw(edge, &table, caller, &mut admitted);
+        let mut plan = Box::new(Plan { conversation, size, max_tokens, ..Plan::default() });
+        plan.allow_fallbacks(&table, caller, &admitted.model);
+        plan.draw(edge, &table, caller, &mut admitted);
     } else if table.names.contains_key(&admitted.version) {
         // Only so that the client is told the name.
-        admitted.course = Some(Box::default());
+        admitted.plan = Some(Box::default());
     }
     record.version_chosen(&admitted, table.names.get(&admitted.version));
-    let tokens = edge.estimates.expected(admitted.version, size, max_tokens, answers);
+    let tokens = edge.estimates.expected(admitted.version, size, max_tokens, choices);
     admitted.usual_prompt = tokens.usual_prompt;
     let model = admitted.model.as_str();
     let reservation = edge.reserve(caller, ExpectedUse { model, tokens, price: admitted.price }).await?;
     recipient.tell_limits(degrade(edge, caller, &mut admitted, &reservation));
     admitted.count(edge, &table, caller.regions());
     // With several answers, their lengths are known only as a sum.
-    let is_unbounded = max_tokens.is_none() && answers <= 1;
+    let is_unbounded = max_tokens.is_none() && choices <= 1;
     record.reserved(reservation, admitted.price, size, is_unbounded);
     let opened = usage::Opened {
         id: record.id,
@@ -111,7 +111,7 @@ fn prepare(
         is_aliased: name.as_str() != parameters.model,
         hold: table.scaled.get(&name).map(|scaled| scaled.hold),
         counted: None,
-        course: None,
+        plan: None,
         model: name,
         version,
         price: table.prices.get(&version).copied(),
@@ -129,7 +129,7 @@ fn prepare(
         prefix: parameters.prefix,
         stream: parameters.stream,
         include_usage: parameters.include_usage,
-        answers: parameters.answers,
+        choices: parameters.choices,
         is_passed_through: parameters.is_passed_through,
         seed: u64::from_le_bytes(random::bytes()),
         id: record.request_id().to_owned(),

@@ -47,7 +47,7 @@ pub(crate) struct Admitted {
     pub(crate) stream: bool,
     pub(crate) include_usage: bool,
     /// The number of answers that the client wants.
-    pub(crate) answers: u64,
+    pub(crate) choices: u64,
     /// Whether the edge passes the request and its answer through without parsing them.
     pub(crate) is_passed_through: bool,
     /// The same for all attempts, so that they all sample the same tokens.
@@ -65,12 +65,12 @@ pub(crate) struct Admitted {
     /// Set once it is within its tenant's limits.
     pub(crate) counted: Option<Counted>,
     /// `None` unless its model has fallbacks, or versions that are named or several.
-    pub(crate) course: Option<Box<Course>>,
+    pub(crate) plan: Option<Box<Plan>>,
 }
 
 /// How the version of a request was drawn, and what else may respond to it.
 #[derive(Default)]
-pub(crate) struct Course {
+pub(crate) struct Plan {
     pub(crate) conversation: u64,
     pub(crate) size: Size,
     /// The client's own limit.
@@ -95,13 +95,7 @@ pub(crate) struct Course {
 
 impl Admitted {
     /// A chat that the edge itself asks, and that has no tenant. Its limit is only a bound, as in a translation.
-    pub(crate) fn own(
-        edge: &Edge,
-        model: ModelName,
-        version: ModelVersion,
-        body: &[u8],
-        course: Course,
-    ) -> Self {
+    pub(crate) fn own(edge: &Edge, model: ModelName, version: ModelVersion, body: &[u8], plan: Plan) -> Self {
         let prompt_tokens = Size::of(body, 0).tokens();
         Self {
             endpoint: Endpoint::Chat,
@@ -123,7 +117,7 @@ impl Admitted {
             prefix: Prefix::default(),
             stream: false,
             include_usage: false,
-            answers: 1,
+            choices: 1,
             is_passed_through: false,
             seed: 0,
             id: RequestId::from_random(random::bytes()).to_string(),
@@ -133,7 +127,7 @@ impl Admitted {
             max_tokens: None,
             hold: None,
             counted: None,
-            course: Some(Box::new(course)),
+            plan: Some(Box::new(plan)),
         }
     }
 
@@ -148,17 +142,17 @@ impl Admitted {
             fields: self.fields.clone(),
             traceparent: None,
             counted: None,
-            course: None,
+            plan: None,
             ..*self
         }
     }
 
     pub(crate) fn has_alternatives(&self) -> bool {
-        self.course.as_ref().is_some_and(|course| course.has_alternatives())
+        self.plan.as_ref().is_some_and(|plan| plan.has_alternatives())
     }
 
     pub(crate) fn is_tentative(&self) -> bool {
-        self.course.as_ref().is_some_and(|course| course.is_tentative)
+        self.plan.as_ref().is_some_and(|plan| plan.is_tentative)
     }
 
     /// Makes it a request for the deployed version of another model.
@@ -180,7 +174,7 @@ impl Admitted {
     pub(crate) fn count(&mut self, edge: &Edge, table: &RoutingTable, residency: Option<&[RegionName]>) {
         let regions = table.regions_for(self.model.as_str(), &self.tenant, residency);
         let is_deployed = |model: &Model| model.version == self.version || model.former == Some(self.version);
-        let is_other = self.course.is_some() && !table.models.get(&self.model).is_some_and(is_deployed);
+        let is_other = self.plan.is_some() && !table.models.get(&self.model).is_some_and(is_deployed);
         let version = is_other.then_some(self.version);
         self.counted = Some(edge.flows.count(&self.model, version, regions.as_deref(), self.priority));
     }
@@ -199,7 +193,7 @@ impl Admitted {
     }
 }
 
-impl Course {
+impl Plan {
     pub(crate) fn has_alternatives(&self) -> bool {
         self.stand_in.is_some() || !self.fallbacks.is_empty() || self.long_context.is_some()
     }

@@ -1,6 +1,6 @@
 //! Answers a request. Each step is one call, with a file of its own.
 //!
-//! Only [`Edge::receive`] reads from a connection. Requests that have none enter at [`Edge::answer_without_client`].
+//! Only [`Edge::receive`] reads from a connection. Requests that have none enter at [`Edge::response_without_client`].
 
 use crate::Edge;
 use crate::admit::{Parameters, admit, course};
@@ -83,7 +83,7 @@ impl Answer for Arc<Edge> {
 impl Edge {
     /// Runs a request that has no connection. An error goes to `destination` too. Dropping the future cancels the
     /// request, like a client that leaves.
-    pub(crate) async fn answer_without_client(
+    pub(crate) async fn response_without_client(
         self: &Arc<Self>,
         sender: Sender<'_>,
         body: Bytes,
@@ -184,7 +184,7 @@ impl Edge {
                 Box::pin(translate::response(self, recipient, caller, record.id, take(body), held)).await?
             }
             Kind::Message => {
-                Box::pin(translate::message(recipient, record.id, take(body), held, Purpose::Answer)).await?
+                Box::pin(translate::message(recipient, record.id, take(body), held, Purpose::Respond)).await?
             }
             Kind::CountTokens => {
                 return Box::pin(translate::count_tokens(self, recipient, caller, take(body), held, record))
@@ -202,7 +202,7 @@ impl Edge {
             model: &view.model,
             stream: view.stream,
             include_usage: view.include_usage,
-            answers: view.n,
+            choices: view.n,
             max_tokens: view.max_tokens,
             size: Size::of(&body, view.outline.file_bytes),
             shape: view.shape,
@@ -248,7 +248,7 @@ impl Edge {
             model: &model,
             stream: false,
             include_usage: false,
-            answers: 1,
+            choices: 1,
             max_tokens: Some(0),
             size: Size::of(body, file_bytes),
             shape: Shape::default(),
@@ -274,7 +274,7 @@ impl Edge {
         let edge = self.clone();
         tokio::spawn(self.leaving.clone().run_until_cancelled_owned(async move {
             let sender = Sender::Edge(&shadow.admitted);
-            let outcome = edge.answer_without_client(sender, body, Destination::Nowhere).await;
+            let outcome = edge.response_without_client(sender, body, Destination::Nowhere).await;
             shadow.ended(&edge, &outcome);
         }));
     }

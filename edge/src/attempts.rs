@@ -181,7 +181,7 @@ impl<'a> Attempts<'a> {
             return stop;
         }
         // Another model may well take it.
-        let has_fallbacks = self.admitted.course.as_ref().is_some_and(|course| !course.fallbacks.is_empty());
+        let has_fallbacks = self.admitted.plan.as_ref().is_some_and(|plan| !plan.fallbacks.is_empty());
         match self.fault_of_request(path).await.filter(|_| !has_fallbacks) {
             Some(error) => Stop::Engine {
                 status: refusal::rejected_with(&error),
@@ -358,8 +358,8 @@ impl<'a> Attempts<'a> {
             Some(Resumed::OnAgent { body, position }) => {
                 (header::RESUME_PATH, body.clone(), Some(*position), None)
             }
-            Some(Resumed::OnServer(answer)) => {
-                (admitted.endpoint.path(), self.body.clone(), None, Some(answer.clone()))
+            Some(Resumed::OnServer(earlier)) => {
+                (admitted.endpoint.path(), self.body.clone(), None, Some(earlier.clone()))
             }
             None => (admitted.endpoint.path(), self.body.clone(), None, None),
         };
@@ -415,7 +415,7 @@ fn allowed<'a>(
     admitted: &Admitted,
     residency: &'a Residency,
 ) -> Option<Cow<'a, [RegionName]>> {
-    match admitted.course.as_ref().and_then(|course| course.regions.clone()) {
+    match admitted.plan.as_ref().and_then(|plan| plan.regions.clone()) {
         Some(own) => Some(own.into()),
         None => table.regions_for(admitted.model.as_str(), &admitted.tenant, residency.regions()),
     }

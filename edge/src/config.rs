@@ -164,11 +164,11 @@ impl TryFrom<File> for Config {
                 None
             }
         };
-        if let Some(Destination::Folder(folder)) = &export
-            && folder.exists()
-            && !folder.is_dir()
+        if let Some(Destination::Directory(directory)) = &export
+            && directory.exists()
+            && !directory.is_dir()
         {
-            problems.push(format!("usage.export.url: {} is not a directory", folder.display()));
+            problems.push(format!("usage.export.url: {} is not a directory", directory.display()));
         }
         let kafka = file.usage.kafka.map(|kafka| topic_of(kafka, &mut problems));
         let mut paths = vec![("identity", &file.identity)];

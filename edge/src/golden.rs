@@ -1,7 +1,7 @@
 //! Asks both versions of a rollout its golden prompts, before the new one gets traffic and for as long as it does.
 
 use crate::Edge;
-use crate::admitted::{Admitted, Course};
+use crate::admitted::{Admitted, Plan};
 use crate::answer::Sender;
 use crate::recipient::{Collected, Destination};
 use crate::refusal::Refusal;
@@ -83,11 +83,14 @@ async fn is_missed(
     let limit = if expect.is_empty() { 8 } else { TOKENS_MAX };
     let body = json!({"model": rollout.model, "messages": messages, "temperature": 0, "max_tokens": limit})
         .to_string();
-    let course = Course { regions: Some(regions.clone()), ..Course::default() };
-    let admitted = Admitted::own(edge, rollout.model.clone(), version, body.as_bytes(), course);
+    let plan = Plan { regions: Some(regions.clone()), ..Plan::default() };
+    let admitted = Admitted::own(edge, rollout.model.clone(), version, body.as_bytes(), plan);
     let mut response = Collected::default();
-    let asked =
-        edge.answer_without_client(Sender::Edge(&admitted), body.into(), Destination::Memory(&mut response));
+    let asked = edge.response_without_client(
+        Sender::Edge(&admitted),
+        body.into(),
+        Destination::Memory(&mut response),
+    );
     match tokio::time::timeout(RESPONSE_MAX, asked).await {
         Ok(Ok(_)) => Some(!contains(&response.body, expect) && !daemon::sabotage::is_off("golden-prompts")),
         Ok(Err(Stop::Refused(Refusal::NoRoute(_) | Refusal::ServersLimited { .. }))) => None,

@@ -23,7 +23,7 @@ pub(crate) enum NotResumable {
     /// The tenant's policy turns resumes off.
     Policy,
     /// The client wants several answers, but only one sequence of tokens can be resumed.
-    SeveralAnswers,
+    SeveralChoices,
     /// The server has no agent, and is not an engine whose streams the edge can read.
     Plain,
     /// The request has images or audio, which token ids do not describe.
@@ -34,7 +34,7 @@ pub(crate) enum NotResumable {
 
 types::text_enum! { NotResumable {
     Policy: "policy",
-    SeveralAnswers: "several-answers",
+    SeveralChoices: "several-answers",
     Plain: "plain",
     Media: "media",
     Buffer: "buffer",

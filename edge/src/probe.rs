@@ -94,7 +94,7 @@ async fn probe(edge: Arc<Edge>, target: Arc<Target>, dead_turn: Arc<Mutex<()>>) 
         let asked = Instant::now();
         // Other servers may use a thread for each connection, so they are not made to hold several idle ones.
         let turn = if target.server.is_none() { turn } else { 0 };
-        let answered = ask(&edge, edge.workers.by_turn(turn), &target, patience(took)).await;
+        let answered = ask(&edge, edge.workers.by_turn(turn), &target, miss_timeout(took)).await;
         if answered.is_some() {
             (took, alive_at) = (asked.elapsed(), asked);
         } else if alive_at.elapsed() > DEAD_AFTER {
@@ -144,18 +144,18 @@ fn interval(kind: &NodeKind, serves: bool, in_flight: u32) -> Duration {
     }
 }
 
-/// Sends one probe. Each time that `patience` passes without an answer, the node counts as having missed a probe, so
+/// Sends one probe. Each time that `miss_timeout` passes without an answer, the node counts as having missed a probe, so
 /// that a silent node is found quickly. The probe itself continues, because a late answer still shows that the node
 /// is up.
-async fn ask(edge: &Arc<Edge>, on: &Handle, target: &Arc<Target>, patience: Duration) -> Option<Frames> {
+async fn ask(edge: &Arc<Edge>, on: &Handle, target: &Arc<Target>, miss_timeout: Duration) -> Option<Frames> {
     let asked = Instant::now();
     let mut load = {
         let (edge, target) = (edge.clone(), target.clone());
         AbortOnDropHandle::new(on.spawn(async move { stopwatch::timed(load(&edge, &target)).await }))
     };
     // It ends before the probe's own timeout does, so that a late answer is never taken for an error.
-    while asked.elapsed() + patience < ANSWER_MAX {
-        let Ok(answered) = tokio::time::timeout(patience, &mut load).await else {
+    while asked.elapsed() + miss_timeout < RESPONSE_TIMEOUT {
+        let Ok(answered) = tokio::time::timeout(miss_timeout, &mut load).await else {
             record_late(edge, target, asked.elapsed());
             continue;
         };
@@ -222,8 +222,8 @@ fn record(edge: &Edge, target: &Target, answered: Result<&Frames, &Fault>, took:
 }
 
 /// How long to wait for an answer: twice as long as the last one took, within bounds.
-fn patience(took: Duration) -> Duration {
-    (2 * took).clamp(PATIENCE, PATIENCE_MAX)
+fn miss_timeout(took: Duration) -> Duration {
+    (2 * took).clamp(MISS_TIMEOUT, MISS_TIMEOUT_MAX)
 }
 
 async fn load(edge: &Edge, target: &Target) -> Result<Frames, Fault> {
@@ -239,14 +239,15 @@ fn down(detail: String) -> Fault {
 
 async fn agent_load(edge: &Edge, node: &Node) -> Result<Frames, String> {
     let headers = [(types::header::PROTOCOL, types::header::PROTOCOL_VERSION)];
-    let sent = edge.upstreams.send(node, "GET", "/rhumb/v1/load", &headers, &[], ANSWER_MAX);
-    let mut answer = sent.await.map_err(|error| chain(&error))?;
-    if answer.status() != 200 {
-        return Err(format!("status {}", answer.status()));
+    let sent = edge.upstreams.send(node, "GET", "/rhumb/v1/load", &headers, &[], RESPONSE_TIMEOUT);
+    let mut response = sent.await.map_err(|error| chain(&error))?;
+    if response.status() != 200 {
+        return Err(format!("status {}", response.status()));
     }
-    let body = answer.read_all(ANSWER_BYTES_MAX, ANSWER_MAX).await.map_err(|error| chain(&error))?;
+    let body =
+        response.read_all(RESPONSE_BYTES_MAX, RESPONSE_TIMEOUT).await.map_err(|error| chain(&error))?;
     let body = body.ok_or("its response is too long")?;
-    answer.release();
+    response.release();
     let text = String::from_utf8(body).map_err(|_| "its response is not text")?;
     // A newer agent may write lines that this edge cannot parse. The others are still valid.
     let frames = text.lines().filter_map(|line| {
@@ -264,12 +265,12 @@ const INTERVAL_UNTIL_SERVING: Duration = Duration::from_millis(250);
 const INTERVAL_WHILE_AWAITED: Duration = Duration::from_millis(40);
 /// A node is down after three missed probes: 1.2 s, in which a lost packet is sent again twice. This is twice the
 /// longest round trip on earth.
-const PATIENCE: Duration = Duration::from_millis(400);
-const PATIENCE_MAX: Duration = Duration::from_secs(2);
+const MISS_TIMEOUT: Duration = Duration::from_millis(400);
+const MISS_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// Enough for three round trips on the slowest link and a connection attempt whose first packet is lost.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Enough for about two hundred model versions on one node.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// A node that only missed a few probes does not wait behind the dead ones.
 const DEAD_AFTER: Duration = Duration::from_secs(5);
 /// Two hundred probes a second for all dead nodes together. Fifty of them are probed as often as one.

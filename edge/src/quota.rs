@@ -102,23 +102,23 @@ impl Quotas {
     pub(crate) fn follow(&self, changed: Changed<'_>) {
         let Changed::These(events) = changed else {
             self.tenants.lock().wake_all();
-            return self.tenants().iter().for_each(|(tenant, _)| self.doubt_limits(tenant, |_| true));
+            return self.tenants().iter().for_each(|(tenant, _)| self.mark_limits_stale(tenant, |_| true));
         };
         for event in events {
             let Event::Put(stored) = event else { continue };
             match &stored.resource {
-                Resource::Tenant(tenant) => self.doubt_limits(&tenant.name, |_| true),
-                Resource::Key(key) => self.doubt_limits(&key.tenant, |of| *of == Subject::Key(key.id)),
+                Resource::Tenant(tenant) => self.mark_limits_stale(&tenant.name, |_| true),
+                Resource::Key(key) => self.mark_limits_stale(&key.tenant, |of| *of == Subject::Key(key.id)),
                 _ => {}
             }
         }
     }
 
-    fn doubt_limits(&self, tenant: &TenantName, is_changed: impl Fn(&Subject) -> bool) {
+    fn mark_limits_stale(&self, tenant: &TenantName, is_changed: impl Fn(&Subject) -> bool) {
         let Some(entry) = self.tenants.lock().wake(tenant).cloned() else { return };
         for ((subject, _), bucket) in entry.quota().buckets().iter_mut() {
             if is_changed(subject) {
-                bucket.local.doubt_limit();
+                bucket.local.mark_limit_stale();
             }
         }
         self.ask_soon(tenant);

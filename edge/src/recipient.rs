@@ -10,7 +10,7 @@ use crate::refusal::{self, Refusal};
 use bytes::Bytes;
 use openai::sse::write_event;
 use openai::translate::Translation;
-use openai::{BrokenAnswer, ErrorObject};
+use openai::{BrokenResponse, ErrorObject};
 use std::time::Duration;
 
 /// Where a response goes. Only a client gets headers, and comments while it waits.
@@ -145,7 +145,7 @@ impl<'a> Recipient<'a> {
     }
 
     /// Translates a complete chat response if the request has another API.
-    pub(crate) async fn translated(&mut self, chat: Bytes) -> Result<Bytes, BrokenAnswer> {
+    pub(crate) async fn translated(&mut self, chat: Bytes) -> Result<Bytes, BrokenResponse> {
         let Some(translation) = &mut self.translation else { return Ok(chat) };
         let response = translation.whole(&chat)?;
         self.keep_if_complete().await;

@@ -15,7 +15,7 @@ use crate::refusal::stop::Stop;
 use crate::relay::delivery::{Delivery, Lost};
 use crate::relay::keep_alive::KeepAlive;
 use crate::request_record::Record;
-use openai::BrokenAnswer;
+use openai::BrokenResponse;
 use std::pin::pin;
 
 /// Makes attempts until one begins an answer, and relays that. Starts over if a whole answer is lost on the way.
@@ -80,7 +80,7 @@ async fn relay_events<'a>(
     answering: Box<Answering<'a>>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    if attempts.admitted.course.is_some() {
+    if attempts.admitted.plan.is_some() {
         Box::pin(fix_version(attempts.edge, recipient, attempts.admitted, record)).await?;
     }
     recipient.begin_events(record.request_id()).await?;
@@ -167,12 +167,12 @@ async fn relay_whole<'a>(
         Ok(json) => json,
         Err(unfit) => return Ok(Err(unfit.into())),
     };
-    if attempts.admitted.course.is_some() {
+    if attempts.admitted.plan.is_some() {
         Box::pin(fix_version(attempts.edge, recipient, attempts.admitted, record)).await?;
     }
     let json = recipient.translated(json.into()).await.map_err(|error| {
         tracing::warn!(request = record.request_id(), "cannot translate the response for the client's API");
-        let said = matches!(error, BrokenAnswer::UnknownEnd(_)).then(|| error.to_string());
+        let said = matches!(error, BrokenResponse::UnknownEnd(_)).then(|| error.to_string());
         Refusal::AttemptsFailed { attempts: attempts.count(), retry_after: None, said }
     })?;
     let resumed = delivered.joins.exactness.map(|exactness| ("rhumb-resume", exactness.as_str()));

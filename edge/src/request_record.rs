@@ -281,18 +281,18 @@ impl Record<'_> {
         let reserved = self.reserved.take()?;
         let Reserved { reservation, price, size, is_unbounded } = reserved;
         let (prompt_tokens, cached_tokens) = self.prompt_paid();
-        let answer_tokens = self.delivered.completion_tokens;
-        let tokens = prompt_tokens.saturating_add(answer_tokens);
-        let cost = price.map(|price| price.cost(prompt_tokens, cached_tokens, answer_tokens));
+        let output_tokens = self.delivered.completion_tokens;
+        let tokens = prompt_tokens.saturating_add(output_tokens);
+        let cost = price.map(|price| price.cost(prompt_tokens, cached_tokens, output_tokens));
         let is_served = self.ended != Ended::Refused;
         // A request that failed on our side does not count against the client's limits.
         let is_our_fault = self.all_failed || self.status.is_none_or(|status| status >= 500);
         let requests = u64::from(is_served || !is_our_fault);
         reservation.settle(Used { requests, tokens, cost: cost.unwrap_or_default() });
         if let (Ended::Complete, Some(version)) = (self.ended, self.version) {
-            let answer = is_unbounded.then_some(answer_tokens);
+            let output = is_unbounded.then_some(output_tokens);
             let prompt = if self.delivered.is_prompt_estimated { 0 } else { self.prompt_tokens };
-            self.edge.estimates.learn(version, size, prompt, answer);
+            self.edge.estimates.learn(version, size, prompt, output);
         }
         cost
     }
@@ -394,7 +394,7 @@ impl Drop for Record<'_> {
         metrics.requests[self.ended as usize].inc();
         metrics.prompt_tokens.inc_by(self.prompt_tokens);
         metrics.completion_tokens.inc_by(completion_tokens);
-        if self.delivered.is_prompt_estimated || self.delivered.is_answer_estimated {
+        if self.delivered.is_prompt_estimated || self.delivered.is_output_estimated {
             metrics.usage_estimated.inc();
         }
         if self.client_retries > 0 {

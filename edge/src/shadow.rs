@@ -2,7 +2,7 @@
 //! to residency. It gets one attempt, and waits for nothing.
 
 use crate::Edge;
-use crate::admitted::{Admitted, Course};
+use crate::admitted::{Admitted, Plan};
 use crate::outcome::Ended;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
@@ -17,7 +17,7 @@ pub(crate) struct Shadow {
 impl Shadow {
     /// `None` unless the request was drawn for a copy, and the edge has room for one.
     pub(crate) fn new(edge: &Edge, original: &Admitted, body_bytes: usize) -> Option<Box<Self>> {
-        let version = original.course.as_ref()?.shadow?;
+        let version = original.plan.as_ref()?.shadow?;
         let kib = u32::try_from(body_bytes >> 10).unwrap_or(u32::MAX).max(REQUEST_KIB_MIN);
         let room = edge.shadow_room.clone().try_acquire_many_owned(kib);
         let (Ok(room), Ok(table)) = (room, edge.routing_table()) else {
@@ -27,7 +27,7 @@ impl Shadow {
         let mut admitted = Admitted {
             version,
             resume: Resume::Off,
-            course: Some(Box::new(Course { is_tentative: true, ..Course::default() })),
+            plan: Some(Box::new(Plan { is_tentative: true, ..Plan::default() })),
             ..original.copy()
         };
         admitted.count(edge, &table, edge.tenants.residency(&admitted.tenant).regions());

@@ -113,9 +113,10 @@ impl Wakes {
         );
         let ask = async |agent: &NodeKey| {
             let sent = upstreams.send(table.nodes.get(agent)?, "POST", &path, &headers, &[], ASK_MAX);
-            let mut answer = sent.await.ok()?;
-            let (status, body) = (answer.status(), answer.read_all(ANSWER_BYTES_MAX, ASK_MAX).await.ok()??);
-            answer.release();
+            let mut response = sent.await.ok()?;
+            let (status, body) =
+                (response.status(), response.read_all(RESPONSE_BYTES_MAX, ASK_MAX).await.ok()??);
+            response.release();
             serde_json::from_slice(&body).ok().filter(|_| status == 200)
         };
         let mut asks = Vec::new();
@@ -132,4 +133,4 @@ pub(crate) const AGAIN_AFTER: Duration = Duration::from_millis(500);
 const ROOM_FOUND_IN: Duration = Duration::from_secs(10);
 /// A handshake across the world.
 const ASK_MAX: Duration = Duration::from_secs(1);
-const ANSWER_BYTES_MAX: usize = 4 << 10;
+const RESPONSE_BYTES_MAX: usize = 4 << 10;

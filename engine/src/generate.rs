@@ -22,7 +22,7 @@ pub struct Generator {
     tokenizer: Arc<Tokenizer>,
     cache: KvCache,
     scheduler: Scheduler,
-    answers: BTreeMap<SequenceId, Answer>,
+    generations: BTreeMap<SequenceId, Generation>,
     ids: u64,
     /// The minimum duration of a step.
     step_time: Duration,
@@ -32,7 +32,7 @@ pub struct Generator {
 
 /// A sequence, and the channel to its reader.
 #[derive(Debug)]
-struct Answer {
+struct Generation {
     sequence: Sequence,
     events: Sender<Event>,
     arrived: Instant,
@@ -57,7 +57,7 @@ impl Generator {
             tokenizer,
             cache,
             scheduler,
-            answers: BTreeMap::new(),
+            generations: BTreeMap::new(),
             ids: 0,
             step_time,
             load,
@@ -108,14 +108,15 @@ impl Generator {
         self.ids += 1;
         // Tokens that were generated elsewhere are part of the prompt for the scheduler.
         self.scheduler.enqueue(id, sequence.tokens().len());
-        self.answers.insert(id, Answer { sequence, events, arrived, permit });
+        self.generations.insert(id, Generation { sequence, events, arrived, permit });
         Some(())
     }
 
     /// Ends the sequences of clients that have disconnected.
     fn drop_abandoned(&mut self) {
-        let left = |(id, answer): (&SequenceId, &Answer)| answer.events.is_closed().then_some(*id);
-        let abandoned: Vec<_> = self.answers.iter().filter_map(left).collect();
+        let left =
+            |(id, generation): (&SequenceId, &Generation)| generation.events.is_closed().then_some(*id);
+        let abandoned: Vec<_> = self.generations.iter().filter_map(left).collect();
         for id in abandoned {
             self.end(id, Outcome::Cancelled);
         }
@@ -142,7 +143,7 @@ impl Generator {
 
     fn compute(&mut self, step: &Step) -> Vec<f32> {
         let part = |work: &Work| Part {
-            tokens: &self.answers[&work.id].sequence.tokens()[work.from..work.from + work.count],
+            tokens: &self.generations[&work.id].sequence.tokens()[work.from..work.from + work.count],
             from: work.from,
             blocks: self.scheduler.blocks(work.id),
             logits: work.draws,
@@ -152,8 +153,8 @@ impl Generator {
     }
 
     fn draw(&mut self, id: SequenceId, logits: &mut [f32]) {
-        let Some(answer) = self.answers.get_mut(&id) else { return };
-        let Answer { sequence, events, arrived, .. } = answer;
+        let Some(generation) = self.generations.get_mut(&id) else { return };
+        let Generation { sequence, events, arrived, .. } = generation;
         let progress = sequence.draw(logits, &self.model.config().end_tokens, &self.tokenizer);
         if sequence.drawn() == 1 {
             self.metrics.first_token(arrived.elapsed().as_secs_f64(), sequence.tokens().len() - 1);
@@ -184,7 +185,7 @@ impl Generator {
 
     fn end(&mut self, id: SequenceId, outcome: Outcome) -> Option<Sender<Event>> {
         self.scheduler.remove(id);
-        let Answer { events, permit, .. } = self.answers.remove(&id)?;
+        let Generation { events, permit, .. } = self.generations.remove(&id)?;
         drop(permit);
         self.load.update(self.state());
         self.metrics.ended(outcome);

@@ -52,8 +52,8 @@ pub enum VerifyError {
 }
 
 /// Reads the manifest of a model's folder, without checking the files: see [`Manifest::verify`].
-pub fn read(folder: &Path) -> Result<Manifest, ReadError> {
-    let path = folder.join(FILE_NAME);
+pub fn read(directory: &Path) -> Result<Manifest, ReadError> {
+    let path = directory.join(FILE_NAME);
     let text = match std::fs::read(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(ReadError::Missing { path }),
@@ -80,9 +80,9 @@ impl Manifest {
     }
 
     /// Compares every file with its digest.
-    pub fn verify(&self, folder: &Path) -> Result<(), VerifyError> {
+    pub fn verify(&self, directory: &Path) -> Result<(), VerifyError> {
         self.files.iter().try_for_each(|(name, expected)| {
-            let path = folder.join(name);
+            let path = directory.join(name);
             match digest(&path) {
                 Ok(found) if found == *expected => Ok(()),
                 Ok(found) => Err(VerifyError::Digest { path, expected: expected.clone(), found }),
@@ -136,9 +136,9 @@ mod tests {
     const CANONICAL: &str = r#"{"architecture":"llama","context_length":8,"dtype":"float32","files":{"a":"sha256:1","b.json":"sha256:2"},"name":"m"}"#;
 
     fn read_text(text: &str) -> Result<Manifest, ReadError> {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join(FILE_NAME), text).unwrap();
-        read(folder.path())
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join(FILE_NAME), text).unwrap();
+        read(directory.path())
     }
 
     #[test]

@@ -53,12 +53,12 @@ struct Layer {
 impl Model {
     /// Loads the safetensors files among `files`.
     pub fn load(
-        folder: &Path,
+        directory: &Path,
         files: impl Iterator<Item = impl AsRef<str>>,
         config: Config,
         cpu: Cpu,
     ) -> Result<Self, WeightsError> {
-        let mut weights = Weights::map(folder, files)?;
+        let mut weights = Weights::map(directory, files)?;
         let embeddings = weights.matrix(EMBEDDINGS, config.vocabulary, config.hidden)?;
         let layers = (0..config.layers)
             .map(|number| Layer::load(&mut weights, &config, number))

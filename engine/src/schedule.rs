@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_prompt_is_computed_beside_a_running_answer() {
+    fn a_long_prompt_is_computed_beside_a_running_response() {
         let mut scheduler = scheduler(4, 100, 64);
         scheduler.enqueue(SequenceId(1), 30);
         assert_eq!(scheduler.next_step().work, [work(1, 0, 30, true)]);
@@ -274,7 +274,7 @@ mod tests {
     #[derive(Debug, Clone)]
     struct Request {
         prompt: usize,
-        answer: usize,
+        output: usize,
         /// The client disconnects after this many steps.
         leaves_after: Option<usize>,
         comes_at: usize,
@@ -282,7 +282,7 @@ mod tests {
 
     fn requests() -> impl Strategy<Value = Vec<Request>> {
         let one = (1..120usize, 1..60usize, prop::option::weighted(0.2, 0..40usize), 0..80usize).prop_map(
-            |(prompt, answer, leaves_after, comes_at)| Request { prompt, answer, leaves_after, comes_at },
+            |(prompt, output, leaves_after, comes_at)| Request { prompt, output, leaves_after, comes_at },
         );
         prop::collection::vec(one, 1..30)
     }
@@ -290,7 +290,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(300))]
         #[test]
-        fn every_answer_ends_and_no_block_is_lost(
+        fn every_response_ends_and_no_block_is_lost(
             mut requests in requests(), slots in 1..6usize, prefill_chunk in 1..64usize, spare in 0..20usize,
         ) {
             requests.sort_by_key(|request| request.comes_at);
@@ -306,7 +306,7 @@ mod tests {
                 prop_assert!(now < bound, "the requests do not end");
                 while let Some((at, request)) = coming.next_if(|(_, request)| request.comes_at <= now) {
                     scheduler.enqueue(SequenceId(at as u64), request.prompt);
-                    left.insert(SequenceId(at as u64), (request.prompt, request.answer));
+                    left.insert(SequenceId(at as u64), (request.prompt, request.output));
                 }
                 left.retain(|id, _| {
                     let Request { leaves_after, comes_at, .. } = requests[id.0 as usize];
@@ -332,12 +332,12 @@ mod tests {
                     *done += work.count;
                     prop_assert!(scheduler.blocks(work.id).len() * BLOCK_TOKENS >= *done);
                     if !starts.contains(&work.id) { starts.push(work.id); }
-                    let (known, answer) = left.get_mut(&work.id).unwrap();
+                    let (known, output) = left.get_mut(&work.id).unwrap();
                     prop_assert_eq!(work.draws, *done == *known);
                     if work.draws {
-                        *answer -= 1;
+                        *output -= 1;
                         *known += 1;
-                        if *answer == 0 {
+                        if *output == 0 {
                             scheduler.remove(work.id);
                             left.remove(&work.id);
                         } else {

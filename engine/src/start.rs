@@ -84,33 +84,33 @@ pub async fn listen(address: SocketAddr) -> Result<tokio::net::TcpListener, Star
 /// Takes as long as it takes to read all weights once.
 pub fn load(config: &Config) -> Result<Loaded, StartError> {
     check_bounds(config)?;
-    let folder = &config.model_dir;
+    let directory = &config.model_dir;
     let found = config.manifest.clone();
     let is_verified = found.is_some();
-    let manifest = found.map_or_else(|| manifest::read(folder), Ok)?;
+    let manifest = found.map_or_else(|| manifest::read(directory), Ok)?;
     let version = expected_version(&manifest, config.version)?;
     check_kind(&manifest)?;
     if !is_verified {
-        manifest.verify(folder)?;
+        manifest.verify(directory)?;
     }
-    let shape = shape(folder, &manifest)?;
+    let shape = shape(directory, &manifest)?;
     let context_length = manifest.context_length;
     if context_length > shape.positions_max {
         return Err(StartError::Context { manifest: context_length, model: shape.positions_max });
     }
     let kv_tokens = whole_blocks(config.kv_tokens, context_length, shape.kv_shape())?;
-    let tokenizer = Tokenizer::read(folder)?;
-    let template = ChatTemplate::read(folder, &manifest)?;
+    let tokenizer = Tokenizer::read(directory)?;
+    let template = ChatTemplate::read(directory, &manifest)?;
     let cpu = Cpu::new(config.threads).map_err(|error| StartError::Threads(error.into()))?;
-    let model = Model::load(folder, manifest.files.keys(), shape, cpu)?;
+    let model = Model::load(directory, manifest.files.keys(), shape, cpu)?;
     Ok(Loaded { version, context_length, kv_tokens, model, tokenizer, template })
 }
 
-fn shape(folder: &Path, manifest: &Manifest) -> Result<model::Config, ConfigError> {
-    let shape = model::config::read(folder)?;
+fn shape(directory: &Path, manifest: &Manifest) -> Result<model::Config, ConfigError> {
+    let shape = model::config::read(directory)?;
     // Like the chat template, this file is only part of the version if the manifest lists it.
     match manifest.files.contains_key(GENERATION) {
-        true => shape.with_generation(folder),
+        true => shape.with_generation(directory),
         false => Ok(shape),
     }
 }

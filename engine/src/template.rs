@@ -37,12 +37,13 @@ pub enum RenderError {
 }
 
 impl ChatTemplate {
-    pub fn read(folder: &Path, manifest: &Manifest) -> Result<Self, TemplateError> {
-        let text = std::fs::read(folder.join("tokenizer_config.json")).map_err(TemplateError::Unreadable)?;
+    pub fn read(directory: &Path, manifest: &Manifest) -> Result<Self, TemplateError> {
+        let text =
+            std::fs::read(directory.join("tokenizer_config.json")).map_err(TemplateError::Unreadable)?;
         let file: File = serde_json::from_slice(&text).map_err(TemplateError::NotAConfig)?;
         // Newer models have a separate file for the template. It is only part of the version if the manifest lists it.
         let template = if manifest.files.contains_key(OWN_FILE) {
-            Some(std::fs::read_to_string(folder.join(OWN_FILE)).map_err(TemplateError::Unreadable)?)
+            Some(std::fs::read_to_string(directory.join(OWN_FILE)).map_err(TemplateError::Unreadable)?)
         } else {
             file.chat_template.and_then(Templates::default)
         };

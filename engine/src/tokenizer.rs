@@ -32,9 +32,9 @@ pub struct TokenizeError {
 }
 
 impl Tokenizer {
-    pub fn read(folder: &Path) -> Result<Self, TokenizerError> {
+    pub fn read(directory: &Path) -> Result<Self, TokenizerError> {
         let failed = |error: tokenizers::Error| TokenizerError { reason: error.to_string() };
-        let mut inner = tokenizers::Tokenizer::from_file(folder.join("tokenizer.json")).map_err(failed)?;
+        let mut inner = tokenizers::Tokenizer::from_file(directory.join("tokenizer.json")).map_err(failed)?;
         // Requests that are too long must be refused, not truncated.
         inner.with_truncation(None).map_err(failed)?;
         inner.with_padding(None);

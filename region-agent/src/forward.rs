@@ -38,10 +38,10 @@ pub async fn forward(
             let is_event_stream = is_event_stream(&head.headers);
             let mut headers = to_edge(&head.headers, &exchange.engine);
             headers.insert(header::QUEUE_US, (exchange.queued.as_micros() as u64).into());
-            let mut answer = Response::new(Relay::new(body, exchange, in_flight, is_event_stream));
-            *answer.status_mut() = head.status;
-            *answer.headers_mut() = headers;
-            Ok(answer)
+            let mut response = Response::new(Relay::new(body, exchange, in_flight, is_event_stream));
+            *response.status_mut() = head.status;
+            *response.headers_mut() = headers;
+            Ok(response)
         }
         Err(refusal) => {
             in_flight.set_outcome(refusal.outcome());
@@ -81,7 +81,7 @@ async fn exchange(
 
     let sent_at = Instant::now();
     let replica = || engine.replica.clone();
-    let (answer, connection) = match timeout_at(deadline, Engine::send(slot, forwarded, &upload)).await {
+    let (response, connection) = match timeout_at(deadline, Engine::send(slot, forwarded, &upload)).await {
         Err(_) => return Err(Refusal::DeadlinePassed { replica: Some(replica()) }),
         Ok(Ok(answered)) => answered,
         Ok(Err(error)) => {
@@ -96,7 +96,7 @@ async fn exchange(
     };
     node.metrics.head.observe(sent_at.elapsed().as_secs_f64());
 
-    let (head, body) = answer.into_parts();
+    let (head, body) = response.into_parts();
     if let Some(load) = head.headers.get(header::LOAD).and_then(|load| load.to_str().ok()?.parse().ok()) {
         node.slots.load_reported(&engine, load);
     }

@@ -84,9 +84,9 @@ impl Service for Node {
     }
 }
 
-type Answer = Response<Either<Full<Bytes>, Relay>>;
+type IngressResponse = Response<Either<Full<Bytes>, Relay>>;
 
-async fn answer(node: &Arc<Node>, request: Request<Incoming>) -> Answer {
+async fn answer(node: &Arc<Node>, request: Request<Incoming>) -> IngressResponse {
     match (request.method(), request.uri().path()) {
         (&Method::POST, path) if is_served(path) => {
             let kind = if path == header::RESUME_PATH { Kind::Resume } else { Kind::New };
@@ -95,20 +95,20 @@ async fn answer(node: &Arc<Node>, request: Request<Incoming>) -> Answer {
                 Err(error) => return refuse(node, kind, &Refusal::Protocol(error)),
             };
             let version = headers.version;
-            let mut answer = match forward(node, request, headers, kind).await {
-                Ok(answer) => answer.map(Either::Right),
-                Err(refusal) => refusal.to_answer().map(Either::Left),
+            let mut response = match forward(node, request, headers, kind).await {
+                Ok(response) => response.map(Either::Right),
+                Err(refusal) => refusal.to_response().map(Either::Left),
             };
             // Instead of the engine's load, because edges keep one load per node and version.
             if let Some(load) = node.load(version) {
-                answer.headers_mut().insert(header::LOAD, visible(&load));
+                response.headers_mut().insert(header::LOAD, visible(&load));
             }
-            answer
+            response
         }
         (&Method::POST, path) if let Some(replica) = path.strip_prefix(header::WAKE_PATH) => {
             match node.planned.wake(replica) {
                 Some(waking) => Response::new(Either::Left(Full::from(proto::json::text(&waking)))),
-                None => Refusal::NoSuchPath.to_answer().map(Either::Left),
+                None => Refusal::NoSuchPath.to_response().map(Either::Left),
             }
         }
         (&Method::GET, load::PATH) => Response::new(Either::Left(Full::from(loads(node)))),
@@ -118,9 +118,9 @@ async fn answer(node: &Arc<Node>, request: Request<Incoming>) -> Answer {
     }
 }
 
-fn refuse(node: &Node, kind: Kind, refusal: &Refusal) -> Answer {
+fn refuse(node: &Node, kind: Kind, refusal: &Refusal) -> IngressResponse {
     node.metrics.count(kind, refusal.outcome());
-    refusal.to_answer().map(Either::Left)
+    refusal.to_response().map(Either::Left)
 }
 
 /// Whether requests for this path are passed to an engine.

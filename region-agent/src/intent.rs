@@ -44,8 +44,8 @@ pub fn open(config: &Config, cluster: &str) -> Result<(Intent, Follower<Apply>),
     let node = config.node_key();
     let (sender, desired) = watch::channel(None);
     // Everything each time: it is small, and the plan needs all of it.
-    let apply = move |picture: &Snapshot, _: Changed<'_>| {
-        let resources = picture.resources().map(|stored| &stored.resource);
+    let apply = move |snapshot: &Snapshot, _: Changed<'_>| {
+        let resources = snapshot.resources().map(|stored| &stored.resource);
         let desired = placement::desired(resources, &node).map_err(|bad| bad.to_string())?;
         sender.send_replace(Some(Arc::new(desired)));
         Ok(())

@@ -13,7 +13,7 @@ pub mod status;
 use crate::node::Node;
 use crate::processes::Purpose;
 use crate::supervisor;
-use crate::supervisor::life::{Life, Patience};
+use crate::supervisor::life::{Life, Timeouts};
 use built_in::BuiltIn;
 use launch::Launcher;
 use placement::{Current, Desired, Plan, Progress, ReplicaSet, ReplicaSpec};
@@ -171,7 +171,7 @@ impl Replicas {
         };
         let drain = CancellationToken::new();
         let (node, told) = (self.options.node.clone(), drain.clone());
-        let life = Life::new(starts, Patience::BUILT_IN_ENGINE);
+        let life = Life::new(starts, Timeouts::BUILT_IN_ENGINE);
         let supervise = async move { supervisor::keep_running(engine, life, &node.metrics, &told).await };
         let supervisor = self.supervisors.spawn(supervise).id();
         self.supervised.insert(number, Supervised { spec, drain, drain_max, supervisor });

@@ -40,20 +40,20 @@ pub async fn show(
         }
         for process in &processes {
             let position = positions.entry(process.status.run).or_insert(0);
-            let answer = match call(process.log(*position, engines)).await {
+            let response = match call(process.log(*position, engines)).await {
                 Err(error) if follow && *position > 0 => {
                     say!("{}: {error}", process.host);
                     continue;
                 }
-                answer => answer?,
+                response => response?,
             };
-            *position = answer.next;
+            *position = response.next;
             let prefix = if processes.len() > 1 { format!("{} ", process.host.node) } else { String::new() };
             // A log may repeat what clients have sent, which must not control the terminal.
             let line = |line: &str| {
                 format!("{prefix}{}\n", line.replace(|it: char| it.is_control() && it != '\t', "\u{fffd}"))
             };
-            let text: String = String::from_utf8_lossy(&answer.body).lines().map(line).collect();
+            let text: String = String::from_utf8_lossy(&response.body).lines().map(line).collect();
             if stdout::print(&text)? == Reader::Gone {
                 return Ok(());
             }

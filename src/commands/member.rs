@@ -1,4 +1,4 @@
-//! `rhumb member`: who belongs to the control plane. [`folder`] writes what a new host needs.
+//! `rhumb member`: who belongs to the control plane. [`directory`] writes what a new host needs.
 
 mod folder;
 
@@ -7,7 +7,7 @@ use crate::commands::change::approved;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use configuration::voter::Voter;
-use folder::{CONFIGURATION, Folder, NewMember};
+use folder::{CONFIGURATION, Directory, NewMember};
 use operator::Cluster;
 use operator::member::{self, AddMember, Change, Member as Row, Members};
 use serde::Serialize;
@@ -108,7 +108,8 @@ struct Added {
     id: u64,
     region: String,
     name: String,
-    folder: PathBuf,
+    #[serde(rename = "folder")]
+    directory: PathBuf,
     /// To run on the new host, next to the directory.
     command: String,
 }
@@ -164,7 +165,7 @@ async fn join(
 ) -> anyhow::Result<()> {
     let NodeKey { region, node } = host;
     let path = out.unwrap_or_else(|| format!("{region}-{node}").into());
-    Folder::check(&path)?;
+    Directory::check(&path)?;
     let voter = Voter { region: region.clone(), name: node.clone(), address: address.clone() };
     let (stays_learner, replaces) = match joins {
         Joins::AsVoter => (false, 0),
@@ -175,7 +176,7 @@ async fn join(
     let id = members.next_id;
     let issued = approved(|| member::issue(cluster, host)).await?;
     let cluster_name = issued.identity.name().cluster.clone();
-    let folder = Folder::write(&path, NewMember { cluster: cluster_name, id, voter, others, issued })?;
+    let directory = Directory::write(&path, NewMember { cluster: cluster_name, id, voter, others, issued })?;
     let add = Change::Add(AddMember {
         id,
         region: region.to_string(),
@@ -185,16 +186,16 @@ async fn join(
         replaces,
     });
     approved(|| member::change(cluster, add.clone())).await?;
-    folder.keep().with_context(|| {
+    directory.keep().with_context(|| {
         format!("{host} was added, but has no directory; run `rhumb member remove {host}` and try again")
     })?;
-    let folder_name = path.file_name().unwrap_or(path.as_os_str()).to_string_lossy();
-    let command = format!("cd {folder_name} && rhumb control-plane --config {CONFIGURATION}");
-    let added = Added { id, region: region.to_string(), name: node.to_string(), folder: path, command };
+    let directory_name = path.file_name().unwrap_or(path.as_os_str()).to_string_lossy();
+    let command = format!("cd {directory_name} && rhumb control-plane --config {CONFIGURATION}");
+    let added = Added { id, region: region.to_string(), name: node.to_string(), directory: path, command };
     at.output.print(&added, || welcome(&added, joins))
 }
 
-fn welcome(Added { id, region, name, folder, command }: &Added, joins: Joins) -> String {
+fn welcome(Added { id, region, name, directory, command }: &Added, joins: Joins) -> String {
     let then = match joins {
         Joins::AsVoter => "It first receives all data, and then gets a vote.".to_owned(),
         Joins::AsLearner => "It receives all data, and gets a vote with `rhumb member promote`.".to_owned(),
@@ -205,7 +206,7 @@ fn welcome(Added { id, region, name, folder, command }: &Added, joins: Joins) ->
     format!(
         "{region}/{name} was added as member {id}. {then}\nCopy the directory {} to its host, and start it there:\n\n  \
          {command}\n",
-        folder.display()
+        directory.display()
     )
 }
 

@@ -103,11 +103,12 @@ impl Restore {
         let voters = with_ids(&self.voters, backup.head.last_voter)?;
         let authority = self.authority(&backup.head)?;
         let (cluster, taken) = (backup.head.cluster.clone(), backup.head.taken);
-        let new =
-            voters.iter().map(|(id, voter)| new_voter(*id, voter, folder(&target.dir, voter).join("data")));
+        let new = voters
+            .iter()
+            .map(|(id, voter)| new_voter(*id, voter, directory(&target.dir, voter).join("data")));
         let position = control_plane::restore(backup, &new.collect::<Vec<_>>())?;
         for (id, voter) in &voters {
-            write_configuration(&folder(&target.dir, voter), *id, voter, &voters, authority.is_some())?;
+            write_configuration(&directory(&target.dir, voter), *id, voter, &voters, authority.is_some())?;
         }
         if let Some(authority) = &authority {
             write_identities(&target.dir, &cluster, authority, &voters)?;
@@ -186,13 +187,13 @@ impl Restore {
                     id: *id,
                     region: voter.region.to_string(),
                     name: voter.name.to_string(),
-                    directory: folder(dir, voter),
+                    directory: directory(dir, voter),
                 })
                 .collect(),
         };
         let row = |(id, voter): &(u64, Voter)| {
             let name = format!("{}/{}", voter.region, voter.name);
-            [id.to_string(), name, voter.address.to_string(), folder(dir, voter).display().to_string()]
+            [id.to_string(), name, voter.address.to_string(), directory(dir, voter).display().to_string()]
         };
         self.output
             .print(&restored, || table(["ID", "VOTER", "ADDRESS", "FILES"], voters.iter().map(row)))?;
@@ -244,7 +245,7 @@ fn new_voter(id: u64, voter: &Voter, data: PathBuf) -> NewVoter {
     NewVoter { config: VoterConfig { id, region, address, server_name: voter.server_name() }, data }
 }
 
-fn folder(dir: &Path, voter: &Voter) -> PathBuf {
+fn directory(dir: &Path, voter: &Voter) -> PathBuf {
     dir.join(voter.region.as_str()).join(voter.name.as_str())
 }
 
@@ -309,7 +310,7 @@ fn write_identities(
         authority.issue(&name, to, CERTIFICATE_LIFE, now)
     };
     for (at, (_, voter)) in voters.iter().enumerate() {
-        let own = folder(dir, voter);
+        let own = directory(dir, voter);
         let authority = Authority::restore(&own.join("authority"), certificate, key)?;
         issue(&authority, voter, Role::ControlPlane, voter.name.clone(), &own.join("identity"))?;
         if at == 0 {

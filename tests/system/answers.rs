@@ -6,10 +6,10 @@ use serde_json::Value;
 #[test]
 fn clients_are_answered() {
     let world = World::start(&["--step-time", "0ms"]);
-    trained_questions_get_the_exact_answer(&world);
-    streams_and_whole_answers_have_the_same_text(&world);
+    trained_questions_get_the_exact_response(&world);
+    streams_and_whole_responses_have_the_same_text(&world);
     usage_is_the_engines_count(&world);
-    the_same_seed_gives_the_same_answer_in_all_regions(&world);
+    the_same_seed_gives_the_same_response_in_all_regions(&world);
     a_text_is_continued(&world);
     models_are_listed(&world);
     internal_headers_of_clients_are_ignored(&world);
@@ -17,22 +17,22 @@ fn clients_are_answered() {
     any_edge_can_explain_a_request(&world);
 }
 
-fn trained_questions_get_the_exact_answer(world: &World) {
+fn trained_questions_get_the_exact_response(world: &World) {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/engine/model/questions.json");
     let questions: Vec<Value> = serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
     assert!(questions.len() >= 10);
     for (at, question) in questions.iter().take(12).enumerate() {
         let asked = question["question"].as_str().unwrap();
-        let answer = world.post(at % 2, CHAT, &world.chat(asked, r#","temperature":0"#));
-        assert_eq!(answer.status, 200, "{}", answer.body);
-        let json = answer.json();
+        let response = world.post(at % 2, CHAT, &world.chat(asked, r#","temperature":0"#));
+        assert_eq!(response.status, 200, "{}", response.body);
+        let json = response.json();
         assert_eq!(json["choices"][0]["message"]["content"], question["answer"], "{asked}");
         assert_eq!(json["choices"][0]["finish_reason"], "stop");
         assert_eq!(json["object"], "chat.completion");
     }
 }
 
-fn streams_and_whole_answers_have_the_same_text(world: &World) {
+fn streams_and_whole_responses_have_the_same_text(world: &World) {
     let whole = world.post(0, CHAT, &world.chat("What is Rhumb?", r#","temperature":0"#)).json();
     let events = world.stream(0, CHAT, &world.chat("What is Rhumb?", r#","temperature":0,"stream":true"#));
     assert!(events.is_complete(), "{events:?}");
@@ -56,14 +56,14 @@ fn usage_is_the_engines_count(world: &World) {
     assert_eq!(last["usage"], whole["usage"]);
 }
 
-fn the_same_seed_gives_the_same_answer_in_all_regions(world: &World) {
+fn the_same_seed_gives_the_same_response_in_all_regions(world: &World) {
     // The built-in model is certain about trained questions; only a strange text with a high temperature shows
     // randomness.
     let seeded = |region, seed: &str| {
         let model = world.model();
         let body = format!(r#"{{"model":"{model}","prompt":"abc","temperature":2,"max_tokens":40{seed}}}"#);
-        let answer = world.post(region, "/v1/completions", &body);
-        answer.json()["choices"][0]["text"].as_str().unwrap().to_owned()
+        let response = world.post(region, "/v1/completions", &body);
+        response.json()["choices"][0]["text"].as_str().unwrap().to_owned()
     };
     let first = seeded(0, r#","seed":7"#);
     assert_eq!(first, seeded(1, r#","seed":7"#));
@@ -99,12 +99,12 @@ fn internal_headers_of_clients_are_ignored(world: &World) {
         world.key(),
         "0".repeat(32)
     );
-    let answer = crate::world::send(world.edge(0), &head, &world.chat("Hello", r#","max_tokens":1"#));
-    assert_eq!(answer.status, 200, "{}", answer.body);
-    let id = answer.json()["id"].as_str().unwrap().to_owned();
-    assert_eq!(id, format!("chatcmpl-{}", answer.header("x-request-id").unwrap()));
+    let response = crate::world::send(world.edge(0), &head, &world.chat("Hello", r#","max_tokens":1"#));
+    assert_eq!(response.status, 200, "{}", response.body);
+    let id = response.json()["id"].as_str().unwrap().to_owned();
+    assert_eq!(id, format!("chatcmpl-{}", response.header("x-request-id").unwrap()));
     assert!(!id.contains(&"0".repeat(32)));
-    assert!(answer.headers.iter().all(|(name, _)| !name.starts_with("rhumb-")), "{:?}", answer.headers);
+    assert!(response.headers.iter().all(|(name, _)| !name.starts_with("rhumb-")), "{:?}", response.headers);
 }
 
 fn one_connection_carries_many_requests(world: &World) {
@@ -120,17 +120,17 @@ fn one_connection_carries_many_requests(world: &World) {
     // Two requests at once, then one more: pipelined requests are answered in order.
     stream.write_all(format!("{request}{request}").as_bytes()).unwrap();
     for _ in 0..2 {
-        assert_eq!(crate::world::read_answer(&mut reader).unwrap().status, 200);
+        assert_eq!(crate::world::read_response(&mut reader).unwrap().status, 200);
     }
     stream.write_all(request.as_bytes()).unwrap();
-    assert_eq!(crate::world::read_answer(&mut reader).unwrap().status, 200);
+    assert_eq!(crate::world::read_response(&mut reader).unwrap().status, 200);
 }
 
 fn any_edge_can_explain_a_request(world: &World) {
-    let answer = world.hello(0).json();
+    let response = world.hello(0).json();
     let mut other = world.edge(1);
     other.set_port(9101);
-    let id = answer["id"].as_str().unwrap();
+    let id = response["id"].as_str().unwrap();
     let explained = world.json(&["request", "explain", id, "--edge", &other.to_string(), "--json"]);
     assert_eq!(explained["edge"].as_str(), Some(&*format!("{}/e1", world.region(0))), "{explained}");
     assert_eq!(explained["ended"]["ended"], "complete", "{explained}");

@@ -36,11 +36,11 @@ async fn streams_share_a_connection(world: &World, client: &SendRequest<Full<Byt
     let options = r#","stream":true,"max_tokens":20,"ignore_eos":true"#;
     let streams: Vec<_> = (0..12)
         .map(|_| {
-            let answer = client.clone().send_request(request(world, options));
+            let response = client.clone().send_request(request(world, options));
             tokio::spawn(async move {
-                let answer = answer.await.unwrap();
-                assert_eq!(answer.status(), 200);
-                answer.into_body().collect().await.unwrap().to_bytes()
+                let response = response.await.unwrap();
+                assert_eq!(response.status(), 200);
+                response.into_body().collect().await.unwrap().to_bytes()
             })
         })
         .collect();

@@ -1,6 +1,6 @@
 //! The control plane for its users: changes arrive everywhere, and last while it is down.
 
-use crate::world::{Answer, CHAT, LONG, World, eventually, rhumb, stderr};
+use crate::world::{CHAT, LONG, Response, World, eventually, rhumb, stderr};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
@@ -32,7 +32,7 @@ fn confirmed_key(world: &World, tenant: &str) -> (String, String) {
     (key, id)
 }
 
-fn ask(world: &World, region: usize, key: &str) -> Answer {
+fn ask(world: &World, region: usize, key: &str) -> Response {
     world.post_as(key, region, CHAT, &world.chat("Hello", r#","max_tokens":1"#))
 }
 
@@ -279,8 +279,8 @@ fn a_voter_runs_once(world: &World) {
 
 fn a_damaged_log_stops_its_voter(world: &World) {
     world.kill("control-plane", "us-east");
-    let folder = world.data().join("regions/us-east/control-plane/data");
-    let log = largest_file(&folder.join("log"));
+    let directory = world.data().join("regions/us-east/control-plane/data");
+    let log = largest_file(&directory.join("log"));
     let mut bytes = std::fs::read(&log).unwrap();
     let middle = bytes.iter().rposition(|byte| *byte != 0).unwrap() / 2;
     bytes[middle] ^= 1;
@@ -296,8 +296,8 @@ fn a_damaged_log_stops_its_voter(world: &World) {
     assert!(output.contains("exited during its start") && output.contains("damaged at byte"), "{output}");
 }
 
-fn largest_file(folder: &std::path::Path) -> std::path::PathBuf {
-    let files = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn largest_file(directory: &std::path::Path) -> std::path::PathBuf {
+    let files = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     files.filter(|path| path.is_file()).max_by_key(|path| path.metadata().unwrap().len()).unwrap()
 }
 

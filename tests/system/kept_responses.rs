@@ -1,6 +1,6 @@
 //! Responses that a tenant keeps: where they are, who gets them, and when they are gone.
 
-use crate::world::{Answer, World, eventually};
+use crate::world::{Response, World, eventually};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ fn a_conversation_outlives_its_edge_and_stays_in_its_regions() {
     let world = World::start(&["--regions", "us-east,eu-west,ap-south", "--step-time", "0ms"]);
     let key = world.tenant("acme", &["--keep-responses", "1h", "--regions", "us-east,eu-west"]);
     let other = world.tenant("globex", &["--keep-responses", "1h"]);
-    let respond = |key: &str, region, mut fields: Value| -> Answer {
+    let respond = |key: &str, region, mut fields: Value| -> Response {
         let usual = json!({ "model": world.model(), "temperature": 0, "max_output_tokens": 8 });
         fields.as_object_mut().unwrap().extend(usual.as_object().unwrap().clone());
         world.post_as(key, region, "/v1/responses", &fields.to_string())
@@ -19,12 +19,12 @@ fn a_conversation_outlives_its_edge_and_stays_in_its_regions() {
     let first = respond(&key, 0, json!({ "input": question })).json();
     world.kill("edge", "us-east");
 
-    let answer = &first["output"][0];
+    let item = &first["output"][0];
     let whole =
-        [said("user", &question), said("assistant", &answer["content"][0]["text"]), said("user", &next)];
+        [said("user", &question), said("assistant", &item["content"][0]["text"]), said("user", &next)];
     let unkept = respond(&key, 1, json!({ "input": whole, "store": false })).json();
     let by_id = json!({ "input": next, "previous_response_id": first["id"] });
-    let by_item = json!({ "input": [whole[0], { "type": "item_reference", "id": answer["id"] }, whole[2]] });
+    let by_item = json!({ "input": [whole[0], { "type": "item_reference", "id": item["id"] }, whole[2]] });
     let essence =
         |response: &Value| json!([response["usage"]["input_tokens"], response["output"][0]["content"]]);
     // Also at an edge that may keep nothing of this tenant.

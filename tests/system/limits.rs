@@ -1,6 +1,6 @@
 //! One limit over three regions, as API clients see it.
 
-use crate::world::{Answer, CHAT, LONG, World, eventually};
+use crate::world::{CHAT, LONG, Response, World, eventually};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Instant;
 use tempfile::TempDir;
@@ -16,13 +16,13 @@ fn one_limit_over_three_regions() {
     tokens_per_day_are_counted_over_all_regions(&world);
     a_lowered_budget_is_used_up_and_not_exceeded(&world);
     concurrent_requests_are_counted_over_all_regions(&world);
-    near_a_limit_answers_are_capped(&world);
+    near_a_limit_responses_are_capped(&world);
     small_limits_outlast_a_change_of_leader_and_reach_a_distant_edge(&world);
     limits_hold_without_a_control_plane(&world);
     usage_waits_on_disk_with_the_agents_count(&world);
 }
 
-fn ask(world: &World, region: usize, key: &str, max_tokens: u32) -> Answer {
+fn ask(world: &World, region: usize, key: &str, max_tokens: u32) -> Response {
     world.post_as(key, region, CHAT, &world.chat("Hello", &format!(r#","max_tokens":{max_tokens}"#)))
 }
 
@@ -34,8 +34,8 @@ fn own_shares(bucket: u64) -> u64 {
 
 /// A request with a small limit. On a busy machine the leader's answer may come too late. The client is then told to
 /// retry in exactly half a second, as SDKs do.
-fn ask_leader(world: &World, region: usize, key: &str, max_tokens: u32) -> Answer {
-    let is_answered = |answer: &Answer| answer.header("retry-after-ms") != Some("500");
+fn ask_leader(world: &World, region: usize, key: &str, max_tokens: u32) -> Response {
+    let is_answered = |response: &Response| response.header("retry-after-ms") != Some("500");
     let ask = || Some(ask(world, region, key, max_tokens)).filter(is_answered);
     eventually("the leader answers in time", LONG, ask)
 }
@@ -63,34 +63,34 @@ fn requests_per_minute_are_counted_over_all_regions(world: &World) {
     let key = world.tenant("minute", TEN);
     let began = Instant::now();
     // Concurrently, since each request asks the leader. A busy machine may need several rounds to exceed the limit.
-    let mut answers: Vec<Answer> = Vec::new();
+    let mut responses: Vec<Response> = Vec::new();
     eventually("the limit is reached", LONG, || {
         std::thread::scope(|scope| {
             let key = &key;
             let threads = Vec::from_iter((0..30).map(|it| scope.spawn(move || ask(world, it % 3, key, 1))));
-            answers.extend(threads.into_iter().map(|thread| thread.join().unwrap()));
+            responses.extend(threads.into_iter().map(|thread| thread.join().unwrap()));
         });
-        let served = answers.iter().filter(|answer| answer.status == 200).count();
-        answers.len() >= 120 && (10..answers.len()).contains(&served)
+        let served = responses.iter().filter(|response| response.status == 200).count();
+        responses.len() >= 120 && (10..responses.len()).contains(&served)
     });
-    let served = answers.iter().filter(|answer| answer.status == 200).count();
+    let served = responses.iter().filter(|response| response.status == 200).count();
     let allowed = 10 + (began.elapsed().as_secs_f64() * 10.0) as usize + own_shares(10) as usize;
-    assert!(served <= allowed, "{served} of {} in {:?}", answers.len(), began.elapsed());
-    let refused = answers.iter().find(|answer| answer.status != 200).unwrap();
+    assert!(served <= allowed, "{served} of {} in {:?}", responses.len(), began.elapsed());
+    let refused = responses.iter().find(|response| response.status != 200).unwrap();
     assert_eq!(refused.refusal(), (429, "rate_limit_exceeded".to_owned()));
     assert_eq!(refused.header("x-ratelimit-limit-requests"), Some("600"));
     assert!(refused.header("retry-after-ms").is_some());
 }
 
 /// Sends requests in all regions until the limit is used up for longer than a slow leader could explain.
-fn until_used_up(world: &World, key: &str, max_tokens: u32, mut served: impl FnMut(Answer)) -> Answer {
+fn until_used_up(world: &World, key: &str, max_tokens: u32, mut served: impl FnMut(Response)) -> Response {
     let mut regions = (0..3).cycle();
     eventually("it is used up", LONG, || {
-        let answer = ask(world, regions.next().unwrap(), key, max_tokens);
-        match answer.header("retry-after-ms") {
-            _ if answer.status == 200 => served(answer),
+        let response = ask(world, regions.next().unwrap(), key, max_tokens);
+        match response.header("retry-after-ms") {
+            _ if response.status == 200 => served(response),
             Some(wait) if wait.parse::<u64>().unwrap() < 1_000 => {}
-            _ => return Some(answer),
+            _ => return Some(response),
         }
         None
     })
@@ -99,8 +99,8 @@ fn until_used_up(world: &World, key: &str, max_tokens: u32, mut served: impl FnM
 fn tokens_per_day_are_counted_over_all_regions(world: &World) {
     let key = world.tenant("day", &["--tokens-per-day", "500"]);
     let mut used = 0;
-    let refused = until_used_up(world, &key, 40, |answer| {
-        used += answer.json()["usage"]["total_tokens"].as_u64().unwrap();
+    let refused = until_used_up(world, &key, 40, |response| {
+        used += response.json()["usage"]["total_tokens"].as_u64().unwrap();
     });
     assert_eq!(refused.refusal(), (429, "rate_limit_exceeded".to_owned()));
     assert!(refused.body.contains("tokens per day"), "{}", refused.body);
@@ -133,25 +133,25 @@ fn a_lowered_budget_is_used_up_and_not_exceeded(world: &World) {
 
 fn concurrent_requests_are_counted_over_all_regions(world: &World) {
     let key = world.tenant("places", &["--concurrent-requests", "3"]);
-    let answers: Vec<Answer> = std::thread::scope(|scope| {
+    let responses: Vec<Response> = std::thread::scope(|scope| {
         let long = r#","max_tokens":120,"ignore_eos":true"#;
         let ask = |region: usize| world.post_as(&key, region % 3, CHAT, &world.chat("Hello", long));
         let asking: Vec<_> = (0..12).map(|number| scope.spawn(move || ask(number))).collect();
         asking.into_iter().map(|one| one.join().unwrap()).collect()
     });
-    let refused: Vec<_> = answers.iter().filter(|answer| answer.status != 200).collect();
+    let refused: Vec<_> = responses.iter().filter(|response| response.status != 200).collect();
     assert!((1..12).contains(&refused.len()), "{} of 12 refused", refused.len());
-    assert!(refused.iter().all(|answer| answer.status == 429 && answer.body.contains("concurrent")));
+    assert!(refused.iter().all(|response| response.status == 429 && response.body.contains("concurrent")));
     eventually("places come back", LONG, || ask(world, 1, &key, 1).status == 200);
 }
 
-fn near_a_limit_answers_are_capped(world: &World) {
+fn near_a_limit_responses_are_capped(world: &World) {
     // Ten at once, then one per second: less than the requests need, however slow the answers are.
     let limits = ["--requests-per-minute", "60", "--burst", "10s", "--near-limit", "50%:cap-output=2"];
     let key = world.tenant("near", &limits);
     let first = ask_leader(world, 0, &key, 6);
     assert_eq!((first.status, first.header("rhumb-degraded")), (200, None), "{first:?}");
-    let is_capped = |answer: &Answer| answer.header("rhumb-degraded") == Some("cap-output=2");
+    let is_capped = |response: &Response| response.header("rhumb-degraded") == Some("cap-output=2");
     let capped = (0..60).map(|_| ask(world, 0, &key, 6)).find(is_capped).expect("half of it is used");
     assert_eq!(capped.json()["usage"]["completion_tokens"], 2);
 }
@@ -264,8 +264,8 @@ fn the_metering_leader_can_die_under_load() {
             scope.spawn(move || {
                 while !is_over.load(SeqCst) && began.elapsed() < 3 * LONG {
                     match ask(world, region, key, 1) {
-                        Answer { status: 200, .. } => served.fetch_add(1, SeqCst),
-                        Answer { status: 429, .. } => refused.fetch_add(1, SeqCst),
+                        Response { status: 200, .. } => served.fetch_add(1, SeqCst),
+                        Response { status: 429, .. } => refused.fetch_add(1, SeqCst),
                         other => panic!("{other:?}"),
                     };
                 }

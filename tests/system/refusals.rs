@@ -79,18 +79,18 @@ fn bad_bodies_name_the_field(world: &World) {
         (format!(r#"{{"model":"{model}",{message},"n":1000000}}"#), 400, "invalid_value", Some("n")),
         (format!(r#"{{"model":"{model}","x":{}"#, "[".repeat(100_000)), 400, "json_too_deep", None),
     ] {
-        let answer = world.post(0, CHAT, &body);
+        let response = world.post(0, CHAT, &body);
         let shown: String = body.chars().take(120).collect();
-        assert_eq!(answer.refusal(), (status, code.to_owned()), "{shown}");
-        assert_eq!(answer.json()["error"]["param"].as_str(), param, "{shown}");
-        assert!(answer.json()["error"]["message"].as_str().unwrap().len() < 500, "{shown}");
+        assert_eq!(response.refusal(), (status, code.to_owned()), "{shown}");
+        assert_eq!(response.json()["error"]["param"].as_str(), param, "{shown}");
+        assert!(response.json()["error"]["message"].as_str().unwrap().len() < 500, "{shown}");
     }
 }
 
 fn paths_and_methods_are_exact(world: &World) {
     for path in ["/", "/v1", "//v1/models", "/v1/models/..%2f", "/v1/chat/completions/", "/rhumb/v1/load"] {
-        let answer = world.get(0, path);
-        assert_eq!(answer.status, 404, "{path}: {}", answer.body);
+        let response = world.get(0, path);
+        assert_eq!(response.status, 404, "{path}: {}", response.body);
     }
     let get = world.get(0, CHAT);
     assert_eq!(get.refusal(), (405, "method_not_allowed".to_owned()));
@@ -123,14 +123,14 @@ fn broken_http_is_refused(world: &World) {
         let mut stream = TcpStream::connect(world.edge(0)).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         let _ = stream.write_all(bytes);
-        let mut answer = Vec::new();
-        let _ = stream.read_to_end(&mut answer);
-        String::from_utf8_lossy(&answer).into_owned()
+        let mut response = Vec::new();
+        let _ = stream.read_to_end(&mut response);
+        String::from_utf8_lossy(&response).into_owned()
     };
     assert!(raw(b"GET /v1/models HTTP/1.1\r\nconnection: close\r\n\r\n").contains("missing_host"));
     for malformed in [&b"BREW\r\n\r\n"[..], b"\0\0\0\0\r\n\r\n", b"GET\r\n\r\n", b"GET / HTTP/9.9\r\n\r\n"] {
-        let answer = raw(malformed);
-        assert!(answer.starts_with("HTTP/1.1 400"), "{:?}: {answer}", String::from_utf8_lossy(malformed));
+        let response = raw(malformed);
+        assert!(response.starts_with("HTTP/1.1 400"), "{:?}: {response}", String::from_utf8_lossy(malformed));
     }
     let long = format!("GET / HTTP/1.1\r\nhost: a\r\nx: {}\r\n\r\n", "a".repeat(70 << 10));
     assert!(raw(long.as_bytes()).contains("head_too_large"));
@@ -161,10 +161,10 @@ fn expect_100_continue_is_answered(world: &World) {
         );
         stream.write_all(head.as_bytes()).unwrap();
         let mut reader = BufReader::new(stream.try_clone().unwrap());
-        let first = crate::world::read_answer_head(&mut reader);
+        let first = crate::world::read_response_head(&mut reader);
         if first == 100 {
             stream.write_all(body.as_bytes()).unwrap();
-            return (first, crate::world::read_answer(&mut reader).unwrap().status);
+            return (first, crate::world::read_response(&mut reader).unwrap().status);
         }
         (first, first)
     };

@@ -39,9 +39,9 @@ fn a_client_can_have_the_address_of_the_endpoint(world: &World) {
     socket.connect(&world.edge(0).into()).unwrap();
     let mut stream = TcpStream::from(socket);
     stream.write_all(b"GET /v1/models HTTP/1.1\r\nhost: rhumb\r\nconnection: close\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    assert!(answer.starts_with("HTTP/1.1 401"), "{answer:?}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 401"), "{response:?}");
 }
 
 fn logs_can_be_read(world: &World) {
@@ -100,8 +100,8 @@ fn an_interrupted_start_leaves_nothing_behind() {
 fn a_sandbox_of_five_regions_has_three_voters() {
     let world = World::start(&["--regions", "5"]);
     for region in 0..5 {
-        let answer = world.hello(region);
-        assert_eq!(answer.status, 200, "{}: {answer:?}", world.region(region));
+        let response = world.hello(region);
+        assert_eq!(response.status, 200, "{}: {response:?}", world.region(region));
     }
     // Only voters that respond in time are counted.
     eventually("the first three regions have a voter", LONG, || {

@@ -87,12 +87,12 @@ impl Load {
         &self.record
     }
 
-    /// Ends all clients. Also returns whether voters and subscribers have reached the same revision within `patience`.
-    pub async fn finish(&self, patience: Duration) -> (History, anyhow::Result<Revision>) {
+    /// Ends all clients. Also returns whether voters and subscribers have reached the same revision within `timeout`.
+    pub async fn finish(&self, timeout: Duration) -> (History, anyhow::Result<Revision>) {
         self.stop.cancel();
         self.clients.close();
         self.clients.wait().await;
-        let (deadline, mut voters) = (Instant::now() + patience, Vec::new());
+        let (deadline, mut voters) = (Instant::now() + timeout, Vec::new());
         let converged = loop {
             let converged = self.compare(&mut voters).await;
             if converged.is_ok() || Instant::now() > deadline {
@@ -187,10 +187,10 @@ impl Client {
         self.record.write_began();
         // Some clients give up early, as if they were killed. Their writes may still be applied.
         let gives_up = self.rng.u8(..8) == 0;
-        let patience = if gives_up { Duration::from_millis(self.rng.u64(1..300)) } else { PATIENCE };
-        let answer = tokio::time::timeout(patience, self.operator.write(wire, false)).await;
+        let timeout = if gives_up { Duration::from_millis(self.rng.u64(1..300)) } else { TIMEOUT };
+        let response = tokio::time::timeout(timeout, self.operator.write(wire, false)).await;
         self.record.write_ended();
-        let outcome = match answer {
+        let outcome = match response {
             Ok(Ok(position)) => Outcome::Written(position),
             Ok(Err(OperatorError::Refused(faults))) => Outcome::Refused(faults),
             Ok(Err(_)) | Err(_) => Outcome::Unknown,
@@ -265,6 +265,6 @@ const SHARED: u32 = 8;
 const PAUSE: Duration = Duration::from_millis(40);
 const COMPARE_EVERY: Duration = Duration::from_millis(200);
 /// More than the client code takes to give up by itself.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Each write leaves one resource behind, which every voter and subscriber holds.
 const WRITES_MAX: u32 = 50_000;

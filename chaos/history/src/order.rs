@@ -16,7 +16,7 @@ pub(crate) struct Order {
 
 impl Order {
     pub(crate) fn new(history: &History, timeline: &Timeline) -> Self {
-        let answers = history.operations.iter().enumerate().filter_map(|(at, operation)| {
+        let responses = history.operations.iter().enumerate().filter_map(|(at, operation)| {
             Some((operation.ended, operation.position()?.revision, Part::Operation(at)))
         });
         let updates = history.subscribers.iter().enumerate().flat_map(|(subscriber, all)| {
@@ -25,7 +25,7 @@ impl Order {
                 (update.at, update.position.revision, Part::Update { subscriber, update: at })
             })
         });
-        let mut known: Vec<_> = answers.chain(updates).collect();
+        let mut known: Vec<_> = responses.chain(updates).collect();
         known.sort_unstable();
         for at in 1..known.len() {
             let (before, now) = (known[at - 1], known[at]);

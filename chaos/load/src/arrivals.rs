@@ -30,7 +30,7 @@ pub struct Schedule {
 
 #[derive(Debug)]
 enum Source {
-    Poisson { wish: Poisson, at: Duration },
+    Poisson { demand: Poisson, at: Duration },
     Trace { trace: Trace, block_tokens: u64 },
 }
 
@@ -87,8 +87,8 @@ pub struct Span {
 }
 
 impl Schedule {
-    pub fn poisson(wish: Poisson, targets: usize, seed: u64) -> Self {
-        Self::new(Source::Poisson { wish, at: Duration::ZERO }, targets, seed)
+    pub fn poisson(demand: Poisson, targets: usize, seed: u64) -> Self {
+        Self::new(Source::Poisson { demand, at: Duration::ZERO }, targets, seed)
     }
 
     /// The part of a trace that is replayed, with shortened requests.
@@ -127,7 +127,7 @@ impl Schedule {
     /// The time from the first arrival to the last.
     pub fn length(&self) -> Duration {
         match &self.source {
-            Source::Poisson { wish, .. } => wish.duration,
+            Source::Poisson { demand, .. } => demand.duration,
             Source::Trace { trace, .. } => trace.rows.last().map(|row| row.at).unwrap_or_default(),
         }
     }
@@ -161,14 +161,14 @@ impl Iterator for Schedule {
             number: *number,
         };
         let (at, prompt, output_tokens) = match source {
-            Source::Poisson { wish, at } => {
+            Source::Poisson { demand, at } => {
                 // 1 - u is above 0, so its logarithm exists.
-                let wait = wish.time_for(-(1.0 - rng.f64()).ln(), *at);
-                *at += Duration::from_secs_f64(wait.min(wish.duration.as_secs_f64()));
-                if *at >= wish.duration {
+                let wait = demand.time_for(-(1.0 - rng.f64()).ln(), *at);
+                *at += Duration::from_secs_f64(wait.min(demand.duration.as_secs_f64()));
+                if *at >= demand.duration {
                     return None;
                 }
-                (*at, unshared(wish.prompt_tokens.draw(rng)), wish.output_tokens.draw(rng))
+                (*at, unshared(demand.prompt_tokens.draw(rng)), demand.output_tokens.draw(rng))
             }
             Source::Trace { trace, block_tokens } => {
                 let row = trace.rows.get(usize::try_from(*number).ok()?)?;

@@ -199,13 +199,13 @@ impl Load {
     fn schedule(&self, destination: &Destination, seed: u64) -> anyhow::Result<(Schedule, Clipped)> {
         let targets = destination.targets.len();
         let Some(path) = &self.trace else {
-            let wish = Poisson {
+            let demand = Poisson {
                 rate: self.rate,
                 duration: self.duration.unwrap_or(DURATION_DEFAULT),
                 prompt_tokens: self.prompt_tokens,
                 output_tokens: self.output_tokens,
             };
-            return Ok((Schedule::poisson(wish, targets, seed), Clipped::default()));
+            return Ok((Schedule::poisson(demand, targets, seed), Clipped::default()));
         };
         let text = files::read_table(path, trace::BYTES_MAX)
             .with_context(|| format!("cannot read {}", path.display()))?;

@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_strangers_code_cannot_write_to_the_terminal() {
+    fn an_untrusted_error_code_cannot_write_to_the_terminal() {
         assert_eq!(word("\u{1b}[2Ja b"), "2Jab");
         assert_eq!(word("\n"), "error");
         assert_eq!(word(&"x".repeat(1000)).len(), WORD_CHARS_MAX);

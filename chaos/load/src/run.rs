@@ -131,7 +131,7 @@ mod tests {
     async fn run(in_flight_max: usize, stops_at: usize) -> (Finished, Vec<Record>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/v1", listener.local_addr().unwrap());
-        let wish = Poisson {
+        let demand = Poisson {
             rate: "200".parse().unwrap(),
             duration: Duration::from_millis(500),
             prompt_tokens: Span { min: 8, max: 8 },
@@ -141,7 +141,7 @@ mod tests {
         let target = Target::new(&url, None, Trust::System).unwrap();
         let client = Client { timeout: Duration::from_secs(2), ..crate::send::tests::client(target) };
         let run = Run {
-            schedule: Schedule::poisson(wish, 1, 7),
+            schedule: Schedule::poisson(demand, 1, 7),
             client: Arc::new(client),
             in_flight_max,
             stop: stop.clone(),

@@ -65,7 +65,7 @@ pub async fn make(site: &Site, order: &Order, end: &CancellationToken) -> anyhow
             operators::command(it, run, input.as_deref(), undo.as_ref(), rejected.as_deref()).await
         }
         Fault::Gpu { problem } => fleet::break_gpu(it, *problem).await,
-        Fault::NoCapacity {} => fleet::reject_wishes(it).await,
+        Fault::NoCapacity {} => fleet::reject_scaling(it).await,
         Fault::Flood { .. } => Err(anyhow::anyhow!("the runner makes floods itself")),
     };
     let mut left = Vec::new();

@@ -16,29 +16,29 @@ pub fn built_in() -> anyhow::Result<Vec<Named>> {
 }
 
 /// `all`, `incidents`, names and paths. All are read before the first one runs.
-pub fn find(wishes: &[String]) -> anyhow::Result<Vec<Named>> {
+pub fn find(arguments: &[String]) -> anyhow::Result<Vec<Named>> {
     let mut found = Vec::new();
-    for wish in wishes {
-        match wish.as_str() {
+    for wanted in arguments {
+        match wanted.as_str() {
             "all" => found.extend(built_in()?),
             "incidents" => found.extend(built_in()?.into_iter().filter(|it| it.drill.incident.is_some())),
-            _ => found.push(one(wish)?),
+            _ => found.push(one(wanted)?),
         }
     }
     Ok(found)
 }
 
-pub fn one(wish: &str) -> anyhow::Result<Named> {
-    if let Some((name, text)) = BUILT_IN.iter().find(|(name, _)| *name == wish) {
+pub fn one(wanted: &str) -> anyhow::Result<Named> {
+    if let Some((name, text)) = BUILT_IN.iter().find(|(name, _)| *name == wanted) {
         return parse(name, name, text);
     }
-    let path = Path::new(wish);
-    if !path.exists() && !wish.contains(['/', '.']) {
-        return Err(WrongUsage(format!("no drill is named {wish:?}; `rhumb drill list` shows all")).into());
+    let path = Path::new(wanted);
+    if !path.exists() && !wanted.contains(['/', '.']) {
+        return Err(WrongUsage(format!("no drill is named {wanted:?}; `rhumb drill list` shows all")).into());
     }
     let text = disk::files::read_text(path, BYTES_MAX)
-        .map_err(|error| WrongUsage(format!("cannot read {wish}: {error}")))?;
-    parse(&path.file_stem().context("a drill's file needs a name")?.to_string_lossy(), wish, &text)
+        .map_err(|error| WrongUsage(format!("cannot read {wanted}: {error}")))?;
+    parse(&path.file_stem().context("a drill's file needs a name")?.to_string_lossy(), wanted, &text)
 }
 
 fn parse(name: &str, origin: &str, text: &str) -> anyhow::Result<Named> {

@@ -5,7 +5,7 @@ use anyhow::Context;
 use consistency::{Load, Summary};
 use futures_util::future::join_all;
 use outbound::probe;
-use sandbox::control::{self, Answer, Question};
+use sandbox::control::{self, Question, Reply};
 use sandbox::layout::{Host, Instance, Role};
 use sandbox::paths::Paths;
 use scenario::checks::HISTORY;
@@ -20,7 +20,7 @@ pub struct History {
     load: Load,
     paths: Paths,
     voters: Vec<Host>,
-    patience: Duration,
+    recovery_timeout: Duration,
     /// Faults that began while a write had no response yet.
     hits: Cell<usize>,
     /// Of voters that had exited without a fault.
@@ -40,8 +40,8 @@ impl History {
         let (dialer, addresses) = operator::context::dial(&paths.context())?;
         let load = Load::start(dialer, addresses, paths.data(), seed, drill.lasts())?;
         let voters = sandbox::kept_layout(&paths)?.hosts().filter(|it| it.voter.is_some()).collect();
-        let (patience, (hits, restarts, stall)) = (drill.objectives.recovery.0, Default::default());
-        let history = Self { load, paths, voters, patience, hits, restarts, stall };
+        let (recovery_timeout, (hits, restarts, stall)) = (drill.objectives.recovery.0, Default::default());
+        let history = Self { load, paths, voters, recovery_timeout, hits, restarts, stall };
         history.until_writes_continue().await?;
         Ok(Some(history))
     }
@@ -63,8 +63,8 @@ impl History {
 
     /// Ends the load, and returns the checks without and with a deadline. A wrong history is kept in the sandbox.
     pub async fn checks(&self, faults: usize, tell: impl Fn(&str)) -> (Vec<Check>, Vec<Check>) {
-        let patience = if self.has_stalled() { Duration::ZERO } else { self.patience };
-        let (history, converged) = self.supervising(self.load.finish(patience)).await;
+        let recovery_timeout = if self.has_stalled() { Duration::ZERO } else { self.recovery_timeout };
+        let (history, converged) = self.supervising(self.load.finish(recovery_timeout)).await;
         let summary = Summary::of(history);
         if !summary.is_good() {
             let path = self.paths.data().join("history.txt");
@@ -102,8 +102,8 @@ impl History {
                 sleep(LOOK_EVERY).await;
             }
         });
-        let continued = timeout(self.patience, continued).await.ok();
-        continued.with_context(|| format!("{lacking} within {} s", self.patience.as_secs()))
+        let continued = timeout(self.recovery_timeout, continued).await.ok();
+        continued.with_context(|| format!("{lacking} within {} s", self.recovery_timeout.as_secs()))
     }
 
     async fn unready(&self) -> Option<&Host> {
@@ -121,7 +121,7 @@ impl History {
                 for voter in &self.voters {
                     let start =
                         Question::Start(Instance { region: voter.region.clone(), role: Role::ControlPlane });
-                    if let Ok(Answer::Started { .. }) = control::ask(&self.paths, &start) {
+                    if let Ok(Reply::Started { .. }) = control::ask(&self.paths, &start) {
                         self.restarts.update(|restarts| restarts + 1);
                     }
                 }

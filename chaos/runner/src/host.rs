@@ -67,18 +67,18 @@ pub async fn serve(id: u64) -> anyhow::Result<()> {
 }
 
 async fn obey(id: u64, directory: &Path, follower: &mut Follower) -> anyhow::Result<Outcome> {
-    let Ok(Told::Prepare(wish)) = timeout(PREPARED_WITHIN, follower.next()).await else {
+    let Ok(Told::Prepare(request)) = timeout(PREPARED_WITHIN, follower.next()).await else {
         anyhow::bail!("no majority of the voters knows this fault");
     };
-    let order = accept(id, &wish)?;
+    let order = accept(id, &request)?;
     follower.report(&Progress::Ready).await;
     if !matches!(timeout(PREPARED_WITHIN, follower.next()).await, Ok(Told::Make)) {
         return Ok(Outcome::default());
     }
-    say!("{} for {}: {}", order.fault.describe(), order.lasts, printable(&drill::list(&wish.hits)));
+    say!("{} for {}: {}", order.fault.describe(), order.lasts, printable(&drill::list(&request.hits)));
     // For `packaging/fault revert`, should this process die.
     let (hit, roles) = (directory.join("hit"), order.victims.iter().filter_map(Victim::process));
-    let (site, end) = (Site::Host { fault: id, peers: wish.peers }, CancellationToken::new());
+    let (site, end) = (Site::Host { fault: id, peers: request.peers }, CancellationToken::new());
     let (mut terminated, mut is_lapsed) = (signal(SignalKind::terminate())?, false);
     std::fs::write(&hit, String::from_iter(roles.map(|it| format!("{}\n", it.role))))?;
     let ending = async {
@@ -103,10 +103,11 @@ async fn obey(id: u64, directory: &Path, follower: &mut Follower) -> anyhow::Res
     Ok(outcome)
 }
 
-fn accept(seed: u64, wish: &drill::Order) -> anyhow::Result<Order> {
-    let fault: Fault = serde_json::from_str(&wish.fault).context("this release does not know the fault")?;
-    let lasts = Time::millis(wish.lasts_ms);
-    Policy::read()?.allows(&fault, lasts, wish.is_wide)?;
+fn accept(seed: u64, request: &drill::Order) -> anyhow::Result<Order> {
+    let fault: Fault =
+        serde_json::from_str(&request.fault).context("this release does not know the fault")?;
+    let lasts = Time::millis(request.lasts_ms);
+    Policy::read()?.allows(&fault, lasts, request.is_wide)?;
     let victim = |Hit { host, part }: &Hit| match part {
         Part::Process(role) => process_of(*role, host).map(Victim::Process),
         Part::Engines => process_of(types::access::Role::RegionAgent, host)
@@ -114,7 +115,7 @@ fn accept(seed: u64, wish: &drill::Order) -> anyhow::Result<Order> {
         Part::To(region) => Some(Victim::Link { from: host.region.clone(), to: region.clone() }),
         Part::From(region) => Some(Victim::Link { from: region.clone(), to: host.region.clone() }),
     };
-    let victims = Vec::from_iter(wish.hits.iter().filter_map(victim));
+    let victims = Vec::from_iter(request.hits.iter().filter_map(victim));
     // The end of a fault must not start what an operator has stopped.
     for process in victims.iter().filter_map(Victim::process).filter(|it| it.role != Role::Engine) {
         anyhow::ensure!(units::is_wanted(process.role)?, "its {} is stopped", process.role);

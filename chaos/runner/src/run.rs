@@ -119,7 +119,7 @@ async fn one(
 }
 
 async fn observe(running: Running<'_>) -> Observation {
-    let course = async {
+    let run_timeline = async {
         let expectations = join_all(running.drill.expectations.iter().map(|it| watch::expect(&running, it)));
         let ((), expectations) = tokio::join!(timeline::play(&running), expectations);
         let faults = running.faults.borrow().len();
@@ -133,7 +133,7 @@ async fn observe(running: Running<'_>) -> Observation {
         (healthy_at.flatten(), more_checks, [timed_checks, expectations].concat())
     };
     let (((healthy_at, more_checks, timed_checks), cpu), (), work, lookups, ()) = tokio::join!(
-        cpu::during(running.stage.sandbox_pid(), course),
+        cpu::during(running.stage.sandbox_pid(), run_timeline),
         traffic::send_load(&running),
         watch::work(&running),
         watch::lookups(&running),

@@ -4,7 +4,7 @@ pub mod units;
 
 use anyhow::{Context, bail};
 use nix::unistd::Pid;
-use sandbox::control::{self, Answer, Question};
+use sandbox::control::{self, Question, Reply};
 use sandbox::layout::{Host, Instance, Role as Started};
 use sandbox::paths::Paths;
 use scenario::drill::Command;
@@ -52,10 +52,10 @@ impl Site {
         Paths::below(data.clone())
     }
 
-    pub fn ask(&self, question: &Question) -> anyhow::Result<Answer> {
+    pub fn ask(&self, question: &Question) -> anyhow::Result<Reply> {
         match control::ask(&self.paths(), question)? {
-            Answer::Refused { problem } => bail!(problem),
-            answer => Ok(answer),
+            Reply::Refused { problem } => bail!(problem),
+            response => Ok(response),
         }
     }
 
@@ -69,7 +69,7 @@ impl Site {
                 let replicas = sandbox::replicas::of(&self.host(process)?).await.map(|it| it.replicas);
                 replicas.unwrap_or_default().iter().filter_map(|replica| replica.pid).collect()
             }
-            (role, Answer::Processes { processes }) => {
+            (role, Reply::Processes { processes }) => {
                 let own =
                     processes.iter().filter(|it| it.role == role.as_str() && it.region == process.region);
                 own.map(|it| it.pid).collect()

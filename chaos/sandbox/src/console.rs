@@ -2,7 +2,7 @@
 
 mod firsthand;
 
-use crate::control::{self, Answer, Question};
+use crate::control::{self, Question, Reply};
 use crate::layout::{Host, Layout, Role};
 use crate::paths::Paths;
 use crate::report::Invocation;
@@ -60,7 +60,7 @@ pub fn start(
 /// Of the sandbox that runs in this directory.
 pub fn url(paths: &Paths) -> anyhow::Result<String> {
     match control::ask(paths, &Question::Console)? {
-        Answer::Console { url } => url.context("this sandbox has no console"),
+        Reply::Console { url } => url.context("this sandbox has no console"),
         _ => bail!("this sandbox was started by a release without a console; restart it"),
     }
 }
@@ -92,7 +92,7 @@ impl Site for Sandbox {
     async fn firsthand(&self) -> Firsthand {
         let paths = self.paths.clone();
         match tokio::task::spawn_blocking(move || control::ask(&paths, &Question::Processes)).await {
-            Ok(Ok(Answer::Processes { processes })) => {
+            Ok(Ok(Reply::Processes { processes })) => {
                 firsthand::judge(&self.layout, &processes, is_paused, &self.network.report())
             }
             _ => Firsthand::default(),

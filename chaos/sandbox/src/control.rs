@@ -37,7 +37,7 @@ pub enum Question {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "kebab-case")]
-pub enum Answer {
+pub enum Reply {
     Processes {
         processes: Vec<Process>,
     },
@@ -64,7 +64,7 @@ pub enum Answer {
 #[derive(Debug)]
 pub struct Request {
     pub question: Question,
-    pub answer: oneshot::Sender<Answer>,
+    pub response: oneshot::Sender<Reply>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -78,14 +78,14 @@ pub enum ControlError {
 }
 
 /// Asks the sandbox that runs in this data directory.
-pub fn ask(paths: &Paths, question: &Question) -> Result<Answer, ControlError> {
+pub fn ask(paths: &Paths, question: &Question) -> Result<Reply, ControlError> {
     let data = || paths.data().to_owned();
     let started = Instant::now();
     loop {
         let holder = claim::holder(paths).map_err(|source| ControlError::Look { data: data(), source })?;
         let Some(holder) = holder else { return Err(ControlError::NothingRuns { data: data() }) };
         match converse(paths.data(), question) {
-            Ok(answer) => return Ok(answer),
+            Ok(response) => return Ok(response),
             // It takes the lock before it listens.
             Err(error) if is_absent(&error) && started.elapsed() < LISTENS_WITHIN => {
                 std::thread::sleep(RETRY);
@@ -129,22 +129,22 @@ async fn answer(mut stream: tokio::net::UnixStream, requests: mpsc::Sender<Reque
     let (reader, mut writer) = stream.split();
     let mut line = String::new();
     tokio::io::BufReader::new(reader.take(LINE_MAX)).read_line(&mut line).await?;
-    let answer = match serde_json::from_str(&line) {
+    let response = match serde_json::from_str(&line) {
         Ok(question) => {
             let (reply, replied) = oneshot::channel();
             let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
             requests
-                .send(Request { question, answer: reply })
+                .send(Request { question, response: reply })
                 .await
                 .map_err(|_| io::ErrorKind::BrokenPipe)?;
             replied.await.map_err(gone)?
         }
-        Err(error) => Answer::Refused { problem: format!("cannot parse the question: {error}") },
+        Err(error) => Reply::Refused { problem: format!("cannot parse the question: {error}") },
     };
-    writer.write_all(line_of(&answer).as_bytes()).await
+    writer.write_all(line_of(&response).as_bytes()).await
 }
 
-fn converse(data: &Path, question: &Question) -> io::Result<Answer> {
+fn converse(data: &Path, question: &Question) -> io::Result<Reply> {
     let mut stream = through(data, UnixStream::connect)?;
     stream.set_read_timeout(Some(CALL_MAX))?;
     stream.set_write_timeout(Some(CALL_MAX))?;
@@ -191,7 +191,7 @@ mod tests {
     fn the_wire_is_lines_of_plain_json() {
         let question = Question::Start(edge());
         assert_eq!(line_of(&question), "{\"question\":\"start\",\"region\":\"us-east\",\"role\":\"edge\"}\n");
-        assert_eq!(line_of(&Answer::Started { pid: 7 }), "{\"answer\":\"started\",\"pid\":7}\n");
+        assert_eq!(line_of(&Reply::Started { pid: 7 }), "{\"answer\":\"started\",\"pid\":7}\n");
         assert_eq!(line_of(&Question::Stop), "{\"question\":\"stop\"}\n");
     }
 
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_question_travels_to_the_owner_and_its_answer_back() {
+    async fn a_question_travels_to_the_owner_and_its_response_back() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("a-directory-with-a-long-name".repeat(6));
         std::fs::create_dir(&data).unwrap();
@@ -215,9 +215,9 @@ mod tests {
         let (requests, mut questions) = mpsc::channel(1);
         tokio::spawn(serve(listener, requests));
         let caller = tokio::task::spawn_blocking(move || ask(&paths, &Question::Start(edge())));
-        let Request { question, answer } = questions.recv().await.unwrap();
+        let Request { question, response } = questions.recv().await.unwrap();
         assert_eq!(question, Question::Start(edge()));
-        answer.send(Answer::AlreadyRuns { pid: 5 }).unwrap();
-        assert_eq!(caller.await.unwrap().unwrap(), Answer::AlreadyRuns { pid: 5 });
+        response.send(Reply::AlreadyRuns { pid: 5 }).unwrap();
+        assert_eq!(caller.await.unwrap().unwrap(), Reply::AlreadyRuns { pid: 5 });
     }
 }

@@ -1,6 +1,6 @@
 //! `rhumb sandbox link`: shows the links between regions, and sets their faults.
 
-use crate::control::{self, Answer, Question};
+use crate::control::{self, Question, Reply};
 use crate::layout::Regions;
 use crate::paths::Paths;
 use crate::{kept_layout, known_region};
@@ -54,8 +54,8 @@ impl Links {
             None => Question::Links,
         };
         let mut links = match control::ask(paths, &question)? {
-            Answer::Links { links } => links,
-            Answer::Refused { problem } => bail!(problem),
+            Reply::Links { links } => links,
+            Reply::Refused { problem } => bail!(problem),
             other => bail!("unexpected response from the sandbox: {other:?}"),
         };
         links.retain(|link| chosen.contains(&(link.from.clone(), link.to.clone())));

@@ -1,6 +1,6 @@
 //! `rhumb sandbox ps`: lists all processes of a sandbox, including engines.
 
-use crate::control::{self, Answer, ControlError, Question};
+use crate::control::{self, ControlError, Question, Reply};
 use crate::layout::{Layout, Role};
 use crate::paths::Paths;
 use crate::supervise::Process;
@@ -12,7 +12,7 @@ use terminal::table::table;
 
 pub fn run(paths: &Paths, output: &Output) -> anyhow::Result<()> {
     let processes = match control::ask(paths, &Question::Processes) {
-        Ok(Answer::Processes { processes }) => {
+        Ok(Reply::Processes { processes }) => {
             let layout = kept_layout(paths)?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(with_engines(processes, &layout))

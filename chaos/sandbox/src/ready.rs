@@ -5,7 +5,7 @@ use crate::layout::{Host, Instance, Layout, Role};
 use crate::paths::Paths;
 use crate::progress::{Step, StepState};
 use crate::replicas;
-use crate::seed::{Answers, Goal, Seed, domain};
+use crate::seed::{Expected, Goal, Seed, domain};
 use anyhow::Context;
 use bytes::Bytes;
 use http::StatusCode;
@@ -212,7 +212,7 @@ async fn tried(role: Role, host: &Host, trial: &Trial) -> Result<(), String> {
             replicas::serves(&report, goal.replicas.get(&host.region).copied().unwrap_or(0))
         }
         Role::Edge if !trial.engines.is_cancelled() => Err("waiting for the engines".to_owned()),
-        Role::Edge => answers(host, trial, goal.answers).await,
+        Role::Edge => answers(host, trial, goal.expected).await,
     }
 }
 
@@ -238,7 +238,7 @@ pub async fn now(role: Role, host: &Host, key: &ApiKey) -> Result<(), String> {
             match as_client(host, key, Probe::new("/v1/models")).await {
                 // The sandbox's own key may have been revoked. A 401 shows that the edge knows its keys.
                 Ok((StatusCode::UNAUTHORIZED, _)) => Ok(()),
-                answer => expect_ok("/v1/models", answer),
+                response => expect_ok("/v1/models", response),
             }
         }
     }
@@ -246,8 +246,8 @@ pub async fn now(role: Role, host: &Host, key: &ApiKey) -> Result<(), String> {
 
 /// Requests one token like a client. An edge can be ready before it knows of any engine, and the first client must not
 /// find that out.
-async fn answers(host: &Host, trial: &Trial, wanted: Answers) -> Result<(), String> {
-    if wanted == Answers::Unasked {
+async fn answers(host: &Host, trial: &Trial, wanted: Expected) -> Result<(), String> {
+    if wanted == Expected::Unasked {
         return Ok(());
     }
     let model = &trial.model;
@@ -257,8 +257,8 @@ async fn answers(host: &Host, trial: &Trial, wanted: Answers) -> Result<(), Stri
     match as_client(host, &trial.key, Probe { json: Some(&body), timeout: TOKEN_MAX, ..Probe::new(path) })
         .await
     {
-        Ok((status, _)) if wanted == Answers::Decided && status.is_client_error() => Ok(()),
-        answer => expect_ok(path, answer),
+        Ok((status, _)) if wanted == Expected::Decided && status.is_client_error() => Ok(()),
+        response => expect_ok(path, response),
     }
 }
 
@@ -267,8 +267,8 @@ async fn as_client(host: &Host, key: &ApiKey, probe: Probe<'_>) -> Result<(Statu
     Ok((response.status(), response.into_body()))
 }
 
-fn expect_ok(path: &str, answer: Result<(StatusCode, Bytes), ProbeError>) -> Result<(), String> {
-    match answer {
+fn expect_ok(path: &str, response: Result<(StatusCode, Bytes), ProbeError>) -> Result<(), String> {
+    match response {
         Ok((StatusCode::OK, _)) => Ok(()),
         // The body says what the role waits for.
         Ok((StatusCode::SERVICE_UNAVAILABLE, body)) if path == "/readyz" && !body.is_empty() => {

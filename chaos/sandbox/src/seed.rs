@@ -40,11 +40,11 @@ pub struct Goal {
     /// Number of replicas that each region should have.
     pub replicas: BTreeMap<RegionName, usize>,
     /// What edges should do with a test request, which uses the sandbox's own key and model.
-    pub answers: Answers,
+    pub expected: Expected,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answers {
+pub enum Expected {
     /// Serve it.
     Served,
     /// Serve it, or reject it with a client error.
@@ -188,11 +188,11 @@ impl Goal {
                 model_serves |= serves && deployment.model == *model;
             }
         }
-        let answers = match model_serves && current.contains_key(&ResourceId::Key(key.id())) {
-            true => Answers::Served,
-            false => Answers::Unasked,
+        let expected = match model_serves && current.contains_key(&ResourceId::Key(key.id())) {
+            true => Expected::Served,
+            false => Expected::Unasked,
         };
-        Self { replicas, answers }
+        Self { replicas, expected }
     }
 }
 
@@ -320,7 +320,7 @@ mod tests {
         assert_eq!(seed.plan(&current), Vec::<Batch>::new());
         let layout = Layout::new(0, "us-east,eu-west,ap-south".parse().unwrap());
         let goal = Goal::of(&current, &layout, &key(), &model());
-        assert!(goal.answers == Answers::Served && goal.replicas.values().all(|count| *count == 2));
+        assert!(goal.expected == Expected::Served && goal.replicas.values().all(|count| *count == 2));
     }
 
     #[test]
@@ -339,7 +339,7 @@ mod tests {
         assert_eq!(seed("us-east,eu-west,ap-south", &dir(), None).plan(&current), Vec::<Batch>::new());
         let layout = Layout::new(0, "us-east,eu-west,ap-south".parse().unwrap());
         let goal = Goal::of(&current, &layout, &key(), &model());
-        assert_eq!(goal.answers, Answers::Unasked, "a revoked key cannot be tested");
+        assert_eq!(goal.expected, Expected::Unasked, "a revoked key cannot be tested");
         assert_eq!(goal.replicas.values().copied().collect::<Vec<_>>(), [2, 1, 0]);
     }
 
@@ -427,7 +427,7 @@ mod tests {
         let chat = served("a/chat", "/cache/chat", 9, &["rhumb-house"]);
         let current = start(founded(), &chat);
         assert_eq!(deployed(&current), [("a/chat".to_owned(), digest(9))]);
-        assert_eq!(Goal::of(&current, &layout, &key(), &chat.name).answers, Answers::Served);
+        assert_eq!(Goal::of(&current, &layout, &key(), &chat.name).expected, Expected::Served);
         assert_eq!(start(current.clone(), &served("a/chat", "/cache/chat", 9, &[])), current);
 
         // The same files with another name, then other files in that directory, then the first model again.

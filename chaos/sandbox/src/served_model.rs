@@ -39,21 +39,21 @@ impl ServedModel {
         Self { name: built_in_name(), dir, version, kv_tokens: None, replaces: Vec::new() }
     }
 
-    fn found(Found { folder, manifest, name, .. }: Found) -> Self {
+    fn found(Found { directory, manifest, name, .. }: Found) -> Self {
         let kv_tokens = Some(kv_tokens(&manifest));
-        Self { name, dir: folder, version: manifest.version(), kv_tokens, replaces: Vec::new() }
+        Self { name, dir: directory, version: manifest.version(), kv_tokens, replaces: Vec::new() }
     }
 }
 
 /// Finds the model that is asked for, or the last one, and downloads it if needed.
 pub async fn find(
     paths: &Paths,
-    wished: Option<&Path>,
+    requested: Option<&Path>,
     on_progress: &mut dyn FnMut(Progress),
 ) -> anyhow::Result<ServedModel> {
     let kept = kept(paths)?;
-    let text = match (wished, &kept) {
-        (Some(wished), _) => wished,
+    let text = match (requested, &kept) {
+        (Some(requested), _) => requested,
         (None, Some(kept)) => Path::new(&kept.source),
         (None, None) => Path::new(built_in::NAME),
     };
@@ -75,7 +75,7 @@ pub async fn find(
         replaces: Vec::new(),
     });
     let mut replaces = before.replaces;
-    if wished.is_some() {
+    if requested.is_some() {
         replaces.push(before.name);
         replaces.dedup();
         keep(paths, &Kept { name: served.name.clone(), source, replaces: replaces.clone() })?;
@@ -119,8 +119,8 @@ const KV_TOKENS_MIN: u64 = 8192;
 mod tests {
     use super::*;
 
-    async fn found(paths: &Paths, wished: Option<&str>) -> anyhow::Result<(String, Vec<String>)> {
-        let served = find(paths, wished.map(Path::new), &mut |_| ()).await?;
+    async fn found(paths: &Paths, requested: Option<&str>) -> anyhow::Result<(String, Vec<String>)> {
+        let served = find(paths, requested.map(Path::new), &mut |_| ()).await?;
         Ok((served.name.to_string(), served.replaces.iter().map(ToString::to_string).collect()))
     }
 

@@ -1,11 +1,11 @@
 //! `rhumb sandbox start`: restarts a dead process and waits until it is ready.
 
-use crate::control::{self, Answer, Question};
+use crate::control::{self, Question, Reply};
 use crate::layout::{Instance, Layout, Role};
 use crate::paths::Paths;
 use crate::progress::{Progress, Step};
 use crate::ready::Trial;
-use crate::seed::{Answers, Goal};
+use crate::seed::{Expected, Goal};
 use crate::{kept_layout, logs, ready, served_model, write};
 use anyhow::{Context, bail};
 use nix::sys::signal::kill;
@@ -17,12 +17,12 @@ use tokio::sync::mpsc;
 
 pub fn run(paths: &Paths, instance: &Instance) -> anyhow::Result<()> {
     let pid = match control::ask(paths, &Question::Start(instance.clone()))? {
-        Answer::Started { pid } => pid,
-        Answer::AlreadyRuns { pid } => {
+        Reply::Started { pid } => pid,
+        Reply::AlreadyRuns { pid } => {
             say!("{instance} is already running (process {pid})");
             return Ok(());
         }
-        Answer::Refused { problem } => bail!(problem),
+        Reply::Refused { problem } => bail!(problem),
         other => bail!("unexpected response from the sandbox: {other:?}"),
     };
     say!("starting {instance} (process {pid})");
@@ -34,7 +34,7 @@ pub fn run(paths: &Paths, instance: &Instance) -> anyhow::Result<()> {
     runtime.block_on(async {
         let (step, mut steps) = mpsc::channel::<Step>(STEPS_MAX);
         // The cluster's resources may have changed, but cannot be read if the control plane is what died.
-        let goal = Goal { replicas: BTreeMap::new(), answers: Answers::Decided };
+        let goal = Goal { replicas: BTreeMap::new(), expected: Expected::Decided };
         let trial = Trial::of_one(key, served_model::name(paths)?, goal, has_quorum);
         let ready = ready::one(instance.clone(), host, trial, step, ready::deadline());
         let show = async {
@@ -72,7 +72,7 @@ async fn end(pid: u32) {
 
 /// Whether a majority of voters runs, so that one can lead.
 fn has_quorum(paths: &Paths, layout: &Layout) -> anyhow::Result<bool> {
-    let Answer::Processes { processes } = control::ask(paths, &Question::Processes)? else {
+    let Reply::Processes { processes } = control::ask(paths, &Question::Processes)? else {
         bail!("unexpected response from the sandbox");
     };
     let running = processes.iter().filter(|process| process.role == Role::ControlPlane.as_str()).count();

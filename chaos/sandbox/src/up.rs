@@ -1,7 +1,7 @@
 //! `rhumb up`: starts a sandbox, keeps it running, and stops it.
 
 use crate::claim::{self, Claim, Subnet};
-use crate::control::{self, Answer, Question, Request};
+use crate::control::{self, Question, Reply, Request};
 use crate::layout::{Instance, Layout, Regions};
 use crate::paths::Paths;
 use crate::progress::{Message, Progress, Step, send};
@@ -280,10 +280,10 @@ impl Sandbox {
                         format!("{instance} (process {pid}) exited: {status}; restart it with `{again}`");
                     self.view.print(ended);
                 }
-                Event::Request(Request { question, answer }) => {
+                Event::Request(Request { question, response }) => {
                     let is_last = question == Question::Stop;
                     // The caller may be gone.
-                    let _ = answer.send(self.answer(question));
+                    let _ = response.send(self.answer(question));
                     if is_last {
                         return Ok(());
                     }
@@ -327,45 +327,45 @@ impl Sandbox {
         event
     }
 
-    fn answer(&mut self, question: Question) -> Answer {
+    fn answer(&mut self, question: Question) -> Reply {
         match question {
-            Question::Processes => Answer::Processes { processes: self.supervisor.processes() },
-            Question::Stop => Answer::Stopping,
-            Question::Console => Answer::Console { url: self.report.console.clone() },
-            Question::Links => Answer::Links { links: self.network.report() },
+            Question::Processes => Reply::Processes { processes: self.supervisor.processes() },
+            Question::Stop => Reply::Stopping,
+            Question::Console => Reply::Console { url: self.report.console.clone() },
+            Question::Links => Reply::Links { links: self.network.report() },
             Question::Fault { links, faults } => self.fault(&links, faults),
             Question::Start(instance) => {
                 if !self.layout.has(&instance) {
                     let instances = self.layout.instances().filter(|known| known.role == instance.role);
                     let regions: Vec<String> = instances.map(|known| known.region.to_string()).collect();
                     let (role, regions) = (instance.role, regions.join(", "));
-                    return Answer::Refused {
+                    return Reply::Refused {
                         problem: format!("no {instance} in this sandbox; regions with a {role}: {regions}"),
                     };
                 }
                 if let Some(pid) = self.supervisor.pid(&instance) {
-                    return Answer::AlreadyRuns { pid };
+                    return Reply::AlreadyRuns { pid };
                 }
                 match self.start(&instance) {
                     Ok(pid) => {
                         self.view.print(format!("started {instance} (process {pid})"));
-                        Answer::Started { pid }
+                        Reply::Started { pid }
                     }
-                    Err(error) => Answer::Refused { problem: failure::chain(&error).join(": ") },
+                    Err(error) => Reply::Refused { problem: failure::chain(&error).join(": ") },
                 }
             }
         }
     }
 
-    fn fault(&self, links: &[(RegionName, RegionName)], faults: Faults) -> Answer {
+    fn fault(&self, links: &[(RegionName, RegionName)], faults: Faults) -> Reply {
         if let Err(error) = self.network.set(links, faults) {
-            return Answer::Refused { problem: error.to_string() };
+            return Reply::Refused { problem: error.to_string() };
         }
         let named: Vec<String> = links.iter().map(|(from, to)| format!("{from} -> {to}")).collect();
         let which =
             if named.len() > NAMED_MAX { format!("{} directions", named.len()) } else { named.join(", ") };
         self.view.print(format!("link {which}: {}", link::state(&faults)));
-        Answer::Links { links: self.network.report() }
+        Reply::Links { links: self.network.report() }
     }
 
     fn start(&mut self, instance: &Instance) -> anyhow::Result<u32> {
@@ -393,12 +393,12 @@ impl Sandbox {
 /// The layout to run: the saved one with the regions that were asked for. Voters cannot move.
 fn wanted_layout(
     kept: Option<&Layout>,
-    wished: Option<&Regions>,
+    requested: Option<&Regions>,
     voters: Option<u8>,
     paths: &Paths,
 ) -> anyhow::Result<Layout> {
     let regions =
-        || wished.cloned().unwrap_or_else(|| REGIONS_DEFAULT.parse().expect("the default is well formed"));
+        || requested.cloned().unwrap_or_else(|| REGIONS_DEFAULT.parse().expect("the default is well formed"));
     let Some(kept) = kept else {
         return Ok(Layout::new(0, regions())
             .with_voters(voters)
@@ -416,7 +416,7 @@ fn wanted_layout(
             format!("the number of voters in {data} is fixed; choose another directory with `--data`");
         return Err(WrongUsage(problem).into());
     }
-    let layout = Layout { regions: wished.unwrap_or(&kept.regions).clone(), ..kept.clone() };
+    let layout = Layout { regions: requested.unwrap_or(&kept.regions).clone(), ..kept.clone() };
     let missing: Vec<&str> =
         kept.voters.iter().filter(|voter| layout.host(voter).is_none()).map(RegionName::as_str).collect();
     if missing.is_empty() {
@@ -488,10 +488,10 @@ const STEPS_MAX: usize = 64;
 mod tests {
     use super::*;
 
-    fn wanted(kept: Option<&str>, wished: Option<&str>) -> anyhow::Result<Layout> {
+    fn wanted(kept: Option<&str>, requested: Option<&str>) -> anyhow::Result<Layout> {
         let kept = kept.map(|regions| Layout::new(3, regions.parse().unwrap()));
-        let wished = wished.map(|regions| regions.parse().unwrap());
-        wanted_layout(kept.as_ref(), wished.as_ref(), None, &Paths::below("/tmp/x".into()))
+        let requested = requested.map(|regions| regions.parse().unwrap());
+        wanted_layout(kept.as_ref(), requested.as_ref(), None, &Paths::below("/tmp/x".into()))
     }
 
     #[test]

@@ -120,8 +120,8 @@ fn voter_file(paths: &Paths, instance: &Instance) -> anyhow::Result<control_plan
     Ok(toml::from_str(&std::fs::read_to_string(paths.config(instance))?)?)
 }
 
-fn life(wished: Option<Duration>) -> anyhow::Result<time::Duration> {
-    match wished {
+fn life(requested: Option<Duration>) -> anyhow::Result<time::Duration> {
+    match requested {
         Some(life) => time::Duration::try_from(life).context("--certificate-life is too long"),
         None => Ok(CERTIFICATE_LIFE),
     }

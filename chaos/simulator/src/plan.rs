@@ -247,7 +247,7 @@ impl Plan {
 
     /// Answers take half a minute, and nodes have enough slots for them. The loss of a region then breaks hundreds of
     /// streams at once.
-    pub fn long_answers(seed: u64, percent: u32) -> Self {
+    pub fn long_responses(seed: u64, percent: u32) -> Self {
         let mut plan = Self::three_regions(seed, percent);
         (plan.node.slots, plan.node.chunk_tokens) = (600, 25);
         plan.arrivals = Arrivals::Poisson { percent, output_tokens_mean: 1_500 };

@@ -148,7 +148,7 @@ enum Event {
     },
     Reports(usize),
     /// An edge gets all reports from its voter.
-    Picture(usize),
+    Snapshot(usize),
     /// Only if a tenant has a limit.
     Tick(Process),
     /// It asks for credit before its next tick.
@@ -233,7 +233,7 @@ impl<'p> World<'p> {
     fn schedule_first_events(&mut self) {
         let mut regular = Vec::from_iter((0..self.nodes.len()).map(Event::Reports));
         for edge in (0..self.edges.len()).filter(|edge| self.edges[*edge].routes) {
-            regular.push(Event::Picture(edge));
+            regular.push(Event::Snapshot(edge));
             regular.extend((0..self.nodes.len()).map(|node| Event::Probes { edge, node }));
         }
         if !self.limits.is_empty() {
@@ -296,7 +296,7 @@ impl<'p> World<'p> {
             Event::ProbeAnswered { edge, node, frame, rtt } => self.probe_answered(edge, node, frame, rtt),
             Event::ProbeMissed { edge, node } => self.probe_missed(edge, node),
             Event::Reports(node) => self.report(node),
-            Event::Picture(edge) => self.picture(edge),
+            Event::Snapshot(edge) => self.snapshot(edge),
             Event::Tick(process) => self.tick(process),
             Event::Urges(process) => self.urge(process),
             Event::Elects => self.elect(),
@@ -323,7 +323,7 @@ impl<'p> World<'p> {
             Event::Probes { edge, .. }
             | Event::ProbeAnswered { edge, .. }
             | Event::ProbeMissed { edge, .. }
-            | Event::Picture(edge) => Process::Edge(edge),
+            | Event::Snapshot(edge) => Process::Edge(edge),
             Event::Arrives(_) | Event::Floods(_) | Event::Elects | Event::Second | Event::Fault(_) => {
                 return None;
             }

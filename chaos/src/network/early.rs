@@ -17,7 +17,7 @@ pub(super) struct Early {
     /// The client has sent everything.
     is_whole: bool,
     bytes: usize,
-    patience: Pin<Box<Sleep>>,
+    handshake_timer: Pin<Box<Sleep>>,
 }
 
 impl Early {
@@ -26,7 +26,7 @@ impl Early {
             segments: VecDeque::new(),
             is_whole: false,
             bytes: 0,
-            patience: Box::pin(sleep(HANDSHAKE_MAX)),
+            handshake_timer: Box::pin(sleep(HANDSHAKE_MAX)),
         }
     }
 
@@ -39,8 +39,8 @@ impl Early {
                 Poll::Ready(Ok(bytes)) if bytes.is_empty() => {
                     self.is_whole = true;
                     let left = Instant::now() + GIVEN_UP_AFTER;
-                    let deadline = self.patience.deadline().min(left);
-                    self.patience.as_mut().reset(deadline);
+                    let deadline = self.handshake_timer.deadline().min(left);
+                    self.handshake_timer.as_mut().reset(deadline);
                 }
                 Poll::Ready(Ok(bytes)) => {
                     self.bytes += bytes.len();
@@ -48,7 +48,7 @@ impl Early {
                 }
             }
         }
-        self.patience.as_mut().poll(context)
+        self.handshake_timer.as_mut().poll(context)
     }
 }
 

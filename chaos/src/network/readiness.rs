@@ -23,7 +23,7 @@ impl Readiness {
     pub(super) async fn follow(self, admin: SocketAddr) {
         loop {
             let checked = Instant::now();
-            match (Probe { timeout: ANSWER_MAX, ..Probe::new("/readyz") }).send(admin).await {
+            match (Probe { timeout: RESPONSE_TIMEOUT, ..Probe::new("/readyz") }).send(admin).await {
                 Ok(response) if response.status() == 200 => *self.0.lock() = Some(checked),
                 // A slow edge was ready a moment ago.
                 Err(ProbeError::Timeout(..)) => {}
@@ -36,4 +36,4 @@ impl Readiness {
 
 const HOLDS: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(200);
-const ANSWER_MAX: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);

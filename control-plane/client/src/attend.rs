@@ -88,12 +88,12 @@ impl Process {
         Self { complete: Box::new(complete), ..self }
     }
 
-    /// `answer` starts the test of a server, or tells how far it is. It must not wait.
+    /// `test` starts the test of a server, or tells how far it is. It must not wait.
     pub fn with_server_tests(
         self,
-        answer: impl Fn(&v1::TestServerRequest) -> v1::ProcessAnswer + Send + Sync + 'static,
+        test: impl Fn(&v1::TestServerRequest) -> v1::ProcessAnswer + Send + Sync + 'static,
     ) -> Self {
-        Self { test_server: Some(Box::new(answer)), ..self }
+        Self { test_server: Some(Box::new(test)), ..self }
     }
 
     /// Attends one voter after another, until `stop`.
@@ -136,8 +136,8 @@ impl Process {
                 _ = tick.tick() => send(0, from_process::Message::Status(self.status(dialer).await))?,
                 next = received.message() => {
                     let v1::ToProcess { number, message } = next?.ok_or_else(|| Status::unavailable("the voter closed the stream"))?;
-                    if let Some(answer) = self.answer(dialer, voters, message).await {
-                        send(number, from_process::Message::Answer(answer))?;
+                    if let Some(response) = self.answer(dialer, voters, message).await {
+                        send(number, from_process::Message::Answer(response))?;
                     }
                 }
             }
@@ -189,8 +189,8 @@ impl Process {
                     Err(error) => (StatusCode::CONFLICT, error.to_string().into()),
                 }
             }
-            Some(to_process::Message::TestServer(request)) if let Some(answer) = &self.test_server => {
-                return Some(answer(&request));
+            Some(to_process::Message::TestServer(request)) if let Some(test) = &self.test_server => {
+                return Some(test(&request));
             }
             Some(to_process::Message::Page(_) | to_process::Message::TestServer(_)) | None => {
                 (StatusCode::NOT_FOUND, Bytes::new())

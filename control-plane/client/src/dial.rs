@@ -118,10 +118,10 @@ impl Dialer {
         let found = join_all(places.iter().map(|place| look_up(&place.address, &dial_map)));
         let found = timeout(REFUSED_WITHIN, found).await.ok()?;
         let found = found.into_iter().collect::<io::Result<Vec<_>>>().ok()?.concat();
-        let answers = join_all(found.into_iter().map(is_refused_at)).await;
-        match answers.contains(&Some(false)) {
+        let results = join_all(found.into_iter().map(is_refused_at)).await;
+        match results.contains(&Some(false)) {
             true => Some(false),
-            false => (!answers.is_empty() && !answers.contains(&None)).then_some(true),
+            false => (!results.is_empty() && !results.contains(&None)).then_some(true),
         }
     }
 

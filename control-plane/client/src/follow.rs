@@ -6,7 +6,7 @@ use crate::interest::{Interest, Timeouts};
 use crate::last_good::{LastGood, Trial};
 use crate::load::load;
 use crate::restored::keep_rights;
-use crate::save::{Current, Saver, patience};
+use crate::save::{Current, Saver, save_delay};
 use crate::snapshot::{Changed, Snapshot};
 use crate::validate::{Accepted, Refusal, Remedy, Validator};
 use crate::voter_list::VoterList;
@@ -298,13 +298,13 @@ where
                     snapshot.undo(undo);
                     return Err(Refusal::Consumer(refused));
                 }
-                (!changes.events.is_empty()).then(|| patience(snapshot, &undo))
+                (!changes.events.is_empty()).then(|| save_delay(snapshot, &undo))
             }
         };
         let position = current.as_ref().map(Snapshot::position);
         drop(current);
-        if let Some(patience) = save {
-            self.current.save_within(patience);
+        if let Some(delay) = save {
+            self.current.save_within(delay);
         }
         self.refusals = 0;
         self.state.send_if_modified(|state| {

@@ -11,13 +11,13 @@ use time::OffsetDateTime;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 use types::access::Digest;
-use types::access::join::{Answer, Question, Reply};
+use types::access::join::{Outcome, Question, Reply};
 use types::{DialMap, HostPort};
 
 /// An answer, and what its connection has shown.
 #[derive(Debug)]
 pub struct Answered {
-    pub answer: Answer,
+    pub outcome: Outcome,
     pub voter: Name,
     /// The address of this host that leads to the voter.
     pub own_address: IpAddr,
@@ -82,9 +82,9 @@ async fn exchange(
     let unreachable = |error| JoinError::Unreachable(address.clone(), error);
     let tcp = tcp.map_err(unreachable)?;
     let own_address = tcp.local_addr().map_err(unreachable)?.ip().to_canonical();
-    let asked = timeout(ANSWER_MAX, stranger::ask(tcp, pins, own, question)).await;
+    let asked = timeout(RESPONSE_TIMEOUT, stranger::ask(tcp, pins, own, question)).await;
     let asked = asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    let (voter, Reply { unix_ms: then, answer }) = asked.map_err(|error| match Refusal::of(&error) {
+    let (voter, Reply { unix_ms: then, outcome }) = asked.map_err(|error| match Refusal::of(&error) {
         Some(Refusal::Theirs(_)) => JoinError::OtherCluster(address.clone()),
         Some(Refusal::Ours(hint)) => {
             JoinError::Refused(format!("{address} rejects this certificate: {hint}"))
@@ -92,14 +92,14 @@ async fn exchange(
         None => JoinError::NoVoter(address.clone(), error),
     })?;
     let clock_ahead_ms = unix_ms(OffsetDateTime::now_utc()).0.checked_signed_diff(then.0).unwrap_or(i64::MAX);
-    match answer {
-        Answer::Refused(why) => Err(JoinError::Refused(why)),
-        Answer::Unavailable(why) => Err(JoinError::Unavailable(why)),
-        answer => Ok(Answered { answer, voter, own_address, clock_ahead_ms }),
+    match outcome {
+        Outcome::Refused(why) => Err(JoinError::Refused(why)),
+        Outcome::Unavailable(why) => Err(JoinError::Unavailable(why)),
+        outcome => Ok(Answered { outcome, voter, own_address, clock_ahead_ms }),
     }
 }
 
 /// The voter connects back, writes to the log and changes the members.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_FOR: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);

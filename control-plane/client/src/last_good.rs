@@ -282,7 +282,7 @@ impl LastGood {
     }
 
     fn good(&self, number: u64) -> PathBuf {
-        self.dir.join(format!("{GOOD}{number:020}.{PICTURE}"))
+        self.dir.join(format!("{GOOD}{number:020}.{EXTENSION}"))
     }
 
     /// The numbers of all good snapshots. Of one whose file was lost, the copy may be left.
@@ -293,7 +293,7 @@ impl LastGood {
                 Err(error) => return Some(Err(error)),
             };
             let (number, extension) = name.to_str()?.strip_prefix(GOOD)?.split_once('.')?;
-            let is_snapshot = [PICTURE, COPY].contains(&extension);
+            let is_snapshot = [EXTENSION, COPY].contains(&extension);
             number.parse().ok().filter(|_| is_snapshot).map(Ok)
         };
         std::fs::read_dir(&self.dir)?.filter_map(number).collect()
@@ -383,7 +383,7 @@ fn remove(path: &Path) -> io::Result<()> {
 }
 
 const GOOD: &str = "good-";
-const PICTURE: &str = "picture";
+const EXTENSION: &str = "picture";
 const COPY: &str = "copy";
 const TRIALS: &str = "trials";
 const GOLDEN: &str = "golden.picture";

@@ -59,7 +59,7 @@ pub enum OperatorError {
     #[error("the control plane rejected the request")]
     Denied(#[source] tonic::Status),
     #[error("the control plane sent an invalid reply")]
-    BadAnswer(#[from] proto::BadMessage),
+    BadResponse(#[from] proto::BadMessage),
 }
 
 impl Operator {
@@ -112,7 +112,7 @@ impl Operator {
                 }
             }
         };
-        accepted(self.ask(PATIENCE, submit).await?)
+        accepted(self.ask(HEDGE_AFTER, submit).await?)
     }
 
     /// Reads from one consistent state. `what` lists `<kind>` or `<kind>/<name>`.
@@ -137,8 +137,11 @@ impl Operator {
 
     async fn replies(&self, what: Vec<String>) -> Result<Vec<v1::ReadReply>, OperatorError> {
         let what = &what;
-        self.ask(PATIENCE, |channel| async move { all(versions::read(client(channel), what).await?).await })
-            .await
+        self.ask(
+            HEDGE_AFTER,
+            |channel| async move { all(versions::read(client(channel), what).await?).await },
+        )
+        .await
     }
 
     /// Makes the cluster use the newest version that all voters support.
@@ -164,10 +167,10 @@ impl Operator {
         reply.map_err(|status| self.dialer.refusal(voter).map_or(status, Status::unauthenticated))
     }
 
-    /// Asks the voters in turn until one answers or the time is up. Each has `patience` before the next is asked too.
+    /// Asks the voters in turn until one answers or the time is up. Each has `hedge_after` before the next is asked too.
     async fn ask<T, F>(
         &self,
-        patience: Duration,
+        hedge_after: Duration,
         mut call: impl FnMut(Channel) -> F,
     ) -> Result<T, OperatorError>
     where
@@ -177,7 +180,7 @@ impl Operator {
         // Connections are kept for retries.
         let channels: Vec<_> = voters.iter().map(|voter| self.channel(voter)).collect();
         let (call, refusal) = (|at: usize| call(channels[at].clone()), |at| self.dialer.refusal(&voters[at]));
-        hedge::first_answer(voters.len(), patience, call, refusal).await
+        hedge::first_response(voters.len(), hedge_after, call, refusal).await
     }
 }
 
@@ -216,7 +219,7 @@ fn too_late() -> Status {
 const SILENT: &str = "no voter of the control plane responded";
 const UNABLE: &str = "the control plane cannot do this now";
 /// How long a voter is the only one that is asked.
-const PATIENCE: Duration = Duration::from_secs(2);
+const HEDGE_AFTER: Duration = Duration::from_secs(2);
 /// A voter asks all others first, and waits for those that do not answer.
 const RAISE_MAX: Duration = Duration::from_secs(6);
 /// Includes a new connection, which takes three round trips.

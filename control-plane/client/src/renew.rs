@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use types::Backoff;
 use types::access::Trust;
-use types::access::join::{Answer, Question};
+use types::access::join::{Outcome, Question};
 use types::error::chain;
 
 /// Who signs the new certificate.
@@ -170,8 +170,8 @@ async fn come_back(
     let question = Question::Return(renewal.request().to_owned());
     let mut last = RenewError::NoVoter(tonic::Status::unavailable("no voters are configured"));
     for voter in voters {
-        match join::ask_as(dialer, &voter.address, true, &question).await.map(|answered| answered.answer) {
-            Ok(Answer::Renewed(certificate)) => {
+        match join::ask_as(dialer, &voter.address, true, &question).await.map(|answered| answered.outcome) {
+            Ok(Outcome::Renewed(certificate)) => {
                 return Ok(renewal.finish(current, &certificate, OffsetDateTime::now_utc())?);
             }
             Ok(_) => {}

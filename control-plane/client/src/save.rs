@@ -35,11 +35,11 @@ type Due = Arc<Mutex<Option<Instant>>>;
 
 /// How long the changes that were just applied may stay off the disk. If they take no right back, a second for each
 /// thousand resources, so that the rate of writing does not grow with their number. After a crash, voters send them again.
-pub(crate) fn patience(snapshot: &Snapshot, applied: &Undo) -> Duration {
+pub(crate) fn save_delay(snapshot: &Snapshot, applied: &Undo) -> Duration {
     if snapshot.may_restrict(applied) {
         return Duration::ZERO;
     }
-    Duration::from_secs(snapshot.resources.len() as u64 / 1_000).min(PATIENCE_MAX)
+    Duration::from_secs(snapshot.resources.len() as u64 / 1_000).min(DELAY_MAX)
 }
 
 impl Current {
@@ -58,9 +58,9 @@ impl Current {
     }
 
     /// Tells the saver that the snapshot has changed.
-    pub(crate) fn save_within(&self, patience: Duration) {
+    pub(crate) fn save_within(&self, delay: Duration) {
         let mut due = self.due.lock();
-        *due = due.iter().copied().chain([Instant::now() + patience]).min();
+        *due = due.iter().copied().chain([Instant::now() + delay]).min();
         self.changed.send_replace(());
     }
 }
@@ -162,7 +162,7 @@ impl Saver {
 
 /// The longest wait between two attempts to write.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-const PATIENCE_MAX: Duration = Duration::from_secs(60);
+const DELAY_MAX: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
@@ -194,7 +194,7 @@ mod tests {
         ] {
             let changes = Changes { revision: Revision(2), events, expects_shrink: false };
             let applied = snapshot.apply(&changes);
-            assert_eq!(patience(&snapshot, &applied).as_secs(), seconds, "{changes:?}");
+            assert_eq!(save_delay(&snapshot, &applied).as_secs(), seconds, "{changes:?}");
         }
     }
 

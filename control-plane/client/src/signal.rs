@@ -169,12 +169,12 @@ async fn reports_from(
     take: &mut (impl FnMut(Vec<NodeReport>) + Send),
 ) -> Result<(), Status> {
     let silent = |_| Status::deadline_exceeded("the voter sent nothing in time");
-    let mut client = SignalClient::new(dialer.channel(voter)).max_decoding_message_size(PICTURE_BYTES_MAX);
+    let mut client = SignalClient::new(dialer.channel(voter)).max_decoding_message_size(SNAPSHOT_BYTES_MAX);
     let response = timeout(SILENCE_MAX, client.pictures(v1::PicturesRequest {}));
-    let mut pictures = response.await.map_err(silent)??.into_inner();
-    while let Some(picture) = timeout(SILENCE_MAX, pictures.message()).await.map_err(silent)?? {
+    let mut snapshots = response.await.map_err(silent)??.into_inner();
+    while let Some(snapshot) = timeout(SILENCE_MAX, snapshots.message()).await.map_err(silent)?? {
         // One invalid report must not hide all others.
-        let reports = picture.reports.into_iter().filter_map(|report| NodeReport::try_from(report).ok());
+        let reports = snapshot.reports.into_iter().filter_map(|report| NodeReport::try_from(report).ok());
         take(reports.collect());
     }
     Ok(())
@@ -207,4 +207,4 @@ const STUCK_MAX: u32 = 3;
 const FLEET_TIMEOUT: Duration = Duration::from_secs(2);
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// Thousands of nodes with several versions each.
-const PICTURE_BYTES_MAX: usize = 16 << 20;
+const SNAPSHOT_BYTES_MAX: usize = 16 << 20;

@@ -38,9 +38,9 @@ impl From<Vec<VoterAddress>> for VoterList {
 }
 
 impl VoterList {
-    /// Begins with the list that an earlier run saved in `folder`, if there is one.
-    pub fn open(configured: Vec<VoterAddress>, folder: &Path) -> Self {
-        let file = folder.join(FILE);
+    /// Begins with the list that an earlier run saved in `directory`, if there is one.
+    pub fn open(configured: Vec<VoterAddress>, directory: &Path) -> Self {
+        let file = directory.join(FILE);
         // Without a usable file, the configured voters tell who the others are.
         let saved = std::fs::read_to_string(&file).unwrap_or_default();
         let saved: Vec<VoterAddress> = saved.lines().filter_map(from_line).take(VOTERS_MAX).collect();

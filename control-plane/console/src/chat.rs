@@ -2,7 +2,7 @@
 //! to its tenant's regions. Key, prompt and response only pass through.
 
 use crate::login::Visitor;
-use crate::pages::PATIENCE;
+use crate::pages::READ_TIMEOUT;
 use crate::{Console, Endpoint};
 use axum::body::Body;
 use axum::extract::{Form, State};
@@ -31,7 +31,7 @@ pub(crate) struct Question {
 }
 
 pub(crate) async fn show(State(console): State<Arc<Console>>, visitor: Visitor) -> Response {
-    let (layout, endpoint) = tokio::join!(console.knowledge.layout(FIRST_PATIENCE), endpoint(&console));
+    let (layout, endpoint) = tokio::join!(console.knowledge.layout(FIRST_READ_TIMEOUT), endpoint(&console));
     let models = layout.value().into_iter().flat_map(all::<Model>).map(|(model, _)| model.name.to_string());
     let content = context! {
         models => Vec::from_iter(models),
@@ -83,7 +83,7 @@ pub(crate) async fn send(
 async fn endpoint(console: &Console) -> Option<Endpoint> {
     match console.site.endpoint(&Hosts::default()) {
         Some(fixed) => Some(fixed),
-        None => console.site.endpoint(&console.knowledge.status(FIRST_PATIENCE).await.value()?.hosts),
+        None => console.site.endpoint(&console.knowledge.status(FIRST_READ_TIMEOUT).await.value()?.hosts),
     }
 }
 
@@ -114,6 +114,6 @@ async fn ask(
 pub(crate) const CONCURRENT_MAX: usize = 4;
 const TOKENS_MAX: u32 = 256;
 /// This page does not update itself, so it waits longer than others.
-const FIRST_PATIENCE: Duration = PATIENCE.saturating_mul(4);
+const FIRST_READ_TIMEOUT: Duration = READ_TIMEOUT.saturating_mul(4);
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 const RESPONSE_MAX: Duration = Duration::from_secs(120);

@@ -67,7 +67,7 @@ impl Knowledge {
         self.approvals.expire();
     }
 
-    pub(crate) async fn status(&self, patience: Duration) -> Seen<Status> {
+    pub(crate) async fn status(&self, read_timeout: Duration) -> Seen<Status> {
         let cluster = self.cluster();
         let read = async move {
             let status = status::read(&cluster).await;
@@ -75,25 +75,25 @@ impl Knowledge {
             let cause = status.errors.first().map_or("no voter responds", String::as_str).to_owned();
             status.regions.is_some().then_some(status).ok_or(Error::Unavailable { cause, uncertain: None })
         };
-        self.status.get(patience, read).await
+        self.status.get(read_timeout, read).await
     }
 
-    pub(crate) async fn firsthand(&self, patience: Duration) -> Seen<Firsthand> {
+    pub(crate) async fn firsthand(&self, read_timeout: Duration) -> Seen<Firsthand> {
         let site = self.site.clone();
-        self.firsthand.get(patience, async move { Ok(site.firsthand().await) }).await
+        self.firsthand.get(read_timeout, async move { Ok(site.firsthand().await) }).await
     }
 
-    pub(crate) async fn rates(&self, patience: Duration) -> Seen<Rates> {
+    pub(crate) async fn rates(&self, read_timeout: Duration) -> Seen<Rates> {
         let (site, meter) = (self.site.clone(), self.meter.clone());
         let read = async move {
             let (at, pages) = (moment::now(), site.ask_edges(TRAFFIC_PATH).await);
             Ok(meter.lock().measure(traffic::from_pages(pages), at))
         };
-        self.rates.get(patience, read).await
+        self.rates.get(read_timeout, read).await
     }
 
     /// Requests that failed, were slow or needed a second attempt, newest first.
-    pub(crate) async fn troubled(&self, patience: Duration) -> Seen<Vec<RequestTrace>> {
+    pub(crate) async fn troubled(&self, read_timeout: Duration) -> Seen<Vec<RequestTrace>> {
         let site = self.site.clone();
         let read = async move {
             let pages = site.ask_edges(TROUBLED_PATH).await;
@@ -103,52 +103,52 @@ impl Knowledge {
             all.truncate(TROUBLED_MAX);
             Ok(all)
         };
-        self.troubled.get(patience, read).await
+        self.troubled.get(read_timeout, read).await
     }
 
     /// Regions, models and their deployments.
-    pub(crate) async fn layout(&self, patience: Duration) -> Seen<Resources> {
+    pub(crate) async fn layout(&self, read_timeout: Duration) -> Seen<Resources> {
         let (cluster, kinds) = (self.cluster(), [Kind::Region, Kind::Model, Kind::Version, Kind::Deployment]);
-        self.layout.get(patience, async move { cluster.read_without_leader(&kinds).await }).await
+        self.layout.get(read_timeout, async move { cluster.read_without_leader(&kinds).await }).await
     }
 
     /// Tenants, with their policies and keys.
-    pub(crate) async fn customers(&self, patience: Duration) -> Seen<Resources> {
+    pub(crate) async fn customers(&self, read_timeout: Duration) -> Seen<Resources> {
         let (cluster, kinds) = (self.cluster(), [Kind::Tenant, Kind::Policy, Kind::Key]);
-        self.customers.get(patience, async move { cluster.read_without_leader(&kinds).await }).await
+        self.customers.get(read_timeout, async move { cluster.read_without_leader(&kinds).await }).await
     }
 
     /// Of this month, by tenant.
-    pub(crate) async fn usage(&self, patience: Duration) -> Seen<Report> {
+    pub(crate) async fn usage(&self, read_timeout: Duration) -> Seen<Report> {
         let (cluster, query) =
             (self.cluster(), usage::Query { by: vec![Dimension::Tenant], ..Default::default() });
-        self.usage.get(patience, async move { usage::report(&cluster, &query).await }).await
+        self.usage.get(read_timeout, async move { usage::report(&cluster, &query).await }).await
     }
 
-    pub(crate) async fn capacity(&self, patience: Duration) -> Seen<Capacity> {
+    pub(crate) async fn capacity(&self, read_timeout: Duration) -> Seen<Capacity> {
         let cluster = self.cluster();
-        self.capacity.get(patience, async move { fleet::capacity(&cluster).await }).await
+        self.capacity.get(read_timeout, async move { fleet::capacity(&cluster).await }).await
     }
 
-    pub(crate) async fn headroom(&self, patience: Duration) -> Seen<Vec<Headroom>> {
+    pub(crate) async fn headroom(&self, read_timeout: Duration) -> Seen<Vec<Headroom>> {
         let cluster = self.cluster();
-        self.headroom.get(patience, async move { fleet::headroom(&cluster, None, None).await }).await
+        self.headroom.get(read_timeout, async move { fleet::headroom(&cluster, None, None).await }).await
     }
 
-    pub(crate) async fn rollouts(&self, patience: Duration) -> Seen<Vec<rollout::Row>> {
+    pub(crate) async fn rollouts(&self, read_timeout: Duration) -> Seen<Vec<rollout::Row>> {
         let cluster = self.cluster();
-        self.rollouts.get(patience, async move { rollout::list(&cluster).await }).await
+        self.rollouts.get(read_timeout, async move { rollout::list(&cluster).await }).await
     }
 
     /// The newest entries, oldest first.
-    pub(crate) async fn audit(&self, patience: Duration) -> Seen<Vec<AuditEntry>> {
+    pub(crate) async fn audit(&self, read_timeout: Duration) -> Seen<Vec<AuditEntry>> {
         let cluster = self.cluster();
-        self.audit.get(patience, async move { audit::read(&cluster, 0, AUDITED_MAX).await }).await
+        self.audit.get(read_timeout, async move { audit::read(&cluster, 0, AUDITED_MAX).await }).await
     }
 
-    pub(crate) async fn approvals(&self, patience: Duration) -> Seen<Approvals> {
+    pub(crate) async fn approvals(&self, read_timeout: Duration) -> Seen<Approvals> {
         let cluster = self.cluster();
-        self.approvals.get(patience, async move { access::approvals(&cluster).await }).await
+        self.approvals.get(read_timeout, async move { access::approvals(&cluster).await }).await
     }
 
     fn cluster(&self) -> Cluster {

@@ -28,11 +28,11 @@ pub(crate) struct Seen<T> {
     /// `None` until a read has succeeded.
     pub(crate) value: Option<Arc<T>>,
     /// `None` if the value is current.
-    pub(crate) doubt: Option<Doubt>,
+    pub(crate) staleness: Option<Staleness>,
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Doubt {
+pub(crate) struct Staleness {
     /// `None` without a value.
     read_at: Option<UnixMs>,
     /// Of the last read.
@@ -47,7 +47,7 @@ impl<T: Send + Sync + 'static> Latest<T> {
 
     pub(crate) async fn get(
         &self,
-        patience: Duration,
+        read_timeout: Duration,
         read: impl Future<Output = operator::Result<T>> + Send + 'static,
     ) -> Seen<T> {
         let is_due = self.known.send_if_modified(|known| {
@@ -60,14 +60,14 @@ impl<T: Send + Sync + 'static> Latest<T> {
         if is_due {
             tokio::spawn(keep(self.known.clone(), read));
         }
-        let _ = timeout(patience, self.known.subscribe().wait_for(|known| !known.is_reading)).await;
+        let _ = timeout(read_timeout, self.known.subscribe().wait_for(|known| !known.is_reading)).await;
         let Known { value, error, .. } = &*self.known.borrow();
         let is_current =
             error.is_none() && value.as_ref().is_some_and(|it| it.1.elapsed() < self.every + LATE);
         Seen {
             value: value.as_ref().map(|(value, ..)| value.clone()),
-            doubt: (!is_current)
-                .then(|| Doubt { read_at: value.as_ref().map(|it| it.2), error: error.clone() }),
+            staleness: (!is_current)
+                .then(|| Staleness { read_at: value.as_ref().map(|it| it.2), error: error.clone() }),
         }
     }
 
@@ -117,7 +117,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn visitors_share_one_read_and_outlast_one_that_hangs() {
         let (second, latest) = (Duration::from_secs(1), Latest::new(Duration::from_secs(1)));
-        let seen = |seen: Seen<u8>| (seen.value().copied(), seen.doubt.map(|doubt| doubt.error.is_some()));
+        let seen = |seen: Seen<u8>| {
+            (seen.value().copied(), seen.staleness.map(|staleness| staleness.error.is_some()))
+        };
         assert_eq!(seen(latest.get(second, ready(Ok(1))).await), (Some(1), None));
         assert_eq!(seen(latest.get(second, ready(Ok(2))).await), (Some(1), None), "it is not due");
         latest.expire();

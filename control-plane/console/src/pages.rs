@@ -8,7 +8,7 @@ pub(crate) mod requests;
 pub(crate) mod tenants;
 
 use crate::Console;
-use crate::latest::Doubt;
+use crate::latest::Staleness;
 use crate::login::Visitor;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -41,18 +41,19 @@ pub(crate) struct Paged<T> {
 }
 
 impl Console {
-    /// `doubts` are those about what the page shows.
+    /// `sources` are those about what the page shows.
     pub(crate) fn page(
         &self,
         name: &str,
         visitor: &Visitor,
-        doubts: &[&Option<Doubt>],
+        sources: &[&Option<Staleness>],
         content: Value,
     ) -> Response {
         let person = visitor.person.as_ref();
         let may_change = person.is_none_or(|person| person.level >= Level::Operator);
-        let (doubt, now) = (doubts.iter().find_map(|doubt| doubt.as_ref()), moment::now().0);
-        let shared = context! { person => Serde(person), may_change, doubt => Serde(doubt), now, ..content };
+        let (staleness, now) = (sources.iter().find_map(|staleness| staleness.as_ref()), moment::now().0);
+        let shared =
+            context! { person => Serde(person), may_change, doubt => Serde(staleness), now, ..content };
         self.templates.render(name, shared)
     }
 
@@ -92,5 +93,5 @@ fn id_if_key<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
 }
 
 /// How long a page waits for what it shows. After that it shows what it has, and updates itself.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const ROWS_MAX: usize = 100;

@@ -198,7 +198,7 @@ impl From<OperatorError> for Error {
         match error {
             OperatorError::Refused(faults) => Self::Rejected(faults),
             OperatorError::NoVoter(ref status) => Self::unavailable(format!("{error}: {}", status.message())),
-            OperatorError::BadAnswer(bad) => Failure::BadReply(bad).into(),
+            OperatorError::BadResponse(bad) => Failure::BadReply(bad).into(),
             OperatorError::Denied(status) => {
                 let text = status.message().to_owned();
                 match status.code() {

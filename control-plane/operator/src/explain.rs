@@ -79,7 +79,7 @@ impl<T: DeserializeOwned> Question<T> {
             is_unknown &= matches!(response, Ok((404, _)));
             messages.insert(match response {
                 Ok((200, body)) => match serde_json::from_slice(&body) {
-                    Ok(answer) => return Ok(answer),
+                    Ok(parsed) => return Ok(parsed),
                     Err(error) => format!("invalid response ({error}); {OTHER_RELEASE}"),
                 },
                 Ok((status, body)) => {

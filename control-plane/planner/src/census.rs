@@ -110,7 +110,7 @@ struct Census<'a> {
     is_scaler_unreachable: bool,
     /// What the scaler says about its units, by their ids.
     problems: BTreeMap<&'a str, &'a str>,
-    patience: Duration,
+    stall_timeout: Duration,
 }
 
 impl<'a> Site<'a> {
@@ -185,7 +185,7 @@ impl<'a> Site<'a> {
             has_placement: self.placement.is_some(),
             is_scaler_unreachable: matches!(self.report, Some(Err(_))),
             problems: units.filter_map(|unit| Some((unit.id.as_str(), unit.problem.as_deref()?))).collect(),
-            patience: memory.start_patience(model),
+            stall_timeout: memory.stall_timeout(model),
         };
         let (now, mut before) = (reports.facts.now, std::mem::take(&mut memory.replicas));
         for replica in &pool.replicas {
@@ -368,8 +368,9 @@ impl Census<'_> {
 
     fn starting(&self, member: &mut Member, waits_for_gpus: bool) -> Health {
         let problem = self.problem(&member.replica).inspect(|problem| member.detail = (*problem).to_owned());
-        let patience = if problem.is_some() || waits_for_gpus { PROBLEM_PATIENCE } else { self.patience };
-        if member.age > patience { Health::Stalled } else { Health::Starting }
+        let stall_timeout =
+            if problem.is_some() || waits_for_gpus { PROBLEM_TIMEOUT } else { self.stall_timeout };
+        if member.age > stall_timeout { Health::Stalled } else { Health::Starting }
     }
 
     fn silent(&self, member: &mut Member, past: &ReplicaMemory) -> Health {
@@ -393,4 +394,4 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// An agent tries this often before it reports a failure.
 const STARTS_UNTIL_FAILED: u32 = 3;
 /// For a start that is known to be held up. A GPU that is being released or tested is free by then.
-const PROBLEM_PATIENCE: Duration = Duration::from_secs(30);
+const PROBLEM_TIMEOUT: Duration = Duration::from_secs(30);

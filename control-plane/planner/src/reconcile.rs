@@ -117,8 +117,8 @@ impl<'r, 'a> Reconciler<'r, 'a> {
         }
         self.grow();
         // In a few seconds such a replica is back, or lost. Until then, no other may go in its favour.
-        let is_in_doubt = |member: &Member| member.health == Health::Unknown && member.age <= SILENCE_MAX;
-        if self.drafts.iter().flat_map(|draft| &draft.members).any(is_in_doubt) {
+        let is_uncertain = |member: &Member| member.health == Health::Unknown && member.age <= SILENCE_MAX;
+        if self.drafts.iter().flat_map(|draft| &draft.members).any(is_uncertain) {
             return;
         }
         self.drafts.iter_mut().for_each(Draft::cancel_starts);

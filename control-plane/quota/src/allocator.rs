@@ -496,7 +496,7 @@ impl Allocator {
                 Some(credit) => (credit, None),
                 None if issuer == Issuer::Central
                     && !state.spec.is_period()
-                    && state.is_recall_answer_due(now) =>
+                    && state.is_recall_response_due(now) =>
                 {
                     self.recalled.insert(limit.clone());
                     break;

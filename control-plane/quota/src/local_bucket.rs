@@ -82,7 +82,7 @@ impl LocalBucket {
     }
 
     /// The limit may have changed, and standing credit may be more than all of it. That goes back with the next ask.
-    pub fn doubt_limit(&mut self) {
+    pub fn mark_limit_stale(&mut self) {
         self.standing = Standing::default();
     }
 

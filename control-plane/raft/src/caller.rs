@@ -335,8 +335,8 @@ mod tests {
         nameless.extensions_mut().remove::<Name>();
         assert_eq!(refused(nameless), Code::PermissionDenied);
         assert_eq!(refused(call(&them, 3, M1)), Code::FailedPrecondition, "it is for voter 3");
-        let stranger = local(4, 10);
-        assert_eq!(refused(call(&stranger, 2, M1)), Code::PermissionDenied);
+        let outsider = local(4, 10);
+        assert_eq!(refused(call(&outsider, 2, M1)), Code::PermissionDenied);
         assert_eq!(refused(call(&local(2, 10), 2, M1)), Code::PermissionDenied, "its own id");
         let mut elsewhere = call(&them, 2, M1);
         elsewhere.metadata_mut().insert(CLUSTER, AsciiMetadataValue::from_static("c2"));

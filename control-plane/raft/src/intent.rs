@@ -21,7 +21,7 @@ use types::{ClusterVersion, UnixMs};
 
 impl Replicated for State {
     const GROUP: &'static str = "intent";
-    const FOLDER: &'static str = "";
+    const DIRECTORY: &'static str = "";
     /// Under thousands of writes a second, snapshots of a large state would otherwise take a third of the CPU time.
     const SNAPSHOT_PAUSES: u32 = 50;
 

@@ -19,7 +19,7 @@ use types::{ClusterVersion, Draw, LimitId, Subject, TenantName, UnixMs};
 
 impl Replicated for Ledger {
     const GROUP: &'static str = "metering";
-    const FOLDER: &'static str = "metering";
+    const DIRECTORY: &'static str = "metering";
 
     type Recent = ();
 

@@ -155,12 +155,12 @@ pub struct Progress {
 /// Makes the data directory of a new voter. A voter that has lost its directory must not start with an empty one under
 /// the same id: it would have forgotten its votes, and writes that it has acknowledged.
 pub fn create(data: &Path, cluster: &str, id: u64) -> Result<(), StartError> {
-    voter_file::create(data, cluster, id, &[Ledger::FOLDER])
+    voter_file::create(data, cluster, id, &[Ledger::DIRECTORY])
 }
 
 /// Makes the data directory of a voter that joins an existing group.
 pub fn create_joining(data: &Path, cluster: &str, id: u64) -> Result<(), StartError> {
-    voter_file::create_joining(data, cluster, id, &[Ledger::FOLDER])
+    voter_file::create_joining(data, cluster, id, &[Ledger::DIRECTORY])
 }
 
 /// Whether [`create_joining`] has made a data directory. False if it cannot be read.

@@ -89,7 +89,7 @@ fn make(mut backup: Backup, voters: &[NewVoter]) -> Result<Position, RestoreErro
     let format = intent.version.max(ledger.version);
     for voter in voters {
         let (cluster, id) = (&backup.head.cluster, voter.config.id);
-        voter_file::finish(&voter.data, cluster, id, format, false, &[Ledger::FOLDER])?;
+        voter_file::finish(&voter.data, cluster, id, format, false, &[Ledger::DIRECTORY])?;
     }
     Ok(Position { incarnation, revision: Revision(intent.last.index) })
 }
@@ -122,8 +122,8 @@ impl Group {
 
         let mut written: Option<PathBuf> = None;
         for voter in voters {
-            let folder = voter.data.join(S::FOLDER);
-            let dir = folder.join("snapshots");
+            let directory = voter.data.join(S::DIRECTORY);
+            let dir = directory.join("snapshots");
             let failed = |source| RestoreError::Write { path: dir.clone(), source };
             let snapshots = Snapshots::open(&dir).map_err(failed)?;
             if let Some(first) = &written {
@@ -140,7 +140,7 @@ impl Group {
                 let kept = snapshots.finish(file, unfinished, &head).map_err(failed)?;
                 written = Some(kept.path().to_owned());
             }
-            let dir = folder.join("log");
+            let dir = directory.join("log");
             Log::create_after(&dir, &last).map_err(|error| match error {
                 log::OpenError::Io(source) => RestoreError::Write { path: dir, source },
                 log::OpenError::Damaged(damage) => BadBackup::from(damage).into(),

@@ -67,9 +67,9 @@ pub(crate) async fn start<S: Replicated>(
     channels: &Channels,
 ) -> Result<Raft<S>, StartError> {
     check_voters(options)?;
-    let data = match S::FOLDER {
+    let data = match S::DIRECTORY {
         "" => options.data.clone(),
-        folder => options.data.join(folder),
+        directory => options.data.join(directory),
     };
     voter_file::check(&data, &options.cluster, options.id, S::GROUP)?;
     let lock = voter_file::lock(&data)?;

@@ -54,8 +54,8 @@ struct Known {
 
 impl Starts {
     /// Adds this start to those that the directory remembers.
-    pub(crate) fn open(folder: &Path, before: Option<Boot>, boot: Boot) -> Result<Self, StartError> {
-        let path = folder.join(NAME);
+    pub(crate) fn open(directory: &Path, before: Option<Boot>, boot: Boot) -> Result<Self, StartError> {
+        let path = directory.join(NAME);
         let mut file: File = match std::fs::read_to_string(&path) {
             Ok(text) => toml::from_str(&text).map_err(|error| StartError::VoterFile {
                 path: path.clone(),
@@ -191,8 +191,8 @@ mod tests {
     #[test]
     fn only_the_directory_of_the_last_run_is_accepted() {
         let dir = tempfile::tempdir().unwrap();
-        for folder in ["one", "two", "empty"] {
-            std::fs::create_dir(dir.path().join(folder)).unwrap();
+        for directory in ["one", "two", "empty"] {
+            std::fs::create_dir(dir.path().join(directory)).unwrap();
         }
         let two = Starts::open(&dir.path().join("two"), None, boot(1)).unwrap();
         let meet = |starts: &Starts| two.meet(1, &starts.own()).unwrap();

@@ -374,8 +374,8 @@ async fn snapshot_replaces_the_whole_state() {
     let mut to = machine(other.path());
     let (_, found) = &commands()[0];
     let put = crate::sample::put(crate::sample::tenant("gone"));
-    let stranger = Stamped { at: UnixMs(1), command: Command::Write(crate::sample::write(9, vec![put])) };
-    let mine = vec![crate::sample::command(1, 0, found), crate::sample::command(1, 1, &stranger)];
+    let foreign = Stamped { at: UnixMs(1), command: Command::Write(crate::sample::write(9, vec![put])) };
+    let mine = vec![crate::sample::command(1, 0, found), crate::sample::command(1, 1, &foreign)];
     apply(&to, mine).await.unwrap();
     to.install_snapshot(&snapshot.meta, copied(&to, snapshot.snapshot.path())).await.unwrap();
     assert_eq!(*to.state(), *from.state());

@@ -62,7 +62,7 @@ impl Survivor {
         let failed = |source| SurvivorError::File { path: work.0.to_owned(), source };
         copy(data, work.0).map_err(failed)?;
         let (intent, uncertain) = replay::<State>(data, work.0)?;
-        let (ledger, _) = replay::<Ledger>(data, &work.0.join(Ledger::FOLDER))?;
+        let (ledger, _) = replay::<Ledger>(data, &work.0.join(Ledger::DIRECTORY))?;
         let path = work.0.join("backup");
         let mut to = BufWriter::new(File::create(&path).map_err(failed)?);
         backup::write(intent, ledger, None, now(), &mut to).map_err(failed)?;
@@ -73,9 +73,9 @@ impl Survivor {
 }
 
 /// Applies the whole log of a group. Also returns how many of its last entries were not known to be committed.
-fn replay<S: Replicated>(data: &Path, folder: &Path) -> Result<(Captured<S>, u64), SurvivorError> {
+fn replay<S: Replicated>(data: &Path, directory: &Path) -> Result<(Captured<S>, u64), SurvivorError> {
     let failed = |source| SurvivorError::Replay { data: data.to_owned(), source };
-    let (log, machine) = open::<S>(folder, false)?;
+    let (log, machine) = open::<S>(directory, false)?;
     // After a crash, the image may be older than the newest snapshot.
     let newest = machine.snapshots().newest::<S>().map_err(BadBackup::from)?;
     if let Some((meta, snapshot)) = newest

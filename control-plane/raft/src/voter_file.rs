@@ -74,22 +74,22 @@ pub(crate) fn finish(
     create_one(data, &file(State::GROUP))
 }
 
-pub(crate) fn empty_but_for(folder: &Path, allowed: &[&str]) -> Result<(), StartError> {
-    let error = |source| StartError::File { path: folder.to_owned(), source };
-    std::fs::create_dir_all(folder).map_err(error)?;
-    for file in std::fs::read_dir(folder).map_err(error)? {
+pub(crate) fn empty_but_for(directory: &Path, allowed: &[&str]) -> Result<(), StartError> {
+    let error = |source| StartError::File { path: directory.to_owned(), source };
+    std::fs::create_dir_all(directory).map_err(error)?;
+    for file in std::fs::read_dir(directory).map_err(error)? {
         let name = file.map_err(error)?.file_name();
         if !allowed.iter().any(|allowed| name == *allowed) {
-            return Err(StartError::NotEmpty { data: folder.to_owned() });
+            return Err(StartError::NotEmpty { data: directory.to_owned() });
         }
     }
     Ok(())
 }
 
-fn create_one(folder: &Path, file: &VoterFile) -> Result<(), StartError> {
+fn create_one(directory: &Path, file: &VoterFile) -> Result<(), StartError> {
     let text = toml::to_string(file).expect("numbers and strings can be written as TOML");
-    write_atomically(&folder.join(NAME), text, Readers::Owner)
-        .map_err(|source| StartError::File { path: folder.to_owned(), source })
+    write_atomically(&directory.join(NAME), text, Readers::Owner)
+        .map_err(|source| StartError::File { path: directory.to_owned(), source })
 }
 
 /// Whether the directory belongs to a voter that was added to an existing group. False if it cannot be read.
@@ -138,8 +138,8 @@ fn read(path: &Path) -> Result<Option<VoterFile>, StartError> {
 
 /// Records that the files of a group are written in the format of a newer version from now on. Older releases refuse
 /// such a directory, since they would drop what they do not know.
-pub(crate) fn raise_format(folder: &Path, to: ClusterVersion) -> io::Result<()> {
-    let path = folder.join(NAME);
+pub(crate) fn raise_format(directory: &Path, to: ClusterVersion) -> io::Result<()> {
+    let path = directory.join(NAME);
     let file = toml::from_str(&std::fs::read_to_string(&path)?).map_err(io::Error::other)?;
     let file = VoterFile { format: to.number(), ..file };
     let text = toml::to_string(&file).map_err(io::Error::other)?;

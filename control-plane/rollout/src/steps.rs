@@ -142,13 +142,13 @@ impl Turn<'_> {
             Some(new) => new.problem.as_ref().map(|problem| format!(": {problem}")).unwrap_or_default(),
             None => ": no server there states that version".to_owned(),
         };
-        let patience = self.rollout.settings.start_seconds;
+        let timeout_seconds = self.rollout.settings.start_seconds;
         if serving >= wanted {
             None
         } else if serving == 0 && new.is_some_and(|new| new.failures >= FAILURES_MAX) {
             Some(Next::RollBack(format!("it does not start in {region}{why}")))
-        } else if now.since(self.judge.starting_since) > Duration::from_secs(patience.into()) {
-            Some(Next::RollBack(format!("it does not serve in {region} after {patience} s{why}")))
+        } else if now.since(self.judge.starting_since) > Duration::from_secs(timeout_seconds.into()) {
+            Some(Next::RollBack(format!("it does not serve in {region} after {timeout_seconds} s{why}")))
         } else {
             Some(Next::Wait(format!(
                 "replicas of {label} in {region}, where {serving} of {wanted} serve{why}"

@@ -125,7 +125,7 @@ impl Tally {
     }
 
     /// How long a request may wait for its first token before that is beyond all that the old version has needed lately.
-    pub fn patience(&mut self, rollout: &Rollout) -> Option<Duration> {
+    pub fn hang_timeout(&mut self, rollout: &Rollout) -> Option<Duration> {
         self.open(rollout).waits.beyond_all(rollout.settings.slowdown_percent)
     }
 

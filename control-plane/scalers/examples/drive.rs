@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "it is part of a test")]
 
-use scalers::{Driver, Wish};
+use scalers::{Desired, Driver};
 use serde_json::json;
 use std::time::UNIX_EPOCH;
 use types::UnixMs;
@@ -16,7 +16,7 @@ async fn main() {
         let now = UnixMs(UNIX_EPOCH.elapsed().unwrap().as_millis().try_into().unwrap());
         let driver = driver.get_or_insert_with(|| Driver::new(pool.scaler.clone().unwrap()));
         let printed = match driver
-            .sync(&Wish { pool: &pool, revision: Revision(1), reason: "a test", now })
+            .sync(&Desired { pool: &pool, revision: Revision(1), reason: "a test", now })
             .await
         {
             Ok(report) => {
@@ -24,7 +24,7 @@ async fn main() {
                     report.units.iter().map(|it| json!({"id": it.id, "url": it.url, "problem": it.problem}));
                 json!({
                     "replicas": report.replicas, "max": report.max, "units": units.collect::<Vec<_>>(),
-                    "removes_last": report.removes_last, "no_capacity": report.no_capacity, "rival": report.rival,
+                    "removes_last": report.removes_last, "no_capacity": report.no_capacity, "rival": report.other_writer,
                 })
             }
             Err(error) => json!({"error": types::error::chain(&error)}),

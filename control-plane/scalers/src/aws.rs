@@ -44,9 +44,10 @@ impl Group {
         let seen = self.ledger.see(group.desired_capacity, goal.wanted, now);
         group.desired_capacity = seen.number;
         let is_short = group.instances.member.len() < seen.number as usize;
-        let rival =
-            seen.has_rival.then(|| "a scaling policy, a scheduled action or another client".to_owned());
-        if let Some(wanted) = goal.wanted.filter(|_| !seen.has_rival) {
+        let other_writer = seen
+            .has_other_writer
+            .then(|| "a scaling policy, a scheduled action or another client".to_owned());
+        if let Some(wanted) = goal.wanted.filter(|_| !seen.has_other_writer) {
             self.carry_out(&mut group, wanted, goal, now).await?;
         }
         let no_capacity = if is_short { self.failed_launch(time).await? } else { None };
@@ -63,7 +64,7 @@ impl Group {
                 .collect(),
             removes_last: false,
             no_capacity,
-            rival,
+            other_writer,
         };
         Ok((report, if is_steady { POLL_STEADY } else { POLL_CHANGING }))
     }

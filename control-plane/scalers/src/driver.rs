@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 use crate::webhook::Receiver;
-use crate::wish::{Goal, Wish};
+use crate::wish::{Desired, Goal};
 use std::time::{Duration, Instant};
 use types::Backoff;
 use types::fleet::ScalerReport;
@@ -42,12 +42,16 @@ impl Driver {
     }
 
     /// Call it about once a second. While it is too early to call the platform again, it returns the last result.
-    pub async fn sync(&mut self, wish: &Wish<'_>) -> Result<ScalerReport, Error> {
-        self.sync_at(wish, Instant::now()).await
+    pub async fn sync(&mut self, desired: &Desired<'_>) -> Result<ScalerReport, Error> {
+        self.sync_at(desired, Instant::now()).await
     }
 
-    pub(crate) async fn sync_at(&mut self, wish: &Wish<'_>, now: Instant) -> Result<ScalerReport, Error> {
-        let goal = Goal::of(wish.pool);
+    pub(crate) async fn sync_at(
+        &mut self,
+        desired: &Desired<'_>,
+        now: Instant,
+    ) -> Result<ScalerReport, Error> {
+        let goal = Goal::of(desired.pool);
         if let Some(last) = &self.last
             && now < last.due
             && (last.goal == goal || last.is_throttled)
@@ -57,7 +61,7 @@ impl Driver {
         // If this call is cancelled after a write, the last result is no longer true.
         self.last = None;
         let began = Instant::now();
-        let called = tokio::time::timeout(CALL_MAX, self.call(wish, &goal, now)).await;
+        let called = tokio::time::timeout(CALL_MAX, self.call(desired, &goal, now)).await;
         let (result, pause, is_throttled) = match called.unwrap_or(Err(Error::Timeout(CALL_MAX))) {
             Ok((report, pause)) => {
                 self.failures = 0;
@@ -77,7 +81,7 @@ impl Driver {
     /// Also returns how long the report may be reused.
     async fn call(
         &mut self,
-        wish: &Wish<'_>,
+        desired: &Desired<'_>,
         goal: &Goal,
         now: Instant,
     ) -> Result<(ScalerReport, Duration), Error> {
@@ -89,9 +93,9 @@ impl Driver {
             #[cfg(feature = "kubernetes")]
             Platform::Kubernetes(workload) => Ok((workload.sync(goal).await?, Duration::ZERO)),
             #[cfg(feature = "aws")]
-            Platform::Aws(group) => group.sync(goal, wish.now, now).await,
+            Platform::Aws(group) => group.sync(goal, desired.now, now).await,
             Platform::Keda => Ok(Default::default()),
-            Platform::Webhook(receiver) => Ok((receiver.sync(wish, goal, now).await?, Duration::ZERO)),
+            Platform::Webhook(receiver) => Ok((receiver.sync(desired, goal, now).await?, Duration::ZERO)),
         }
     }
 

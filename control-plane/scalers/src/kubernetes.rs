@@ -20,7 +20,7 @@ pub(crate) struct Workload {
     uid: String,
     ledger: Ledger,
     /// The number that a rival has set, and its name.
-    rival: Option<(u32, String)>,
+    other_writer: Option<(u32, String)>,
     /// When it last changed which pods would go first. The previous leader may just have changed that.
     reordered_at: Instant,
 }
@@ -33,7 +33,7 @@ impl Workload {
             cluster: None,
             uid: String::new(),
             ledger,
-            rival: None,
+            other_writer: None,
             reordered_at,
         }
     }
@@ -63,8 +63,8 @@ impl Workload {
             (self.uid, self.ledger) = (scale.uid.clone(), Ledger::new(Duration::ZERO));
         }
         let wanted = goal.wanted.filter(|_| !self.settings.keda);
-        let has_rival = self.ledger.see(scale.replicas, wanted, Instant::now()).has_rival;
-        let wanted = wanted.filter(|_| !has_rival);
+        let has_other_writer = self.ledger.see(scale.replicas, wanted, Instant::now()).has_other_writer;
+        let wanted = wanted.filter(|_| !has_other_writer);
 
         let may_shrink = wanted.is_some_and(|wanted| wanted < scale.replicas || !goal.stopping.is_empty());
         let listed = cluster.pods(&scale.selector, may_shrink).await?;
@@ -89,9 +89,9 @@ impl Workload {
         }
 
         let is_short = !is_ordered && pods.len() < replicas.min(scale.replicas) as usize;
-        self.rival.take_if(|(number, _)| !has_rival || *number != scale.replicas);
-        if has_rival && self.rival.is_none() {
-            self.rival = Some((scale.replicas, cluster.last_writer().await));
+        self.other_writer.take_if(|(number, _)| !has_other_writer || *number != scale.replicas);
+        if has_other_writer && self.other_writer.is_none() {
+            self.other_writer = Some((scale.replicas, cluster.last_writer().await));
         }
         Ok(ScalerReport {
             replicas: Some(replicas),
@@ -100,7 +100,7 @@ impl Workload {
             units: pods.into_iter().map(|pod| pod.unit).collect(),
             removes_last: is_ordered,
             no_capacity: if is_short { cluster.replica_failure().await? } else { None },
-            rival: self.rival.as_ref().map(|(_, name)| name.clone()),
+            other_writer: self.other_writer.as_ref().map(|(_, name)| name.clone()),
         })
     }
 

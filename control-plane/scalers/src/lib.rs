@@ -18,4 +18,4 @@ mod wish;
 
 pub use driver::Driver;
 pub use error::Error;
-pub use wish::Wish;
+pub use wish::Desired;

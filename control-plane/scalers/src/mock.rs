@@ -1,7 +1,7 @@
 //! A server on loopback, and a driver with an invented clock.
 
 use crate::driver::Platform;
-use crate::{Driver, Wish};
+use crate::{Desired, Driver};
 use axum::extract::Request;
 use axum::response::Response;
 use http::HeaderMap;
@@ -41,8 +41,9 @@ impl Leader {
             serde_json::from_value(json!({"pool": "east/m", "wanted": wanted, "replicas": replicas}))
                 .unwrap();
         let elapsed = Duration::from_secs(seconds);
-        let wish = Wish { pool: &pool, revision: self.revision, reason: "demand", now: START + elapsed };
-        is_send(self.driver.sync_at(&wish, self.start + elapsed))
+        let desired =
+            Desired { pool: &pool, revision: self.revision, reason: "demand", now: START + elapsed };
+        is_send(self.driver.sync_at(&desired, self.start + elapsed))
             .await
             .map_err(|error| types::error::chain(&error))
     }

@@ -13,7 +13,7 @@ pub(crate) struct Ledger {
     unconfirmed: Option<u32>,
     /// The numbers that our writes have replaced within `lag`, and when.
     replaced: BTreeMap<u32, Instant>,
-    rival_wrote_at: Option<Instant>,
+    other_wrote_at: Option<Instant>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub(crate) struct Seen {
     /// That of our last write, if the platform shows an older one.
     pub number: u32,
     /// The driver must not write.
-    pub has_rival: bool,
+    pub has_other_writer: bool,
 }
 
 impl Ledger {
@@ -36,11 +36,11 @@ impl Ledger {
         }
         let mut number = *self.number.get_or_insert(shown);
         if shown != number && !self.replaced.contains_key(&shown) {
-            (number, self.number, self.rival_wrote_at) = (shown, Some(shown), Some(now));
+            (number, self.number, self.other_wrote_at) = (shown, Some(shown), Some(now));
         }
         let is_disputed = wanted.is_some_and(|wanted| wanted != number);
-        self.rival_wrote_at.take_if(|at| !is_disputed || now.duration_since(*at) >= QUIET);
-        Seen { number, has_rival: self.rival_wrote_at.is_some() }
+        self.other_wrote_at.take_if(|at| !is_disputed || now.duration_since(*at) >= QUIET);
+        Seen { number, has_other_writer: self.other_wrote_at.is_some() }
     }
 
     /// Call it before the request, which may take effect even if it fails or is cancelled.
@@ -66,25 +66,25 @@ mod tests {
     /// A ledger that has seen 2 and announced 3, and a clock in seconds.
     fn growing(lag_seconds: u64) -> (Ledger, impl Fn(u64) -> Instant) {
         let (mut ledger, start) = (Ledger::new(Duration::from_secs(lag_seconds)), Instant::now());
-        assert!(!ledger.see(2, Some(3), start).has_rival);
+        assert!(!ledger.see(2, Some(3), start).has_other_writer);
         ledger.announce(3);
         (ledger, move |seconds| start + Duration::from_secs(seconds))
     }
 
     #[test]
-    fn a_rival_lasts_until_it_has_been_quiet_for_five_minutes() {
+    fn another_writer_counts_until_it_has_been_quiet_for_five_minutes() {
         let (mut ledger, at) = growing(0);
         ledger.confirm(at(0));
-        let seen =
-            [(2, 0), (7, 200), (7, 499), (7, 500)].map(|(n, s)| ledger.see(n, Some(3), at(s)).has_rival);
+        let seen = [(2, 0), (7, 200), (7, 499), (7, 500)]
+            .map(|(n, s)| ledger.see(n, Some(3), at(s)).has_other_writer);
         assert_eq!(seen, [true, true, true, false]);
     }
 
     #[test]
-    fn there_is_no_rival_without_a_dispute() {
+    fn there_is_no_other_writer_without_a_dispute() {
         let (mut ledger, at) = growing(0);
         let steps = [(5, Some(3)), (5, Some(5)), (5, Some(6)), (8, None), (8, Some(6))];
-        let seen = steps.map(|(shown, wanted)| ledger.see(shown, wanted, at(1)).has_rival);
+        let seen = steps.map(|(shown, wanted)| ledger.see(shown, wanted, at(1)).has_other_writer);
         assert_eq!(seen, [true, false, false, false, false]);
     }
 
@@ -92,17 +92,17 @@ mod tests {
     fn a_cancelled_write_may_take_effect_later() {
         let (mut ledger, at) = growing(0);
         for shown in [2, 3] {
-            assert_eq!(ledger.see(shown, Some(9), at(1)), Seen { number: shown, has_rival: false });
+            assert_eq!(ledger.see(shown, Some(9), at(1)), Seen { number: shown, has_other_writer: false });
         }
     }
 
     #[test]
-    fn an_old_number_is_a_rival_only_after_the_lag() {
+    fn an_old_number_implies_another_writer_only_after_the_lag() {
         let (mut ledger, at) = growing(30);
         ledger.confirm(at(0));
         for (shown, seconds) in [(2, 1), (3, 2), (2, 29)] {
-            assert_eq!(ledger.see(shown, Some(3), at(seconds)), Seen { number: 3, has_rival: false });
+            assert_eq!(ledger.see(shown, Some(3), at(seconds)), Seen { number: 3, has_other_writer: false });
         }
-        assert_eq!(ledger.see(2, Some(3), at(30)), Seen { number: 2, has_rival: true });
+        assert_eq!(ledger.see(2, Some(3), at(30)), Seen { number: 2, has_other_writer: true });
     }
 }

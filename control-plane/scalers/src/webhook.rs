@@ -1,7 +1,7 @@
 //! Tells a receiver the whole wish, signed as <https://www.standardwebhooks.com> specifies.
 
 use crate::error::Error;
-use crate::wish::{Goal, Wish};
+use crate::wish::{Desired, Goal};
 use chrono::{DateTime, SecondsFormat};
 use outbound::webhook::{self, PostError, SetupError};
 use serde_json::json;
@@ -45,23 +45,28 @@ impl Receiver {
         Ok(Self { webhook, message: None, accepted_replicas: None })
     }
 
-    pub async fn sync(&mut self, wish: &Wish<'_>, goal: &Goal, now: Instant) -> Result<ScalerReport, Error> {
+    pub async fn sync(
+        &mut self,
+        desired: &Desired<'_>,
+        goal: &Goal,
+        now: Instant,
+    ) -> Result<ScalerReport, Error> {
         if let Some(replicas) = goal.wanted {
-            let version = wish.pool.specs.iter().max_by_key(|spec| spec.id).map(|spec| spec.version);
-            self.deliver(Content { version, replicas, drained: goal.stopping.clone() }, wish, now).await?;
+            let version = desired.pool.specs.iter().max_by_key(|spec| spec.id).map(|spec| spec.version);
+            self.deliver(Content { version, replicas, drained: goal.stopping.clone() }, desired, now).await?;
         }
         Ok(ScalerReport { replicas: self.accepted_replicas, ..ScalerReport::default() })
     }
 
-    async fn deliver(&mut self, content: Content, wish: &Wish<'_>, now: Instant) -> Result<(), Error> {
+    async fn deliver(&mut self, content: Content, desired: &Desired<'_>, now: Instant) -> Result<(), Error> {
         // A reminder is a new message, since receivers drop ids that they have seen.
         self.message
             .take_if(|last| last.content != content || last.accepted_at.is_some_and(|at| now >= at + REMIND));
-        let message = self.message.get_or_insert_with(|| Message::new(content, wish));
+        let message = self.message.get_or_insert_with(|| Message::new(content, desired));
         if message.accepted_at.is_some() {
             return Ok(());
         }
-        let time = UNIX_EPOCH + Duration::from_millis(wish.now.0);
+        let time = UNIX_EPOCH + Duration::from_millis(desired.now.0);
         match self.webhook.post(&message.id, &message.body, time).await {
             Ok(()) => {
                 (message.accepted_at, self.accepted_replicas) = (Some(now), Some(message.content.replicas));
@@ -69,7 +74,7 @@ impl Receiver {
             }
             Err(PostError::Unreachable(error)) => Err(Error::unreachable(SERVICE, error)),
             Err(PostError::Rejected { status, excerpt, retry_after }) => {
-                if status == 409 && message.revision != wish.revision {
+                if status == 409 && message.revision != desired.revision {
                     // This message would be rejected forever, but one with the current revision may pass.
                     self.message = None;
                 }
@@ -80,26 +85,26 @@ impl Receiver {
 }
 
 impl Message {
-    fn new(content: Content, wish: &Wish<'_>) -> Self {
+    fn new(content: Content, desired: &Desired<'_>) -> Self {
         let time =
-            i64::try_from(wish.now.0).ok().and_then(DateTime::from_timestamp_millis).unwrap_or_default();
+            i64::try_from(desired.now.0).ok().and_then(DateTime::from_timestamp_millis).unwrap_or_default();
         let body = json!({
             "type": "scale.wanted",
             "timestamp": time.to_rfc3339_opts(SecondsFormat::Millis, true),
             "data": {
-                "target": wish.pool.key.model,
+                "target": desired.pool.key.model,
                 "version": content.version,
-                "region": wish.pool.key.region,
+                "region": desired.pool.key.region,
                 "replicas": content.replicas,
                 "drained": content.drained,
-                "revision": wish.revision.0,
-                "reason": wish.reason,
+                "revision": desired.revision.0,
+                "reason": desired.reason,
             },
         })
         .to_string();
         // The body has the pool, its revision and the time, so its digest is unique.
         let id = webhook::message_id(&body);
-        Self { content, revision: wish.revision, id, body, accepted_at: None }
+        Self { content, revision: desired.revision, id, body, accepted_at: None }
     }
 }
 

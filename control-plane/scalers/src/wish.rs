@@ -6,7 +6,7 @@ use types::intent::{Pool, ReplicaState, Revision};
 
 /// A committed pool. Without `wanted`, the driver only observes.
 #[derive(Debug, Clone, Copy)]
-pub struct Wish<'a> {
+pub struct Desired<'a> {
     pub pool: &'a Pool,
     /// That of the pool.
     pub revision: Revision,

@@ -84,15 +84,15 @@ impl FromStr for Place {
         }
         let path = std::path::absolute(text).map_err(|_| nameless())?;
         let name = path.file_name().and_then(|name| name.to_str()).filter(|_| !text.ends_with('/'));
-        let (name, folder) = name.zip(path.parent()).ok_or_else(nameless)?;
-        Ok(Self { within: Destination::Folder(folder.to_owned()), name: name.to_owned() })
+        let (name, directory) = name.zip(path.parent()).ok_or_else(nameless)?;
+        Ok(Self { within: Destination::Directory(directory.to_owned()), name: name.to_owned() })
     }
 }
 
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.within {
-            Destination::Folder(folder) => folder.join(&self.name).display().fmt(f),
+            Destination::Directory(directory) => directory.join(&self.name).display().fmt(f),
             within @ Destination::S3 { .. } => write!(f, "{within}/{}", self.name),
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::jobs::{Done, Job, JobError};
 use futures_util::future::join_all;
-use publish::{Picture, Route53};
+use publish::{Route53, Snapshot};
 use raft::Raft;
 use state::State;
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ enum Target {
 
 #[derive(Clone)]
 struct Sent {
-    picture: Picture,
+    snapshot: Snapshot,
     again_at: Instant,
     problem: Option<String>,
 }
@@ -67,13 +67,13 @@ impl Job for Publishing {
             self.route53 = Some(Arc::new(Route53::new()?));
         }
         let send = async |(domain, target): (&Domain, Target)| {
-            let (key, picture) = ((domain.name.clone(), target), picture(domain, &fleet, &self.health));
+            let (key, snapshot) = ((domain.name.clone(), target), snapshot(domain, &fleet, &self.health));
             let waits =
-                |it: &Sent| Instant::now() < it.again_at && (it.picture == picture || it.problem.is_some());
+                |it: &Sent| Instant::now() < it.again_at && (it.snapshot == snapshot || it.problem.is_some());
             if self.sent.get(&key).is_some_and(waits) {
                 return None;
             }
-            let sent = self.send(&key.1, picture).await;
+            let sent = self.send(&key.1, snapshot).await;
             Some((key, sent))
         };
         let sent = join_all(targets.into_iter().map(send)).await;
@@ -107,15 +107,15 @@ impl Publishing {
         Ok(())
     }
 
-    async fn send(&self, target: &Target, picture: Picture) -> Sent {
+    async fn send(&self, target: &Target, snapshot: Snapshot) -> Sent {
         let failed = |error: publish::Error| (chain(&error), error.retry_after());
         let result = match (target, &self.route53) {
             (Target::Route53(zone), Some(route53)) => {
-                route53.publish(zone, &picture).await.map(drop).map_err(failed)
+                route53.publish(zone, &snapshot).await.map(drop).map_err(failed)
             }
             (Target::Route53(_), None) => Ok(()),
             (Target::Webhook(url, secret), _) => match super::secret(secret) {
-                Ok(secret) => publish::to_webhook(url, &secret, &picture).await.map_err(failed),
+                Ok(secret) => publish::to_webhook(url, &secret, &snapshot).await.map_err(failed),
                 Err(missing) => Err((missing, None)),
             },
         };
@@ -123,7 +123,7 @@ impl Publishing {
             .as_ref()
             .err()
             .map_or(REPEAT_AFTER, |(_, asked)| asked.unwrap_or_default().max(RETRY_AFTER));
-        Sent { picture, again_at: Instant::now() + pause, problem: result.err().map(|(problem, _)| problem) }
+        Sent { snapshot, again_at: Instant::now() + pause, problem: result.err().map(|(problem, _)| problem) }
     }
 }
 
@@ -132,7 +132,7 @@ fn targets(domain: &Domain) -> impl Iterator<Item = Target> + use<> {
     domain.route53_zone.clone().map(Target::Route53).into_iter().chain(webhook)
 }
 
-fn picture(domain: &Domain, fleet: &Fleet, health: &Health) -> Picture {
+fn snapshot(domain: &Domain, fleet: &Fleet, health: &Health) -> Snapshot {
     let regions = fleet.entrances();
     let name = |(name, allowed): (DomainName, Option<&[_]>)| publish::Name {
         name: name.into(),
@@ -152,7 +152,7 @@ fn picture(domain: &Domain, fleet: &Fleet, health: &Health) -> Picture {
         weight: if edge.is_drained { 0 } else { (edge.weight(domain) * 100.0).ceil() as u32 },
         is_healthy: health.of(*address).is_some_and(Check::is_up),
     };
-    Picture {
+    Snapshot {
         domain: domain.name.to_string(),
         ttl_seconds: domain.ttl_seconds,
         names: domain.names().map(name).collect(),

@@ -2,7 +2,7 @@
 
 use super::{Fleet, ROUND_EVERY};
 use planner::Intent;
-use scalers::{Driver, Wish};
+use scalers::{Desired, Driver};
 use std::collections::BTreeMap;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
@@ -74,8 +74,8 @@ async fn drive(mut driver: Driver, mut committed: watch::Receiver<Committed>, fl
     let mut has_failed = false;
     loop {
         let Committed { pool, revision, reason } = committed.borrow_and_update().clone();
-        let wish = Wish { pool: &pool, revision, reason: &reason, now: raft::now() };
-        let report = driver.sync(&wish).await.map_err(|error| chain(&error));
+        let desired = Desired { pool: &pool, revision, reason: &reason, now: raft::now() };
+        let report = driver.sync(&desired).await.map_err(|error| chain(&error));
         match (&report, std::mem::replace(&mut has_failed, report.is_err())) {
             (Err(error), false) => {
                 warn!(pool = %pool.key, error, "scaler failed; its replicas stay as they are");

@@ -35,7 +35,7 @@ pub(crate) async fn follow_peers(others: VoterList, dialer: Dialer, signal: Sign
 }
 
 async fn follow_peer(voter: &VoterAddress, dialer: &Dialer, signal: &Signal) -> Infallible {
-    let mut client = SignalClient::new(dialer.channel(voter)).max_decoding_message_size(PICTURE_BYTES_MAX);
+    let mut client = SignalClient::new(dialer.channel(voter)).max_decoding_message_size(SNAPSHOT_BYTES_MAX);
     let mut failures = 0;
     loop {
         let began = Instant::now();
@@ -50,13 +50,13 @@ async fn follow_peer(voter: &VoterAddress, dialer: &Dialer, signal: &Signal) -> 
 async fn receive(client: &mut SignalClient<Channel>, signal: &Signal) -> Result<Infallible, Status> {
     let silent = |_| Status::deadline_exceeded("the voter sent nothing in time");
     let heard = timeout(SILENCE_MAX, client.heard(v1::PicturesRequest {}));
-    let mut pictures = heard.await.map_err(silent)??.into_inner();
-    while let Some(picture) = timeout(SILENCE_MAX, pictures.message()).await.map_err(silent)?? {
+    let mut snapshots = heard.await.map_err(silent)??.into_inner();
+    while let Some(snapshot) = timeout(SILENCE_MAX, snapshots.message()).await.map_err(silent)?? {
         // An invalid report is left out, as if it had never arrived.
-        let reports = picture.reports.into_iter().filter_map(|report| NodeReport::try_from(report).ok());
+        let reports = snapshot.reports.into_iter().filter_map(|report| NodeReport::try_from(report).ok());
         signal.shared.reports.add_from_voter(reports.collect(), Instant::now());
-        signal.shared.boards.inventories.add_from_voter(picture.inventories, Instant::now());
-        signal.shared.boards.demands.add_from_voter(picture.demands, Instant::now());
+        signal.shared.boards.inventories.add_from_voter(snapshot.inventories, Instant::now());
+        signal.shared.boards.demands.add_from_voter(snapshot.demands, Instant::now());
     }
     Err(Status::unavailable("the voter closed the stream"))
 }
@@ -66,4 +66,4 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(250), max: Duration::from_secs(5) };
 /// Enough for the largest number of nodes.
-const PICTURE_BYTES_MAX: usize = 64 * 1024 * 1024;
+const SNAPSHOT_BYTES_MAX: usize = 64 * 1024 * 1024;

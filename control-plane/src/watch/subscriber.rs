@@ -158,8 +158,8 @@ impl Subscriber {
         if self.raft.standing().borrow().leader.is_some() {
             *leader = LeaderSeen { last: Instant::now(), ever: true };
         }
-        let patience = if leader.ever { self.timeouts.leaderless } else { self.timeouts.never_led };
-        if leader.last.elapsed() < patience {
+        let timeout = if leader.ever { self.timeouts.leaderless } else { self.timeouts.never_led };
+        if leader.last.elapsed() < timeout {
             return Ok(());
         }
         Err(Ended::Refused(Status::unavailable(

@@ -39,7 +39,7 @@ async fn a_read_returns_the_latest_writes_from_one_state() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repeated_write_gets_the_same_answer() {
+async fn a_repeated_write_gets_the_same_response() {
     let world = World::start().await;
     let write = |sequence, limit| {
         let changes = vec![put(tenant("acme", limit))];

@@ -65,10 +65,10 @@ async fn lost_voter_is_replaced_by_a_new_host() {
     let late = refused(&operator, Change::Add(late)).await;
     assert!(late.contains("another operator"), "{late}");
 
-    let folder = world.dir().join("new");
-    issued.identity.create(&folder.join("identity"), &issued.authority).unwrap();
-    control_plane::create_joining(&folder.join("data"), CLUSTER, add.id).unwrap();
-    std::fs::create_dir(folder.join("authority")).unwrap();
+    let directory = world.dir().join("new");
+    issued.identity.create(&directory.join("identity"), &issued.authority).unwrap();
+    control_plane::create_joining(&directory.join("data"), CLUSTER, add.id).unwrap();
+    std::fs::create_dir(directory.join("authority")).unwrap();
     let first = world.file(0).clone();
     let (region, server_name) = (name.region.clone(), name.host_name());
     let own = VoterEntry { id: add.id, region: region.clone(), address: listen.into(), server_name };
@@ -78,9 +78,9 @@ async fn lost_voter_is_replaced_by_a_new_host() {
         id: add.id,
         listen,
         admin,
-        identity: folder.join("identity"),
-        data: folder.join("data"),
-        authority: Some(folder.join("authority")),
+        identity: directory.join("identity"),
+        data: directory.join("data"),
+        authority: Some(directory.join("authority")),
         // It learns of the others from one of them.
         voters: vec![first.voters[0].clone(), own],
         ..first
@@ -93,7 +93,7 @@ async fn lost_voter_is_replaced_by_a_new_host() {
         voters == [1, 2, add.id] && members.len() == 3
     })
     .await;
-    eventually("it can sign certificates", async || Authority::is_in(&folder.join("authority"))).await;
+    eventually("it can sign certificates", async || Authority::is_in(&directory.join("authority"))).await;
 
     // Two of the three voters can change something, and clients find the new one.
     let listed = ClusterClient::new(world.channel(new, &edge(1))).voters(v1::VotersRequest {}).await.unwrap();

@@ -89,9 +89,9 @@ async fn each_service_refuses_other_roles() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_of_another_cluster_is_refused() {
     let world = World::start().await;
-    let stranger = Name { cluster: "c2".to_owned(), ..operator() };
-    let answer = IntentClient::new(world.channel(0, &stranger)).status(v1::StatusRequest {}).await;
-    assert!(answer.is_err(), "the connection is closed");
+    let outsider = Name { cluster: "c2".to_owned(), ..operator() };
+    let response = IntentClient::new(world.channel(0, &outsider)).status(v1::StatusRequest {}).await;
+    assert!(response.is_err(), "the connection is closed");
     let line = "rhumb_control_plane_connections_refused_total{reason=\"not-of-this-cluster\"}";
     assert!(world.metric(0, line).await >= 1.0);
 }

@@ -1,6 +1,6 @@
 //! Publishes the edges of a domain to Route 53 and to webhooks, for a name that stays with another DNS provider.
 //!
-//! Each call carries the whole [`Picture`] and keeps no state. So it can be cancelled at any point, and another leader
+//! Each call carries the whole [`Snapshot`] and keeps no state. So it can be cancelled at any point, and another leader
 //! can repeat it.
 
 mod check;
@@ -14,6 +14,6 @@ mod webhook;
 
 pub use check::check_edges;
 pub use error::Error;
-pub use picture::{Edge, Name, Picture, Region};
+pub use picture::{Edge, Name, Region, Snapshot};
 pub use route53::Route53;
 pub use webhook::to_webhook;

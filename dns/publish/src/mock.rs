@@ -1,6 +1,6 @@
 //! A picture, and a server on loopback that follows a script.
 
-use crate::{Edge, Name, Picture, Region};
+use crate::{Edge, Name, Region, Snapshot};
 use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::response::Response;
@@ -12,7 +12,7 @@ use types::{Place, RegionName};
 /// `api.example.com` leads to `eu` and `us`, and `eu.api.example.com` only to `eu`.
 ///
 /// An edge is its region, its address, its weight, and `dead` if it is, such as `eu 10.0.0.1:443 100 dead`.
-pub fn picture(edges: &[&str]) -> Picture {
+pub fn snapshot(edges: &[&str]) -> Snapshot {
     let [eu, us]: [RegionName; 2] = ["eu", "us"].map(|name| name.parse().unwrap());
     let edge = |text: &&str| {
         let words: Vec<_> = text.split(' ').collect();
@@ -26,7 +26,7 @@ pub fn picture(edges: &[&str]) -> Picture {
             is_healthy: words.len() == 3,
         }
     };
-    Picture {
+    Snapshot {
         domain: "api.example.com".to_owned(),
         ttl_seconds: 10,
         names: vec![

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use types::{Place, RegionName};
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Picture {
+pub struct Snapshot {
     pub domain: String,
     pub ttl_seconds: u32,
     pub names: Vec<Name>,

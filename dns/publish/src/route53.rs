@@ -14,7 +14,7 @@ mod owner;
 mod plan;
 mod records;
 
-use crate::{Error, Picture};
+use crate::{Error, Snapshot};
 use api::Api;
 use layout::Layout;
 use outbound::aws::{Credentials, endpoint_from_env};
@@ -35,9 +35,9 @@ impl Route53 {
     }
 
     /// Returns how many record sets and health checks it has created, changed or deleted.
-    pub async fn publish(&self, hosted_zone_id: &str, picture: &Picture) -> Result<usize, Error> {
-        let owner = Owner::new(hosted_zone_id, &picture.domain)?;
-        self.converge(&owner, &Layout::of(picture, &owner)?).await
+    pub async fn publish(&self, hosted_zone_id: &str, snapshot: &Snapshot) -> Result<usize, Error> {
+        let owner = Owner::new(hosted_zone_id, &snapshot.domain)?;
+        self.converge(&owner, &Layout::of(snapshot, &owner)?).await
     }
 
     /// Deletes all that [`publish`](Self::publish) has created for the domain, and returns the number.

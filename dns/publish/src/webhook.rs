@@ -1,13 +1,13 @@
 //! Tells a receiver the whole picture, so that it can update any DNS provider or load balancer.
 
-use crate::{Error, Picture};
+use crate::{Error, Snapshot};
 use outbound::webhook::{Webhook, message_id};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Posts the picture as JSON. The secret is `whsec_` and a key in base64, as for the webhook of a scaler.
-pub async fn to_webhook(url: &str, secret: &str, picture: &Picture) -> Result<(), Error> {
+pub async fn to_webhook(url: &str, secret: &str, snapshot: &Snapshot) -> Result<(), Error> {
     let webhook = Webhook::new(url, secret).map_err(Error::WebhookSetup)?;
-    let json = serde_json::to_string(picture).expect("a picture has no map");
+    let json = serde_json::to_string(snapshot).expect("a picture has no map");
     let now = SystemTime::now();
     // Receivers drop ids that they have seen, and an earlier picture returns when an edge recovers.
     let id = message_id(&format!("{}{json}", now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos()));

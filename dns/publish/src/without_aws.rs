@@ -1,6 +1,6 @@
 //! Stands in for `route53` in a build without the feature `aws`.
 
-use crate::{Error, Picture};
+use crate::{Error, Snapshot};
 
 pub struct Route53(());
 
@@ -9,7 +9,7 @@ impl Route53 {
         Err(MISSING)
     }
 
-    pub async fn publish(&self, _hosted_zone_id: &str, _picture: &Picture) -> Result<usize, Error> {
+    pub async fn publish(&self, _hosted_zone_id: &str, _snapshot: &Snapshot) -> Result<usize, Error> {
         Err(MISSING)
     }
 

@@ -148,11 +148,11 @@ impl Situation<'_> {
         let edges = self.fleet.edges.iter().filter(|(_, edge)| edge.is_within(allowed));
         let edges = edges.map(|(address, edge)| (*address, edge, self.standing(*address, edge)));
         // IPv6 does not fail open while IPv4 works: the name has no AAAA record then.
-        let rivals = edges.filter(|(address, ..)| family == Family::V6 || address.is_ipv4());
+        let candidates = edges.filter(|(address, ..)| family == Family::V6 || address.is_ipv4());
         let best =
-            rivals.clone().map(|(.., standing)| standing).min().filter(|it| *it != Standing::Misplaced);
+            candidates.clone().map(|(.., standing)| standing).min().filter(|it| *it != Standing::Misplaced);
         let mut regions = BTreeMap::<_, BTreeMap<_, _>>::new();
-        for (address, edge, standing) in rivals {
+        for (address, edge, standing) in candidates {
             if Some(standing) == best && address.is_ipv6() == (family == Family::V6) {
                 // Without levels, as when only a residency name fails open, the weights decide.
                 let level = self.levels.of(address).max(edge.weight(self.domain).max(LEAST) * LEAST);

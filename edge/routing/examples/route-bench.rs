@@ -95,7 +95,7 @@ fn bench(regions: usize, nodes: usize) {
     for random in 0..u64::from(DECISIONS) {
         let choice = route(&table, &mut health, &here, request(Prefix::NONE), now, random).unwrap();
         let mut held = health.begin(&choice.node, choice.cost, now);
-        health.answer_begun(&choice.node, &mut held, Duration::ZERO, now);
+        health.response_begun(&choice.node, &mut held, Duration::ZERO, now);
         health.end(&choice.node, held, Outcome::Served, now);
     }
     let whole = per(began, DECISIONS);

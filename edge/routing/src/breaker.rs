@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_outlast_the_cooldown_close_it_too() {
+    fn responses_that_outlast_the_cooldown_close_it_too() {
         let mut breaker = ejected();
         let slow = breaker.admit(at(38)).unwrap();
         let _slower = breaker.admit(at(43)).unwrap();
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_answer_does_not_close_it() {
+    fn a_late_response_does_not_close_it() {
         let mut breaker = Breaker::default();
         let early = breaker.admit(at(0)).unwrap();
         fail(&mut breaker, FAILURES_MAX, at(1));

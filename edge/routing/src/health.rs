@@ -151,13 +151,13 @@ impl Health {
     }
 
     /// Records that the answer to a request has begun.
-    pub fn answer_begun(&mut self, key: &NodeKey, held: &mut InFlight, after: Duration, now: Monotonic) {
+    pub fn response_begun(&mut self, key: &NodeKey, held: &mut InFlight, after: Duration, now: Monotonic) {
         let version = held.cost.version;
         self.change_load(key, version, now, |node| {
             if let Some(permit) = &held.permit {
                 node.breaker.begun(permit);
             }
-            node.liveness.answer_begun(after);
+            node.liveness.response_begun(after);
             held.prefilled(node);
         });
     }

@@ -74,10 +74,10 @@ impl Liveness {
     }
 
     /// Records that an answer began `after` its request. A whole answer begins when it is complete.
-    pub(crate) fn answer_begun(&mut self, after: Duration) {
+    pub(crate) fn response_begun(&mut self, after: Duration) {
         // Metrics show the tokens of whole answers, and those of other requests while this one is queued.
         let silent = if self.shows_steps { after.min(self.silence.length) } else { after };
-        self.usual = silent.max(self.usual - self.usual / DECAY_ANSWERS);
+        self.usual = silent.max(self.usual - self.usual / DECAY_RESPONSES);
         self.silence = Silence::default();
     }
 
@@ -110,7 +110,7 @@ const GRACE: Duration = Duration::from_millis(3_900);
 const PREFILL_MS_PER_TOKEN: u64 = 1;
 const PREFILL_MAX: Duration = Duration::from_secs(120);
 /// The weight of a slow answer halves within 14 answers.
-const DECAY_ANSWERS: u32 = 20;
+const DECAY_RESPONSES: u32 = 20;
 const TRIAL_PAUSE: Duration = Duration::from_secs(10);
 const TRIAL_TIME: Duration = Duration::from_secs(1);
 /// Up to a minute.
@@ -159,7 +159,7 @@ mod tests {
         (0..6).for_each(|second| liveness.observe(&Observation::default(), 2, 0, at(second)));
         (0..5).for_each(|_| liveness.request_sent(liveness.next_trial().unwrap()));
         assert!(liveness.trial_time() > pace);
-        liveness.answer_begun(pace);
+        liveness.response_begun(pace);
         assert_eq!(hangs_at(liveness, Observation::default(), 2, 0), Some(35));
     }
 }

@@ -137,7 +137,7 @@ pub(crate) fn choose(views: &[View], is_lost: bool, purpose: Purpose, random: u6
 }
 
 /// How long requests of a class may wait before they are rejected, to keep capacity for the classes above them.
-pub(crate) fn patience(class: Priority, is_lost: bool) -> Duration {
+pub(crate) fn tolerated_wait(class: Priority, is_lost: bool) -> Duration {
     match (is_lost, class) {
         (true, Priority::Batch) => Duration::from_secs(2),
         (true, Priority::Standard) => Duration::from_secs(8),

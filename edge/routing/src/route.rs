@@ -391,7 +391,7 @@ fn check_wait(view: &View, request: RouteRequest<'_>, is_lost: bool) -> Result<(
     // The client is already reading this answer, so it is not rejected early.
     let is_lost = is_lost && request.purpose != Purpose::Resume;
     let wait = Duration::from_micros(view.measured_wait_us);
-    match wait.checked_sub(region::patience(request.priority, is_lost)) {
+    match wait.checked_sub(region::tolerated_wait(request.priority, is_lost)) {
         Some(too_long) if !too_long.is_zero() => {
             let retry_after = too_long.clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
             Err(NoRoute::Shed { class: request.priority, retry_after })

@@ -21,13 +21,13 @@ pub(crate) enum NoExplanation {
     #[error("no record of the request at this edge or at the {0} others in `other_edges`")]
     Unknown(usize),
     #[error("this edge has no record of the request, and {}", Missing(.0))]
-    Silent(Vec<(SocketAddr, NoAnswer)>),
+    Silent(Vec<(SocketAddr, NoResponse)>),
 }
 
 /// Why one edge did not answer.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NoAnswer {
-    #[error("no response within {} ms", ANSWER_MAX.as_millis())]
+pub(crate) enum NoResponse {
+    #[error("no response within {} ms", RESPONSE_TIMEOUT.as_millis())]
     Late,
     #[error("{}", types::error::chain(.0))]
     Probe(ProbeError),
@@ -35,7 +35,7 @@ pub(crate) enum NoAnswer {
     Refused(StatusCode),
 }
 
-struct Missing<'a>(&'a [(SocketAddr, NoAnswer)]);
+struct Missing<'a>(&'a [(SocketAddr, NoResponse)]);
 
 impl OtherEdges {
     pub(crate) fn new(addresses: Vec<SocketAddr>) -> Self {
@@ -45,10 +45,10 @@ impl OtherEdges {
     /// Returns the page of the first edge that has a record of the request.
     pub(crate) async fn explain(&self, id: RequestId) -> Result<Vec<u8>, NoExplanation> {
         let ask = async |address| (address, self.ask(address, id).await);
-        let mut answers: FuturesUnordered<_> = self.addresses.iter().copied().map(ask).collect();
+        let mut responses: FuturesUnordered<_> = self.addresses.iter().copied().map(ask).collect();
         let mut silent = Vec::new();
-        while let Some((address, answer)) = answers.next().await {
-            match answer {
+        while let Some((address, response)) = responses.next().await {
+            match response {
                 Ok(Some(page)) => return Ok(page),
                 Ok(None) => {}
                 Err(reason) => silent.push((address, reason)),
@@ -63,19 +63,19 @@ impl OtherEdges {
     }
 
     /// Returns `None` if the other edge has no record either.
-    async fn ask(&self, address: SocketAddr, id: RequestId) -> Result<Option<Vec<u8>>, NoAnswer> {
+    async fn ask(&self, address: SocketAddr, id: RequestId) -> Result<Option<Vec<u8>>, NoResponse> {
         // `only_here` keeps it from asking others in turn, without end.
         let path = format!("/requests/{id}?only_here=true");
         let asked = async {
             let _question = self.questions.acquire().await.expect("never closed");
             Probe { bytes_max: PAGE_BYTES_MAX, ..Probe::new(&path) }.send(address).await
         };
-        let response = tokio::time::timeout(ANSWER_MAX, asked).await.map_err(|_| NoAnswer::Late)?;
-        let response = response.map_err(NoAnswer::Probe)?;
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, asked).await.map_err(|_| NoResponse::Late)?;
+        let response = response.map_err(NoResponse::Probe)?;
         match response.status() {
             StatusCode::OK => Ok(Some(response.into_body().into())),
             StatusCode::NOT_FOUND => Ok(None),
-            other => Err(NoAnswer::Refused(other)),
+            other => Err(NoResponse::Refused(other)),
         }
     }
 }
@@ -91,7 +91,7 @@ impl Display for Missing<'_> {
 }
 
 /// Enough for three round trips around the world, and short enough for an operator who waits.
-const ANSWER_MAX: Duration = Duration::from_millis(1500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Many times the size of one request's page.
 const PAGE_BYTES_MAX: usize = 256 << 10;
 /// Enough to ask all other edges at once. More questions at the same time wait, so that connections stay bounded.

@@ -5,7 +5,7 @@
 
 use crate::Edge;
 use crate::admit;
-use crate::admitted::{Admitted, Course};
+use crate::admitted::{Admitted, Plan};
 use crate::decision_log::Event;
 use crate::quota::charge::ExpectedUse;
 use crate::refusal::Refusal;
@@ -19,7 +19,7 @@ use routing::{NoRoute, RoutingTable};
 use types::ModelName;
 use types::evidence::Arm;
 
-impl Course {
+impl Plan {
     /// Draws the version of `admitted`, which has the deployed one so far.
     pub(crate) fn draw(
         mut self: Box<Self>,
@@ -53,7 +53,7 @@ impl Course {
             self.shadow = traffic.shadow(request).filter(|version| *version != admitted.version);
         }
         admitted.price = table.prices.get(&admitted.version).copied();
-        admitted.course = Some(self);
+        admitted.plan = Some(self);
     }
 
     /// Notes the other models that the tenant may get for this one.
@@ -77,54 +77,54 @@ pub(crate) async fn change(
     stop: Stop,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    let course = admitted.course.take().filter(|_| record.may_turn());
-    let (Some(mut course), Ok(table)) = (course, edge.routing_table()) else { return Err(stop) };
+    let plan = admitted.plan.take().filter(|_| record.may_turn());
+    let (Some(mut plan), Ok(table)) = (plan, edge.routing_table()) else { return Err(stop) };
     let (lacks_capacity, is_too_long) = match &stop {
         Stop::Refused(refusal) => (is_lack_of_capacity(refusal), false),
         Stop::Engine { body, .. } => (false, ErrorObject::of_engine(body).is_context_exceeded()),
         Stop::ClientGone => return Err(stop),
     };
-    let (stand_in, was_tentative) = (course.stand_in.take(), std::mem::take(&mut course.is_tentative));
+    let (stand_in, was_tentative) = (plan.stand_in.take(), std::mem::take(&mut plan.is_tentative));
     if let Some(version) = stand_in.filter(|_| lacks_capacity || was_tentative) {
         // The new version stands in only if it can right now; the old one may just need a moment.
-        (course.trial, course.is_tentative) = (None, !was_tentative);
+        (plan.trial, plan.is_tentative) = (None, !was_tentative);
         (admitted.version, admitted.price) = (version, table.prices.get(&version).copied());
-        admitted.course = Some(course);
+        admitted.plan = Some(plan);
         changed(edge, &table, caller, admitted, "other-version", record);
         return Ok(());
     }
     // A fallback may lack what the request needs, so its rejection is not the client's fault.
-    let is_fallback = course.asked.as_ref().is_some_and(|(model, _)| *model != admitted.model);
-    if let (Stop::Refused(refusal), None) = (&stop, &course.asked) {
-        course.asked = Some((admitted.model.clone(), refusal.clone()));
+    let is_fallback = plan.asked.as_ref().is_some_and(|(model, _)| *model != admitted.model);
+    if let (Stop::Refused(refusal), None) = (&stop, &plan.asked) {
+        plan.asked = Some((admitted.model.clone(), refusal.clone()));
     }
     let why = if is_too_long && !is_fallback { "long-context" } else { "fallback" };
     loop {
         let next = match is_too_long {
-            _ if lacks_capacity || is_fallback => course.fallbacks.pop_front(),
-            true => course.long_context.take().inspect(|_| course.fallbacks.clear()),
+            _ if lacks_capacity || is_fallback => plan.fallbacks.pop_front(),
+            true => plan.long_context.take().inspect(|_| plan.fallbacks.clear()),
             false => None,
         };
         let Some(next) = next else {
-            let first = course.asked.filter(|_| is_fallback && is_too_long);
+            let first = plan.asked.filter(|_| is_fallback && is_too_long);
             return Err(first.map_or(stop, |(_, refusal)| refusal.into()));
         };
         let Some((name, model)) = admit::model_named(&table, caller, next.as_str()) else { continue };
         admitted.aim_at(edge, &table, caller, name, model);
-        (admitted.is_aliased, course.has_turned) = (true, true);
-        let (size, max_tokens) = (course.size, course.max_tokens);
-        course.draw(edge, &table, caller, admitted);
+        (admitted.is_aliased, plan.has_turned) = (true, true);
+        let (size, max_tokens) = (plan.size, plan.max_tokens);
+        plan.draw(edge, &table, caller, admitted);
         // The other model has its own limits and its own price.
         record.release();
-        let tokens = edge.estimates.expected(admitted.version, size, max_tokens, admitted.answers);
+        let tokens = edge.estimates.expected(admitted.version, size, max_tokens, admitted.choices);
         let expected = ExpectedUse { model: admitted.model.as_str(), tokens, price: admitted.price };
         if let Ok(reservation) = edge.reserve(caller, expected).await {
             admitted.usual_prompt = tokens.usual_prompt;
-            record.reserved(reservation, admitted.price, size, max_tokens.is_none() && admitted.answers <= 1);
+            record.reserved(reservation, admitted.price, size, max_tokens.is_none() && admitted.choices <= 1);
             changed(edge, &table, caller, admitted, why, record);
             return Ok(());
         }
-        course = admitted.course.take().unwrap_or_default();
+        plan = admitted.plan.take().unwrap_or_default();
     }
 }
 

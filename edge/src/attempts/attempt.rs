@@ -252,7 +252,7 @@ impl<'a> Attempt<'a> {
     async fn send(&self) -> Result<(Box<Stream>, Head), Failed> {
         if let Some(server) = &self.lease.server {
             let deadline = match (self.is_silent_to_the_end(), self.may_pause()) {
-                (true, _) => Instant::now() + WHOLE_ANSWER_MAX,
+                (true, _) => Instant::now() + WHOLE_RESPONSE_TIMEOUT,
                 (false, true) => self.deadline + PAUSE_MAX,
                 (false, false) => self.deadline,
             };
@@ -529,7 +529,7 @@ pub(crate) fn purpose_as_str(purpose: Purpose) -> &'static str {
 
 /// A little less than the timeout of OpenAI's SDKs. Otherwise the client would always leave first, and the node's
 /// failure would not be recorded.
-const WHOLE_ANSWER_MAX: Duration = Duration::from_secs(590);
+const WHOLE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(590);
 /// As often as servers are observed.
 const HUNG_CHECK: Duration = Duration::from_secs(1);
 /// Longer than any context. Larger counts are wrong and would distort all sums.

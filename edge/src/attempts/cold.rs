@@ -90,7 +90,7 @@ impl<'a> Attempts<'a> {
             return Err(refused.into());
         }
         let is_impatient =
-            purpose != Purpose::Resume && admitted.course.as_ref().is_some_and(|it| it.is_impatient());
+            purpose != Purpose::Resume && admitted.plan.as_ref().is_some_and(|it| it.is_impatient());
         let hold = admitted.hold.filter(|_| !is_impatient).unwrap_or_default();
         // A client that is reading a response expects it to go on.
         let until = self.missed.as_ref().map_or(began, |missed| missed.first_at)

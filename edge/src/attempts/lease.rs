@@ -113,7 +113,7 @@ impl<'a> Lease<'a> {
         }
         if let Some(held) = &mut self.held {
             let (edge, after) = (self.edge, self.sent.elapsed());
-            edge.health().answer_begun(&self.node, held, after, edge.clock.now());
+            edge.health().response_begun(&self.node, held, after, edge.clock.now());
         }
     }
 
@@ -142,8 +142,9 @@ impl<'a> Lease<'a> {
     /// Whether its server hangs. Without metrics that is only a suspicion, so the wait must be unusually long too.
     pub(super) fn is_hung(&self) -> bool {
         let seen = self.edge.health().node(&self.node).map(|it| (it.trial_time().is_some(), it.is_stuck()));
-        let patience = || self.observed.as_ref().and_then(|it| it.patience(self.edge)).unwrap_or(PATIENCE);
-        seen.is_some_and(|(hangs, is_shown)| hangs && (is_shown || self.sent.elapsed() > patience()))
+        let hang_timeout =
+            || self.observed.as_ref().and_then(|it| it.hang_timeout(self.edge)).unwrap_or(HANG_TIMEOUT);
+        seen.is_some_and(|(hangs, is_shown)| hangs && (is_shown || self.sent.elapsed() > hang_timeout()))
     }
 
     pub(crate) fn end(mut self, outcome: Outcome) {
@@ -181,4 +182,4 @@ impl Drop for Lease<'_> {
 }
 
 /// If no other version shows what is usual.
-const PATIENCE: Duration = Duration::from_secs(60);
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);

@@ -26,8 +26,8 @@ pub(crate) struct Observed {
 impl Observed {
     /// `None` unless the request takes part in a rollout.
     pub(crate) fn of(admitted: &Admitted, choice: &routing::Choice, is_server: bool) -> Option<Box<Self>> {
-        let course = admitted.course.as_ref()?;
-        let (rollout, draw) = course.trial.clone()?;
+        let plan = admitted.plan.as_ref()?;
+        let (rollout, draw) = plan.trial.clone()?;
         let tokens = choice.cost.prefill_tokens.saturating_sub(choice.cost.cached_tokens);
         let is_whole = admitted.is_passed_through || is_server && !admitted.stream;
         Some(Box::new(Self {
@@ -35,14 +35,14 @@ impl Observed {
             draw,
             tenant: admitted.tenant.clone(),
             rtt: Duration::from_micros(choice.predicted.rtt_us),
-            max_tokens: admitted.max_tokens.map(u64::from).into_iter().chain(course.max_tokens).min(),
+            max_tokens: admitted.max_tokens.map(u64::from).into_iter().chain(plan.max_tokens).min(),
             has_content: false,
             attempt: Attempt { tokens, is_whole, ..Attempt::default() },
         }))
     }
 
-    pub(crate) fn patience(&self, edge: &Edge) -> Option<Duration> {
-        edge.tally.lock().patience(&self.rollout)
+    pub(crate) fn hang_timeout(&self, edge: &Edge) -> Option<Duration> {
+        edge.tally.lock().hang_timeout(&self.rollout)
     }
 
     /// `events` may be a whole response. Only those up to the first content are parsed.
@@ -60,7 +60,7 @@ impl Observed {
         self.attempt.end = Some(match delivered.completion_tokens {
             0 | 1 if is_below_limit => End::Empty,
             2.. if !self.has_content => End::Empty,
-            _ if is_below_limit && !delivered.is_answer_estimated && progress.has_run_out() => End::Cut,
+            _ if is_below_limit && !delivered.is_output_estimated && progress.has_run_out() => End::Cut,
             _ => End::Good,
         });
     }

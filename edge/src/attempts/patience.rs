@@ -8,13 +8,13 @@
 use std::time::Duration;
 
 #[derive(Debug, Default)]
-pub(crate) struct Patience {
+pub(crate) struct StallTimeout {
     /// The longest recent silence. It decays with each event.
     longest: Duration,
     false_alarms: u32,
 }
 
-impl Patience {
+impl StallTimeout {
     /// Records that an event arrived after `silence`.
     pub(crate) fn event_after(&mut self, silence: Duration) {
         self.longest = silence.max(self.longest.mul_f64(DECAY_PER_EVENT));
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn a_stream_is_compared_to_its_own_rhythm() {
-        let mut steady = Patience::default();
+        let mut steady = StallTimeout::default();
         (0..100).for_each(|_| steady.event_after(ms(20)));
         assert_eq!(steady.silence_max(None, HOUR), ms(720));
         assert_eq!(steady.silence_max(Some(ms(500)), HOUR), ms(2000), "the node has long steps");
@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn the_extra_wait_is_the_same_for_fast_and_slow_streams() {
         for usual in [0, 20, 100, 175, 230, 450, 700] {
-            let mut stream = Patience::default();
+            let mut stream = StallTimeout::default();
             stream.event_after(ms(usual));
             assert_eq!(stream.silence_max(Some(ms(usual / 4)), HOUR) - ms(usual), EXTRA_MIN, "{usual} ms");
         }
@@ -89,12 +89,12 @@ mod tests {
 
     #[test]
     fn false_alarms_delay_the_next_alarm_but_do_not_prevent_it() {
-        let mut wrong = Patience::default();
+        let mut wrong = StallTimeout::default();
         wrong.false_alarm();
         assert_eq!(wrong.silence_max(None, HOUR), ms(1400));
         (0..100).for_each(|_| wrong.false_alarm());
         assert_eq!(wrong.silence_max(None, HOUR), EXTRA_MIN * 64);
         assert_eq!(wrong.silence_max(None, ms(2000)), ms(2000), "no other node is asked before the timeout");
-        assert_eq!(Patience::default().silence_max(None, ms(1000)), ms(500));
+        assert_eq!(StallTimeout::default().silence_max(None, ms(1000)), ms(500));
     }
 }

@@ -61,8 +61,8 @@ impl<'a> Attempts<'a> {
         if self.admitted.resume == Resume::Off {
             return Err(NotResumable::Policy);
         }
-        if self.admitted.answers > 1 {
-            return Err(NotResumable::SeveralAnswers);
+        if self.admitted.choices > 1 {
+            return Err(NotResumable::SeveralChoices);
         }
         self.edge.resume_buffer.keep(self.body.len()).map_err(|_| NotResumable::Buffer)
     }
@@ -75,7 +75,7 @@ impl<'a> Attempts<'a> {
     /// How often nodes may still preempt the answer. Zero if it could not continue after that.
     pub(super) fn preemptions_left(&self) -> u32 {
         let admitted = self.admitted;
-        let is_parsed = !admitted.is_passed_through && admitted.answers <= 1;
+        let is_parsed = !admitted.is_passed_through && admitted.choices <= 1;
         let is_resumable = is_parsed && admitted.resume != Resume::Off && !self.body.is_empty();
         let may = admitted.priority == Priority::Batch && is_resumable && self.edge.resume_buffer.has_room();
         if may { PREEMPTIONS_MAX.saturating_sub(self.preemptions) } else { 0 }

@@ -127,11 +127,11 @@ async fn gather_head(stream: &mut Stream, ahead: &mut BytesMut) -> Result<usize,
 /// Refuses a request before there is a session for it.
 async fn refuse<T>(mut stream: Stream, status: &str, message: &str, code: &str) -> Option<T> {
     let body = ErrorObject::new(message, "invalid_request_error", code).to_json();
-    let answer = format!(
+    let response = format!(
         "HTTP/1.1 {status}\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
         body.len()
     );
-    let _ = stream.write_all(answer.as_bytes()).await;
+    let _ = stream.write_all(response.as_bytes()).await;
     let _ = stream.flush().await;
     let _ = AsyncWriteExt::shutdown(&mut stream).await;
     // Unread bytes would cause a reset, and the client might never see the reason for the refusal.

@@ -214,9 +214,9 @@ mod tests {
     use super::*;
     use tokio::io::AsyncWriteExt;
 
-    struct NoAnswers;
+    struct Silent;
 
-    impl Answer for NoAnswers {
+    impl Answer for Silent {
         async fn answer(&self, _client: &mut Client) {}
     }
 
@@ -230,7 +230,7 @@ mod tests {
         let metrics = Arc::new(Metrics::new(&[]));
         let balancers =
             Balancers { proxy_protocol: vec!["127.0.0.0/8".parse().unwrap()], ..Balancers::default() };
-        let listener = Listener::new(NoAnswers, metrics, drain.clone(), balancers, HEAD_DEADLINE, workers);
+        let listener = Listener::new(Silent, metrics, drain.clone(), balancers, HEAD_DEADLINE, workers);
         let accepting = tokio::spawn(listener.clone().accept(socket, None));
         let header = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\x00\x0c\xcb\x00\x71\x07\xc0\x00\x02\x01\x12\x34\x01\xbb";
         let mut connection = TcpStream::connect(edge).await.unwrap();

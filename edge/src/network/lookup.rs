@@ -19,7 +19,7 @@ struct State {
     /// The resolver may hang, and each lookup takes a thread.
     is_running: bool,
     /// The last answer, and when it was asked for.
-    answer: Option<(Vec<IpAddr>, Instant)>,
+    resolved: Option<(Vec<IpAddr>, Instant)>,
 }
 
 impl Lookups {
@@ -58,13 +58,13 @@ impl State {
     fn end(&mut self, addresses: Vec<IpAddr>, began: Instant) {
         self.is_running = false;
         if !addresses.is_empty() {
-            self.answer = Some((addresses, began));
+            self.resolved = Some((addresses, began));
         }
     }
 
     fn has_moved(&self, address: IpAddr, opened: Instant) -> bool {
         // A younger connection has asked the resolver itself.
-        self.answer
+        self.resolved
             .as_ref()
             .is_some_and(|(addresses, asked)| opened < *asked && !addresses.contains(&address))
     }
@@ -78,16 +78,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_later_answer_without_its_address_retires_a_connection() {
+    fn only_a_later_response_without_its_address_retires_a_connection() {
         let [old, new] = [2, 3].map(|last| IpAddr::from([127, 0, 0, last]));
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut state = State::default();
-        for (second, answer, has_moved) in
+        for (second, resolved, has_moved) in
             [(5, &[][..], false), (10, &[new, old], false), (15, &[new], true), (20, &[], true)]
         {
             assert!(state.begin(at(second)) && !state.begin(at(second + 60)), "one lookup at a time");
-            state.end(answer.to_vec(), at(second));
+            state.end(resolved.to_vec(), at(second));
             assert!(!state.begin(at(second + 4)));
             assert_eq!(state.has_moved(old, at(0)), has_moved, "{second}");
         }

@@ -2,7 +2,7 @@
 
 use super::lookup::Lookups;
 use super::plain_body::{Chunk, Framing};
-use super::plain_connection::{Answer, Connection, Stream};
+use super::plain_connection::{Connection, ResponseHead, Stream};
 use super::stopwatch;
 use super::upstream::UpstreamError;
 use super::workers;
@@ -248,17 +248,17 @@ async fn exchange(
         |error: NoSecret| Unanswered { error: UpstreamError::Connect(error.into()), has_reply: true };
     let fixed = server.headers.as_ref().map_err(|error| unsendable(error.clone()))?;
     connection.write_head(server.url.path(), method, path, fixed, headers, body.iter().map(Bytes::len).sum());
-    let answer = match connection.write(body).await {
+    let head = match connection.write(body).await {
         Ok(()) => connection.read_head().await,
         // A server that refuses a request early stops reading, so its answer counts more than the failed write. An
         // answer that comes much later is ignored, because it would be based on half a request.
-        Err(unwritten) => match timeout(EARLY_ANSWER_MAX, connection.read_head()).await {
-            Ok(Ok(answer)) if answer.status != 200 => Ok(Answer { keeps: false, ..answer }),
+        Err(unwritten) => match timeout(EARLY_RESPONSE_TIMEOUT, connection.read_head()).await {
+            Ok(Ok(head)) if head.status != 200 => Ok(ResponseHead { keeps: false, ..head }),
             _ => Err(unwritten.into()),
         },
     };
-    match answer {
-        Ok(Answer { status, framing, keeps, is_packed }) => {
+    match head {
+        Ok(ResponseHead { status, framing, keeps, is_packed }) => {
             let unpacker = is_packed.then(|| Box::new(MultiGzDecoder::new(Vec::new())));
             Ok(Exchange { server: server.clone(), connection, status, framing, keeps, unpacker })
         }
@@ -348,7 +348,7 @@ impl Exchange {
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// Two round trips and a slow signature.
 const TLS_MAX: Duration = Duration::from_secs(2);
-const EARLY_ANSWER_MAX: Duration = Duration::from_secs(1);
+const EARLY_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A closed connection is detected within a round trip. After more time, the server may have worked on the request,
 /// so it is not sent again.
 const UNSEEN_MAX: Duration = Duration::from_secs(1);

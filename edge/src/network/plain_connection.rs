@@ -40,7 +40,7 @@ pub(super) enum Stream {
 
 /// Why the answer of a server is invalid.
 #[derive(Debug, thiserror::Error)]
-enum BadAnswer {
+enum BadResponse {
     #[error("the response headers are larger than {HEAD_BYTES_MAX} bytes")]
     HeadTooLarge,
     #[error("the response headers are not valid HTTP/1.1")]
@@ -54,7 +54,7 @@ enum BadAnswer {
 }
 
 /// The content of an answer's head.
-pub(super) struct Answer {
+pub(super) struct ResponseHead {
     pub(super) status: u16,
     pub(super) framing: Framing,
     pub(super) keeps: bool,
@@ -95,7 +95,7 @@ impl Connection {
                         *keeps = false;
                         match framing.ends_with_connection() {
                             true => return Ok(None),
-                            false => return Err(UpstreamError::Broken(BadAnswer::EndedEarly.into())),
+                            false => return Err(UpstreamError::Broken(BadResponse::EndedEarly.into())),
                         }
                     }
                 }
@@ -110,7 +110,7 @@ impl Connection {
         into: &mut Vec<u8>,
     ) -> Result<(), UpstreamError> {
         match (&mut self.stream).take(*left).read_buf(into).await {
-            Ok(0) => return Err(UpstreamError::Broken(BadAnswer::EndedEarly.into())),
+            Ok(0) => return Err(UpstreamError::Broken(BadResponse::EndedEarly.into())),
             Ok(read) => *left -= read as u64,
             Err(error) => return Err(UpstreamError::Broken(error.into())),
         }
@@ -206,29 +206,29 @@ impl Connection {
         self.stream.flush().await
     }
 
-    pub(super) async fn read_head(&mut self) -> Result<Answer, Cause> {
+    pub(super) async fn read_head(&mut self) -> Result<ResponseHead, Cause> {
         let mut scanned = 0;
         loop {
             let Some(end) = BLANK_LINE.find(&self.read[scanned..]) else {
                 if self.read.len() > HEAD_BYTES_MAX {
-                    return Err(BadAnswer::HeadTooLarge.into());
+                    return Err(BadResponse::HeadTooLarge.into());
                 }
                 // The blank line may have begun in the last bytes.
                 scanned = self.read.len().saturating_sub(3);
                 if !self.fill().await? {
-                    return Err(BadAnswer::EndedEarly.into());
+                    return Err(BadResponse::EndedEarly.into());
                 }
                 continue;
             };
             let head_bytes = scanned + end + 4;
-            let answer = answer_of(&self.read[..head_bytes])?;
-            if (100..200).contains(&answer.status) {
+            let head = parse_head(&self.read[..head_bytes])?;
+            if (100..200).contains(&head.status) {
                 self.read.drain(..head_bytes);
                 scanned = 0;
                 continue;
             }
             (self.head_bytes, self.taken) = (head_bytes, head_bytes);
-            return Ok(answer);
+            return Ok(head);
         }
     }
 
@@ -252,7 +252,7 @@ impl Connection {
     }
 }
 
-fn answer_of(head: &[u8]) -> Result<Answer, BadAnswer> {
+fn parse_head(head: &[u8]) -> Result<ResponseHead, BadResponse> {
     let mut headers = [MaybeUninit::uninit(); HEADERS_MAX];
     let mut response = httparse::Response::new(&mut []);
     if ParserConfig::default()
@@ -272,17 +272,17 @@ fn answer_of(head: &[u8]) -> Result<Answer, BadAnswer> {
     };
     let keeps = if is_http11 { !says("close") } else { says("keep-alive") };
     let is_packed = is_packed(response.headers)?;
-    Ok(Answer { status, keeps: keeps && !framing.ends_with_connection(), framing, is_packed })
+    Ok(ResponseHead { status, keeps: keeps && !framing.ends_with_connection(), framing, is_packed })
 }
 
-fn is_packed(headers: &[httparse::Header<'_>]) -> Result<bool, BadAnswer> {
+fn is_packed(headers: &[httparse::Header<'_>]) -> Result<bool, BadResponse> {
     let encoding = headers.iter().find(|header| header.name.eq_ignore_ascii_case("content-encoding"));
     let Some(encoding) = encoding else { return Ok(false) };
     let name = String::from_utf8_lossy(encoding.value).trim().to_ascii_lowercase();
     match &*name {
         "" | "identity" => Ok(false),
         "gzip" | "x-gzip" => Ok(true),
-        _ => Err(BadAnswer::Encoding(name)),
+        _ => Err(BadResponse::Encoding(name)),
     }
 }
 

@@ -228,7 +228,7 @@ async fn exchange(
     let Err(unwritten) = write(session, body).await else { return session.read_response_header().await };
     // A node that refuses a request early stops reading, so its answer counts more than the failed write. An answer
     // that comes much later is ignored, because it would be based on half a request.
-    match timeout(EARLY_ANSWER_MAX, session.read_response_header()).await {
+    match timeout(EARLY_RESPONSE_TIMEOUT, session.read_response_header()).await {
         Ok(Ok(())) if session.response_header().is_some_and(|head| head.status != 200) => Ok(()),
         _ => Err(unwritten),
     }
@@ -367,7 +367,7 @@ fn request_head(
     head
 }
 
-const EARLY_ANSWER_MAX: Duration = Duration::from_secs(1);
+const EARLY_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// One line, with the path of a log.
 const DETAIL_BYTES_MAX: usize = 4096;
 

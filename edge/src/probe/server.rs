@@ -4,7 +4,7 @@
 
 mod load;
 
-use super::{ANSWER_MAX, Frames, INTERVAL};
+use super::{Frames, INTERVAL, RESPONSE_TIMEOUT};
 use crate::Edge;
 use crate::network::upstream::UpstreamError;
 use crate::parse;
@@ -51,7 +51,7 @@ impl ServerProbe<'_> {
 
     /// Reads the list of models.
     pub(crate) async fn run(self) -> Result<Arc<Run>, Fault> {
-        let listed = self.fetch("/v1/models", None, ANSWER_MAX).await;
+        let listed = self.fetch("/v1/models", None, RESPONSE_TIMEOUT).await;
         let (status, body) = listed.map_err(|error| self.fault_of(&error))?;
         let pinned = self.server.config.dialect;
         let listing = match status {
@@ -91,7 +91,7 @@ impl ServerProbe<'_> {
     async fn url_without_v1(self) -> Option<BaseUrl> {
         let url = self.server.config.base_url().filter(|url| !url.path().ends_with("/v1"))?;
         // The first `/v1` of a path stands for the base URL.
-        matches!(self.fetch("/v1/v1/models", None, ANSWER_MAX).await, Ok((200, _))).then(|| url.clone())
+        matches!(self.fetch("/v1/v1/models", None, RESPONSE_TIMEOUT).await, Ok((200, _))).then(|| url.clone())
     }
 
     /// Asks a known engine for one token after each start, and while it hangs. Other servers may charge for that.
@@ -130,7 +130,7 @@ impl ServerProbe<'_> {
     async fn identify(self, run: &Run) -> bool {
         let is_unknown = self.server.config.dialect == Dialect::Auto && run.listing.may_be_ollama();
         if is_unknown && self.server.facts().is_ollama.is_none() {
-            match self.fetch("/api/version", None, ANSWER_MAX).await {
+            match self.fetch("/api/version", None, RESPONSE_TIMEOUT).await {
                 Ok((429 | 500.., _)) | Err(_) => return false,
                 Ok((_, page)) => self.server.facts().is_ollama = Some(Listing::is_ollama_version(&page)),
             }
@@ -149,20 +149,20 @@ impl ServerProbe<'_> {
             Some(_) => (SelfTest::PATH.to_owned(), request),
         };
         let asked = self.fetch(&path, body, TEST_MAX);
-        let Ok((status, answer)) = asked.await else { return };
+        let Ok((status, response)) = asked.await else { return };
         match status {
             200 => self.server.note_output(),
             // llama.cpp lists its models without a key.
-            401..=403 => drop(self.server.note_error(status, &answer)),
+            401..=403 => drop(self.server.note_error(status, &response)),
             _ => {}
         }
-        run.self_test.get_or_init(|| SelfTest::of_answer(status, &answer));
+        run.self_test.get_or_init(|| SelfTest::from_response(status, &response));
     }
 
     /// Returns the answer if its status is 200.
     pub(crate) async fn post(self, path: &'static str, body: String) -> Option<Vec<u8>> {
-        let (status, answer) = self.fetch(path, Some(body), ANSWER_MAX).await.ok()?;
-        (status == 200).then(|| answer.into())
+        let (status, response) = self.fetch(path, Some(body), RESPONSE_TIMEOUT).await.ok()?;
+        (status == 200).then(|| response.into())
     }
 
     /// Returns status and body. A body that is too long counts as empty.
@@ -173,11 +173,11 @@ impl ServerProbe<'_> {
         within: Duration,
     ) -> Result<(u16, Bytes), UpstreamError> {
         let (upstreams, method) = (&self.edge.upstreams, if body.is_some() { "POST" } else { "GET" });
-        let mut answer =
+        let mut response =
             upstreams.send(self.node, method, path, &[], &[body.unwrap_or_default().into()], within).await?;
-        let (status, body) = (answer.status(), answer.read_all(PAGE_BYTES_MAX, within).await?);
+        let (status, body) = (response.status(), response.read_all(PAGE_BYTES_MAX, within).await?);
         if body.is_some() {
-            answer.release();
+            response.release();
         }
         Ok((status, body.unwrap_or_default().into()))
     }

@@ -63,7 +63,7 @@ pub(super) fn charges(caller: &Caller, expected: ExpectedUse<'_>, now: UnixMs) -
 /// At least the smallest amount of money, unless the model is free. The tokens of an image are known only at the end,
 /// and a budget that is used up must refuse it.
 fn cost(price: Price, tokens: Tokens) -> Credit {
-    nanos(price.cost(tokens.prompt, 0, tokens.answers)).max(Credit::from(price != Price::default()))
+    nanos(price.cost(tokens.prompt, 0, tokens.output)).max(Credit::from(price != Price::default()))
 }
 
 /// What one request needs of a limit.
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_request_of_unknown_cost_needs_a_budget_that_is_not_used_up() {
-        let tokens = Tokens { prompt: 9, answers: 0 };
+        let tokens = Tokens { prompt: 9, output: 0 };
         let images = Price { output: PerMillion::of_nanos(40_000), ..Price::default() };
         assert_eq!([cost(images, tokens), cost(Price::default(), tokens)], [1, 0]);
     }

@@ -13,7 +13,7 @@ struct Estimate {
     /// Tokens of the prompt per 1,024 bytes of the body. Nine of ten requests have fewer.
     prompt_per_kib: u64,
     /// Tokens of an answer whose client set no maximum. Nine of ten answers have fewer.
-    answer: u64,
+    output: u64,
     /// Tokens of a usual prompt per MiB of the body, for each magnitude of its size; 0 if unknown. A short body is mostly
     /// JSON, a long one mostly text.
     usual_prompt_per_mib: [u64; MAGNITUDES],
@@ -53,18 +53,18 @@ pub(crate) struct Expected {
 pub(crate) struct Tokens {
     pub(crate) prompt: u64,
     /// Of all answers together.
-    pub(crate) answers: u64,
+    pub(crate) output: u64,
 }
 
 impl Tokens {
     pub(crate) fn total(self) -> u64 {
-        self.prompt.saturating_add(self.answers)
+        self.prompt.saturating_add(self.output)
     }
 }
 
 impl Default for Estimate {
     fn default() -> Self {
-        Self { prompt_per_kib: 256, answer: 256, usual_prompt_per_mib: [0; MAGNITUDES] }
+        Self { prompt_per_kib: 256, output: 256, usual_prompt_per_mib: [0; MAGNITUDES] }
     }
 }
 
@@ -74,15 +74,15 @@ impl Estimates {
         version: ModelVersion,
         size: Size,
         max_tokens: Option<u64>,
-        answers: u64,
+        choices: u64,
     ) -> Expected {
         let estimate = self.all().get(&version).copied().unwrap_or_default();
         let per_kib = |bytes: usize, tokens: u64| (bytes as u64).saturating_mul(tokens).div_ceil(1024);
         let tokens =
-            |prompt: u64, answer: u64| Tokens { prompt, answers: answer.saturating_mul(answers.max(1)) };
+            |prompt: u64, output: u64| Tokens { prompt, output: output.saturating_mul(choices.max(1)) };
         let prompt = per_kib(size.text, estimate.prompt_per_kib) + per_kib(size.files, FILE_TOKENS_PER_KIB);
         Expected {
-            likely: tokens(prompt, max_tokens.unwrap_or(estimate.answer)),
+            likely: tokens(prompt, max_tokens.unwrap_or(estimate.output)),
             least: tokens(per_kib(size.text, PROMPT_PER_KIB_MIN), max_tokens.unwrap_or(0)),
             usual_prompt: estimate.usual_prompt(size),
         }
@@ -94,7 +94,7 @@ impl Estimates {
         version: ModelVersion,
         size: Size,
         prompt_tokens: u64,
-        answer_tokens: Option<u64>,
+        output_tokens: Option<u64>,
     ) {
         let mut all = self.all();
         if all.len() >= VERSIONS_MAX && !all.contains_key(&version) {
@@ -110,8 +110,8 @@ impl Estimates {
             let usual = &mut estimate.usual_prompt_per_mib[magnitude(size.text)];
             *usual = if *usual == 0 { per_mib } else { (*usual * 7).saturating_add(per_mib) / 8 };
         }
-        if let Some(seen) = answer_tokens {
-            estimate.answer = approach_90th_percentile(estimate.answer, seen).max(1);
+        if let Some(seen) = output_tokens {
+            estimate.output = approach_90th_percentile(estimate.output, seen).max(1);
         }
     }
 
@@ -174,11 +174,11 @@ mod tests {
             estimates.learn(version, size(1_024), 300, Some(rng.u64(0..1_000)));
         }
         let expected =
-            |text, max_tokens, answers| estimates.expected(version, size(text), max_tokens, answers).likely;
+            |text, max_tokens, choices| estimates.expected(version, size(text), max_tokens, choices).likely;
         let usual = expected(1_024, None, 1);
         assert!((290..=300).contains(&usual.prompt), "{usual:?}");
-        assert!((700..1_000).contains(&usual.answers), "{usual:?}");
-        assert_eq!(expected(0, Some(10), 3), Tokens { prompt: 0, answers: 30 });
+        assert!((700..1_000).contains(&usual.output), "{usual:?}");
+        assert_eq!(expected(0, Some(10), 3), Tokens { prompt: 0, output: 30 });
         assert_eq!(expected(9, Some(u64::MAX), 128).total(), u64::MAX);
     }
 

@@ -19,7 +19,7 @@ use ::quota::shared_bucket::SHARED_BUCKET_MAX;
 use ::quota::{Credit, LimitSpec, LocalBucket, Shortage, Subject};
 use ::redis::{Client, RedisResult};
 use arc_swap::ArcSwapOption;
-use connection::{Answer, Connection, Failure, Operation, Reason};
+use connection::{Connection, Failure, Operation, Reason, Reply};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -73,11 +73,11 @@ impl QuotaStore for Redis {
         if operations.is_empty() {
             return None;
         }
-        let Ok(answer) = self.call(&connection, &operations, at.left).await else {
+        let Ok(reply) = self.call(&connection, &operations, at.left).await else {
             claim.give_back_unshared(claim.charges.len());
             return take_without_redis(claim, at);
         };
-        let denied = self.end(claim, &operations, &answer, at)?;
+        let denied = self.end(claim, &operations, &reply, at)?;
         claim.give_back_unshared(claim.charges.len());
         if at.contact.is_connected(at.now) {
             return Some(denied);
@@ -198,9 +198,9 @@ impl Redis {
         if operations.is_empty() {
             return;
         }
-        let Ok(answer) = self.call(connection, &operations, Duration::MAX).await else { return };
+        let Ok(reply) = self.call(connection, &operations, Duration::MAX).await else { return };
         let mut buckets = entry.quota().buckets();
-        for ((scope, operation), (reading, unpaid)) in scopes.iter().zip(&operations).zip(answer.buckets) {
+        for ((scope, operation), (reading, unpaid)) in scopes.iter().zip(&operations).zip(reply.buckets) {
             if let Some(bucket) = buckets.get_mut(scope) {
                 bucket.local.end_transfer(operation.transfer, unpaid, reading, now);
             }
@@ -247,21 +247,21 @@ impl Redis {
     }
 
     /// Applies the server's answer. `None` means that the claim has all its credit.
-    fn end(&self, claim: &Claim<'_>, sent: &[Operation], answer: &Answer, at: Conditions) -> Option<Denied> {
+    fn end(&self, claim: &Claim<'_>, sent: &[Operation], reply: &Reply, at: Conditions) -> Option<Denied> {
         let mut buckets = claim.quota.buckets();
         let shared = claim.charges.iter().enumerate().filter(|(_, charge)| charge.spec.can_be_shared());
         let mut denied = None;
         for (position, ((number, charge), operation)) in shared.zip(sent).enumerate() {
             let Some(bucket) = buckets.get_mut(&charge.scope) else { continue };
-            if let Some((reading, unpaid)) = answer.buckets.get(position) {
+            if let Some((reading, unpaid)) = reply.buckets.get(position) {
                 bucket.local.end_transfer(operation.transfer, *unpaid, *reading, at.now);
             }
-            if answer.short == Some(position) {
+            if reply.short == Some(position) {
                 denied = Some((number, bucket.local.shortage(charge.need, &charge.spec, at.now)));
             }
         }
         // If the bucket was dropped meanwhile, ask again.
-        denied.or_else(|| answer.short.map(|_| (0, Shortage::Ask)))
+        denied.or_else(|| reply.short.map(|_| (0, Shortage::Ask)))
     }
 
     fn operation(
@@ -288,17 +288,17 @@ impl Redis {
         connection: &Arc<Connection>,
         operations: &[Operation],
         left: Duration,
-    ) -> Result<Answer, ()> {
+    ) -> Result<Reply, ()> {
         let began = Instant::now();
-        let answer = connection.take(operations, left).await;
+        let reply = connection.take(operations, left).await;
         self.metrics.quota_take_seconds.observe(began.elapsed().as_secs_f64());
-        match answer {
-            Ok(answer) => {
-                if answer.broken > 0 {
+        match reply {
+            Ok(reply) => {
+                if reply.broken > 0 {
                     let reason = Reason::Garbage.as_str();
-                    self.metrics.quota_store_failures.with_label_values(&[reason]).inc_by(answer.broken);
+                    self.metrics.quota_store_failures.with_label_values(&[reason]).inc_by(reply.broken);
                 }
-                Ok(answer)
+                Ok(reply)
             }
             Err(failure) => {
                 self.fail(connection, &failure);

@@ -8,7 +8,7 @@ use crate::alarm::Alarm;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::Answering;
 use crate::attempts::lease::Lease;
-use crate::attempts::patience::Patience;
+use crate::attempts::patience::StallTimeout;
 use crate::attempts::resume::Unsaved;
 use crate::decision_log::{Decision, Event};
 use crate::outcome::NotResumable;
@@ -16,7 +16,7 @@ use crate::refusal;
 use crate::response::progress::Progress;
 use crate::response::stream::StreamError;
 use openai::reply::{Cause, ServerError};
-use openai::{BrokenAnswer, ErrorObject};
+use openai::{BrokenResponse, ErrorObject};
 use prometheus::Histogram;
 use rollout::tally::End;
 use routing::{Outcome, Purpose};
@@ -29,7 +29,7 @@ pub(crate) struct Delivery<'a, 'b> {
     attempts: &'b mut Attempts<'a>,
     answering: Box<Answering<'a>>,
     progress: Progress,
-    patience: Patience,
+    stall_timeout: StallTimeout,
     /// When the wait for the next event began.
     waiting_since: Instant,
     alarm: Alarm,
@@ -48,7 +48,7 @@ pub(crate) enum Lost {
     #[error("the stream stalled")]
     Stalled,
     #[error("the chunks do not form a valid response")]
-    Unfit(#[from] BrokenAnswer),
+    Unfit(#[from] BrokenResponse),
 }
 
 /// The result of waiting for more of the answer.
@@ -79,15 +79,15 @@ impl<'a, 'b> Delivery<'a, 'b> {
             false => Progress::whole(admitted.endpoint, start, prompt_tokens, kept),
         };
         let progress = match origin {
-            None => progress.finishing_alone(admitted.answers <= 1),
+            None => progress.finishing_alone(admitted.choices <= 1),
             Some(origin) => progress.finishing_alone(origin.is_ok()).of_server(origin.ok()),
         };
-        let (patience, waiting_since) = (Patience::default(), Instant::now());
+        let (stall_timeout, waiting_since) = (StallTimeout::default(), Instant::now());
         let mut delivery = Self {
             attempts,
             answering,
             progress,
-            patience,
+            stall_timeout,
             waiting_since,
             alarm: Alarm::default(),
             gaps: None,
@@ -123,7 +123,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
         match next {
             Next::Events => {
                 let gap = self.waiting_since.elapsed();
-                self.patience.event_after(gap);
+                self.stall_timeout.event_after(gap);
                 self.count_gap(gap);
                 if let Some(observed) = &mut self.answering.lease.observed {
                     observed.attempt.longest_gap = observed.attempt.longest_gap.max(Some(gap));
@@ -192,7 +192,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
     }
 
     async fn wait(&mut self) -> Next<'a> {
-        let Self { attempts, answering, progress, patience, alarm, waiting_since, .. } = self;
+        let Self { attempts, answering, progress, stall_timeout, alarm, waiting_since, .. } = self;
         let Answering { lease, stream, step, replica, .. } = &mut **answering;
         let mut advanced = pin!(stream.advance());
         let stall_max = attempts.admitted.waits.stall;
@@ -219,7 +219,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
         let (began, position) = (Instant::now(), progress.completion_tokens());
         let mut waited = WATCHED_AFTER;
         while began.elapsed() < stall_max {
-            let silence_max = patience.silence_max(*step, stall_max);
+            let silence_max = stall_timeout.silence_max(*step, stall_max);
             let round = attempts.resume_round(progress, Some(&lease.node), replica.as_ref());
             let is_elsewhere =
                 attempts.is_elsewhere_than(vec![lease.node.clone()], Purpose::Resume, round.family());
@@ -240,7 +240,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
                 biased;
                 advanced = &mut advanced => match advanced {
                     Ok(()) => {
-                        patience.false_alarm();
+                        stall_timeout.false_alarm();
                         decision.add(Event::FalseAlarm);
                         edge.metrics.suspicions.with_label_values(&["false-alarm"]).inc();
                         return Next::Events;
@@ -259,11 +259,11 @@ impl<'a, 'b> Delivery<'a, 'b> {
                 }
                 (Err(unsaved), Some(broke)) => return Next::Unsaved(broke, unsaved),
                 // No other node can continue the answer, but the old stream still may.
-                (Err(_), None) => patience.false_alarm(),
+                (Err(_), None) => stall_timeout.false_alarm(),
             }
             // The cause of the alarm persists, and a resume can fail at once, so this pause is needed.
             let left = stall_max.saturating_sub(began.elapsed());
-            waited = patience.silence_max(*step, stall_max).max(RESUME_AGAIN_AFTER);
+            waited = stall_timeout.silence_max(*step, stall_max).max(RESUME_AGAIN_AFTER);
             tokio::select! {
                 biased;
                 advanced = &mut advanced => return came(advanced),

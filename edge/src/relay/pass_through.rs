@@ -5,7 +5,7 @@ use crate::Edge;
 use crate::admitted::Admitted;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::{
-    ANSWER_MAX, First, JSON, PassThroughAnswer, PassThroughRequest, has_type, next_part,
+    First, JSON, PassThroughRequest, PassThroughResponse, RESPONSE_TIMEOUT, has_type, next_part,
 };
 use crate::decision_log::Decision;
 use crate::outcome::Ended;
@@ -34,12 +34,12 @@ pub(crate) async fn relay_pass_through(
     body: Bytes,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    let mut attempts = Attempts::new(edge, admitted, decision, body).within(ANSWER_MAX);
+    let mut attempts = Attempts::new(edge, admitted, decision, body).within(RESPONSE_TIMEOUT);
     // No comments can be sent before an answer of unknown format.
     let mut keep_alive = KeepAlive::of_whole();
     let begun = keep_alive.during(recipient, Box::pin(attempts.begin_pass_through(request))).await?;
     record.attempted(attempts.count(), attempts.node());
-    let PassThroughAnswer { mut lease, mut upstream, first } = begun?;
+    let PassThroughResponse { mut lease, mut upstream, first } = begun?;
     let First { mut part, mut has_ended } = first;
     let (status, content_type) = (upstream.status(), upstream.header("content-type").map(str::to_owned));
     let mut length = upstream.header("content-length").and_then(|length| length.parse().ok());
@@ -72,12 +72,12 @@ pub(crate) async fn relay_pass_through(
     }
 
     let is_empty = lease.observed.is_some() && has_ended && has_no_results(&part);
-    if admitted.course.as_ref().is_some_and(|course| course.has_turned) && is_json && has_ended {
+    if admitted.plan.as_ref().is_some_and(|plan| plan.has_turned) && is_json && has_ended {
         let model = admitted.model.to_string();
         part = parse::read(&part, move |json| with_model(json, model)).await.map_or(part, Bytes::from);
         length = Some(part.len() as u64);
     }
-    if admitted.course.is_some() {
+    if admitted.plan.is_some() {
         fix_version(edge, recipient, admitted, record).await?;
     }
     match is_refusal {

@@ -6,7 +6,7 @@ use crate::response::stream::Batch;
 use crate::servers::Run;
 use openai::chunk::{CHAT_CHUNK, TEXT_COMPLETION};
 use openai::sse::{self, DONE};
-use openai::{Assembler, BrokenAnswer, ChatChunk, CompletionChunk, Endpoint, Usage};
+use openai::{Assembler, BrokenResponse, ChatChunk, CompletionChunk, Endpoint, Usage};
 use serde::Deserialize;
 use serde_json::Value;
 use std::borrow::Cow;
@@ -21,7 +21,7 @@ pub(crate) struct Progress {
     position: StreamPosition,
     prompt_tokens: u64,
     is_prompt_estimated: bool,
-    is_answer_estimated: bool,
+    is_output_estimated: bool,
     cached_tokens: u64,
     witness: Option<u64>,
     /// What another node would need to continue the answer.
@@ -61,7 +61,7 @@ pub(crate) struct Delivered {
     /// No server has counted the tokens of the prompt.
     pub(crate) is_prompt_estimated: bool,
     /// The same for the tokens of the answer.
-    pub(crate) is_answer_estimated: bool,
+    pub(crate) is_output_estimated: bool,
     /// Prompt tokens that the engine reports as cached.
     pub(crate) cached_tokens: u64,
     pub(crate) completion_tokens: u64,
@@ -114,7 +114,7 @@ impl Progress {
             position: start,
             prompt_tokens,
             is_prompt_estimated: false,
-            is_answer_estimated: false,
+            is_output_estimated: false,
             cached_tokens: 0,
             witness: None,
             kept,
@@ -166,7 +166,7 @@ impl Progress {
     }
 
     /// Adds events from a stream. Returns the reason if the answer can no longer be resumed because of them.
-    pub(crate) fn take(&mut self, batch: Batch) -> Result<Option<NotResumable>, BrokenAnswer> {
+    pub(crate) fn take(&mut self, batch: Batch) -> Result<Option<NotResumable>, BrokenResponse> {
         let Batch {
             position,
             token_ids,
@@ -181,12 +181,12 @@ impl Progress {
             append(json, std::mem::take(&mut events));
         }
         self.is_prompt_estimated &= prompt_tokens.is_none();
-        self.is_answer_estimated = is_estimated;
+        self.is_output_estimated = is_estimated;
         self.prompt_tokens = prompt_tokens.unwrap_or(self.prompt_tokens);
         self.cached_tokens = cached_tokens.max(self.cached_tokens);
         self.witness = witness.or(self.witness);
-        if let Form::Whole(answer) = &mut self.form {
-            data_of(&events).try_for_each(|data| answer.add(data))?;
+        if let Form::Whole(response) = &mut self.form {
+            data_of(&events).try_for_each(|data| response.add(data))?;
         }
         self.position = position;
         let no_more = self.keep(&token_ids).err();
@@ -306,7 +306,7 @@ impl Progress {
         let Self {
             prompt_tokens,
             is_prompt_estimated,
-            is_answer_estimated,
+            is_output_estimated,
             cached_tokens,
             witness,
             joins,
@@ -316,7 +316,7 @@ impl Progress {
         Delivered {
             prompt_tokens,
             is_prompt_estimated,
-            is_answer_estimated,
+            is_output_estimated,
             cached_tokens,
             completion_tokens,
             witness,
@@ -333,12 +333,12 @@ impl Progress {
     }
 
     /// The JSON of the whole answer.
-    pub(crate) fn into_whole(self) -> Result<Vec<u8>, BrokenAnswer> {
+    pub(crate) fn into_whole(self) -> Result<Vec<u8>, BrokenResponse> {
         let usage = Usage::new(self.prompt_tokens, self.position.position());
         match self.form {
-            Form::Whole(answer) => answer.finish(usage).map(String::into_bytes),
+            Form::Whole(response) => response.finish(usage).map(String::into_bytes),
             Form::Json(json) => Ok(json),
-            Form::Events(_) => Err(BrokenAnswer::Unfinished),
+            Form::Events(_) => Err(BrokenResponse::Unfinished),
         }
     }
 }
@@ -410,7 +410,7 @@ mod tests {
     use types::PrefixHash;
 
     #[test]
-    fn an_answer_with_an_approximate_resume_is_marked_at_its_end() {
+    fn a_response_with_an_approximate_resume_is_marked_at_its_end() {
         let start = StreamPosition::start(PrefixHash::of_prompt(&[]));
         let mut progress = Progress::streamed(Endpoint::Chat, true, start, 3, Err(NotResumable::Policy));
         let last = r#"{"id":"x","created":1,"model":"m","choices":[{"index":0,"finish_reason":"stop"}]}"#;

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_is_too_long_to_resume_is_not_kept() {
+    fn a_response_that_is_too_long_to_resume_is_not_kept() {
         let mut kept = ResumeBuffer::new(RESUME_BYTES_MAX).keep(0).unwrap();
         let too_many = (1..).find(|tokens| !ResumeLine::is_bounded(*tokens)).unwrap();
         assert_eq!(kept.add(&vec![1; too_many]), Err(Full));

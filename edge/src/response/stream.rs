@@ -368,7 +368,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_finish_reason_does_not_finish_an_answer() {
+    fn an_empty_finish_reason_does_not_finish_a_response() {
         assert!(finishes(br#"{"choices":[{"finish_reason":"stop"}]}"#));
         assert!(finishes(br#"{"choices":[{"finish_reason":""},{"finish_reason":"length"}]}"#));
         for open in [

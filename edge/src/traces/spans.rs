@@ -27,7 +27,7 @@ struct Trace<'a> {
 
 /// What happened to an attempt after it was sent. Times are microseconds since the request began.
 #[derive(Default)]
-struct Fate<'a> {
+struct AttemptOutcome<'a> {
     first_token_at: Option<u64>,
     queue_us: Option<u64>,
     /// `None` if it lasted as long as the request.
@@ -86,15 +86,17 @@ impl Trace<'_> {
         else {
             return Vec::new();
         };
-        let (id, fate) =
-            (|part| self.context.span_id(step, part), fate(*attempt, &self.record.steps[step + 1..]));
+        let (id, attempt_outcome) = (
+            |part| self.context.span_id(step, part),
+            attempt_outcome(*attempt, &self.record.steps[step + 1..]),
+        );
         let last = match self.request.cause {
             None => "served",
             Some(Cause::ClientGone | Cause::EdgeStopped) => "cancelled",
             Some(Cause::StreamInterrupted) => "broke",
             Some(_) => "failed",
         };
-        let (end, outcome) = fate.end.unwrap_or((self.end().max(*sent), last));
+        let (end, outcome) = attempt_outcome.end.unwrap_or((self.end().max(*sent), last));
         let mut spans = vec![Span {
             parent_span_id: self.context.root_id().into(),
             kind: SpanKind::Client.into(),
@@ -107,11 +109,13 @@ impl Trace<'_> {
                 text("rhumb.outcome", outcome),
                 number("rhumb.predicted_first_token_ms", predicted.total_us / 1_000),
             ],
-            events: Vec::from_iter(fate.first_token_at.map(|at| self.event("first-token", at, Vec::new()))),
-            status: fate.error.map(error),
+            events: Vec::from_iter(
+                attempt_outcome.first_token_at.map(|at| self.event("first-token", at, Vec::new())),
+            ),
+            status: attempt_outcome.error.map(error),
             ..self.span("attempt", id(Part::Attempt), *sent, end)
         }];
-        if let Some((first_token, queue_us)) = fate.first_token_at.zip(fate.queue_us) {
+        if let Some((first_token, queue_us)) = attempt_outcome.first_token_at.zip(attempt_outcome.queue_us) {
             // The clocks of hosts differ, so agents report only a duration.
             let started = (sent + predicted.rtt_us / 2).saturating_add(queue_us).min(first_token);
             let arrived = started.saturating_sub(queue_us).max(*sent);
@@ -177,12 +181,12 @@ impl Trace<'_> {
 }
 
 /// Only one attempt carries the response at a time. The others that are open race against it, or against each other.
-fn fate(own: u32, later: &[Step]) -> Fate<'_> {
-    let mut fate = Fate::default();
+fn attempt_outcome(own: u32, later: &[Step]) -> AttemptOutcome<'_> {
+    let mut attempt_outcome = AttemptOutcome::default();
     for Step { at_us, event } in later {
-        let (outcome, error) = match (event, fate.first_token_at.is_some()) {
+        let (outcome, error) = match (event, attempt_outcome.first_token_at.is_some()) {
             (Event::Began { attempt, queue_us }, _) if *attempt == own => {
-                (fate.first_token_at, fate.queue_us) = (Some(*at_us), *queue_us);
+                (attempt_outcome.first_token_at, attempt_outcome.queue_us) = (Some(*at_us), *queue_us);
                 continue;
             }
             (Event::Failed { attempt, why }, _) if *attempt == own => ("failed", Some(why.as_str())),
@@ -193,11 +197,11 @@ fn fate(own: u32, later: &[Step]) -> Fate<'_> {
             _ => continue,
         };
         if error.is_some_and(|why| why.ends_with(Failure::Preempted.as_str())) {
-            return Fate { end: Some((*at_us, "preempted")), ..fate };
+            return AttemptOutcome { end: Some((*at_us, "preempted")), ..attempt_outcome };
         }
-        return Fate { end: Some((*at_us, outcome)), error, ..fate };
+        return AttemptOutcome { end: Some((*at_us, outcome)), error, ..attempt_outcome };
     }
-    fate
+    attempt_outcome
 }
 
 fn error(message: &str) -> Status {
@@ -240,7 +244,7 @@ mod tests {
             ("a silent stream", vec![began(2), Event::FalseAlarm, began(4)], Some((2, "abandoned"))),
         ] {
             let later = Vec::from_iter((0..).zip(later).map(|(at_us, event)| Step { at_us, event }));
-            assert_eq!(fate(2, &later).end, end, "{story}");
+            assert_eq!(attempt_outcome(2, &later).end, end, "{story}");
         }
     }
 }

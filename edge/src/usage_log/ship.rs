@@ -288,8 +288,8 @@ impl Ledger {
             newest_hour: cursor.newest_hour,
         };
         let summed = roll_up::sum(&batch, &options);
-        let answer = match self.sender.roll_up(&summed.roll_up).await {
-            Ok(answer) => answer,
+        let response = match self.sender.roll_up(&summed.roll_up).await {
+            Ok(response) => response,
             Err(Unanswered { status, pause }) => {
                 recorder.metrics.usage.roll_ups.with_label_values(&["unanswered"]).inc();
                 self.not_before = Instant::now() + pause;
@@ -302,8 +302,8 @@ impl Ledger {
         if !std::mem::replace(&mut self.is_answering, true) {
             tracing::info!("a voter accepts usage records again");
         }
-        recorder.metrics.usage.roll_ups.with_label_values(&[label(&answer)]).inc();
-        if let RolledUp::Applied { .. } = answer {
+        recorder.metrics.usage.roll_ups.with_label_values(&[label(&response)]).inc();
+        if let RolledUp::Applied { .. } = response {
             if summed.too_old > 0 {
                 recorder.metrics.usage.too_old.inc_by(summed.too_old);
                 tracing::error!(requests = summed.too_old, "dropped usage that is too old for the ledger");
@@ -313,7 +313,7 @@ impl Ledger {
             }
         }
         // The status is read again, since more may have been closed and counted meanwhile.
-        cursor.answered(&answer, &log.status())
+        cursor.answered(&response, &log.status())
     }
 }
 
@@ -329,8 +329,8 @@ impl Cursor {
         }
     }
 
-    fn answered(&mut self, answer: &RolledUp, status: &Status) -> Step {
-        match answer {
+    fn answered(&mut self, response: &RolledUp, status: &Status) -> Step {
+        match response {
             RolledUp::Applied { last } | RolledUp::Repeated { last } => {
                 self.go_on(last.saturating_add(1), status)
             }
@@ -450,8 +450,8 @@ async fn until_closed(log: &UsageLog) {
     }
 }
 
-fn label(answer: &RolledUp) -> &'static str {
-    match answer {
+fn label(response: &RolledUp) -> &'static str {
+    match response {
         RolledUp::Applied { .. } => "applied",
         RolledUp::Repeated { .. } => "repeated",
         RolledUp::Expected { .. } => "out-of-order",

@@ -35,7 +35,7 @@ pub enum Obstacle {
     /// The server is not a known engine, or the response is not a stream.
     NoIds,
     /// The engine generates several sequences.
-    SeveralAnswers,
+    SeveralChoices,
     /// Token ids say nothing about images and audio.
     Media,
 }
@@ -68,7 +68,7 @@ impl<'a> Request<'a> {
         let is_plural = |name| self.body.get::<u64>(name).is_some_and(|count| count > 1);
         let is_several = ["n", "best_of", "n_cmpl"].into_iter().any(is_plural);
         if is_several || self.body.is_set("use_beam_search") || self.has_several_prompts() {
-            return Some(Obstacle::SeveralAnswers);
+            return Some(Obstacle::SeveralChoices);
         }
         let has_media =
             shape.has_media || ["audio", "prompt_embeds"].into_iter().any(|name| self.body.is_set(name));

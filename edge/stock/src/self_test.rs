@@ -23,12 +23,13 @@ impl SelfTest {
         body.to_string()
     }
 
-    pub fn of_answer(status: u16, body: &[u8]) -> Self {
+    pub fn from_response(status: u16, body: &[u8]) -> Self {
         let text = String::from_utf8_lossy(body);
         let names_field = ["return_token_ids", "cache_salt"].iter().any(|field| text.contains(field));
         Self {
-            fingerprint: Object::parse(&text)
-                .and_then(|answer| answer.get("system_fingerprint").or_else(|| answer.get("build_info"))),
+            fingerprint: Object::parse(&text).and_then(|response| {
+                response.get("system_fingerprint").or_else(|| response.get("build_info"))
+            }),
             refuses_extensions: matches!(status, 400 | 422) && names_field,
         }
     }

@@ -141,9 +141,9 @@ async fn a_request_is_cancelled_when_its_client_leaves() {
     let world = World::start().await;
     world.near.will([Act::HangAfter(1)]);
     let left = world.near.left();
-    let (status, _, answer) = world.begin("anyone", STREAM).await;
+    let (status, _, response) = world.begin("anyone", STREAM).await;
     assert_eq!(status, 200);
-    drop(answer);
+    drop(response);
     tokio::time::timeout(SOON, left).await.expect("the node was told").unwrap();
 }
 
@@ -174,13 +174,13 @@ async fn a_late_first_token_causes_a_second_attempt_and_the_loser_is_cancelled()
     world.near.will([Act::Later(Box::new(Act::Serve))]);
     world.far.will([Act::HangAfter(0)]);
     let left = world.far.left();
-    let answer = world.begin("anyone", STREAM);
+    let response = world.begin("anyone", STREAM);
     let first_wins = async {
         world.far.until_asked().await;
         world.near.go_on();
     };
-    let (answer, ()) = tokio::join!(answer, first_wins);
-    assert_eq!(answer.0, 200);
+    let (response, ()) = tokio::join!(response, first_wins);
+    assert_eq!(response.0, 200);
     tokio::time::timeout(SOON, left).await.expect("the second node was left").unwrap();
     let metrics = world.admin("/metrics").await.body;
     for winner in ["first", "second"] {
@@ -222,7 +222,7 @@ async fn retries_after_computed_prompts_have_a_budget() {
 
 /// An answer with two choices cannot be resumed, so it is restarted.
 #[tokio::test(flavor = "multi_thread")]
-async fn restarts_of_whole_answers_use_the_same_budget() {
+async fn restarts_of_whole_responses_use_the_same_budget() {
     let world = World::start().await;
     let failing = async || {
         world.near.will([Act::EndAfter(1)]);

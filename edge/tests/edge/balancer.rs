@@ -60,7 +60,7 @@ impl Behind {
             .body(Empty::<Bytes>::new())
             .unwrap();
         let io = TokioIo::new(connection);
-        let answer = if h2 {
+        let response = if h2 {
             let (mut sender, driven) = http2::handshake(TokioExecutor::new(), io).await.unwrap();
             tokio::spawn(driven);
             sender.send_request(request).await.unwrap()
@@ -69,8 +69,8 @@ impl Behind {
             tokio::spawn(driven);
             sender.send_request(request).await.unwrap()
         };
-        assert_eq!(answer.status(), 200);
-        access::client_of(answer.headers()["x-request-id"].to_str().unwrap()).await
+        assert_eq!(response.status(), 200);
+        access::client_of(response.headers()["x-request-id"].to_str().unwrap()).await
     }
 }
 
@@ -148,10 +148,10 @@ async fn a_header_may_come_in_pieces() {
         stream.write_all(&[byte]).await.unwrap();
         tokio::task::yield_now().await;
     }
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    let id = answer.lines().find_map(|line| line.strip_prefix("x-request-id: ")).unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    let id = response.lines().find_map(|line| line.strip_prefix("x-request-id: ")).unwrap();
     assert_eq!(access::client_of(id).await, CLIENT);
 }
 
@@ -160,20 +160,20 @@ async fn refused(from: IpAddr, to: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = connect(from, to).await;
     stream.write_all(bytes).await.unwrap();
     stream.shutdown().await.unwrap();
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // The edge may also reset the connection.
-    let _ = tokio::time::timeout(SOON, stream.read_to_end(&mut answer)).await.expect("closed soon");
-    answer
+    let _ = tokio::time::timeout(SOON, stream.read_to_end(&mut response)).await.expect("closed soon");
+    response
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_clients_cannot_forge_an_address() {
     let behind = Behind::start().await;
     let request = [HEADER, b"GET /v1/models HTTP/1.1\r\nhost: test\r\n\r\n"].concat();
-    let answer = refused(ANYBODY, behind.world.edge, &request).await;
-    assert!(answer.starts_with(b"HTTP/1.1 400"), "{}", String::from_utf8_lossy(&answer));
-    let answer = refused(ANYBODY, behind.secure, &request).await;
-    assert!(!answer.windows(4).any(|bytes| bytes == b"HTTP"), "there must be nothing but a TLS alert");
+    let response = refused(ANYBODY, behind.world.edge, &request).await;
+    assert!(response.starts_with(b"HTTP/1.1 400"), "{}", String::from_utf8_lossy(&response));
+    let response = refused(ANYBODY, behind.secure, &request).await;
+    assert!(!response.windows(4).any(|bytes| bytes == b"HTTP"), "there must be nothing but a TLS alert");
     assert_eq!(behind.world.metric("rhumb_edge_proxy_headers_refused_total").await, Some(0.0));
 }
 
@@ -250,11 +250,11 @@ async fn only_pages_of_listed_origins_are_allowed() {
         let request = format!(
             "{method} /v1/models HTTP/1.1\r\nhost: test\r\norigin: {origin}\r\naccess-control-request-method: GET\r\n\r\n"
         );
-        let answer = connection.ask(request.as_bytes()).await.unwrap();
+        let response = connection.ask(request.as_bytes()).await.unwrap();
         assert_eq!(
-            (answer.status, answer.head.contains("access-control-allow-origin")),
+            (response.status, response.head.contains("access-control-allow-origin")),
             (status, is_allowed),
-            "{answer:?}"
+            "{response:?}"
         );
     }
 }

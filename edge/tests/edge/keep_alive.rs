@@ -36,19 +36,19 @@ async fn a_stream_has_comments_before_and_between_its_events() {
     let world = start().await;
     world.near.will([later(Act::WaitAfter(1))]);
     // This tenant's streams are not resumed, so it stays on this node.
-    let (status, headers, mut answer) = world.begin("off", STREAM).await;
+    let (status, headers, mut response) = world.begin("off", STREAM).await;
     assert_eq!((status, headers["content-type"].to_str().unwrap()), (200, "text/event-stream"));
-    assert_eq!(next(&mut answer).await, COMMENT);
-    assert_eq!(next(&mut answer).await, COMMENT);
+    assert_eq!(next(&mut response).await, COMMENT);
+    assert_eq!(next(&mut response).await, COMMENT);
     // Half-way to the next comment, to see whether the event postpones it.
     tokio::time::sleep(Duration::from_millis(500)).await;
     world.near.go_on();
-    assert!(next(&mut answer).await.contains(TEXTS[0]));
+    assert!(next(&mut response).await.contains(TEXTS[0]));
     let event_came = Instant::now();
-    assert_eq!(next(&mut answer).await, COMMENT);
+    assert_eq!(next(&mut response).await, COMMENT);
     assert!(event_came.elapsed() > Duration::from_millis(800), "{:?}", event_came.elapsed());
     world.near.go_on();
-    let got = got((status, headers, answer), || {}).await;
+    let got = got((status, headers, response), || {}).await;
     assert!(got.whole && got.body.ends_with("data: [DONE]\n\n"), "{got:?}");
     assert!(!got.body.contains(COMMENT), "there must be no comment between quick events: {got:?}");
 }
@@ -64,10 +64,10 @@ async fn a_stream_over_h2_has_comments_too() {
         .header("authorization", format!("Bearer {}", key("anyone").reveal()))
         .body(Full::<Bytes>::from(body(STREAM)))
         .unwrap();
-    let (head, mut answer) = sender.send_request(request).await.unwrap().into_parts();
-    assert_eq!(next(&mut answer).await, COMMENT);
+    let (head, mut response) = sender.send_request(request).await.unwrap().into_parts();
+    assert_eq!(next(&mut response).await, COMMENT);
     world.near.go_on();
-    let got = got((head.status.as_u16(), head.headers, answer), || {}).await;
+    let got = got((head.status.as_u16(), head.headers, response), || {}).await;
     assert!(got.whole && got.body.ends_with("data: [DONE]\n\n"), "{got:?}");
 }
 
@@ -106,10 +106,10 @@ async fn a_refusal_after_a_comment_is_an_event_of_the_stream() {
 
 /// Waits for the first comment, calls `happens`, and returns the rest of the answer.
 async fn commented(world: &World, tenant: &str, happens: impl Fn()) -> Got {
-    let (status, headers, mut answer) = world.begin(tenant, STREAM).await;
-    assert_eq!((status, next(&mut answer).await.as_str()), (200, COMMENT));
+    let (status, headers, mut response) = world.begin(tenant, STREAM).await;
+    assert_eq!((status, next(&mut response).await.as_str()), (200, COMMENT));
     happens();
-    got((status, headers, answer), || {}).await
+    got((status, headers, response), || {}).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,8 +117,8 @@ async fn a_request_is_cancelled_when_its_waiting_client_leaves() {
     let world = start().await;
     world.near.will([Act::HangAfter(0)]);
     let left = world.near.left();
-    let (_, headers, answer) = world.begin("anyone", STREAM).await;
-    drop(answer);
+    let (_, headers, response) = world.begin("anyone", STREAM).await;
+    drop(response);
     // Earlier than the next comment could detect it.
     tokio::time::timeout(Duration::from_millis(900), left)
         .await
@@ -129,7 +129,7 @@ async fn a_request_is_cancelled_when_its_waiting_client_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_whole_answer_has_no_comments() {
+async fn a_whole_response_has_no_comments() {
     let world = start().await;
     let refusal = r#"{"error":{"message":"no","code":"unsupported_parameter"}}"#;
     world.near.will([later(Act::Refuse(400, refusal)), later(Act::Serve)]);
@@ -139,8 +139,8 @@ async fn a_whole_answer_has_no_comments() {
         while world.near.seen().is_empty() {
             tokio::task::yield_now().await;
         }
-        let (_, _, mut answer) = world.begin("anyone", STREAM).await;
-        [next(&mut answer).await, next(&mut answer).await]
+        let (_, _, mut response) = world.begin("anyone", STREAM).await;
+        [next(&mut response).await, next(&mut response).await]
     };
     tokio::select! {
         (status, ..) = &mut whole => panic!("{status} before there was one"),

@@ -20,8 +20,8 @@ async fn pipelined_requests_arrive_whole_whatever_their_sizes() {
     let mut client = Connection::open(world.edge).await.unwrap();
     client.stream.write_all(&options.each_ref().map(|it| request(it)).concat()).await.unwrap();
     for _ in &options {
-        let answer = client.answer().await.unwrap();
-        assert!(answer.status == 200 && !answer.closes(), "{answer:?}");
+        let response = client.response().await.unwrap();
+        assert!(response.status == 200 && !response.closes(), "{response:?}");
     }
     let seen = world.near.seen();
     assert!(
@@ -53,6 +53,6 @@ async fn a_body_that_ends_early_reaches_no_node() {
     let mut client = Connection::open(world.edge).await.unwrap();
     client.stream.write_all(&large[..large.len() - 1]).await.unwrap();
     client.stream.shutdown().await.unwrap();
-    assert!(client.answer().await.is_err());
+    assert!(client.response().await.is_err());
     assert!(world.near.seen().is_empty());
 }

@@ -116,8 +116,8 @@ async fn requests_wait_for_the_only_node_while_it_is_silent() {
         serving("1").await;
         link.release();
     };
-    let (answers, ()) = tokio::join!(futures_util::future::join_all(waiting), released);
-    for got in answers {
+    let (responses, ()) = tokio::join!(futures_util::future::join_all(waiting), released);
+    for got in responses {
         assert_eq!(got.status, 200, "{}", got.body);
     }
     let again = async { while world.ask_as("european", STREAM).await.status != 200 {} };
@@ -125,7 +125,7 @@ async fn requests_wait_for_the_only_node_while_it_is_silent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_whole_answer_is_restarted_elsewhere_when_its_node_falls_silent() {
+async fn a_whole_response_is_restarted_elsewhere_when_its_node_falls_silent() {
     let (world, link) = behind_a_link("us-east", Duration::ZERO).await;
     world.near.will([Act::HangAfter(1)]);
     let asked = time_of(&world, "");

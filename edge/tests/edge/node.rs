@@ -53,7 +53,7 @@ pub enum Act {
     /// Sends a head and one such event, then ends the stream without `[DONE]`, also when it resumes an answer.
     OneMore,
     /// Sends this answer, part by part. If it `breaks`, it waits for [`Node::go_on`] and is then cut off.
-    Answer {
+    Respond {
         status: u16,
         content_type: &'static str,
         parts: &'static [&'static [u8]],
@@ -223,27 +223,27 @@ async fn play(stage: Arc<Stage>, request: Request<Incoming>) -> Result<Response<
         }
         act => act,
     };
-    let answer = Response::builder().header(header::REPLICA, &stage.replica);
+    let response = Response::builder().header(header::REPLICA, &stage.replica);
     Ok(match act {
         Act::Fail(failure) => {
-            let answer = answer.status(failure.status()).header(header::FAILURE, failure.as_str());
-            answer.body(whole("{}".to_owned())).unwrap()
+            let response = response.status(failure.status()).header(header::FAILURE, failure.as_str());
+            response.body(whole("{}".to_owned())).unwrap()
         }
-        Act::Refuse(status, body) => answer.status(status).body(whole(body.to_owned())).unwrap(),
-        Act::Answer { status, content_type, parts, breaks } => {
-            let answer = answer.status(status).header("content-type", content_type);
-            answer.body(parts_of(&stage, parts, breaks)).unwrap()
+        Act::Refuse(status, body) => response.status(status).body(whole(body.to_owned())).unwrap(),
+        Act::Respond { status, content_type, parts, breaks } => {
+            let response = response.status(status).header("content-type", content_type);
+            response.body(parts_of(&stage, parts, breaks)).unwrap()
         }
         streamed => {
             let start = match streamed {
                 Act::ServeOther => StreamPosition::at(start.position(), PrefixHash::of_prompt(&[8])),
                 _ => start,
             };
-            let answer = answer
+            let response = response
                 .header("content-type", "text/event-stream")
                 .header(header::PROMPT_TOKENS, if streamed == Act::Lie { u64::MAX } else { 3 })
                 .header(header::PREFIX_HASH, start.hash().to_string());
-            answer.body(stream(&stage, &streamed, start, usage)).unwrap()
+            response.body(stream(&stage, &streamed, start, usage)).unwrap()
         }
     })
 }

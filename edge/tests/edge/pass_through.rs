@@ -9,14 +9,14 @@ use types::{Failure, header};
 const JSON: &str = "application/json";
 const EMBED: &str = r#"{"model": "m", "input":["a"],"encoding_format":"base64","odd":[1]}"#;
 
-fn answer(status: u16, content_type: &'static str, parts: &'static [&'static [u8]]) -> Act {
-    Act::Answer { status, content_type, parts, breaks: false }
+fn response(status: u16, content_type: &'static str, parts: &'static [&'static [u8]]) -> Act {
+    Act::Respond { status, content_type, parts, breaks: false }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_and_answers_are_passed_through_unchanged() {
+async fn requests_and_responses_are_passed_through_unchanged() {
     let world = World::start().await;
-    world.near.will([answer(200, "audio/mpeg", &[b"\xff\xfb", b"\x00\n\xfe"])]);
+    world.near.will([response(200, "audio/mpeg", &[b"\xff\xfb", b"\x00\n\xfe"])]);
     let form = "--b\r\nContent-Disposition: form-data; name=\"file\"; filename=\"a\"\r\n\r\n\0\r\n--b\r\n\
                 Content-Disposition: form-data; name=\"model\"\r\n\r\nm\r\n--b--\r\n";
     let kind = "multipart/form-data; boundary=b";
@@ -40,14 +40,14 @@ async fn a_failure_before_the_first_byte_is_invisible() {
     for act in [
         Act::Fail(Failure::ReplicaLost),
         Act::Fail(Failure::QueueFull),
-        answer(500, JSON, &[b"{}"]),
-        answer(429, JSON, &[b"{}"]),
-        Act::Answer { status: 200, content_type: JSON, parts: &[], breaks: true },
-        Act::Answer { status: 200, content_type: JSON, parts: &[b"{\"da"], breaks: true },
+        response(500, JSON, &[b"{}"]),
+        response(429, JSON, &[b"{}"]),
+        Act::Respond { status: 200, content_type: JSON, parts: &[], breaks: true },
+        Act::Respond { status: 200, content_type: JSON, parts: &[b"{\"da"], breaks: true },
     ] {
         world.near.will([act.clone()]);
         world.near.go_on();
-        world.far.will([answer(200, JSON, &[b"{\"data\":[]}"])]);
+        world.far.will([response(200, JSON, &[b"{\"data\":[]}"])]);
         let got = world.post("/v1/moderations", JSON, EMBED).await;
         assert_eq!((got.status, got.body.as_str(), got.whole), (200, r#"{"data":[]}"#, true), "{act:?}");
         let [retried] = &world.far.seen()[..] else { panic!("{act:?}: one retry") };
@@ -60,10 +60,10 @@ async fn a_failure_before_the_first_byte_is_invisible() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broken_answer_does_not_look_complete() {
+async fn a_broken_response_does_not_look_complete() {
     let world = World::start().await;
     let broken =
-        |content_type| Act::Answer { status: 200, content_type, parts: &[b"data: {\"a\""], breaks: true };
+        |content_type| Act::Respond { status: 200, content_type, parts: &[b"data: {\"a\""], breaks: true };
     world.near.will([broken("audio/wav"), broken("text/event-stream; charset=utf-8")]);
     let got = world.post("/v1/audio/speech", JSON, EMBED).await;
     assert_eq!((got.status, got.whole), (200, false), "{}", got.body);
@@ -75,7 +75,7 @@ async fn a_broken_answer_does_not_look_complete() {
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_of_the_engine_are_passed_on_unless_it_lacks_the_endpoint() {
     let world = World::start().await;
-    world.near.will([answer(400, "text/plain", &[b"too long"])]);
+    world.near.will([response(400, "text/plain", &[b"too long"])]);
     let got = world.post("/v1/rerank", JSON, EMBED).await;
     assert_eq!((got.status, got.body.as_str()), (400, "too long"));
     assert_eq!(got.headers["content-type"], "text/plain");
@@ -106,24 +106,24 @@ async fn refusals_of_the_engine_are_passed_on_unless_it_lacks_the_endpoint() {
 async fn requests_that_may_have_cost_work_use_the_retry_budget() {
     let world = World::start().await;
     let failing = async || {
-        world.near.will([answer(500, JSON, &[b"{}"])]);
-        world.far.will([answer(200, JSON, &[b"{}"])]);
+        world.near.will([response(500, JSON, &[b"{}"])]);
+        world.far.will([response(200, JSON, &[b"{}"])]);
         world.post("/v1/images/generations", JSON, EMBED).await
     };
     let retried = until_no_retry_is_left(&world, failing).await;
     assert!(retried >= 64, "{retried}");
     // These nodes did no work, so these retries do not use the budget.
-    for act in [Act::Fail(Failure::QueueFull), answer(429, JSON, &[b"{}"])] {
+    for act in [Act::Fail(Failure::QueueFull), response(429, JSON, &[b"{}"])] {
         world.near.will([act.clone()]);
-        world.far.will([answer(200, JSON, &[b"{}"])]);
+        world.far.will([response(200, JSON, &[b"{}"])]);
         assert_eq!(world.post("/v1/images/generations", JSON, EMBED).await.status, 200, "{act:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_without_a_body_has_no_length_or_chunks() {
+async fn a_response_without_a_body_has_no_length_or_chunks() {
     let world = World::start().await;
-    world.near.will([answer(204, JSON, &[])]);
+    world.near.will([response(204, JSON, &[])]);
     let got = world.post("/v1/embeddings", JSON, EMBED).await;
     assert_eq!((got.status, got.body.as_str(), got.whole), (204, "", true));
     for name in ["transfer-encoding", "content-length"] {
@@ -136,10 +136,14 @@ async fn usage_is_counted_or_estimated_and_the_client_is_told() {
     let (world, voter) = World::live().await;
     let mut told = Vec::new();
     for act in [
-        answer(200, JSON, &[b"{\"data\":[[1,2]],\"usa", b"ge\":{\"prompt_tokens\":40,\"total_tokens\":40}}"]),
-        answer(200, JSON, &[b"{\"data\":", b"[]}"]),
-        answer(200, JSON, &[b"{\"usage\":{\"prompt_tokens\":0}}"]),
-        answer(200, "audio/wav", &[b"{\"usage\":{\"total_tokens\":7}}"]),
+        response(
+            200,
+            JSON,
+            &[b"{\"data\":[[1,2]],\"usa", b"ge\":{\"prompt_tokens\":40,\"total_tokens\":40}}"],
+        ),
+        response(200, JSON, &[b"{\"data\":", b"[]}"]),
+        response(200, JSON, &[b"{\"usage\":{\"prompt_tokens\":0}}"]),
+        response(200, "audio/wav", &[b"{\"usage\":{\"total_tokens\":7}}"]),
     ] {
         world.near.will([act]);
         let got = world.post("/v1/embeddings", JSON, EMBED).await;

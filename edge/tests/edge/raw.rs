@@ -11,13 +11,13 @@ use tokio::net::TcpStream;
 
 /// One answer.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Response {
     pub status: u16,
     pub head: String,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     pub fn closes(&self) -> bool {
         self.head.contains("\r\nconnection: close\r\n") || self.head.contains("\r\nConnection: close\r\n")
     }
@@ -58,13 +58,13 @@ impl Connection {
         Ok(Self { stream, ahead: Vec::new() })
     }
 
-    pub async fn ask(&mut self, request: &[u8]) -> io::Result<Answer> {
+    pub async fn ask(&mut self, request: &[u8]) -> io::Result<Response> {
         self.stream.write_all(request).await?;
-        self.answer().await
+        self.response().await
     }
 
     /// Reads the next answer. Fails if the connection ends before it is complete.
-    pub async fn answer(&mut self) -> io::Result<Answer> {
+    pub async fn response(&mut self) -> io::Result<Response> {
         let end = loop {
             if let Some(at) = self.ahead.windows(4).position(|bytes| bytes == b"\r\n\r\n") {
                 break at + 4;
@@ -80,7 +80,7 @@ impl Connection {
             None if lower.contains("transfer-encoding: chunked") => self.chunks().await?,
             None => Vec::new(),
         };
-        Ok(Answer { status, head, body })
+        Ok(Response { status, head, body })
     }
 
     async fn exactly(&mut self, length: usize) -> io::Result<Vec<u8>> {

@@ -15,12 +15,12 @@ async fn refused(world: &World) -> SendStream<Bytes> {
     tokio::spawn(connection);
     let mut sender = sender.ready().await.unwrap();
     let request = http::Request::post("http://test/v1/chat/completions").body(()).unwrap();
-    let (answer, body) = sender.send_request(request, false).unwrap();
-    let mut answer = answer.await.unwrap();
-    assert_eq!(answer.status(), 401);
-    let said = timeout(SOON, answer.body_mut().data()).await.expect("at once").unwrap().unwrap();
+    let (response, body) = sender.send_request(request, false).unwrap();
+    let mut response = response.await.unwrap();
+    assert_eq!(response.status(), 401);
+    let said = timeout(SOON, response.body_mut().data()).await.expect("at once").unwrap().unwrap();
     assert!(said.ends_with(b"}}"), "{said:?}");
-    assert!(answer.body_mut().data().await.is_none() && answer.body().is_end_stream());
+    assert!(response.body_mut().data().await.is_none() && response.body().is_end_stream());
     body
 }
 

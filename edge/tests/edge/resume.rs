@@ -61,7 +61,7 @@ async fn a_stream_that_breaks_at_any_event_is_resumed_with_the_same_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_whole_answer_is_resumed_and_counted_once() {
+async fn a_whole_response_is_resumed_and_counted_once() {
     let world = World::start().await;
     let wanted = undisturbed(&world, "").await;
     for act in [Act::EndAfter(1), Act::EndAfter(2), Act::GiveUpAfter(2), Act::Corrupt(1)] {
@@ -162,7 +162,7 @@ async fn a_preempted_stream_is_resumed_without_opening_a_breaker() {
 
 /// An older version of an agent answers so.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_cannot_resume_does_not_end_the_answer() {
+async fn a_node_that_cannot_resume_does_not_end_the_response() {
     let world = World::start().await;
     let wanted = undisturbed(&world, STREAM).await;
     world.near.will([Act::EndAfter(1), Act::Refuse(404, "{}")]);
@@ -173,7 +173,7 @@ async fn a_node_that_cannot_resume_does_not_end_the_answer() {
 
 /// A stream that breaks on every node may be the cause of the failures.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_is_resumed_at_most_eight_times() {
+async fn a_response_is_resumed_at_most_eight_times() {
     let world = World::start().await;
     for node in [&world.near, &world.far] {
         node.will(std::iter::repeat_n(Act::OneMore, 30));
@@ -231,7 +231,7 @@ async fn a_hanging_resume_is_replaced_as_soon_as_a_node_is_available() {
     let wanted = undisturbed(&world, STREAM).await;
     world.near.will([Act::DieAfter(1)]);
     world.far.will([Act::HangAfter(0)]);
-    let answer = world.begin("anyone", STREAM).await;
+    let response = world.begin("anyone", STREAM).await;
     let drained = drain("us-east/n1");
     voter.change(vec![Change::Put(drained.clone())]).await.unwrap();
     world.near.go_on();
@@ -241,7 +241,7 @@ async fn a_hanging_resume_is_replaced_as_soon_as_a_node_is_available() {
         world.far.until_probed().await;
     }
     voter.change(vec![Change::Delete(drained.id())]).await.unwrap();
-    assert_eq!(got(answer, || {}).await.body.replace(EXACT, ""), wanted);
+    assert_eq!(got(response, || {}).await.body.replace(EXACT, ""), wanted);
 }
 
 /// The first resume is only slow. It still completes the answer, and the second one is cancelled.
@@ -252,10 +252,10 @@ async fn the_first_of_two_resumes_may_win() {
     world.near.will([Act::EndAfter(1), Act::Later(Box::new(Act::Serve))]);
     world.far.will([Act::HangAfter(0)]);
     let left = world.far.left();
-    let answer = world.begin("anyone", STREAM).await;
+    let response = world.begin("anyone", STREAM).await;
     world.far.until_asked().await;
     world.near.go_on();
-    assert_eq!(got(answer, || {}).await.body.replace(EXACT, ""), wanted);
+    assert_eq!(got(response, || {}).await.body.replace(EXACT, ""), wanted);
     tokio::time::timeout(SOON, left).await.expect("the other node was left").unwrap();
 }
 
@@ -266,10 +266,10 @@ async fn a_stream_continues_after_a_false_alarm() {
     world.near.will([Act::WaitAfter(1)]);
     world.far.will([Act::HangAfter(0)]);
     let left = world.far.left();
-    let answer = world.begin("anyone", STREAM).await;
+    let response = world.begin("anyone", STREAM).await;
     world.far.until_asked().await;
     world.near.go_on();
-    let got: Got = got(answer, || {}).await;
+    let got: Got = got(response, || {}).await;
     assert_eq!(got.body, wanted, "the stream must not be resumed");
     tokio::time::timeout(SOON, left).await.expect("the other node was left").unwrap();
     assert_eq!(world.metric(r#"rhumb_edge_silent_streams_total{outcome="false-alarm"}"#).await, Some(1.0));
@@ -280,13 +280,13 @@ async fn a_stream_that_falls_silent_and_then_breaks_fails_once() {
     let world = World::start().await;
     world.near.will([Act::BreakAfter(1)]);
     world.far.will([Act::Later(Box::new(Act::Serve))]);
-    let answer = world.begin("anyone", STREAM).await;
+    let response = world.begin("anyone", STREAM).await;
     let failed = r#"rhumb_edge_failed_attempts_total{to_region="us-east"}"#;
     world.far.until_asked().await;
     world.near.go_on();
     world.until_metric(failed, |count| count > 0.0).await;
     world.far.go_on();
-    assert!(got(answer, || {}).await.body.contains(EXACT));
+    assert!(got(response, || {}).await.body.contains(EXACT));
     assert_eq!(world.metric(failed).await, Some(1.0));
 }
 
@@ -326,7 +326,7 @@ async fn an_approximate_resume_needs_the_tenants_permission() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_resume_a_client_gets_an_error_or_a_new_answer() {
+async fn without_resume_a_client_gets_an_error_or_a_new_response() {
     let world = World::start().await;
     world.near.will([Act::EndAfter(1)]);
     let got = world.ask_as("off", STREAM).await;

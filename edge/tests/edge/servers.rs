@@ -144,7 +144,7 @@ async fn a_server_that_quotes_its_key_does_not_tell_the_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_whole_answer_is_not_changed() {
+async fn a_whole_response_is_not_changed() {
     let (world, server) = world().await;
     let odd = r#"{ "id":"x", "choices":[ {"message":{"content":"hi"}} ],
         "usage":{"prompt_tokens":3, "completion_tokens":2}, "service_tier":null }"#;
@@ -160,7 +160,7 @@ async fn a_whole_answer_is_not_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_whole_answer_may_take_longer_than_a_first_token() {
+async fn a_whole_response_may_take_longer_than_a_first_token() {
     let (world, server) = world_where(|model| model.first_token_seconds = Some(1)).await;
     let body = WHOLE;
     let rest = format!("\r\n\r\ncontent-length: {}\r\n\r\n{body}", body.len());
@@ -188,7 +188,7 @@ async fn an_image_is_not_counted_as_text() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unusable_answer_costs_nothing() {
+async fn an_unusable_response_costs_nothing() {
     let (world, server) = world().await;
     server.will([Reply::json(200, "", r#"{"choices":[],"usage":{"completion_tokens":2}}"#)]);
     let asked = r#"{"model":"m","input":"hi"}"#;
@@ -245,7 +245,7 @@ async fn a_failure_before_the_first_token_is_retried_elsewhere() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broken_whole_answer_is_retried_elsewhere() {
+async fn a_broken_whole_response_is_retried_elsewhere() {
     let (world, server) = world().await;
     for reply in [
         Reply::raw("HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{\"choices\":"),
@@ -299,9 +299,9 @@ async fn a_prompt_costs_what_the_server_counted_for_others_like_it() {
     // As long as the stream's.
     assert_eq!(world.ask(r#", "stream":null"#).await.status, 200);
     assert_eq!(tokens(&world).await.0, "7");
-    let (_, _, mut answer) = world.begin("anyone", STREAM).await;
-    answer.frame().await.unwrap().unwrap();
-    drop(answer);
+    let (_, _, mut response) = world.begin("anyone", STREAM).await;
+    response.frame().await.unwrap().unwrap();
+    drop(response);
     server.until_left().await;
     assert_eq!(tokens(&world).await, ("14".to_owned(), "2".to_owned()));
 }
@@ -333,14 +333,14 @@ async fn a_refusal_inside_a_stream_is_passed_on_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn compressed_answers_are_unpacked() {
+async fn compressed_responses_are_unpacked() {
     let (world, server) = world().await;
     let packed = |body: &str| {
         let mut packer = GzEncoder::new(Vec::new(), Compression::fast());
         packer.write_all(body.as_bytes()).unwrap();
         packer.finish().unwrap()
     };
-    let answer = |kind: &str, body: Vec<u8>| {
+    let response = |kind: &str, body: Vec<u8>| {
         let head = format!(
             "HTTP/1.1 200 OK\r\ncontent-type: {kind}\r\ncontent-encoding: gzip\r\ncontent-length: {}\r\n\r\n",
             body.len()
@@ -349,11 +349,11 @@ async fn compressed_answers_are_unpacked() {
     };
     let whole = WHOLE;
     let stream = [OPENING, ONE, TWO, DONE].map(|event| format!("data: {event}\n\n")).concat();
-    server.will([answer("application/json", packed(whole))]);
+    server.will([response("application/json", packed(whole))]);
     assert_eq!(world.ask("").await.body, whole);
-    server.will([answer("text/event-stream", packed(&stream))]);
+    server.will([response("text/event-stream", packed(&stream))]);
     assert_eq!(world.ask(STREAM).await.body, stream);
-    server.will([answer("application/json", packed(whole))]);
+    server.will([response("application/json", packed(whole))]);
     let passed = world.post("/v1/embeddings", "application/json", r#"{"model":"m","input":"hi"}"#).await;
     assert_eq!(passed.body, whole);
     assert!(world.far.seen().is_empty());
@@ -447,12 +447,12 @@ async fn a_client_can_cancel_a_stream_that_no_server_can_resume() {
     let page = world.admin(&format!("/requests/{}", stuck.1["x-request-id"].to_str().unwrap())).await;
     let page: serde_json::Value = serde_json::from_str(&page.body).unwrap();
     let steps = page["steps"].as_array().unwrap().iter();
-    let doubts: Vec<u64> = steps
+    let tries: Vec<u64> = steps
         .filter(|step| step["what"] == "suspected")
         .map(|step| step["at_us"].as_u64().unwrap())
         .collect();
-    let is_patient = doubts.windows(2).all(|two| two[1] - two[0] >= 1_000_000);
-    assert!(doubts.len() > 1 && is_patient, "it must be tried again, but not at once: {doubts:?}");
+    let is_patient = tries.windows(2).all(|two| two[1] - two[0] >= 1_000_000);
+    assert!(tries.len() > 1 && is_patient, "it must be tried again, but not at once: {tries:?}");
     drop(stuck);
     tokio::time::timeout(SOON, left).await.expect("the request was not cancelled").unwrap();
 }

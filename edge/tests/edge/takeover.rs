@@ -30,8 +30,8 @@ impl Seen {
         of.fetch_add(1, Relaxed);
     }
 
-    fn answered(&self, answer: io::Result<u16>) {
-        match answer {
+    fn answered(&self, response: io::Result<u16>) {
+        match response {
             Ok(200) => self.count(&self.served),
             other => {
                 eprintln!("{other:?}");
@@ -93,11 +93,11 @@ async fn by_http1(edge: SocketAddr, seen: &Seen, over: &AtomicBool, keeps: bool)
                 }
             },
         };
-        let answer = connection.ask(&request).await;
-        if keeps && answer.as_ref().is_ok_and(|answer| !answer.closes()) {
+        let response = connection.ask(&request).await;
+        if keeps && response.as_ref().is_ok_and(|response| !response.closes()) {
             kept = Some(connection);
         }
-        seen.answered(answer.map(|answer| answer.status));
+        seen.answered(response.map(|response| response.status));
     }
 }
 
@@ -121,7 +121,7 @@ async fn by_http2(edge: SocketAddr, seen: &Seen, over: &AtomicBool) {
             sender = ready;
             match ask_by_http2(&mut sender).await {
                 Err(error) if error.is_go_away() && error.is_remote() => break,
-                answer => seen.answered(answer.map_err(io::Error::other)),
+                response => seen.answered(response.map_err(io::Error::other)),
             }
         }
     }
@@ -132,14 +132,14 @@ async fn ask_by_http2(sender: &mut h2::client::SendRequest<Bytes>) -> Result<u16
         .header("authorization", format!("Bearer {}", crate::intent::key("anyone").reveal()))
         .body(())
         .unwrap();
-    let (answer, mut body) = sender.send_request(request, false)?;
+    let (response, mut body) = sender.send_request(request, false)?;
     body.send_data(crate::world::body("").into(), true)?;
-    let mut answer = answer.await?;
-    while let Some(data) = answer.body_mut().data().await {
+    let mut response = response.await?;
+    while let Some(data) = response.body_mut().data().await {
         let length = data?.len();
-        let _ = answer.body_mut().flow_control().release_capacity(length);
+        let _ = response.body_mut().flow_control().release_capacity(length);
     }
-    Ok(answer.status().as_u16())
+    Ok(response.status().as_u16())
 }
 
 async fn start() -> World {
@@ -259,15 +259,15 @@ async fn a_stopping_edge_is_unready_before_it_refuses_connections() {
     eventually_within("it is not ready", Duration::from_millis(500), is_unready).await;
     // Balancers continue to send requests until their next check.
     let mut connection = Connection::open(world.edge).await.unwrap();
-    let answer = connection.ask(&request("")).await.unwrap();
-    assert!(answer.status == 200 && !answer.closes(), "{answer:?}");
+    let response = connection.ask(&request("")).await.unwrap();
+    assert!(response.status == 200 && !response.closes(), "{response:?}");
     eventually("its port closes", async || TcpStream::connect(world.edge).await.is_err()).await;
     let noticed = began.elapsed();
     assert!(noticed >= Duration::from_secs(2), "{noticed:?}");
     // Open connections still get an answer to their next request.
     for kept in [&mut connection, &mut idle] {
-        let answer = kept.ask(&request("")).await.unwrap();
-        assert!(answer.status == 200 && answer.closes(), "{answer:?}");
+        let response = kept.ask(&request("")).await.unwrap();
+        assert!(response.status == 200 && response.closes(), "{response:?}");
     }
     tokio::time::timeout(SOON, stopping).await.expect("the edge does not stop").unwrap().unwrap();
 }

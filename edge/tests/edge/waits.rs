@@ -36,7 +36,7 @@ async fn the_wait_for_a_first_token_has_the_models_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stalled_answer_has_the_models_limit() {
+async fn a_stalled_response_has_the_models_limit() {
     let world = world(|model| model.stall_seconds = Some(1)).await;
     world.near.will([Act::HangAfter(1)].into_iter().chain(hangs()));
     world.far.will(hangs());

@@ -119,7 +119,7 @@ async fn it_may_be_a_stream_a_translation_or_passed_through() {
     let (_, response) = post(&edge, "anyone", "/v1/responses", r#"{"model":"m","input":"hi"}"#).await;
     let response: Value = serde_json::from_str(&response).unwrap();
     assert_eq!(response["output"][0]["content"][0]["text"], "one two three", "{response}");
-    world.far.will([Act::Answer {
+    world.far.will([Act::Respond {
         status: 201,
         content_type: "text/plain",
         parts: &[b"a", b"b"],

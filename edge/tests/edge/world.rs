@@ -279,7 +279,7 @@ impl World {
         got(self.begin_post(path, content_type, body).await, || self.near.go_on()).await
     }
 
-    pub async fn begin_post(&self, path: &str, content_type: &str, body: impl Into<Bytes>) -> Answer {
+    pub async fn begin_post(&self, path: &str, content_type: &str, body: impl Into<Bytes>) -> Response {
         let request = hyper::Request::post(path)
             .header("host", "test")
             .header("authorization", format!("Bearer {}", key("anyone").reveal()))
@@ -290,7 +290,7 @@ impl World {
     }
 
     /// Sends a chat request and reads only the head of the answer. Dropping the body cancels the request.
-    pub async fn begin(&self, tenant: &str, options: &str) -> Answer {
+    pub async fn begin(&self, tenant: &str, options: &str) -> Response {
         let request = hyper::Request::post("/v1/chat/completions")
             .header("host", "test")
             .header("authorization", format!("Bearer {}", key(tenant).reveal()))
@@ -303,9 +303,9 @@ impl World {
     }
 }
 
-type Answer = (u16, http::HeaderMap, hyper::body::Incoming);
+type Response = (u16, http::HeaderMap, hyper::body::Incoming);
 
-async fn exchange(address: SocketAddr, request: hyper::Request<Full<Bytes>>) -> Answer {
+async fn exchange(address: SocketAddr, request: hyper::Request<Full<Bytes>>) -> Response {
     let stream = TcpStream::connect(address).await.unwrap();
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection);
@@ -320,7 +320,7 @@ pub async fn page(admin: SocketAddr, path: &str) -> Got {
 }
 
 /// Reads an answer to its end, and calls `heard` for each part.
-pub async fn got((status, headers, mut body): Answer, heard: impl Fn()) -> Got {
+pub async fn got((status, headers, mut body): Response, heard: impl Fn()) -> Got {
     let mut got = Got { status, headers, body: String::new(), whole: false };
     loop {
         match body.frame().await {

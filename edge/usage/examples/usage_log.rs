@@ -15,17 +15,17 @@ const RECORDS: usize = 20_000;
 const TIME: Duration = Duration::from_secs(3);
 
 fn main() {
-    let folder = std::env::args().nth(1).expect("a folder for the log");
-    memory(Path::new(&folder));
+    let directory = std::env::args().nth(1).expect("a folder for the log");
+    memory(Path::new(&directory));
     println!("\n| threads | requests/s | syncs/s |\n|---|---|---|");
     for threads in [1, 2, 4] {
-        at_once(Path::new(&folder), threads);
+        at_once(Path::new(&directory), threads);
     }
 }
 
 /// Time spent on request threads while the writer is working, measured in groups.
-fn memory(folder: &Path) {
-    let log = open(folder);
+fn memory(directory: &Path) {
+    let log = open(directory);
     let sample = opened();
     let closes: Vec<Closed> = (0..RECORDS).map(|_| closed()).collect();
     let mut nanos = Vec::with_capacity(RECORDS);
@@ -42,12 +42,12 @@ fn memory(folder: &Path) {
         progress.push((after - between).as_nanos());
     }
     let ids = RECORDS as u64;
-    let directory = log.status().log;
+    let log_id = log.status().log;
     drop(log);
-    let bytes: u64 = std::fs::read_dir(folder)
+    let bytes: u64 = std::fs::read_dir(directory)
         .unwrap()
         .map(|entry| entry.unwrap())
-        .filter(|entry| entry.file_name().to_string_lossy().ends_with(&format!("{directory}.usage")))
+        .filter(|entry| entry.file_name().to_string_lossy().ends_with(&format!("{log_id}.usage")))
         .map(|entry| entry.metadata().unwrap().len())
         .sum();
     println!("begin + close, no contention: p50 {} ns, p99 {} ns", at(&mut nanos, 50), at(&mut nanos, 99));
@@ -56,8 +56,8 @@ fn memory(folder: &Path) {
 }
 
 /// Several threads write records as fast as possible.
-fn at_once(folder: &Path, threads: usize) {
-    let log = open(folder);
+fn at_once(directory: &Path, threads: usize) {
+    let log = open(directory);
     let before = log.status();
     let end = Instant::now() + TIME;
     let requests = || {
@@ -85,8 +85,8 @@ fn at_once(folder: &Path, threads: usize) {
     log.shipped(u64::MAX);
 }
 
-fn open(folder: &Path) -> UsageLog {
-    UsageLog::open(folder, "us-east/edge-1".parse().unwrap(), Options::default()).unwrap().0
+fn open(directory: &Path) -> UsageLog {
+    UsageLog::open(directory, "us-east/edge-1".parse().unwrap(), Options::default()).unwrap().0
 }
 
 fn opened() -> Opened {

@@ -15,27 +15,27 @@ use weights::Digests;
 
 /// Why the engine cannot run the model in a folder.
 #[derive(Debug, thiserror::Error)]
-pub enum FolderError {
+pub enum DirectoryError {
     #[error(
         "{} has no {name}, so it is not a model in the format of transformers; give a directory with config.json, \
          tokenizer.json, tokenizer_config.json and safetensors weights",
-        folder.display()
+        directory.display()
     )]
-    Missing { folder: PathBuf, name: &'static str },
+    Missing { directory: PathBuf, name: &'static str },
     #[error(
         "{} has no safetensors weights ({WEIGHTS}, or {INDEX} and its parts); save the model with transformers' \
          `save_pretrained`, or choose another one",
-        folder.display()
+        directory.display()
     )]
-    NoWeights { folder: PathBuf },
+    NoWeights { directory: PathBuf },
     #[error("cannot use {}: {problem}; copy the model again", path.display())]
     Index { path: PathBuf, problem: String },
     #[error("cannot read {}", path.display())]
     Unreadable { path: PathBuf, source: io::Error },
-    #[error("this engine cannot run the model in {}", folder.display())]
-    Config { folder: PathBuf, source: ConfigError },
-    #[error("cannot use the weights in {}", folder.display())]
-    Weights { folder: PathBuf, source: WeightsError },
+    #[error("this engine cannot run the model in {}", directory.display())]
+    Config { directory: PathBuf, source: ConfigError },
+    #[error("cannot use the weights in {}", directory.display())]
+    Weights { directory: PathBuf, source: WeightsError },
     #[error(transparent)]
     Manifest(#[from] ReadError),
     #[error(transparent)]
@@ -43,13 +43,13 @@ pub enum FolderError {
 }
 
 /// Reads the folder's `manifest.json`, or computes it from the files. In both cases the files are checked against it.
-pub fn manifest(folder: &Path, digests: &Digests) -> Result<Manifest, FolderError> {
-    if !folder.join(manifest::FILE_NAME).exists() {
-        return described(folder, digests);
+pub fn manifest(directory: &Path, digests: &Digests) -> Result<Manifest, DirectoryError> {
+    if !directory.join(manifest::FILE_NAME).exists() {
+        return described(directory, digests);
     }
-    let manifest = manifest::read(folder)?;
+    let manifest = manifest::read(directory)?;
     for (name, expected) in &manifest.files {
-        let path = folder.join(name);
+        let path = directory.join(name);
         match digests.of(&path).map(|digest| digest.to_string()) {
             Ok(found) if found == *expected => {}
             Ok(found) => return Err(VerifyError::Digest { path, expected: expected.clone(), found }.into()),
@@ -63,16 +63,17 @@ pub fn manifest(folder: &Path, digests: &Digests) -> Result<Manifest, FolderErro
 }
 
 /// All files that an engine needs to arrive at this manifest in another folder.
-pub fn listed(folder: &Path, manifest: &Manifest) -> io::Result<BTreeMap<String, ModelFile>> {
-    let describing = match (folder.join(manifest::FILE_NAME).exists(), manifest.files.contains_key(WEIGHTS)) {
-        (true, _) => Some(manifest::FILE_NAME),
-        (false, is_whole) => (!is_whole).then_some(INDEX),
-    };
+pub fn listed(directory: &Path, manifest: &Manifest) -> io::Result<BTreeMap<String, ModelFile>> {
     let describing =
-        describing.map(|name| io::Result::Ok((name.to_owned(), manifest::digest(&folder.join(name))?)));
+        match (directory.join(manifest::FILE_NAME).exists(), manifest.files.contains_key(WEIGHTS)) {
+            (true, _) => Some(manifest::FILE_NAME),
+            (false, is_whole) => (!is_whole).then_some(INDEX),
+        };
+    let describing =
+        describing.map(|name| io::Result::Ok((name.to_owned(), manifest::digest(&directory.join(name))?)));
     let file = |(name, digest): (String, String)| {
         let (bytes, digest) =
-            (folder.join(&name).metadata()?.len(), digest.parse().map_err(io::Error::other)?);
+            (directory.join(&name).metadata()?.len(), digest.parse().map_err(io::Error::other)?);
         Ok((name, ModelFile { bytes, digest }))
     };
     manifest.files.clone().into_iter().chain(describing.transpose()?).map(file).collect()
@@ -88,19 +89,20 @@ pub fn names_a_model(manifest: &Manifest) -> bool {
     manifest.name != manifest.architecture
 }
 
-fn described(folder: &Path, digests: &Digests) -> Result<Manifest, FolderError> {
-    let names = files(folder)?;
-    let path = folder.join(CONFIG);
-    let text = std::fs::read(&path).map_err(|source| FolderError::Unreadable { path, source })?;
-    let config =
-        config::parse(&text).map_err(|source| FolderError::Config { folder: folder.to_owned(), source })?;
-    let weights = Weights::map(folder, names.iter()).and_then(|weights| weights.dtype());
-    let dtype = weights.map_err(|source| FolderError::Weights { folder: folder.to_owned(), source })?;
+fn described(directory: &Path, digests: &Digests) -> Result<Manifest, DirectoryError> {
+    let names = files(directory)?;
+    let path = directory.join(CONFIG);
+    let text = std::fs::read(&path).map_err(|source| DirectoryError::Unreadable { path, source })?;
+    let config = config::parse(&text)
+        .map_err(|source| DirectoryError::Config { directory: directory.to_owned(), source })?;
+    let weights = Weights::map(directory, names.iter()).and_then(|weights| weights.dtype());
+    let dtype =
+        weights.map_err(|source| DirectoryError::Weights { directory: directory.to_owned(), source })?;
     let digest = |name: String| {
-        let path = folder.join(&name);
+        let path = directory.join(&name);
         match digests.of(&path) {
             Ok(digest) => Ok((name, digest.to_string())),
-            Err(source) => Err(FolderError::Unreadable { path, source }),
+            Err(source) => Err(DirectoryError::Unreadable { path, source }),
         }
     };
     Ok(Manifest {
@@ -113,10 +115,10 @@ fn described(folder: &Path, digests: &Digests) -> Result<Manifest, FolderError> 
 }
 
 /// The files that belong to the model, all of which exist.
-pub fn files(folder: &Path) -> Result<BTreeSet<String>, FolderError> {
-    let has = |name: &str| folder.join(name).exists();
+pub fn files(directory: &Path) -> Result<BTreeSet<String>, DirectoryError> {
+    let has = |name: &str| directory.join(name).exists();
     if let Some(name) = NEEDED.into_iter().find(|name| !has(name)) {
-        return Err(FolderError::Missing { folder: folder.to_owned(), name });
+        return Err(DirectoryError::Missing { directory: directory.to_owned(), name });
     }
     let mut names: BTreeSet<String> = NEEDED.into_iter().map(str::to_owned).collect();
     names.extend(OPTIONAL.into_iter().filter(|name| has(name)).map(str::to_owned));
@@ -124,17 +126,17 @@ pub fn files(folder: &Path) -> Result<BTreeSet<String>, FolderError> {
         names.insert(WEIGHTS.to_owned());
         return Ok(names);
     }
-    let path = folder.join(INDEX);
+    let path = directory.join(INDEX);
     let text = match std::fs::read(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            return Err(FolderError::NoWeights { folder: folder.to_owned() });
+            return Err(DirectoryError::NoWeights { directory: directory.to_owned() });
         }
-        Err(source) => return Err(FolderError::Unreadable { path, source }),
+        Err(source) => return Err(DirectoryError::Unreadable { path, source }),
     };
-    let parts = parts(&text).map_err(|problem| FolderError::Index { path, problem })?;
+    let parts = parts(&text).map_err(|problem| DirectoryError::Index { path, problem })?;
     if let Some(part) = parts.iter().find(|part| !has(part)) {
-        return Err(VerifyError::Missing { path: folder.join(part) }.into());
+        return Err(VerifyError::Missing { path: directory.join(part) }.into());
     }
     names.extend(parts);
     Ok(names)
@@ -177,8 +179,8 @@ mod tests {
     use crate::tiny;
     use proptest::prelude::*;
 
-    fn of(folder: &Path) -> Result<Manifest, FolderError> {
-        manifest(folder, &Digests::below(None))
+    fn of(directory: &Path) -> Result<Manifest, DirectoryError> {
+        manifest(directory, &Digests::below(None))
     }
 
     #[test]
@@ -197,7 +199,7 @@ mod tests {
         std::fs::write(other.join(manifest::FILE_NAME), found.canonical()).unwrap();
         assert_eq!(of(&other).unwrap(), found);
         std::fs::write(other.join("tokenizer.json"), "{} ").unwrap();
-        assert!(matches!(of(&other), Err(FolderError::Verify(VerifyError::Digest { .. }))));
+        assert!(matches!(of(&other), Err(DirectoryError::Verify(VerifyError::Digest { .. }))));
         std::fs::write(one.join(GENERATION), r#"{"eos_token_id":3}"#).unwrap();
         assert_ne!(of(&one).unwrap().version(), found.version());
     }
@@ -209,17 +211,17 @@ mod tests {
         let whole = here.path().join(WEIGHTS);
         let part = "model-00001-of-00001.safetensors";
         std::fs::rename(&whole, here.path().join(part)).unwrap();
-        assert!(matches!(of(here.path()), Err(FolderError::NoWeights { .. })));
+        assert!(matches!(of(here.path()), Err(DirectoryError::NoWeights { .. })));
         let index = format!(r#"{{"metadata":{{}},"weight_map":{{"a":"{part}","b":"{part}"}}}}"#);
         std::fs::write(here.path().join(INDEX), index).unwrap();
         let listed = listed(here.path(), &of(here.path()).unwrap()).unwrap();
         assert!(listed.contains_key(part) && listed.contains_key(INDEX));
         std::fs::remove_file(here.path().join(part)).unwrap();
-        assert!(matches!(of(here.path()), Err(FolderError::Verify(VerifyError::Missing { .. }))));
+        assert!(matches!(of(here.path()), Err(DirectoryError::Verify(VerifyError::Missing { .. }))));
     }
 
     #[test]
-    fn errors_say_what_a_folder_lacks() {
+    fn errors_say_what_a_directory_lacks() {
         let here = tempfile::tempdir().unwrap();
         let refused = || {
             let error = of(here.path()).unwrap_err();

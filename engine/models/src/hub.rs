@@ -60,12 +60,12 @@ pub async fn fetch(
 }
 
 /// Compares the digests in the cache's file names with the content, which other clients do not do.
-pub fn agree(folder: &Path, manifest: &Manifest) -> Result<(), DownloadError> {
+pub fn agree(directory: &Path, manifest: &Manifest) -> Result<(), DownloadError> {
     for (name, found) in &manifest.files {
-        let Ok(content) = std::fs::read_link(folder.join(name)) else { continue };
+        let Ok(content) = std::fs::read_link(directory.join(name)) else { continue };
         let announced = content.file_name().and_then(|name| name.to_str()).filter(|name| is_sha256(name));
         if announced.is_some_and(|announced| *found != format!("sha256:{announced}")) {
-            return Err(DownloadError::Damaged { path: folder.join(content) });
+            return Err(DownloadError::Damaged { path: directory.join(content) });
         }
     }
     Ok(())

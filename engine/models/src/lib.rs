@@ -1,7 +1,7 @@
 //! Finds the model that a user names, and downloads it if needed, so that an engine can run it.
 //!
 //! In reading order: [`source`] parses a folder or a name on Hugging Face; [`hub`] downloads a name into the cache;
-//! [`folder`] makes the manifest of a folder; [`download`] shows the progress.
+//! [`directory`] makes the manifest of a folder; [`download`] shows the progress.
 //! One small model is [`built_in`].
 
 pub mod built_in;
@@ -16,7 +16,7 @@ pub use source::{BadSource, Source};
 pub use weights::hub::Settings;
 
 use engine::manifest::Manifest;
-use folder::FolderError;
+use folder::DirectoryError;
 use hub::DownloadError;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ use types::ModelName;
 /// A model whose files all exist and match the manifest.
 #[derive(Debug, Clone)]
 pub struct Found {
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     pub manifest: Manifest,
     /// Its name in the API, unless another one is set.
     pub name: ModelName,
@@ -48,7 +48,7 @@ pub enum FindError {
     #[error(transparent)]
     Hub(#[from] DownloadError),
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    Directory(#[from] DirectoryError),
 }
 
 /// Finds the model, and downloads files that are missing.
@@ -59,25 +59,25 @@ pub async fn find(
     settings: &Settings,
     on_progress: &mut dyn FnMut(Progress),
 ) -> Result<Found, FindError> {
-    let (folder, pinned) = match source {
-        Source::Folder(folder) => (folder.clone(), source.clone()),
+    let (directory, pinned) = match source {
+        Source::Directory(directory) => (directory.clone(), source.clone()),
         Source::Hub(model) => {
-            let (folder, pinned) = hub::fetch(model, settings, on_progress).await?;
-            (folder, Source::Hub(pinned))
+            let (directory, pinned) = hub::fetch(model, settings, on_progress).await?;
+            (directory, Source::Hub(pinned))
         }
     };
-    let manifest = folder::manifest(&folder, &settings.digests())?;
-    hub::agree(&folder, &manifest)?;
+    let manifest = folder::manifest(&directory, &settings.digests())?;
+    hub::agree(&directory, &manifest)?;
     let name = match source {
-        Source::Folder(folder) => name(folder, &manifest),
+        Source::Directory(directory) => name(directory, &manifest),
         Source::Hub(model) => model.model_name(),
     };
-    Ok(Found { folder, manifest, name, pinned })
+    Ok(Found { directory, manifest, name, pinned })
 }
 
 /// The folder's name if the manifest has no name; characters that a model name cannot have become hyphens.
-fn name(folder: &Path, manifest: &Manifest) -> ModelName {
-    let own = folder.file_name().map(|name| name.to_string_lossy().into_owned());
+fn name(directory: &Path, manifest: &Manifest) -> ModelName {
+    let own = directory.file_name().map(|name| name.to_string_lossy().into_owned());
     let text = if folder::names_a_model(manifest) { manifest.name.clone() } else { own.unwrap_or_default() };
     let allowed = |character: char| match character {
         'a'..='z' | 'A'..='Z' | '0'..='9' | '.' | '_' | '-' => character,
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_is_from_the_manifest_or_the_folder() {
+    fn the_name_is_from_the_manifest_or_the_directory() {
         let manifest = |name: &str| Manifest {
             architecture: "llama".to_owned(),
             context_length: 8,
@@ -104,8 +104,8 @@ mod tests {
             files: std::collections::BTreeMap::new(),
             name: name.to_owned(),
         };
-        let named = |folder: &str, name_in_manifest: &str| {
-            name(Path::new(folder), &manifest(name_in_manifest)).to_string()
+        let named = |directory: &str, name_in_manifest: &str| {
+            name(Path::new(directory), &manifest(name_in_manifest)).to_string()
         };
         assert_eq!(named("/models/x", "rhumb-house"), "rhumb-house");
         assert_eq!(named("/models/SmolLM2-135M", "llama"), "SmolLM2-135M");

@@ -8,14 +8,14 @@ use weights::hub::{BadHubModel, HubModel};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
     /// An existing folder, as an absolute path.
-    Folder(PathBuf),
+    Directory(PathBuf),
     Hub(HubModel),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadSource {
     #[error("directory {} not found", path.display())]
-    NoFolder { path: PathBuf },
+    NoDirectory { path: PathBuf },
     #[error("{} is a file; give the directory that holds the model's files", path.display())]
     File { path: PathBuf },
     #[error("cannot use the directory {}: {problem}", path.display())]
@@ -35,7 +35,7 @@ impl Source {
             let absolute = text.canonicalize();
             let unusable =
                 |error: std::io::Error| BadSource::Unusable { path: path(), problem: error.to_string() };
-            return absolute.map(Self::Folder).map_err(unusable);
+            return absolute.map(Self::Directory).map_err(unusable);
         }
         if text.exists() {
             return Err(BadSource::File { path: path() });
@@ -44,7 +44,7 @@ impl Source {
         let is_path = shown.starts_with(['/', '.', '~']) || shown.ends_with('/');
         match shown.parse() {
             Ok(model) => Ok(Self::Hub(model)),
-            Err(_) if is_path => Err(BadSource::NoFolder { path: path() }),
+            Err(_) if is_path => Err(BadSource::NoDirectory { path: path() }),
             Err(BadHubModel) => Err(BadSource::NotAName { text: shown }),
         }
     }
@@ -53,7 +53,7 @@ impl Source {
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Folder(folder) => folder.display().fmt(f),
+            Self::Directory(directory) => directory.display().fmt(f),
             Self::Hub(model) => model.fmt(f),
         }
     }
@@ -66,14 +66,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_existing_folder_is_a_folder() {
+    fn an_existing_path_is_a_directory() {
         let here = tempfile::tempdir().unwrap();
-        let folder = here.path().join("owner").join("name");
-        std::fs::create_dir_all(&folder).unwrap();
-        assert_eq!(Source::of(&folder), Ok(Source::Folder(folder.canonicalize().unwrap())));
-        std::fs::write(folder.join("model.gguf"), "").unwrap();
-        assert!(matches!(Source::of(&folder.join("model.gguf")), Err(BadSource::File { .. })));
-        assert!(matches!(Source::of(&folder.join("typo")), Err(BadSource::NoFolder { .. })));
-        assert!(matches!(Source::of(Path::new("./owner/name")), Err(BadSource::NoFolder { .. })));
+        let directory = here.path().join("owner").join("name");
+        std::fs::create_dir_all(&directory).unwrap();
+        assert_eq!(Source::of(&directory), Ok(Source::Directory(directory.canonicalize().unwrap())));
+        std::fs::write(directory.join("model.gguf"), "").unwrap();
+        assert!(matches!(Source::of(&directory.join("model.gguf")), Err(BadSource::File { .. })));
+        assert!(matches!(Source::of(&directory.join("typo")), Err(BadSource::NoDirectory { .. })));
+        assert!(matches!(Source::of(Path::new("./owner/name")), Err(BadSource::NoDirectory { .. })));
     }
 }

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-pub fn write(folder: &Path) {
-    std::fs::create_dir_all(folder).unwrap();
+pub fn write(directory: &Path) {
+    std::fs::create_dir_all(directory).unwrap();
     for (name, content) in files() {
-        std::fs::write(folder.join(name), content).unwrap();
+        std::fs::write(directory.join(name), content).unwrap();
     }
 }
 

@@ -201,8 +201,8 @@ pub async fn whole(mut events: Receiver<Event>, mut writer: Writer) -> Result<Re
             break;
         }
     }
-    let answer = assembler.finish(writer.usage()).map_err(|_| Refusal::GivenUp)?;
-    Ok(([(header::CONTENT_TYPE, "application/json")], answer).into_response())
+    let response = assembler.finish(writer.usage()).map_err(|_| Refusal::GivenUp)?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], response).into_response())
 }
 
 fn stream_headers(served: &Served, writer: &Writer) -> HeaderMap {

@@ -41,8 +41,8 @@ pub enum ConfigError {
     Generation(#[source] std::io::Error),
 }
 
-pub fn read(folder: &Path) -> Result<Config, ConfigError> {
-    let text = std::fs::read(folder.join("config.json")).map_err(ConfigError::Unreadable)?;
+pub fn read(directory: &Path) -> Result<Config, ConfigError> {
+    let text = std::fs::read(directory.join("config.json")).map_err(ConfigError::Unreadable)?;
     parse(&text)
 }
 
@@ -158,8 +158,8 @@ impl TryFrom<File> for Config {
 
 impl Config {
     /// Adds the end tokens of `generation_config.json`. Many chat models list the end of a turn only there.
-    pub fn with_generation(mut self, folder: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read(folder.join(GENERATION)).map_err(ConfigError::Generation)?;
+    pub fn with_generation(mut self, directory: &Path) -> Result<Self, ConfigError> {
+        let text = std::fs::read(directory.join(GENERATION)).map_err(ConfigError::Generation)?;
         let file: Generation =
             serde_json::from_slice(&text).map_err(|error| ConfigError::Generation(error.into()))?;
         let more = OneOrMore::ids(file.eos_token_id);
@@ -240,10 +240,10 @@ mod tests {
 
     #[test]
     fn end_tokens_of_both_files_are_used() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let ends = |generation: &str| {
-            std::fs::write(folder.path().join(GENERATION), generation).unwrap();
-            let config = with(r#","eos_token_id":3"#).unwrap().with_generation(folder.path());
+            std::fs::write(directory.path().join(GENERATION), generation).unwrap();
+            let config = with(r#","eos_token_id":3"#).unwrap().with_generation(directory.path());
             config.map(|config| config.end_tokens)
         };
         assert_eq!(ends(r#"{"eos_token_id":[7,3]}"#).unwrap(), [3, 7]);

@@ -69,10 +69,10 @@ struct Mapped<T> {
 }
 
 impl Weights {
-    pub fn map(folder: &Path, names: impl Iterator<Item = impl AsRef<str>>) -> Result<Self, WeightsError> {
+    pub fn map(directory: &Path, names: impl Iterator<Item = impl AsRef<str>>) -> Result<Self, WeightsError> {
         let mut tensors = BTreeMap::new();
         for name in names.filter(|name| name.as_ref().ends_with(".safetensors")) {
-            let path = folder.join(name.as_ref());
+            let path = directory.join(name.as_ref());
             let unreadable = |source| WeightsError::Unreadable { path: path.clone(), source };
             let file = File::open(&path).map_err(unreadable)?;
             // SAFETY: files of a model version are never changed in place; a new version is a new folder.

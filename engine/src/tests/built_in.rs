@@ -7,16 +7,16 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub fn model_folder() -> PathBuf {
+pub fn model_directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("model")
 }
 
-pub fn folder() -> PathBuf {
-    model_folder().join("house")
+pub fn directory() -> PathBuf {
+    model_directory().join("house")
 }
 
 pub fn json(name: &str) -> serde_json::Value {
-    serde_json::from_slice(&std::fs::read(model_folder().join(name)).unwrap()).unwrap()
+    serde_json::from_slice(&std::fs::read(model_directory().join(name)).unwrap()).unwrap()
 }
 
 /// A free port, and limits that the tests do not reach.
@@ -37,11 +37,11 @@ pub fn config(model_dir: PathBuf) -> Config {
     }
 }
 
-pub fn load(folder: &Path, threads: usize, isa: Isa) -> Model {
-    let manifest = crate::manifest::read(folder).unwrap();
-    let config = crate::model::config::read(folder).unwrap();
+pub fn load(directory: &Path, threads: usize, isa: Isa) -> Model {
+    let manifest = crate::manifest::read(directory).unwrap();
+    let config = crate::model::config::read(directory).unwrap();
     let cpu = Cpu::with_isa(NonZeroUsize::new(threads).unwrap(), isa).unwrap();
-    Model::load(folder, manifest.files.keys(), config, cpu).unwrap()
+    Model::load(directory, manifest.files.keys(), config, cpu).unwrap()
 }
 
 /// The logits at the end of each chunk of a single sequence.

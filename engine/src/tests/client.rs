@@ -22,7 +22,7 @@ pub struct Engine {
 }
 
 /// A response whose body is read as it arrives.
-pub struct Answer {
+pub struct Reply {
     pub status: u16,
     pub headers: HeaderMap,
     body: Incoming,
@@ -53,23 +53,23 @@ impl Engine {
         self.running.await.unwrap().unwrap();
     }
 
-    pub async fn post(&self, path: &str, body: Value) -> Answer {
+    pub async fn post(&self, path: &str, body: Value) -> Reply {
         post(self.address, path, &[], body).await
     }
 
-    pub async fn annotated(&self, path: &str, body: Value) -> Answer {
+    pub async fn annotated(&self, path: &str, body: Value) -> Reply {
         post(self.address, path, &ANNOTATED, body).await
     }
 
-    pub async fn get(&self, path: &str) -> Answer {
+    pub async fn get(&self, path: &str) -> Reply {
         get(self.address, path).await
     }
 
     /// The whole answer to a question.
     pub async fn ask(&self, question: &str, more: Value) -> String {
-        let answer = self.post(CHAT, asking(question, more)).await;
-        assert_eq!(answer.status, 200);
-        answer.json().await["choices"][0]["message"]["content"].as_str().unwrap().to_owned()
+        let response = self.post(CHAT, asking(question, more)).await;
+        assert_eq!(response.status, 200);
+        response.json().await["choices"][0]["message"]["content"].as_str().unwrap().to_owned()
     }
 
     pub async fn metric(&self, name: &str) -> f64 {
@@ -100,15 +100,15 @@ pub fn merged(mut body: Value, more: Value) -> Value {
     body
 }
 
-pub async fn get(address: SocketAddr, path: &str) -> Answer {
+pub async fn get(address: SocketAddr, path: &str) -> Reply {
     send(address, Request::get(path).header("host", "engine").body(Full::default()).unwrap()).await
 }
 
-pub async fn post(address: SocketAddr, path: &str, headers: &[(&str, &str)], body: Value) -> Answer {
+pub async fn post(address: SocketAddr, path: &str, headers: &[(&str, &str)], body: Value) -> Reply {
     post_bytes(address, path, headers, body.to_string().into_bytes()).await
 }
 
-pub async fn post_bytes(address: SocketAddr, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> Answer {
+pub async fn post_bytes(address: SocketAddr, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> Reply {
     let mut request = Request::post(path).header("host", "engine");
     for (name, value) in headers {
         request = request.header(*name, *value);
@@ -117,16 +117,16 @@ pub async fn post_bytes(address: SocketAddr, path: &str, headers: &[(&str, &str)
 }
 
 /// Uses a new connection, which closes when the answer is dropped.
-async fn send(address: SocketAddr, request: Request<Full<Bytes>>) -> Answer {
+async fn send(address: SocketAddr, request: Request<Full<Bytes>>) -> Reply {
     let connection = TokioIo::new(TcpStream::connect(address).await.unwrap());
     let (mut sender, connection) = http1::handshake(connection).await.unwrap();
     tokio::spawn(connection);
     let response: Response<Incoming> = sender.send_request(request).await.unwrap();
     let (parts, body) = response.into_parts();
-    Answer { status: parts.status.as_u16(), headers: parts.headers, body, framer: Framer::default() }
+    Reply { status: parts.status.as_u16(), headers: parts.headers, body, framer: Framer::default() }
 }
 
-impl Answer {
+impl Reply {
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", |value| value.to_str().unwrap())
     }

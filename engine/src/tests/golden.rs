@@ -41,7 +41,7 @@ fn greedy(model: &Model, prompt: &[u32], steps: usize) -> Vec<u32> {
 #[test]
 fn logits_at_every_position_are_hugging_faces() {
     let golden = built_in::json("golden.json");
-    let model = built_in::load(&built_in::folder(), 1, Isa::best_supported());
+    let model = built_in::load(&built_in::directory(), 1, Isa::best_supported());
     let mut worst = 0f32;
     for prompt in golden["prompts"].as_array().unwrap() {
         let logits = built_in::logits(&model, &ids(&prompt["ids"]), 1);
@@ -61,7 +61,7 @@ fn logits_at_every_position_are_hugging_faces() {
 #[test]
 fn greedy_tokens_are_hugging_faces() {
     let golden = built_in::json("golden.json");
-    let model = built_in::load(&built_in::folder(), 1, Isa::best_supported());
+    let model = built_in::load(&built_in::directory(), 1, Isa::best_supported());
     for prompt in golden["prompts"].as_array().unwrap() {
         let (name, wanted, top2) =
             (&prompt["name"], ids(&prompt["greedy_ids"]), pairs(&prompt["greedy_top2"]));
@@ -83,7 +83,7 @@ fn greedy_tokens_are_hugging_faces() {
 #[test]
 fn texts_become_the_same_tokens_and_back() {
     let golden = built_in::json("golden.json");
-    let tokenizer = Tokenizer::read(&built_in::folder()).unwrap();
+    let tokenizer = Tokenizer::read(&built_in::directory()).unwrap();
     for case in golden["tokenizer"].as_array().unwrap() {
         let text = case["text"].as_str().unwrap();
         let found = tokenizer.encode(text, case["add_special_tokens"].as_bool().unwrap()).unwrap();
@@ -109,9 +109,9 @@ fn texts_become_the_same_tokens_and_back() {
 #[test]
 fn messages_become_the_same_prompt() {
     let golden = built_in::json("golden.json");
-    let tokenizer = Tokenizer::read(&built_in::folder()).unwrap();
-    let manifest = crate::manifest::read(&built_in::folder()).unwrap();
-    let template = ChatTemplate::read(&built_in::folder(), &manifest).unwrap();
+    let tokenizer = Tokenizer::read(&built_in::directory()).unwrap();
+    let manifest = crate::manifest::read(&built_in::directory()).unwrap();
+    let template = ChatTemplate::read(&built_in::directory(), &manifest).unwrap();
     let render = |case: &Value, generation: bool| {
         let messages: Vec<Message> = serde_json::from_value(case["messages"].clone()).unwrap();
         template.render(&messages, generation, 0)

@@ -45,8 +45,8 @@ fn together(model: &Model, sequences: &[Vec<u32>], chunk: usize) -> Vec<Vec<Vec<
     unreachable!("sequences are finite")
 }
 
-fn check(folder: &Path, length: usize) {
-    let model = built_in::load(folder, 1, Isa::Baseline);
+fn check(directory: &Path, length: usize) {
+    let model = built_in::load(directory, 1, Isa::Baseline);
     let sequences: Vec<Vec<u32>> = (0..8).map(|seed| tokens(seed, length - 3 * seed as usize)).collect();
     // The measure of everything: each token decoded alone, on one thread, with the plainest instructions.
     let alone: Vec<Vec<Vec<f32>>> =
@@ -72,7 +72,7 @@ fn check(folder: &Path, length: usize) {
     compare(&model, 5, 11, "both");
     for isa in Isa::supported() {
         for threads in 1..=4 {
-            let model = built_in::load(folder, threads, isa);
+            let model = built_in::load(directory, threads, isa);
             compare(&model, 8, 1, &format!("{isa:?}, {threads} threads"));
             compare(&model, 3, 19, &format!("{isa:?}, {threads} threads"));
         }
@@ -81,7 +81,7 @@ fn check(folder: &Path, length: usize) {
 
 #[test]
 fn the_built_in_model_has_the_same_bits_in_every_way() {
-    check(&built_in::folder(), 60);
+    check(&built_in::directory(), 60);
 }
 
 #[test]
@@ -91,8 +91,8 @@ fn models_of_odd_shapes_have_the_same_bits_in_every_way() {
         tiny::Shape { tied: true, dtype: Dtype::BF16, kv_heads: 1, head_dim: 18, ..tiny::ODD },
         tiny::Shape { dtype: Dtype::F16, heads: 2, kv_heads: 2, head_dim: 64, ..tiny::ODD },
     ] {
-        let folder = tempfile::tempdir().unwrap();
-        tiny::write(folder.path(), shape);
-        check(folder.path(), 50);
+        let directory = tempfile::tempdir().unwrap();
+        tiny::write(directory.path(), shape);
+        check(directory.path(), 50);
     }
 }

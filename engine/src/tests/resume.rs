@@ -5,7 +5,7 @@ use crate::penalty::Penalties;
 use crate::sample::Sampler;
 use crate::sequence::{NotResumable, Progress, Sequence, Task};
 use crate::stop::Piece;
-use crate::tests::client::{ANNOTATED, Answer, CHAT, COMPLETIONS, Engine, Event, asking, post_bytes};
+use crate::tests::client::{ANNOTATED, CHAT, COMPLETIONS, Engine, Event, Reply, asking, post_bytes};
 use crate::tests::{built_in, tiny};
 use crate::tokenizer::Tokenizer;
 use proptest::prelude::*;
@@ -24,14 +24,14 @@ fn line(path: &str, begun: &[Event], prompt: PrefixHash) -> ResumeLine {
     ResumeLine { path: path.to_owned(), token_ids, hash, seed: u64::MAX }
 }
 
-async fn resume(engine: &Engine, line: &ResumeLine, body: &Value) -> Answer {
+async fn resume(engine: &Engine, line: &ResumeLine, body: &Value) -> Reply {
     let sent = [line.to_line(), body.to_string().into_bytes()].concat();
     post_bytes(engine.address, header::RESUME_PATH, &ANNOTATED, sent).await
 }
 
 /// All events except the load comment, which always differs.
-async fn lines(answer: Answer) -> Vec<Event> {
-    answer.events().await.into_iter().filter(|event| event.comment.is_none()).collect()
+async fn lines(response: Reply) -> Vec<Event> {
+    response.events().await.into_iter().filter(|event| event.comment.is_none()).collect()
 }
 
 /// Reads an answer from one engine, and resumes it after each of its events on the other. Returns the uninterrupted
@@ -61,10 +61,10 @@ async fn check(one: &Engine, other: &Engine, path: &str, body: Value) -> Vec<Eve
 }
 
 /// Two engines with the same model and different steps.
-async fn pair(folder: &std::path::Path) -> (Engine, Engine) {
-    let one = Engine::start(built_in::config(folder.to_owned())).await;
+async fn pair(directory: &std::path::Path) -> (Engine, Engine) {
+    let one = Engine::start(built_in::config(directory.to_owned())).await;
     let threads = NonZeroUsize::new(2).unwrap();
-    let other = Config { threads, prefill_chunk: 7, slots: 5, ..built_in::config(folder.to_owned()) };
+    let other = Config { threads, prefill_chunk: 7, slots: 5, ..built_in::config(directory.to_owned()) };
     (one, Engine::start(other).await)
 }
 
@@ -74,7 +74,7 @@ fn holds_back(events: &[Event]) -> bool {
 
 #[tokio::test]
 async fn a_chat_can_be_resumed_after_any_event() {
-    let (one, other) = pair(&built_in::folder()).await;
+    let (one, other) = pair(&built_in::directory()).await;
     let question = "What is Rhumb?";
     let unsure = json!({"temperature": 2, "max_tokens": 40, "ignore_eos": true, "stream": true});
     let with = |more: Value| {
@@ -103,7 +103,7 @@ async fn a_chat_can_be_resumed_after_any_event() {
 
 #[tokio::test]
 async fn a_completion_can_be_resumed_after_any_event() {
-    let (one, other) = pair(&built_in::folder()).await;
+    let (one, other) = pair(&built_in::directory()).await;
     let with = |more: Value| {
         let mut all = json!({"model": "m", "prompt": "Routing is a pure decision. Hard", "max_tokens": 30});
         all.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -123,9 +123,9 @@ async fn a_completion_can_be_resumed_after_any_event() {
 /// The tokens of this model are single bytes, and most of its output is not text.
 #[tokio::test]
 async fn incomplete_characters_can_be_resumed_up_to_the_end_of_the_context() {
-    let folder = tempfile::tempdir().unwrap();
-    tiny::write(folder.path(), tiny::ODD);
-    let (one, other) = pair(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    tiny::write(directory.path(), tiny::ODD);
+    let (one, other) = pair(directory.path()).await;
     let bias: serde_json::Map<String, Value> =
         "aé€😀".bytes().map(|byte| (byte.to_string(), json!(if byte < 128 { 5 } else { 9 }))).collect();
     let more =
@@ -143,7 +143,7 @@ async fn incomplete_characters_can_be_resumed_up_to_the_end_of_the_context() {
 
 #[tokio::test]
 async fn streams_that_cannot_be_resumed_fail_with_a_protocol_error() {
-    let engine = Engine::start(built_in::config(built_in::folder())).await;
+    let engine = Engine::start(built_in::config(built_in::directory())).await;
     let body = asking("What is Rhumb?", json!({"max_tokens": 3}));
     let good = ResumeLine {
         path: CHAT.to_owned(),
@@ -152,9 +152,9 @@ async fn streams_that_cannot_be_resumed_fail_with_a_protocol_error() {
         seed: 1,
     };
     let refused = async |sent: Vec<u8>, headers: &[(&str, &str)]| {
-        let answer = post_bytes(engine.address, header::RESUME_PATH, headers, sent).await;
-        assert_eq!((answer.status, answer.header("rhumb-failure")), (400, "protocol"));
-        assert_eq!(answer.json().await["error"]["code"], "protocol");
+        let response = post_bytes(engine.address, header::RESUME_PATH, headers, sent).await;
+        assert_eq!((response.status, response.header("rhumb-failure")), (400, "protocol"));
+        assert_eq!(response.json().await["error"]["code"], "protocol");
     };
     let with = |line: ResumeLine| [line.to_line(), body.to_string().into_bytes()].concat();
     refused(body.to_string().into_bytes(), &ANNOTATED).await;
@@ -178,12 +178,12 @@ async fn streams_that_cannot_be_resumed_fail_with_a_protocol_error() {
 
 #[tokio::test]
 async fn a_resume_counts_as_prefill_and_not_as_generation() {
-    let engine = Engine::start(built_in::config(built_in::folder())).await;
+    let engine = Engine::start(built_in::config(built_in::directory())).await;
     let body = asking("What is Rhumb?", json!({"ignore_eos": true, "max_tokens": 60}));
-    let answer = engine.annotated(CHAT, body.clone()).await;
-    let prompt = answer.header("rhumb-prefix-hash").parse().unwrap();
-    let prompt_tokens: f64 = answer.header("rhumb-prompt-tokens").parse().unwrap();
-    let events = lines(answer).await;
+    let response = engine.annotated(CHAT, body.clone()).await;
+    let prompt = response.header("rhumb-prefix-hash").parse().unwrap();
+    let prompt_tokens: f64 = response.header("rhumb-prompt-tokens").parse().unwrap();
+    let events = lines(response).await;
     lines(resume(&engine, &line(CHAT, &events[..50], prompt), &body).await).await;
     let released = id(&events[49]).position as f64;
     assert_eq!(engine.metric("rhumb_engine_prompt_tokens_total").await, 2.0 * prompt_tokens + released);
@@ -222,9 +222,9 @@ proptest! {
         ignore_eos: bool,
     ) {
         thread_local!(static TOKENIZER: Tokenizer = {
-            let folder = tempfile::tempdir().unwrap();
-            tiny::write(folder.path(), tiny::ODD);
-            Tokenizer::read(folder.path()).unwrap()
+            let directory = tempfile::tempdir().unwrap();
+            tiny::write(directory.path(), tiny::ODD);
+            Tokenizer::read(directory.path()).unwrap()
         });
         TOKENIZER.with(|tokenizer| {
             let mut tokens: Vec<u32> = tokens.into_iter().map(u32::from).collect();

@@ -4,7 +4,7 @@ use crate::Config;
 use crate::queue::{Command, Queue};
 use crate::tests::built_in;
 use crate::tests::client::{
-    self, ANNOTATED, Answer, CHAT, COMPLETIONS, Engine, Event, REQUEST_ID, asking, merged, post,
+    self, ANNOTATED, CHAT, COMPLETIONS, Engine, Event, REQUEST_ID, Reply, asking, merged, post,
 };
 use crate::tokenizer::Tokenizer;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use std::time::Duration;
 use types::{EventId, LoadFrame, LoadState, PrefixHash, StreamPosition};
 
 fn config() -> Config {
-    built_in::config(built_in::folder())
+    built_in::config(built_in::directory())
 }
 
 async fn engine() -> Engine {
@@ -34,16 +34,16 @@ struct Annotated {
     prompt_tokens: u64,
 }
 
-async fn read_annotated(answer: Answer) -> Annotated {
-    assert_eq!((answer.status, answer.header("content-type")), (200, "text/event-stream"));
-    assert_eq!(answer.header("rhumb-replica"), "us-east/n1/0-0");
-    let prompt_tokens = answer.header("rhumb-prompt-tokens").parse().unwrap();
-    let load: LoadFrame = answer.header("rhumb-load").parse().unwrap();
+async fn read_annotated(response: Reply) -> Annotated {
+    assert_eq!((response.status, response.header("content-type")), (200, "text/event-stream"));
+    assert_eq!(response.header("rhumb-replica"), "us-east/n1/0-0");
+    let prompt_tokens = response.header("rhumb-prompt-tokens").parse().unwrap();
+    let load: LoadFrame = response.header("rhumb-load").parse().unwrap();
     assert_eq!(load.state, LoadState::Serving);
-    let mut position = StreamPosition::start(answer.header("rhumb-prefix-hash").parse().unwrap());
+    let mut position = StreamPosition::start(response.header("rhumb-prefix-hash").parse().unwrap());
     let mut whole =
         Annotated { text: String::new(), ids: Vec::new(), finish_reason: String::new(), prompt_tokens };
-    let events = answer.events().await;
+    let events = response.events().await;
     let [chunks @ .., comment, done] = events.as_slice() else { panic!("{events:?}") };
     assert!(done.is_done() && done.id.is_none());
     let last_load: LoadFrame =
@@ -86,10 +86,10 @@ async fn questions_from_the_training_data_are_answered_exactly() {
 #[tokio::test]
 async fn the_ids_of_an_annotated_stream_match_its_tokens() {
     let engine = engine().await;
-    let answer = engine.annotated(CHAT, asking("What is Rhumb?", json!({"model": "anything"}))).await;
-    let prompt_hash: PrefixHash = answer.header("rhumb-prefix-hash").parse().unwrap();
-    let whole = read_annotated(answer).await;
-    let tokenizer = Tokenizer::read(&built_in::folder()).unwrap();
+    let response = engine.annotated(CHAT, asking("What is Rhumb?", json!({"model": "anything"}))).await;
+    let prompt_hash: PrefixHash = response.header("rhumb-prefix-hash").parse().unwrap();
+    let whole = read_annotated(response).await;
+    let tokenizer = Tokenizer::read(&built_in::directory()).unwrap();
     let prompt = tokenizer.encode("<|bos|><|user|>What is Rhumb?<|end|><|assistant|>", false).unwrap();
     assert_eq!(prompt_hash, PrefixHash::of_prompt(&prompt));
     assert_eq!(whole.prompt_tokens, prompt.len() as u64);
@@ -139,7 +139,7 @@ async fn chunks_have_openai_s_form() {
 async fn completions_continue_text_and_tokens() {
     let engine = engine().await;
     let prompt = "Routing is a pure decision. Hard filters come";
-    let tokenizer = Tokenizer::read(&built_in::folder()).unwrap();
+    let tokenizer = Tokenizer::read(&built_in::directory()).unwrap();
     let ids = tokenizer.encode(prompt, true).unwrap();
     let ask = async |prompt: Value, echo: bool| {
         let body = json!({"model": "m", "prompt": prompt, "temperature": 0, "max_tokens": 20, "echo": echo});
@@ -157,7 +157,7 @@ async fn completions_continue_text_and_tokens() {
 }
 
 #[tokio::test]
-async fn answers_end_as_the_request_says() {
+async fn responses_end_as_the_request_says() {
     let engine = engine().await;
     let question = "What is Rhumb?";
     let natural = engine.ask(question, json!({})).await;
@@ -167,7 +167,7 @@ async fn answers_end_as_the_request_says() {
         read_annotated(engine.annotated(CHAT, asking(question, json!({"stop": "obal traf"}))).await).await;
     assert_eq!(mid_word.text, natural[..natural.find("obal traf").unwrap()]);
     assert_eq!(mid_word.finish_reason, "stop");
-    let tokenizer = Tokenizer::read(&built_in::folder()).unwrap();
+    let tokenizer = Tokenizer::read(&built_in::directory()).unwrap();
     assert!(tokenizer.decode(&mid_word.ids).unwrap().contains("obal traf"), "its tokens were generated");
 
     let on = async |more: Value| read_annotated(engine.annotated(CHAT, asking(question, more)).await).await;
@@ -285,7 +285,7 @@ async fn all_sampled(engine: &Engine, at_once: bool) -> Vec<Vec<u32>> {
 }
 
 #[tokio::test]
-async fn other_requests_do_not_change_a_sampled_answer() {
+async fn other_requests_do_not_change_a_sampled_response() {
     let reference = engine().await;
     let alone = all_sampled(&reference, false).await;
     assert_eq!(all_sampled(&reference, true).await, alone);
@@ -381,9 +381,9 @@ async fn a_drain_finishes_running_requests() {
 async fn mistakes_of_clients_are_reported_like_openai_does() {
     let engine = engine().await;
     let error = async |path: &str, body: Value| {
-        let answer = engine.annotated(path, body).await;
-        let (status, failure) = (answer.status, answer.header("rhumb-failure").to_owned());
-        let error = answer.json().await["error"].clone();
+        let response = engine.annotated(path, body).await;
+        let (status, failure) = (response.status, response.header("rhumb-failure").to_owned());
+        let error = response.json().await["error"].clone();
         assert!(failure.is_empty(), "the client's mistake is not the node's: {error}");
         (status, error["code"].as_str().unwrap().to_owned())
     };
@@ -420,8 +420,8 @@ async fn mistakes_of_clients_are_reported_like_openai_does() {
     for (name, value) in
         [("rhumb-protocol", "2"), ("rhumb-stream", "plain"), ("rhumb-seed", "x"), ("rhumb-request-id", "1")]
     {
-        let answer = post(engine.address, CHAT, &[(name, value)], asking("Hello", json!({}))).await;
-        assert_eq!((answer.status, answer.header("rhumb-failure")), (400, "protocol"), "{name}");
+        let response = post(engine.address, CHAT, &[(name, value)], asking("Hello", json!({}))).await;
+        assert_eq!((response.status, response.header("rhumb-failure")), (400, "protocol"), "{name}");
     }
     // One token still fits after a prompt that is one token shorter than the context.
     let last =
@@ -438,9 +438,9 @@ async fn models_and_aliases_are_listed() {
     assert_eq!((&list["object"], &list["data"][0]["id"]), (&json!("list"), &json!("house")));
     assert_eq!(engine.get("/v1/models/house").await.json().await["object"], "model");
     for unknown in ["/v1/models/other", "/v1/models/%ff"] {
-        let answer = engine.get(unknown).await;
-        assert_eq!(answer.status, 404);
-        assert_eq!(answer.json().await["error"]["code"], "model_not_found");
+        let response = engine.get(unknown).await;
+        assert_eq!(response.status, 404);
+        assert_eq!(response.json().await["error"]["code"], "model_not_found");
     }
     let ready = engine.get("/readyz").await;
     assert_eq!((ready.status, ready.header("rhumb-replica")), (200, "us-east/n1/0-0"));

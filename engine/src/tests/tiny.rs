@@ -34,7 +34,7 @@ pub const CONTEXT: usize = 96;
 /// 256 bytes, then beginning and end.
 const VOCABULARY: usize = 258;
 
-pub fn write(folder: &Path, shape: Shape) {
+pub fn write(directory: &Path, shape: Shape) {
     let Shape { hidden, intermediate, layers, heads, kv_heads, head_dim, tied, dtype } = shape;
     let mut tensors = vec![("model.embed_tokens".to_owned(), vec![VOCABULARY, hidden])];
     for layer in 0..layers {
@@ -80,21 +80,21 @@ pub fn write(folder: &Path, shape: Shape) {
         ("tokenizer.json", serde_json::to_vec(&tokenizer()).unwrap()),
         ("tokenizer_config.json", serde_json::to_vec(&tokenizer_config).unwrap()),
     ] {
-        std::fs::write(folder.join(name), bytes).unwrap();
+        std::fs::write(directory.join(name), bytes).unwrap();
     }
-    write_manifest(folder);
+    write_manifest(directory);
 }
 
 /// Writes a manifest of the files that are in the folder now.
-pub fn write_manifest(folder: &Path) {
+pub fn write_manifest(directory: &Path) {
     let mut files = BTreeMap::new();
     for name in ["model.safetensors", "config.json", "tokenizer.json", "tokenizer_config.json"] {
-        files.insert(name, crate::manifest::digest(&folder.join(name)).unwrap());
+        files.insert(name, crate::manifest::digest(&directory.join(name)).unwrap());
     }
     let manifest = json!({
         "architecture": "llama", "context_length": CONTEXT, "dtype": "float32", "files": files, "name": "tiny",
     });
-    std::fs::write(folder.join("manifest.json"), serde_json::to_vec(&manifest).unwrap()).unwrap();
+    std::fs::write(directory.join("manifest.json"), serde_json::to_vec(&manifest).unwrap()).unwrap();
 }
 
 fn numbers(shape: &[usize], dtype: Dtype, state: &mut u64) -> Vec<u8> {

@@ -37,10 +37,10 @@ pub enum HandoverError {
     Offer(#[source] io::Error),
     #[error("the connection to the other process failed")]
     Conversation(#[source] io::Error),
-    #[error("the other process did not respond within {} s", ANSWER_MAX.as_secs())]
+    #[error("the other process did not respond within {} s", RESPONSE_TIMEOUT.as_secs())]
     Late,
     #[error("the other process runs as user {found}, this process as user {own}; run both as one user")]
-    Stranger { found: u32, own: u32 },
+    OtherUser { found: u32, own: u32 },
     #[error(
         "the other process uses version {found} of the handover protocol, this process version {VERSION}"
     )]
@@ -107,7 +107,7 @@ impl ListeningSockets {
         let Some(path) = path else { return Ok(Self { from: None, offer: None }) };
         let from = match UnixStream::connect(path).await {
             Ok(stream) => {
-                let asked = timeout(ANSWER_MAX, ask(&stream)).await.unwrap_or(Err(HandoverError::Late));
+                let asked = timeout(RESPONSE_TIMEOUT, ask(&stream)).await.unwrap_or(Err(HandoverError::Late));
                 Some((stream, asked?))
             }
             // A process that has ended leaves its Unix socket behind, but no listening sockets.
@@ -153,7 +153,7 @@ impl ListeningSockets {
                 stream.read_u8().await
             };
             // If the other process has crashed, it has left as well. This process serves in any case.
-            let left = timeout(ANSWER_MAX, reported).await;
+            let left = timeout(RESPONSE_TIMEOUT, reported).await;
             tracing::info!(agreed = matches!(left, Ok(Ok(LEFT))), "took over from another process");
         }
         systemd::ready();
@@ -228,7 +228,7 @@ fn has_no_listener(error: &io::Error) -> bool {
 fn same_user(stream: &UnixStream) -> Result<(), HandoverError> {
     let found = stream.peer_cred().map_err(HandoverError::Conversation)?.uid();
     let own = rustix::process::geteuid().as_raw();
-    if found == own { Ok(()) } else { Err(HandoverError::Stranger { found, own }) }
+    if found == own { Ok(()) } else { Err(HandoverError::OtherUser { found, own }) }
 }
 
 async fn ask(stream: &UnixStream) -> Result<Vec<(SocketKind, Socket)>, HandoverError> {
@@ -312,7 +312,7 @@ const VERSION: u8 = 1;
 const SERVING: u8 = b'S';
 const LEFT: u8 = b'L';
 /// A running process answers at once.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The intent is on disk, or arrives from a voter within seconds. A process without it after this time has another
 /// problem.
 pub const READY_MAX: Duration = Duration::from_secs(60);

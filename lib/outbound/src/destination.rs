@@ -9,7 +9,7 @@ use std::str::FromStr;
 /// without TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Destination {
-    Folder(PathBuf),
+    Directory(PathBuf),
     S3 {
         bucket: String,
         /// Without slashes at both ends. Empty for the whole bucket.
@@ -33,9 +33,9 @@ impl FromStr for Destination {
     type Err = BadDestination;
 
     fn from_str(text: &str) -> Result<Self, BadDestination> {
-        if let Some(folder) = text.strip_prefix("file://") {
-            return match folder.starts_with('/') {
-                true => Ok(Self::Folder(folder.into())),
+        if let Some(directory) = text.strip_prefix("file://") {
+            return match directory.starts_with('/') {
+                true => Ok(Self::Directory(directory.into())),
                 false => Err(BadDestination::Relative(text.to_owned())),
             };
         }
@@ -59,7 +59,7 @@ impl FromStr for Destination {
 impl fmt::Display for Destination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Folder(folder) => write!(f, "file://{}", folder.display()),
+            Self::Directory(directory) => write!(f, "file://{}", directory.display()),
             Self::S3 { bucket, prefix } if prefix.is_empty() => write!(f, "s3://{bucket}"),
             Self::S3 { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
         }

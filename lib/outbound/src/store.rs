@@ -24,9 +24,9 @@ pub type Connected = (Arc<dyn ObjectStore>, Path);
 /// Creates the folder if necessary, closed to other users of the host. An existing one keeps its mode. Does not connect
 /// to S3 yet.
 pub fn create(destination: &Destination) -> Result<Connected, OpenError> {
-    if let Destination::Folder(folder) = destination {
+    if let Destination::Directory(directory) = destination {
         let failed = |source| OpenError::Make { destination: destination.clone(), source };
-        DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
     }
     open(destination)
 }
@@ -34,10 +34,10 @@ pub fn create(destination: &Destination) -> Result<Connected, OpenError> {
 pub fn open(destination: &Destination) -> Result<Connected, OpenError> {
     let failed = |source| OpenError::Open { destination: destination.clone(), source: Box::new(source) };
     match destination {
-        Destination::Folder(folder) => {
-            let folder = LocalFileSystem::new_with_prefix(folder).map_err(failed)?;
+        Destination::Directory(directory) => {
+            let directory = LocalFileSystem::new_with_prefix(directory).map_err(failed)?;
             // The usage log deletes records once they are exported, so files must survive a power failure.
-            Ok((Arc::new(folder.with_fsync(true)), Path::default()))
+            Ok((Arc::new(directory.with_fsync(true)), Path::default()))
         }
         Destination::S3 { bucket, prefix } => {
             let s3 = crate::buckets::s3(bucket).and_then(|s3| s3.with_retry(RETRY).build());

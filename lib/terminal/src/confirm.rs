@@ -15,9 +15,9 @@ pub fn confirm(question: &str, yes: bool) -> anyhow::Result<bool> {
     }
     let mut stderr = std::io::stderr();
     let _ = write!(stderr, "{question} [y/N] ").and_then(|()| stderr.flush());
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    let goes_on = matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes");
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line)?;
+    let goes_on = matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes");
     if !goes_on {
         say!("nothing was changed");
     }

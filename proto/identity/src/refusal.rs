@@ -211,8 +211,8 @@ mod tests {
         assert!(is_due("e1", 0) && is_due("e2", 1));
         assert!(!is_due("e1", 59));
         assert!(is_due("e1", 60));
-        let strangers = (0..1_000).filter(|number| is_due(&format!("s{number}"), 61)).count();
-        assert_eq!(strangers, PEERS_MAX - 1, "e1 was warned of a second ago");
+        let warned = (0..1_000).filter(|number| is_due(&format!("s{number}"), 61)).count();
+        assert_eq!(warned, PEERS_MAX - 1, "e1 was warned of a second ago");
     }
 
     #[test]

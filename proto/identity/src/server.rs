@@ -10,7 +10,7 @@ pub use unauthenticated::{UNAUTHENTICATED_MAX, UNAUTHENTICATED_PER_HOST_MAX, Una
 use crate::live::Live;
 use crate::name::{Name, Subject};
 use crate::refusal::{Refusal, Refused as RefusedCertificate, Warnings, remembering, utc};
-use crate::stranger::{self, Stranger};
+use crate::stranger::{self, UnauthenticatedPeer};
 use crate::tls::{PeerError, subject};
 use crate::trusted::Chain;
 use hyper::body::{Body, Incoming};
@@ -82,7 +82,7 @@ pub trait Service: Send + Sync + 'static {
     /// Answers a caller that has no valid certificate. Only servers of voters let these in.
     fn receive(
         &self,
-        _stranger: Stranger,
+        _peer: UnauthenticatedPeer,
         _question: Question,
     ) -> impl Future<Output = Option<Reply>> + Send {
         std::future::ready(None)
@@ -244,12 +244,12 @@ impl Server {
                 Ok(begun) => begun,
                 Err(error) => return Err((error, acceptor.take_io())),
             };
-            let is_stranger = self.identity.current().name().role == Role::ControlPlane
+            let is_bootstrap = self.identity.current().name().role == Role::ControlPlane
                 && begun
                     .client_hello()
                     .alpn()
                     .is_some_and(|mut offered| offered.any(|it| it == stranger::PROTOCOL));
-            let config = if is_stranger { stranger::config(&self.identity) } else { self.config.clone() };
+            let config = if is_bootstrap { stranger::config(&self.identity) } else { self.config.clone() };
             begun.into_stream(config).into_fallible().await.map_err(|(error, stream)| (error, Some(stream)))
         };
         timeout(HANDSHAKE_MAX, handshake)
@@ -310,11 +310,11 @@ impl Server {
     ) {
         let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let unanswered = TaskTracker::new();
-        let answer = service_fn(|request| {
+        let handler = service_fn(|request| {
             let response = unanswered.track_future(service.clone().answer(peer.clone(), request));
             async move { Ok::<_, Infallible>(response.await) }
         });
-        let connection = self.settings(&peer).serve_connection(TokioIo::new(stream), answer);
+        let connection = self.settings(&peer).serve_connection(TokioIo::new(stream), handler);
         tokio::pin!(connection);
         let ended = tokio::select! {
             ended = after_others(connection.as_mut(), &unanswered) => ended,
@@ -378,10 +378,10 @@ fn after_others<F: Future>(
 }
 
 async fn receive(mut stream: TlsStream<TcpStream>, from: SocketAddr, service: &impl Service) {
-    let Ok(Ok((stranger, question))) = timeout(HANDSHAKE_MAX, stranger::read(&mut stream, from)).await else {
+    let Ok(Ok((peer, question))) = timeout(HANDSHAKE_MAX, stranger::read(&mut stream, from)).await else {
         return;
     };
-    let Some(reply) = service.receive(stranger, question).await else { return };
+    let Some(reply) = service.receive(peer, question).await else { return };
     // A caller that has left asks again.
     let _ = timeout(HANDSHAKE_MAX, stranger::send(&mut stream, &reply)).await;
 }

@@ -29,7 +29,7 @@ use types::access::{Digest, Role, Trust};
 
 /// The other end of a voter's connection.
 #[derive(Debug, Clone)]
-pub struct Stranger {
+pub struct UnauthenticatedPeer {
     pub from: SocketAddr,
     /// From a certificate of this cluster that was not revoked, but may have expired.
     pub was: Option<Subject>,
@@ -99,12 +99,12 @@ pub(crate) fn config(live: &Live) -> Arc<ServerConfig> {
 pub(crate) async fn read(
     stream: &mut server::TlsStream<TcpStream>,
     from: SocketAddr,
-) -> io::Result<(Stranger, Question)> {
+) -> io::Result<(UnauthenticatedPeer, Question)> {
     let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let was = shown.and_then(|shown| subject(shown).ok());
     let has_expired =
         shown.and_then(|it| validity(it).ok()).is_none_or(|(_, end)| end <= OffsetDateTime::now_utc());
-    Ok((Stranger { from, was, has_expired }, receive(stream, QUESTION_BYTES_MAX).await?))
+    Ok((UnauthenticatedPeer { from, was, has_expired }, receive(stream, QUESTION_BYTES_MAX).await?))
 }
 
 /// One line of JSON.

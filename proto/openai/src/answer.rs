@@ -28,7 +28,7 @@ pub struct Assembler {
 
 /// Why the chunks do not make an answer.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BrokenAnswer {
+pub enum BrokenResponse {
     #[error("a chunk of the stream is malformed")]
     BadChunk,
     #[error("the stream ended without a finish reason")]
@@ -65,14 +65,14 @@ impl Assembler {
     }
 
     /// Adds a chunk: the data of one event.
-    pub fn add(&mut self, data: &[u8]) -> Result<(), BrokenAnswer> {
-        let chunk: Chunk<'_> = serde_json::from_slice(data).map_err(|_| BrokenAnswer::BadChunk)?;
+    pub fn add(&mut self, data: &[u8]) -> Result<(), BrokenResponse> {
+        let chunk: Chunk<'_> = serde_json::from_slice(data).map_err(|_| BrokenResponse::BadChunk)?;
         let Chunk { id, created, model, choices } = chunk;
         self.head.get_or_insert_with(|| Head { id: id.into_owned(), created, model: model.into_owned() });
         for choice in choices {
             if choice.index > 0 {
                 // Edges request a single choice.
-                return Err(BrokenAnswer::BadChunk);
+                return Err(BrokenResponse::BadChunk);
             }
             let delta = choice.delta.unwrap_or_default();
             let text = match self.endpoint {
@@ -89,7 +89,7 @@ impl Assembler {
                 let joined = self.logprobs.get_or_insert_default();
                 joined.add(logprobs);
                 if joined.bytes() > LOGPROBS_BYTES_MAX {
-                    return Err(BrokenAnswer::TooLong);
+                    return Err(BrokenResponse::TooLong);
                 }
             }
             self.finish_reason = self.finish_reason.or(choice.finish_reason);
@@ -98,7 +98,7 @@ impl Assembler {
     }
 
     /// A call's id and name are in its first part, its arguments in several.
-    fn add_to_call(&mut self, part: ToolCallPart<'_>) -> Result<(), BrokenAnswer> {
+    fn add_to_call(&mut self, part: ToolCallPart<'_>) -> Result<(), BrokenResponse> {
         let function = part.function.unwrap_or_default();
         let [id, name, arguments] = [part.id, function.name, function.arguments];
         let [id, name, arguments] = [self.held(id)?, self.held(name)?, self.held(arguments)?];
@@ -110,16 +110,16 @@ impl Assembler {
         Ok(())
     }
 
-    fn held<'a>(&mut self, text: Option<Cow<'a, str>>) -> Result<Cow<'a, str>, BrokenAnswer> {
+    fn held<'a>(&mut self, text: Option<Cow<'a, str>>) -> Result<Cow<'a, str>, BrokenResponse> {
         let text = text.unwrap_or_default();
         self.held += text.len();
-        if self.held > TEXT_BYTES_MAX { Err(BrokenAnswer::TooLong) } else { Ok(text) }
+        if self.held > TEXT_BYTES_MAX { Err(BrokenResponse::TooLong) } else { Ok(text) }
     }
 
     /// Returns the whole answer as JSON.
-    pub fn finish(self, usage: Usage) -> Result<String, BrokenAnswer> {
-        let head = self.head.ok_or(BrokenAnswer::Unfinished)?;
-        let finish_reason = self.finish_reason.ok_or(BrokenAnswer::Unfinished)?;
+    pub fn finish(self, usage: Usage) -> Result<String, BrokenResponse> {
+        let head = self.head.ok_or(BrokenResponse::Unfinished)?;
+        let finish_reason = self.finish_reason.ok_or(BrokenResponse::Unfinished)?;
         let is_text_only = self.refusal.is_empty() && self.tool_calls.is_empty();
         let json = match self.endpoint {
             Endpoint::Chat => serde_json::to_string(&ChatCompletion {
@@ -127,9 +127,9 @@ impl Assembler {
                 object: "chat.completion",
                 created: head.created,
                 model: &head.model,
-                choices: [ChatAnswer {
+                choices: [WholeChatChoice {
                     index: 0,
-                    message: AnswerMessage {
+                    message: ResponseMessage {
                         role: "assistant",
                         // An answer that only calls tools or refuses has no content, rather than an empty text.
                         content: (!self.text.is_empty() || is_text_only).then_some(&self.text),
@@ -146,7 +146,7 @@ impl Assembler {
                 object: TEXT_COMPLETION,
                 created: head.created,
                 model: &head.model,
-                choices: [CompletionAnswer {
+                choices: [WholeCompletionChoice {
                     index: 0,
                     text: &self.text,
                     logprobs: self.logprobs.as_ref().map(Joined::of_completion),
@@ -241,14 +241,14 @@ struct ChatCompletion<'a> {
     object: &'static str,
     created: u64,
     model: &'a str,
-    choices: [ChatAnswer<'a>; 1],
+    choices: [WholeChatChoice<'a>; 1],
     usage: Usage,
 }
 
 #[derive(Serialize)]
-struct ChatAnswer<'a> {
+struct WholeChatChoice<'a> {
     index: u32,
-    message: AnswerMessage<'a>,
+    message: ResponseMessage<'a>,
     logprobs: Option<Box<RawValue>>,
     finish_reason: FinishReason,
 }
@@ -259,12 +259,12 @@ struct Completion<'a> {
     object: &'static str,
     created: u64,
     model: &'a str,
-    choices: [CompletionAnswer<'a>; 1],
+    choices: [WholeCompletionChoice<'a>; 1],
     usage: Usage,
 }
 
 #[derive(Serialize)]
-struct CompletionAnswer<'a> {
+struct WholeCompletionChoice<'a> {
     index: u32,
     text: &'a str,
     logprobs: Option<Box<RawValue>>,
@@ -272,7 +272,7 @@ struct CompletionAnswer<'a> {
 }
 
 #[derive(Serialize)]
-struct AnswerMessage<'a> {
+struct ResponseMessage<'a> {
     role: &'static str,
     content: Option<&'a String>,
     refusal: Option<&'a String>,
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn chat_answer_is_joined_from_chunks() {
+    fn chat_response_is_joined_from_chunks() {
         let mut whole = Assembler::new(Endpoint::Chat);
         whole.add(&chunk("Hello", None)).unwrap();
         whole.add(&chunk(" \"you\"", Some(FinishReason::Stop))).unwrap();
@@ -322,7 +322,7 @@ mod tests {
         insta::assert_snapshot!(whole.finish(Usage::new(3, 2)).unwrap());
 
         let second = of(r#"{"index":1,"delta":{"content":"x"}}"#);
-        assert_eq!(Assembler::new(Endpoint::Chat).add(second.as_bytes()), Err(BrokenAnswer::BadChunk));
+        assert_eq!(Assembler::new(Endpoint::Chat).add(second.as_bytes()), Err(BrokenResponse::BadChunk));
     }
 
     #[test]
@@ -350,18 +350,18 @@ mod tests {
     }
 
     #[test]
-    fn incomplete_answer_is_an_error() {
+    fn incomplete_response_is_an_error() {
         let mut half = Assembler::new(Endpoint::Chat);
         half.add(&chunk("Hel", None)).unwrap();
-        assert_eq!(half.finish(Usage::new(1, 1)), Err(BrokenAnswer::Unfinished));
-        assert_eq!(Assembler::new(Endpoint::Chat).add(b"{"), Err(BrokenAnswer::BadChunk));
+        assert_eq!(half.finish(Usage::new(1, 1)), Err(BrokenResponse::Unfinished));
+        assert_eq!(Assembler::new(Endpoint::Chat).add(b"{"), Err(BrokenResponse::BadChunk));
     }
 
     #[test]
-    fn too_long_answer_is_an_error() {
+    fn too_long_response_is_an_error() {
         let mut endless = Assembler::new(Endpoint::Chat);
         let piece = chunk(&"x".repeat(1 << 20), None);
         let refused = (0..20).find_map(|_| endless.add(&piece).err());
-        assert_eq!(refused, Some(BrokenAnswer::TooLong));
+        assert_eq!(refused, Some(BrokenResponse::TooLong));
     }
 }

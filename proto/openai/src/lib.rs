@@ -30,7 +30,7 @@ pub mod sse;
 pub mod translate;
 pub mod view;
 
-pub use answer::{Assembler, BrokenAnswer};
+pub use answer::{Assembler, BrokenResponse};
 pub use chunk::{ChatChunk, CompletionChunk, FinishReason, Usage};
 pub use error::{BadRequest, ErrorObject};
 pub use logprobs::{ChatLogprobs, CompletionLogprobs};

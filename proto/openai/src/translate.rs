@@ -19,7 +19,7 @@ pub(crate) mod names;
 pub(crate) mod reader;
 pub(crate) mod text;
 
-use crate::answer::BrokenAnswer;
+use crate::answer::BrokenResponse;
 use crate::error::ErrorObject;
 use crate::outline::Outline;
 use crate::sse::{DONE, Framer, write_comment};
@@ -50,7 +50,7 @@ pub struct Translation {
 /// Writes an answer in the form of one API. Each method appends the events of a stream to `out`.
 pub(crate) trait Writer: Send + Sync {
     fn add(&mut self, piece: Piece<'_>, out: &mut Vec<u8>);
-    fn finish(&mut self, end: End, out: &mut Vec<u8>) -> Result<(), BrokenAnswer>;
+    fn finish(&mut self, end: End, out: &mut Vec<u8>) -> Result<(), BrokenResponse>;
     fn fail(&mut self, error: &ErrorObject, out: &mut Vec<u8>);
     /// The answer as one object, after `finish`.
     fn whole(&self) -> String;
@@ -92,7 +92,7 @@ impl Translation {
     }
 
     /// Translates a whole answer.
-    pub fn whole(&mut self, chat: &[u8]) -> Result<String, BrokenAnswer> {
+    pub fn whole(&mut self, chat: &[u8]) -> Result<String, BrokenResponse> {
         // It is read as a stream of one chunk, whose events nobody gets.
         let (writer, mut unsent) = (&mut self.writer, Vec::new());
         self.reader.whole(chat, &mut |piece| writer.add(piece, &mut unsent))?;
@@ -117,8 +117,9 @@ impl Translation {
             return;
         }
         let (reader, writer) = (&mut self.reader, &mut self.writer);
-        let broken =
-            |broken: BrokenAnswer| ErrorObject::new(broken.to_string(), "server_error", "stream_interrupted");
+        let broken = |broken: BrokenResponse| {
+            ErrorObject::new(broken.to_string(), "server_error", "stream_interrupted")
+        };
         let read = match data {
             DONE => reader
                 .end(&mut |piece| writer.add(piece, out))

@@ -36,7 +36,7 @@ fn line() -> impl Strategy<Value = UsageLine> {
     )
 }
 
-fn answer() -> impl Strategy<Value = RolledUp> {
+fn response() -> impl Strategy<Value = RolledUp> {
     let refusal = prop_oneof![
         any::<String>().prop_map(RollUpRefusal::Malformed),
         edge().prop_map(RollUpRefusal::OtherEdge),
@@ -56,14 +56,14 @@ fn answer() -> impl Strategy<Value = RolledUp> {
 
 proptest! {
     #[test]
-    fn roll_ups_and_answers_round_trip(
+    fn roll_ups_and_responses_round_trip(
         (log, edge, first, last) in (any::<[u8; 16]>(), edge(), any::<u64>(), any::<u64>()),
         lines in prop::collection::vec(line(), 0..4),
-        answer in answer(),
+        response in response(),
     ) {
         let roll_up = RollUp { log: LogId(log), edge, first, last, lines };
         prop_assert_eq!(RollUp::try_from(v1::RollUpRequest::from(&roll_up)).unwrap(), roll_up);
-        prop_assert_eq!(RolledUp::try_from(v1::RollUpReply::from(&answer)).unwrap(), answer);
+        prop_assert_eq!(RolledUp::try_from(v1::RollUpReply::from(&response)).unwrap(), response);
     }
 
     #[test]

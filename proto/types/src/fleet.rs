@@ -234,7 +234,7 @@ pub struct ScalerReport {
     /// Why it cannot add replicas, such as a lack of instances or a quota.
     pub no_capacity: Option<String>,
     /// Who else sets its number. Rhumb does not while that lasts.
-    pub rival: Option<String>,
+    pub other_writer: Option<String>,
 }
 
 /// A pod, the leader of a group of pods, or an instance.

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_answer_fits_and_one_token_more_does_not() {
+    fn the_longest_response_fits_and_one_token_more_does_not() {
         let longest = line(vec![999_999; TOKENS_MAX]);
         assert_eq!(ResumeLine::split(&longest.to_line()).map(|(found, _)| found), Ok(longest));
         let too_many = line(vec![1; TOKENS_MAX + 1]);

@@ -37,9 +37,9 @@ impl Occupancy {
 
     /// The estimated tokens that a request needs of the KV cache. The length of a prompt is ignored if it exceeds the
     /// whole cache: either the estimate is too high, or the engine refuses the prompt.
-    pub(super) fn kv_needed(&self, prompt_tokens: u64, answer_tokens: u64) -> u64 {
+    pub(super) fn kv_needed(&self, prompt_tokens: u64, output_tokens: u64) -> u64 {
         let is_possible = self.kv_tokens == 0 || prompt_tokens <= self.kv_tokens;
-        answer_tokens.saturating_add(if is_possible { prompt_tokens } else { 0 })
+        output_tokens.saturating_add(if is_possible { prompt_tokens } else { 0 })
     }
 
     /// An idle replica always has: the engine itself decides whether the request can finish.
@@ -54,7 +54,7 @@ pub(super) fn fit(
     replicas: &BTreeMap<ReplicaId, Occupancy>,
     tried: &[ReplicaId],
     prompt_tokens: u64,
-    answer_tokens: u64,
+    output_tokens: u64,
 ) -> Fit {
     let mut fit = Fit::NoReplica;
     let mut best: Option<(&ReplicaId, &Occupancy)> = None;
@@ -64,7 +64,7 @@ pub(super) fn fit(
         }
         // Compares running/slots without division.
         let share = |of: &Occupancy, by: &Occupancy| u64::from(of.running) * u64::from(by.slots);
-        let kv_needed = replica.kv_needed(prompt_tokens, answer_tokens);
+        let kv_needed = replica.kv_needed(prompt_tokens, output_tokens);
         match (replica.has_free_slot(), replica.has_memory(kv_needed)) {
             (true, true) if best.is_none_or(|(_, best)| share(replica, best) < share(best, replica)) => {
                 best = Some((id, replica));

@@ -8,7 +8,7 @@ pub(super) struct Pace {
     slot_us: Mean,
     /// What a request costs its tenant.
     charge: Mean,
-    answer_tokens: Mean,
+    output_tokens: Mean,
 }
 
 /// A moving mean of integers: of all values at first, then of about the latest [`Mean::WINDOW`].
@@ -20,10 +20,10 @@ pub(super) struct Mean {
 }
 
 impl Pace {
-    pub(super) fn ended(&mut self, held: Duration, charge: u64, answer_tokens: u64) {
+    pub(super) fn ended(&mut self, held: Duration, charge: u64, output_tokens: u64) {
         self.slot_us.add(micros(held));
         self.charge.add(charge);
-        self.answer_tokens.add(answer_tokens);
+        self.output_tokens.add(output_tokens);
     }
 
     /// How long a request waits that has `ahead` others before it at `slots` slots. `None` until enough was measured.
@@ -38,8 +38,8 @@ impl Pace {
     }
 
     /// How long an answer will be.
-    pub(super) fn answer_tokens(&self) -> u64 {
-        self.answer_tokens.get().unwrap_or(ANSWER_TOKENS)
+    pub(super) fn output_tokens(&self) -> u64 {
+        self.output_tokens.get().unwrap_or(OUTPUT_TOKENS)
     }
 }
 
@@ -70,7 +70,7 @@ pub(super) fn micros(duration: Duration) -> u64 {
 /// Fewer say too little to refuse a request because of them.
 pub(super) const SAMPLES_MIN: u64 = 8;
 /// Assumed until an answer has ended.
-const ANSWER_TOKENS: u64 = 256;
+const OUTPUT_TOKENS: u64 = 256;
 /// A week in microseconds; 32 of them in 1/256 fit.
 const VALUE_MAX: u64 = 604_800_000_000;
 

@@ -52,7 +52,7 @@ struct Running {
     replica: ReplicaId,
     /// An estimate until the engine has counted.
     prompt_tokens: u64,
-    answer_tokens: u64,
+    output_tokens: u64,
     /// What is reserved for it in its replica's KV cache.
     kv_held: u64,
     has_held_up: bool,
@@ -185,10 +185,10 @@ impl Queue {
         }
         self.preempted.remove(&ticket);
         self.tenants.end(&running.tenant, now);
-        let charge = charge(running.prompt_tokens, running.answer_tokens);
+        let charge = charge(running.prompt_tokens, running.output_tokens);
         // A request for which the engine computed nothing does not predict others.
         if charge > 0 {
-            self.pace.ended(now.since(running.started), charge, running.answer_tokens);
+            self.pace.ended(now.since(running.started), charge, running.output_tokens);
         }
         // The slots of a replica that is gone are gone too. Its id is not used again while this agent runs.
         if let Some(replica) = self.replicas.get_mut(&running.replica) {
@@ -215,7 +215,7 @@ impl Queue {
         }
         if let Some(replica) = self.replicas.get_mut(&running.replica) {
             replica.kv_held = replica.kv_held.saturating_sub(running.kv_held);
-            running.kv_held = replica.kv_needed(prompt_tokens, self.pace.answer_tokens());
+            running.kv_held = replica.kv_needed(prompt_tokens, self.pace.output_tokens());
             replica.kv_held = replica.kv_held.saturating_add(running.kv_held);
         }
         self.schedule(now)
@@ -229,13 +229,13 @@ impl Queue {
             self.preemptible_from
                 .extend(self.preemptible.get(&ticket).map(|_| (Reverse(now + RUN_MIN), ticket)));
         }
-        running.answer_tokens = running.answer_tokens.saturating_add(tokens);
-        let more = (running.prompt_tokens + running.answer_tokens).saturating_sub(running.kv_held);
+        running.output_tokens = running.output_tokens.saturating_add(tokens);
+        let more = (running.prompt_tokens + running.output_tokens).saturating_sub(running.kv_held);
         running.kv_held += more;
         if let Some(replica) = self.replicas.get_mut(&running.replica) {
             replica.kv_held += more;
         }
-        self.tenants.charge_answer(&running.tenant, tokens);
+        self.tenants.charge_output(&running.tenant, tokens);
         // Time has passed: a stream that was too young to be preempted may be old enough now.
         self.preempt(now)
     }
@@ -321,7 +321,7 @@ impl Queue {
             if self.is_beyond_share(waiting, &mut slots, now) {
                 continue;
             }
-            match fit(&self.replicas, &waiting.tried, waiting.prompt_tokens, self.pace.answer_tokens()) {
+            match fit(&self.replicas, &waiting.tried, waiting.prompt_tokens, self.pace.output_tokens()) {
                 Fit::On(replica) => return Some((ticket, Some(replica))),
                 // Otherwise smaller requests would take the memory for ever.
                 Fit::NoMemory => return Some((ticket, None)),
@@ -432,7 +432,7 @@ impl Queue {
         self.no_longer_waits(ticket, &waiting, now);
         let mut kv_held = 0;
         if let Some(replica) = self.replicas.get_mut(replica) {
-            kv_held = replica.kv_needed(waiting.prompt_tokens, self.pace.answer_tokens());
+            kv_held = replica.kv_needed(waiting.prompt_tokens, self.pace.output_tokens());
             replica.running += 1;
             replica.kv_held = replica.kv_held.saturating_add(kv_held);
         }
@@ -451,7 +451,7 @@ impl Queue {
             first_token_at: None,
             replica: replica.clone(),
             prompt_tokens,
-            answer_tokens: 0,
+            output_tokens: 0,
             kv_held,
             has_held_up,
         };

@@ -151,8 +151,8 @@ impl Node {
                     preemptible: class == Priority::Batch,
                     ..request(&[])
                 };
-                let (answer, actions) = self.dispatch.request(request, now);
-                match answer {
+                let (decision, actions) = self.dispatch.request(request, now);
+                match decision {
                     Decision::Start(ticket, _) => {
                         self.requests.insert(ticket, simulated);
                         self.starts(ticket, false);

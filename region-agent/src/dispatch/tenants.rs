@@ -192,8 +192,8 @@ impl Tenants {
         }
     }
 
-    pub(super) fn charge_answer(&mut self, payer: &Payer, tokens: u64) {
-        self.charge(payer, tokens.saturating_mul(ANSWER_WEIGHT));
+    pub(super) fn charge_output(&mut self, payer: &Payer, tokens: u64) {
+        self.charge(payer, tokens.saturating_mul(OUTPUT_WEIGHT));
     }
 
     /// The new requests of a class in their order: by tenant, the least served first, then by arrival.
@@ -297,8 +297,8 @@ impl Tenant {
 }
 
 /// What a whole request costs its tenant.
-pub(super) fn charge(prompt_tokens: u64, answer_tokens: u64) -> u64 {
-    prompt_tokens.saturating_mul(PROMPT_WEIGHT).saturating_add(answer_tokens.saturating_mul(ANSWER_WEIGHT))
+pub(super) fn charge(prompt_tokens: u64, output_tokens: u64) -> u64 {
+    prompt_tokens.saturating_mul(PROMPT_WEIGHT).saturating_add(output_tokens.saturating_mul(OUTPUT_WEIGHT))
 }
 
 /// How many of its requests a tenant that was idle may start before others. Without a head start, a tenant with few
@@ -318,7 +318,7 @@ pub(super) fn index(class: Priority) -> usize {
 /// An answer's token takes a step that reads all weights and caches, while the tokens of a prompt are computed
 /// together. These are the weights of the paper.
 const PROMPT_WEIGHT: u64 = 1;
-const ANSWER_WEIGHT: u64 = 2;
+const OUTPUT_WEIGHT: u64 = 2;
 /// A tenant that used no slot for this long is not expected back.
 const RECENT: Duration = Duration::from_secs(60);
 /// More than are active on one node at a time. A forgotten tenant loses its counter and starts at the floor.
@@ -347,7 +347,7 @@ mod tests {
             tenants.arrive(&payer(name), 0, at(0));
             tenants.start(&payer(name), Priority::Standard, 1000, at(0));
         }
-        tenants.charge_answer(&payer("busier"), 500);
+        tenants.charge_output(&payer("busier"), 500);
         tenants.arrive(&payer("rested"), 0, at(1));
         assert_eq!(served(&tenants, "rested"), 1000, "the least of the active tenants");
         for name in ["busy", "busier"] {
@@ -405,14 +405,14 @@ mod tests {
     }
 
     #[test]
-    fn prompts_and_answers_are_charged_and_refunded() {
+    fn prompts_and_output_are_charged_and_refunded() {
         let mut tenants = Tenants::default();
         tenants.arrive(&payer("a"), 0, at(0));
         tenants.start(&payer("a"), Priority::Standard, 100, at(0));
         tenants.refund_prompt(&payer("a"), 40);
         assert_eq!(served(&tenants, "a"), 60);
         tenants.charge_prompt(&payer("a"), 5);
-        tenants.charge_answer(&payer("a"), 3);
+        tenants.charge_output(&payer("a"), 3);
         assert_eq!(served(&tenants, "a"), 65 + 6);
     }
 

@@ -48,13 +48,13 @@ impl TestNode {
     }
 
     fn request(&mut self, request: SlotRequest) -> Decision {
-        let (answer, actions) = self.dispatch.request(request, self.now);
+        let (decision, actions) = self.dispatch.request(request, self.now);
         assert!(actions.iter().all(|action| matches!(action, Action::Preempt { .. })));
         self.preempted.extend(actions);
-        if let Decision::Start(ticket, replica) = &answer {
+        if let Decision::Start(ticket, replica) = &decision {
             self.running.push((*ticket, replica.clone()));
         }
-        answer
+        decision
     }
 
     fn refused(&mut self, request: SlotRequest) -> Refused {

@@ -89,12 +89,12 @@ impl Refusal {
         }
     }
 
-    pub fn to_answer(&self) -> Response<Full<Bytes>> {
+    pub fn to_response(&self) -> Response<Full<Bytes>> {
         let (status, kind, code) = self.to_client();
         let body = ErrorObject::new(self.to_string(), kind, code).to_json();
-        let mut answer = Response::new(Full::from(body));
-        *answer.status_mut() = status;
-        let headers = answer.headers_mut();
+        let mut response = Response::new(Full::from(body));
+        *response.status_mut() = status;
+        let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if let Some(failure) = self.failure() {
             headers.insert(header::FAILURE, HeaderValue::from_static(failure.as_str()));
@@ -105,7 +105,7 @@ impl Refusal {
         if let Some(seconds) = self.retry_after_seconds() {
             headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
         }
-        answer
+        response
     }
 
     /// How long the requests take that wait now.
@@ -158,11 +158,11 @@ mod tests {
             (Refusal::DeadlinePassed { replica: None }, 504, "deadline-passed"),
             (Refusal::Protocol(BadHeaders::OtherProtocol), 400, "protocol"),
         ] {
-            let answer = refusal.to_answer();
-            assert_eq!(answer.status(), status);
-            assert_eq!(answer.headers()[header::FAILURE], failure);
-            assert_eq!(answer.headers().contains_key(header::REPLICA), refusal.replica().is_some());
-            assert_eq!(answer.headers().contains_key(RETRY_AFTER), failure == "queue-full");
+            let response = refusal.to_response();
+            assert_eq!(response.status(), status);
+            assert_eq!(response.headers()[header::FAILURE], failure);
+            assert_eq!(response.headers().contains_key(header::REPLICA), refusal.replica().is_some());
+            assert_eq!(response.headers().contains_key(RETRY_AFTER), failure == "queue-full");
         }
     }
 
@@ -174,14 +174,14 @@ mod tests {
             (Refusal::TooLate { wait: Duration::from_secs(40) }, "40"),
             (Refusal::TooLate { wait: Duration::MAX }, "600"),
         ] {
-            assert_eq!(refusal.to_answer().headers()[RETRY_AFTER], seconds);
+            assert_eq!(refusal.to_response().headers()[RETRY_AFTER], seconds);
         }
     }
 
     #[test]
     fn a_mistake_of_the_client_is_not_reported_as_a_failure_of_the_node() {
-        let answer = Refusal::TooLarge.to_answer();
-        assert_eq!(answer.status(), 413);
-        assert!(!answer.headers().contains_key(header::FAILURE));
+        let response = Refusal::TooLarge.to_response();
+        assert_eq!(response.status(), 413);
+        assert!(!response.headers().contains_key(header::FAILURE));
     }
 }

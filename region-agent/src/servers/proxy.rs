@@ -75,10 +75,10 @@ async fn exchange(node: &Node, server: &Server, path: &str, request: Request<Inc
     };
     let connection = AbortOnDropHandle::new(tokio::spawn(connection));
     // No condition: the engine may have worked on the request, or died of it.
-    let Ok(answer) = sender.send_request(forwarded).await else {
+    let Ok(response) = sender.send_request(forwarded).await else {
         return text(StatusCode::BAD_GATEWAY, "the engine closed the connection before it responded");
     };
-    let (mut head, body) = answer.into_parts();
+    let (mut head, body) = response.into_parts();
     head.headers = only(&head.headers, &TO_EDGE);
     // When the edge leaves, the body is dropped and the connection closes, which makes the engine stop.
     let held = (connection, tokens);

@@ -7,7 +7,7 @@ use crate::processes::Process;
 use crate::servers::process;
 use crate::servers::server::Server;
 use crate::servers::watchdog::Watchdog;
-use crate::supervisor::life::{Event, KillReason, Life, Patience};
+use crate::supervisor::life::{Event, KillReason, Life, Timeouts};
 use crate::supervisor::{self, Change, Kind};
 use bytes::Bytes;
 use http::Response;
@@ -163,7 +163,7 @@ impl Kind for StockEngine {
 impl StockEngine {
     pub(crate) fn life(&self) -> Life {
         let start = Duration::from_secs(self.launch.start_seconds.into());
-        Life::new(0, Patience { start, missed_probes: self.launch.hang_seconds })
+        Life::new(0, Timeouts { start, missed_probes: self.launch.hang_seconds })
     }
 
     fn is_worker(&self) -> bool {

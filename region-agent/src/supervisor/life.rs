@@ -22,19 +22,19 @@ pub struct Life {
     pub is_failing: bool,
     /// Restarts since it last served for a long time.
     pub retries: u32,
-    patience: Patience,
+    timeouts: Timeouts,
 }
 
 /// When a process is killed.
 #[derive(Debug, Clone, Copy)]
-pub struct Patience {
+pub struct Timeouts {
     /// The time that it may take to become ready.
     pub start: Duration,
     /// This many probes in a row.
     pub missed_probes: u32,
 }
 
-impl Patience {
+impl Timeouts {
     /// Loading many gigabytes of weights from a slow disk takes a minute or more, but a start that hangs must end. One
     /// late answer can be caused by a busy host; after three the engine hangs.
     pub const BUILT_IN_ENGINE: Self = Self { start: Duration::from_secs(120), missed_probes: 3 };
@@ -115,13 +115,13 @@ enum Phase {
 
 impl Life {
     /// `starts` counts earlier starts with the same number.
-    pub fn new(starts: u32, patience: Patience) -> Self {
-        Self { phase: Phase::Resting, starts, is_failing: false, retries: 0, patience }
+    pub fn new(starts: u32, timeouts: Timeouts) -> Self {
+        Self { phase: Phase::Resting, starts, is_failing: false, retries: 0, timeouts }
     }
 
     /// Ends the rest, and returns the number of earlier starts.
     pub fn start(&mut self, now: Monotonic) -> u32 {
-        self.phase = Phase::Starting { deadline: now + self.patience.start };
+        self.phase = Phase::Starting { deadline: now + self.timeouts.start };
         self.starts += 1;
         self.starts - 1
     }
@@ -147,7 +147,7 @@ impl Life {
             (Phase::Serving { .. }, Event::ProbeLate) => Action::Nothing,
             (Phase::Serving { since, missed }, Event::ProbeMissed) => {
                 let missed = missed + 1;
-                if missed < self.patience.missed_probes {
+                if missed < self.timeouts.missed_probes {
                     self.phase = Phase::Serving { since, missed };
                     return Action::Nothing;
                 }
@@ -221,7 +221,7 @@ mod tests {
     }
 
     fn serving_since(millis: u64) -> Life {
-        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE);
+        let mut life = Life::new(0, Timeouts::BUILT_IN_ENGINE);
         assert_eq!(life.start(at(millis)), 0);
         assert_eq!(life.on(Event::Ready, at(millis)), Action::Announce);
         life
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn each_restart_has_another_number_and_a_longer_delay() {
-        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE);
+        let mut life = Life::new(0, Timeouts::BUILT_IN_ENGINE);
         let mut now = at(0);
         for (start, rest_ms) in
             [200, 400, 800, 1600, 3200, 6400, 12_800, 25_600, 30_000, 30_000].into_iter().enumerate()
@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn a_minute_of_service_makes_the_next_delay_short_again() {
         for (served_ms, rest_ms) in [(59_999, 400), (60_000, 200)] {
-            let mut life = Life::new(0, Patience::BUILT_IN_ENGINE);
+            let mut life = Life::new(0, Timeouts::BUILT_IN_ENGINE);
             life.start(at(0));
             life.on(Event::Exited, at(0));
             life.start(at(200));
@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn a_start_that_hangs_is_killed_and_repeated() {
-        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE);
+        let mut life = Life::new(0, Timeouts::BUILT_IN_ENGINE);
         life.start(at(0));
         assert_eq!(life.on(Event::Woke, at(119_999)), Action::Nothing);
         assert_eq!(life.on(Event::Woke, at(120_000)), Action::Kill(KillReason::NotReadyInTime));
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn it_is_failing_from_its_exit_until_it_serves_again() {
-        let mut life = Life::new(0, Patience::BUILT_IN_ENGINE);
+        let mut life = Life::new(0, Timeouts::BUILT_IN_ENGINE);
         life.start(at(0));
         assert!(!life.is_failing);
         life.on(Event::Exited, at(1));
@@ -292,7 +292,7 @@ mod tests {
         life.on(Event::Ready, at(501));
         assert!(!life.is_failing);
 
-        let mut hangs = Life::new(0, Patience::BUILT_IN_ENGINE);
+        let mut hangs = Life::new(0, Timeouts::BUILT_IN_ENGINE);
         hangs.start(at(0));
         hangs.on(Event::Woke, at(120_000));
         assert!(hangs.is_failing);
@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn starts_are_counted_on_from_earlier_replicas() {
-        let mut life = Life::new(3, Patience::BUILT_IN_ENGINE);
+        let mut life = Life::new(3, Timeouts::BUILT_IN_ENGINE);
         assert_eq!(life.start(at(0)), 3);
         assert_eq!(life.starts, 4);
     }
@@ -315,7 +315,7 @@ mod tests {
         assert_eq!(serving.on(Event::Exited, at(4)), Action::Finish);
         assert_eq!(serving.on(Event::Woke, at(999_999)), Action::Nothing);
 
-        let mut starting = Life::new(0, Patience::BUILT_IN_ENGINE);
+        let mut starting = Life::new(0, Timeouts::BUILT_IN_ENGINE);
         starting.start(at(0));
         assert_eq!(starting.on(Event::Drain, at(1)), Action::Withdraw);
         assert_eq!(starting.on(Event::Ready, at(2)), Action::Nothing);

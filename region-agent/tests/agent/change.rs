@@ -38,10 +38,10 @@ async fn changed_settings_fail_no_request() {
     // The node serves requests at every moment of the change.
     let open = open_gate().await;
     loop {
-        let answer = node.edge.ask(7, &open).await;
-        assert_eq!(answer.status(), 200, "{}", failure(&answer));
-        let by = replica(&answer).to_owned();
-        rest(answer).await.unwrap();
+        let response = node.edge.ask(7, &open).await;
+        assert_eq!(response.status(), 200, "{}", failure(&response));
+        let by = replica(&response).to_owned();
+        rest(response).await.unwrap();
         if by == "us-east/n1/1-0" {
             break;
         }

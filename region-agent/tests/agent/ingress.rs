@@ -183,19 +183,19 @@ fn replica(number: u16) -> ReplicaId {
     format!("us-east/n1/{number}-0").parse().unwrap()
 }
 
-async fn text(answer: Response<Incoming>) -> String {
-    String::from_utf8(soon(answer.into_body().collect()).await.unwrap().to_bytes().to_vec()).unwrap()
+async fn text(response: Response<Incoming>) -> String {
+    String::from_utf8(soon(response.into_body().collect()).await.unwrap().to_bytes().to_vec()).unwrap()
 }
 
 #[track_caller]
-fn assert_failure(answer: &Response<Incoming>, status: u16, failure: &str, by: Option<u16>) {
-    let header = |name| answer.headers().get(name).map(|value| value.to_str().unwrap().to_owned());
-    assert_eq!((answer.status().as_u16(), header(header::FAILURE).as_deref()), (status, Some(failure)));
+fn assert_failure(response: &Response<Incoming>, status: u16, failure: &str, by: Option<u16>) {
+    let header = |name| response.headers().get(name).map(|value| value.to_str().unwrap().to_owned());
+    assert_eq!((response.status().as_u16(), header(header::FAILURE).as_deref()), (status, Some(failure)));
     assert_eq!(header(header::REPLICA), by.map(|number| replica(number).to_string()));
 }
 
 #[tokio::test]
-async fn silent_strangers_do_not_shut_an_edge_out() {
+async fn silent_unauthenticated_connections_do_not_shut_an_edge_out() {
     let world = World::new().await;
     let mut silent = Vec::new();
     for _ in 0..200 {
@@ -226,7 +226,7 @@ async fn only_edges_of_this_cluster_come_in() {
 
     let is_refused = async |dialled: Result<Edge, BoxError>| match dialled {
         Err(_) => true,
-        Ok(stranger) => stranger.send(load_request()).await.is_err(),
+        Ok(outsider) => outsider.send(load_request()).await.is_err(),
     };
     let voter = world.ca.issue(&name("us-east/control-plane/c1"));
     assert!(is_refused(world.dial(&voter).await).await, "a voter is no edge");
@@ -237,8 +237,8 @@ async fn only_edges_of_this_cluster_come_in() {
     let dir = other_ca.dir(other_ca.issue(&name(EDGE)).name());
     // It trusts us, so that the refusal is ours.
     std::fs::copy(&our_certificate, dir.join("ca.pem")).unwrap();
-    let stranger = Identity::load(&dir).unwrap();
-    assert!(is_refused(world.dial(&stranger).await).await, "another authority signed it");
+    let outsider = Identity::load(&dir).unwrap();
+    assert!(is_refused(world.dial(&outsider).await).await, "another authority signed it");
 
     let nobody = nobody(&our_certificate);
     assert!(is_refused(dial(world.address, nobody).await).await, "no certificate at all");
@@ -275,7 +275,7 @@ async fn shown(world: &World) -> Vec<u8> {
 async fn a_request_and_its_stream_pass_through() {
     let world = World::new().await;
     let mut engine = world.attach_stand_in(0, 1).await;
-    let answer = world.edge().await.begin("{\"stream\":true}");
+    let response = world.edge().await.begin("{\"stream\":true}");
 
     let mut arrival = engine.next().await;
     assert_eq!(arrival.text().await, "{\"stream\":true}");
@@ -287,15 +287,15 @@ async fn a_request_and_its_stream_pass_through() {
     assert!((1..=60_000).contains(&remains), "{remains}");
 
     let stream = arrival.answer_stream();
-    let answer = soon(answer).await.unwrap();
-    assert_eq!(answer.status(), 200);
-    assert_eq!(answer.headers()[header::REPLICA], replica(0).to_string());
-    let load: LoadFrame = answer.headers()[header::LOAD].to_str().unwrap().parse().unwrap();
+    let response = soon(response).await.unwrap();
+    assert_eq!(response.status(), 200);
+    assert_eq!(response.headers()[header::REPLICA], replica(0).to_string());
+    let load: LoadFrame = response.headers()[header::LOAD].to_str().unwrap().parse().unwrap();
     assert_eq!((load.state, load.running, load.slots), (LoadState::Serving, 1, 1));
 
     // The first event arrives while the stream is still open.
     stream.send(Ok("id: 1:5:x\ndata: {}\n\n")).await.unwrap();
-    let mut body = answer.into_body();
+    let mut body = response.into_body();
     let first = soon(body.frame()).await.unwrap().unwrap().into_data().unwrap();
     assert_eq!(first, "id: 1:5:x\ndata: {}\n\n");
 
@@ -319,18 +319,18 @@ async fn binary_bodies_pass_through_unchanged() {
     let mut form = request("--b\r\n\0");
     *form.uri_mut() = "http://n1/v1/audio/translations".parse().unwrap();
     form.headers_mut().insert("content-type", "multipart/form-data; boundary=b".parse().unwrap());
-    let answer = tokio::spawn(async move { edge.ask(form).await });
+    let response = tokio::spawn(async move { edge.ask(form).await });
     let mut arrival = engine.next().await;
     assert_eq!(arrival.text().await, "--b\r\n\0");
     assert_eq!(arrival.path, "/v1/audio/translations");
     assert_eq!(arrival.headers["content-type"], "multipart/form-data; boundary=b");
     arrival.answer(([("content-type", "audio/mpeg")], &b"\xff\xfb\0"[..]).into_response());
-    let answer = soon(answer).await.unwrap();
+    let response = soon(response).await.unwrap();
     assert_eq!(
-        (answer.status().as_u16(), &answer.headers()["content-type"]),
+        (response.status().as_u16(), &response.headers()["content-type"]),
         (200, &"audio/mpeg".parse().unwrap())
     );
-    assert_eq!(answer.into_body().collect().await.unwrap().to_bytes(), &b"\xff\xfb\0"[..]);
+    assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), &b"\xff\xfb\0"[..]);
 }
 
 #[tokio::test]
@@ -338,12 +338,12 @@ async fn the_next_request_uses_the_same_connection() {
     let (_world, mut engine, edge) = World::with_stand_in().await;
     let mut from = None;
     for _ in 0..20 {
-        let answer = edge.begin("{}");
+        let response = edge.begin("{}");
         let mut arrival = engine.next().await;
         arrival.text().await;
         assert_eq!(*from.get_or_insert(arrival.from), arrival.from);
         arrival.answer("served".into_response());
-        assert_eq!(text(soon(answer).await.unwrap()).await, "served");
+        assert_eq!(text(soon(response).await.unwrap()).await, "served");
     }
 }
 
@@ -367,8 +367,8 @@ async fn only_listed_paths_and_protocol_versions_are_served() {
 async fn the_load_has_one_line_for_each_version() {
     let world = World::new().await;
     let edge = world.edge().await;
-    let answer = edge.ask(load_request()).await;
-    let lines = text(answer).await;
+    let response = edge.ask(load_request()).await;
+    let lines = text(response).await;
     let (of, frame) = lines.trim_end().split_once(' ').unwrap();
     assert_eq!(of.parse(), Ok(version()));
     assert_eq!(frame.parse::<LoadFrame>().unwrap().state, LoadState::Starting);
@@ -419,10 +419,10 @@ async fn a_dead_engine_does_not_fail_the_waiting_requests() {
 async fn a_broken_stream_is_reset() {
     let world = World::new().await;
     let mut engine = world.attach_stand_in(0, 1).await;
-    let answer = world.edge().await.begin("{}");
+    let response = world.edge().await.begin("{}");
     let stream = engine.next().await.answer_stream();
     stream.send(Ok("data: 1\n\n")).await.unwrap();
-    let mut body = soon(answer).await.unwrap().into_body();
+    let mut body = soon(response).await.unwrap().into_body();
     assert_eq!(soon(body.frame()).await.unwrap().unwrap().into_data().unwrap(), "data: 1\n\n");
     stream.send(Err(io::ErrorKind::BrokenPipe.into())).await.unwrap();
     let error = soon(body.frame()).await.expect("a clean end would look like a complete answer").unwrap_err();
@@ -434,26 +434,28 @@ async fn a_broken_stream_is_reset() {
 #[tokio::test]
 async fn errors_of_clients_and_engines_are_distinguished() {
     let (_world, mut engine, edge) = World::with_stand_in().await;
-    let mut exchange = async |answer: Response<Body>| {
+    let mut exchange = async |response: Response<Body>| {
         let asked = edge.begin("{}");
-        engine.next().await.answer(answer);
+        engine.next().await.answer(response);
         soon(asked).await.unwrap()
     };
     let clients_mistake = (StatusCode::BAD_REQUEST, [("set-cookie", "a=b")], "{\"error\":1}").into_response();
-    let answer = exchange(clients_mistake).await;
-    assert_eq!(answer.status(), 400);
-    assert!(!answer.headers().contains_key(header::FAILURE) && !answer.headers().contains_key("set-cookie"));
-    assert_eq!(text(answer).await, "{\"error\":1}");
+    let response = exchange(clients_mistake).await;
+    assert_eq!(response.status(), 400);
+    assert!(
+        !response.headers().contains_key(header::FAILURE) && !response.headers().contains_key("set-cookie")
+    );
+    assert_eq!(text(response).await, "{\"error\":1}");
 
-    let answer = exchange((StatusCode::INTERNAL_SERVER_ERROR, "boom: secret").into_response()).await;
-    assert_failure(&answer, 502, "replica-failed", Some(0));
-    assert!(!text(answer).await.contains("secret"));
+    let response = exchange((StatusCode::INTERNAL_SERVER_ERROR, "boom: secret").into_response()).await;
+    assert_failure(&response, 502, "replica-failed", Some(0));
+    assert!(!text(response).await.contains("secret"));
 
     let full =
         (StatusCode::SERVICE_UNAVAILABLE, [(header::FAILURE, "queue-full"), ("retry-after", "3")], "full");
-    let answer = exchange(full.into_response()).await;
-    assert_failure(&answer, 503, "queue-full", Some(0));
-    assert_eq!(answer.headers()["retry-after"], "3");
+    let response = exchange(full.into_response()).await;
+    assert_failure(&response, 503, "queue-full", Some(0));
+    assert_eq!(response.headers()["retry-after"], "3");
 }
 
 #[tokio::test]
@@ -467,9 +469,9 @@ async fn a_body_beyond_the_bound_is_refused() {
     // With a length it is refused before an engine gets it.
     let mut announced = request("").map(|_| body(34));
     announced.headers_mut().insert("content-length", (34 << 20).into());
-    let answer = edge.ask(announced).await;
-    assert_eq!(answer.status(), 413);
-    assert!(!answer.headers().contains_key(header::FAILURE));
+    let response = edge.ask(announced).await;
+    assert_eq!(response.status(), 413);
+    assert!(!response.headers().contains_key(header::FAILURE));
     assert!(engine.arrivals.is_empty());
 
     // Without a length it is refused on the way, and the engine is not blamed.

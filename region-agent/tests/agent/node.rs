@@ -168,18 +168,18 @@ pub async fn open_gate() -> String {
     address
 }
 
-pub fn replica(answer: &Response<Incoming>) -> &str {
-    answer.headers().get(header::REPLICA).map_or("", |replica| replica.to_str().unwrap())
+pub fn replica(response: &Response<Incoming>) -> &str {
+    response.headers().get(header::REPLICA).map_or("", |replica| replica.to_str().unwrap())
 }
 
-pub fn failure(answer: &Response<Incoming>) -> &str {
-    answer.headers().get(header::FAILURE).map_or("", |failure| failure.to_str().unwrap())
+pub fn failure(response: &Response<Incoming>) -> &str {
+    response.headers().get(header::FAILURE).map_or("", |failure| failure.to_str().unwrap())
 }
 
-pub async fn chunk(answer: &mut Response<Incoming>) -> Bytes {
-    soon(answer.frame()).await.unwrap().unwrap().into_data().unwrap()
+pub async fn chunk(response: &mut Response<Incoming>) -> Bytes {
+    soon(response.frame()).await.unwrap().unwrap().into_data().unwrap()
 }
 
-pub async fn rest(answer: Response<Incoming>) -> Result<Bytes, hyper::Error> {
-    soon(answer.into_body().collect()).await.map(http_body_util::Collected::to_bytes)
+pub async fn rest(response: Response<Incoming>) -> Result<Bytes, hyper::Error> {
+    soon(response.into_body().collect()).await.map(http_body_util::Collected::to_bytes)
 }

@@ -17,7 +17,7 @@ use types::ModelVersion;
 /// The directory for saved digests; none if this process has no cache directory.
 #[derive(Debug, Clone)]
 pub struct Digests {
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
     /// Those that could not be saved, so that a full disk does not make each look at a file read it.
     unsaved: Arc<Mutex<BTreeMap<PathBuf, Entry>>>,
 }
@@ -33,8 +33,8 @@ struct Entry {
 }
 
 impl Digests {
-    pub fn below(folder: Option<PathBuf>) -> Self {
-        Self { folder, unsaved: Arc::default() }
+    pub fn below(directory: Option<PathBuf>) -> Self {
+        Self { directory, unsaved: Arc::default() }
     }
 
     pub fn of(&self, path: &Path) -> io::Result<ModelVersion> {
@@ -103,8 +103,8 @@ impl Digests {
 
     /// One small file per inode, so that processes that start together do not wait for each other.
     fn entry_path(&self, file: &Metadata) -> Option<PathBuf> {
-        let folder = self.folder.as_ref().filter(|_| file.len() >= BIG_BYTES)?;
-        Some(folder.join(format!("{:x}-{:x}", file.dev(), file.ino())))
+        let directory = self.directory.as_ref().filter(|_| file.len() >= BIG_BYTES)?;
+        Some(directory.join(format!("{:x}-{:x}", file.dev(), file.ino())))
     }
 }
 

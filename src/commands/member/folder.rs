@@ -23,12 +23,12 @@ pub struct NewMember {
 
 /// A complete folder under a temporary name. It is deleted unless it is kept.
 #[must_use = "the folder is deleted unless it is kept"]
-pub struct Folder {
+pub struct Directory {
     unfinished: PathBuf,
     path: PathBuf,
 }
 
-impl Folder {
+impl Directory {
     /// Fails before anything is written if `path` exists.
     pub fn check(path: &Path) -> anyhow::Result<()> {
         if path.exists() {
@@ -40,8 +40,8 @@ impl Folder {
     pub fn write(path: &Path, member: NewMember) -> anyhow::Result<Self> {
         let mut unfinished = OsString::from(path.as_os_str());
         unfinished.push(".unfinished");
-        let folder = Self { unfinished: unfinished.into(), path: path.to_owned() };
-        let at = &folder.unfinished;
+        let directory = Self { unfinished: unfinished.into(), path: path.to_owned() };
+        let at = &directory.unfinished;
         let failed = || format!("cannot write {}", at.display());
         // An interrupted command may have left it.
         let _ = fs::remove_dir_all(at);
@@ -51,7 +51,7 @@ impl Folder {
         control_plane::create_joining(&at.join(DATA), &cluster, id).with_context(failed)?;
         let config = configuration(id, voter, others)?;
         write_atomically(&at.join(CONFIGURATION), config, Readers::Everybody).with_context(failed)?;
-        Ok(folder)
+        Ok(directory)
     }
 
     pub fn keep(self) -> anyhow::Result<()> {
@@ -60,7 +60,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for Directory {
     fn drop(&mut self) {
         // After it was renamed, there is nothing to delete.
         let _ = fs::remove_dir_all(&self.unfinished);
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn voter_can_start_from_the_folder() {
+    fn voter_can_start_from_the_directory() {
         let dir = tempfile::tempdir().unwrap();
         let voter = |name: &str, address: &str| Voter {
             region: "us-east".parse().unwrap(),
@@ -119,12 +119,12 @@ mod tests {
             issued: issued(&dir.path().join("operator"), "spiffe://c1/us-east/control-plane/c4"),
         };
         let path = dir.path().join("us-east-c4");
-        drop(Folder::write(&path, member()).unwrap());
-        Folder::check(&path).unwrap();
+        drop(Directory::write(&path, member()).unwrap());
+        Directory::check(&path).unwrap();
         assert_eq!(dir.path().read_dir().unwrap().count(), 1, "only the operator's identity is left");
 
-        Folder::write(&path, member()).unwrap().keep().unwrap();
-        assert!(Folder::check(&path).unwrap_err().to_string().contains("--out"));
+        Directory::write(&path, member()).unwrap().keep().unwrap();
+        assert!(Directory::check(&path).unwrap_err().to_string().contains("--out"));
         let text = fs::read_to_string(path.join(CONFIGURATION)).unwrap();
         let file: control_plane::File = toml::from_str(&text).unwrap();
         // As it is read in the folder.

@@ -39,7 +39,7 @@ impl Place {
                 Ok(Self::Local(path.into()))
             }
             _ => Ok(match Source::of(path)? {
-                Source::Folder(directory) => Self::Local(directory),
+                Source::Directory(directory) => Self::Local(directory),
                 Source::Hub(model) => Self::Remote(Origin::Hub(model)),
             }),
         }
@@ -105,19 +105,22 @@ pub async fn of_built_in(place: Place) -> anyhow::Result<(ModelVersion, Files)> 
         Place::Local(path) if path.is_file() => {
             bail!("the built-in engine cannot run GGUF; add `--engine llama.cpp`")
         }
-        Place::Local(directory) => Source::Folder(directory.clone()),
+        Place::Local(local_dir) => Source::Directory(local_dir.clone()),
         Place::Remote(Origin::Hub(model)) => Source::Hub(model.clone()),
         Place::Remote(origin) => {
             return in_bucket(origin.clone()).await.with_context(|| format!("cannot use the model {place}"));
         }
     };
-    let Found { folder, manifest, pinned, .. } = crate::model::find_source(&source).await?;
-    let files = folder::listed(&folder, &manifest).context("cannot list the model's files")?;
+    let Found { directory, manifest, pinned, .. } = crate::model::find_source(&source).await?;
+    let files = folder::listed(&directory, &manifest).context("cannot list the model's files")?;
     let (origin, local) = match pinned {
         Source::Hub(model) => (Origin::Hub(model), None),
-        Source::Folder(directory) => (Origin::Upload, Some(directory)),
+        Source::Directory(local_dir) => (Origin::Upload, Some(local_dir)),
     };
-    Ok((manifest.version(), Files { source: url(&folder)?, origin: Some(origin.to_string()), files, local }))
+    Ok((
+        manifest.version(),
+        Files { source: url(&directory)?, origin: Some(origin.to_string()), files, local },
+    ))
 }
 
 async fn in_bucket(origin: Origin) -> anyhow::Result<(ModelVersion, Files)> {

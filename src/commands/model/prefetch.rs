@@ -53,7 +53,7 @@ async fn wait(cluster: &Cluster, version: ModelVersion, regions: &[RegionName]) 
     loop {
         tokio::time::sleep(POLL_EVERY).await;
         let now = match prefetch::progress(cluster, version, regions).await {
-            Err(Error::Unavailable { .. }) if worked.elapsed() < PATIENCE => continue,
+            Err(Error::Unavailable { .. }) if worked.elapsed() < TIMEOUT => continue,
             now => now?,
         };
         let (ready, all) = (now.in_state(FetchState::Ready).count(), now.fetches.len() + now.silent.len());
@@ -71,7 +71,7 @@ async fn wait(cluster: &Cluster, version: ModelVersion, regions: &[RegionName]) 
                 );
                 said = worked;
             }
-        } else if worked.elapsed() > PATIENCE {
+        } else if worked.elapsed() > TIMEOUT {
             bail!("only {ready} of {all} nodes have the files; the others keep trying{}", problems(&now));
         }
     }
@@ -88,5 +88,5 @@ fn problems(now: &Prefetched) -> String {
 const POLL_EVERY: Duration = Duration::from_millis(500);
 const SAY_EVERY: Duration = Duration::from_secs(3);
 /// Agents report each second, so one that has not by then will not.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const NAMED_MAX: usize = 10;

@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn complete_answers_match_their_agents_count() {
+    fn complete_responses_match_their_agents_count() {
         let gone = Record { outcome: Outcome::ClientGone, ..record(3, 5, Some(9)) };
         let resumed = Record { resumed: 1, ..record(4, 5, Some(2)) };
         let items = vec![item(record(1, 5, Some(5))), item(record(2, 5, None)), item(gone), item(resumed)];

@@ -123,7 +123,7 @@ impl Api {
 
     /// Outlasts an election, and the restart of a voter.
     async fn persist<T: DeserializeOwned>(&self, request: &Request<'_>) -> Result<T, Error> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let result = self.try_each(request).await;
             let is_down = matches!(result, Err(Error::Unreachable(_)));
@@ -227,7 +227,7 @@ fn random_key() -> String {
     data_encoding::HEXLOWER.encode(&bytes)
 }
 
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The API's `Retry-After`.
 const APPROVAL_INTERVAL: Duration = Duration::from_secs(2);

@@ -39,7 +39,7 @@ pub struct Voter {
     authority: Arc<Authority>,
     handlers: Arc<Mutex<BTreeMap<String, Handler>>>,
     reports: Arc<Mutex<Vec<NodeReport>>>,
-    picture: Arc<Mutex<v1::Picture>>,
+    snapshot: Arc<Mutex<v1::Picture>>,
     history: Arc<history::History>,
     ledger: Arc<Mutex<Counted>>,
 }
@@ -67,7 +67,7 @@ impl Voter {
             authority: ca.authority.clone(),
             handlers,
             reports: Arc::default(),
-            picture: Arc::default(),
+            snapshot: Arc::default(),
             history: Arc::default(),
             ledger: Arc::default(),
         };
@@ -136,11 +136,11 @@ impl Voter {
 
     /// Sets the load reports that edges get, every 50 ms.
     pub fn relay(&self, reports: Vec<v1::NodeReport>) {
-        self.picture.lock().unwrap().reports = reports;
+        self.snapshot.lock().unwrap().reports = reports;
     }
 
     fn serve_signals(&self) {
-        let (reports, picture) = (self.reports.clone(), self.picture.clone());
+        let (reports, snapshot) = (self.reports.clone(), self.snapshot.clone());
         self.on_stream("Signal/Report", move |_, mut requests: Streaming<v1::NodeReport>| {
             let reports = reports.clone();
             async move {
@@ -151,10 +151,10 @@ impl Voter {
             }
         });
         self.on_stream("Signal/Pictures", move |_, _: Streaming<v1::PicturesRequest>| {
-            let (ticks, picture) =
-                (tokio::time::interval(std::time::Duration::from_millis(50)), picture.clone());
+            let (ticks, snapshot) =
+                (tokio::time::interval(std::time::Duration::from_millis(50)), snapshot.clone());
             let ticks = tokio_stream::wrappers::IntervalStream::new(ticks);
-            std::future::ready(Ok(ticks.map(move |_| Ok(picture.lock().unwrap().clone()))))
+            std::future::ready(Ok(ticks.map(move |_| Ok(snapshot.lock().unwrap().clone()))))
         });
     }
 }

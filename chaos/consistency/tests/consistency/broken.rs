@@ -10,7 +10,7 @@ use std::io::Read;
 use std::process::Stdio;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs clients that reach the voter through a proxy, until it has lied and they have gone on for a while.
 async fn first_contradiction(lie: Lie) -> Contradiction {
@@ -31,7 +31,7 @@ async fn first_contradiction(lie: Lie) -> Contradiction {
     eventually("the proxy has lied", async || proxy.has_lied()).await;
     let before = load.record().acknowledged();
     eventually("writes are accepted", async || load.record().acknowledged() >= before + 20).await;
-    let (history, converged) = load.finish(PATIENCE).await;
+    let (history, converged) = load.finish(TIMEOUT).await;
     up.wait().unwrap();
     converged.unwrap();
     let summary = Summary::of(history);

@@ -7,12 +7,12 @@ use std::process::Stdio;
 use std::time::Duration;
 
 /// The processes whose command line contains this folder, with their states.
-fn processes(folder: &Path) -> Vec<(u32, char)> {
-    let folder = folder.to_str().unwrap();
+fn processes(directory: &Path) -> Vec<(u32, char)> {
+    let directory = directory.to_str().unwrap();
     let process = |entry: std::io::Result<std::fs::DirEntry>| {
         let path = entry.ok()?.path();
         let id: u32 = path.file_name()?.to_str()?.parse().ok()?;
-        let is_ours = std::fs::read_to_string(path.join("cmdline")).ok()?.contains(folder);
+        let is_ours = std::fs::read_to_string(path.join("cmdline")).ok()?.contains(directory);
         let state = std::fs::read_to_string(path.join("stat")).ok()?.rsplit(") ").next()?.chars().next()?;
         is_ours.then_some((id, state))
     };
@@ -21,14 +21,15 @@ fn processes(folder: &Path) -> Vec<(u32, char)> {
 
 #[test]
 fn killed_drill_ends_its_voters_even_if_they_are_paused() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut drill = drill(folder.path(), "kind='pause', targets=['control-plane/leader'], at='1s', for='5m'");
+    let directory = tempfile::tempdir().unwrap();
+    let mut drill =
+        drill(directory.path(), "kind='pause', targets=['control-plane/leader'], at='1s', for='5m'");
     let mut drill = drill.stderr(Stdio::null()).spawn().unwrap();
     eventually_within("a voter is paused", Duration::from_secs(60), || {
         assert!(drill.try_wait().unwrap().is_none(), "the drill has ended");
-        processes(folder.path()).iter().any(|(_, state)| *state == 'T')
+        processes(directory.path()).iter().any(|(_, state)| *state == 'T')
     });
     drill.kill().unwrap();
     drill.wait().unwrap();
-    eventually("all voters are gone", || processes(folder.path()).is_empty());
+    eventually("all voters are gone", || processes(directory.path()).is_empty());
 }

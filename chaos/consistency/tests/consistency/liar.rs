@@ -79,19 +79,19 @@ impl Intent for Between {
         let what = request.what.clone();
         let mut client = IntentClient::new(self.dialer.channel(&self.voter));
         let mut replies = client.read(request).await?.into_inner();
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         while let Some(reply) = replies.message().await? {
-            answer.push(reply);
+            response.push(reply);
         }
         if self.lie == Lie::OldRead {
             let mut reads = self.reads.lock().unwrap();
-            let first = reads.entry(what).or_insert_with(|| answer.clone());
+            let first = reads.entry(what).or_insert_with(|| response.clone());
             // The last one is enough, and all others stay true.
-            if first[0].revision + 20 < answer[0].revision && !self.has_lied.swap(true, Ordering::SeqCst) {
-                answer.clone_from(first);
+            if first[0].revision + 20 < response[0].revision && !self.has_lied.swap(true, Ordering::SeqCst) {
+                response.clone_from(first);
             }
         }
-        Ok(Response::new(stream::iter(answer.into_iter().map(Ok)).boxed()))
+        Ok(Response::new(stream::iter(response.into_iter().map(Ok)).boxed()))
     }
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusReply>, Status> {

@@ -145,7 +145,7 @@ impl World {
             return;
         };
         let after = Duration::from_millis((self.now_ms - arrival.at_ms).into());
-        self.edges[usize::from(arrival.region)].health.answer_begun(
+        self.edges[usize::from(arrival.region)].health.response_begun(
             key,
             in_flight,
             after,

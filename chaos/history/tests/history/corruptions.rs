@@ -66,13 +66,13 @@ fn answer_from_the_past(world: &mut World, rng: &mut Rng) -> bool {
     let Call::Read { selection, position, resources } = &mut world.history.operations[read].call else {
         return false;
     };
-    let answer = select(&past, selection);
+    let response = select(&past, selection);
     if rng.bool() {
         position.revision = world.log[from].0;
-    } else if answer == *resources {
+    } else if response == *resources {
         return false;
     }
-    *resources = answer;
+    *resources = response;
     true
 }
 

@@ -106,7 +106,7 @@ fn outcome(history: &mut History, write: usize) -> &mut Outcome {
     outcome
 }
 
-fn answer(history: &mut History, read: usize) -> (&mut Position, &mut Vec<Observed>) {
+fn response(history: &mut History, read: usize) -> (&mut Position, &mut Vec<Observed>) {
     let Call::Read { position, resources, .. } = &mut history.operations[read].call else {
         panic!("no read")
     };
@@ -149,10 +149,10 @@ fn right_history_passes() {
 }
 
 #[test]
-fn write_without_answer_may_have_no_effect() {
+fn write_without_response_may_have_no_effect() {
     let mut history = right();
     for read in [READ_AT_END, READ_OTHER] {
-        answer(&mut history, read).1.retain(|seen| seen.value != 4);
+        response(&mut history, read).1.retain(|seen| seen.value != 4);
     }
     updates(&mut history).remove(2);
     let verdict = check(&history);
@@ -164,7 +164,7 @@ fn write_without_answer_may_have_no_effect() {
 fn lost_write_is_found_and_counted() {
     let lose = |history: &mut History| {
         for read in [READ_AT_END, READ_OTHER] {
-            answer(history, read).1.retain(|seen| seen.value != 5);
+            response(history, read).1.retain(|seen| seen.value != 5);
         }
         updates(history).pop();
     };
@@ -179,7 +179,7 @@ fn lost_write_is_found_and_counted() {
 fn partly_applied_write_is_found_with_its_witness() {
     let (broken, between) = after(|history| {
         for read in [READ_AT_END, READ_OTHER] {
-            answer(history, read).1.retain(|seen| &*seen.key != "c");
+            response(history, read).1.retain(|seen| &*seen.key != "c");
         }
         updates(history).truncate(2);
     });
@@ -190,7 +190,7 @@ fn partly_applied_write_is_found_with_its_witness() {
 #[test]
 fn stale_read_is_found() {
     let (broken, between) = after(|history| {
-        let (position, resources) = answer(history, READ_A);
+        let (position, resources) = response(history, READ_A);
         (*position, *resources) = (at(10), observed(&[("a", 1, 10)]));
     });
     assert_eq!(broken, Broken::Stale { known: Revision(11), revision: Revision(10) });
@@ -199,14 +199,14 @@ fn stale_read_is_found() {
 
 #[test]
 fn old_content_under_a_new_revision_is_found() {
-    let (broken, between) = after(|history| *answer(history, READ_A).1 = observed(&[("a", 1, 10)]));
+    let (broken, between) = after(|history| *response(history, READ_A).1 = observed(&[("a", 1, 10)]));
     assert_eq!(broken, Broken::Missing { key: key("a"), expected: Some(2), seen: Some(1) });
     assert_eq!(between, operations([CHANGE_A, READ_A]));
 }
 
 #[test]
 fn value_from_a_later_revision_is_found() {
-    let (broken, between) = after(|history| answer(history, READ_A).1.extend(observed(&[("b", 4, 12)])));
+    let (broken, between) = after(|history| response(history, READ_A).1.extend(observed(&[("b", 4, 12)])));
     assert_eq!(broken, Broken::Early { key: key("b") });
     assert_eq!(between, operations([UNANSWERED, READ_A]));
 }
@@ -215,7 +215,7 @@ fn value_from_a_later_revision_is_found() {
 fn write_applied_twice_is_found() {
     let (broken, between) = after(|history| {
         for read in [READ_AT_END, READ_OTHER] {
-            let (position, resources) = answer(history, read);
+            let (position, resources) = response(history, read);
             *position = at(15);
             resources.iter_mut().filter(|seen| seen.value == 5).for_each(|seen| seen.revision = Revision(15));
         }
@@ -237,7 +237,7 @@ fn reused_revision_is_found() {
 #[test]
 fn new_cluster_is_found() {
     let (broken, between) = after(|history| {
-        let (position, resources) = answer(history, READ_AT_END);
+        let (position, resources) = response(history, READ_AT_END);
         position.incarnation = Incarnation(2);
         resources.clear();
     });
@@ -267,7 +267,7 @@ fn write_that_should_have_been_refused_is_found() {
 
 #[test]
 fn refused_write_with_an_effect_is_found() {
-    let (broken, between) = after(|history| answer(history, READ_A).1[0].value = 3);
+    let (broken, between) = after(|history| response(history, READ_A).1[0].value = 3);
     assert_eq!(
         (broken, between),
         (Broken::RefusedButApplied { key: key("a") }, operations([REFUSED, READ_A]))
@@ -276,7 +276,7 @@ fn refused_write_with_an_effect_is_found() {
 
 #[test]
 fn invented_value_is_found() {
-    let (broken, between) = after(|history| answer(history, READ_A).1[0].value = 77);
+    let (broken, between) = after(|history| response(history, READ_A).1[0].value = 77);
     assert_eq!(broken, Broken::NeverWritten { key: key("a"), value: 77 });
     assert_eq!(between, operations([READ_A]));
 }

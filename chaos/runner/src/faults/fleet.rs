@@ -33,12 +33,13 @@ pub async fn break_gpu(it: &Making<'_>, problem: GpuProblem) -> Bite {
 }
 
 /// The webhook at `{cloud}` accepts wishes for other regions, and starts nothing. Before and after, it does not exist.
-pub async fn reject_wishes(it: &Making<'_>) -> Bite {
+pub async fn reject_scaling(it: &Making<'_>) -> Bite {
     let (listener, rejected) = (TcpListener::bind(cloud(&it.site.paths())?).await?, &Cell::new(0));
     let respond = service_fn(|request: Request<Incoming>| async move {
-        let body = Limited::new(request.into_body(), WISH_BYTES_MAX).collect().await.unwrap_or_default();
-        let wish = &serde_json::from_slice::<Value>(&body.to_bytes()).unwrap_or_default()["data"];
-        if wish["replicas"] == 0 || it.processes().all(|agent| wish["region"] != agent.region.as_str()) {
+        let body = Limited::new(request.into_body(), REQUEST_BYTES_MAX).collect().await.unwrap_or_default();
+        let desired = &serde_json::from_slice::<Value>(&body.to_bytes()).unwrap_or_default()["data"];
+        if desired["replicas"] == 0 || it.processes().all(|agent| desired["region"] != agent.region.as_str())
+        {
             return Response::builder().body(String::new());
         }
         rejected.set(rejected.get() + 1);
@@ -60,4 +61,4 @@ pub async fn reject_wishes(it: &Making<'_>) -> Bite {
     counted("rejected", rejected.get(), ("wish", "wishes"))
 }
 
-const WISH_BYTES_MAX: usize = 1 << 20;
+const REQUEST_BYTES_MAX: usize = 1 << 20;

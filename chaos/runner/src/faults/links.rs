@@ -4,7 +4,7 @@ use super::firewall;
 use super::making::{Bite, Making, counted};
 use crate::site::Site;
 use chaos::network::{Faults, LinkReport};
-use sandbox::control::{Answer, Question};
+use sandbox::control::{Question, Reply};
 use scenario::Fault;
 use scenario::target::Victim;
 use scenario::time::millis;
@@ -63,7 +63,7 @@ pub fn heal(it: &Making<'_>) -> anyhow::Result<()> {
 
 /// Those that the fault hits.
 fn links(it: &Making<'_>) -> anyhow::Result<Vec<LinkReport>> {
-    let Answer::Links { mut links } = it.site.ask(&Question::Links)? else {
+    let Reply::Links { mut links } = it.site.ask(&Question::Links)? else {
         anyhow::bail!("unexpected response from the sandbox");
     };
     links.retain(|link| {

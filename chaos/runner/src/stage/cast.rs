@@ -35,10 +35,10 @@ pub fn processes(layout: &Layout) -> Vec<Process> {
 
 pub fn choose(
     own: &[RegionName],
-    wished: Option<Vec<RegionName>>,
+    requested: Option<Vec<RegionName>>,
     real: &[RegionName],
 ) -> anyhow::Result<Vec<RegionName>> {
-    let chosen = wished.unwrap_or_else(|| own.to_vec());
+    let chosen = requested.unwrap_or_else(|| own.to_vec());
     let is_distinct = chosen.iter().enumerate().all(|(at, it)| !chosen[..at].contains(it));
     if chosen.len() >= own.len() && is_distinct && chosen.iter().all(|region| real.contains(region)) {
         return Ok(chosen);

@@ -79,8 +79,8 @@ impl InCluster {
         say!("{plan}");
         let name = cluster.operator().dialer().identity().current().name().cluster.clone();
         // On a thread of its own, so that Ctrl-C works meanwhile.
-        let ((answer, answered), yes) = (oneshot::channel(), options.yes);
-        std::thread::spawn(move || answer.send(confirm(&format!("Do this to cluster {name}?"), yes)));
+        let ((sender, answered), yes) = (oneshot::channel(), options.yes);
+        std::thread::spawn(move || sender.send(confirm(&format!("Do this to cluster {name}?"), yes)));
         if !answered.await?? {
             return Err(Unable("it was not confirmed".to_owned()).into());
         }

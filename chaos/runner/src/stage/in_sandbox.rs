@@ -137,7 +137,7 @@ impl InSandbox {
 /// The sandbox's layout, the regions that stand for the drill's, and the drill with them. Checks all that can be known
 /// before anything changes.
 fn cast(file: &Drill, options: &Options) -> anyhow::Result<(Layout, Vec<RegionName>, Drill)> {
-    let wished = Some(options.regions.clone()).filter(|it| !it.is_empty());
+    let requested = Some(options.regions.clone()).filter(|it| !it.is_empty());
     let layout = match options.site()? {
         Some(site) => {
             // If it does not run, another sandbox may use its addresses.
@@ -146,11 +146,11 @@ fn cast(file: &Drill, options: &Options) -> anyhow::Result<(Layout, Vec<RegionNa
             sandbox::kept_layout(&site.paths())?
         }
         None => {
-            let regions = wished.clone().unwrap_or_else(|| file.regions.clone()).try_into();
+            let regions = requested.clone().unwrap_or_else(|| file.regions.clone()).try_into();
             Layout::new(0, regions.map_err(|bad| WrongUsage(format!("{bad}")))?).with_voters(file.voters)?
         }
     };
-    let regions = choose(&file.regions, wished, layout.regions.names())?;
+    let regions = choose(&file.regions, requested, layout.regions.names())?;
     let mut drill = file.clone();
     drill.move_to(&regions);
     for step in &drill.steps {

@@ -59,7 +59,7 @@ impl NewSandbox {
         let processes = sandbox::control::ask(&self.paths, &sandbox::control::Question::Processes);
         // Without its standard input it exits immediately, and with it all its processes.
         let _ = self.up.wait().await;
-        if let Ok(sandbox::control::Answer::Processes { processes }) = processes {
+        if let Ok(sandbox::control::Reply::Processes { processes }) = processes {
             let pids = processes.iter().map(|it| nix::unistd::Pid::from_raw(it.pid.cast_signed()));
             crate::faults::until_gone(&Vec::from_iter(pids)).await;
         }

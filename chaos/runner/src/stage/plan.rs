@@ -125,7 +125,7 @@ pub async fn refusals(drill: &Drill, plan: &Plan, running: &[Running]) -> operat
             Err(OperatorError::NoVoter(status)) if status.code() == tonic::Code::Unimplemented => {
                 return Ok(Some(format!("the voter that {host} reports to is too old for drills")));
             }
-            answer => answer?.body,
+            response => response?.body,
         };
         let Ok(offer) = serde_json::from_slice(&body) else {
             return Ok(Some(format!("{host} runs {}, which is too old for drills", process.status.release)));

@@ -20,12 +20,12 @@ pub struct Remote {
     with_edges: BTreeSet<RegionName>,
     /// Of the last status that had any. Without a voter they are shown as unknown.
     regions: Vec<RegionName>,
-    doubts: Doubts,
+    grace: Grace,
 }
 
 /// Edges and agents are silent until they notice that their voter is, and have found another. That is not their failure.
 #[derive(Default)]
-struct Doubts {
+struct Grace {
     voters: usize,
     until: Duration,
     /// What was down before.
@@ -34,8 +34,8 @@ struct Doubts {
 
 impl Remote {
     pub fn new(cluster: Cluster, file: PathBuf) -> Self {
-        let (with_edges, doubts) = Default::default();
-        Self { cluster, file, began: Instant::now(), with_edges, regions: Vec::new(), doubts }
+        let (with_edges, grace) = Default::default();
+        Self { cluster, file, began: Instant::now(), with_edges, regions: Vec::new(), grace }
     }
 
     pub async fn measure(&mut self) -> Measurement {
@@ -52,7 +52,7 @@ impl Remote {
         }
         let traffic = traffic::from_pages(pages);
         self.with_edges.extend(traffic.iter().map(|(edge, _)| edge.region.clone()));
-        self.doubts.count_voters(cluster.voters.iter().filter(|voter| voter.answers).count(), at);
+        self.grace.count_voters(cluster.voters.iter().filter(|voter| voter.answers).count(), at);
         let unknown = |name: &RegionName| Region { state: State::Unknown, ..Region::new(name.clone(), &[]) };
         let mut regions =
             cluster.regions.clone().unwrap_or_else(|| self.regions.iter().map(unknown).collect());
@@ -64,10 +64,10 @@ impl Remote {
                 EdgeState::Unknown if has_vanished => EdgeState::Down,
                 edge => edge,
             };
-            if self.doubts.excuse(name, Role::Edge, edge == EdgeState::Down, at) {
+            if self.grace.excuse(name, Role::Edge, edge == EdgeState::Down, at) {
                 edge = EdgeState::Unknown;
             }
-            if self.doubts.excuse(name, Role::RegionAgent, *state == State::Down, at) {
+            if self.grace.excuse(name, Role::RegionAgent, *state == State::Down, at) {
                 *state = State::Unknown;
             }
             if edge == EdgeState::Down && matches!(state, State::Serving | State::Idle) {
@@ -88,7 +88,7 @@ impl Remote {
     }
 }
 
-impl Doubts {
+impl Grace {
     fn count_voters(&mut self, responding: usize, now: Duration) {
         if responding < std::mem::replace(&mut self.voters, responding) {
             self.until = now + RECONNECT_MAX;
@@ -135,12 +135,12 @@ mod tests {
 
     #[test]
     fn a_lost_voter_excuses_only_new_silence_and_only_for_a_while() {
-        let (mut doubts, region) = (Doubts::default(), "r".parse().unwrap());
+        let (mut grace, region) = (Grace::default(), "r".parse().unwrap());
         let mut excused = |second, voters, down: [bool; 2]| {
             let now = Duration::from_secs(second);
-            doubts.count_voters(voters, now);
+            grace.count_voters(voters, now);
             [(Role::Edge, down[0]), (Role::RegionAgent, down[1])]
-                .map(|(role, is_down)| doubts.excuse(&region, role, is_down, now))
+                .map(|(role, is_down)| grace.excuse(&region, role, is_down, now))
         };
         assert_eq!(excused(0, 3, [true, false]), [false, false]);
         assert_eq!(excused(1, 2, [true, true]), [false, true]);

@@ -3,7 +3,7 @@
 //! This must cost a laptop almost nothing, so it only reads plain endpoints of the admin ports. It sends no requests to
 //! models, because they would be counted as requests of clients.
 
-use crate::control::{self, Answer, ControlError, Question};
+use crate::control::{self, ControlError, Question, Reply};
 use crate::layout::{Host, Layout, Role};
 use crate::paths::Paths;
 use crate::replicas;
@@ -104,7 +104,7 @@ impl Instruments {
     async fn read_drains(&mut self, revision: Option<u64>) {
         if revision != self.drains_at
             && let Ok(cluster) = operator::context::open(&self.paths.context())
-            && let Ok(Ok(known)) = timeout(ANSWER_MAX, cluster.read(&["drain"])).await
+            && let Ok(Ok(known)) = timeout(RESPONSE_TIMEOUT, cluster.read(&["drain"])).await
         {
             self.drains =
                 Some(operator::resources::all::<Drain>(&known).map(|(drain, _)| drain.clone()).collect());
@@ -118,8 +118,8 @@ impl Instruments {
             Links::AtUp => {
                 let paths = self.paths.clone();
                 let asked = tokio::task::spawn_blocking(move || control::ask(&paths, &Question::Links));
-                match timeout(ANSWER_MAX, asked).await {
-                    Ok(Ok(Ok(Answer::Links { links }))) => Ok(Some(links)),
+                match timeout(RESPONSE_TIMEOUT, asked).await {
+                    Ok(Ok(Ok(Reply::Links { links }))) => Ok(Some(links)),
                     Ok(Ok(Err(error @ ControlError::NothingRuns { .. }))) => Err(error),
                     _ => Ok(None),
                 }
@@ -144,7 +144,7 @@ struct VoterMeasurement {
 
 async fn region(host: Host) -> RegionMeasurement {
     let admin = |role| host.admin(role);
-    let agent = async { timeout(ANSWER_MAX, replicas::of(&host)).await.ok()?.ok() };
+    let agent = async { timeout(RESPONSE_TIMEOUT, replicas::of(&host)).await.ok()?.ok() };
     let voter = async {
         let admin = host.voter.map(|_| admin(Role::ControlPlane))?;
         let (ready, page) = tokio::join!(page(admin, "/readyz"), page(admin, "/metrics"));
@@ -185,7 +185,7 @@ enum NoPage {
 }
 
 async fn page(address: std::net::SocketAddr, path: &str) -> Result<String, NoPage> {
-    match timeout(ANSWER_MAX, probe::get(address, path)).await {
+    match timeout(RESPONSE_TIMEOUT, probe::get(address, path)).await {
         Ok(Ok((StatusCode::OK, body))) => Ok(String::from_utf8_lossy(&body).into_owned()),
         Ok(Ok((status, _))) => Err(NoPage::Refused(status)),
         Err(_) | Ok(Err(ProbeError::Timeout(..))) => Err(NoPage::Late),
@@ -194,4 +194,4 @@ async fn page(address: std::net::SocketAddr, path: &str) -> Result<String, NoPag
 }
 
 /// Shorter than the interval, so that one role that hangs does not stop the view.
-const ANSWER_MAX: Duration = Duration::from_millis(800);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(800);

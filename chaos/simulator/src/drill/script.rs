@@ -35,8 +35,8 @@ pub(super) fn check(drill: &Drill, plan: &Plan) -> Result<(), String> {
         }
         if let [Part::Flood(tenant)] = parts[..] {
             let own = &drill.tenants[tenant];
-            let is_rival = |it: &scenario::drill::Tenant| it.name != own.name && it.priority <= own.priority;
-            if own.requests_per_minute.is_none() && drill.tenants.iter().any(is_rival) {
+            let competes = |it: &scenario::drill::Tenant| it.name != own.name && it.priority <= own.priority;
+            if own.requests_per_minute.is_none() && drill.tenants.iter().any(competes) {
                 return Err(lacks("the fair shares of tenants at an agent"));
             }
         }

@@ -40,8 +40,8 @@ impl World<'_> {
         }
         if self.signals_stopped || self.is_cut(here, there) || matches!(life, Life::Paused | Life::Powerless)
         {
-            self.after(PATIENCE, Event::ProbeMissed { edge, node });
-            return PATIENCE;
+            self.after(MISS_TIMEOUT, Event::ProbeMissed { edge, node });
+            return MISS_TIMEOUT;
         }
         let rtt = self.travel(here, there, 1) + self.travel(there, here, 1);
         if life == Life::Down || self.resets(here, there) {
@@ -51,8 +51,9 @@ impl World<'_> {
         // The edge has learned what is usual on this link. A probe counts as missed each time that twice that passes.
         let one_way =
             |from: usize, to: usize| self.links[from][to].latency + self.links[from][to].state.delay;
-        let patience = (2 * (one_way(here, there) + one_way(there, here))).clamp(PATIENCE, PATIENCE_MAX);
-        for late in (1..).map(|times| patience * times).take_while(|late| *late < rtt) {
+        let miss_timeout =
+            (2 * (one_way(here, there) + one_way(there, here))).clamp(MISS_TIMEOUT, MISS_TIMEOUT_MAX);
+        for late in (1..).map(|times| miss_timeout * times).take_while(|late| *late < rtt) {
             self.after(late, Event::ProbeMissed { edge, node });
         }
         let frame = self.nodes[node].frame(self.now);
@@ -88,8 +89,8 @@ impl World<'_> {
         }
     }
 
-    pub(super) fn picture(&mut self, edge: usize) {
-        self.after(SECOND, Event::Picture(edge));
+    pub(super) fn snapshot(&mut self, edge: usize) {
+        self.after(SECOND, Event::Snapshot(edge));
         let (region, now) = (self.edges[edge].region, self.clock());
         if self.voters.get(region).is_some_and(|voter| voter.life != Life::Up) {
             self.harmed(Part::Process(Process::Voter(region)));
@@ -109,6 +110,6 @@ impl World<'_> {
 
 const INTERVAL_IN_USE: Duration = Duration::from_millis(500);
 const INTERVAL_UNTIL_SERVING: Duration = Duration::from_millis(250);
-const PATIENCE: Duration = Duration::from_millis(400);
-const PATIENCE_MAX: Duration = Duration::from_secs(2);
+const MISS_TIMEOUT: Duration = Duration::from_millis(400);
+const MISS_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);

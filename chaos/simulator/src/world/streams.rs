@@ -38,7 +38,7 @@ impl World<'_> {
         let (number, edge, key, after) =
             (*number, &mut self.edges[*edge], &self.nodes[*node].key, self.now - *sent);
         if let Some(held) = &mut self.attempts[attempt].held {
-            edge.health.answer_begun(key, held, after, now);
+            edge.health.response_begun(key, held, after, now);
         }
         let request = &mut self.requests[number];
         let first = &self.attempts[request.running[0]];

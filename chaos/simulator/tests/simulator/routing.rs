@@ -85,7 +85,7 @@ fn a_recovered_region_gets_its_traffic_back_without_oscillation() {
 #[test]
 fn the_queue_for_resumes_saves_streams_of_a_lost_region() {
     let failed = |pace| {
-        let plan = |seed| Plan::long_answers(seed, 55).with(60, REGION_DIES);
+        let plan = |seed| Plan::long_responses(seed, 55).with(60, REGION_DIES);
         SEEDS.map(|seed| run(&with(plan(seed), |settings| settings.pace = pace)).failed())
     };
     let (queued, at_once) = (failed(true), failed(false));
@@ -205,11 +205,11 @@ fn conversations_return_to_the_node_with_their_prefix() {
 
 #[test]
 fn a_recorded_trace_finds_its_prefixes() {
-    let Ok(folder) = std::env::var("RHUMB_TRACES") else {
+    let Ok(directory) = std::env::var("RHUMB_TRACES") else {
         eprintln!("SKIP: RHUMB_TRACES names no folder with mooncake_conversation.jsonl");
         return;
     };
-    let path = std::path::Path::new(&folder).join("mooncake_conversation.jsonl");
+    let path = std::path::Path::new(&directory).join("mooncake_conversation.jsonl");
     let trace = read_trace(&std::fs::read_to_string(path).unwrap()).unwrap();
     let ideal = ideal_hits(&trace);
     let rates = hits(&trace_plan(trace, 9));

@@ -85,12 +85,12 @@ fn start(edges: &[Edge]) -> (Network, SocketAddr) {
 /// The name of the edge that answers; `None` if the connection is reset.
 fn asked(listen: SocketAddr) -> Option<String> {
     let mut client = dial(listen);
-    let answer = client.write_all(HELLO).and_then(|()| {
-        let mut answer = Vec::new();
-        client.read_to_end(&mut answer).map(|_| answer)
+    let response = client.write_all(HELLO).and_then(|()| {
+        let mut response = Vec::new();
+        client.read_to_end(&mut response).map(|_| response)
     });
-    match answer {
-        Ok(answer) => Some(String::from_utf8(answer[..1].to_vec()).unwrap()),
+    match response {
+        Ok(response) => Some(String::from_utf8(response[..1].to_vec()).unwrap()),
         Err(error) => {
             assert!(matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe), "{error}");
             None
@@ -147,8 +147,8 @@ fn the_edge_learns_the_clients_address() {
     let mut client: TcpStream = dial(listen);
     let local = client.local_addr().unwrap();
     client.write_all(HELLO).unwrap();
-    let answer = read_exactly(&mut client, 1 + HEADER + HELLO.len());
-    let (header, hello) = answer[1..].split_at(HEADER);
+    let response = read_exactly(&mut client, 1 + HEADER + HELLO.len());
+    let (header, hello) = response[1..].split_at(HEADER);
     let header = ppp::v2::Header::try_from(header).unwrap();
     assert_eq!(header.addresses, (local, listen).into());
     assert_eq!(hello, HELLO);

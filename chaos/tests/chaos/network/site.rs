@@ -58,7 +58,7 @@ impl Pair {
 
     pub fn accept(&self) -> TcpStream {
         let (stream, _) = self.target.accept().unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream
     }
 
@@ -104,7 +104,7 @@ pub fn address() -> SocketAddr {
 pub fn dial(address: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(address).unwrap();
     stream.set_nodelay(true).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream
 }
 
@@ -122,7 +122,7 @@ pub fn reset(stream: TcpStream) {
 /// Not for longer, because the network's own timeouts would end some of these waits.
 #[track_caller]
 pub fn eventually(what: &str, probe: impl FnMut() -> bool) {
-    kit::blocking::eventually_within(what, PATIENCE, probe);
+    kit::blocking::eventually_within(what, TIMEOUT, probe);
 }
 
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const TIMEOUT: Duration = Duration::from_secs(10);

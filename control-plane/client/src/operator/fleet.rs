@@ -1,6 +1,6 @@
 //! Asks what the planner knows, for operators.
 
-use super::{MESSAGE_BYTES_MAX, Operator, OperatorError, PATIENCE};
+use super::{HEDGE_AFTER, MESSAGE_BYTES_MAX, Operator, OperatorError};
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
 use serde::de::DeserializeOwned;
@@ -40,6 +40,6 @@ impl Operator {
             let mut client = FleetClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
             client.show(v1::ShowFleetRequest { what: what.to_owned() }).await
         };
-        Ok(proto::json::parse(what, &self.ask(PATIENCE, show).await?.into_inner().json)?)
+        Ok(proto::json::parse(what, &self.ask(HEDGE_AFTER, show).await?.into_inner().json)?)
     }
 }

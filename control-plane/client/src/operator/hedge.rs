@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tonic::{Code, Status};
 
-/// Calls the voters by their numbers: the next one as soon as a call fails, or has taken `patience`. `refusal` says why a
+/// Calls the voters by their numbers: the next one as soon as a call fails, or has taken `hedge_after`. `refusal` says why a
 /// voter has refused the caller's certificate.
-pub(super) async fn first_answer<T, F: Future<Output = Result<T, Status>>>(
+pub(super) async fn first_response<T, F: Future<Output = Result<T, Status>>>(
     voters: usize,
-    patience: Duration,
+    hedge_after: Duration,
     mut call: impl FnMut(usize) -> F,
     refusal: impl Fn(usize) -> Option<String>,
 ) -> Result<T, OperatorError> {
@@ -31,13 +31,13 @@ pub(super) async fn first_answer<T, F: Future<Output = Result<T, Status>>>(
         let due = idle.front().map_or(deadline, |(_, rested)| next.max(*rested).min(deadline));
         let (voter, status): (usize, Status) = tokio::select! {
             Some((voter, result)) = open.next() => match result {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(status) => (voter, status),
             },
             () = sleep_until(due) => {
                 let Some((voter, _)) = idle.pop_front().filter(|_| due < deadline) else { break };
                 open.push(call(voter).map(move |result| (voter, result)));
-                next = Instant::now() + patience;
+                next = Instant::now() + hedge_after;
                 continue;
             }
         };
@@ -107,7 +107,7 @@ mod tests {
             let result = if code == Code::Ok { Ok(voter) } else { Err(Status::new(code, "no leader")) };
             tokio::time::sleep(Duration::from_millis(takes)).map(|()| result)
         };
-        let said = match first_answer(voters.len(), Duration::from_secs(2), call, |_| None).await {
+        let said = match first_response(voters.len(), Duration::from_secs(2), call, |_| None).await {
             Ok(voter) => voter.to_string(),
             Err(error) => error.to_string(),
         };

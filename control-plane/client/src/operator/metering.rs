@@ -28,7 +28,7 @@ impl Operator {
                 async move { all(client.usage(request).await?.into_inner()).await }
             })
             .await?;
-        Ok(answer(replies)?)
+        Ok(join_replies(replies)?)
     }
 
     /// Deletes part of a tenant's usage and returns how many rows that were. Call it again until it returns 0. A call
@@ -43,7 +43,7 @@ impl Operator {
     }
 }
 
-fn answer(replies: Vec<v1::UsageReply>) -> Result<Usage, BadMessage> {
+fn join_replies(replies: Vec<v1::UsageReply>) -> Result<Usage, BadMessage> {
     let first = replies.first().ok_or_else(|| BadMessage::missing("the first reply"))?;
     let v1::UsageReply { revision, hourly_from, daily_from, kept_from, .. } = *first;
     let totals = first.totals.ok_or_else(|| BadMessage::missing("totals"))?.into();

@@ -34,7 +34,7 @@ impl Operator {
         let mut asked = join_all(known.iter().cloned().map(|voter| self.ask_voter(voter))).await;
         let others = others(&asked).into_iter().map(|voter| self.ask_voter(voter));
         asked.extend(join_all(others).await);
-        one_answer_each(asked)
+        one_response_each(asked)
     }
 
     async fn ask_voter(&self, voter: VoterAddress) -> AskedVoter {
@@ -66,14 +66,14 @@ impl AskedVoter {
             }
             Err(Status::unavailable("the voter closed the stream"))
         };
-        timeout(ANSWER_MAX, snapshot).await.unwrap_or_else(|_| Err(too_late()))
+        timeout(RESPONSE_TIMEOUT, snapshot).await.unwrap_or_else(|_| Err(too_late()))
     }
 
     /// The files that agents wait for or have prefetched, as this voter has heard.
     pub async fn fetches(&self) -> Result<Vec<NodeFetch>, Status> {
         let mut client = FleetClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let shown =
-            timeout(ANSWER_MAX, client.show(v1::ShowFleetRequest { what: "fetches".to_owned() })).await;
+            timeout(RESPONSE_TIMEOUT, client.show(v1::ShowFleetRequest { what: "fetches".to_owned() })).await;
         let json = shown.unwrap_or_else(|_| Err(too_late()))?.into_inner().json;
         proto::json::parse("fetches", &json).map_err(|bad| Status::internal(bad.to_string()))
     }
@@ -81,12 +81,12 @@ impl AskedVoter {
     /// The latest load reports of all nodes, as this voter has heard them.
     pub async fn reports(&self) -> Result<Vec<NodeReport>, Status> {
         let mut client = SignalClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let picture = async {
-            let mut pictures = client.pictures(v1::PicturesRequest {}).await?.into_inner();
-            pictures.message().await
+        let snapshot = async {
+            let mut snapshots = client.pictures(v1::PicturesRequest {}).await?.into_inner();
+            snapshots.message().await
         };
-        let picture = timeout(ANSWER_MAX, picture).await.unwrap_or_else(|_| Err(too_late()))?;
-        let reports = picture.unwrap_or_default().reports.into_iter();
+        let snapshot = timeout(RESPONSE_TIMEOUT, snapshot).await.unwrap_or_else(|_| Err(too_late()))?;
+        let reports = snapshot.unwrap_or_default().reports.into_iter();
         // One invalid report must not hide all others.
         Ok(reports.filter_map(|report| NodeReport::try_from(report).ok()).collect())
     }
@@ -97,7 +97,7 @@ pub async fn servers(voters: &[AskedVoter]) -> Vec<ServerStatus> {
     let list = async |voter: &AskedVoter| {
         let mut client = ServersClient::new(voter.channel.clone())
             .max_decoding_message_size(proto::servers::MESSAGE_BYTES_MAX);
-        let listed = timeout(ANSWER_MAX, client.list(v1::ListServersRequest {})).await.ok()?.ok()?;
+        let listed = timeout(RESPONSE_TIMEOUT, client.list(v1::ListServersRequest {})).await.ok()?.ok()?;
         Some(Vec::from(listed.into_inner()))
     };
     let lists = join_all(voters.iter().filter(|voter| voter.reply.is_ok()).map(list)).await;
@@ -105,7 +105,7 @@ pub async fn servers(voters: &[AskedVoter]) -> Vec<ServerStatus> {
 }
 
 /// A voter that has moved answers at one of the addresses where it was asked.
-fn one_answer_each(asked: Vec<AskedVoter>) -> Vec<AskedVoter> {
+fn one_response_each(asked: Vec<AskedVoter>) -> Vec<AskedVoter> {
     let mut voters: Vec<AskedVoter> = Vec::new();
     for asked in asked {
         match voters.iter_mut().find(|known| known.voter.server_name == asked.voter.server_name) {
@@ -146,4 +146,4 @@ fn address(cluster: &str, member: &v1::MemberStatus) -> Option<VoterAddress> {
 }
 
 /// Load reports are sent each second; a snapshot of thousands of nodes crosses the world in less.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);

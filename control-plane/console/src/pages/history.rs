@@ -1,6 +1,6 @@
 //! The audit log, and drills: those that have run, as it records them, and those that are built in.
 
-use super::{PATIENCE, Search};
+use super::{READ_TIMEOUT, Search};
 use crate::Console;
 use crate::knowledge::AUDITED_MAX;
 use crate::login::Visitor;
@@ -15,20 +15,20 @@ pub(crate) async fn audit(
     visitor: Visitor,
     Query(search): Query<Search>,
 ) -> Response {
-    let audit = console.knowledge.audit(PATIENCE).await;
+    let audit = console.knowledge.audit(READ_TIMEOUT).await;
     let entries =
         audit.rows().iter().rev().filter(|entry| search.matches(&format!("{} {}", entry.by, entry.what)));
     let content =
         context! { entries => Serde(search.paged(entries.collect(), |entry| entry)), kept => AUDITED_MAX };
-    console.page("audit.html", &visitor, &[&audit.doubt], content)
+    console.page("audit.html", &visitor, &[&audit.staleness], content)
 }
 
 pub(crate) async fn drills(State(console): State<Arc<Console>>, visitor: Visitor) -> Response {
-    let audit = console.knowledge.audit(PATIENCE).await;
+    let audit = console.knowledge.audit(READ_TIMEOUT).await;
     let runs = audit.rows().iter().rev().filter(|entry| entry.what.starts_with("drill ")).take(RUNS_MAX);
     let content =
         context! { library => Serde(console.drills.as_slice()), runs => Serde(Vec::from_iter(runs)) };
-    console.page("drills.html", &visitor, &[&audit.doubt], content)
+    console.page("drills.html", &visitor, &[&audit.staleness], content)
 }
 
 const RUNS_MAX: usize = 30;

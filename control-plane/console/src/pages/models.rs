@@ -1,6 +1,6 @@
 //! Models with the planner's reasons and their headroom, and rollouts with their evidence.
 
-use super::PATIENCE;
+use super::READ_TIMEOUT;
 use crate::Console;
 use crate::login::Visitor;
 use axum::extract::State;
@@ -14,8 +14,11 @@ use types::intent::{Deployment, Model, ResourceId};
 
 pub(crate) async fn models(State(console): State<Arc<Console>>, visitor: Visitor) -> Response {
     let knowledge = &console.knowledge;
-    let (layout, status, headroom) =
-        tokio::join!(knowledge.layout(PATIENCE), knowledge.status(PATIENCE), knowledge.headroom(PATIENCE));
+    let (layout, status, headroom) = tokio::join!(
+        knowledge.layout(READ_TIMEOUT),
+        knowledge.status(READ_TIMEOUT),
+        knowledge.headroom(READ_TIMEOUT)
+    );
     let nothing = Resources::new();
     let known = layout.value().unwrap_or(&nothing);
     let model = |(Model { name, .. }, _): (&Model, _)| {
@@ -34,11 +37,11 @@ pub(crate) async fn models(State(console): State<Arc<Console>>, visitor: Visitor
         }
     };
     let content = context! { models => Vec::from_iter(all(known).map(model)) };
-    console.page("models.html", &visitor, &[&layout.doubt, &status.doubt], content)
+    console.page("models.html", &visitor, &[&layout.staleness, &status.staleness], content)
 }
 
 pub(crate) async fn rollouts(State(console): State<Arc<Console>>, visitor: Visitor) -> Response {
-    let seen = console.knowledge.rollouts(PATIENCE).await;
+    let seen = console.knowledge.rollouts(READ_TIMEOUT).await;
     let mut rows = Vec::from_iter(seen.rows());
     rows.sort_by_key(|row| std::cmp::Reverse((row.rollout.is_active(), row.rollout.started_unix_ms)));
     let row = |row: &rollout::Row| {
@@ -53,5 +56,5 @@ pub(crate) async fn rollouts(State(console): State<Arc<Console>>, visitor: Visit
         }
     };
     let content = context! { rollouts => Vec::from_iter(rows.into_iter().map(row)) };
-    console.page("rollouts.html", &visitor, &[&seen.doubt], content)
+    console.page("rollouts.html", &visitor, &[&seen.staleness], content)
 }

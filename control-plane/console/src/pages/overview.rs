@@ -1,6 +1,6 @@
 //! The first page: what is wrong, the map, the traffic, and what has changed.
 
-use super::PATIENCE;
+use super::READ_TIMEOUT;
 use crate::latest::Seen;
 use crate::login::Visitor;
 use crate::map::Map;
@@ -29,12 +29,12 @@ pub(super) struct Situation {
 }
 
 pub(crate) async fn show(State(console): State<Arc<Console>>, visitor: Visitor) -> Response {
-    let (knowledge, patience) =
-        (&console.knowledge, if visitor.is_refresh { PATIENCE } else { FIRST_PATIENCE });
+    let (knowledge, read_timeout) =
+        (&console.knowledge, if visitor.is_refresh { READ_TIMEOUT } else { FIRST_READ_TIMEOUT });
     let (Situation { status, rates, regions, mut problems }, layout, audit) = tokio::join!(
-        Situation::read(&console, patience),
-        knowledge.layout(FIRST_PATIENCE),
-        knowledge.audit(FIRST_PATIENCE)
+        Situation::read(&console, read_timeout),
+        knowledge.layout(FIRST_READ_TIMEOUT),
+        knowledge.audit(FIRST_READ_TIMEOUT)
     );
     let place = |name: &RegionName| {
         let stored =
@@ -60,28 +60,28 @@ pub(crate) async fn show(State(console): State<Arc<Console>>, visitor: Visitor) 
         regions => Vec::from_iter(regions.iter().map(row)),
         figures => figures(&rates),
         changes => Serde(Vec::from_iter(changes.take(CHANGES_MAX))),
-        audit_doubt => Serde(&audit.doubt),
+        audit_doubt => Serde(&audit.staleness),
     };
-    console.page("overview.html", &visitor, &[&status.doubt], content)
+    console.page("overview.html", &visitor, &[&status.staleness], content)
 }
 
 impl Situation {
-    pub(super) async fn read(console: &Console, patience: Duration) -> Self {
+    pub(super) async fn read(console: &Console, read_timeout: Duration) -> Self {
         let knowledge = &console.knowledge;
         // GPUs and approvals need a leader. Without one they must not hold up the rest.
         let (status, firsthand, rates, capacity, approvals) = tokio::join!(
-            knowledge.status(patience),
-            knowledge.firsthand(patience),
-            knowledge.rates(patience),
-            knowledge.capacity(FIRST_PATIENCE),
-            knowledge.approvals(FIRST_PATIENCE),
+            knowledge.status(read_timeout),
+            knowledge.firsthand(read_timeout),
+            knowledge.rates(read_timeout),
+            knowledge.capacity(FIRST_READ_TIMEOUT),
+            knowledge.approvals(FIRST_READ_TIMEOUT),
         );
         // Old traffic is no traffic.
-        let rates = rates.value.filter(|_| rates.doubt.is_none()).unwrap_or_default();
+        let rates = rates.value.filter(|_| rates.staleness.is_none()).unwrap_or_default();
         let (unknown, nothing) = (Status::default(), Firsthand::default());
         let facts = Facts {
             status: status.value().unwrap_or(&unknown),
-            silence: status.doubt.as_ref().and_then(|doubt| doubt.error.as_deref()),
+            silence: status.staleness.as_ref().and_then(|staleness| staleness.error.as_deref()),
             firsthand: firsthand.value().unwrap_or(&nothing),
             rates: &rates,
             gpus: capacity.value().map_or(&[], |capacity| &capacity.faults),
@@ -130,7 +130,7 @@ fn sparkline(values: Vec<(f64, f64)>) -> String {
 }
 
 /// A person waits for it, and gets the rest a moment later.
-const FIRST_PATIENCE: Duration = Duration::from_millis(150);
+const FIRST_READ_TIMEOUT: Duration = Duration::from_millis(150);
 /// The nodes of a lost region would push all else out.
 const PROBLEMS_MAX: usize = 8;
 const CHANGES_MAX: usize = 4;

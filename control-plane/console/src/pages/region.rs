@@ -1,7 +1,7 @@
 //! One region: its problems, nodes, GPUs, hosts, and replicas with the planner's reasons.
 
 use super::overview::Situation;
-use super::{PATIENCE, Search};
+use super::{READ_TIMEOUT, Search};
 use crate::Console;
 use crate::login::Visitor;
 use axum::extract::{Path, Query, State};
@@ -20,12 +20,13 @@ pub(crate) async fn show(
     Path(name): Path<String>,
     Query(search): Query<Search>,
 ) -> Response {
-    let Situation { status: seen, rates, regions, mut problems } = Situation::read(&console, PATIENCE).await;
+    let Situation { status: seen, rates, regions, mut problems } =
+        Situation::read(&console, READ_TIMEOUT).await;
     let (capacity, unknown) = (console.knowledge.capacity(Duration::ZERO).await, Status::default());
     let Some(region) = regions.iter().find(|region| region.name.as_str() == name) else {
-        return match seen.doubt {
+        return match seen.staleness {
             None => console.missing(&visitor, format!("the cluster has no region {name}")),
-            Some(_) => console.page("region.html", &visitor, &[&seen.doubt], context! { name }),
+            Some(_) => console.page("region.html", &visitor, &[&seen.staleness], context! { name }),
         };
     };
     let (name, status) = (&region.name, seen.value().unwrap_or(&unknown));
@@ -63,10 +64,10 @@ pub(crate) async fn show(
         nodes => Serde(search.paged(nodes, node)),
         plans => Vec::from_iter(plans),
         gpus => Serde(Vec::from_iter(gpus.filter(|row| row.gpu_type.is_some()))),
-        gpu_doubt => Serde(&capacity.doubt),
+        gpu_doubt => Serde(&capacity.staleness),
         voters => Serde(Vec::from_iter(voters)),
     };
-    console.page("region.html", &visitor, &[&seen.doubt], content)
+    console.page("region.html", &visitor, &[&seen.staleness], content)
 }
 
 const LISTED_MAX: usize = 25;

@@ -1,6 +1,6 @@
 //! The latest requests that were in trouble, and one request explained.
 
-use super::{PATIENCE, with_status};
+use super::{READ_TIMEOUT, with_status};
 use crate::Console;
 use crate::login::Visitor;
 use axum::extract::{Query, State};
@@ -26,11 +26,11 @@ pub(crate) async fn show(
 ) -> Response {
     let id = id.trim();
     if id.is_empty() {
-        let troubled = console.knowledge.troubled(PATIENCE).await;
+        let troubled = console.knowledge.troubled(READ_TIMEOUT).await;
         return console.page(
             "requests.html",
             &visitor,
-            &[&troubled.doubt],
+            &[&troubled.staleness],
             context! { id, troubled => Serde(troubled.rows()) },
         );
     }

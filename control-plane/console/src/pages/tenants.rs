@@ -1,6 +1,6 @@
 //! Tenants, with their limits, keys, usage and cost.
 
-use super::{PATIENCE, Search};
+use super::{READ_TIMEOUT, Search};
 use crate::Console;
 use crate::login::Visitor;
 use axum::extract::{Path, Query, State};
@@ -26,7 +26,7 @@ pub(crate) async fn list(
     Query(search): Query<Search>,
 ) -> Response {
     let (customers, usage) =
-        tokio::join!(console.knowledge.customers(PATIENCE), console.knowledge.usage(PATIENCE));
+        tokio::join!(console.knowledge.customers(READ_TIMEOUT), console.knowledge.usage(READ_TIMEOUT));
     let nothing = Resources::new();
     let known = customers.value().unwrap_or(&nothing);
     let rows = usage.value().into_iter().flat_map(|report| &report.by);
@@ -43,7 +43,7 @@ pub(crate) async fn list(
         context! { used => Serde(used.get(tenant.name.as_str())), ..Value::from(Serde(tenant::Row::new(known, (tenant, stored)))) }
     };
     let content = context! { tenants => Serde(search.paged(tenants, row)), totals => Serde(usage.value().map(|it| it.totals)) };
-    console.page("tenants.html", &visitor, &[&customers.doubt, &usage.doubt], content)
+    console.page("tenants.html", &visitor, &[&customers.staleness, &usage.staleness], content)
 }
 
 pub(crate) async fn show(
@@ -58,19 +58,22 @@ pub(crate) async fn show(
             &cluster,
             usage::Query { tenant: Some(name.clone()), by: vec![dimension], ..Default::default() },
         );
-        async move { timeout(USAGE_PATIENCE, usage::report(cluster, &query)).await.ok()?.ok() }
+        async move { timeout(USAGE_TIMEOUT, usage::report(cluster, &query)).await.ok()?.ok() }
     };
     let (customers, models, days) =
-        tokio::join!(console.knowledge.customers(USAGE_PATIENCE), by(Dimension::Model), by(Dimension::Day));
+        tokio::join!(console.knowledge.customers(USAGE_TIMEOUT), by(Dimension::Model), by(Dimension::Day));
     let found = customers
         .value()
         .and_then(|known| Some((known, require(known, &ResourceId::Tenant(name.clone())).ok()?)));
     let Some((known, tenant)) = found else {
-        return match customers.doubt {
+        return match customers.staleness {
             None => console.missing(&visitor, format!("the cluster has no tenant {name}")),
-            Some(_) => {
-                console.page("tenant.html", &visitor, &[&customers.doubt], context! { name => name.as_str() })
-            }
+            Some(_) => console.page(
+                "tenant.html",
+                &visitor,
+                &[&customers.staleness],
+                context! { name => name.as_str() },
+            ),
         };
     };
     let keys = all::<Key>(known).filter(|(key, _)| key.tenant == name && search.matches(&key.id.to_string()));
@@ -81,8 +84,8 @@ pub(crate) async fn show(
         models => Serde(models),
         days => Serde(days),
     };
-    console.page("tenant.html", &visitor, &[&customers.doubt], content)
+    console.page("tenant.html", &visitor, &[&customers.staleness], content)
 }
 
 /// The ledger's leader may be on another continent.
-const USAGE_PATIENCE: Duration = Duration::from_secs(3);
+const USAGE_TIMEOUT: Duration = Duration::from_secs(3);

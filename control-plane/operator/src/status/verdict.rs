@@ -20,7 +20,7 @@ use types::{
 
 #[derive(Default)]
 pub(super) struct Facts {
-    pub voters: Vec<Answer>,
+    pub voters: Vec<VoterReply>,
     /// Regions, nodes, drains and deployments; `None` if no voter could tell.
     pub resources: Option<Vec<Stored>>,
     /// `None` if no voter could tell.
@@ -34,11 +34,11 @@ pub(super) struct Facts {
 }
 
 /// A voter with its reply, or why there is none.
-type Answer = (VoterAddress, Result<StatusReply, String>);
+type VoterReply = (VoterAddress, Result<StatusReply, String>);
 
 /// The voters' replies, taken together.
 struct Voters<'a> {
-    answers: &'a [Answer],
+    responses: &'a [VoterReply],
     intent_leader: Option<&'a StatusReply>,
     usage_leader: Option<&'a StatusReply>,
     newest: Option<&'a StatusReply>,
@@ -47,7 +47,7 @@ struct Voters<'a> {
 impl Status {
     pub(super) fn new(facts: Facts, now: UnixMs) -> Self {
         let voters = Voters::new(&facts.voters);
-        let listed: Vec<Voter> = facts.voters.iter().filter_map(|answer| voters.voter(answer)).collect();
+        let listed: Vec<Voter> = facts.voters.iter().filter_map(|response| voters.voter(response)).collect();
         let newest = voters.newest;
         let mut status = Self {
             consequence: loss_of_voters(listed.len(), listed.iter().filter(|voter| voter.lost).count()),
@@ -179,15 +179,15 @@ impl Region {
 }
 
 impl<'a> Voters<'a> {
-    fn new(answers: &'a [Answer]) -> Self {
-        let replies = || answers.iter().filter_map(|(_, reply)| reply.as_ref().ok());
+    fn new(responses: &'a [VoterReply]) -> Self {
+        let replies = || responses.iter().filter_map(|(_, reply)| reply.as_ref().ok());
         // A previous leader that was cut off still names itself, in an older term.
         let leader = |standing: fn(&StatusReply) -> (u64, u64)| {
             let newest = replies().map(|reply| standing(reply).0).max();
             replies().find(|reply| standing(reply) == (newest.unwrap_or_default(), reply.id))
         };
         Self {
-            answers,
+            responses,
             intent_leader: leader(|reply| (reply.term, reply.leader)),
             usage_leader: leader(|reply| (reply.metering_term, reply.metering_leader)),
             newest: replies().max_by_key(|reply| recency(reply)),
@@ -195,7 +195,7 @@ impl<'a> Voters<'a> {
     }
 
     /// `None` if it has left the control plane. If no voter responds, all that were asked count.
-    fn voter(&self, (voter, answer): &Answer) -> Option<Voter> {
+    fn voter(&self, (voter, response): &VoterReply) -> Option<Voter> {
         let name = identity::region_and_name(&voter.server_name);
         let current = self.intent_leader.or(self.newest);
         let id = match current {
@@ -203,11 +203,12 @@ impl<'a> Voters<'a> {
             None => None,
         };
         // A host that has lost its disk returns as a new member, with the same name and often the same address.
-        let answer = answer.as_ref().map_err(String::clone).and_then(|reply| match Some(reply.id) == id {
-            true => Ok(reply),
-            false => Err(format!("member {} responds in its place, and has no vote yet", reply.id)),
-        });
-        let reply = answer.as_ref().ok().copied();
+        let response =
+            response.as_ref().map_err(String::clone).and_then(|reply| match Some(reply.id) == id {
+                true => Ok(reply),
+                false => Err(format!("member {} responds in its place, and has no vote yet", reply.id)),
+            });
+        let reply = response.as_ref().ok().copied();
         let silent = self.silent_ms(&name).map(Duration::from_millis);
         let leads =
             |leader: Option<&StatusReply>| reply.zip(leader).is_some_and(|(own, leader)| own.id == leader.id);
@@ -219,7 +220,7 @@ impl<'a> Voters<'a> {
         Some(Voter {
             address: voter.address.to_string(),
             answers: reply.is_some(),
-            problem: answer.err(),
+            problem: response.err(),
             lost: match reply {
                 Some(_) => silent.is_some_and(|silent| silent >= SILENT_MAX),
                 None => silent.is_none_or(|silent| silent >= HEARD_WITHIN),
@@ -240,7 +241,7 @@ impl<'a> Voters<'a> {
         if let Some(leader) = self.intent_leader {
             return member(leader, name)?.silent_ms;
         }
-        let others = self.answers.iter().filter_map(|(_, reply)| reply.as_ref().ok());
+        let others = self.responses.iter().filter_map(|(_, reply)| reply.as_ref().ok());
         let others = others.filter(|reply| own(reply).is_none_or(|own| full_name(own) != name));
         others.filter_map(|reply| member(reply, name)?.silent_ms).min()
     }
@@ -325,7 +326,7 @@ mod tests {
 
     const REGIONS: [&str; 3] = ["us-east", "eu-west", "ap-south"];
 
-    fn answer(id: u64, reply: Result<StatusReply, &str>) -> Answer {
+    fn voter_reply(id: u64, reply: Result<StatusReply, &str>) -> VoterReply {
         let server_name = format!("c1.control-plane.{}.rhumb.internal", REGIONS[id as usize - 1]);
         let address = format!("127.0.0.{id}:7001").parse().unwrap();
         (VoterAddress { address, server_name }, reply.map_err(str::to_owned))
@@ -398,15 +399,15 @@ mod tests {
 
     /// The third voter refuses connections.
     fn without_third(replies: [StatusReply; 2]) -> Status {
-        let others = replies.map(|reply| answer(reply.id, Ok(reply)));
-        let voters = others.into_iter().chain([answer(3, Err("connection refused"))]).collect();
+        let others = replies.map(|reply| voter_reply(reply.id, Ok(reply)));
+        let voters = others.into_iter().chain([voter_reply(3, Err("connection refused"))]).collect();
         Status::new(Facts { voters, resources: Some(Vec::new()), ..Facts::default() }, UnixMs(0))
     }
 
     #[test]
     fn a_whole_cluster_is_healthy() {
         let facts = Facts {
-            voters: [1, 2, 3].map(|id| answer(id, Ok(reply(id, 1, 0)))).into(),
+            voters: [1, 2, 3].map(|id| voter_reply(id, Ok(reply(id, 1, 0)))).into(),
             resources: Some(vec![region("us-east"), node("us-east/n1")]),
             reports: Some(vec![report("us-east/n1", LoadState::Serving)]),
             ..Facts::default()
@@ -468,7 +469,7 @@ mod tests {
                 Ok(reply)
             };
             let voters = [(1, 1), (2, 2), (3, 4)]
-                .map(|(at, id)| answer(at, replaced(StatusReply { id, ..reply(at, 1, silent) })));
+                .map(|(at, id)| voter_reply(at, replaced(StatusReply { id, ..reply(at, 1, silent) })));
             Status::new(
                 Facts { voters: voters.into(), resources: Some(Vec::new()), ..Facts::default() },
                 UnixMs(0),
@@ -488,7 +489,7 @@ mod tests {
         let waiting = |id| {
             let mut reply = reply(id, 1, 0);
             reply.members.push(MemberStatus { id: 4, voter: false, ..reply.members[2].clone() });
-            answer(id, Ok(reply))
+            voter_reply(id, Ok(reply))
         };
         let found =
             Status::new(Facts { voters: [1, 2, 3].map(waiting).into(), ..Facts::default() }, UnixMs(0))
@@ -501,11 +502,14 @@ mod tests {
 
     #[test]
     fn voters_that_run_are_not_to_be_replaced_or_restored() {
-        let voters = [1, 2, 3].map(|id| answer(id, Ok(reply(id, 0, 340)))).into();
+        let voters = [1, 2, 3].map(|id| voter_reply(id, Ok(reply(id, 0, 340)))).into();
         let found = Status::new(Facts { voters, ..Facts::default() }, UnixMs(0)).findings;
         assert!(found.len() == 2 && found.iter().all(|it| it.next.contains("500 ms")), "{found:?}");
-        let voters =
-            vec![answer(1, Ok(reply(1, 0, 340))), answer(2, Err("refused")), answer(3, Err("refused"))];
+        let voters = vec![
+            voter_reply(1, Ok(reply(1, 0, 340))),
+            voter_reply(2, Err("refused")),
+            voter_reply(3, Err("refused")),
+        ];
         let found = Status::new(Facts { voters, ..Facts::default() }, UnixMs(0)).findings;
         assert!(found.last().unwrap().next.contains("rhumb restore"), "{found:?}");
     }
@@ -521,7 +525,7 @@ mod tests {
 
     #[test]
     fn a_stopped_control_plane_still_has_a_status() {
-        let voters = [1, 2, 3].map(|id| answer(id, Err("connection refused"))).into();
+        let voters = [1, 2, 3].map(|id| voter_reply(id, Err("connection refused"))).into();
         let status = Status::new(Facts { voters, ..Facts::default() }, UnixMs(0));
         assert!(!status.healthy && status.regions.is_none() && status.voters[2].name == "ap-south/c1");
         assert!(status.consequence.unwrap().starts_with("changes fail until"));

@@ -58,11 +58,12 @@ impl SiteMemory {
 
     /// After this time, a start is not counted on any more. It doubles with each setback, since new settings may
     /// simply take longer.
-    pub(crate) fn start_patience(&self, model: &Model) -> Duration {
+    pub(crate) fn stall_timeout(&self, model: &Model) -> Duration {
         let Some(usual) = self.starts.usual() else { return model.start_timeout() };
         let expected = usual.max(self.last_start);
-        let patience = Backoff { first: expected + expected.max(START_SLACK), max: model.start_timeout() };
-        patience.delay(self.setbacks())
+        let stall_timeout =
+            Backoff { first: expected + expected.max(START_SLACK), max: model.start_timeout() };
+        stall_timeout.delay(self.setbacks())
     }
 
     pub(crate) fn started(&mut self, took: Option<Duration>, nodes: &[NodeName], now: Monotonic) {

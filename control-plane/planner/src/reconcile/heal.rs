@@ -28,11 +28,11 @@ impl Draft<'_> {
     }
 
     pub(super) fn remove_failed(&mut self) {
-        let (timeout, patience) = (self.model.start_timeout(), self.memory.start_patience(self.model));
+        let (timeout, stall_timeout) = (self.model.start_timeout(), self.memory.stall_timeout(self.model));
         let has_pods = matches!(self.pool.scaler, Some(Scaler::Kubernetes(_)));
         let has_failed = |member: &Member| match member.health {
             // It has died or hangs, and has had the time to start again.
-            Health::Stalled if self.is_odd_one(member) => member.age > patience,
+            Health::Stalled if self.is_odd_one(member) => member.age > stall_timeout,
             // Probably `port`, `secret` or the network is wrong. Another pod would be no better, and others may use it.
             Health::Stalled if has_pods && !member.is_held_up => member.is_outdated,
             Health::Stalled => member.age > timeout || member.is_outdated,

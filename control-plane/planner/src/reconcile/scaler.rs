@@ -34,11 +34,11 @@ impl Draft<'_> {
         self.removes_last = report.removes_last;
         (self.scaler_min, self.scaler_max) = (report.min, report.max.unwrap_or(u32::MAX));
         let gone_hosts = self.list_units(&scaler, report);
-        if let Some(rival) = &report.rival {
+        if let Some(other_writer) = &report.other_writer {
             // This round counts only what exists. But the driver sees the dispute only while our number stands.
             self.disputed = self.pool.wanted.take();
             self.freeze(format!(
-                "{rival} also sets the replicas of {scaler}, so Rhumb does not; remove one of them"
+                "{other_writer} also sets the replicas of {scaler}, so Rhumb does not; remove one of them"
             ));
         } else {
             self.adopt_number(&scaler, report);
@@ -143,10 +143,10 @@ impl Draft<'_> {
         let (waited, has) = (self.now.since(*asked_at), self.at_scaler());
         // A receiver adds a node when its server runs. Pods and instances are listed as soon as they are created.
         let is_webhook = matches!(scaler, Scaler::Webhook(_));
-        let patience = if is_webhook { self.memory.start_patience(self.model) } else { CREATION_MAX };
+        let stall_timeout = if is_webhook { self.memory.stall_timeout(self.model) } else { CREATION_MAX };
         let why = match no_capacity {
             Some(why) if waited > EDGES_FOLLOW_IN => format!("{scaler} has no capacity: {why}"),
-            _ if waited > patience => {
+            _ if waited > stall_timeout => {
                 let (wanted, seconds) = (has + self.unborn(), waited.as_secs());
                 format!("{scaler} has {has} of {wanted} replicas after {seconds} s")
             }

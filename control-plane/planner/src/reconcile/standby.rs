@@ -11,7 +11,7 @@ use std::time::Duration;
 use types::intent::ReplicaState;
 
 /// The standbys that are still to be found.
-struct Wishes {
+struct Unmet {
     /// The classes without a replica, the strictest first.
     uncovered: Vec<RegionSet>,
     warm: u32,
@@ -25,36 +25,36 @@ struct Wishes {
 impl Reconciler<'_, '_> {
     /// Keeps the standbys that exist, then takes replicas that have just served, and only then adds new ones.
     pub(super) fn keep_standbys(&mut self) {
-        let (mut wishes, everywhere) = (self.wishes(), RegionSet::all(self.drafts.len()));
+        let (mut unmet, everywhere) = (self.unmet(), RegionSet::all(self.drafts.len()));
         let order = self.by_preference(everywhere, None);
         for &at in &order {
             for index in self.drafts[at].indexes(Member::is_reserve) {
-                if !(self.could_wake(at, index) && self.grant(at, &mut wishes)) {
+                if !(self.could_wake(at, index) && self.grant(at, &mut unmet)) {
                     self.drafts[at].drain(index);
                 }
             }
         }
         for &at in &order {
             for index in std::mem::take(&mut self.drafts[at].retired) {
-                if self.grant(at, &mut wishes) {
+                if self.grant(at, &mut unmet) {
                     self.drafts[at].members[index].set(ReplicaState::Standby, Health::Standby);
                 }
             }
         }
-        for set in wishes.uncovered.clone() {
-            if wishes.uncovered.contains(&set) {
-                self.add_standby(set, &mut wishes);
+        for set in unmet.uncovered.clone() {
+            if unmet.uncovered.contains(&set) {
+                self.add_standby(set, &mut unmet);
             }
         }
-        while wishes.warm > 0 && self.add_standby(everywhere, &mut wishes) {}
+        while unmet.warm > 0 && self.add_standby(everywhere, &mut unmet) {}
     }
 
-    fn wishes(&self) -> Wishes {
+    fn unmet(&self) -> Unmet {
         let size = |draft: &Draft<'_>| draft.target.max(draft.staying());
         let sizes: Vec<u32> = self.drafts.iter().map(size).collect();
         let lost = self.tally(|draft| draft.count(|it| it.health == Health::Lost && !it.is_reserve()));
         let running = self.tally(size);
-        Wishes {
+        Unmet {
             uncovered: self.uncovered(),
             warm: self.scaling.warm,
             tally: Tally { cost: running.cost.saturating_add(lost.cost), ..running },
@@ -107,29 +107,29 @@ impl Reconciler<'_, '_> {
     }
 
     /// Whether a standby in this region is wanted and within the limits. If so, it counts from now on.
-    fn grant(&self, at: usize, wishes: &mut Wishes) -> bool {
+    fn grant(&self, at: usize, unmet: &mut Unmet) -> bool {
         let draft = &self.drafts[at];
-        let tally = wishes.tally.plus(1, draft.price);
-        let is_wanted = wishes.warm > 0 || wishes.uncovered.iter().any(|set| set.contains(at));
+        let tally = unmet.tally.plus(1, draft.price);
+        let is_wanted = unmet.warm > 0 || unmet.uncovered.iter().any(|set| set.contains(at));
         let is_allowed = tally.exceeds(&self.scaling).is_none()
-            && wishes.sizes[at] < draft.max
-            && !wishes.crowded.contains(at);
+            && unmet.sizes[at] < draft.max
+            && !unmet.crowded.contains(at);
         if is_wanted && is_allowed {
-            wishes.uncovered.retain(|set| !set.contains(at));
-            (wishes.warm, wishes.tally) = (wishes.warm.saturating_sub(1), tally);
-            wishes.sizes[at] += 1;
+            unmet.uncovered.retain(|set| !set.contains(at));
+            (unmet.warm, unmet.tally) = (unmet.warm.saturating_sub(1), tally);
+            unmet.sizes[at] += 1;
         }
         is_wanted && is_allowed
     }
 
     /// In the region that has most replicas, since it is the most likely to need another.
-    fn add_standby(&mut self, regions: RegionSet, wishes: &mut Wishes) -> bool {
+    fn add_standby(&mut self, regions: RegionSet, unmet: &mut Unmet) -> bool {
         let mut regions = self.by_preference(regions, None);
         regions.sort_by_key(|at| Reverse(self.drafts[*at].target));
-        regions.into_iter().any(|at| self.add_standby_in(at, wishes))
+        regions.into_iter().any(|at| self.add_standby_in(at, unmet))
     }
 
-    fn add_standby_in(&mut self, at: usize, wishes: &mut Wishes) -> bool {
+    fn add_standby_in(&mut self, at: usize, unmet: &mut Unmet) -> bool {
         let draft = &self.drafts[at];
         let is_open = draft.pool.scaler.is_none() && draft.barrier.is_none() && draft.below_max() > 0;
         if !is_open || self.committed().plus(1, draft.price).exceeds(&self.scaling).is_some() {
@@ -137,7 +137,7 @@ impl Reconciler<'_, '_> {
         }
         let mut found = self.find_nodes(at, 1);
         self.drafts[at].problems.extend(found.lack.map(|why| format!("no standby can be added: {why}")));
-        let Some(nodes) = found.places.pop().filter(|_| self.grant(at, wishes)) else { return false };
+        let Some(nodes) = found.places.pop().filter(|_| self.grant(at, unmet)) else { return false };
         // The first start shows that the settings work, how long it takes, and may download the weights.
         let sleeps = self.model.spec.as_ref().is_some_and(|spec| spec.engine.sleep);
         let warms = sleeps || self.scaling.warm > 0 || self.memory.sizing.start.is_zero();

@@ -107,16 +107,16 @@ fn the_maximum_of_a_scaler_and_a_unit_that_it_does_not_remove_are_named() {
 }
 
 #[test]
-fn a_scaler_with_a_rival_or_out_of_reach_keeps_its_number() {
+fn a_scaler_with_another_writer_or_out_of_reach_keeps_its_number() {
     let mut world = with_scaler(PODS, 2);
     world.run(400);
     let cloud = world.cloud("us");
-    (cloud.rival, cloud.replicas) = (Some("HorizontalPodAutoscaler chat".to_owned()), 4);
+    (cloud.other_writer, cloud.replicas) = (Some("HorizontalPodAutoscaler chat".to_owned()), 4);
     world.until(40, |world| world.serving() == 4);
     world.rests(600);
     assert!(has_problem(&world, "HorizontalPodAutoscaler chat also sets"), "{}", world.explain());
     assert_eq!(world.pool("us").wanted, Some(2), "or the driver would see no dispute");
-    world.cloud("us").rival = None;
+    world.cloud("us").other_writer = None;
     world.until(200, |world| world.states("us") == [Active; 2]);
 
     world.cloud("us").is_unreachable = true;

@@ -328,7 +328,7 @@ impl LimitState {
     }
 
     /// A recall is due or was just sent, so other clients may still return credit.
-    pub(super) fn is_recall_answer_due(&self, now: Duration) -> bool {
+    pub(super) fn is_recall_response_due(&self, now: Duration) -> bool {
         let recalled = |sent| now.saturating_sub(sent) < RECALL_ANSWERED_IN;
         self.spec.is_split && (self.is_recall_due(now) || self.recall_sent.is_some_and(recalled))
     }
@@ -409,7 +409,7 @@ impl LimitState {
             self.must_report |= is_outdated || self.rejected > 0;
         }
         if need > 0 && asks_each_time {
-            (ask.need, ask.want) = self.small_wish(now)?;
+            (ask.need, ask.want) = self.small_ask(now)?;
         } else if need > 0 {
             if !may_ask {
                 return None;

@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 /// What a waiting client gets.
-enum Answer {
+enum Decision {
     Grant(Credit),
     Refusal,
     Later,
@@ -28,40 +28,40 @@ impl Allocator {
             return Vec::new();
         }
         state.refill(issuer, self.clock.at(now), now);
-        let (mut answers, mut queue) = (Vec::new(), std::mem::take(&mut state.waiting));
+        let (mut responses, mut queue) = (Vec::new(), std::mem::take(&mut state.waiting));
         while let Some(mut waiting) = {
             let next = (0..queue.len()).min_by_key(|at| Reverse(state.turns.owed(queue[*at].client)));
             next.and_then(|next| queue.remove(next))
         } {
             let Waiting { client, need, .. } = waiting;
             match state.answer(&waiting, issuer, now) {
-                Answer::Grant(credit) => {
+                Decision::Grant(credit) => {
                     state.bucket.level -= credit;
                     state.turns.granted(client, credit);
-                    answers.push((client, credit, None));
+                    responses.push((client, credit, None));
                     waiting.want -= credit;
                     if waiting.want > 0 {
                         queue.push_back(Waiting { need: need.min(waiting.want), ..waiting });
                     }
                 }
-                Answer::Refusal => {
+                Decision::Refusal => {
                     state.turns.refused(client, need, now);
                     let need = need.saturating_add(state.set_aside(client, issuer, now));
                     // A short burst would overflow while all clients pause.
                     let need = need.min(state.bucket.level + state.spec.capacity / 8);
-                    answers.push((client, 0, Some(state.retry_after(need, issuer, now))));
+                    responses.push((client, 0, Some(state.retry_after(need, issuer, now))));
                 }
-                Answer::Later => state.waiting.push_back(waiting),
+                Decision::Later => state.waiting.push_back(waiting),
             }
         }
         if state.is_slot_wanted_elsewhere() {
             self.recalled.insert(limit.clone());
         }
         if state.spec.is_rate() {
-            answers = self.publish(limit, answers, now);
+            responses = self.publish(limit, responses, now);
         }
         let grant = |(client, credit, retry)| (client, self.grant(client, limit, credit, retry, now));
-        answers.into_iter().map(grant).collect()
+        responses.into_iter().map(grant).collect()
     }
 }
 
@@ -91,20 +91,20 @@ impl LimitState {
     /// The leader has granted `credit`, for which edges may no longer wait.
     pub(super) fn note_late(&mut self, issuer: Issuer, credit: Credit) {
         if issuer != Issuer::Central && !self.spec.is_split {
-            self.late = self.late.saturating_add((credit - self.wish().1).max(0));
+            self.late = self.late.saturating_add((credit - self.need_and_want().1).max(0));
         }
     }
 
     /// What a voter's waiting edges need and want of the leader, unless the leader knows that already.
-    pub(super) fn small_wish(&self, now: Duration) -> Option<(Credit, Credit)> {
-        let wish = self.wish();
+    pub(super) fn small_ask(&self, now: Duration) -> Option<(Credit, Credit)> {
+        let need_and_want = self.need_and_want();
         let is_unanswered = self.asked_parent_at.is_none_or(|asked| now.saturating_sub(asked) > UNANSWERED);
-        (wish != self.asked_for || is_unanswered || self.must_report).then_some(wish)
+        (need_and_want != self.asked_for || is_unanswered || self.must_report).then_some(need_and_want)
     }
 
     /// What a voter tells a new leader about this limit before the leader has answered.
     pub(super) fn first_ask(&self, issuer: Issuer, limit: &LimitId, now: Duration) -> Option<Ask> {
-        let (need, want) = if self.spec.is_split { (0, 0) } else { self.wish() };
+        let (need, want) = if self.spec.is_split { (0, 0) } else { self.need_and_want() };
         let excess = self.excess(issuer);
         let is_news = need > 0 || (excess > 0 && self.spec.is_concurrency());
         is_news.then(|| Ask { need, want, excess, demand: self.demand(now), ..Ask::new(limit.clone()) })
@@ -122,19 +122,24 @@ impl LimitState {
         }
     }
 
-    fn wish(&self) -> (Credit, Credit) {
+    fn need_and_want(&self) -> (Credit, Credit) {
         let Some(least) = self.waiting.iter().map(|waiting| waiting.need).min() else { return (0, 0) };
         let want = self.waiting.iter().fold(0, |sum: Credit, waiting| sum.saturating_add(waiting.want));
         let need = (least - self.bucket.level).max(1);
         (need, (want - self.bucket.level).max(need))
     }
 
-    fn answer(&self, &Waiting { client, need, want, .. }: &Waiting, issuer: Issuer, now: Duration) -> Answer {
+    fn answer(
+        &self,
+        &Waiting { client, need, want, .. }: &Waiting,
+        issuer: Issuer,
+        now: Duration,
+    ) -> Decision {
         let (level, set_aside) = (self.bucket.level, self.set_aside(client, issuer, now));
         // A voter holds only what requests wait for. What it sets aside stays at the leader.
         let free = if issuer == Issuer::Central { level.saturating_sub(set_aside) } else { level };
         if free >= need {
-            return Answer::Grant(if free >= want { want } else { free / need * need });
+            return Decision::Grant(if free >= want { want } else { free / need * need });
         }
         let is_refused = match (issuer, self.spec.kind) {
             (Issuer::Central, Kind::Rate) => true,
@@ -146,7 +151,7 @@ impl LimitState {
                     || (set_aside > 0 && level + self.elsewhere.level - need < set_aside)
             }
         };
-        if is_refused { Answer::Refusal } else { Answer::Later }
+        if is_refused { Decision::Refusal } else { Decision::Later }
     }
 
     /// A client waits for a slot that another one would pass on to its own next request.

@@ -157,13 +157,13 @@ impl Allocator {
     pub(super) fn publish(
         &mut self,
         limit: &LimitId,
-        mut answers: Vec<(ClientId, Credit, Option<Duration>)>,
+        mut responses: Vec<(ClientId, Credit, Option<Duration>)>,
         now: Duration,
     ) -> Vec<(ClientId, Credit, Option<Duration>)> {
         let (Issuer::Central, Some(state), Some(mirror)) =
             (self.issuer, self.limits.get_mut(limit), &mut self.mirror)
         else {
-            return answers;
+            return responses;
         };
         let LimitState { spec, bucket, clients, .. } = state;
         let refilled = wait(bucket.level, spec.per_minute, Fraction::ALL).unwrap_or_default();
@@ -171,12 +171,12 @@ impl Allocator {
         let Succession { own, changed, published, unwitnessed, .. } = &mut self.succession;
         changed.insert(limit.clone(), refilled);
         let own = own.filter(|_| bucket.level < inherited_max(spec));
-        for (client, credit, retry_after) in answers.extract_if(.., |(client, ..)| Some(*client) == own) {
+        for (client, credit, retry_after) in responses.extract_if(.., |(client, ..)| Some(*client) == own) {
             clients.entry(client).or_default().unwitnessed += credit;
             let (number, limit) = (*published + 1, limit.clone());
             unwitnessed.push_back(Unwitnessed { number, client, limit, credit, retry_after });
         }
-        answers
+        responses
     }
 
     /// The levels that have changed since the last call.
@@ -189,14 +189,14 @@ impl Allocator {
     /// Another voter has received the levels up to `number`. Returns the grants that waited for that.
     pub(super) fn witnessed(&mut self, number: u64, now: Duration) -> Vec<(ClientId, Grant)> {
         let unwitnessed = &mut self.succession.unwitnessed;
-        let count = unwitnessed.partition_point(|answer| answer.number <= number);
-        let answers: Vec<Unwitnessed> = unwitnessed.drain(..count).collect();
+        let count = unwitnessed.partition_point(|response| response.number <= number);
+        let responses: Vec<Unwitnessed> = unwitnessed.drain(..count).collect();
         let grant = |Unwitnessed { client, limit, credit, retry_after, .. }| {
             let held = self.limits.get_mut(&limit)?.clients.get_mut(&client)?;
             held.unwitnessed = (held.unwitnessed - credit).max(0);
             Some((client, self.grant(client, &limit, credit, retry_after, now)))
         };
-        answers.into_iter().filter_map(grant).collect()
+        responses.into_iter().filter_map(grant).collect()
     }
 }
 

@@ -25,9 +25,9 @@ fn apply<S: Replicated>(machine: &Machine<S>, entries: Vec<Entry>) {
 
 /// A cluster with one resource of each kind, and some usage.
 fn cluster(dir: &TempDir) -> (Machine<State>, Machine<Ledger>) {
-    let folders = ["intent", "ledger"].map(|name| dir.path().join(name));
-    folders.iter().for_each(|folder| voter_file::create(folder, "c1", 1, &[]).unwrap());
-    let (intent, ledger) = (machine(&folders[0]), machine_of::<Ledger>(&folders[1]));
+    let directories = ["intent", "ledger"].map(|name| dir.path().join(name));
+    directories.iter().for_each(|directory| voter_file::create(directory, "c1", 1, &[]).unwrap());
+    let (intent, ledger) = (machine(&directories[0]), machine_of::<Ledger>(&directories[1]));
     apply(&intent, entries());
     let limit =
         LimitId { tenant: "acme".parse().unwrap(), subject: Subject::Tenant, limit: Limit::TokensPerDay };
@@ -63,7 +63,7 @@ fn voters(dir: &TempDir, ids: &[u64]) -> Vec<NewVoter> {
 
 /// Loads the state of a group as the first start of a restored voter does.
 fn started<S: Replicated>(voter: &NewVoter) -> Machine<S> {
-    let (log, machine) = start::open::<S>(&voter.data.join(S::FOLDER), false).unwrap();
+    let (log, machine) = start::open::<S>(&voter.data.join(S::DIRECTORY), false).unwrap();
     let (meta, snapshot) = machine.snapshots().newest::<S>().unwrap().unwrap();
     assert_eq!(meta.last_log_id, log.purged(), "the log continues after the snapshot");
     machine.install(snapshot).unwrap();
@@ -164,7 +164,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn survivor_is_read_to_the_end_of_its_log_and_stays_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    voter_file::create(&data, "c1", 1, &[Ledger::FOLDER]).unwrap();
+    voter_file::create(&data, "c1", 1, &[Ledger::DIRECTORY]).unwrap();
     {
         let mut log = Log::open(&data.join("log"), CHUNK_BYTES).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

@@ -23,7 +23,7 @@ fn election_needs_no_new_connections() {
 }
 
 #[test]
-fn leader_that_receives_no_answers_is_replaced() {
+fn leader_that_receives_no_responses_is_replaced() {
     let group = Group::start_linked(10_000);
     group.voter(1).write_surely(tenant(1, 1, "first"));
     until_connected(&group);

@@ -281,8 +281,8 @@ pub fn has_tenant(state: &State, name: &str) -> bool {
 #[track_caller]
 pub fn within<T>(voter: &Voter, what: &str, ask: impl Future<Output = T>) -> T {
     let runtime = voter.runtime.as_ref().unwrap();
-    let answer = runtime.block_on(async { tokio::time::timeout(TIMEOUT, ask).await });
-    answer.unwrap_or_else(|_| panic!("{what} did not happen in time"))
+    let response = runtime.block_on(async { tokio::time::timeout(TIMEOUT, ask).await });
+    response.unwrap_or_else(|_| panic!("{what} did not happen in time"))
 }
 
 /// Enough for several elections on a busy machine.

@@ -89,15 +89,18 @@ fn ids(report: &ScalerReport) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn an_old_description_is_no_rival_and_repeats_no_write() {
+async fn an_old_description_implies_no_other_writer_and_repeats_no_write() {
     let instances =
         vec![("i-a", "InService"), ("i-b", "InService"), ("i-c", "Pending"), ("i-d", "Terminating:Wait")];
     let (mut leader, mock) = Mock { desired: 3, instances, ..Mock::default() }.start(TOKEN).await;
     for seconds in [0, 25] {
         let report = leader.sync(seconds, Some(2), &["i-a"]).await.unwrap();
-        assert_eq!((report.replicas, &report.rival, ids(&report)), (Some(2), &None, vec!["i-b", "i-c"]));
+        assert_eq!(
+            (report.replicas, &report.other_writer, ids(&report)),
+            (Some(2), &None, vec!["i-b", "i-c"])
+        );
     }
-    assert!(leader.sync(60, Some(2), &["i-a"]).await.unwrap().rival.is_some());
+    assert!(leader.sync(60, Some(2), &["i-a"]).await.unwrap().other_writer.is_some());
     assert_eq!(mock.lock().writes, ["i-a true"]);
 }
 
@@ -109,7 +112,7 @@ async fn the_limits_of_the_group_are_kept() {
             .await;
     let report = leader.sync(0, Some(0), &["i-a"]).await.unwrap();
     assert_eq!((report.min, ids(&report)), (1, vec!["i-a"]));
-    assert_eq!(leader.sync(0, Some(9), &["i-a"]).await.unwrap().rival, None);
+    assert_eq!(leader.sync(0, Some(9), &["i-a"]).await.unwrap().other_writer, None);
     assert_eq!(mock.lock().writes, ["5", "i-a false"]);
 }
 
@@ -134,7 +137,7 @@ async fn only_a_last_and_recent_failed_launch_is_no_capacity() {
 }
 
 #[tokio::test]
-async fn requests_are_paced_and_even_a_new_wish_waits_after_throttling() {
+async fn requests_are_paced_and_even_a_new_size_waits_after_throttling() {
     let (mut leader, mock) = Mock::default().start(TOKEN).await;
     for seconds in 0..10 {
         leader.sync(seconds, Some(0), &[]).await.unwrap();

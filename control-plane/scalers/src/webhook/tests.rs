@@ -57,7 +57,7 @@ fn the_signature_is_that_of_the_specification() {
 }
 
 #[tokio::test]
-async fn a_wish_is_sent_when_it_changes_and_once_a_minute() {
+async fn the_desired_state_is_sent_when_it_changes_and_once_a_minute() {
     let (mut leader, inbox) = receiver(SECRET).await;
     assert_eq!(leader.sync(0, None, &[]).await, Ok(ScalerReport::default()));
     for (seconds, stopping, sent) in
@@ -94,7 +94,7 @@ async fn a_retry_keeps_its_id_and_waits_as_asked() {
 }
 
 #[tokio::test]
-async fn a_wish_is_sent_again_if_a_failed_one_may_have_replaced_it() {
+async fn a_desired_state_is_sent_again_if_a_failed_one_may_have_replaced_it() {
     let (mut leader, inbox) = receiver(SECRET).await;
     leader.sync(0, Some(2), &[]).await.unwrap();
     inbox.lock().next = Some(StatusCode::GATEWAY_TIMEOUT.into_response());

@@ -5,7 +5,7 @@
 use super::checks::Target;
 use super::owner::{Owner, canonical, is_within};
 use super::records::{Alias, Coordinates, Key, Location, Record, RecordSet, Records};
-use crate::{Edge, Error, Name, Picture};
+use crate::{Edge, Error, Name, Snapshot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use types::RegionName;
@@ -22,25 +22,26 @@ pub(super) struct Layout {
 type Regions<'a> = BTreeMap<&'a RegionName, Vec<&'a Edge>>;
 
 impl Layout {
-    pub fn of(picture: &Picture, owner: &Owner) -> Result<Self, Error> {
-        if picture.edges.is_empty() {
+    pub fn of(snapshot: &Snapshot, owner: &Owner) -> Result<Self, Error> {
+        if snapshot.edges.is_empty() {
             return Err(Error::NoEdges);
         }
         let names =
-            picture.names.iter().map(|name| absolute(name, &owner.domain)).collect::<Result<Vec<_>, _>>()?;
-        let places = places(picture)?;
+            snapshot.names.iter().map(|name| absolute(name, &owner.domain)).collect::<Result<Vec<_>, _>>()?;
+        let places = places(snapshot)?;
         let mut layout = Self { names: names.iter().cloned().collect(), ..Self::default() };
         for (kind, is_ipv4) in [("A", true), ("AAAA", false)] {
             let mut regions = Regions::new();
-            for edge in picture.edges.iter().filter(|edge| edge.address.to_canonical().is_ipv4() == is_ipv4) {
+            for edge in snapshot.edges.iter().filter(|edge| edge.address.to_canonical().is_ipv4() == is_ipv4)
+            {
                 regions.entry(&edge.region).or_default().push(edge);
             }
             for edges in regions.values() {
                 for (edge, weight) in weights(edges) {
-                    layout.add(weighted(edge, weight, kind, picture.ttl_seconds, owner), Target::of(edge));
+                    layout.add(weighted(edge, weight, kind, snapshot.ttl_seconds, owner), Target::of(edge));
                 }
             }
-            for (name, Name { regions: allowed, .. }) in names.iter().zip(&picture.names) {
+            for (name, Name { regions: allowed, .. }) in names.iter().zip(&snapshot.names) {
                 for region in destinations(allowed, &regions) {
                     layout.add(alias(name, kind, region, &places[region], owner), None);
                 }
@@ -121,11 +122,12 @@ fn absolute(name: &Name, domain: &str) -> Result<String, Error> {
 }
 
 /// Of each region with edges. Regions in the same place are moved a kilometre apart, so that one is the nearest.
-fn places(picture: &Picture) -> Result<BTreeMap<&RegionName, Coordinates>, Error> {
-    let names: BTreeSet<_> = picture.edges.iter().map(|edge| &edge.region).collect();
+fn places(snapshot: &Snapshot) -> Result<BTreeMap<&RegionName, Coordinates>, Error> {
+    let names: BTreeSet<_> = snapshot.edges.iter().map(|edge| &edge.region).collect();
     let (mut places, mut taken) = (BTreeMap::new(), BTreeSet::new());
     for name in names {
-        let region = picture.regions.iter().find(|region| region.name == *name && region.place.is_on_earth());
+        let region =
+            snapshot.regions.iter().find(|region| region.name == *name && region.place.is_on_earth());
         let place = region.ok_or_else(|| Error::NoPlace(name.clone()))?.place;
         let [mut latitude, longitude] =
             [place.latitude, place.longitude].map(|degrees| (degrees * 100.0).round() as i32);

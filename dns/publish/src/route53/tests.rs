@@ -1,7 +1,7 @@
 //! What moto lacks: pages that end within a name, throttling, and Route 53's own form of errors.
 
 use super::*;
-use crate::mock::{Requests, picture, serve};
+use crate::mock::{Requests, serve, snapshot};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use std::time::Duration;
@@ -99,7 +99,7 @@ async fn a_throttled_batch_is_sent_again_with_its_health_check() {
         rejection("PriorRequestNotComplete"),
     ];
     let (route53, requests) = route53(script).await;
-    assert_eq!(route53.publish("Z1", &picture(&["us 11.0.0.1:443 100"])).await.unwrap(), 3);
+    assert_eq!(route53.publish("Z1", &snapshot(&["us 11.0.0.1:443 100"])).await.unwrap(), 3);
     let requests = requests.lock();
     assert_eq!(requests[4].1, requests[5].1);
     assert!(requests[5].1.contains("<HealthCheckId>new</HealthCheckId>"));
@@ -140,7 +140,7 @@ async fn errors_say_what_to_fix() {
     ] {
         let count = script.len();
         let (route53, requests) = route53(script).await;
-        let error = route53.publish("Z1", &picture(&["us 10.0.0.1:80 100"])).await.unwrap_err();
+        let error = route53.publish("Z1", &snapshot(&["us 10.0.0.1:80 100"])).await.unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
         assert_eq!(requests.lock().len(), count);
     }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::mock::{picture, serve};
+use crate::mock::{serve, snapshot};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use serde_json::{Value, json};
@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 
 #[tokio::test]
-async fn each_picture_is_a_signed_message_with_an_id_of_its_own() {
+async fn each_snapshot_is_a_signed_message_with_an_id_of_its_own() {
     let (url, requests) = serve(Vec::new()).await;
     for _ in 0..2 {
-        to_webhook(&url, SECRET, &picture(&["eu 10.0.0.1:443 70 dead"])).await.unwrap();
+        to_webhook(&url, SECRET, &snapshot(&["eu 10.0.0.1:443 70 dead"])).await.unwrap();
     }
     let requests = requests.lock();
     let (head, body) = &requests[0];
@@ -35,7 +35,7 @@ async fn each_picture_is_a_signed_message_with_an_id_of_its_own() {
 async fn a_rejection_has_a_limited_pause_and_no_token() {
     let busy = (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "999999")], "slow down at /t0ken-in-path");
     let (url, _) = serve(vec![busy.into_response()]).await;
-    let error = to_webhook(&format!("{url}/t0ken-in-path"), SECRET, &picture(&[])).await.unwrap_err();
+    let error = to_webhook(&format!("{url}/t0ken-in-path"), SECRET, &snapshot(&[])).await.unwrap_err();
     assert_eq!(error.to_string(), "the webhook responded with status 429: \"slow down at ***\"");
     assert_eq!(error.retry_after(), Some(Duration::from_secs(3600)));
 }
@@ -44,6 +44,6 @@ async fn a_rejection_has_a_limited_pause_and_no_token() {
 async fn a_receiver_that_hangs_is_given_up() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let error = to_webhook(&url, SECRET, &picture(&[])).await.unwrap_err();
+    let error = to_webhook(&url, SECRET, &snapshot(&[])).await.unwrap_err();
     assert_eq!(error.to_string(), "no response from the webhook within 15 s");
 }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::world::{Query, World, lines};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn start(address: &str, limits: Limits) -> (Server, SocketAddr) {
     let catalog = Arc::new(ArcSwap::from_pointee(World::new(0).catalog));
@@ -32,7 +32,7 @@ async fn udp(from: &str, server: SocketAddr) -> UdpSocket {
 
 async fn receive(socket: &UdpSocket) -> Message {
     let mut buffer = [0; 2048];
-    let length = timeout(PATIENCE, socket.recv(&mut buffer)).await.unwrap().unwrap();
+    let length = timeout(TIMEOUT, socket.recv(&mut buffer)).await.unwrap().unwrap();
     Message::from_vec(&buffer[..length]).unwrap()
 }
 
@@ -53,7 +53,7 @@ async fn pipeline(stream: &mut TcpStream, queries: &[Query]) -> Option<Vec<Messa
     stream.write_all(&queries.iter().flat_map(frame).collect::<Vec<_>>()).await.ok()?;
     let mut responses = Vec::new();
     for _ in queries {
-        let mut bytes = vec![0; timeout(PATIENCE, stream.read_u16()).await.unwrap().ok()?.into()];
+        let mut bytes = vec![0; timeout(TIMEOUT, stream.read_u16()).await.unwrap().ok()?.into()];
         stream.read_exact(&mut bytes).await.unwrap();
         responses.push(Message::from_vec(&bytes).unwrap());
     }
@@ -104,7 +104,7 @@ async fn address_is_exclusive_until_the_server_stops() {
     assert_eq!(again().err().unwrap().source.kind(), std::io::ErrorKind::AddrInUse);
     let mut stream = tcp([127, 0, 0, 1], address).await;
     assert!(is_served(&mut stream).await);
-    timeout(PATIENCE, first.stop()).await.unwrap();
+    timeout(TIMEOUT, first.stop()).await.unwrap();
     assert!(!is_served(&mut stream).await);
 
     let _second = again().unwrap();

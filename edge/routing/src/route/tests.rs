@@ -321,7 +321,7 @@ fn an_ejected_node_is_tested_by_one_request_after_its_ejection() {
     assert_eq!((trial.node.clone(), trial.reason), (key("us-east/n1"), Reason::Trial));
     let mut held = world.health.begin(&trial.node, trial.cost, at(40));
     assert_ne!(world.node(request(), 40, 0), "us-east/n1", "one at a time");
-    world.health.answer_begun(&trial.node, &mut held, Duration::from_millis(1), at(41));
+    world.health.response_begun(&trial.node, &mut held, Duration::from_millis(1), at(41));
     world.health.end(&trial.node, held, Outcome::Served, at(41));
     assert!(world.spread(request(), at(41)).contains_key("us-east/n1"));
 }

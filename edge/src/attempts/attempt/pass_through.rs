@@ -31,7 +31,7 @@ pub(crate) struct PassThroughRequest {
 }
 
 /// A pass-through answer whose first part has arrived.
-pub(crate) struct PassThroughAnswer<'a> {
+pub(crate) struct PassThroughResponse<'a> {
     pub(crate) lease: Lease<'a>,
     pub(crate) upstream: Upstream,
     pub(crate) first: First,
@@ -49,16 +49,16 @@ impl<'a> Attempts<'a> {
     pub(crate) async fn begin_pass_through(
         &mut self,
         request: &PassThroughRequest,
-    ) -> Result<PassThroughAnswer<'a>, Stop> {
+    ) -> Result<PassThroughResponse<'a>, Stop> {
         loop {
             let attempt = match self.next_attempt().await {
                 Ok(attempt) => attempt,
                 Err(refusal) => return Err(self.give_up(refusal.into(), request.path).await),
             };
             match attempt.open_pass_through(request, self.is_elsewhere()).await {
-                Ok(answer) => {
+                Ok(response) => {
                     self.answered();
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(Failed::Request { status: 404 | 405, body }) if is_unknown_path(&body) => {
                     return Err(
@@ -83,7 +83,7 @@ impl<'a> Attempt<'a> {
         self: Box<Self>,
         request: &PassThroughRequest,
         is_elsewhere: impl Fn() -> bool,
-    ) -> Result<PassThroughAnswer<'a>, Failed> {
+    ) -> Result<PassThroughResponse<'a>, Failed> {
         let edge = self.lease.edge;
         let opened = tokio::select! {
             biased;
@@ -92,7 +92,7 @@ impl<'a> Attempt<'a> {
             hung = self.until_hung(), if self.admitted.is_tentative() => Err(hung),
         };
         let (lease, (upstream, first)) = self.opened(opened, None)?;
-        Ok(PassThroughAnswer { lease, upstream, first })
+        Ok(PassThroughResponse { lease, upstream, first })
     }
 
     async fn send_pass_through(&self, request: &PassThroughRequest) -> Result<(Upstream, First), Failed> {
@@ -191,7 +191,7 @@ fn is_unknown_path(body: &[u8]) -> bool {
 }
 
 /// The time that a large image may take, including the queue.
-pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(300);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The longest pause between two parts of an answer. Audio and images arrive in one piece or steadily.
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// Enough for some hundred embeddings. The rest of a longer answer is passed on as it arrives.

@@ -40,13 +40,13 @@ impl Attempt<'_> {
             deadline,
             stall: admitted.waits.stall,
             earlier: self.earlier.as_deref(),
-            replayed: self.interrupted.as_ref().map(|answer| answer.transcript.clone()),
+            replayed: self.interrupted.as_ref().map(|interrupted| interrupted.transcript.clone()),
             decision: Some(self.decision),
         };
-        if let Some(answer) = &self.interrupted {
+        if let Some(interrupted) = &self.interrupted {
             let left = deadline.saturating_duration_since(Instant::now());
             // Boxed, because the future is large and rarely needed.
-            let resumed = Box::pin(tokio::time::timeout(left, self.resume(&question, answer))).await;
+            let resumed = Box::pin(tokio::time::timeout(left, self.resume(&question, interrupted))).await;
             return resumed.unwrap_or_else(|_| Err(UpstreamError::Stalled(left).into()));
         }
         let asked = question.ask().await.map_err(|unanswered| self.failure(server, unanswered))?;
@@ -73,14 +73,15 @@ impl Attempt<'_> {
     }
 
     fn terms(&self, server: &Server) -> Terms {
-        let (admitted, delivered) = (self.admitted, self.interrupted.as_ref().map(|answer| answer.delivered));
+        let (admitted, delivered) =
+            (self.admitted, self.interrupted.as_ref().map(|interrupted| interrupted.delivered));
         let policy = self.adapter(server);
         let is_renamed = policy.model.as_ref().is_some_and(|name| name != admitted.model.as_str());
         Terms {
             endpoint: admitted.endpoint,
             stream: admitted.stream,
             include_usage: admitted.include_usage,
-            choices: admitted.answers,
+            choices: admitted.choices,
             shape: admitted.shape,
             body_bytes: self.body.len(),
             fields: admitted.fields.clone().filter(|_| self.is_original),
@@ -101,7 +102,7 @@ impl Attempt<'_> {
     ) -> Result<Origin, NotResumable> {
         match obstacle {
             Some(Obstacle::NoIds) => Err(NotResumable::Plain),
-            Some(Obstacle::SeveralAnswers) => Err(NotResumable::SeveralAnswers),
+            Some(Obstacle::SeveralChoices) => Err(NotResumable::SeveralChoices),
             Some(Obstacle::Media) => Err(NotResumable::Media),
             None => {
                 let run = run.ok_or(NotResumable::Plain)?;
@@ -115,11 +116,11 @@ impl Attempt<'_> {
     async fn resume(
         &self,
         question: &Question<'_>,
-        answer: &Interrupted,
+        interrupted: &Interrupted,
     ) -> Result<(Box<Stream>, Head), Failed> {
-        let (run, exactness) = self.check_alike(question.to, answer).await?;
+        let (run, exactness) = self.check_alike(question.to, interrupted).await?;
         let (dialect, post) = (question.dialect(Some(&run)), |path, body| question.to.post(path, body));
-        let by_ids = match question.terms.by_ids(&self.body, &dialect, &answer.transcript, post).await {
+        let by_ids = match question.terms.by_ids(&self.body, &dialect, &interrupted.transcript, post).await {
             Some(call) => Some(question.send(call).await),
             None => None,
         };
@@ -140,25 +141,25 @@ impl Attempt<'_> {
     async fn check_alike(
         &self,
         probe: ServerProbe<'_>,
-        answer: &Interrupted,
+        interrupted: &Interrupted,
     ) -> Result<(Arc<Run>, Exactness), Failed> {
         let run = probe.run().await.map_err(|fault| unsuitable(fault.detail))?;
         if run.listing.weights(probe.server.config.served_name(&self.admitted.model))
-            != Some(answer.origin.weights)
+            != Some(interrupted.origin.weights)
         {
             return Err(unsuitable("the server has other weights now".to_owned()));
         }
         if run.self_test.get().is_none() {
             probe.test(&run).await;
         }
-        let doubt = match run.differs_from(&answer.origin.run) {
+        let difference = match run.differs_from(&interrupted.origin.run) {
             true => "the server has another version or configuration",
-            false if !answer.transcript.has_ids() => "the engine reports no token ids",
+            false if !interrupted.transcript.has_ids() => "the engine reports no token ids",
             false => return Ok((run, Exactness::Exact)),
         };
         if self.admitted.resume == Resume::Exact {
             self.lease.edge.metrics.resumes.with_label_values(&["refused"]).inc();
-            return Err(unsuitable(format!("{doubt}, and the tenant requires exact resumes")));
+            return Err(unsuitable(format!("{difference}, and the tenant requires exact resumes")));
         }
         Ok((run, Exactness::Approximate))
     }

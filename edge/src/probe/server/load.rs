@@ -1,6 +1,6 @@
 //! Tells routing each second how busy a server is, and whether it makes progress.
 
-use super::{ANSWER_MAX, INTERVAL, ServerProbe};
+use super::{INTERVAL, RESPONSE_TIMEOUT, ServerProbe};
 use crate::parse;
 use crate::servers::Run;
 use futures_util::future::try_join_all;
@@ -68,7 +68,7 @@ impl ServerProbe<'_> {
         match run.listing.engine {
             _ if self.server.facts().gauges.is_asleep => true,
             Some(Engine::LlamaCpp) if !run.listing.is_router() => {
-                self.llama_sleeps(ANSWER_MAX).await != Some(false)
+                self.llama_sleeps(RESPONSE_TIMEOUT).await != Some(false)
             }
             Some(Engine::Vllm) => {
                 self.read(Engine::Vllm, &[METRICS]).await.is_some_and(|gauges| gauges.is_asleep)

@@ -27,7 +27,7 @@ pub(super) struct Operation {
 
 /// The script's answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Answer {
+pub(super) struct Reply {
     /// The first bucket with too little credit, if any. Then nothing was taken from the others.
     pub(super) short: Option<usize>,
     /// The number of buckets that had invalid values and were deleted.
@@ -48,7 +48,7 @@ pub(crate) enum Reason {
     Memory,
     Busy,
     /// The answer is not one of Redis, or not one of the script.
-    Answer,
+    Reply,
     /// A bucket had invalid values.
     Garbage,
     /// The server was demoted and promoted again.
@@ -90,20 +90,20 @@ impl Connection {
     }
 
     /// Takes credit in one round trip. After a time-out it may have been taken.
-    pub(super) async fn take(&self, operations: &[Operation], left: Duration) -> Result<Answer, Failure> {
+    pub(super) async fn take(&self, operations: &[Operation], left: Duration) -> Result<Reply, Failure> {
         let taking = async {
             let by_name = self.script(cmd("EVALSHA").arg(&self.script), operations).await;
             match by_name {
                 Err(error) if error.kind() == ErrorKind::Server(ServerErrorKind::NoScript) => {
                     self.script(cmd("EVAL").arg(SCRIPT), operations).await
                 }
-                answer => answer,
+                reply => reply,
             }
         };
         let within = left.clamp(ANSWERED_MIN, ANSWERED_MAX);
         let value = timeout(within, taking).await.map_err(|_| Failure::silent())??;
-        Answer::of(&value, operations.len()).ok_or_else(|| Failure {
-            reason: Reason::Answer,
+        Reply::of(&value, operations.len()).ok_or_else(|| Failure {
+            reason: Reason::Reply,
             detail: "cannot read the script's response".to_owned(),
         })
     }
@@ -131,7 +131,7 @@ impl Connection {
     }
 }
 
-impl Answer {
+impl Reply {
     /// `None` if this is not an answer of the script.
     fn of(value: &Value, buckets: usize) -> Option<Self> {
         let Value::Array(values) = value else { return None };
@@ -163,7 +163,7 @@ types::text_enum! { Reason {
     Loading: "loading",
     Memory: "memory",
     Busy: "busy",
-    Answer: "answer",
+    Reply: "answer",
     Garbage: "garbage",
     History: "history",
     Other: "other",
@@ -203,7 +203,7 @@ impl From<RedisError> for Failure {
         } else if says("NOPERM") {
             Reason::Permission
         } else if error.kind() == ErrorKind::Parse || error.kind() == ErrorKind::UnexpectedReturnType {
-            Reason::Answer
+            Reason::Reply
         } else {
             Reason::Other
         };
@@ -228,7 +228,7 @@ async fn history(connection: &mut MultiplexedConnection) -> Result<String, Failu
         (Some(process), Some(writes)) => Ok(format!("{process}{writes}")),
         _ => {
             let detail = "the server does not report run_id and master_replid".to_owned();
-            Err(Failure { reason: Reason::Answer, detail })
+            Err(Failure { reason: Reason::Reply, detail })
         }
     }
 }

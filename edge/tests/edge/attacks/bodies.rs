@@ -66,22 +66,22 @@ async fn hostile_bodies_are_refused_at_once() {
         let mut connection = Connection::open(world.edge).await.unwrap();
         let request = [head.as_bytes(), &body].concat();
         let began = Instant::now();
-        let answer = connection.ask(&request).await.unwrap_or_else(|error| panic!("{attack}: {error}"));
+        let response = connection.ask(&request).await.unwrap_or_else(|error| panic!("{attack}: {error}"));
         let took = began.elapsed();
         eprintln!("{attack}: {} bytes, {took:?}", body.len());
         // Work that grows with the square of a body's size would take minutes for the largest ones.
         assert!(took < Duration::from_secs(5), "{attack}: {took:?}");
         assert!(reached(&world).is_empty(), "{attack} reached a node");
-        rows.push(Row { attack, outcome: format!("{} `{}`", answer.status, answer.code().unwrap()) });
+        rows.push(Row { attack, outcome: format!("{} `{}`", response.status, response.code().unwrap()) });
     }
     // A body that is announced as too large is refused before it is sent.
     let mut connection = Connection::open(world.edge).await.unwrap();
     let head =
         format!("POST /v1/chat/completions HTTP/1.1\r\n{}content-length: {}\r\n\r\n", fields(), 64 << 20);
-    let answer = connection.ask(head.as_bytes()).await.unwrap();
+    let response = connection.ask(head.as_bytes()).await.unwrap();
     rows.push(Row {
         attack: "a string of 64 MiB",
-        outcome: format!("{} `{}`", answer.status, answer.code().unwrap()),
+        outcome: format!("{} `{}`", response.status, response.code().unwrap()),
     });
     compare(&rows);
 }

@@ -54,7 +54,7 @@ pub struct Talk {
     ahead: Vec<u8>,
     writer: Option<tokio::net::tcp::OwnedWriteHalf>,
     /// How long to wait for the first frame.
-    pub patience: Duration,
+    pub read_timeout: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -74,7 +74,7 @@ impl Talk {
         writer.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
         writer.write_all(&frame(SETTINGS, 0, 0, settings)).await.unwrap();
         writer.write_all(&frame(SETTINGS, ACK, 0, &[])).await.unwrap();
-        Self { reader, ahead: Vec::new(), writer: Some(writer), patience: Duration::ZERO }
+        Self { reader, ahead: Vec::new(), writer: Some(writer), read_timeout: Duration::ZERO }
     }
 
     pub async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -105,8 +105,8 @@ impl Talk {
     pub async fn hear(&mut self, quiet: Duration) -> Heard {
         let mut heard = Heard::default();
         loop {
-            let patience = if heard.is_empty() { quiet.max(self.patience) } else { quiet };
-            match timeout(patience, self.next()).await {
+            let read_timeout = if heard.is_empty() { quiet.max(self.read_timeout) } else { quiet };
+            match timeout(read_timeout, self.next()).await {
                 Ok(Ok((PING, flags, 0, payload))) if flags & ACK == 0 => {
                     let _ = self.send(&frame(PING, ACK, 0, &payload)).await;
                 }

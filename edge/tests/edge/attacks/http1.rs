@@ -176,11 +176,11 @@ async fn observe(world: &World, bytes: &[u8], is_cut: bool) -> String {
     let mut told = Vec::new();
     let end = loop {
         // Only the first answer may take a while.
-        let patience = if told.is_empty() { 3 * SOON } else { Duration::from_millis(200) };
-        match tokio::time::timeout(patience, connection.answer()).await {
-            Ok(Ok(answer)) => match answer.code() {
-                Some(code) => told.push(format!("{} `{code}`", answer.status)),
-                None => told.push(answer.status.to_string()),
+        let read_timeout = if told.is_empty() { 3 * SOON } else { Duration::from_millis(200) };
+        match tokio::time::timeout(read_timeout, connection.response()).await {
+            Ok(Ok(response)) => match response.code() {
+                Some(code) => told.push(format!("{} `{code}`", response.status)),
+                None => told.push(response.status.to_string()),
             },
             Ok(Err(_)) => break "closed",
             Err(_) => break "open",
@@ -228,9 +228,9 @@ async fn requests_are_read_alike_however_packets_are_cut() {
         stream.write_all(&[*byte]).await.unwrap();
         tokio::task::yield_now().await;
     }
-    let mut answer = [0; 12];
-    stream.read_exact(&mut answer).await.unwrap();
-    assert_eq!(&answer, b"HTTP/1.1 200");
+    let mut response = [0; 12];
+    stream.read_exact(&mut response).await.unwrap();
+    assert_eq!(&response, b"HTTP/1.1 200");
     let [seen] = &reached(&world)[..] else { panic!("one request") };
     assert_eq!(seen.body, json);
 }

@@ -103,7 +103,7 @@ async fn a_malformed_h2_request_is_refused() {
     let mut rows = Vec::new();
     for (attack, bytes) in requests() {
         let mut talk = Talk::open(world.edge, &[]).await;
-        talk.patience = SOON;
+        talk.read_timeout = SOON;
         let _ = talk.send(&bytes).await;
         let heard = talk.hear(Duration::from_millis(300)).await;
         let seen = reached(&world);

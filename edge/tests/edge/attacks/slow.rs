@@ -88,7 +88,7 @@ async fn slow_uploads_are_cut_off_after_ten_seconds() {
         whole(slow_body.replace("9000", "900000").into()),
         whole(chunks.into()),
     );
-    for (what, (took, said), answer) in [
+    for (what, (took, said), response) in [
         ("head", plain, "HTTP/1.1 408"),
         ("head by TLS", tls, "HTTP/1.1 408"),
         ("TLS handshake", hello, ""),
@@ -100,7 +100,7 @@ async fn slow_uploads_are_cut_off_after_ten_seconds() {
     ] {
         eprintln!("{what}: {took:.1?}");
         assert!((9.0..14.0).contains(&took.as_secs_f64()), "{what}: {took:?}");
-        assert!(said.starts_with(answer), "{what}: {said}");
+        assert!(said.starts_with(response), "{what}: {said}");
     }
 }
 
@@ -178,7 +178,7 @@ async fn an_h2_client_without_a_window_pauses_its_stream_and_then_loses_it() {
 
 /// Each stream gets an answer before the client resets it, so the protocol's own limits do not apply.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_cancels_every_answer_is_disconnected() {
+async fn a_client_that_cancels_every_response_is_disconnected() {
     let world = World::start().await;
     world.near.will(std::iter::repeat_n(Act::Endless, 1_000));
     let head = head_with(&[]);

@@ -29,7 +29,7 @@ impl FileName {
     }
 
     /// The folder for an hour.
-    pub fn folder(hour: u32) -> String {
+    pub fn directory(hour: u32) -> String {
         let at = OffsetDateTime::UNIX_EPOCH.checked_add(Duration::hours(hour.into()));
         // After the year 9999.
         let date = at.map_or(Date::MAX, OffsetDateTime::date);
@@ -41,7 +41,7 @@ impl FileName {
 impl fmt::Display for FileName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { hour, edge, log, first, last } = self;
-        write!(f, "{}/{edge}-{log}-{first}-{last}.parquet", Self::folder(*hour))
+        write!(f, "{}/{edge}-{log}-{first}-{last}.parquet", Self::directory(*hour))
     }
 }
 
@@ -94,6 +94,6 @@ mod tests {
         {
             assert_eq!(bad.parse::<FileName>(), Err(BadFileName), "{bad}");
         }
-        assert!(FileName::folder(u32::MAX).starts_with("v1/9999-12-31/"));
+        assert!(FileName::directory(u32::MAX).starts_with("v1/9999-12-31/"));
     }
 }

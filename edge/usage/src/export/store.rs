@@ -59,10 +59,10 @@ impl Store {
 
     /// Returns the files of an hour and their sizes. Ignores files with other names.
     pub async fn list(&self, hour: u32) -> Result<Vec<(FileName, u64)>, StoreError> {
-        let folder = FileName::folder(hour);
-        let path = self.path(&folder);
+        let directory = FileName::directory(hour);
+        let path = self.path(&directory);
         let listed = self.objects.list(Some(&path)).try_collect::<Vec<_>>();
-        let found = self.step("list", &folder, listed).await?.into_iter().filter_map(|object| {
+        let found = self.step("list", &directory, listed).await?.into_iter().filter_map(|object| {
             let name = object.location.prefix_match(&self.prefix)?;
             let name = name.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/");
             Some((name.parse().ok()?, object.size))
@@ -118,14 +118,14 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn a_new_folder_is_closed_to_other_users_and_an_existing_one_is_not_changed() {
+    fn a_new_directory_is_closed_to_other_users_and_an_existing_one_is_not_changed() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = dir.path().join("usage");
-        let mode = || metadata(&folder).unwrap().permissions().mode() & 0o777;
-        Store::create(&Destination::Folder(folder.clone())).unwrap();
+        let directory = dir.path().join("usage");
+        let mode = || metadata(&directory).unwrap().permissions().mode() & 0o777;
+        Store::create(&Destination::Directory(directory.clone())).unwrap();
         assert_eq!(mode(), 0o700);
-        set_permissions(&folder, Permissions::from_mode(0o755)).unwrap();
-        Store::create(&Destination::Folder(folder.clone())).unwrap();
+        set_permissions(&directory, Permissions::from_mode(0o755)).unwrap();
+        Store::create(&Destination::Directory(directory.clone())).unwrap();
         assert_eq!(mode(), 0o755, "the operator shares it");
     }
 }

@@ -94,7 +94,7 @@ async fn export(log: &Arc<UsageLog>, destination: &Destination, through: u64) ->
     *exported.borrow()
 }
 
-fn folder(directory: &Path) -> Destination {
+fn destination_in(directory: &Path) -> Destination {
     format!("file://{}/raw", directory.display()).parse().unwrap()
 }
 
@@ -111,7 +111,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 #[tokio::test]
 async fn a_crash_before_the_cursor_moves_duplicates_no_records() {
     let directory = tempfile::tempdir().unwrap();
-    let destination = folder(directory.path());
+    let destination = destination_in(directory.path());
     let log = open(&directory.path().join("log"));
     let through = keep(&log, 700).await;
     let exported = export(&log, &destination, through).await;
@@ -140,7 +140,7 @@ async fn a_crash_before_the_cursor_moves_duplicates_no_records() {
 #[tokio::test]
 async fn the_same_rows_make_the_same_files() {
     let directory = tempfile::tempdir().unwrap();
-    let destination = folder(directory.path());
+    let destination = destination_in(directory.path());
     let log = open(&directory.path().join("log"));
     let through = keep(&log, 100).await;
     export(&log, &destination, through).await;
@@ -157,7 +157,7 @@ async fn the_same_rows_make_the_same_files() {
 async fn an_unavailable_store_blocks_and_loses_nothing() {
     for stops_at_once in [false, true] {
         let directory = tempfile::tempdir().unwrap();
-        let destination = folder(directory.path());
+        let destination = destination_in(directory.path());
         let raw = directory.path().join("raw");
         std::fs::create_dir(&raw).unwrap();
         std::fs::write(raw.join("v1"), "in the way").unwrap();
@@ -220,9 +220,9 @@ impl Moto {
             "PUT /{bucket} HTTP/1.1\r\nhost: 127.0.0.1\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
         );
         stream.write_all(request.as_bytes()).unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     }
 
     fn signal(&self, signal: nix::sys::signal::Signal) {

@@ -22,8 +22,8 @@ pub struct Cache {
 
 impl Cache {
     pub fn of(root: &Path, model: &str) -> Self {
-        let folder = format!("models--{}", model.replace('/', "--"));
-        Self { model: root.join(&folder), locks: root.join(".locks").join(folder) }
+        let directory = format!("models--{}", model.replace('/', "--"));
+        Self { model: root.join(&directory), locks: root.join(".locks").join(directory) }
     }
 
     /// The commit of a revision, if it is in the cache.
@@ -53,21 +53,21 @@ impl Cache {
             let path = path.to_owned();
             |source| self.storage(path, source)
         };
-        for folder in [self.snapshot(commit), self.model.join("blobs")] {
-            create_dir_all(&folder).map_err(failed(&folder))?;
+        for directory in [self.snapshot(commit), self.model.join("blobs")] {
+            create_dir_all(&directory).map_err(failed(&directory))?;
         }
         if !is_commit(revision) && self.commit(revision).as_deref() != Some(commit) {
             let path = self.model.join("refs").join(revision);
-            let folder = path.parent().unwrap_or(&self.model);
-            create_dir_all(folder).and_then(|()| std::fs::write(&path, commit)).map_err(failed(&path))?;
+            let directory = path.parent().unwrap_or(&self.model);
+            create_dir_all(directory).and_then(|()| std::fs::write(&path, commit)).map_err(failed(&path))?;
         }
         Ok(())
     }
 
     /// If this cannot be saved, the hub is asked again next time.
     pub fn mark_absent(&self, commit: &str, name: &str) {
-        let folder = self.absent(commit);
-        let _ = create_dir_all(&folder).and_then(|()| File::create(folder.join(name)));
+        let directory = self.absent(commit);
+        let _ = create_dir_all(&directory).and_then(|()| File::create(directory.join(name)));
     }
 
     pub fn blob(&self, etag: &str) -> PathBuf {
@@ -119,7 +119,9 @@ impl Cache {
             })
             .fold(0, u64::saturating_add);
         match self.free() {
-            Some(free) if free < needed => Err(DownloadError::NoRoom { folder: self.root(), needed, free }),
+            Some(free) if free < needed => {
+                Err(DownloadError::NoRoom { directory: self.root(), needed, free })
+            }
             _ => Ok(()),
         }
     }
@@ -128,7 +130,7 @@ impl Cache {
     pub fn storage(&self, path: PathBuf, source: io::Error) -> DownloadError {
         match source.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-                DownloadError::Full { folder: self.root(), free: self.free().unwrap_or(0) }
+                DownloadError::Full { directory: self.root(), free: self.free().unwrap_or(0) }
             }
             _ => DownloadError::Storage { path, source },
         }

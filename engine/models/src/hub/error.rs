@@ -28,18 +28,18 @@ pub enum DownloadError {
     Damaged { path: PathBuf },
     #[error(
         "{} has {} free, but the download needs {}; free some space, or put the cache on a larger disk with HF_HOME",
-        folder.display(),
+        directory.display(),
         megabytes(*free),
         megabytes(*needed)
     )]
-    NoRoom { folder: PathBuf, needed: u64, free: u64 },
+    NoRoom { directory: PathBuf, needed: u64, free: u64 },
     #[error(
         "the disk of {} is full ({} left); free some space and run the command again to continue, or put the cache on a larger \
          disk with HF_HOME",
-        folder.display(),
+        directory.display(),
         megabytes(*free)
     )]
-    Full { folder: PathBuf, free: u64 },
+    Full { directory: PathBuf, free: u64 },
     #[error("cannot use {} in the cache; check its owner and permissions, or choose another cache with HF_HOME", path.display())]
     Storage { path: PathBuf, source: io::Error },
 }

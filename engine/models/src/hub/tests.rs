@@ -8,7 +8,7 @@ use std::time::Duration;
 
 async fn fetched(name: &str, server: &Server, cache: &Path) -> Result<PathBuf, DownloadError> {
     let model = name.parse().unwrap();
-    fetch(&model, &server.settings(cache), &mut |_| ()).await.map(|(folder, _)| folder)
+    fetch(&model, &server.settings(cache), &mut |_| ()).await.map(|(directory, _)| directory)
 }
 
 fn blobs(cache: &Path) -> PathBuf {
@@ -25,14 +25,14 @@ fn part(cache: &Path) -> PathBuf {
 #[tokio::test]
 async fn a_model_is_downloaded_once() {
     let (server, here) = (Server::start(tiny::files()), tempfile::tempdir().unwrap());
-    let folder = fetched("owner/tiny", &server, here.path()).await.unwrap();
+    let directory = fetched("owner/tiny", &server, here.path()).await.unwrap();
     for (name, content) in tiny::files() {
-        assert_eq!(std::fs::read(folder.join(name)).unwrap(), content, "{name}");
+        assert_eq!(std::fs::read(directory.join(name)).unwrap(), content, "{name}");
     }
     assert!(
-        folder.ends_with(Path::new("models--owner--tiny/snapshots").join(COMMIT)),
+        directory.ends_with(Path::new("models--owner--tiny/snapshots").join(COMMIT)),
         "{}",
-        folder.display()
+        directory.display()
     );
     let asked = std::mem::take(&mut server.hub().log);
     for (request, _, token) in &asked {
@@ -43,8 +43,8 @@ async fn a_model_is_downloaded_once() {
         "all files are of one commit"
     );
 
-    assert_eq!(fetched("owner/tiny", &server, here.path()).await.unwrap(), folder);
-    assert_eq!(fetched(&format!("owner/tiny@{COMMIT}"), &server, here.path()).await.unwrap(), folder);
+    assert_eq!(fetched("owner/tiny", &server, here.path()).await.unwrap(), directory);
+    assert_eq!(fetched(&format!("owner/tiny@{COMMIT}"), &server, here.path()).await.unwrap(), directory);
     assert_eq!(server.hub().requests(), Vec::<&str>::new());
     fetched("owner/tiny@main", &server, here.path()).await.unwrap();
     assert_eq!(
@@ -102,8 +102,8 @@ async fn a_stalled_download_continues() {
     server.hub().cut = Some(300);
     server.hub().stalls = true;
     let settings = Settings { silence_max: Duration::from_secs(1), ..server.settings(here.path()) };
-    let (folder, _) = fetch(&"owner/tiny".parse().unwrap(), &settings, &mut |_| ()).await.unwrap();
-    assert_eq!(std::fs::read(folder.join(BIG)).unwrap(), tiny::files().pop().unwrap().1);
+    let (directory, _) = fetch(&"owner/tiny".parse().unwrap(), &settings, &mut |_| ()).await.unwrap();
+    assert_eq!(std::fs::read(directory.join(BIG)).unwrap(), tiny::files().pop().unwrap().1);
 }
 
 #[tokio::test]
@@ -115,8 +115,8 @@ async fn a_mirror_that_ignores_ranges_sends_the_file_again() {
     assert!(error.contains("ignores ranges"), "{error}");
     assert_eq!(part(here.path()).metadata().unwrap().len(), 150);
     server.hub().cut = None;
-    let folder = fetched("owner/tiny", &server, here.path()).await.unwrap();
-    assert_eq!(std::fs::read(folder.join(BIG)).unwrap(), tiny::files().pop().unwrap().1);
+    let directory = fetched("owner/tiny", &server, here.path()).await.unwrap();
+    assert_eq!(std::fs::read(directory.join(BIG)).unwrap(), tiny::files().pop().unwrap().1);
 }
 
 #[tokio::test]
@@ -152,7 +152,7 @@ async fn damage_in_the_cache_is_found() {
     let settings = server.settings(here.path());
     let found = crate::find(&source, &settings, &mut |_| ()).await.unwrap();
     assert_eq!((found.name.as_str(), found.manifest.files.len()), ("owner/tiny", 4));
-    let big = found.folder.join(BIG).canonicalize().unwrap();
+    let big = found.directory.join(BIG).canonicalize().unwrap();
     let mut content = std::fs::read(&big).unwrap();
     *content.last_mut().unwrap() ^= 1;
     std::fs::write(&big, content).unwrap();

@@ -40,13 +40,13 @@ fn only_certificates_of_the_same_authority_are_accepted() {
     let theirs = Authority::create("theirs", now).unwrap();
     let edge = issue(&ours, "spiffe://ours/us-east/edge/e1", &dir.path().join("edge"));
     let agent = issue(&ours, "spiffe://ours/us-east/region-agent/n1", &dir.path().join("agent"));
-    let stranger = issue(&theirs, "spiffe://ours/us-east/edge/e1", &dir.path().join("stranger"));
+    let outsider = issue(&theirs, "spiffe://ours/us-east/edge/e1", &dir.path().join("stranger"));
     let host_name = agent.name().host_name();
 
     assert_eq!(shake_hands(&edge, &agent, &host_name).unwrap(), *edge.name());
-    assert!(shake_hands(&stranger, &agent, &host_name).is_err(), "another authority");
+    assert!(shake_hands(&outsider, &agent, &host_name).is_err(), "another authority");
     assert!(
-        shake_hands(&edge, &stranger, &stranger.name().host_name()).is_err(),
+        shake_hands(&edge, &outsider, &outsider.name().host_name()).is_err(),
         "a server of another authority"
     );
     assert!(shake_hands(&edge, &agent, "n2.region-agent.us-east.rhumb.internal").is_err(), "another node");

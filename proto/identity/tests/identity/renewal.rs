@@ -71,12 +71,12 @@ fn only_the_key_of_a_request_is_used() {
     let authority = Authority::create("ours", now).unwrap();
     let name: Name = "spiffe://ours/us-east/edge/e1".parse().unwrap();
     let key = rcgen::KeyPair::generate().unwrap();
-    let mut wish =
+    let mut parameters =
         rcgen::CertificateParams::new(vec!["m1.control-plane.us-east.rhumb.internal".into()]).unwrap();
     let boss = "spiffe://ours/us-east/control-plane/m1".try_into().unwrap();
-    wish.subject_alt_names.insert(0, rcgen::SanType::URI(boss));
-    wish.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let request = wish.serialize_request(&key).unwrap().pem().unwrap();
+    parameters.subject_alt_names.insert(0, rcgen::SanType::URI(boss));
+    parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let request = parameters.serialize_request(&key).unwrap().pem().unwrap();
 
     let signed = authority.sign_request(&name, &request, Duration::days(1), now).unwrap();
     let signed = rustls::pki_types::pem::PemObject::from_pem_slice(signed.as_bytes()).unwrap();

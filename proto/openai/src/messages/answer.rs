@@ -7,7 +7,7 @@
 //! never the first block: many clients look for the text or the call there.
 
 use super::error;
-use crate::answer::BrokenAnswer;
+use crate::answer::BrokenResponse;
 use crate::error::ErrorObject;
 use crate::reply::Finish;
 use crate::translate::carrier::Carrier;
@@ -94,7 +94,7 @@ impl Writer for MessageWriter {
         }
     }
 
-    fn finish(&mut self, end: End, out: &mut Vec<u8>) -> Result<(), BrokenAnswer> {
+    fn finish(&mut self, end: End, out: &mut Vec<u8>) -> Result<(), BrokenResponse> {
         if let Some(carrier) = self.carrier.seal().filter(|_| !self.blocks.is_empty()) {
             self.blocks.push(Block { kind: Kind::Redacted, text: String::new(), carrier: Some(carrier) });
         }

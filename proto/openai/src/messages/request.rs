@@ -17,7 +17,7 @@ use std::borrow::Cow;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    Answer,
+    Respond,
     /// `/v1/messages/count_tokens`, which needs no `max_tokens`.
     Count,
 }
@@ -169,7 +169,7 @@ impl Role {
 impl Wire<'_> {
     fn check(&self, purpose: Purpose) -> Result<(), BadRequest> {
         match self.max_tokens {
-            None if purpose == Purpose::Answer => Err(BadRequest::missing("max_tokens")),
+            None if purpose == Purpose::Respond => Err(BadRequest::missing("max_tokens")),
             Some(0) => Err(BadRequest::OutOfRange { param: "max_tokens", expected: "at least 1" }),
             _ if self.messages.0.is_empty() => Err(NO_MESSAGE),
             _ if self.mcp_servers.as_ref().is_some_and(|servers| !servers.0.is_empty()) => Err(

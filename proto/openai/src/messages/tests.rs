@@ -6,7 +6,7 @@ fn request(fields: Value) -> Result<crate::translate::Translated, crate::BadRequ
     let mut body =
         json!({ "model": "m", "max_tokens": 9, "messages": [{ "role": "user", "content": "hi" }] });
     body.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
-    translate(body.to_string().as_bytes(), "0f", Purpose::Answer)
+    translate(body.to_string().as_bytes(), "0f", Purpose::Respond)
 }
 
 fn events(fields: Value, choices: &[Value]) -> String {

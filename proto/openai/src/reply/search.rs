@@ -105,8 +105,8 @@ mod tests {
     }
 
     #[test]
-    fn usage_is_found_in_answers_of_real_servers() {
-        for (answer, expected) in [
+    fn usage_is_found_in_responses_of_real_servers() {
+        for (response, expected) in [
             (
                 r#"{"data":[{"embedding":[0.1,-2e3]}],"usage":{"prompt_tokens":8,"total_tokens":8}}"#,
                 Some((8, 0)),
@@ -144,7 +144,7 @@ mod tests {
             (r#"{"usage":null,"data":[]}"#, None),
             ("}}]\"{usage", None),
         ] {
-            assert_eq!(search(&[answer.as_bytes()]), expected, "{answer}");
+            assert_eq!(search(&[response.as_bytes()]), expected, "{response}");
         }
     }
 
@@ -154,9 +154,9 @@ mod tests {
         fn result_matches_a_json_parser(
             text in ".{0,40}", key in "(usage|u|usages)", tokens in 1..1_000_000_u32, cut in any::<prop::sample::Index>()
         ) {
-            let answer = serde_json::json!({ "a": [text, { "usage": { "total_tokens": 1 } }], key: { "total_tokens": tokens } });
-            let expected = answer.get("usage").map(|_| (u64::from(tokens), 0));
-            let bytes = answer.to_string().into_bytes();
+            let response = serde_json::json!({ "a": [text, { "usage": { "total_tokens": 1 } }], key: { "total_tokens": tokens } });
+            let expected = response.get("usage").map(|_| (u64::from(tokens), 0));
+            let bytes = response.to_string().into_bytes();
             let (head, tail) = bytes.split_at(cut.index(bytes.len()));
             prop_assert_eq!(search(&[head, tail]), expected);
         }

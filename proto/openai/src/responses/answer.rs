@@ -11,7 +11,7 @@ use super::earlier::{RESPONSE, item_id};
 use super::request::Echo;
 use super::tools::custom_input;
 use super::wire::{Body, Call, Detail, Event, Failed, Fields, Incomplete, Item, Part, Response, Status};
-use crate::answer::BrokenAnswer;
+use crate::answer::BrokenResponse;
 use crate::error::ErrorObject;
 use crate::reply::Finish;
 use crate::translate::carrier::Carrier;
@@ -108,14 +108,14 @@ impl Writer for ResponseWriter {
         }
     }
 
-    fn finish(&mut self, end: End, out: &mut Vec<u8>) -> Result<(), BrokenAnswer> {
+    fn finish(&mut self, end: End, out: &mut Vec<u8>) -> Result<(), BrokenResponse> {
         let (status, kind) = match end.finish {
             Finish::Length | Finish::ContentFilter => (Status::Incomplete, "response.incomplete"),
             _ => (Status::Completed, "response.completed"),
         };
         if self.mode == Mode::Compaction {
             // The client would replace its conversation with nothing.
-            let encrypted_content = self.carrier.seal().ok_or(BrokenAnswer::NoSummary)?;
+            let encrypted_content = self.carrier.seal().ok_or(BrokenResponse::NoSummary)?;
             self.open = Some(self.begin_item("cmp", Body::Compaction { encrypted_content }, out));
         }
         if self.items.is_empty() {

@@ -6,7 +6,7 @@
 use super::call_ids::CallIds;
 use super::functions::{ClientTool, ToolNames};
 use super::reader::{Piece, Sink};
-use crate::answer::BrokenAnswer;
+use crate::answer::BrokenResponse;
 use serde::de::IgnoredAny;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -129,12 +129,12 @@ impl Calls {
     }
 
     /// Admits all calls. `is_cut` tells that the model did not get to its end.
-    pub(super) fn end(&mut self, is_cut: bool) -> Result<(), BrokenAnswer> {
+    pub(super) fn end(&mut self, is_cut: bool) -> Result<(), BrokenResponse> {
         for (_, at) in std::mem::take(&mut self.waiting) {
             match &self.all[at] {
                 call if !call.name.is_empty() => self.begin(at),
                 call if call.arguments.is_empty() || is_cut => {}
-                _ => return Err(BrokenAnswer::NamelessCall),
+                _ => return Err(BrokenResponse::NamelessCall),
             }
         }
         for (at, call) in self.all.iter_mut().enumerate().filter(|(_, call)| call.client_id.is_some()) {

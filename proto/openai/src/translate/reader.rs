@@ -5,7 +5,7 @@ use super::call_ids::CallIds;
 use super::calls::{Calls, Fragment};
 use super::carrier::{Attachment, Holder};
 use super::functions::{ClientTool, ToolNames};
-use crate::answer::{BrokenAnswer, TEXT_BYTES_MAX};
+use crate::answer::{BrokenResponse, TEXT_BYTES_MAX};
 use crate::reply::chunk::{self, Call, Chunk, Turn, text};
 use crate::reply::pattern::Pattern;
 use crate::reply::{Billed, Finish};
@@ -84,25 +84,25 @@ impl Reader {
         }
     }
 
-    pub(super) fn chunk(&mut self, data: &[u8], sink: Sink<'_>) -> Result<(), BrokenAnswer> {
+    pub(super) fn chunk(&mut self, data: &[u8], sink: Sink<'_>) -> Result<(), BrokenResponse> {
         match self.pattern.text(data) {
             Some(text) => self.say(&text, &[], sink),
             None => self.read(data, false, sink),
         }
     }
 
-    pub(super) fn whole(&mut self, data: &[u8], sink: Sink<'_>) -> Result<(), BrokenAnswer> {
+    pub(super) fn whole(&mut self, data: &[u8], sink: Sink<'_>) -> Result<(), BrokenResponse> {
         self.read(data, true, sink)
     }
 
     /// The edge ends only complete responses, so one with content needs no finish reason.
-    pub(super) fn end(&mut self, sink: Sink<'_>) -> Result<End, BrokenAnswer> {
+    pub(super) fn end(&mut self, sink: Sink<'_>) -> Result<End, BrokenResponse> {
         let finish = match self.finish_reason.take() {
-            None if self.bytes == 0 => return Err(BrokenAnswer::Unfinished),
+            None if self.bytes == 0 => return Err(BrokenResponse::Unfinished),
             None => Finish::Stop,
             Some(reason) => match Finish::of(&reason) {
                 None | Some(Finish::GaveUp(_)) => {
-                    return Err(BrokenAnswer::UnknownEnd(reason.chars().take(REASON_SHOWN_MAX).collect()));
+                    return Err(BrokenResponse::UnknownEnd(reason.chars().take(REASON_SHOWN_MAX).collect()));
                 }
                 Some(finish) => finish,
             },
@@ -113,10 +113,10 @@ impl Reader {
         Ok(End { finish, ..std::mem::take(&mut self.end) })
     }
 
-    fn read(&mut self, data: &[u8], is_whole: bool, sink: Sink<'_>) -> Result<(), BrokenAnswer> {
+    fn read(&mut self, data: &[u8], is_whole: bool, sink: Sink<'_>) -> Result<(), BrokenResponse> {
         self.pattern = Pattern::default();
         let json = chunk::as_text(data);
-        let chunk = Chunk::parse(&json).map_err(|_| BrokenAnswer::BadChunk)?;
+        let chunk = Chunk::parse(&json).map_err(|_| BrokenResponse::BadChunk)?;
         self.end.usage = chunk.usage().map(|(usage, _)| usage.read()).or(self.end.usage);
         self.end.rhumb = chunk.rhumb.map(ToOwned::to_owned).or(self.end.rhumb.take());
         // The chat was requested with a single choice. Some servers give it another index in each chunk, or have none in
@@ -153,7 +153,7 @@ impl Reader {
         is_whole: bool,
         logprobs: &[&RawValue],
         sink: Sink<'_>,
-    ) -> Result<(), BrokenAnswer> {
+    ) -> Result<(), BrokenResponse> {
         for (name, piece) in &turn.other {
             self.attachments.add(Holder::Message, name, piece);
         }
@@ -180,7 +180,12 @@ impl Reader {
     }
 
     /// Mistral and others send text and thoughts as a list of parts. Other parts have no place in either API.
-    fn parts(&mut self, content: &RawValue, has_thoughts: bool, sink: Sink<'_>) -> Result<(), BrokenAnswer> {
+    fn parts(
+        &mut self,
+        content: &RawValue,
+        has_thoughts: bool,
+        sink: Sink<'_>,
+    ) -> Result<(), BrokenResponse> {
         for json in list(content) {
             let part: Part<'_> = serde_json::from_str(json.get()).unwrap_or_default();
             let thoughts = match part.kind.and_then(text).as_deref() {
@@ -199,7 +204,7 @@ impl Reader {
         Ok(())
     }
 
-    fn think(&mut self, text: &str, sink: Sink<'_>) -> Result<(), BrokenAnswer> {
+    fn think(&mut self, text: &str, sink: Sink<'_>) -> Result<(), BrokenResponse> {
         if !text.is_empty() {
             self.count(text.len())?;
             self.has_thought = true;
@@ -208,7 +213,7 @@ impl Reader {
         Ok(())
     }
 
-    fn say(&mut self, text: &str, logprobs: &[&RawValue], sink: Sink<'_>) -> Result<(), BrokenAnswer> {
+    fn say(&mut self, text: &str, logprobs: &[&RawValue], sink: Sink<'_>) -> Result<(), BrokenResponse> {
         if !text.is_empty() {
             self.count(text.len() + logprobs.iter().map(|one| one.get().len()).sum::<usize>())?;
             self.answer(sink);
@@ -217,7 +222,7 @@ impl Reader {
         Ok(())
     }
 
-    fn call(&mut self, place: u64, call: &Call<'_>, is_whole: bool) -> Result<(), BrokenAnswer> {
+    fn call(&mut self, place: u64, call: &Call<'_>, is_whole: bool) -> Result<(), BrokenResponse> {
         let [id, name] = [call.id, call.function.name].map(|json| json.and_then(text).unwrap_or_default());
         let arguments = call.function.arguments.map(|json| text(json).unwrap_or(json.get().into()));
         let arguments = arguments.unwrap_or_default();
@@ -248,9 +253,9 @@ impl Reader {
         }
     }
 
-    fn count(&mut self, bytes: usize) -> Result<(), BrokenAnswer> {
+    fn count(&mut self, bytes: usize) -> Result<(), BrokenResponse> {
         self.bytes += bytes;
-        if self.bytes > TEXT_BYTES_MAX { Err(BrokenAnswer::TooLong) } else { Ok(()) }
+        if self.bytes > TEXT_BYTES_MAX { Err(BrokenResponse::TooLong) } else { Ok(()) }
     }
 }
 

@@ -148,7 +148,7 @@ proptest! {
         let chat: String = chunks.iter().chain(&["[DONE]"; 2]).map(|data| format!("data: {data}\n\n")).collect();
         let body = br#"{"model":"m","input":"hi","max_tokens":1,"messages":[{"role":"user","content":"hi"}],"thinking":{"type":"adaptive"}}"#;
         let response = openai::responses::ResponsesRequest::parse(body, "0f", None).unwrap().translated;
-        let message = openai::messages::translate(body, "0f", openai::messages::Purpose::Answer).unwrap();
+        let message = openai::messages::translate(body, "0f", openai::messages::Purpose::Respond).unwrap();
         for (mut translated, [end, opens, closes]) in [
             (response, ["response.completed", "response.output_item.added", "response.output_item.done"]),
             (message, ["message_stop", "content_block_start", "content_block_stop"]),

@@ -59,12 +59,13 @@ pub struct Applicant {
 pub struct Reply {
     /// By the voter's clock.
     pub unix_ms: UnixMs,
-    pub answer: Answer,
+    #[serde(rename = "answer")]
+    pub outcome: Outcome,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Answer {
+pub enum Outcome {
     Time,
     Offer {
         cluster: String,

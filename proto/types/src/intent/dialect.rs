@@ -56,7 +56,7 @@ impl Dialect {
 
 /// Only new writes are checked. Edges skip a name that they do not know, so a new quirk needs no new cluster version.
 pub fn check_quirks(quirks: &[String]) -> Result<(), BadQuirks> {
-    let rivals: [fn(&str) -> bool; 2] =
+    let exclusive_groups: [fn(&str) -> bool; 2] =
         [|name| name.starts_with("only-max-"), |name| token_limit(name).is_some()];
     for (at, name) in quirks.iter().enumerate() {
         if !QUIRKS.contains(&name.as_str()) && token_limit(name).is_none() {
@@ -66,7 +66,7 @@ pub fn check_quirks(quirks: &[String]) -> Result<(), BadQuirks> {
             if earlier == name {
                 return Err(BadQuirks::Twice(name.clone()));
             }
-            if rivals.iter().any(|is_rival| is_rival(earlier) && is_rival(name)) {
+            if exclusive_groups.iter().any(|is_in_group| is_in_group(earlier) && is_in_group(name)) {
                 return Err(BadQuirks::Contradict(name.clone(), earlier.clone()));
             }
         }

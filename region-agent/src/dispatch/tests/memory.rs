@@ -88,8 +88,8 @@ proptest! {
                     dispatch.cancel(version(), queue.swap_remove(which.index(queue.len())), now)
                 }
                 _ => {
-                    let (answer, actions) = dispatch.request(SlotRequest { prompt_tokens, ..request(&[]) }, now);
-                    match answer {
+                    let (decision, actions) = dispatch.request(SlotRequest { prompt_tokens, ..request(&[]) }, now);
+                    match decision {
                         Decision::Start(ticket, _) => running.push(ticket),
                         Decision::Wait(ticket, _) => queue.push(ticket),
                         Decision::Refused(_) => {}

@@ -48,8 +48,8 @@ async fn resumed_streams_start_before_new_requests() {
         assert_eq!((next.text().await.as_str(), next.path.as_str()), (number, path));
         next.answer("served".into_response());
     }
-    for answer in waiting {
-        text(soon(answer).await.unwrap()).await;
+    for response in waiting {
+        text(soon(response).await.unwrap()).await;
     }
     world.until(|load| load.running == 0).await;
     let mut other = request("{}");
@@ -103,7 +103,7 @@ async fn a_request_cancelled_before_the_response_frees_its_slot() {
     let leaves = edge.begin("leaves");
     let mut arrival = engine.next().await;
     leaves.abort();
-    soon(arrival.answer.closed()).await;
+    soon(arrival.response.closed()).await;
     world.until(|load| load.running == 0 && load.replicas == 1).await;
 }
 

@@ -24,7 +24,7 @@ pub struct Arrival {
     pub path: String,
     pub headers: HeaderMap,
     pub body: Body,
-    pub answer: oneshot::Sender<Response<Body>>,
+    pub response: oneshot::Sender<Response<Body>>,
 }
 
 impl StandIn {
@@ -34,9 +34,9 @@ impl StandIn {
         let (arrive, arrivals) = mpsc::channel(8);
         let handler = async move |ConnectInfo(from): ConnectInfo<SocketAddr>, request: Request<Body>| {
             let (head, body) = request.into_parts();
-            let (answer, answered) = oneshot::channel();
+            let (response, answered) = oneshot::channel();
             let path = head.uri.path().to_owned();
-            let _ = arrive.send(Arrival { from, path, headers: head.headers, body, answer }).await;
+            let _ = arrive.send(Arrival { from, path, headers: head.headers, body, response }).await;
             answered.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
         };
         let router = axum::Router::new().fallback(handler);
@@ -56,16 +56,16 @@ impl Arrival {
         String::from_utf8(soon(body.collect()).await.unwrap().to_bytes().to_vec()).unwrap()
     }
 
-    pub fn answer(self, answer: Response<Body>) {
-        let _ = self.answer.send(answer);
+    pub fn answer(self, response: Response<Body>) {
+        let _ = self.response.send(response);
     }
 
     /// Answers with a stream that the test writes. Dropping the sender ends it, and an error breaks it off.
     pub fn answer_stream(self) -> mpsc::Sender<io::Result<&'static str>> {
         let (write, written) = mpsc::channel(8);
         let chunks = stream::unfold(written, async |mut written| Some((written.recv().await?, written)));
-        let answer = Response::builder().header("content-type", "text/event-stream");
-        self.answer(answer.body(Body::from_stream(chunks)).unwrap());
+        let response = Response::builder().header("content-type", "text/event-stream");
+        self.answer(response.body(Body::from_stream(chunks)).unwrap());
         write
     }
 }

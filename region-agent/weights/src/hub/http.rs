@@ -27,7 +27,7 @@ pub struct Http {
     endpoint: Url,
     token: Option<HeaderValue>,
     /// Timeouts until the head of an answer: for the description of a file, and for its content.
-    answer_max: Duration,
+    response_timeout: Duration,
     pub(super) silence_max: Duration,
     pub(super) pause: Duration,
 }
@@ -58,7 +58,7 @@ impl Http {
             client: client.map_err(|error| HubError::Unreachable { host: host(), cause: root(&error) })?,
             endpoint,
             token,
-            answer_max: settings.answer_max,
+            response_timeout: settings.response_timeout,
             silence_max: settings.silence_max,
             pause: settings.pause,
         })
@@ -66,11 +66,11 @@ impl Http {
 
     /// The current commit of a branch or tag that has the file `name`.
     pub async fn commit(&self, model: &HubModel, revision: &str, name: &str) -> Result<String, HubError> {
-        let answer = self.head(&self.url(model, revision, name)).await?;
-        if !answer.status().is_success() && !answer.status().is_redirection() {
-            return Err(self.refused(model, revision, name, &answer));
+        let response = self.head(&self.url(model, revision, name)).await?;
+        if !response.status().is_success() && !response.status().is_redirection() {
+            return Err(self.refused(model, revision, name, &response));
         }
-        let commit = text(answer.headers(), COMMIT).filter(|commit| is_commit(commit));
+        let commit = text(response.headers(), COMMIT).filter(|commit| is_commit(commit));
         commit.ok_or_else(|| self.not_a_hub(&format!("it has no commit for {revision}")))
     }
 
@@ -92,13 +92,13 @@ impl Http {
         let url = self.below(
             ["api", "models"].into_iter().chain(model.name().split('/')).chain(["revision", revision]),
         );
-        let mut answer = self.ask(&Method::GET, &url, None, self.answer_max).await?;
-        if !answer.status().is_success() {
-            return Err(self.refused(model, revision, "", &answer));
+        let mut response = self.ask(&Method::GET, &url, None, self.response_timeout).await?;
+        if !response.status().is_success() {
+            return Err(self.refused(model, revision, "", &response));
         }
         let (mut json, unreachable) = (Vec::new(), |cause| HubError::Unreachable { host: host(&url), cause });
         while json.len() < LISTING_BYTES_MAX {
-            let chunk = tokio::time::timeout(self.silence_max, answer.chunk()).await;
+            let chunk = tokio::time::timeout(self.silence_max, response.chunk()).await;
             let chunk = chunk.map_err(|_| unreachable("the response stalled".to_owned()))?;
             let Some(chunk) = chunk.map_err(|error| unreachable(root(&error)))? else { break };
             json.extend(chunk);
@@ -117,13 +117,13 @@ impl Http {
         name: &str,
     ) -> Result<Option<FileAt>, HubError> {
         let url = self.url(model, commit, name);
-        let answer = self.head(&url).await?;
-        let headers = answer.headers();
-        if !answer.status().is_success() && !answer.status().is_redirection() {
-            return match self.refused(model, commit, name, &answer) {
+        let response = self.head(&url).await?;
+        let headers = response.headers();
+        if !response.status().is_success() && !response.status().is_redirection() {
+            return match self.refused(model, commit, name, &response) {
                 HubError::NoFile { .. } => Ok(None),
                 // Mirrors send no error code. The model exists, since its commit is known.
-                HubError::NoModel { .. } if answer.status() == http::StatusCode::NOT_FOUND => Ok(None),
+                HubError::NoModel { .. } if response.status() == http::StatusCode::NOT_FOUND => Ok(None),
                 other => Err(other),
             };
         }
@@ -150,7 +150,7 @@ impl Http {
 
     /// The hub's own answer, before a redirect to the storage.
     async fn head(&self, url: &Url) -> Result<Response, HubError> {
-        self.ask(&Method::HEAD, url, None, self.answer_max).await
+        self.ask(&Method::HEAD, url, None, self.response_timeout).await
     }
 
     async fn ask(
@@ -163,21 +163,24 @@ impl Http {
         let mut url = url.clone();
         let mut known = HeaderMap::new();
         for _ in 0..REDIRECTS_MAX {
-            let mut answer = self.ask_once(method, &url, range, timeout).await?;
+            let mut response = self.ask_once(method, &url, range, timeout).await?;
             // The hub's description of the file is valid wherever it redirects.
             for name in [COMMIT, CONTENT, SIZE] {
-                if let Some(value) = answer.headers().get(name).or_else(|| known.get(name)).cloned() {
+                if let Some(value) = response.headers().get(name).or_else(|| known.get(name)).cloned() {
                     known.insert(name, value.clone());
-                    answer.headers_mut().insert(name, value);
+                    response.headers_mut().insert(name, value);
                 }
             }
-            let to =
-                answer.status().is_redirection().then(|| text(answer.headers(), LOCATION.as_str())).flatten();
-            let Some(to) = to else { return Ok(answer) };
+            let to = response
+                .status()
+                .is_redirection()
+                .then(|| text(response.headers(), LOCATION.as_str()))
+                .flatten();
+            let Some(to) = to else { return Ok(response) };
             let next = url.join(&to).ok().filter(is_http);
             let next = next.ok_or_else(|| self.not_a_hub("it redirects to an invalid URL"))?;
             if *method == Method::HEAD && !self.is_hub(&next) {
-                return Ok(answer);
+                return Ok(response);
             }
             url = next;
         }
@@ -203,7 +206,7 @@ impl Http {
         }
         let unreachable = |cause: String| HubError::Unreachable { host: host(url), cause };
         match tokio::time::timeout(timeout, request.send()).await {
-            Ok(answer) => answer.map_err(|error| unreachable(root(&error))),
+            Ok(response) => response.map_err(|error| unreachable(root(&error))),
             Err(_) => Err(unreachable(format!("no response within {} s", timeout.as_secs()))),
         }
     }
@@ -228,11 +231,11 @@ impl Http {
         model: &HubModel,
         revision: &str,
         name: &str,
-        answer: &Response,
+        response: &Response,
     ) -> HubError {
         let (endpoint, host) = (self.base(), host(&self.endpoint));
         let asked = FailedRequest { model, revision, name, endpoint: &endpoint, host: &host };
-        HubError::refused(&asked, answer.status(), answer.headers())
+        HubError::refused(&asked, response.status(), response.headers())
     }
 
     pub fn not_a_hub(&self, problem: &str) -> HubError {

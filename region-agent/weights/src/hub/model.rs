@@ -130,7 +130,7 @@ mod tests {
     proptest! {
         /// Uses the characters of attacks, since most random strings are refused.
         #[test]
-        fn accepted_names_stay_in_their_folder(text in "[ab./@%:~-]{0,12}|\\PC{0,20}") {
+        fn accepted_names_stay_in_their_directory(text in "[ab./@%:~-]{0,12}|\\PC{0,20}") {
             if let Ok(model) = text.parse::<HubModel>() {
                 prop_assert_eq!(model.name().split('/').count(), 2);
                 let plain = |path: &str| {

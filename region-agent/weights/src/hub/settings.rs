@@ -14,7 +14,7 @@ pub struct Settings {
     /// `HF_HUB_CACHE`, or `hub` below `HF_HOME`.
     pub cache: PathBuf,
     /// `HF_HUB_ETAG_TIMEOUT`: how long to wait for the description of a file.
-    pub answer_max: Duration,
+    pub response_timeout: Duration,
     /// `HF_HUB_DOWNLOAD_TIMEOUT`: how long a download may stall.
     pub silence_max: Duration,
     /// `HF_HUB_OFFLINE`: do not use the network.
@@ -44,7 +44,7 @@ impl Settings {
         };
         let seconds = |name: &str| {
             let value = variable(name).and_then(|value| value.parse().ok()).filter(|seconds| *seconds > 0);
-            Duration::from_secs(value.unwrap_or(PATIENCE_SECONDS)).min(PATIENCE_MAX)
+            Duration::from_secs(value.unwrap_or(TIMEOUT_SECONDS)).min(TIMEOUT_MAX)
         };
         let is_set = |name: &str| {
             variable(name)
@@ -62,7 +62,7 @@ impl Settings {
                 .to_owned(),
             token: variable("HF_TOKEN").or_else(kept_token).filter(|token| !token.is_empty()),
             cache: path("HF_HUB_CACHE").unwrap_or_else(|| hub_home.join("hub")),
-            answer_max: seconds("HF_HUB_ETAG_TIMEOUT"),
+            response_timeout: seconds("HF_HUB_ETAG_TIMEOUT"),
             silence_max: seconds("HF_HUB_DOWNLOAD_TIMEOUT"),
             is_offline: is_set("HF_HUB_OFFLINE"),
             proxies: Proxies::from_variables(variable),
@@ -78,9 +78,9 @@ impl Settings {
 
 const ENDPOINT: &str = "https://huggingface.co";
 /// The default of the hub's own clients.
-const PATIENCE_SECONDS: u64 = 10;
+const TIMEOUT_SECONDS: u64 = 10;
 /// Some users write a huge number for "never", which would overflow the clock.
-const PATIENCE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const PAUSE: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
@@ -99,7 +99,10 @@ mod tests {
         let usual = settings(&[("HF_ENDPOINT", ""), ("HF_HUB_ETAG_TIMEOUT", "soon")]);
         assert_eq!(usual.endpoint, "https://huggingface.co");
         assert_eq!(usual.cache, Path::new("/home/me/.cache/huggingface/hub"));
-        assert_eq!((usual.answer_max, usual.token, usual.is_offline), (Duration::from_secs(10), None, false));
+        assert_eq!(
+            (usual.response_timeout, usual.token, usual.is_offline),
+            (Duration::from_secs(10), None, false)
+        );
 
         let home = tempfile::tempdir().unwrap();
         std::fs::write(home.path().join("token"), "hf_kept\n").unwrap();
@@ -112,7 +115,7 @@ mod tests {
             ("HF_HUB_OFFLINE", "true"),
         ]);
         assert_eq!((set.endpoint.as_str(), set.is_offline), ("http://mirror/hf", true));
-        assert_eq!((set.cache, set.answer_max), (PathBuf::from("/home/me/models"), PATIENCE_MAX));
+        assert_eq!((set.cache, set.response_timeout), (PathBuf::from("/home/me/models"), TIMEOUT_MAX));
         assert_eq!(set.token.as_deref(), Some("hf_kept"));
         assert_eq!(settings(&[("HF_HOME", home), ("HF_TOKEN", "hf_mine")]).token.as_deref(), Some("hf_mine"));
     }

@@ -19,7 +19,7 @@ pub struct Cloud {
     /// It accepts each number, and does nothing.
     pub is_idle: bool,
     pub is_unreachable: bool,
-    pub rival: Option<String>,
+    pub other_writer: Option<String>,
     pub created: u32,
     scaler: Option<Scaler>,
     /// The nodes that it has added to the cluster.
@@ -56,7 +56,7 @@ impl Cloud {
         if self.is_unreachable {
             return Some(Err("cannot connect to the API server".to_owned()));
         }
-        if let Some(wanted) = pool.wanted.filter(|_| self.rival.is_none()) {
+        if let Some(wanted) = pool.wanted.filter(|_| self.other_writer.is_none()) {
             self.obey(pool, wanted);
         }
         let is_full = self.fill(second);
@@ -79,7 +79,7 @@ impl Cloud {
                 units: self.machines.iter().map(unit).collect(),
                 removes_last: self.removes_last(),
                 no_capacity: is_full.then(|| "InsufficientInstanceCapacity".to_owned()),
-                rival: self.rival.clone(),
+                other_writer: self.other_writer.clone(),
             },
         }))
     }

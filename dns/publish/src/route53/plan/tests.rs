@@ -1,18 +1,18 @@
 use super::*;
-use crate::Picture;
-use crate::mock::picture;
+use crate::Snapshot;
+use crate::mock::snapshot;
 use std::time::UNIX_EPOCH;
 
 fn owner() -> Owner {
     Owner::new("Z1", "api.example.com").unwrap()
 }
 
-fn plan(picture: &Picture, present: &Present) -> Vec<Change> {
-    changes(&Layout::of(picture, &owner()).unwrap(), &BTreeMap::new(), present, &owner())
+fn plan(snapshot: &Snapshot, present: &Present) -> Vec<Change> {
+    changes(&Layout::of(snapshot, &owner()).unwrap(), &BTreeMap::new(), present, &owner())
 }
 
-fn published(picture: &Picture) -> Present {
-    let sets = plan(picture, &Present::new()).into_iter().map(|change| change.resource_record_set);
+fn published(snapshot: &Snapshot) -> Present {
+    let sets = plan(snapshot, &Present::new()).into_iter().map(|change| change.resource_record_set);
     sets.map(|set| (set.key(), set)).collect()
 }
 
@@ -67,7 +67,7 @@ fn names_lead_to_edges_in_service_or_else_to_all_of_their_own() {
         ),
     ];
     for (edges, expected) in cases {
-        let lines: Vec<_> = published(&picture(edges)).values().map(line).collect();
+        let lines: Vec<_> = published(&snapshot(edges)).values().map(line).collect();
         assert_eq!(lines.join(", "), expected, "{edges:?}");
     }
 }
@@ -84,16 +84,16 @@ fn only_the_difference_is_sent_and_no_alias_dangles() {
         (&[eu], &[eu, us], &["UPSERT us.edges A 10.0.0.2 100", "UPSERT @ A > us.edges"]),
     ];
     for (before, after, expected) in cases {
-        assert_eq!(lines(&plan(&picture(after), &published(&picture(before)))), expected, "{after:?}");
+        assert_eq!(lines(&plan(&snapshot(after), &published(&snapshot(before)))), expected, "{after:?}");
     }
 }
 
 #[test]
 fn a_region_that_moves_gets_a_new_alias_in_a_place_of_its_own() {
-    let mut picture = picture(&["eu 10.0.0.1:80 100", "us 10.0.0.2:80 100"]);
-    let before = published(&picture);
-    picture.regions[1].place = picture.regions[0].place;
-    let changes = plan(&picture, &before);
+    let mut snapshot = snapshot(&["eu 10.0.0.1:80 100", "us 10.0.0.2:80 100"]);
+    let before = published(&snapshot);
+    snapshot.regions[1].place = snapshot.regions[0].place;
+    let changes = plan(&snapshot, &before);
     assert_eq!(lines(&changes), ["DELETE @ A > us.edges", "UPSERT @ A > us.edges"]);
     let place = changes[1].resource_record_set.geo_proximity_location.clone().unwrap().coordinates.unwrap();
     assert_eq!([place.latitude, place.longitude], ["50.10", "8.68"]);
@@ -101,8 +101,8 @@ fn a_region_that_moves_gets_a_new_alias_in_a_place_of_its_own() {
 
 #[test]
 fn a_bias_and_the_spelling_of_an_address_are_no_difference() {
-    let picture = picture(&["eu [fd00::1]:80 100"]);
-    let mut present = published(&picture);
+    let snapshot = snapshot(&["eu [fd00::1]:80 100"]);
+    let mut present = published(&snapshot);
     for set in present.values_mut() {
         set.geo_proximity_location.iter_mut().for_each(|location| location.bias = Some(20));
         set.resource_records
@@ -110,12 +110,12 @@ fn a_bias_and_the_spelling_of_an_address_are_no_difference() {
             .iter_mut()
             .for_each(|record| record.value = "fd00:0::0001".into());
     }
-    assert_eq!(plan(&picture, &present), []);
+    assert_eq!(plan(&snapshot, &present), []);
 }
 
 #[test]
 fn records_of_others_are_never_changed_and_some_clash() {
-    let layout = Layout::of(&picture(&["us 10.0.0.2:80 100"]), &owner()).unwrap();
+    let layout = Layout::of(&snapshot(&["us 10.0.0.2:80 100"]), &owner()).unwrap();
     let neighbour = Owner::new("Z1", "eu.api.example.com").unwrap().set_identifier("", "A", "");
     for (name, kind, identifier, clashes) in [
         ("api.example.com.", "A", None, true),
@@ -145,9 +145,9 @@ fn each_public_edge_has_one_health_check() {
         "us [2001:db8::1]:80 9",
         "us [2a00::1]:80 9",
     ];
-    let layout = Layout::of(&picture(&edges), &owner()).unwrap();
+    let layout = Layout::of(&snapshot(&edges), &owner()).unwrap();
     let check = |id: &str, edge, zone| {
-        let target = Target::of(&picture(&[edge]).edges[0]).unwrap();
+        let target = Target::of(&snapshot(&[edge]).edges[0]).unwrap();
         let caller_reference =
             Owner::new(zone, "api.example.com").unwrap().caller_reference(target.address, UNIX_EPOCH);
         HealthCheck {
@@ -172,12 +172,12 @@ fn each_public_edge_has_one_health_check() {
 }
 
 #[test]
-fn a_picture_that_cannot_be_published_changes_nothing() {
-    assert!(matches!(Layout::of(&picture(&[]), &owner()), Err(Error::NoEdges)));
-    assert!(matches!(Layout::of(&picture(&["moon 10.0.0.1:80 1"]), &owner()), Err(Error::NoPlace(_))));
+fn a_snapshot_that_cannot_be_published_changes_nothing() {
+    assert!(matches!(Layout::of(&snapshot(&[]), &owner()), Err(Error::NoEdges)));
+    assert!(matches!(Layout::of(&snapshot(&["moon 10.0.0.1:80 1"]), &owner()), Err(Error::NoPlace(_))));
     for name in ["myapi.example.com", "example.com", "eu.edges.api.example.com"] {
-        let mut picture = picture(&["eu 10.0.0.1:80 1"]);
-        picture.names[1].name = name.to_owned();
-        assert!(matches!(Layout::of(&picture, &owner()), Err(Error::Name { .. })), "{name}");
+        let mut snapshot = snapshot(&["eu 10.0.0.1:80 1"]);
+        snapshot.names[1].name = name.to_owned();
+        assert!(matches!(Layout::of(&snapshot, &owner()), Err(Error::Name { .. })), "{name}");
     }
 }

@@ -92,14 +92,14 @@ fn without_metrics_the_load_of_a_server_is_this_edges_own_requests() {
         (load.outstanding, load.queued_tokens, load.slots)
     };
     assert_eq!(load(&mut world), (1, 100, 2));
-    world.health.answer_begun(&key("us-east/n1"), &mut held, Duration::ZERO, at(4));
+    world.health.response_begun(&key("us-east/n1"), &mut held, Duration::ZERO, at(4));
     assert_eq!(load(&mut world), (1, 0, 2));
     world.health.end(&key("us-east/n1"), held, Outcome::Served, at(4));
     assert_eq!(load(&mut world), (0, 0, 2));
 }
 
 #[test]
-fn an_agents_answer_is_not_resumed_on_a_server() {
+fn an_agents_response_is_not_resumed_on_a_server() {
     let mut world = world_of_servers();
     world.change("us-east/n2", |node| node.kind = agent().kind);
     world.receive_all(LoadFrame { sequence: 1, slots: 2, ..frame() }, at(0));
@@ -110,7 +110,7 @@ fn an_agents_answer_is_not_resumed_on_a_server() {
 }
 
 #[test]
-fn a_servers_answer_is_resumed_only_where_the_weights_are_the_same() {
+fn a_servers_response_is_resumed_only_where_the_weights_are_the_same() {
     let mut world = world_of_servers();
     world.health.server_listed(&key("us-east/n1"), vec![(VERSION, 1)], at(0));
     world.health.server_listed(&key("us-east/n2"), vec![(VERSION, 2)], at(0));

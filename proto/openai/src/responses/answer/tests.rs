@@ -1,5 +1,5 @@
 use super::super::ResponsesRequest;
-use crate::BrokenAnswer;
+use crate::BrokenResponse;
 use crate::translate::Translation;
 
 fn answering(fields: &str) -> Translation {
@@ -118,7 +118,7 @@ fn a_whole_chat_is_a_whole_response() {
     let chat = br#"{"id":"chatcmpl-0f","object":"chat.completion","created":5,"model":"m","choices":[{"index":0,"message":{"role":"assistant","content":null,"refusal":"No.","tool_calls":[{"id":"a","type":"function","function":{"name":"f","arguments":"{}"}},{"id":"b","type":"function","function":{"name":"g","arguments":"[]"}}]},"logprobs":null,"finish_reason":"length"}],"usage":{"prompt_tokens":3,"completion_tokens":2,"total_tokens":5,"prompt_tokens_details":{"cached_tokens":1},"completion_tokens_details":null}}"#;
     let mut translation = answering(r#","max_output_tokens":2,"temperature":0.5"#);
     insta::assert_snapshot!(translation.whole(chat).unwrap());
-    assert_eq!(answering("").whole(b"{}"), Err(BrokenAnswer::Unfinished));
+    assert_eq!(answering("").whole(b"{}"), Err(BrokenResponse::Unfinished));
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn interrupted_stream_ends_with_failed_and_error_events() {
 }
 
 #[test]
-fn too_long_answer_fails() {
+fn too_long_response_fails() {
     let piece = chunk(&format!(r#"{{"index":0,"delta":{{"content":"{}"}}}}"#, "x".repeat(1 << 20)));
     let written = events(answering(""), &vec![piece; 18]);
     assert_eq!(kinds(&written).last(), Some(&"error"));

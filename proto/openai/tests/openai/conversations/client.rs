@@ -53,10 +53,13 @@ impl Client {
     /// Takes a whole answer. Returns its blocks or items.
     pub fn whole(&mut self, message: &Value) -> Vec<Value> {
         let chat = json!({ "choices": [{ "message": message, "finish_reason": "stop" }] }).to_string();
-        let answer: Value =
+        let response: Value =
             serde_json::from_str(&self.ask().unwrap().1.whole(chat.as_bytes()).unwrap()).unwrap();
         self.keep(
-            answer[if self.api == Api::Messages { "content" } else { "output" }].as_array().unwrap().clone(),
+            response[if self.api == Api::Messages { "content" } else { "output" }]
+                .as_array()
+                .unwrap()
+                .clone(),
         )
     }
 
@@ -115,7 +118,7 @@ impl Client {
         let list = if self.api == Api::Messages { "messages" } else { "input" };
         let body = self.clone().with(list, self.history.clone().into()).settings.to_string();
         let translated = match self.api {
-            Api::Messages => messages::translate(body.as_bytes(), "0f", Purpose::Answer),
+            Api::Messages => messages::translate(body.as_bytes(), "0f", Purpose::Respond),
             Api::Responses => {
                 ResponsesRequest::parse(body.as_bytes(), "0f", None).map(|request| request.translated)
             }

@@ -36,7 +36,7 @@ fn messages_of_one_role_are_joined() {
 
 #[test]
 fn each_call_is_followed_by_one_result() {
-    let (user, answer) = (says("user", "u"), says("assistant", "t"));
+    let (user, assistant) = (says("user", "u"), says("assistant", "t"));
     for (items, expected) in [
         (
             json!([
@@ -56,7 +56,7 @@ fn each_call_is_followed_by_one_result() {
         (json!([call("a"), user]), "assistant a:  / tool a: The tool has not returned a result. / user: u"),
         (json!([user, result("a", "1")]), "user: u+Result of tool call a:+1"),
         (
-            json!([call("a"), result("a", "1"), result("a", "2"), answer, result("a", "3")]),
+            json!([call("a"), result("a", "1"), result("a", "2"), assistant, result("a", "3")]),
             "assistant a:  / tool a: 1+2 / assistant: t / user: Result of tool call a:+3",
         ),
         (
