@@ -20,7 +20,7 @@ pub struct Findings {
 }
 
 impl Findings {
-    fn of(problems: Vec<String>) -> Self {
+    fn from_problems(problems: Vec<String>) -> Self {
         Self { problems, warnings: Vec::new() }
     }
 }
@@ -43,7 +43,7 @@ pub async fn ready(path: &Path, role: Role) -> anyhow::Result<()> {
 }
 
 fn edge(path: &Path) -> Findings {
-    let mut findings = Findings::of(prepare_edge(path).err().unwrap_or_default());
+    let mut findings = Findings::from_problems(prepare_edge(path).err().unwrap_or_default());
     // Only a valid file says where the certificates are.
     if let Ok(config) = configuration::read::<edge::File, edge::Config>(path, "edge") {
         let now = OffsetDateTime::now_utc();
@@ -75,7 +75,7 @@ pub fn prepare_edge(path: &Path) -> Result<edge::Prepared, Vec<String>> {
 }
 
 fn control_plane(path: &Path) -> Findings {
-    let mut findings = Findings::of(prepare_control_plane(path).err().unwrap_or_default());
+    let mut findings = Findings::from_problems(prepare_control_plane(path).err().unwrap_or_default());
     let config = configuration::read::<control_plane::File, control_plane::Config>(path, "control-plane");
     if let Ok(config) = config {
         let now = OffsetDateTime::now_utc();
@@ -102,10 +102,10 @@ fn region_agent(path: &Path) -> Findings {
     let config: region_agent::Config =
         match configuration::read::<region_agent::File, _>(path, "region-agent") {
             Ok(config) => config,
-            Err(error) => return Findings::of(vec![sentence(error)]),
+            Err(error) => return Findings::from_problems(vec![sentence(error)]),
         };
     let problem = region_agent::load_identity(&config).err().map(sentence);
-    let mut findings = Findings::of(problem.into_iter().collect());
+    let mut findings = Findings::from_problems(problem.into_iter().collect());
     findings.check_identity(&config.identity, OffsetDateTime::now_utc());
     findings.check_ports("rhumb_agent_", config.admin, [("ingress", config.ingress)]);
     findings.check_writable([("identity", &config.identity), ("data", &config.data), ("logs", &config.logs)]);
@@ -120,10 +120,10 @@ fn region_agent(path: &Path) -> Findings {
 fn name_server(path: &Path) -> Findings {
     let config: dns::Config = match configuration::read::<dns::File, _>(path, "dns") {
         Ok(config) => config,
-        Err(error) => return Findings::of(vec![sentence(error)]),
+        Err(error) => return Findings::from_problems(vec![sentence(error)]),
     };
     let file = config.file().clone();
-    let mut findings = Findings::of(Vec::from_iter(dns::prepare(config).err().map(sentence)));
+    let mut findings = Findings::from_problems(Vec::from_iter(dns::prepare(config).err().map(sentence)));
     findings.check_identity(&file.identity, OffsetDateTime::now_utc());
     findings.check_ports("rhumb_dns_", file.admin, file.listen.iter().map(|address| ("listen", *address)));
     findings.check_writable([("identity", &file.identity), ("data", &file.data)]);

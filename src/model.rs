@@ -7,12 +7,12 @@ use std::path::Path;
 
 /// Shows the progress of a download.
 pub async fn find(text: &Path) -> anyhow::Result<Found> {
-    find_source(&Source::of(text)?).await
+    find_source(&Source::parse(text)?).await
 }
 
 pub async fn find_source(source: &Source) -> anyhow::Result<Found> {
     let mut shown = Download::on_stderr();
-    let found = models::find(source, &Settings::of_this_process(), &mut |progress| {
+    let found = models::find(source, &Settings::from_environment(), &mut |progress| {
         shown.show(progress);
     })
     .await;

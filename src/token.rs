@@ -155,8 +155,9 @@ pub async fn redeem(
 
 pub fn voter_addresses(text: &str) -> Result<Voters, BadHostPort> {
     let address = |text: &str| {
-        text.parse()
-            .or_else(|bad| HostPort::of(text.trim_matches(['[', ']']), port(Role::ControlPlane)).ok_or(bad))
+        text.parse().or_else(|bad| {
+            HostPort::from_parts(text.trim_matches(['[', ']']), port(Role::ControlPlane)).ok_or(bad)
+        })
     };
     text.split(',').map(str::trim).map(address).collect::<Result<_, _>>().map(Voters)
 }
@@ -168,7 +169,7 @@ pub fn claim(path: &Path) -> anyhow::Result<Secret> {
     let Secret(secret) = kept.map(Secret).map_or_else(random_secret, Ok)?;
     write_atomically(path, secret, Readers::Owner)
         .with_context(|| format!("cannot write {}", path.display()))?;
-    let Digest(bound) = Digest::of(&[&secret[..], machine().as_bytes()].concat());
+    let Digest(bound) = Digest::from_content(&[&secret[..], machine().as_bytes()].concat());
     Ok(Secret(std::array::from_fn(|at| bound[at])))
 }
 

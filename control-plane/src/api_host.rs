@@ -53,7 +53,7 @@ pub(crate) enum Address {
 
 impl Address {
     /// `None` if it has none.
-    pub(crate) fn of(Config { api, console, .. }: &Config) -> Option<Self> {
+    pub(crate) fn from_config(Config { api, console, .. }: &Config) -> Option<Self> {
         api.as_ref().map(|api| console.url.clone().map_or(Self::Port(api.listen.port()), Self::Url))
     }
 }

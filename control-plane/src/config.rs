@@ -171,7 +171,7 @@ fn api(problems: &mut Vec<String>, file: &File) {
     if !api.names.is_empty() && (api.certificate.is_some() || file.authority.is_none()) {
         problems.push("api.names: only applies with `authority`, and without `api.certificate`".to_owned());
     }
-    for name in api.names.iter().filter(|name| HostPort::of(name, ApiFile::PORT).is_none()) {
+    for name in api.names.iter().filter(|name| HostPort::from_parts(name, ApiFile::PORT).is_none()) {
         problems.push(format!("api.names: {name:?} is neither a host name nor an IP address"));
     }
 }

@@ -17,7 +17,7 @@ fn all(state: &State) -> Vec<Domain> {
         Resource::Domain(domain) => Some(Domain::clone(domain)),
         _ => None,
     };
-    state.of_kind(Kind::Domain).filter_map(|stored| domain(&stored.resource)).collect()
+    state.by_kind(Kind::Domain).filter_map(|stored| domain(&stored.resource)).collect()
 }
 
 /// For resources that only the leader writes.

@@ -39,7 +39,11 @@ impl Drills {
         let known = admit(&mut self.held.lock(), &by, &lease, &voters)?;
         if known.is_none() && !lease.is_over {
             let text = lease.plan.to_string();
-            let note = format!("{name}: start {:?}, plan {}", lease.plan.title, Digest::of(text.as_bytes()));
+            let note = format!(
+                "{name}: start {:?}, plan {}",
+                lease.plan.title,
+                Digest::from_content(text.as_bytes())
+            );
             self.record_once(caller, note, Some(&text)).await?;
         }
         for fault in lease.faults.iter().filter(|it| !known.iter().flatten().any(|id| *id == it.id)) {

@@ -126,7 +126,7 @@ impl Fleet {
             let (rollout, version) = ((**rollout).clone(), (**version).clone());
             Some(Subject { rollout, revision: stored.revision, version, deployment })
         };
-        state.of_kind(Kind::Rollout).filter_map(subject).collect()
+        state.by_kind(Kind::Rollout).filter_map(subject).collect()
     }
 
     /// Off the runtime's threads: with thousands of nodes it takes long enough to delay Raft's heartbeats.
@@ -156,7 +156,7 @@ impl Fleet {
         let revision = state.position().revision;
         if intent.revision() != revision {
             let stored: Vec<Arc<Stored>> =
-                Intent::KINDS.iter().flat_map(|kind| state.of_kind(*kind)).cloned().collect();
+                Intent::KINDS.iter().flat_map(|kind| state.by_kind(*kind)).cloned().collect();
             drop(state);
             *intent = Arc::new(Intent::new(revision, stored.iter().map(AsRef::as_ref)));
         }

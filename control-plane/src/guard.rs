@@ -190,7 +190,7 @@ impl Guard {
             })
             .collect();
         let shown = changes.iter().map(|change| shown(&change.operation)).collect::<Vec<_>>().join("\n");
-        self.approve(caller, Level::Operator, &Digest::of(&exact).to_string(), shown).await
+        self.approve(caller, Level::Operator, &Digest::from_content(&exact).to_string(), shown).await
     }
 
     async fn approve(&self, caller: &Name, level: Level, exact: &str, what: String) -> Result<(), Status> {
@@ -203,7 +203,7 @@ impl Guard {
                 "this change is too large for a second operator to review; split it",
             ));
         }
-        let digest = Digest::of(format!("{}\n{exact}", caller.holder()).as_bytes());
+        let digest = Digest::from_content(format!("{}\n{exact}", caller.holder()).as_bytes());
         self.catch_up().await?;
         let known = self
             .raft

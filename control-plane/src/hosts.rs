@@ -39,7 +39,8 @@ impl Cluster {
             let host = member.name.parse().ok().map(|node| NodeKey { region: region.clone(), node });
             let host =
                 host.and_then(|host| state.access().host(&host)).filter(|it| it.public_address.is_some());
-            if let Some(private) = host.and_then(|host| HostPort::of(&host.address, port(Role::ControlPlane)))
+            if let Some(private) =
+                host.and_then(|host| HostPort::from_parts(&host.address, port(Role::ControlPlane)))
             {
                 member.address = private.to_string();
             }
@@ -66,7 +67,7 @@ impl Cluster {
     pub(crate) fn edges_from(&self, region: &RegionName) -> Vec<HostPort> {
         let state = self.raft.state();
         let edges = state.access().hosts().filter(|host| host.roles.contains(&Role::Edge));
-        edges.filter_map(|host| HostPort::of(&host.address_from(region), port(Role::Edge))).collect()
+        edges.filter_map(|host| HostPort::from_parts(&host.address_from(region), port(Role::Edge))).collect()
     }
 
     pub(crate) fn agent(&self, host: &NodeKey) -> Option<Agent> {

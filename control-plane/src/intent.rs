@@ -109,7 +109,7 @@ impl v1::intent_server::Intent for IntentService {
             let state = self.raft.state();
             (state.position(), selection.find(&state), selection.removed(&state))
         };
-        let replies = Parts::of(resources).map(move |part| {
+        let replies = Parts::new(resources).map(move |part| {
             Ok(v1::ReadReply {
                 incarnation: position.incarnation.0,
                 revision: position.revision.0,
@@ -187,7 +187,7 @@ impl Selection {
     }
 
     fn find(&self, state: &State) -> Vec<Arc<Stored>> {
-        let of_kinds = self.kinds.iter().flat_map(|kind| state.of_kind(*kind));
+        let of_kinds = self.kinds.iter().flat_map(|kind| state.by_kind(*kind));
         let singles = self.ids.iter().filter(|id| !self.kinds.contains(&id.kind()));
         of_kinds.chain(singles.filter_map(|id| state.get(id))).map(Stored::redacted).collect()
     }

@@ -266,7 +266,7 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
         guard: guard.clone(),
         edges,
         backups,
-        console: api_host::Address::of(&config).zip(api),
+        console: api_host::Address::from_config(&config).zip(api),
     };
     let others = config.voters.iter().filter(|voter| voter.id != config.id);
     let others = VoterList::from(others.map(config::address).collect::<Vec<_>>());

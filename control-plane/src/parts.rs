@@ -21,7 +21,7 @@ pub(crate) struct Part {
 }
 
 impl Parts {
-    pub(crate) fn of(resources: Vec<Arc<Stored>>) -> Self {
+    pub(crate) fn new(resources: Vec<Arc<Stored>>) -> Self {
         Self { left: resources.into_iter(), held: None, is_done: false }
     }
 }
@@ -81,13 +81,13 @@ mod tests {
         for (count, source_bytes, expected) in
             [(0, 0, vec![0]), (3, 10, vec![3]), (5, 100_000, vec![2, 2, 1]), (2, 300_000, vec![1, 1])]
         {
-            let parts: Vec<Part> = Parts::of(versions(count, source_bytes)).collect();
+            let parts: Vec<Part> = Parts::new(versions(count, source_bytes)).collect();
             let sizes: Vec<usize> = parts.iter().map(|part| part.resources.len()).collect();
             assert_eq!(sizes, expected);
             assert_eq!(parts.iter().position(|part| part.is_last), Some(parts.len() - 1));
         }
         let many = versions(1, 1).into_iter().cycle().take(2 * PART_RESOURCES_MAX).collect();
-        let sizes: Vec<usize> = Parts::of(many).map(|part| part.resources.len()).collect();
+        let sizes: Vec<usize> = Parts::new(many).map(|part| part.resources.len()).collect();
         assert_eq!(sizes, [PART_RESOURCES_MAX, PART_RESOURCES_MAX], "no empty part at the end");
     }
 }

@@ -92,7 +92,7 @@ impl Quota {
                 own,
                 serves_edges: false,
                 central: None,
-                shares: Shares::of_voter(voters),
+                shares: Shares::for_voter(voters),
             }),
             needs_credit: Notify::new(),
             needs_draw: Notify::new(),
@@ -166,7 +166,7 @@ impl Quota {
             {
                 let mut allocators = self.allocators();
                 allocators.own = own;
-                allocators.shares = Shares::of_voter(voters);
+                allocators.shares = Shares::for_voter(voters);
             }
             self.0.reopened.notify_one();
         }

@@ -65,7 +65,7 @@ impl Uploads {
 
     fn named(&self) -> BTreeSet<ModelVersion> {
         let state = self.raft.state();
-        let versions = state.of_kind(Kind::Version).filter_map(|stored| match &stored.resource {
+        let versions = state.by_kind(Kind::Version).filter_map(|stored| match &stored.resource {
             Resource::Version(version) if version.origin.as_deref() == Some(Version::UPLOAD) => Some(version),
             _ => None,
         });

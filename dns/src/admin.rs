@@ -79,7 +79,7 @@ impl Pages {
         let (Inputs { intent, health, .. }, plans) = (self.inputs.borrow().clone(), self.plans.load());
         let Some(intent) = intent else { return Vec::new() };
         let seen = |(address, edge): (&SocketAddr, &Edge)| {
-            let check = health.of(*address);
+            let check = health.get(*address);
             let state = match check {
                 Some(Check::Serving | Check::Isolated) if edge.is_drained => "drained",
                 Some(Check::Serving) => "serving",
@@ -87,8 +87,9 @@ impl Pages {
                 Some(Check::Misplaced(_)) => "misplaced",
                 Some(Check::NotReady | Check::Failed(_)) | None => "down",
             };
-            let percent =
-                plans.iter().map(|(name, it)| (name.clone(), (it.levels.of(*address) * 100.0).round() as u8));
+            let percent = plans
+                .iter()
+                .map(|(name, it)| (name.clone(), (it.levels.get(*address) * 100.0).round() as u8));
             let (hosts, problem) = (edge.hosts.clone(), check.and_then(Check::problem));
             EdgeSeen { address: *address, hosts, state: state.into(), problem, percent: percent.collect() }
         };
@@ -120,7 +121,7 @@ impl Pages {
             let (answers, by) = (answers.collect(), plan.locator.reason(address).into());
             domains.push(DomainLookup { domain: domain.name.clone(), by, nearest, scope, answers });
         }
-        let measured = measured.of(Network::around(address)).into_iter();
+        let measured = measured.for_network(Network::around(address)).into_iter();
         let round_trips_ms: BTreeMap<_, _> =
             measured.map(|(region, us)| (region, f64::from(us) / 1e3)).collect();
         Lookup { round_trips_ms, domains, ..on_map(&atlas, address) }

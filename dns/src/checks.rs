@@ -25,7 +25,7 @@ pub(crate) async fn keep_checking(inputs: Shared, dial_map: DialMap, file: PathB
         }
         let (before, down) = (current.health.down(), health.down());
         for address in before.symmetric_difference(&down) {
-            match health.of(*address).map(Check::problem) {
+            match health.get(*address).map(Check::problem) {
                 Some(Some(why)) => warn!(%address, why, "edge is down"),
                 Some(None) => info!(%address, "edge is up"),
                 None => {}

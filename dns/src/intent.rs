@@ -22,12 +22,12 @@ impl Intent {
     }
 
     /// Fails for a key that it cannot use: without that signature, validating resolvers may reject the whole zone.
-    pub(crate) fn of(snapshot: &Snapshot) -> Result<Self, String> {
+    pub(crate) fn from_snapshot(snapshot: &Snapshot) -> Result<Self, String> {
         let resources = || snapshot.resources().map(|stored| &stored.resource);
         let (domains, keys, proofs) = Default::default();
         let mut intent = Self {
             revision: snapshot.position().revision.0,
-            fleet: Fleet::of(resources()),
+            fleet: Fleet::from_resources(resources()),
             domains,
             keys,
             proofs,

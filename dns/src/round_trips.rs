@@ -23,10 +23,10 @@ impl Measured {
     /// For each network, the shortest round trip to each region.
     pub(crate) fn by_network(&self) -> BTreeMap<Network, BTreeMap<RegionName, u32>> {
         let networks: BTreeSet<&Network> = self.0.values().flat_map(BTreeMap::keys).collect();
-        networks.into_iter().map(|network| (*network, self.of(*network))).collect()
+        networks.into_iter().map(|network| (*network, self.for_network(*network))).collect()
     }
 
-    pub(crate) fn of(&self, network: Network) -> BTreeMap<RegionName, u32> {
+    pub(crate) fn for_network(&self, network: Network) -> BTreeMap<RegionName, u32> {
         let mut regions = BTreeMap::new();
         for (edge, us) in self.0.iter().filter_map(|(edge, it)| Some((edge, *it.get(&network)?))) {
             let least = regions.entry(edge.region.clone()).or_insert(us);

@@ -143,7 +143,7 @@ fn consumer(
     down: PathBuf,
 ) -> impl FnMut(&Snapshot, Changed<'_>) -> Result<(), String> + Send {
     move |snapshot, _| {
-        let intent = Intent::of(snapshot)?;
+        let intent = Intent::from_snapshot(snapshot)?;
         inputs.send_modify(|inputs| {
             if inputs.intent.is_none() {
                 inputs.health = Arc::new(Health::assumed(&intent.fleet, &saved::read(&down)));

@@ -96,7 +96,7 @@ pub(crate) struct Plan {
 impl Admitted {
     /// A chat that the edge itself asks, and that has no tenant. Its limit is only a bound, as in a translation.
     pub(crate) fn own(edge: &Edge, model: ModelName, version: ModelVersion, body: &[u8], plan: Plan) -> Self {
-        let prompt_tokens = Size::of(body, 0).tokens();
+        let prompt_tokens = Size::measure(body, 0).tokens();
         Self {
             endpoint: Endpoint::Chat,
             model,

@@ -144,7 +144,7 @@ impl<'a> Attempts<'a> {
     /// Agents ask for more than small models have, and for them the limit is only a bound.
     fn drop_limit(&mut self, rejection: &[u8]) -> bool {
         let is_too_long =
-            self.admitted.is_translated && ErrorObject::of_engine(rejection).is_context_exceeded();
+            self.admitted.is_translated && ErrorObject::from_engine(rejection).is_context_exceeded();
         let Some(body) = is_too_long.then(|| stock::dialect::without_limit(&self.body)).flatten() else {
             return false;
         };
@@ -161,7 +161,7 @@ impl<'a> Attempts<'a> {
 
     /// Ends a lease without blame if it is not settled whose fault the error is.
     pub(crate) fn suspect(&mut self, lease: &mut Lease<'_>, error: &ServerError) {
-        if let Some(suspect) = Suspect::of(lease, error) {
+        if let Some(suspect) = Suspect::from_error(lease, error) {
             self.suspects.add(suspect);
             lease.give_back(Outcome::Unknown);
         }
@@ -185,7 +185,7 @@ impl<'a> Attempts<'a> {
         match self.fault_of_request(path).await.filter(|_| !has_fallbacks) {
             Some(error) => Stop::Engine {
                 status: refusal::rejected_with(&error),
-                body: refusal::of_request(&error).into(),
+                body: refusal::request_error_body(&error).into(),
             },
             None => stop,
         }
@@ -340,7 +340,7 @@ impl<'a> Attempts<'a> {
         };
         if self.count == 0 {
             // Only this one was drawn at random.
-            lease.observed = Observed::of(admitted, &choice, lease.server.is_some());
+            lease.observed = Observed::new(admitted, &choice, lease.server.is_some());
         }
         self.round.sent(choice.node.clone());
         self.count += 1;

@@ -116,7 +116,7 @@ impl Fault {
 
 impl Cause {
     /// For an engine's error that is passed on.
-    pub(crate) fn of_engine(status: u16) -> Self {
+    pub(crate) fn from_engine_status(status: u16) -> Self {
         match status {
             400..500 => Self::RejectedByServer,
             _ => Self::UpstreamFailed,

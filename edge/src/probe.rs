@@ -44,7 +44,7 @@ impl Target {
 
     /// Whether the table still has the node like this. A server that was removed and added again is another one.
     fn is_current(&self, edge: &Edge, node: &Node) -> bool {
-        let server = edge.servers.of(&self.key, &node.kind);
+        let server = edge.servers.get(&self.key, &node.kind);
         (&node.kind, &node.via) == (&self.node.kind, &self.node.via)
             && server.as_ref().map(Arc::as_ptr) == self.server.as_ref().map(Arc::as_ptr)
     }
@@ -68,7 +68,7 @@ pub(crate) async fn probe_all(edge: Arc<Edge>) {
 }
 
 fn start(edge: &Arc<Edge>, key: &NodeKey, node: &Node, dead_turn: &Arc<Mutex<()>>) -> Probe {
-    let server = edge.servers.of(key, &node.kind);
+    let server = edge.servers.get(key, &node.kind);
     let target = Arc::new(Target { key: key.clone(), node: node.clone(), server });
     let mut tasks = JoinSet::new();
     tasks.spawn(probe(edge.clone(), target.clone(), dead_turn.clone()));

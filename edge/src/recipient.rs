@@ -178,7 +178,8 @@ impl<'a> Recipient<'a> {
                 self.end_events(Vec::new(), &refusal::in_band(body)).await
             }
             Stop::Engine { status, body } => {
-                let (status, body) = match self.reworded(*status, &ErrorObject::of_engine(body), request_id) {
+                let (status, body) = match self.reworded(*status, &ErrorObject::from_engine(body), request_id)
+                {
                     Some((status, body)) => (status, body.into()),
                     None => (*status, refusal::whole(body.clone())),
                 };

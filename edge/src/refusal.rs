@@ -206,7 +206,7 @@ pub(crate) fn rejected_with(error: &ServerError) -> u16 {
 }
 
 /// The body of an error that is the request's fault, even if the server has called it its own.
-pub(crate) fn of_request(rejection: &ServerError) -> Vec<u8> {
+pub(crate) fn request_error_body(rejection: &ServerError) -> Vec<u8> {
     if rejection.status == rejected_with(rejection) {
         return rejection.body.clone();
     }
@@ -219,7 +219,7 @@ pub(crate) fn of_request(rejection: &ServerError) -> Vec<u8> {
 /// The body of an engine's refusal. It stays as it is, unless it is not a JSON object, for example from a proxy, or frameworks
 /// need other words for it.
 pub(crate) fn whole(refusal: Bytes) -> Bytes {
-    let error = ErrorObject::of_engine(&refusal);
+    let error = ErrorObject::from_engine(&refusal);
     let is_json = refusal.trim_ascii_start().starts_with(b"{")
         && serde_json::from_slice::<serde::de::IgnoredAny>(&refusal).is_ok();
     if is_json && !error.is_context_exceeded() { refusal } else { error.to_json().into() }
@@ -231,7 +231,7 @@ pub(crate) fn in_band(refusal: &[u8]) -> String {
     struct Body {
         error: serde_json::Map<String, serde_json::Value>,
     }
-    let error = ErrorObject::of_engine(refusal);
+    let error = ErrorObject::from_engine(refusal);
     let body = serde_json::from_slice(refusal).and_then(|body: Body| serde_json::to_string(&body));
     // Without `error` around it, SDKs would read it as a part of the answer.
     body.ok().filter(|_| !error.is_context_exceeded()).unwrap_or_else(|| error.to_json())

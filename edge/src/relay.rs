@@ -25,8 +25,8 @@ pub(crate) async fn relay(
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     let mut keep_alive = match attempts.admitted.stream && recipient.client().is_some() {
-        true => KeepAlive::of_stream(attempts.edge.keep_alive, record.request_id()),
-        false => KeepAlive::of_whole(),
+        true => KeepAlive::for_stream(attempts.edge.keep_alive, record.request_id()),
+        false => KeepAlive::for_whole(),
     };
     loop {
         // Boxed until the answer begins, because this future is several times larger than what a stream needs later.

@@ -266,7 +266,7 @@ impl<'a> Record<'a> {
     /// The same for an engine's error that is passed on.
     pub(crate) fn refused_by_engine(&mut self, status: u16) {
         self.status.get_or_insert(status);
-        (self.ended, self.cause) = (Ended::Refused, Some(Cause::of_engine(status)));
+        (self.ended, self.cause) = (Ended::Refused, Some(Cause::from_engine_status(status)));
     }
 
     /// Notes a complete answer without tokens, such as the list of models.

@@ -77,7 +77,7 @@ impl Servers {
     /// Keeps what is known of the servers that have not changed.
     pub(crate) fn follow(&self, table: &RoutingTable) {
         let servers =
-            table.nodes.iter().filter_map(|(key, node)| Some((key.clone(), self.of(key, &node.kind)?)));
+            table.nodes.iter().filter_map(|(key, node)| Some((key.clone(), self.get(key, &node.kind)?)));
         self.0.store(Arc::new(servers.collect()));
     }
 
@@ -98,7 +98,7 @@ impl Servers {
     }
 
     /// `None` for an agent. For a node of an older routing table, nothing is known.
-    pub(crate) fn of(&self, key: &NodeKey, kind: &NodeKind) -> Option<Arc<Server>> {
+    pub(crate) fn get(&self, key: &NodeKey, kind: &NodeKind) -> Option<Arc<Server>> {
         let NodeKind::OpenAi(config) = kind else { return None };
         let known = self.0.load().get(key).filter(|server| server.config == *config).cloned();
         Some(known.unwrap_or_else(|| {
@@ -157,7 +157,7 @@ impl Server {
 
     /// Records an error in the answer to a request, and returns what it says about the server.
     pub(crate) fn note_error(&self, status: u16, body: &[u8]) -> Option<Condition> {
-        let condition = stock::condition::of_error(status, body)?;
+        let condition = stock::condition::from_error(status, body)?;
         let fault = Fault { condition, detail: format!("it responded to a request with status {status}") };
         self.facts().request_fault = Some((fault, Instant::now()));
         Some(condition)

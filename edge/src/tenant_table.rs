@@ -216,9 +216,9 @@ impl Rows {
 
     /// Ignores resources of other kinds.
     fn put(&mut self, stored: &Arc<Stored>) {
-        KeyRow::of(stored).map(|row| self.keys.replace(row));
-        TenantRow::of(stored).map(|row| self.tenants.replace(row));
-        PolicyRow::of(stored).map(|row| self.policies.replace(row));
+        KeyRow::from_stored(stored).map(|row| self.keys.replace(row));
+        TenantRow::from_stored(stored).map(|row| self.tenants.replace(row));
+        PolicyRow::from_stored(stored).map(|row| self.policies.replace(row));
     }
 
     fn has(&self, id: &ResourceId) -> bool {

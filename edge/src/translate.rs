@@ -34,7 +34,9 @@ pub(crate) async fn response(
 ) -> Result<Chat, Refusal> {
     let owner = caller.owner_of_responses();
     let earlier = match &owner {
-        Some(owner) => Some(edge.earlier_responses(owner, parse::read(&body, References::of).await?).await?),
+        Some(owner) => {
+            Some(edge.earlier_responses(owner, parse::read(&body, References::parse).await?).await?)
+        }
         None => None,
     };
     let bytes = body.len() + earlier.as_ref().map_or(0, Earlier::bytes);
@@ -73,7 +75,8 @@ async fn into_chat(
     held.grow(chat.len())?;
     recipient.translate(translation);
     let (unread, chat) = (chat.len() - outline.prompt.len(), Bytes::from(chat));
-    let view = parse::read_as_large_as(unread, &chat, |chat| RequestView::of(chat, outline)).await?;
+    let view =
+        parse::read_as_large_as(unread, &chat, |chat| RequestView::with_outline(chat, outline)).await?;
     Ok((chat, view, prefix::session_in(original, session)))
 }
 
@@ -89,7 +92,7 @@ pub(crate) async fn count_tokens(
 ) -> Result<(), Stop> {
     let (chat, view, _) = message(recipient, record.id, body, held, Purpose::Count).await?;
     let (_, model) = admit::model(&*edge.routing_table()?, caller, &view.model)?;
-    let size = Size::of(&chat, view.outline.file_bytes);
+    let size = Size::measure(&chat, view.outline.file_bytes);
     let tokens = edge.estimates.expected(model.version, size, None, 1).usual_prompt;
     recipient
         .write_json(200, record.request_id(), &[], format!(r#"{{"input_tokens":{tokens}}}"#).into())

@@ -76,7 +76,7 @@ impl Recorder {
             OpenRecord::Counted(opened) => {
                 let Opened { tenant, key, model, version, started_unix_ms, price, .. } = *opened;
                 let Served { prompt_tokens, cached_tokens, .. } = closed.served;
-                let sums = Sums::of_request(price, prompt_tokens, cached_tokens, closed.completion_tokens);
+                let sums = Sums::for_request(price, prompt_tokens, cached_tokens, closed.completion_tokens);
                 let tally = usage::TallyOf { tenant, key, model, version };
                 self.log.count_without_detail(tally, started_unix_ms, sums);
             }

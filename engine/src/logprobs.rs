@@ -12,7 +12,7 @@ pub struct TokenLogprobs {
 }
 
 impl TokenLogprobs {
-    pub fn of(logits: &[f32], token: u32, top: usize) -> Self {
+    pub fn from_logits(logits: &[f32], token: u32, top: usize) -> Self {
         let highest = logits.iter().copied().fold(f32::NEG_INFINITY, f32::max);
         let sum: f64 = logits.iter().map(|logit| libm::exp(f64::from(*logit) - f64::from(highest))).sum();
         let log_sum = f64::from(highest) + libm::log(sum);
@@ -43,11 +43,11 @@ mod tests {
     #[test]
     fn probabilities_become_logarithms() {
         let logits: Vec<f32> = [0.1f32, 0.4, 0.1, 0.4].iter().map(|share| share.ln() + 3.0).collect();
-        let found = TokenLogprobs::of(&logits, 2, 3);
+        let found = TokenLogprobs::from_logits(&logits, 2, 3);
         assert!((found.logprob - 0.1f32.ln()).abs() < 1e-6);
         assert_eq!(found.top.iter().map(|(token, _)| *token).collect::<Vec<_>>(), [1, 3, 0]);
         assert!((found.top[0].1 - 0.4f32.ln()).abs() < 1e-6);
-        assert_eq!(TokenLogprobs::of(&logits, 0, 9).top.len(), 4, "no more than there are");
-        assert_eq!(TokenLogprobs::of(&[0.0, f32::NEG_INFINITY], 1, 0).logprob, -9999.0);
+        assert_eq!(TokenLogprobs::from_logits(&logits, 0, 9).top.len(), 4, "no more than there are");
+        assert_eq!(TokenLogprobs::from_logits(&[0.0, f32::NEG_INFINITY], 1, 0).logprob, -9999.0);
     }
 }

@@ -163,7 +163,7 @@ impl Sequence {
         if let Some((top, logits)) = own
             && !self.ends_with(token, end_tokens)
         {
-            self.logprobs.push_back(TokenLogprobs::of(&logits, token, top));
+            self.logprobs.push_back(TokenLogprobs::from_logits(&logits, token, top));
         }
         let mut progress = self.advance(token, end_tokens, tokenizer)?;
         let (Progress::Going(piece) | Progress::Ended(piece, _)) = &mut progress;

@@ -39,7 +39,7 @@ impl Files {
     ) -> impl Future<Output = ()> + use<> {
         let (store, region) = self.0.get_or_init(|| {
             let options =
-                Options::new(config.node.clone(), weights::hub::Settings::of_this_process(), metrics);
+                Options::new(config.node.clone(), weights::hub::Settings::from_environment(), metrics);
             let region = Arc::new(region);
             (Store::new(Cache::new(&config.weights, config.weights_bytes), options, region.clone()), region)
         });

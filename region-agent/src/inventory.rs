@@ -69,7 +69,7 @@ impl Reporter {
         for (name, version) in stock.chain(desired.servers.keys().map(|name| (name, None))) {
             let (server, status) = (self.node.servers.get(name.as_str()), statuses.get(name));
             let awaited = version.filter(|_| server.is_none() && status.is_some_and(Status::runs));
-            replicas.push(self.with_fetch(of_server(name, server.as_deref(), status), awaited));
+            replicas.push(self.with_fetch(server_report(name, server.as_deref(), status), awaited));
         }
         Some(Inventory {
             gpus: self.node.gpus.reports(&reading),
@@ -112,7 +112,7 @@ impl Reporter {
                 Some(Occupancy { running, queued })
             });
             let awaited = (runs && engine.pid.is_none()).then_some(spec.version);
-            self.with_fetch(of_engine(engine, runs, load.unwrap_or_default()), awaited)
+            self.with_fetch(engine_report(engine, runs, load.unwrap_or_default()), awaited)
         };
         let mut reports = Vec::new();
         for set in &desired.replicas {
@@ -139,7 +139,7 @@ impl Reporter {
     }
 }
 
-fn of_engine(engine: &ReplicaStatus, runs: bool, load: Occupancy) -> ReplicaReport {
+fn engine_report(engine: &ReplicaStatus, runs: bool, load: Occupancy) -> ReplicaReport {
     let (phase, detail) = match engine.progress() {
         _ if !runs => (Phase::Draining, ""),
         Progress::Serving => (Phase::Serving, ""),
@@ -158,7 +158,7 @@ fn of_engine(engine: &ReplicaStatus, runs: bool, load: Occupancy) -> ReplicaRepo
 }
 
 /// `planned` is `None` for a server that an operator has added.
-fn of_server(name: &NodeName, server: Option<&Server>, planned: Option<&Status>) -> ReplicaReport {
+fn server_report(name: &NodeName, server: Option<&Server>, planned: Option<&Status>) -> ReplicaReport {
     let state = server.map(|server| server.state().clone());
     let (phase, detail) = match (state.as_ref().map(|state| state.condition), planned) {
         (Some(Condition::Serving), _) => (Phase::Serving, String::new()),

@@ -90,8 +90,8 @@ fn render(request: &ApprovalRequest) -> String {
 }
 
 fn kind(text: &str) -> Result<Kind, String> {
-    let known = Kind::of_operators().find(|kind| kind.as_str() == text);
+    let known = Kind::managed_by_operators().find(|kind| kind.as_str() == text);
     known.ok_or_else(|| {
-        format!("the kinds are {}", Vec::from_iter(Kind::of_operators().map(Kind::as_str)).join(", "))
+        format!("the kinds are {}", Vec::from_iter(Kind::managed_by_operators().map(Kind::as_str)).join(", "))
     })
 }

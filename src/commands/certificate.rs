@@ -111,7 +111,7 @@ async fn rotate(
     };
     let pin = pin_of(new.certificate()).context("the CA is malformed")?.to_string();
     let members = member::list(&cluster).await?.all;
-    let hosts = Hosts::of(&cluster.access().await?, &operator.attendance().await);
+    let hosts = Hosts::new(&cluster.access().await?, &operator.attendance().await);
     let awaited: BTreeSet<Holder> =
         hosts.processes().map(|(host, it)| Holder::Process(it.role, host.name.clone())).collect();
     let mut voters =

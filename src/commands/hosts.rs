@@ -46,7 +46,7 @@ impl Host {
         match self {
             Self::List { at } => {
                 let cluster = at.connect().await?;
-                let hosts = Hosts::of(&cluster.access().await?, &cluster.operator().attendance().await);
+                let hosts = Hosts::new(&cluster.access().await?, &cluster.operator().attendance().await);
                 at.output.print(&hosts, || table(&hosts))
             }
             Self::Remove { names, yes, at } => remove(&names, yes, &at).await,

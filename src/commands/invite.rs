@@ -232,7 +232,7 @@ pub fn locate(name: &RegionName) -> Region {
              region`, and apply that"
         );
     }
-    Region::at(name.clone(), places::of(name))
+    Region::at(name.clone(), places::locate(name))
 }
 
 const LASTS: Duration = Duration::from_secs(600);

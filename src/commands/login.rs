@@ -52,7 +52,7 @@ impl Login {
                 let token = self.token.read()?;
                 token::patiently(self.wait, || self.with_token(voters, token)).await?
             }
-            None => self.save(&of_root(&self.layout)?)?,
+            None => self.save(&root_credentials(&self.layout)?)?,
         };
         say!("you are operator {} of cluster {}; credentials in {}", name.name, name.cluster, path.display());
         let done = serde_json::json!({"operator": name.name, "cluster": name.cluster, "context": path});
@@ -124,7 +124,7 @@ pub async fn redeem(offer: Offer, token: Token, claim: Secret) -> anyhow::Result
 }
 
 /// Root on a voter's host can read the authority's key anyway. This is the way in when no admin has credentials left.
-fn of_root(layout: &Layout) -> anyhow::Result<Credentials> {
+fn root_credentials(layout: &Layout) -> anyhow::Result<Credentials> {
     if !layout.roles().contains(&Role::ControlPlane) {
         return Err(Problems::one(
             "this host has no voter, so it takes a token to log in",

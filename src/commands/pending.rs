@@ -16,8 +16,9 @@ pub async fn approved_with<T>(
     call: impl AsyncFn(&Seed) -> Result<T>,
 ) -> anyhow::Result<T> {
     let words = Vec::from_iter(std::env::args_os().skip(1).map(OsStringExt::into_vec)).join(&0);
-    let path =
-        context::read(&at.context.file()?)?.identity.join(format!("pending-{}", Digest::of(&words).short()));
+    let path = context::read(&at.context.file()?)?
+        .identity
+        .join(format!("pending-{}", Digest::from_content(&words).short()));
     let kept = std::fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Seed>(&json).ok());
     let seed = kept.filter(|kept| moment::now() < kept.now + KEPT).map_or_else(Seed::new, Ok)?;
     let keeping = async || {

@@ -19,7 +19,7 @@ pub(super) fn findings(layout: &Layout) -> Vec<Finding> {
         return vec![Finding::warning(format!("this host was not examined: {error}"), "run this with sudo")];
     }
     let mut found = Vec::new();
-    for finding in layout.roles().into_iter().flat_map(|role| of_role(layout, role)) {
+    for finding in layout.roles().into_iter().flat_map(|role| check_role(layout, role)) {
         // The roles of a host share its clock, its network and often its disk.
         if !found.contains(&finding) {
             found.push(finding);
@@ -28,7 +28,7 @@ pub(super) fn findings(layout: &Layout) -> Vec<Finding> {
     found
 }
 
-fn of_role(layout: &Layout, role: Role) -> Vec<Finding> {
+fn check_role(layout: &Layout, role: Role) -> Vec<Finding> {
     let (path, unit) = (layout.config(role), units::name(role));
     let repair = format!("correct that, then `systemctl restart {unit}`");
     let configured = match layout.configured(role) {

@@ -75,7 +75,8 @@ impl Joiner<'_> {
         // The roles need the ports.
         answering.shutdown().await;
         // A voter that this one replaces is a member until this one has caught up, with its name and maybe its address.
-        let own = [HostPort::of(&draft.address, port(Role::ControlPlane)), draft.voter_address().ok()];
+        let own =
+            [HostPort::from_parts(&draft.address, port(Role::ControlPlane)), draft.voter_address().ok()];
         let is_other = |it: &Member| {
             welcome.voter.is_none() || (it.name != draft.host && !own.contains(&Some(it.address.clone())))
         };

@@ -145,8 +145,8 @@ impl Init {
         let (setup, (mut admin, secrets)) =
             founding.run(async |founded, at| self.fill(founded, at).await).await?;
         let receipt = Receipt::new(asked, &setup);
-        let own_voter =
-            HostPort::of(&setup.address, port(Role::ControlPlane)).context("the address is malformed")?;
+        let own_voter = HostPort::from_parts(&setup.address, port(Role::ControlPlane))
+            .context("the address is malformed")?;
         admin.voters.iter_mut().for_each(|voter| voter.address = own_voter.clone());
         admin.save(&context)?;
         setup.install(layout, Some(&receipt))?;
@@ -275,7 +275,7 @@ impl Init {
         }
         let until = moment::shown(moment::from_now(TOKENS_LAST));
         text += &format!("Each works once, until {until}. `rhumb invite` issues more.\n");
-        if let Some((key, edge)) = api_key.as_ref().zip(HostPort::of(address, port(Role::Edge))) {
+        if let Some((key, edge)) = api_key.as_ref().zip(HostPort::from_parts(address, port(Role::Edge))) {
             let header = match key {
                 Shown::Secret(key) => format!("'authorization: Bearer {key}'"),
                 Shown::File(path) => format!("\"authorization: Bearer $(cat {})\"", path.display()),

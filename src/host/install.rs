@@ -67,7 +67,7 @@ impl Setup {
     /// What its voter announces.
     pub fn voter_address(&self) -> anyhow::Result<HostPort> {
         let address = self.own.public_address.map_or(self.address.clone(), |public| public.to_string());
-        HostPort::of(&address, port(Role::ControlPlane)).context("the address is malformed")
+        HostPort::from_parts(&address, port(Role::ControlPlane)).context("the address is malformed")
     }
 
     pub fn roles(&self) -> Vec<Role> {
@@ -189,8 +189,8 @@ impl Setup {
             .iter_mut()
             .filter(|it| self.voter.is_some() && (&it.region, &it.name) == (&host.region, &host.node))
         {
-            own.address =
-                HostPort::of(address, port(Role::ControlPlane)).context("the address is malformed")?;
+            own.address = HostPort::from_parts(address, port(Role::ControlPlane))
+                .context("the address is malformed")?;
         }
         let kept = layout.config(role).exists();
         let admin = self.own.admin(

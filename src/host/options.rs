@@ -22,7 +22,7 @@ pub struct OwnOptions {
     #[arg(long, value_name = "HOST", value_parser = host_only)]
     pub address: Option<String>,
     /// IP address at which other regions reach it instead, as behind 1:1 NAT
-    #[arg(long, value_name = "IP", value_parser = of_host)]
+    #[arg(long, value_name = "IP", value_parser = host_address)]
     pub public_address: Option<IpAddr>,
     /// IP address on which the roles listen for clients and other hosts [default: all]
     #[arg(long, value_name = "IP")]
@@ -99,7 +99,7 @@ fn setting(text: &str) -> Result<(Role, Table), &'static str> {
     }
 }
 
-fn of_host(text: &str) -> Result<IpAddr, &'static str> {
+fn host_address(text: &str) -> Result<IpAddr, &'static str> {
     let address = text.trim_matches(['[', ']']).parse().ok();
     address
         .filter(|it: &IpAddr| !it.is_unspecified() && !it.is_multicast())
@@ -124,7 +124,7 @@ pub fn as_name(text: &str, suffix: Option<&str>) -> Option<NodeName> {
 
 fn host_only(text: &str) -> Result<String, &'static str> {
     let host = text.trim_matches(['[', ']']).to_ascii_lowercase();
-    let is_usable = HostPort::of(&host, 1).is_some_and(|address| address.is_dialable());
+    let is_usable = HostPort::from_parts(&host, 1).is_some_and(|address| address.is_dialable());
     is_usable
         .then_some(host)
         .ok_or("must be an IP address or a host name at which other hosts reach this one, without a port")

@@ -101,5 +101,5 @@ pub fn asked(own: &OwnOptions, others: Value) -> anyhow::Result<Map<String, Valu
 /// Differs between instances of one disk image.
 pub fn machine() -> String {
     let id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
-    Digest::of(format!("{} {}", host_name(), id.trim()).as_bytes()).short()
+    Digest::from_content(format!("{} {}", host_name(), id.trim()).as_bytes()).short()
 }

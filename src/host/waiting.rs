@@ -65,7 +65,7 @@ pub(super) async fn missing(
 }
 
 fn proof(token: Digest, nonce: &[u8]) -> Digest {
-    Digest::of(&[QUESTION, &token.0, nonce].concat())
+    Digest::from_content(&[QUESTION, &token.0, nonce].concat())
 }
 
 const QUESTION: &[u8] = b"rhumb-waiting/1 ";

@@ -12,7 +12,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    pub fn of(history: History) -> Self {
+    pub fn new(history: History) -> Self {
         Self { verdict: history::check(&history), history }
     }
 

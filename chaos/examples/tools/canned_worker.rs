@@ -134,7 +134,7 @@ impl Worker {
     }
 
     async fn stream(&self, client: &mut TcpStream, body: &[u8], is_annotated: bool) -> io::Result<()> {
-        let prompt = PrefixHash::of_prompt(&[1, 2, 3]);
+        let prompt = PrefixHash::from_prompt(&[1, 2, 3]);
         let mut position = StreamPosition::start(prompt);
         let mut head =
             "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n".to_owned();

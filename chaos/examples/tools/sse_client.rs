@@ -94,7 +94,7 @@ async fn stream(address: SocketAddr, request: &[u8], seen: &mut Seen) -> io::Res
     let head =
         read_head(&mut socket, &mut raw).await?.ok_or(io::ErrorKind::UnexpectedEof)?.to_ascii_lowercase();
     seen.status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0);
-    let mut framing = Framing::of(&head);
+    let mut framing = Framing::from_head(&head);
     let mut body = BytesMut::new();
     loop {
         let is_over = framing.take(&mut raw, &mut body);
@@ -130,7 +130,7 @@ enum Framing {
 }
 
 impl Framing {
-    fn of(head: &str) -> Self {
+    fn from_head(head: &str) -> Self {
         match (value(head, "transfer-encoding"), value(head, "content-length")) {
             (Some("chunked"), _) => Self::Chunked(0),
             (_, Some(length)) => Self::Length(length.parse().unwrap()),

@@ -112,7 +112,7 @@ impl Record {
 
 impl Outcome {
     /// The result of a response with an error status.
-    pub fn of_status(status: u16, code: String) -> Self {
+    pub fn from_status(status: u16, code: String) -> Self {
         let cause = Cause { status: Some(status), code };
         match status {
             400..500 | 503 => Self::Refused(cause),
@@ -121,7 +121,7 @@ impl Outcome {
     }
 
     /// The result of a response that ended early.
-    pub fn of_end(seen: &Received, status: Option<u16>, code: &str) -> Self {
+    pub fn from_early_end(seen: &Received, status: Option<u16>, code: &str) -> Self {
         let cause = Cause { status, code: code.to_owned() };
         match seen.first_token {
             Some(_) => Self::Broken(cause),
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn refusals_and_failures_differ() {
-        let kind = |status| Outcome::of_status(status, String::new()).kind();
+        let kind = |status| Outcome::from_status(status, String::new()).kind();
         assert_eq!([400, 401, 404, 429, 503].map(kind), [Kind::Refused; 5]);
         assert_eq!([500, 502, 504, 302].map(kind), [Kind::Failed; 4]);
     }
@@ -177,8 +177,8 @@ mod tests {
     fn only_a_stream_that_had_begun_is_broken() {
         let none = Received::default();
         let some = Received { first_token: Some(Duration::ZERO), ..Received::default() };
-        assert_eq!(Outcome::of_end(&none, Some(200), "no_done").kind(), Kind::Failed);
-        assert_eq!(Outcome::of_end(&some, Some(200), "no_done").kind(), Kind::Broken);
+        assert_eq!(Outcome::from_early_end(&none, Some(200), "no_done").kind(), Kind::Failed);
+        assert_eq!(Outcome::from_early_end(&some, Some(200), "no_done").kind(), Kind::Broken);
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl Report {
             Some(RegionReport {
                 name: name.clone()?,
                 requests: group.counts,
-                measured: Measured::of(group, facts.duration),
+                measured: Measured::new(group, facts.duration),
             })
         });
         Self {
@@ -97,7 +97,7 @@ impl Report {
             interrupted: facts.interrupted,
             clipped: facts.clipped,
             requests: summary.all.counts,
-            measured: Measured::of(&summary.all, facts.duration),
+            measured: Measured::new(&summary.all, facts.duration),
             causes: causes.collect(),
             regions: regions.collect(),
         }
@@ -267,15 +267,15 @@ impl Report {
 }
 
 impl Measured {
-    fn of(group: &Group, duration: Duration) -> Self {
+    fn new(group: &Group, duration: Duration) -> Self {
         // A run that ended immediately has no meaningful rate.
         let seconds = duration.as_secs_f64().max(0.001);
         let rate = |count: u64| (100.0 * count as f64 / seconds).round() / 100.0;
         Self {
-            ttft_ms: Latency::of(&group.first_token),
-            inter_token_ms: Latency::of(&group.inter_token),
-            end_to_end_ms: Latency::of(&group.end_to_end),
-            send_lag_ms: Latency::of(&group.send_lag),
+            ttft_ms: Latency::from_histogram(&group.first_token),
+            inter_token_ms: Latency::from_histogram(&group.inter_token),
+            end_to_end_ms: Latency::from_histogram(&group.end_to_end),
+            send_lag_ms: Latency::from_histogram(&group.send_lag),
             prompt_tokens: group.prompt_tokens,
             output_tokens: group.output_tokens,
             output_tokens_per_second: rate(group.output_tokens),
@@ -302,7 +302,7 @@ impl Measured {
 }
 
 impl Latency {
-    fn of(histogram: &Histogram<u64>) -> Self {
+    fn from_histogram(histogram: &Histogram<u64>) -> Self {
         // A histogram's value stands for a range, whose end can be above the measured value.
         let value = |micros: u64| {
             (!histogram.is_empty()).then(|| millis(Duration::from_micros(micros.min(histogram.max()))))

@@ -138,24 +138,24 @@ impl Stream {
 pub fn whole(body: &[u8], seen: &mut Received) -> Outcome {
     let response = serde_json::from_slice::<Whole>(body).ok().filter(|response| !response.choices.is_empty());
     let Some(Whole { choices, usage }) = response else {
-        return Outcome::of_end(seen, Some(200), "bad_answer");
+        return Outcome::from_early_end(seen, Some(200), "bad_answer");
     };
     if let Some(usage) = usage {
         usage.note(seen);
     }
     if let Some(code) = choices.iter().find_map(Choice::failure) {
-        return Outcome::of_end(seen, Some(200), &code);
+        return Outcome::from_early_end(seen, Some(200), &code);
     }
     match choices.iter().any(Choice::has_text) {
         true => Outcome::Served,
-        false => Outcome::of_end(seen, Some(200), "empty"),
+        false => Outcome::from_early_end(seen, Some(200), "empty"),
     }
 }
 
 /// The body of a response with another status.
 pub fn refused(status: u16, body: &[u8]) -> Outcome {
     let code = serde_json::from_slice::<Refused>(body).map(|refused| refused.error.code());
-    Outcome::of_status(status, code.unwrap_or_else(|_| "none".to_owned()))
+    Outcome::from_status(status, code.unwrap_or_else(|_| "none".to_owned()))
 }
 
 impl Usage {
@@ -266,7 +266,7 @@ mod tests {
         for empty in [r#"{"choices":[{}]}"#, r#"{"choices":[{"message":{"content":""}}]}"#] {
             assert_eq!(
                 whole(empty.as_bytes(), &mut seen),
-                Outcome::of_end(&seen, Some(200), "empty"),
+                Outcome::from_early_end(&seen, Some(200), "empty"),
                 "{empty}"
             );
         }
@@ -283,7 +283,7 @@ mod tests {
             let mut seen = Received::default();
             let body =
                 format!(r#"{{"choices":[{{"message":{{"content":"a"}},"finish_reason":"{reason}"}}]}}"#);
-            assert_eq!(whole(body.as_bytes(), &mut seen), Outcome::of_end(&seen, Some(200), &code));
+            assert_eq!(whole(body.as_bytes(), &mut seen), Outcome::from_early_end(&seen, Some(200), &code));
         }
         let stop = r#"{"choices":[{"delta":{},"finish_reason":"stop"}]}"#;
         assert_eq!(read(&[TEXT, stop, "[DONE]"]).0, Step::Served);
@@ -328,8 +328,8 @@ mod tests {
             assert_eq!(whole(bad, &mut seen).kind(), Kind::Failed);
         }
         let refusal = refused(429, br#"{"error":{"code":"rate_limit_exceeded","type":"tokens"}}"#);
-        assert_eq!(refusal, Outcome::of_status(429, "rate_limit_exceeded".to_owned()));
-        assert_eq!(refused(502, b"<html>"), Outcome::of_status(502, "none".to_owned()));
+        assert_eq!(refusal, Outcome::from_status(429, "rate_limit_exceeded".to_owned()));
+        assert_eq!(refused(502, b"<html>"), Outcome::from_status(502, "none".to_owned()));
     }
 
     #[test]

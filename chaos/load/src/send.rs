@@ -82,7 +82,7 @@ impl Client {
         let Watched { seen, status, ended, .. } = watched;
         // A result from before the cancellation counts.
         let (end, outcome) = ended.unwrap_or_else(|| {
-            (began.elapsed(), outcome.unwrap_or_else(|| Outcome::of_end(&seen, status, "timeout")))
+            (began.elapsed(), outcome.unwrap_or_else(|| Outcome::from_early_end(&seen, status, "timeout")))
         });
         Record { target, scheduled, sent: Some(sent), end, outcome, seen }
     }
@@ -91,7 +91,7 @@ impl Client {
         let request = self.request(target, body);
         let (connection, response) = match answered(target, request).await {
             Ok(answered) => answered,
-            Err(code) => return Outcome::of_end(&watched.seen, None, code),
+            Err(code) => return Outcome::from_early_end(&watched.seen, None, code),
         };
         let status = response.status().as_u16();
         watched.status = Some(status);
@@ -101,12 +101,12 @@ impl Client {
             (200, true) => return watched.stream(response.into_body(), connection, target).await,
             (200, false) => match whole(response.into_body(), WHOLE_BYTES_MAX).await {
                 Ok(body) => response::whole(&body, &mut watched.seen),
-                Err(code) => return Outcome::of_end(&watched.seen, Some(status), code),
+                Err(code) => return Outcome::from_early_end(&watched.seen, Some(status), code),
             },
             _ => match whole(response.into_body(), REFUSAL_BYTES_MAX).await {
                 Ok(body) => response::refused(status, &body),
                 // The status is enough.
-                Err(code) => return Outcome::of_status(status, code.to_owned()),
+                Err(code) => return Outcome::from_status(status, code.to_owned()),
             },
         };
         target.give_back(connection);
@@ -186,7 +186,7 @@ impl Watched {
             }
         };
         let outcome = match step {
-            Step::Ended(code) => Outcome::of_end(&self.seen, self.status, &code),
+            Step::Ended(code) => Outcome::from_early_end(&self.seen, self.status, &code),
             Step::Served | Step::GoOn => Outcome::Served,
         };
         self.ended = Some((self.began.elapsed(), outcome.clone()));

@@ -133,7 +133,7 @@ fn table(text: &str) -> Result<(Form, Vec<Timed>), TraceError> {
     let mut end = 0;
     let header = text.split_inclusive(['\n', '\r']).take(TITLE_LINES_MAX).find_map(|line| {
         end += line.len();
-        Header::of(line)
+        Header::parse(line)
     });
     let header = header.ok_or(TraceError::UnknownFormat)?;
     let mut decimals = Decimals { mark: (header.separator == b',').then_some('.') };
@@ -164,7 +164,7 @@ fn reader(text: &str, separator: u8) -> csv::Reader<&[u8]> {
 }
 
 impl Header {
-    fn of(line: &str) -> Option<Self> {
+    fn parse(line: &str) -> Option<Self> {
         let letters = |name: &str| name.to_lowercase().replace(|letter: char| !letter.is_alphanumeric(), "");
         b",;\t|".iter().find_map(|&separator| {
             let names: Vec<String> =

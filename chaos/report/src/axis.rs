@@ -9,7 +9,7 @@ pub struct Axis {
 }
 
 impl Axis {
-    pub fn of(report: &Report) -> Self {
+    pub fn for_report(report: &Report) -> Self {
         let ends = report.faults.iter().map(|it| it.ended_ms.div_ceil(1_000));
         Self { seconds: ends.fold(report.seconds.len() as u64, Ord::max).max(1) }
     }

@@ -15,7 +15,7 @@ pub fn html(reports: &[Report]) -> String {
 }
 
 fn drill(report: &Report) -> Value {
-    let axis = Axis::of(report);
+    let axis = Axis::for_report(report);
     let faults = faults::numbered(&report.faults);
     let mut causes = Vec::from_iter(&report.causes);
     causes.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
@@ -27,6 +27,6 @@ fn drill(report: &Report) -> Value {
         lanes => Serde(faults::lanes(&faults, axis)),
         shades => Serde(faults::bands(faults.iter().flat_map(faults::Numbered::spans), axis)),
         faults => Serde(&faults),
-        plots => Serde(plots::of(&report.seconds, axis)),
+        plots => Serde(plots::draw(&report.seconds, axis)),
     }
 }

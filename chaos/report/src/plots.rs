@@ -32,7 +32,7 @@ struct Column<'a> {
     work: BTreeMap<&'a str, u64>,
 }
 
-pub fn of(seconds: &[Second], axis: Axis) -> Plots<'_> {
+pub fn draw(seconds: &[Second], axis: Axis) -> Plots<'_> {
     let column_seconds = axis.column_seconds();
     let chunks = seconds.chunks(column_seconds as usize).zip(0..);
     let columns = Vec::from_iter(chunks.map(|(chunk, index)| column(chunk, index * column_seconds, axis)));

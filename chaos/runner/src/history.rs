@@ -65,7 +65,7 @@ impl History {
     pub async fn checks(&self, faults: usize, tell: impl Fn(&str)) -> (Vec<Check>, Vec<Check>) {
         let recovery_timeout = if self.has_stalled() { Duration::ZERO } else { self.recovery_timeout };
         let (history, converged) = self.supervising(self.load.finish(recovery_timeout)).await;
-        let summary = Summary::of(history);
+        let summary = Summary::new(history);
         if !summary.is_good() {
             let path = self.paths.data().join("history.txt");
             if std::fs::write(&path, summary.explain()).is_ok() {

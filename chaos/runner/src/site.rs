@@ -66,7 +66,7 @@ impl Site {
         }
         let pids = match (process.role, self.ask(&Question::Processes)?) {
             (Role::Engine, _) => {
-                let replicas = sandbox::replicas::of(&self.host(process)?).await.map(|it| it.replicas);
+                let replicas = sandbox::replicas::fetch(&self.host(process)?).await.map(|it| it.replicas);
                 replicas.unwrap_or_default().iter().filter_map(|replica| replica.pid).collect()
             }
             (role, Reply::Processes { processes }) => {

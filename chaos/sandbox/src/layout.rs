@@ -182,10 +182,10 @@ impl Layout {
 
     /// The regions with a voter, nearest first.
     pub fn voters_from(&self, region: &RegionName) -> Vec<Host> {
-        let here = places::of(region);
+        let here = places::locate(region);
         let mut hosts: Vec<Host> = self.hosts().filter(|host| host.voter.is_some()).collect();
         hosts.sort_by(|a, b| {
-            let distance = |host: &Host| here.kilometres_to(places::of(&host.region));
+            let distance = |host: &Host| here.kilometres_to(places::locate(&host.region));
             // Its own voter comes first even if another region has the same place.
             let is_other = |host: &Host| host.region != *region;
             is_other(a).cmp(&is_other(b)).then(distance(a).total_cmp(&distance(b)))
@@ -221,7 +221,7 @@ impl Layout {
             all.filter(|(a, b)| a.region != b.region)
         };
         let distance = |a: &Host, b: &Host| {
-            let at = |host: &Host| places::of(&host.region);
+            let at = |host: &Host| places::locate(&host.region);
             round_trip.unwrap_or_else(|| distance::round_trip((&a.region, at(a)), (&b.region, at(b))))
         };
         let forwards = pairs().flat_map(|(from, to)| {

@@ -39,7 +39,7 @@ async fn with_engines(processes: Vec<Process>, layout: &Layout) -> Vec<Process> 
         let region = process.region.clone();
         all.push(process);
         let Some(host) = host else { continue };
-        match replicas::of(&host).await {
+        match replicas::fetch(&host).await {
             Ok(agent) => all.extend(agent.replicas.into_iter().filter_map(|replica| {
                 let (region, addr) = (region.clone(), replica.addr);
                 Some(Process { role: ENGINE.to_owned(), region, pid: replica.pid?, addr })

@@ -53,7 +53,7 @@ pub struct Trial {
 
 impl Trial {
     /// For one process of a sandbox that was ready before.
-    pub fn of_one(key: ApiKey, model: ModelName, goal: Goal, has_quorum: bool) -> Self {
+    pub fn for_one_process(key: ApiKey, model: ModelName, goal: Goal, has_quorum: bool) -> Self {
         let engines = CancellationToken::new();
         // Engines of any region can serve, and they are running already.
         engines.cancel();
@@ -94,7 +94,7 @@ pub async fn everything(begun: Started, steps: mpsc::Sender<Step>) -> Result<(),
         instance: Instance { region: first(&layout.voters), role: Role::ControlPlane },
         problem: format!("cannot write the cluster's resources: {}", failure::chain(&error).join(": ")),
     })?;
-    goal.send_replace(Some(Goal::of(&known, &layout, &key, seed.model())));
+    goal.send_replace(Some(Goal::new(&known, &layout, &key, seed.model())));
     joined(agents).await?;
     trial.engines.cancel();
     joined(edges).await?;
@@ -139,7 +139,7 @@ async fn until_named(layout: &Layout) {
 /// Changes the cluster's resources as this start needs them, and returns all of them.
 async fn write_intent(paths: &Paths, layout: &Layout, seed: &Seed) -> anyhow::Result<Resources> {
     let cluster = operator::context::open(&paths.context())?;
-    let kinds: Vec<&str> = Kind::of_operators().chain([Kind::Frontend]).map(Kind::as_str).collect();
+    let kinds: Vec<&str> = Kind::managed_by_operators().chain([Kind::Frontend]).map(Kind::as_str).collect();
     let known = cluster.read(&kinds).await?;
     if known.is_empty() {
         // The voters do this themselves while a cluster is empty, which it is not for long here.
@@ -208,7 +208,7 @@ async fn tried(role: Role, host: &Host, trial: &Trial) -> Result<(), String> {
     match role {
         Role::ControlPlane | Role::Dns => Ok(()),
         Role::RegionAgent => {
-            let report = replicas::of(host).await.map_err(|error| error.to_string())?;
+            let report = replicas::fetch(host).await.map_err(|error| error.to_string())?;
             replicas::serves(&report, goal.replicas.get(&host.region).copied().unwrap_or(0))
         }
         Role::Edge if !trial.engines.is_cancelled() => Err("waiting for the engines".to_owned()),
@@ -220,11 +220,11 @@ async fn tried(role: Role, host: &Host, trial: &Trial) -> Result<(), String> {
 pub async fn now(role: Role, host: &Host, key: &ApiKey) -> Result<(), String> {
     match role {
         Role::RegionAgent => {
-            let mut report = replicas::of(host).await.map_err(|error| error.to_string())?;
+            let mut report = replicas::fetch(host).await.map_err(|error| error.to_string())?;
             if report.is_idle() {
                 // An agent that has just read its intent may not have counted its replicas yet.
                 tokio::time::sleep(ASK_EVERY).await;
-                report = replicas::of(host).await.map_err(|error| error.to_string())?;
+                report = replicas::fetch(host).await.map_err(|error| error.to_string())?;
                 if report.is_idle() {
                     return Ok(());
                 }

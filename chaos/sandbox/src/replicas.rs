@@ -15,7 +15,7 @@ pub enum ReplicasError {
     Parse(#[source] serde_json::Error),
 }
 
-pub async fn of(host: &Host) -> Result<Replicas, ReplicasError> {
+pub async fn fetch(host: &Host) -> Result<Replicas, ReplicasError> {
     let (status, body) = probe::get(host.agent_admin(), "/replicas").await?;
     if status != StatusCode::OK {
         return Err(ReplicasError::Status(status));

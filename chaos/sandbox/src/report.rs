@@ -139,7 +139,7 @@ pub struct Invocation {
 
 impl Invocation {
     /// Leaves out `--data` for the default directory.
-    pub fn of_this_process(data: &Path) -> Self {
+    pub fn current(data: &Path) -> Self {
         let program = std::env::args_os().next().unwrap_or("rhumb".into()).to_string_lossy().into_owned();
         let data = (data != Path::new(crate::DATA_DEFAULT)).then(|| data.to_owned());
         Self { program, data }

@@ -71,7 +71,7 @@ impl Seed {
                 )),
             };
             let zone = Zone { region: host.region.clone(), name: host.zone() };
-            (Region::at(host.region.clone(), places::of(&host.region)), zone, node)
+            (Region::at(host.region.clone(), places::locate(&host.region)), zone, node)
         };
         Self {
             regions: layout.hosts().map(region).collect(),
@@ -173,7 +173,7 @@ impl Seed {
 
 impl Goal {
     /// What follows from the resources, for the sandbox's own key.
-    pub fn of(current: &Resources, layout: &Layout, key: &ApiKey, model: &ModelName) -> Self {
+    pub fn new(current: &Resources, layout: &Layout, key: &ApiKey, model: &ModelName) -> Self {
         let mut replicas: BTreeMap<RegionName, usize> =
             layout.regions.names().iter().map(|name| (name.clone(), 0)).collect();
         let is_drained = |region: &RegionName| {
@@ -319,7 +319,7 @@ mod tests {
         assert_eq!(deployment(&current).engine.step_time_ms, 20);
         assert_eq!(seed.plan(&current), Vec::<Batch>::new());
         let layout = Layout::new(0, "us-east,eu-west,ap-south".parse().unwrap());
-        let goal = Goal::of(&current, &layout, &key(), &model());
+        let goal = Goal::new(&current, &layout, &key(), &model());
         assert!(goal.expected == Expected::Served && goal.replicas.values().all(|count| *count == 2));
     }
 
@@ -338,7 +338,7 @@ mod tests {
         insert(&mut current, Resource::Deployment(Box::new(kept)));
         assert_eq!(seed("us-east,eu-west,ap-south", &dir(), None).plan(&current), Vec::<Batch>::new());
         let layout = Layout::new(0, "us-east,eu-west,ap-south".parse().unwrap());
-        let goal = Goal::of(&current, &layout, &key(), &model());
+        let goal = Goal::new(&current, &layout, &key(), &model());
         assert_eq!(goal.expected, Expected::Unasked, "a revoked key cannot be tested");
         assert_eq!(goal.replicas.values().copied().collect::<Vec<_>>(), [2, 1, 0]);
     }
@@ -427,7 +427,7 @@ mod tests {
         let chat = served("a/chat", "/cache/chat", 9, &["rhumb-house"]);
         let current = start(founded(), &chat);
         assert_eq!(deployed(&current), [("a/chat".to_owned(), digest(9))]);
-        assert_eq!(Goal::of(&current, &layout, &key(), &chat.name).expected, Expected::Served);
+        assert_eq!(Goal::new(&current, &layout, &key(), &chat.name).expected, Expected::Served);
         assert_eq!(start(current.clone(), &served("a/chat", "/cache/chat", 9, &[])), current);
 
         // The same files with another name, then other files in that directory, then the first model again.

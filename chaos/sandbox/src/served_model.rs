@@ -60,8 +60,8 @@ pub async fn find(
     let (served, source) = if text == Path::new(built_in::NAME) && !text.is_dir() {
         (ServedModel::built_in(built_in::keep(&paths.models())?), built_in::NAME.to_owned())
     } else {
-        let source = Source::of(text)?;
-        let found = models::find(&source, &Settings::of_this_process(), on_progress).await;
+        let source = Source::parse(text)?;
+        let found = models::find(&source, &Settings::from_environment(), on_progress).await;
         let found = found.with_context(|| {
             let name = built_in::NAME;
             format!("cannot serve the model {source}; use the built-in one with `--model {name}`")

@@ -35,7 +35,7 @@ pub fn run(paths: &Paths, instance: &Instance) -> anyhow::Result<()> {
         let (step, mut steps) = mpsc::channel::<Step>(STEPS_MAX);
         // The cluster's resources may have changed, but cannot be read if the control plane is what died.
         let goal = Goal { replicas: BTreeMap::new(), expected: Expected::Decided };
-        let trial = Trial::of_one(key, served_model::name(paths)?, goal, has_quorum);
+        let trial = Trial::for_one_process(key, served_model::name(paths)?, goal, has_quorum);
         let ready = ready::one(instance.clone(), host, trial, step, ready::deadline());
         let show = async {
             let mut progress = Progress::on_stderr();

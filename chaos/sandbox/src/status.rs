@@ -75,7 +75,7 @@ pub async fn read(paths: &Paths) -> anyhow::Result<Status> {
 async fn probe(host: Host, key: &ApiKey) -> Probed {
     let is_ready = async |role| host.has(role) && ready::now(role, &host, key).await.is_ok();
     let (is_edge_ready, is_voter_ready, agent) =
-        tokio::join!(is_ready(Role::Edge), is_ready(Role::ControlPlane), replicas::of(&host));
+        tokio::join!(is_ready(Role::Edge), is_ready(Role::ControlPlane), replicas::fetch(&host));
     Probed { host, is_edge_ready, is_voter_ready, agent: agent.ok() }
 }
 

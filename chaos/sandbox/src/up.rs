@@ -88,9 +88,7 @@ pub fn run(options: &Options, drills: Drills) -> anyhow::Result<()> {
         Audience::Detacher
     } else if options.detach {
         let report = runtime.block_on(detach::start(&options.data.dir))?;
-        return options
-            .output
-            .print(&report, || report.summary(&Invocation::of_this_process(&options.data.dir)));
+        return options.output.print(&report, || report.summary(&Invocation::current(&options.data.dir)));
     } else {
         // Tests hold their sandboxes by this, so that these exit with the test.
         lifeline::watch().context("cannot watch the parent process")?;
@@ -107,7 +105,7 @@ pub fn run(options: &Options, drills: Drills) -> anyhow::Result<()> {
 }
 
 async fn up(options: &Options, drills: Drills, audience: Audience) -> anyhow::Result<()> {
-    let rhumb = Invocation::of_this_process(&options.data.dir);
+    let rhumb = Invocation::current(&options.data.dir);
     let mut progress = match audience {
         Audience::Caller { .. } => Progress::on_stderr(),
         Audience::Detacher => Progress::Pipe(None),
@@ -184,7 +182,7 @@ impl Sandbox {
         let (subnet, _subnet) = claim::subnet(options.subnet, kept.as_ref().map(|kept| kept.subnet), at)?;
         let layout = at(subnet);
         for region in layout.regions.names().iter().filter(|region| places::known(region).is_none()) {
-            let Place { latitude, longitude } = places::of(region);
+            let Place { latitude, longitude } = places::locate(region);
             say!("note: {region} is not a known place; using latitude {latitude}, longitude {longitude}");
         }
         if options.rtt > Some(VOTERS_RTT_MAX) {
@@ -211,14 +209,8 @@ impl Sandbox {
         for instance in layout.instances() {
             supervisor.start(&instance)?;
         }
-        let console = console::start(
-            &layout,
-            &paths,
-            &network,
-            &key,
-            &Invocation::of_this_process(&options.data.dir),
-            drills,
-        );
+        let console =
+            console::start(&layout, &paths, &network, &key, &Invocation::current(&options.data.dir), drills);
         let console = Some(console.context("cannot start the console")?);
         let report = Report { console, ..Report::new(&layout, &paths, &key, &model.name) };
         let (step, steps) = mpsc::channel(STEPS_MAX);
@@ -259,7 +251,7 @@ impl Sandbox {
                     progress.end();
                     present(&self.report, audience, rhumb)?;
                     if matches!(audience, Audience::Caller { json: false }) {
-                        self.view = View::of_this_process(&self.layout, &self.paths, &self.network)
+                        self.view = View::start_on_terminal(&self.layout, &self.paths, &self.network)
                             .context("cannot show the live state")?;
                     }
                 }

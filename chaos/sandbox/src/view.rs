@@ -57,7 +57,7 @@ enum Output {
 
 impl View {
     /// Starts the view below the text so far, if standard error is a terminal.
-    pub fn of_this_process(layout: &Layout, paths: &Paths, network: &Network) -> std::io::Result<Self> {
+    pub fn start_on_terminal(layout: &Layout, paths: &Paths, network: &Network) -> std::io::Result<Self> {
         let Some(screen) = Screen::on(std::io::stderr()) else { return Ok(Self::Hidden) };
         let instruments = Instruments::new(layout.clone(), paths.clone(), Links::Here(network.clone()));
         let (words, outputs) = mpsc::channel(OUTPUTS_MAX);
@@ -154,7 +154,7 @@ fn frames(mut source: Source, every: Duration) -> mpsc::Receiver<Result<Frame, C
         while !sender.is_closed() {
             ticks.tick().await;
             let frame = match source.measure().await {
-                Ok(measurement) => Frame::of(measurement, last.as_ref()),
+                Ok(measurement) => Frame::new(measurement, last.as_ref()),
                 Err(error) => {
                     let _ = sender.send(Err(error)).await;
                     return;
@@ -280,7 +280,7 @@ mod tests {
         });
         assert!(has_echo(&slave));
         let measurement = samples::measurement(&samples::layout(3), 1, &Trouble::default());
-        assert!(frame.blocking_send(Ok(Frame::of(measurement, None))).is_ok());
+        assert!(frame.blocking_send(Ok(Frame::new(measurement, None))).is_ok());
         read_until(&seen, "ap-south  serving");
         assert!(!has_echo(&slave), "a key must not move the cursor");
         assert!(words.blocking_send(Output::Text("edge us-east ended".to_owned())).is_ok());

@@ -19,7 +19,7 @@ pub fn problems(drill: &Drill) -> Vec<String> {
         let is_name = matches!(region.as_str().parse(), Ok(Regions::Named(_)));
         at("regions", unless(is_name, &format!("in targets, `{region}` has another meaning")));
     }
-    at("voters", drill.voters.map(|voters| of_voters(voters, drill)).unwrap_or_default());
+    at("voters", drill.voters.map(|voters| check_voters(voters, drill)).unwrap_or_default());
     at("round_trip", within("it", drill.round_trip.unwrap_or_default(), Time::default()..=Time::seconds(1)));
     let life = drill.certificate_life.map(|life| within("it", life, Time::seconds(10)..=LASTS_MAX));
     at("certificate_life", life.unwrap_or_default());
@@ -31,13 +31,13 @@ pub fn problems(drill: &Drill) -> Vec<String> {
     at("tenant", twice(drill.tenants.iter().map(|it| it.name.clone())));
     at("tenant", unless(drill.tenants.iter().any(|it| it.weight > 0), "one must have a weight above 0"));
     for (tenant, number) in drill.tenants.iter().zip(1..) {
-        at(&format!("tenant {number}"), of_tenant(tenant, drill));
+        at(&format!("tenant {number}"), check_tenant(tenant, drill));
     }
     at("fault", within("their number", drill.steps.len(), 1..=STEPS_MAX));
     for (step, number) in drill.steps.iter().zip(1..) {
         at(
             &format!("fault {number}"),
-            [of_times(step, drill), of_targets(step, drill), of_settings(step, drill)].concat(),
+            [check_times(step, drill), check_targets(step, drill), check_settings(step, drill)].concat(),
         );
     }
     for (it, number) in drill.expectations.iter().zip(1..) {
@@ -46,7 +46,7 @@ pub fn problems(drill: &Drill) -> Vec<String> {
         at(&place, within("until", it.until, Time::default()..=LASTS_MAX));
     }
     for command in drill.commands() {
-        at(&format!("`{command}`"), of_command(command, drill));
+        at(&format!("`{command}`"), check_command(command, drill));
     }
     if let Some(incident) = &drill.incident {
         at("incident", unless(incident.source.starts_with("https://"), "source must begin with https://"));
@@ -56,12 +56,12 @@ pub fn problems(drill: &Drill) -> Vec<String> {
     if found.is_empty() && !drill.shuffle { overlaps(drill) } else { found }
 }
 
-fn of_voters(voters: u8, drill: &Drill) -> Vec<String> {
+fn check_voters(voters: u8, drill: &Drill) -> Vec<String> {
     let fits = [1, 3, 5].contains(&voters) && usize::from(voters) <= drill.regions.len();
     unless(fits, "their number must be 1, 3 or 5, and at most that of the regions")
 }
 
-fn of_tenant(tenant: &Tenant, drill: &Drill) -> Vec<String> {
+fn check_tenant(tenant: &Tenant, drill: &Drill) -> Vec<String> {
     let is_plain = (1..=NAME_BYTES_MAX).contains(&tenant.name.len())
         && tenant.name.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit());
     let mut problems = unless(is_plain, "its name must be 1 to 16 lower-case letters and digits");
@@ -73,7 +73,7 @@ fn of_tenant(tenant: &Tenant, drill: &Drill) -> Vec<String> {
     problems
 }
 
-fn of_times(step: &Step, drill: &Drill) -> Vec<String> {
+fn check_times(step: &Step, drill: &Drill) -> Vec<String> {
     let mut problems = match drill.shuffle {
         true => unless(step.at == Time::default(), "with `shuffle`, the seed draws `at`"),
         false if step.at == Time::default() => vec![format!("it needs an `at` of at least {QUIET_MIN}")],
@@ -88,7 +88,7 @@ fn of_times(step: &Step, drill: &Drill) -> Vec<String> {
     problems
 }
 
-fn of_targets(step: &Step, drill: &Drill) -> Vec<String> {
+fn check_targets(step: &Step, drill: &Drill) -> Vec<String> {
     let (hits, kind) = (step.fault.hits(), step.fault.kind());
     if step.targets.is_empty() {
         return unless(hits == Hits::Nothing, &format!("{kind} needs `targets`"));
@@ -119,7 +119,7 @@ fn of_targets(step: &Step, drill: &Drill) -> Vec<String> {
     problems
 }
 
-fn of_settings(step: &Step, drill: &Drill) -> Vec<String> {
+fn check_settings(step: &Step, drill: &Drill) -> Vec<String> {
     match &step.fault {
         Fault::Kill { engines: Some(engines) } => within("engines", *engines, 1..=u32::MAX),
         Fault::CpuLimit { percent } | Fault::Loss { percent } => within("percent", *percent, 1..=99),
@@ -145,7 +145,7 @@ fn of_settings(step: &Step, drill: &Drill) -> Vec<String> {
 }
 
 /// A file from elsewhere must not reach hosts, credentials or other clusters.
-fn of_command(command: &Command, drill: &Drill) -> Vec<String> {
+fn check_command(command: &Command, drill: &Drill) -> Vec<String> {
     let is_allowed = command.words().next().is_some_and(|first| COMMANDS.split(' ').any(|it| it == first));
     let mut problems = unless(is_allowed, &format!("a drill can only run these commands: {COMMANDS}"));
     let leaves = |word: &str| {

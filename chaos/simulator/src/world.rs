@@ -191,7 +191,7 @@ impl<'p> World<'p> {
             voters: (0..plan.voters()).map(|at| allocators::Voter::new(plan, at, Duration::ZERO)).collect(),
             attempts: Vec::new(),
             signals_stopped: false,
-            limits: limits::of(plan),
+            limits: limits::from_plan(plan),
             urged: BTreeMap::new(),
             control: control::Control::new(plan),
         };

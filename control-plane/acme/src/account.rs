@@ -52,7 +52,7 @@ impl Account {
     pub async fn open(ca: &Ca, credentials: &str) -> Result<Self, Error> {
         let transport = Transport::new(ca)?;
         let credentials = read_credentials(credentials, &ca.directory).ok_or(Error::Credentials)?;
-        builder(&transport).from_credentials(credentials).await.map(Self).map_err(Error::of_library)
+        builder(&transport).from_credentials(credentials).await.map(Self).map_err(Error::from_library)
     }
 
     /// Names may start with `*.` if the method is [`Method::Dns01`].

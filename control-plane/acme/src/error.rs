@@ -82,7 +82,7 @@ impl Error {
         Self::Unreadable(excerpt(&why.to_string()))
     }
 
-    pub(crate) fn of_library(error: instant_acme::Error) -> Self {
+    pub(crate) fn from_library(error: instant_acme::Error) -> Self {
         match error {
             instant_acme::Error::Api(problem) => Self::rejected(&problem, problem.status, None),
             instant_acme::Error::Timeout(_) => Self::Unfinished,

@@ -57,7 +57,7 @@ impl Order {
         }
         let mut authorizations = this.order.authorizations();
         while let Some(authorization) = authorizations.next().await {
-            let mut authorization = authorization.map_err(Error::of_library)?;
+            let mut authorization = authorization.map_err(Error::from_library)?;
             let name = name_of(&authorization);
             match authorization.status {
                 AuthorizationStatus::Pending => {}

@@ -12,7 +12,7 @@ macro_rules! retry {
         loop {
             let error = match $call.await {
                 Ok(value) => break Ok(value),
-                Err(error) => $crate::Error::of_library(error),
+                Err(error) => $crate::Error::from_library(error),
             };
             match $pause(&error).filter(|_| attempts < $crate::retry::ATTEMPTS_MAX) {
                 Some(pause) => tokio::time::sleep(pause).await,

@@ -58,7 +58,7 @@ pub(super) async fn list(
 ) -> Result<Json<Page<Row>>> {
     let after = selection.after.map(ResourceId::Drain);
     Ok(Json(caller.read(|state| {
-        let rows = state.of_kind_after(Kind::Drain, after.as_ref()).filter_map(row);
+        let rows = state.by_kind_after(Kind::Drain, after.as_ref()).filter_map(row);
         Page::new(rows.map(|row| (row.scope.clone(), row)), selection.limit)
     })))
 }

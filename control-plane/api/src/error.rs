@@ -118,7 +118,7 @@ impl Code {
 
 impl Error {
     /// Programs take `already_exists` to mean the resource that they wanted to create, and not another one.
-    pub(super) fn of_creating(mut self, id: &ResourceId) -> Self {
+    pub(super) fn while_creating(mut self, id: &ResourceId) -> Self {
         if self.code == Code::AlreadyExists && self.faults.iter().all(|fault| fault.subject != id.to_string())
         {
             self.code = Code::Conflict;

@@ -62,5 +62,7 @@ pub(super) async fn withdraw(caller: Caller<Administer>, Path(Id { id }): Path<I
 /// Ordered by id.
 fn rows(state: &State) -> impl Iterator<Item = Row> {
     let records = state.access().records();
-    records.filter_map(|record| if let Record::Invitation(it) = record { Row::of(it) } else { None })
+    records.filter_map(
+        |record| if let Record::Invitation(it) = record { Row::from_invitation(it) } else { None },
+    )
 }

@@ -57,7 +57,7 @@ pub(super) async fn list(
     };
     Ok(Json(caller.read(|state| match tenants {
         None => Page::new(
-            state.of_kind_after(Kind::Key, after.map(ResourceId::Key).as_ref()).filter_map(row),
+            state.by_kind_after(Kind::Key, after.map(ResourceId::Key).as_ref()).filter_map(row),
             limit,
         ),
         Some(tenants) => {

@@ -130,7 +130,7 @@ impl<T: DeserializeOwned + JsonSchema, S: Sync> FromRequest<S> for Create<T> {
         };
         let (body, mut value) = parse_with_value(&read(body).await?)?;
         value.sort_all_objects();
-        let request = Digest::of(format!("{} {value}", parts.uri.path()).as_bytes());
+        let request = Digest::from_content(format!("{} {value}", parts.uri.path()).as_bytes());
         Ok(Self(body, Once { key, is_repeatable: given.is_some(), request }))
     }
 }

@@ -90,7 +90,7 @@ pub(super) async fn list(
     let Selection { kind, after, limit } = selection;
     let kinds = Kind::ALL.into_iter().filter(|each| kind.is_none_or(|kind| kind == *each));
     Ok(Json(caller.read(|state| {
-        let all = kinds.flat_map(|kind| state.of_kind_after(kind, after.as_ref())).map(Item::from);
+        let all = kinds.flat_map(|kind| state.by_kind_after(kind, after.as_ref())).map(Item::from);
         Page::new(all.map(|item| (item.id.clone(), item)), limit)
     })))
 }

@@ -41,7 +41,7 @@ pub(super) async fn list(
     let after = selection.after.map(ResourceId::Tenant);
     Ok(Json(caller.read(|state| {
         let rows =
-            state.of_kind_after(Kind::Tenant, after.as_ref()).filter_map(|stored| match &stored.resource {
+            state.by_kind_after(Kind::Tenant, after.as_ref()).filter_map(|stored| match &stored.resource {
                 Resource::Tenant(tenant) if caller.may_see(&tenant.name) => {
                     row(&known(state, &tenant.name), &tenant.name).ok()
                 }
@@ -66,7 +66,7 @@ pub(super) async fn create(
 ) -> Result<Created<Row>> {
     check(&caller, &new.name, &new.settings)?;
     let (plan, id) = (new.plan(), ResourceId::Tenant(new.name.clone()));
-    let written = once.write(&caller, &plan).await.map_err(|error| error.of_creating(&id))?;
+    let written = once.write(&caller, &plan).await.map_err(|error| error.while_creating(&id))?;
     let mut known = written.resources(&plan);
     known.extend(caller.read(|state| chosen_policy(state, &new.settings)));
     // Also in a repetition, after that policy has changed.

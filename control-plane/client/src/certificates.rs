@@ -56,7 +56,7 @@ impl Refusals {
 impl First {
     /// Records why the connection failed, and warns, if a certificate is the reason.
     pub(crate) fn failed(&self, error: &io::Error) {
-        let Some(refusal) = Refusal::of(error) else { return };
+        let Some(refusal) = Refusal::from_io_error(error) else { return };
         let Self { refusals, voter, own, live } = self;
         // The voter has proven its name by then. An agent is not believed.
         if refusal == Refusal::Ours(REVOKED)

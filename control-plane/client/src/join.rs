@@ -84,13 +84,14 @@ async fn exchange(
     let own_address = tcp.local_addr().map_err(unreachable)?.ip().to_canonical();
     let asked = timeout(RESPONSE_TIMEOUT, stranger::ask(tcp, pins, own, question)).await;
     let asked = asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    let (voter, Reply { unix_ms: then, outcome }) = asked.map_err(|error| match Refusal::of(&error) {
-        Some(Refusal::Theirs(_)) => JoinError::OtherCluster(address.clone()),
-        Some(Refusal::Ours(hint)) => {
-            JoinError::Refused(format!("{address} rejects this certificate: {hint}"))
-        }
-        None => JoinError::NoVoter(address.clone(), error),
-    })?;
+    let (voter, Reply { unix_ms: then, outcome }) =
+        asked.map_err(|error| match Refusal::from_io_error(&error) {
+            Some(Refusal::Theirs(_)) => JoinError::OtherCluster(address.clone()),
+            Some(Refusal::Ours(hint)) => {
+                JoinError::Refused(format!("{address} rejects this certificate: {hint}"))
+            }
+            None => JoinError::NoVoter(address.clone(), error),
+        })?;
     let clock_ahead_ms = unix_ms(OffsetDateTime::now_utc()).0.checked_signed_diff(then.0).unwrap_or(i64::MAX);
     match outcome {
         Outcome::Refused(why) => Err(JoinError::Refused(why)),

@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn subscriber_that_was_behind_the_backup_gets_all_of_it() {
-        let restore = Restore::of(Incarnation(1), None, Revision(1_000));
+        let restore = Restore::new(Incarnation(1), None, Revision(1_000));
         let has = snapshot(1, 5, vec![tenant("acme", None, 4), key(1, 5)]);
         let restored = snapshot(2, 1_000, vec![tenant("acme", Some("eu"), 7), policy("eu", 6), key(2, 8)]);
         let mut new = restored.clone();

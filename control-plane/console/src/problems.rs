@@ -97,14 +97,14 @@ impl Facts<'_> {
             )
         }));
         found.extend(self.gpus.iter().map(fleet::gpu_finding));
-        found.extend(of_failures(&self.rates.lately));
+        found.extend(check_failures(&self.rates.lately));
         // A sandbox knows nothing about servers that were added to it.
         let is_new = |it: &&Finding| {
             it.problem.starts_with("server ") || !it.region.as_ref().is_some_and(is_explained)
         };
         found.extend(self.status.findings.iter().filter(is_new).cloned());
-        found.extend(self.status.drains.iter().flatten().map(of_drain));
-        found.extend(of_strain(&self.rates.lately));
+        found.extend(self.status.drains.iter().flatten().map(drain_finding));
+        found.extend(check_strain(&self.rates.lately));
         found.extend(self.approvals.iter().map(|ApprovalRequest { by, digest, .. }| {
             let next = format!("`rhumb approval give {}` shows it, and asks", digest.short());
             Finding::warning(format!("a change by {by} waits for a second operator"), next)
@@ -131,7 +131,7 @@ impl Ages {
     }
 }
 
-fn of_failures(lately: &Counts) -> impl Iterator<Item = Finding> {
+fn check_failures(lately: &Counts) -> impl Iterator<Item = Finding> {
     lately.failures.iter().map(|(code, count)| {
         let (why, next) = match code.as_str() {
             "no_capacity" | "model_starting" => (
@@ -150,12 +150,12 @@ fn of_failures(lately: &Counts) -> impl Iterator<Item = Finding> {
                 "`rhumb doctor` on its host says why; the page Requests names the edge",
             ),
         };
-        Finding::fault(format!("{} failed, because {why} ({code})", of_all(*count, lately)), next)
+        Finding::fault(format!("{} failed, because {why} ({code})", share_of_all(*count, lately)), next)
     })
 }
 
 /// What clients have not noticed yet, or only as slowness.
-fn of_strain(lately: &Counts) -> Vec<Finding> {
+fn check_strain(lately: &Counts) -> Vec<Finding> {
     let mut found = Vec::new();
     for (region, failed) in &lately.failed_attempts {
         let problem = format!("attempts fail in {region}: {failed} in the last {:.0} s", lately.seconds);
@@ -165,11 +165,11 @@ fn of_strain(lately: &Counts) -> Vec<Finding> {
         found.push(Finding::warning(problem, next).in_region(region));
     }
     if lately.slow >= FEW && lately.slow > lately.in_time / SLOW_ONE_IN {
-        let problem = format!("{} waited too long for their first token", of_all(lately.slow, lately));
+        let problem = format!("{} waited too long for their first token", share_of_all(lately.slow, lately));
         found.push(Finding::warning(problem, "`rhumb plan explain` says why there are not more replicas"));
     }
     if lately.limited >= FEW && lately.limited > lately.requests / LIMITED_ONE_IN {
-        let problem = format!("{} were over a limit of their tenant", of_all(lately.limited, lately));
+        let problem = format!("{} were over a limit of their tenant", share_of_all(lately.limited, lately));
         found.push(Finding::warning(
             problem,
             "`rhumb usage --by tenant` shows who is busy; `rhumb tenant set --help` shows how to raise a limit",
@@ -178,7 +178,7 @@ fn of_strain(lately: &Counts) -> Vec<Finding> {
     found
 }
 
-fn of_drain(Drain { scope, reason, until_unix_ms }: &Drain) -> Finding {
+fn drain_finding(Drain { scope, reason, until_unix_ms }: &Drain) -> Finding {
     let (noun, region, next) = match scope {
         DrainScope::Region(region) => ("region", region, format!("`rhumb region undrain {scope}` ends that")),
         DrainScope::Node(node) => ("node", &node.region, format!("`rhumb node undrain {scope}` ends that")),
@@ -189,7 +189,7 @@ fn of_drain(Drain { scope, reason, until_unix_ms }: &Drain) -> Finding {
     Finding::warning(problem, next).in_region(region)
 }
 
-fn of_all(count: u64, lately: &Counts) -> String {
+fn share_of_all(count: u64, lately: &Counts) -> String {
     format!("{count} of {} requests in the last {:.0} s", lately.requests.max(count), lately.seconds)
 }
 

@@ -91,11 +91,11 @@ impl Detail {
 }
 
 fn month_begins(day: u32) -> u32 {
-    narrow(Month::of(day.into()).first_day())
+    narrow(Month::containing(day.into()).first_day())
 }
 
 fn month_after(day: u32) -> u32 {
-    narrow(Month::of(day.into()).next().first_day())
+    narrow(Month::containing(day.into()).next().first_day())
 }
 
 fn narrow(day: u64) -> u32 {

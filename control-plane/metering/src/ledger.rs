@@ -168,7 +168,7 @@ impl Ledger {
     }
 
     fn add(&mut self, line: &UsageLine) -> Record {
-        let (place, series) = (self.head.detail.row_for(line.hour), Series::of(line));
+        let (place, series) = (self.head.detail.row_for(line.hour), Series::from_line(line));
         let has = |rows: &Arc<Rows>| rows.has(place.0, place.1, &series);
         let has_room = self.rows < self.rows_max || self.tenants.get(&line.tenant).is_some_and(has);
         let ((grain, at), series) = match has_room {

@@ -24,7 +24,7 @@ pub struct Interner {
 }
 
 impl Series {
-    pub fn of(line: &UsageLine) -> Self {
+    pub fn from_line(line: &UsageLine) -> Self {
         let UsageLine { key, model, version, region, .. } = line;
         Self { key: *key, model: model.clone(), version: *version, region: region.clone() }
     }
@@ -32,7 +32,7 @@ impl Series {
     /// Stands for all series if the ledger is full.
     pub fn unknown() -> Self {
         let model: ModelName = UNKNOWN.parse().expect("a fixed name");
-        let version = ModelVersion::of_servers(&model);
+        let version = ModelVersion::for_servers(&model);
         Self {
             key: KeyId::from_random([0; 10]),
             model,

@@ -66,7 +66,7 @@ impl Stocks {
 
     /// Deletes up to `most` stocks whose day or month is over, and returns them.
     pub fn forget_over(&mut self, day: u32, most: usize) -> Vec<StockId> {
-        let (Month(month), mut gone) = (Month::of(day.into()), Vec::new());
+        let (Month(month), mut gone) = (Month::containing(day.into()), Vec::new());
         for (stocks, now) in [(&mut self.days, day), (&mut self.months, month)] {
             while gone.len() < most
                 && let Some(first) = stocks.first_entry()

@@ -352,7 +352,7 @@ fn number_of_logs_is_bounded() {
 
 /// The first hour of the month that is `ago` months before that of `hour`.
 fn month(hour: u32, ago: u32) -> u32 {
-    let month = Month::of(u64::from(hour / DAY));
+    let month = Month::containing(u64::from(hour / DAY));
     Month(month.0 - ago).first_day() as u32 * DAY
 }
 

@@ -61,7 +61,7 @@ impl From<&Stored> for Row {
 /// Fails if a resource that is selected by name does not exist.
 pub async fn get(cluster: &Cluster, Selection(what): &Selection) -> Result<(Revision, Resources)> {
     let what: Vec<&str> = match what.is_empty() {
-        true => Kind::of_operators().map(Kind::as_str).collect(),
+        true => Kind::managed_by_operators().map(Kind::as_str).collect(),
         false => what.iter().map(String::as_str).collect(),
     };
     let (revision, known) = cluster.read_at(&what).await?;

@@ -263,7 +263,7 @@ mod tests {
 
     /// What `apply` refuses and shows for a file from revision `since`, if the key was revoked at revision 7 and the
     /// tenant removed at revision 5.
-    fn of_removed(since: Option<u64>, restore: bool) -> (Vec<String>, Vec<String>) {
+    fn apply_after_removals(since: Option<u64>, restore: bool) -> (Vec<String>, Vec<String>) {
         let file = format!(
             "[[key]]\nid = '{}'\ntenant = 'acme'\nhash = '{}'\n[[tenant]]\nname = 'acme'\n[[tenant]]\nname = 'new'\n",
             "a".repeat(16),
@@ -289,7 +289,7 @@ mod tests {
     fn an_old_file_brings_back_nothing_that_was_removed() {
         let key = format!("key/{}", "a".repeat(16));
         let when = "(2027-01-15 08:00 UTC)";
-        let refused = |since, restore| of_removed(since, restore).0;
+        let refused = |since, restore| apply_after_removals(since, restore).0;
         let old = [
             format!("tenant/acme: was removed at revision 5 {when}, but the file is from revision 4"),
             format!("{key}: was revoked at revision 7 {when}, but the file is from revision 4"),
@@ -304,7 +304,7 @@ mod tests {
             "+ tenant/new".to_owned(),
             format!("+ {key}  was revoked at revision 7 {when}, comes back"),
         ];
-        assert_eq!(of_removed(Some(7), false), (vec![], shown.to_vec()));
+        assert_eq!(apply_after_removals(Some(7), false), (vec![], shown.to_vec()));
     }
 
     #[test]

@@ -335,7 +335,7 @@ acme = { directory = "https://ca.example/dir" }
     #[test]
     fn every_kind_is_written_and_read_back() {
         let document = Document::parse(WHOLE).unwrap();
-        assert_eq!(document.kinds.len(), Kind::of_operators().count());
+        assert_eq!(document.kinds.len(), Kind::managed_by_operators().count());
         assert_eq!(document.resources.len(), 15);
         let text = write(Revision(7), document.resources.values()).unwrap();
         let document = Document { revision: Some(Revision(7)), ..document };

@@ -77,10 +77,10 @@ impl Hosts {
         };
         let waits = |it: &&mut Process| !["", NO_REPLICAS].contains(&it.status.waits_for.as_str());
         futures_util::future::join_all(attendance.processes.iter_mut().filter(waits).map(recheck)).await;
-        (Self::of(&records.ok().and_then(Result::ok).unwrap_or_default(), &attendance), attendance.processes)
+        (Self::new(&records.ok().and_then(Result::ok).unwrap_or_default(), &attendance), attendance.processes)
     }
 
-    pub fn of(records: &[Record], Attendance { processes, departures }: &Attendance) -> Self {
+    pub fn new(records: &[Record], Attendance { processes, departures }: &Attendance) -> Self {
         let mut rows: BTreeMap<&NodeKey, Row> = BTreeMap::new();
         for record in records {
             let Record::Host(host) = record else { continue };
@@ -99,7 +99,7 @@ impl Hosts {
             let heard = UnixMs(status.unix_ms.saturating_add_signed(status.clock_ahead_ms.saturating_neg()));
             row.last_contact_unix_ms = row.last_contact_unix_ms.max(Some(heard));
             row.missing.remove(role);
-            row.processes.push(Running::of(*role, status));
+            row.processes.push(Running::new(*role, status));
         }
         Self(rows.into_values().collect())
     }
@@ -115,8 +115,10 @@ impl Hosts {
             // Connections on loopback all come from 127.0.0.1, wherever the edge listens.
             let own = edge.public_addresses.iter().find(|it| it.port() == port && it.ip().is_loopback());
             let reached = host.public_address.or(own.map(SocketAddr::ip));
-            let address =
-                HostPort::of(&reached.map_or_else(|| host.address.clone(), |it| it.to_string()), port)?;
+            let address = HostPort::from_parts(
+                &reached.map_or_else(|| host.address.clone(), |it| it.to_string()),
+                port,
+            )?;
             let scheme = if edge.public_certificate_end_unix_ms.is_some() { "https" } else { "http" };
             Some((&host.name, format!("{scheme}://{address}/v1")))
         })
@@ -150,7 +152,7 @@ impl Row {
 }
 
 impl Running {
-    pub fn of(role: Role, status: &ProcessStatus) -> Self {
+    pub fn new(role: Role, status: &ProcessStatus) -> Self {
         Self {
             role,
             address: status.address.clone(),

@@ -60,7 +60,7 @@ pub struct Terms {
 
 impl Row {
     /// `None` for the token of an operator.
-    pub fn of(invitation: &Invitation) -> Option<Self> {
+    pub fn from_invitation(invitation: &Invitation) -> Option<Self> {
         let Grant::Host { region, zone, name, roles } = invitation.grant.clone() else { return None };
         Some(Self {
             id: invitation.digest.short(),
@@ -111,7 +111,7 @@ pub async fn create(cluster: &Cluster, new: &New) -> Result<Row> {
         Some(known) if known.digest == new.digest && known.grant == new.grant() => {}
         Some(other) => return Err(Conflict::State(format!("token {id} is for {}", other.grant)).into()),
     }
-    let locate = |name: &RegionName| Region::at(name.clone(), places::of(name));
+    let locate = |name: &RegionName| Region::at(name.clone(), places::locate(name));
     let add_zone = || async {
         cluster.commit(&region::plan_zone(cluster, &new.region, &new.zone, locate).await?).await.map(drop)
     };
@@ -150,7 +150,7 @@ pub async fn withdraw(cluster: &Cluster, id: &str) -> Result<Row> {
 
 async fn find(cluster: &Cluster, id: &str) -> Result<(Invitation, Row)> {
     let found = invitation::list(cluster).await?.into_iter().find(|it| it.digest.short() == id);
-    let found = found.and_then(|invitation| Row::of(&invitation).map(|row| (invitation, row)));
+    let found = found.and_then(|invitation| Row::from_invitation(&invitation).map(|row| (invitation, row)));
     Ok(found.ok_or_else(|| Unknown::JoinToken(id.to_owned()))?)
 }
 

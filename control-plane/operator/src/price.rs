@@ -40,7 +40,7 @@ fn choose_version(known: &Resources, model: &ModelName, named: Option<ModelVersi
     let is_served = deployed(known, model).is_some_and(|deployment| deployment.version.is_none())
         || all::<Node>(known).filter_map(|(node, _)| node.server()).any(|it| it.models.contains(model));
     let of_servers =
-        is_served.then(|| Version::new(ModelVersion::of_servers(model), model.clone(), String::new()));
+        is_served.then(|| Version::new(ModelVersion::for_servers(model), model.clone(), String::new()));
     let in_use =
         deployed(known, model).and_then(|it| it.version).or(of_servers.as_ref().map(|it| it.version));
     match (named.or(in_use), &versions[..]) {
@@ -86,7 +86,7 @@ mod tests {
         assert!(choose_version("", None).unwrap_err().contains("model/m: not found"));
         let server = "[[node]]\nnode = 'r/n'\nzone = 'a'\nkind = 'openai'\nbase_url = 'http://n/v1'\n\
                       models = ['m']\nslots = 1\n";
-        let of_servers = ModelVersion::of_servers(&"m".parse().unwrap()).to_string();
+        let of_servers = ModelVersion::for_servers(&"m".parse().unwrap()).to_string();
         assert_eq!(choose_version(&format!("{model}{server}"), None), Ok(of_servers));
         assert_eq!(choose_version(&format!("{two}{deployment}{server}"), None), Ok(id("8")));
     }

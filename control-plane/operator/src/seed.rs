@@ -20,7 +20,7 @@ impl Seed {
 
     /// Up to 32 bytes, which tell nothing about those for another purpose.
     pub(crate) fn bytes<const N: usize>(&self, purpose: &str) -> [u8; N] {
-        let digest = Digest::of(&[&self.secret.0, purpose.as_bytes()].concat());
+        let digest = Digest::from_content(&[&self.secret.0, purpose.as_bytes()].concat());
         std::array::from_fn(|at| digest.0[at])
     }
 }

@@ -47,7 +47,7 @@ pub fn label(known: &Resources, version: ModelVersion) -> String {
 
 /// The version that a model's name stands for.
 pub fn current(known: &Resources, model: &ModelName) -> ModelVersion {
-    deployed(known, model).map_or_else(|| ModelVersion::of_servers(model), Deployment::served_version)
+    deployed(known, model).map_or_else(|| ModelVersion::for_servers(model), Deployment::served_version)
 }
 
 const DIGITS_MIN: usize = 6;

@@ -72,7 +72,7 @@ impl Meter {
 }
 
 impl Arrivals<'_> {
-    pub(crate) fn of(&self, name: &ModelName, model: &Model) -> Vec<Sample<'_>> {
+    pub(crate) fn samples(&self, name: &ModelName, model: &Model) -> Vec<Sample<'_>> {
         let samples = self.by_model.get(name).into_iter().flatten();
         samples.filter(|sample| model.has(sample.flow.version)).copied().collect()
     }

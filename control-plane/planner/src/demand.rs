@@ -69,11 +69,11 @@ struct Peak(VecDeque<(Monotonic, f64)>);
 impl Class {
     /// `is_new` if its requests have only just begun, and not just the planner.
     pub(crate) fn new(is_new: bool) -> Self {
-        let blank = if is_new { Mean::of_zeros() } else { Mean::default() };
+        let blank = if is_new { Mean::settled_at_zero() } else { Mean::default() };
         let (forecast, sources, peak, need) = Default::default();
         Self {
             rate: blank,
-            long_rate: Mean::of_zeros(),
+            long_rate: Mean::settled_at_zero(),
             forecast,
             sources,
             blank,
@@ -103,7 +103,7 @@ impl Class {
             self.sources.entry(key.clone()).or_insert(Source {
                 steady: blank,
                 quick: blank,
-                usual_queue: Mean::of_zeros(),
+                usual_queue: Mean::settled_at_zero(),
                 ..Source::default()
             });
         }

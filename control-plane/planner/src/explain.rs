@@ -74,7 +74,7 @@ fn problems(round: &Reconciler<'_, '_>, draft: &Draft<'_>) -> Vec<String> {
         .problems
         .iter()
         .cloned()
-        .chain(of_scaler(draft))
+        .chain(explain_scaler(draft))
         .chain(setback)
         .chain(of_members)
         .take(PROBLEMS_MAX)
@@ -83,7 +83,7 @@ fn problems(round: &Reconciler<'_, '_>, draft: &Draft<'_>) -> Vec<String> {
     problems
 }
 
-fn of_scaler(draft: &Draft<'_>) -> Option<String> {
+fn explain_scaler(draft: &Draft<'_>) -> Option<String> {
     let (scaler, region) = (draft.site.pool()?.scaler.as_ref()?, draft.site.region);
     if draft.target < draft.scaler_min {
         return Some(format!(

@@ -29,7 +29,7 @@ impl Mean {
     }
 
     /// One that has seen zeros for a long time.
-    pub(crate) fn of_zeros() -> Self {
+    pub(crate) fn settled_at_zero() -> Self {
         Self { sum: 0.0, weight: 1.0 }
     }
 
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn a_young_mean_is_its_samples_unless_it_has_seen_zeros() {
-        let means = [Mean::default(), Mean::of_zeros()].map(|mut mean| {
+        let means = [Mean::default(), Mean::settled_at_zero()].map(|mut mean| {
             mean.add(100.0, MINUTE / 100, MINUTE);
             mean.get().round()
         });

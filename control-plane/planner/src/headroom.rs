@@ -9,7 +9,7 @@ use types::admin::fleet::Headroom;
 use types::{ModelName, Priority, RegionName};
 
 /// One row for each class with requests, and each region of the model.
-pub(crate) fn of(model: &ModelName, sites: &[Site<'_>], memory: &Memory) -> Vec<Headroom> {
+pub(crate) fn rows(model: &ModelName, sites: &[Site<'_>], memory: &Memory) -> Vec<Headroom> {
     let loads = loads(sites, memory);
     let is_known = memory.is_complete && memory.rates.request_seconds().is_some();
     let serving: Vec<u32> = sites.iter().map(Site::serving).collect();

@@ -88,7 +88,7 @@ impl Planner {
             for &(track, model) in tracks {
                 let memory =
                     self.models.entry(track.clone()).or_insert_with(|| Memory::new(model, facts.now));
-                let (name, samples) = (&track.model, arrivals.of(&track.model, model));
+                let (name, samples) = (&track.model, arrivals.samples(&track.model, model));
                 let sites = Site::all(name, model, &reports, memory);
                 memory.observe(
                     model,
@@ -97,7 +97,7 @@ impl Planner {
                     facts.now,
                 );
                 if model.is_deployed {
-                    round.headroom.extend(headroom::of(name, &sites, memory));
+                    round.headroom.extend(headroom::rows(name, &sites, memory));
                 }
                 let mut plan = None;
                 if model.scaling().is_some() || !model.pools.is_empty() {
@@ -110,7 +110,7 @@ impl Planner {
                     round.gone_hosts.extend(outcome.gone_hosts);
                     plan = Some(outcome.plan);
                 }
-                round.supply.extend(supply::of(name, model, &sites, (memory, plan.as_ref()), facts));
+                round.supply.extend(supply::for_model(name, model, &sites, (memory, plan.as_ref()), facts));
                 round.plans.extend(plan);
             }
             round.changes.extend(Some(changes).filter(|changes| !changes.is_empty()));

@@ -8,7 +8,7 @@ use types::admin::fleet::ModelPlan;
 use types::admin::rollouts::Supply;
 
 /// `plan` is `None` unless the planner runs it.
-pub(crate) fn of<'a>(
+pub(crate) fn for_model<'a>(
     name: &'a ModelName,
     model: &'a Model,
     sites: &'a [Site<'_>],

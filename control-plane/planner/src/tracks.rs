@@ -34,7 +34,7 @@ impl Parts<'_> {
         name: &ModelName,
         versions: &BTreeMap<ModelVersion, &Version>,
     ) -> impl Iterator<Item = (Track, Model)> {
-        let deployed = self.deployment.map_or(ModelVersion::of_servers(name), |(it, _)| it.served_version());
+        let deployed = self.deployment.map_or(ModelVersion::for_servers(name), |(it, _)| it.served_version());
         let traffic = Traffic { rollout: self.rollout.map(|(rollout, _)| rollout), split: self.split };
         let others = traffic.others(deployed);
         let is_own = |version: &ModelVersion| versions.get(version).is_some_and(|it| it.model == *name);

@@ -447,7 +447,7 @@ impl Allocator {
             }
             None => {
                 let part = issuer.fraction(&spec);
-                TokenBucket::refilled(spec.per_minute, part, part.of(spec.capacity), issue_time).level
+                TokenBucket::refilled(spec.per_minute, part, part.apply_to(spec.capacity), issue_time).level
             }
         }
     }

@@ -131,11 +131,11 @@ impl Contact {
     /// concurrent requests, how many the edge may run.
     pub fn burst(&self, spec: &LimitSpec, now: Duration) -> Credit {
         match spec.kind {
-            Kind::Rate => self.fraction().of(spec.capacity),
-            Kind::Concurrency => self.fraction_now(now).of(spec.capacity),
-            Kind::Period { .. } => {
-                self.fraction().of(spec.per_minute.saturating_mul(PERIOD_BURST_MINUTES).min(spec.capacity))
-            }
+            Kind::Rate => self.fraction().apply_to(spec.capacity),
+            Kind::Concurrency => self.fraction_now(now).apply_to(spec.capacity),
+            Kind::Period { .. } => self
+                .fraction()
+                .apply_to(spec.per_minute.saturating_mul(PERIOD_BURST_MINUTES).min(spec.capacity)),
         }
     }
 

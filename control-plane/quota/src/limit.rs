@@ -33,7 +33,7 @@ pub enum Kind {
 
 impl LimitSpec {
     /// The limit as configured, on the day of `now`; `None` if there is none.
-    pub fn of(limits: &Limits, limit: Limit, now: UnixMs) -> Option<Self> {
+    pub fn from_limits(limits: &Limits, limit: Limit, now: UnixMs) -> Option<Self> {
         let amount = limits.get(limit)?;
         Some(match limit {
             Limit::RequestsPerMinute | Limit::TokensPerMinute => {
@@ -107,7 +107,7 @@ impl Window {
     }
 
     /// The window of a daily or monthly limit.
-    pub fn of(limit: Limit, now: UnixMs) -> Option<Self> {
+    pub fn for_limit(limit: Limit, now: UnixMs) -> Option<Self> {
         match limit {
             Limit::TokensPerDay => Some(Self::day(now)),
             Limit::BudgetPerMonth => Some(Self::month(now)),
@@ -131,7 +131,7 @@ impl Window {
     }
 
     pub fn month(now: UnixMs) -> Self {
-        let month = Month::of(now.0 / DAY_MS);
+        let month = Month::containing(now.0 / DAY_MS);
         let (begins, ends) = (month.first_day(), month.next().first_day());
         Self {
             number: month.0,

@@ -637,7 +637,7 @@ mod tests {
     #[test]
     fn an_edge_alone_spends_a_small_budget_evenly() {
         let limits = Limits { budget_per_month: Some(Money(10_000_000_000)), ..Limits::NONE };
-        let spec = LimitSpec::of(&limits, Limit::BudgetPerMonth, UnixMs(0)).unwrap();
+        let spec = LimitSpec::from_limits(&limits, Limit::BudgetPerMonth, UnixMs(0)).unwrap();
         let (mut bucket, contact, cost) = (LocalBucket::default(), alone(), 1_000_000);
         let mut now = SECOND * 10;
         for _ in 0..10 {

@@ -41,7 +41,7 @@ impl Mirror {
     }
 
     /// `None` if `levels` has only changes.
-    pub(crate) fn of(levels: &Levels, now: Duration) -> Option<Self> {
+    pub(crate) fn from_levels(levels: &Levels, now: Duration) -> Option<Self> {
         let mut mirror = Self::new(levels.unlisted?, now);
         mirror.update(&levels.limits, now);
         Some(mirror)

@@ -26,7 +26,7 @@ struct EdgeShare {
 
 impl Shares {
     /// The shares at one of `voters` voters.
-    pub fn of_voter(voters: u32) -> Self {
+    pub fn for_voter(voters: u32) -> Self {
         Self { all_millionths: 1_000_000 / voters.max(1) / 2, voters, edges: BTreeMap::new() }
     }
 
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn no_share_grows_before_others_have_shrunk() {
         let second = Duration::from_secs(1);
-        let mut shares = Shares::of_voter(5);
+        let mut shares = Shares::for_voter(5);
         shares.received("a", false, second);
         assert_eq!(shares.assign("a", second).millionths, 100_000);
         shares.received("a", true, second);

@@ -30,7 +30,7 @@ impl Standing {
             return;
         }
         let parts = if spec.is_period() { PERIOD_SHARE_PARTS } else { SHARE_PARTS };
-        let most = contact.fraction().of(spec.capacity) / parts;
+        let most = contact.fraction().apply_to(spec.capacity) / parts;
         // Slots come back only whole.
         let most = if spec.is_concurrency() { most - most % crate::UNIT } else { most };
         self.credit = self.largest_need.saturating_mul(REQUESTS).min(most);

@@ -23,7 +23,7 @@ impl Fraction {
     pub const NONE: Self = Self { numerator: 0, denominator: 1 };
     pub const ALL: Self = Self { numerator: 1, denominator: 1 };
 
-    pub fn of(self, amount: Credit) -> Credit {
+    pub fn apply_to(self, amount: Credit) -> Credit {
         let amount = i128::from(amount) * i128::from(self.numerator) / i128::from(self.denominator.max(1));
         Credit::try_from(amount).unwrap_or(CREDIT_MAX)
     }

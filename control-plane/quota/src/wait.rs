@@ -17,7 +17,7 @@ pub enum Wait {
 
 impl Wait {
     /// Decides for a request to which the limits `specs` apply.
-    pub fn of<'a>(
+    pub fn decide<'a>(
         specs: impl IntoIterator<Item = &'a LimitSpec>,
         contact: &Contact,
         arrived: Duration,

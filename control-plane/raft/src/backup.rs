@@ -126,7 +126,7 @@ pub(crate) fn write(
 fn last_voter(head: &v1::SnapshotHead) -> u64 {
     // A state whose list of voters is unreadable does not start.
     let membership = stored_membership(head.membership.as_ref()).unwrap_or_default();
-    Members::of(&membership).next_id() - 1
+    Members::from_stored(&membership).next_id() - 1
 }
 
 impl Backup {

@@ -170,7 +170,7 @@ impl Image {
             let mut rows = Rows::open::<S>(&transaction)?;
             for (index, changes) in changes {
                 for change in S::row_changes(changes) {
-                    rows.put(Row::of::<S>(change), &mut sum)?;
+                    rows.put(Row::from_change::<S>(change), &mut sum)?;
                 }
                 checksums.push(Checksum { index: *index, sum });
             }
@@ -200,7 +200,7 @@ impl Image {
         {
             let mut rows = Rows::open::<S>(&transaction)?;
             for record in records {
-                rows.put(Row::of::<S>(RowChange::Put(record)), &mut sum)?;
+                rows.put(Row::from_change::<S>(RowChange::Put(record)), &mut sum)?;
             }
         }
         self.add(transaction, head, sum)?;

@@ -168,17 +168,17 @@ impl Tables for State {
     fn row_changes(written: &Written) -> Vec<RowChange<Record>> {
         let event = |event: &Event| match event {
             Event::Put(stored) => RowChange::Put(Record::Resource(stored.clone())),
-            Event::Delete(id) => RowChange::Delete(of_resource(RESOURCES, id)),
+            Event::Delete(id) => RowChange::Delete(resource_key(RESOURCES, id)),
         };
         let session = RowChange::Put(Record::Session(written.session));
         let forgotten = |client: ClientId| RowChange::Delete(Key { table: SESSIONS, key: client.0.to_vec() });
         let removal = |(id, removal): (&ResourceId, &Option<Removal>)| match removal {
             Some(removal) => RowChange::Put(Record::Removal(removal.clone())),
-            None => RowChange::Delete(of_resource(REMOVALS, id)),
+            None => RowChange::Delete(resource_key(REMOVALS, id)),
         };
         let access = written.access.iter().map(|edit| match edit {
             Edit::Put(record) => RowChange::Put(Record::Access(record.clone())),
-            Edit::Delete(record) => RowChange::Delete(of_access(record)),
+            Edit::Delete(record) => RowChange::Delete(access_key(record)),
         });
         let events = written.events.iter().map(event);
         let sessions = [session].into_iter().chain(written.forgotten.map(forgotten));
@@ -187,10 +187,10 @@ impl Tables for State {
 
     fn key(record: &Record) -> Key {
         match record {
-            Record::Resource(stored) => of_resource(RESOURCES, &stored.resource.id()),
+            Record::Resource(stored) => resource_key(RESOURCES, &stored.resource.id()),
             Record::Session(session) => Key { table: SESSIONS, key: session.client.0.to_vec() },
-            Record::Removal(removal) => of_resource(REMOVALS, &removal.id),
-            Record::Access(record) => of_access(record),
+            Record::Removal(removal) => resource_key(REMOVALS, &removal.id),
+            Record::Access(record) => access_key(record),
         }
     }
 
@@ -243,11 +243,11 @@ impl Tables for State {
     }
 }
 
-fn of_resource(table: &'static str, id: &ResourceId) -> Key {
+fn resource_key(table: &'static str, id: &ResourceId) -> Key {
     Key { table, key: id.to_string().into_bytes() }
 }
 
-fn of_access(record: &access::Record) -> Key {
+fn access_key(record: &access::Record) -> Key {
     Key { table: ACCESS, key: record.key().into_bytes() }
 }
 

@@ -190,7 +190,7 @@ impl Tables for Ledger {
                 let wire = v1::UsageRow::decode(bytes).map_err(|error| error.to_string())?;
                 let line = wire.line.ok_or("a row has no line")?;
                 let line = UsageLine::try_from(line).map_err(|error| error.to_string())?;
-                let of = Arc::new(Series::of(&line));
+                let of = Arc::new(Series::from_line(&line));
                 let grain = match (wire.is_month, wire.is_day) {
                     (true, _) => Grain::Month,
                     (_, true) => Grain::Day,

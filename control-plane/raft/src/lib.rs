@@ -196,7 +196,7 @@ macro_rules! voters_of {
             /// caller's certificate, an [`identity::Name`], to the extensions of each request. Requests without it are
             /// refused.
             pub fn group(&self) -> Group {
-                Group::of(self.clone())
+                Group::new(self.clone())
             }
 
             /// Sends a write to the leader, which may be this voter, and returns the reply.
@@ -331,7 +331,7 @@ impl<S: Replicated> Inner<S> {
     fn members(&self) -> Arc<Members> {
         let listed = self.machine.membership();
         if listed.log_id().as_ref().map(|id| id.index) > self.local.members.borrow().index {
-            self.local.learn(Members::of(&listed));
+            self.local.learn(Members::from_stored(&listed));
         }
         self.local.members()
     }

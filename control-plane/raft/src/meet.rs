@@ -196,7 +196,7 @@ async fn learn_starts(local: &Arc<LocalVoter>, learned: Vec<(u64, Vec<Start>)>) 
 pub(crate) fn learn_members(local: &LocalVoter, told: Option<&v1::StoredMembership>) {
     // A list that cannot be read comes from a newer release. This voter gets it again with the log.
     if let Ok(told) = stored_membership(told) {
-        local.learn(Members::of(&told));
+        local.learn(Members::from_stored(&told));
     }
 }
 

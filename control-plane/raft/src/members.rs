@@ -79,7 +79,7 @@ impl Members {
         Self { index: None, all, sets: vec![voters] }
     }
 
-    pub(crate) fn of(stored: &StoredMembership) -> Self {
+    pub(crate) fn from_stored(stored: &StoredMembership) -> Self {
         let membership = stored.membership();
         let member = |(id, peer): (&u64, &Peer)| {
             let joins = match (peer.stays_learner, peer.replaces) {

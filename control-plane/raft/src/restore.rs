@@ -77,7 +77,7 @@ fn make(mut backup: Backup, voters: &[NewVoter]) -> Result<Position, RestoreErro
     let intent = Group::make::<State>(&mut backup, voters, &membership, |head, last| {
         let (before, earlier) = (Incarnation(head.incarnation), head.restore.as_ref().map(Restore::from));
         let revision = Revision(last);
-        head.restore = Some((&Restore::of(before, earlier, revision)).into());
+        head.restore = Some((&Restore::new(before, earlier, revision)).into());
         head.incarnation = incarnation.0;
         head.revision = revision.0;
         // Subscribers may have resources that the backup lacks.

@@ -62,9 +62,9 @@ pub(crate) fn resources() -> Vec<Resource> {
         Resource::Model(Model::named("llama".parse().unwrap())),
         Resource::Version(Box::new(Version {
             price: Some(types::Price {
-                input: types::PerMillion::of_nanos(150),
-                cached_input: types::PerMillion::of_nanos(75),
-                output: types::PerMillion::of_nanos(600),
+                input: types::PerMillion::from_nanos(150),
+                cached_input: types::PerMillion::from_nanos(75),
+                output: types::PerMillion::from_nanos(600),
             }),
             ..Version::new(version, "llama".parse().unwrap(), "file:///models/llama".to_owned())
         })),

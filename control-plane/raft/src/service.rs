@@ -117,7 +117,7 @@ impl v1::raft_server::Raft for Service {
 }
 
 impl Group {
-    pub(crate) fn of<S: Replicated>(raft: Raft<S>) -> Self {
+    pub(crate) fn new<S: Replicated>(raft: Raft<S>) -> Self {
         Self(S::GROUP, Box::new(Handler(raft)))
     }
 }

@@ -84,7 +84,7 @@ pub(crate) async fn start<S: Replicated>(
     let Options { cluster, id, voters, snapshot_every, .. } = options.clone();
     let is_joining = voter_file::is_joining(&options.data);
     let configured = Members::configured(&voters, is_joining.then_some(id));
-    let listed = Members::of(&machine.membership());
+    let listed = Members::from_stored(&machine.membership());
     let members = Arc::new(if listed.index.is_some() { listed } else { configured });
     if S::GROUP == State::GROUP {
         channels.first_group().send_replace(members.clone());

@@ -71,7 +71,7 @@ pub struct Row {
 }
 
 impl Row {
-    pub(crate) fn of<S: Tables>(change: RowChange<S::Record>) -> Self {
+    pub(crate) fn from_change<S: Tables>(change: RowChange<S::Record>) -> Self {
         match change {
             RowChange::Put(record) => {
                 Self { key: S::key(&record), value: Some(bytes_of(S::to_bytes(&record))) }

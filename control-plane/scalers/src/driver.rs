@@ -51,7 +51,7 @@ impl Driver {
         desired: &Desired<'_>,
         now: Instant,
     ) -> Result<ScalerReport, Error> {
-        let goal = Goal::of(desired.pool);
+        let goal = Goal::from_pool(desired.pool);
         if let Some(last) = &self.last
             && now < last.due
             && (last.goal == goal || last.is_throttled)
@@ -101,7 +101,7 @@ impl Driver {
 
     /// With a platform that takes nothing from the environment.
     #[cfg(test)]
-    pub(crate) fn of(platform: Platform) -> Self {
+    pub(crate) fn with_platform(platform: Platform) -> Self {
         Self { platform: Some(platform), ..Self::new(Scaler::Keda(types::intent::scaler::Keda {})) }
     }
 }

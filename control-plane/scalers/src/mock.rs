@@ -22,7 +22,7 @@ pub struct Leader {
 
 impl Leader {
     pub fn new(platform: Platform) -> Self {
-        Self { driver: Driver::of(platform), start: Instant::now(), revision: Revision(7) }
+        Self { driver: Driver::with_platform(platform), start: Instant::now(), revision: Revision(7) }
     }
 
     /// An error comes as its whole chain.

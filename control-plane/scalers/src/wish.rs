@@ -24,7 +24,7 @@ pub(crate) struct Goal {
 }
 
 impl Goal {
-    pub fn of(pool: &Pool) -> Self {
+    pub fn from_pool(pool: &Pool) -> Self {
         let ids = |state| {
             let replicas = pool.replicas.iter().filter(|replica| replica.state == state);
             replicas.filter_map(|replica| Some(replica.external.as_ref()?.id.clone())).collect()

@@ -92,7 +92,7 @@ impl Seal {
             Kind::Passphrase(passphrase) => {
                 let mut recipient = scrypt::Recipient::new(passphrase.clone());
                 recipient.set_work_factor(WORK);
-                (Box::new(recipient), Key::of(passphrase.clone()))
+                (Box::new(recipient), Key::from_passphrase(passphrase.clone()))
             }
         };
         let recipients = self.keys.iter().map(|key| &**key as &dyn Recipient).chain([&*own]);
@@ -115,10 +115,10 @@ impl Key {
     }
 
     pub fn passphrase_in(file: &Path) -> Result<Self, BadSecret> {
-        Ok(Self::of(passphrase(file)?))
+        Ok(Self::from_passphrase(passphrase(file)?))
     }
 
-    fn of(passphrase: SecretString) -> Self {
+    fn from_passphrase(passphrase: SecretString) -> Self {
         let mut identity = scrypt::Identity::new(passphrase);
         identity.set_max_work_factor(WORK_MAX);
         Self(vec![Box::new(identity)])

@@ -101,14 +101,14 @@ impl fmt::Display for Place {
 impl Store {
     /// Creates the folder if it does not exist. Does not connect to S3 yet.
     pub fn create(destination: &Destination, runtime: Handle) -> Result<Self, StoreError> {
-        Ok(Self::of(destination, outbound::store::create(destination)?, runtime))
+        Ok(Self::from_connected(destination, outbound::store::create(destination)?, runtime))
     }
 
     pub fn open(destination: &Destination, runtime: Handle) -> Result<Self, StoreError> {
-        Ok(Self::of(destination, outbound::store::open(destination)?, runtime))
+        Ok(Self::from_connected(destination, outbound::store::open(destination)?, runtime))
     }
 
-    fn of(destination: &Destination, (objects, prefix): Connected, runtime: Handle) -> Self {
+    fn from_connected(destination: &Destination, (objects, prefix): Connected, runtime: Handle) -> Self {
         Self { destination: destination.clone(), prefix, objects, runtime }
     }
 

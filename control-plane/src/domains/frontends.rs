@@ -53,7 +53,7 @@ impl Job for Frontends {
 }
 
 fn plan(state: &State, has_domain: bool, reports: &[Report<'_>]) -> Vec<Operation> {
-    let known = state.of_kind(Kind::Frontend).filter_map(|stored| match &stored.resource {
+    let known = state.by_kind(Kind::Frontend).filter_map(|stored| match &stored.resource {
         Resource::Frontend(frontend) => Some(Frontend::clone(frontend)),
         _ => None,
     });
@@ -64,7 +64,7 @@ fn plan(state: &State, has_domain: bool, reports: &[Report<'_>]) -> Vec<Operatio
     let wanted = Vec::from_iter(wanted.into_iter().map(|frontend| Resource::Frontend(frontend.into())));
     let ids: BTreeSet<_> = wanted.iter().map(Resource::id).collect();
     let gone =
-        state.of_kind(Kind::Frontend).map(|stored| stored.resource.id()).filter(|id| !ids.contains(id));
+        state.by_kind(Kind::Frontend).map(|stored| stored.resource.id()).filter(|id| !ids.contains(id));
     let changed =
         wanted.into_iter().filter(|it| state.get(&it.id()).is_none_or(|stored| stored.resource != *it));
     gone.map(Operation::Delete).chain(changed.map(Operation::Put)).take(CHANGES_MAX).collect()

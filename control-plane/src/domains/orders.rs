@@ -44,7 +44,7 @@ impl Job for Orders {
         let mut domains = super::all(&self.raft.state());
         domains.retain(|domain| domain.acme.is_some());
         let is_unused = |id: &ResourceId| domains.iter().all(|it| *id != ResourceId::Acme(it.name.clone()));
-        let unused = self.raft.state().of_kind(Kind::Acme).map(|it| it.resource.id()).find(is_unused);
+        let unused = self.raft.state().by_kind(Kind::Acme).map(|it| it.resource.id()).find(is_unused);
         if let Some(id) = unused {
             super::write(&mut self.writer, &self.raft, vec![Operation::Delete(id)]).await?;
         }
@@ -130,7 +130,8 @@ impl Orders {
 
     /// Fails if nothing could show the proofs, so that no validation is spent.
     fn method(&self, challenge: Challenge) -> Result<Method, OrderError> {
-        let fleet = steering::Fleet::of(self.raft.state().of_kind(Kind::Frontend).map(|it| &it.resource));
+        let fleet =
+            steering::Fleet::from_resources(self.raft.state().by_kind(Kind::Frontend).map(|it| &it.resource));
         match challenge {
             Challenge::TlsAlpn => Ok(Method::TlsAlpn01),
             Challenge::Dns if !fleet.name_servers.is_empty() => Ok(Method::Dns01),

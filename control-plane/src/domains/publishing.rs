@@ -56,7 +56,9 @@ impl Job for Publishing {
         }
         let fleet = {
             let state = self.raft.state();
-            Fleet::of(Fleet::KINDS.into_iter().flat_map(|kind| state.of_kind(kind)).map(|it| &it.resource))
+            Fleet::from_resources(
+                Fleet::KINDS.into_iter().flat_map(|kind| state.by_kind(kind)).map(|it| &it.resource),
+            )
         };
         self.health.record(publish::check_edges(&fleet, &self.dial_map).await);
         self.rounds = if fleet.edges.is_empty() { 0 } else { ROUNDS_MIN.min(self.rounds + 1) };
@@ -143,14 +145,14 @@ fn snapshot(domain: &Domain, fleet: &Fleet, health: &Health) -> Snapshot {
             .collect(),
     };
     let is_placed =
-        |(address, _): &(&SocketAddr, &Edge)| !matches!(health.of(**address), Some(Check::Misplaced(_)));
+        |(address, _): &(&SocketAddr, &Edge)| !matches!(health.get(**address), Some(Check::Misplaced(_)));
     let edge = |(address, edge): (&SocketAddr, &Edge)| publish::Edge {
         region: edge.region.clone(),
         address: address.ip(),
         port: address.port(),
         is_tls: edge.is_tls,
         weight: if edge.is_drained { 0 } else { (edge.weight(domain) * 100.0).ceil() as u32 },
-        is_healthy: health.of(*address).is_some_and(Check::is_up),
+        is_healthy: health.get(*address).is_some_and(Check::is_up),
     };
     Snapshot {
         domain: domain.name.to_string(),

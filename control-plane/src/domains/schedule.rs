@@ -14,7 +14,7 @@ pub(super) fn names(domain: &Domain) -> Vec<String> {
 
 /// The state for the domain's present settings. An operator who has corrected them need not wait.
 pub(super) fn current(domain: &Domain, acme: &Acme, stored: Option<AcmeState>) -> AcmeState {
-    let settings = Digest::of(proto::json::text(&(names(domain), acme)).as_bytes()).short();
+    let settings = Digest::from_content(proto::json::text(&(names(domain), acme)).as_bytes()).short();
     match stored {
         Some(stored) if stored.settings == settings => stored,
         stored => AcmeState {

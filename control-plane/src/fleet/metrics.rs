@@ -74,7 +74,7 @@ impl Fleet {
         let help = "The new version's share of a region's conversations.";
         let shares = gauges("rollout_ratio", help, &["model", "region"])?;
         let state = self.0.raft.state();
-        for stored in state.of_kind(Kind::Rollout).filter(|_| self.is_leader()) {
+        for stored in state.by_kind(Kind::Rollout).filter(|_| self.is_leader()) {
             let Resource::Rollout(rollout) = &stored.resource else { continue };
             let model = rollout.model.as_str();
             for one in RolloutState::ALL {

@@ -47,7 +47,7 @@ impl Quota {
             let now = own.now();
             own.allocator.central_closed(&connections.allocator, connections.now(), now);
             let today = raft::now();
-            let kind_now = |id: &LimitId| Window::of(id.limit, today).map(Window::kind);
+            let kind_now = |id: &LimitId| Window::for_limit(id.limit, today).map(Window::kind);
             own.allocator.take_drawn(connections.allocator, kind_now, now);
         }
     }
@@ -136,7 +136,7 @@ impl Quota {
 
 /// What to draw from the ledger for an ask; `None` if the limit is neither daily nor monthly.
 fn draw_of(ask: &Ask, spec: LimitSpec, today: UnixMs) -> Option<Draw> {
-    let window = Window::of(ask.limit.limit, today)?;
+    let window = Window::for_limit(ask.limit.limit, today)?;
     Some(Draw {
         limit: ask.limit.clone(),
         window: window.number,

@@ -23,7 +23,7 @@ impl Quota {
 /// that created them, and the state alone behind the log.
 pub(super) fn new_after(intent: &Raft<State>) -> UnixMs {
     let state = intent.state();
-    let subjects = state.of_kind(Kind::Tenant).chain(state.of_kind(Kind::Key));
+    let subjects = state.by_kind(Kind::Tenant).chain(state.by_kind(Kind::Key));
     subjects.map(|stored| stored.created_unix_ms).fold(raft::now(), UnixMs::max)
 }
 
@@ -38,5 +38,8 @@ fn spec(state: &State, id: &LimitId, now: UnixMs) -> Option<LimitSpec> {
         (Resource::Tenant(tenant), _) => *tenant.limits,
         _ => return None,
     };
-    Some(LimitSpec { created: Some(stored.created_unix_ms), ..LimitSpec::of(&limits, id.limit, now)? })
+    Some(LimitSpec {
+        created: Some(stored.created_unix_ms),
+        ..LimitSpec::from_limits(&limits, id.limit, now)?
+    })
 }

@@ -271,7 +271,7 @@ impl Subscriber {
         let Position { incarnation, revision } = snapshot.position;
         let total = snapshot.resources.len() as u64;
         let send_all = async {
-            for (at, part) in Parts::of(snapshot.resources).enumerate() {
+            for (at, part) in Parts::new(snapshot.resources).enumerate() {
                 let part = v1::Snapshot {
                     resources: part.resources,
                     total: part.is_last.then_some(total),

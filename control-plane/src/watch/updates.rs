@@ -32,7 +32,7 @@ pub(crate) struct Update {
 /// None before the cluster has a state.
 pub(crate) fn snapshot(state: &State, interest: &Interest) -> Option<Snapshot> {
     state.cluster()?;
-    let of_kinds = interest.kinds.iter().flat_map(|kind| state.of_kind(*kind));
+    let of_kinds = interest.kinds.iter().flat_map(|kind| state.by_kind(*kind));
     let (shown, hidden): (Vec<_>, Vec<_>) = of_kinds.partition(|stored| interest.includes(&stored.resource));
     // An older snapshot may still have all deployments that operators have since moved to other regions. Their removal
     // is expected.

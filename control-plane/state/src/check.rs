@@ -289,7 +289,7 @@ fn version_fields(faults: &mut Faults, subject: &str, version: &Version) {
     }
     if version.source.is_empty() {
         let is_described = version.name.is_some() || version.origin.is_some() || version.engine.is_some();
-        if !is_described && version.version != ModelVersion::of_servers(&version.model) {
+        if !is_described && version.version != ModelVersion::for_servers(&version.model) {
             faults.add(subject, "source", Reason::Missing);
         }
         return;
@@ -312,7 +312,7 @@ fn model_fields(faults: &mut Faults, subject: &str, model: &Model) {
 }
 
 fn deployment_fields(faults: &mut Faults, subject: &str, deployment: &Deployment) {
-    if deployment.version == Some(ModelVersion::of_servers(&deployment.model)) {
+    if deployment.version == Some(ModelVersion::for_servers(&deployment.model)) {
         let text =
             "the built-in engine needs one from `rhumb model add`; for another, set `engine.kind`".to_owned();
         faults.add(subject, "version", Reason::Malformed { text });
@@ -383,7 +383,7 @@ fn immutable_fields(faults: &mut Faults, state: &State, resource: &Resource) {
 fn references(faults: &mut Faults, state: &State, after: &After<'_>) {
     for (id, resource) in after {
         let Some(resource) = resource else { continue };
-        for reference in references::of(resource) {
+        for reference in references::from_resource(resource) {
             if after_write(state, after, &reference.to).is_none() {
                 faults.add(
                     &id.to_string(),
@@ -409,7 +409,7 @@ fn deletions(faults: &mut Faults, state: &State, after: &After<'_>) {
         if resource.is_some() {
             continue;
         }
-        let mut referrers = state.referrers.of(id).filter(|by| match after.get(*by) {
+        let mut referrers = state.referrers.get(id).filter(|by| match after.get(*by) {
             None => true,
             Some(None) => false,
             // This write changes the other resource. Whether that still refers to the deleted one was checked above.

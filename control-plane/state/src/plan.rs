@@ -7,7 +7,7 @@ use types::{NodeKey, UnixMs};
 
 /// Deletes the drains and the freeze that have expired.
 pub fn lift_drains(state: &State, now: UnixMs) -> Vec<Change> {
-    let ended = state.of_kind(Kind::Drain).chain(state.of_kind(Kind::Freeze)).filter_map(|stored| {
+    let ended = state.by_kind(Kind::Drain).chain(state.by_kind(Kind::Freeze)).filter_map(|stored| {
         let until = match &stored.resource {
             Resource::Drain(drain) => drain.until_unix_ms?,
             Resource::Freeze(freeze) => freeze.until_unix_ms,
@@ -23,7 +23,7 @@ pub fn lift_drains(state: &State, now: UnixMs) -> Vec<Change> {
 
 /// Deletes the node of a host's agent and the servers that it hosts, with their drains.
 pub fn remove_nodes_of(state: &State, host: &NodeKey) -> Vec<Change> {
-    let nodes = state.of_kind(Kind::Node).filter_map(|stored| match &stored.resource {
+    let nodes = state.by_kind(Kind::Node).filter_map(|stored| match &stored.resource {
         Resource::Node(node) if node.key == *host && node.server().is_none() => Some(&node.key),
         Resource::Node(node) if node.host().as_ref() == Some(host) => Some(&node.key),
         _ => None,

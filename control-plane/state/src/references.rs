@@ -12,7 +12,7 @@ pub struct Reference {
 }
 
 /// All references of a resource.
-pub fn of(resource: &Resource) -> Vec<Reference> {
+pub fn from_resource(resource: &Resource) -> Vec<Reference> {
     let one = |field: &str, to| vec![Reference { field: field.to_owned(), to }];
     match resource {
         Resource::Region(_) | Resource::Pool(_) | Resource::Freeze(_) => Vec::new(),
@@ -116,18 +116,18 @@ pub struct Referrers(BTreeSet<(ResourceId, ResourceId)>);
 impl Referrers {
     pub fn add(&mut self, by: &Resource) {
         let id = by.id();
-        self.0.extend(of(by).into_iter().map(|reference| (reference.to, id.clone())));
+        self.0.extend(from_resource(by).into_iter().map(|reference| (reference.to, id.clone())));
     }
 
     pub fn remove(&mut self, by: &Resource) {
         let id = by.id();
-        for reference in of(by) {
+        for reference in from_resource(by) {
             self.0.remove(&(reference.to, id.clone()));
         }
     }
 
     /// All resources that refer to `id`.
-    pub fn of(&self, id: &ResourceId) -> impl Iterator<Item = &ResourceId> {
+    pub fn get(&self, id: &ResourceId) -> impl Iterator<Item = &ResourceId> {
         self.after(id, None)
     }
 

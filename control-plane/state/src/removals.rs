@@ -29,7 +29,7 @@ struct Removed {
 impl Removals {
     pub fn get(&self, id: &ResourceId) -> Option<Removal> {
         let removed = self.0.get(&id.kind())?.removed.get(id)?;
-        Some(removed.of(id))
+        Some(removed.removal(id))
     }
 
     /// Remembers a removal. Returns the resource whose removal was forgotten to make room.
@@ -66,7 +66,7 @@ impl Removals {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Removal> {
-        self.0.values().flat_map(|of_kind| of_kind.removed.iter().map(|(id, removed)| removed.of(id)))
+        self.0.values().flat_map(|of_kind| of_kind.removed.iter().map(|(id, removed)| removed.removal(id)))
     }
 }
 
@@ -82,7 +82,7 @@ impl OfKind {
 }
 
 impl Removed {
-    fn of(&self, id: &ResourceId) -> Removal {
+    fn removal(&self, id: &ResourceId) -> Removal {
         let Self { revision, at, expires } = *self;
         Removal { id: id.clone(), revision, removed_unix_ms: at, expires_unix_ms: expires }
     }

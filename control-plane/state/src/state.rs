@@ -303,12 +303,12 @@ impl State {
         self.resources.get(&id.kind())?.get(id)
     }
 
-    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Arc<Stored>> {
+    pub fn by_kind(&self, kind: Kind) -> impl Iterator<Item = &Arc<Stored>> {
         self.resources.get(&kind).into_iter().flat_map(BTreeMap::values)
     }
 
     /// The resources of a kind whose ids sort after this one.
-    pub fn of_kind_after(
+    pub fn by_kind_after(
         &self,
         kind: Kind,
         after: Option<&ResourceId>,

@@ -12,7 +12,7 @@ use types::access::{Act, Action, AuditEntry};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_and_writes_are_recorded_under_the_name_in_the_certificate() {
-    let mut world = World::of(3, |file| file.snapshot_every = 100).await;
+    let mut world = World::with_voters(3, |file| file.snapshot_every = 100).await;
     let at = |world: &World, voter| Operator::new(world.dialer(&operator()), vec![world.address(voter)]);
     at(&world, 0).raise_version().await.unwrap();
     at(&world, 1).access().await.unwrap();

@@ -95,7 +95,7 @@ async fn expired_drains_are_removed() {
 /// A rolling restart stops the next voter as soon as this one is ready.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_voter_is_not_ready_before_it_has_heard_others() {
-    let mut world = World::of(3, |_| {}).await;
+    let mut world = World::with_voters(3, |_| {}).await;
     world.put([tenant("acme", 1)]).await;
     for at in 0..3 {
         world.kill(at).await;
@@ -112,7 +112,7 @@ async fn a_restarted_voter_is_not_ready_before_it_has_heard_others() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_without_a_majority_refuses_writes_but_serves_subscribers() {
-    let mut world = World::of(3, |_| {}).await;
+    let mut world = World::with_voters(3, |_| {}).await;
     let last = world.put([tenant("acme", 1)]).await.0;
     let options = || Options { kinds: vec!["tenant"], ..Options::default() };
     let mut live = Subscriber::new(&world, 0, &edge(1), options()).await.unwrap();
@@ -367,7 +367,7 @@ const ALL: [&str; 10] =
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_cluster_uses_the_newest_version_and_an_old_one_only_when_told() {
-    let mut world = World::of(3, |_| {}).await;
+    let mut world = World::with_voters(3, |_| {}).await;
     let newest = ClusterVersion::NEWEST.number();
     newest_version(&world).await;
     let raise = async |world: &World| {

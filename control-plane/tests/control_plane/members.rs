@@ -32,7 +32,7 @@ async fn refused(operator: &Operator, change: Change) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_voter_is_replaced_by_a_new_host() {
-    let mut world = World::of(3, |_| {}).await;
+    let mut world = World::with_voters(3, |_| {}).await;
     let operator = operator_of(&world);
     operator.raise_version().await.unwrap();
     world.put([tenant("acme", 1)]).await;
@@ -105,7 +105,7 @@ async fn lost_voter_is_replaced_by_a_new_host() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_moves_and_an_unreachable_host_is_not_added() {
-    let world = World::of(3, |_| {}).await;
+    let world = World::with_voters(3, |_| {}).await;
     let operator = operator_of(&world);
     operator.raise_version().await.unwrap();
     for id in [2, 3, 1] {

@@ -37,7 +37,7 @@ impl AllocatorClient for Idle {
 
 #[tokio::test]
 async fn a_voter_without_a_leader_sends_its_edges_away() {
-    let mut world = World::of(3, |_| {}).await;
+    let mut world = World::with_voters(3, |_| {}).await;
     let (dialer, voter, idle) = (world.dialer(&edge(1)), world.address(2), Arc::new(Idle::default()));
     let asking = tokio::spawn({
         let idle = idle.clone();
@@ -82,7 +82,7 @@ impl AllocatorClient for AtHome {
 
 #[tokio::test]
 async fn an_edge_returns_to_its_own_voter_as_soon_as_that_accepts_it() {
-    let mut world = World::of(3, |_| {}).await;
+    let mut world = World::with_voters(3, |_| {}).await;
     world.kill(0).await;
     let ((publish, at_home), voters) = (watch::channel(None), vec![world.address(0), world.address(1)]);
     tokio::spawn(keep_asking(world.dialer(&edge(1)), voters, AtHome(publish), CancellationToken::new()));

@@ -12,7 +12,7 @@ use tonic::Code;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_signs_a_new_certificate_for_the_same_name() {
-    let world = World::of(3, |_| {}).await;
+    let world = World::with_voters(3, |_| {}).await;
     let current = world.ca.issue_for(&edge(1), time::Duration::MINUTE);
     let renewal = Renewal::begin().unwrap();
     let request = v1::RenewRequest { request: renewal.request().to_owned() };
@@ -31,7 +31,7 @@ async fn a_voter_signs_a_new_certificate_for_the_same_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_renews_its_own_certificate_and_keeps_connections() {
-    let world = World::of(1, |file| file.certificate_life_seconds = 10).await;
+    let world = World::with_voters(1, |file| file.certificate_life_seconds = 10).await;
     let options = Options { kinds: vec!["tenant"], ..Options::default() };
     let mut before = Subscriber::new(&world, 0, &edge(1), options).await.unwrap();
     assert_eq!(before.next().await.unwrap(), Got::Snapshot);

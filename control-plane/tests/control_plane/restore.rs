@@ -137,7 +137,7 @@ async fn leader_makes_regular_backups() {
     use kit::eventually;
     let dir = tempfile::tempdir().unwrap();
     let to = format!("file://{}", dir.path().join("backups").display());
-    let world = World::of(1, |file| {
+    let world = World::with_voters(1, |file| {
         let recipients = vec![KEYS[1].to_owned()];
         file.backup = Some(BackupFile { to: to.clone(), every: "1h".to_owned(), keep: 1, recipients });
     })

@@ -8,7 +8,7 @@ use proto::v1;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_leader_reports_on_voters() {
-    let mut world = World::of(3, |_| {}).await;
+    let mut world = World::with_voters(3, |_| {}).await;
     world.put([tenant("acme", 1)]).await;
     world.kill(2).await;
     eventually("the leader exports the silence of the dead voter", async || {

@@ -15,7 +15,7 @@ fn report(region: &str, node: &str) -> v1::NodeReport {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_report_to_one_voter_reaches_edges_at_every_voter() {
-    let world = World::of(3, |_| {}).await;
+    let world = World::with_voters(3, |_| {}).await;
     let agent = name(Role::RegionAgent, "us-east", "n1");
     let (send, sent) = mpsc::channel(4);
     let mut to_first = SignalClient::new(world.channel(0, &agent));

@@ -107,7 +107,7 @@ async fn status(world: &World, at: usize) -> v1::StatusReply {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_record_counts_once_even_if_voters_are_killed() {
     // Snapshots this often make a restarted voter catch up by snapshot.
-    let mut world = World::of(3, |file| file.snapshot_every = 10).await;
+    let mut world = World::with_voters(3, |file| file.snapshot_every = 10).await;
     let wrote = world.put([tenant("acme", 1)]).await;
     eventually("metering has a leader", async || status(&world, 1).await.metering_leader != 0).await;
     let leader = status(&world, 1).await.metering_leader as usize - 1;

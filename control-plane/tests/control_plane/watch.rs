@@ -243,7 +243,7 @@ async fn messages_from_subscribers_are_checked_and_counted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subscriber_can_resume_at_another_voter() {
-    let mut world = World::of(3, |_| {}).await;
+    let mut world = World::with_voters(3, |_| {}).await;
     let mut last = world.put(tenants(3, 1)).await.0;
     let mut subscriber = Subscriber::new(&world, 0, &edge(1), kinds(&["tenant"])).await.unwrap();
     subscriber.until(last).await;

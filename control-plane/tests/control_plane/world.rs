@@ -48,10 +48,10 @@ impl Drop for Running {
 impl World {
     /// Starts a single voter, which leads.
     pub async fn start() -> Self {
-        Self::of(1, |_| {}).await
+        Self::with_voters(1, |_| {}).await
     }
 
-    pub async fn of(count: u64, change: impl Fn(&mut File)) -> Self {
+    pub async fn with_voters(count: u64, change: impl Fn(&mut File)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ca = Ca::default();
         ca.authority.store(&dir.path().join("authority")).unwrap();

@@ -13,7 +13,7 @@ use crate::heard::{NoParent, Resolution};
 pub(crate) struct Resolver(pub SocketAddr);
 
 impl Resolver {
-    pub async fn of_this_machine() -> Option<Self> {
+    pub async fn from_system() -> Option<Self> {
         first_usable(&tokio::fs::read_to_string("/etc/resolv.conf").await.ok()?).map(Self)
     }
 

@@ -16,7 +16,7 @@ use crate::{Expected, Options};
 pub(crate) async fn survey(domain: &Name, expected: &Expected, options: &Options) -> Heard {
     let resolver = match options.resolver {
         Some(address) => Some(Resolver(address)),
-        None => Resolver::of_this_machine().await,
+        None => Resolver::from_system().await,
     };
     let mut ours = Vec::new();
     for server in &expected.name_servers {

@@ -118,7 +118,7 @@ pub(crate) fn bits(place: Place) -> [u64; 2] {
 }
 
 fn prefixes_of<V>(family: Family, networks: impl Iterator<Item = (IpNet, V)>) -> Vec<(Prefix, V)> {
-    let prefixes = networks.map(|(network, value)| (Prefix::of(network), value));
+    let prefixes = networks.map(|(network, value)| (Prefix::from_network(network), value));
     prefixes.filter_map(|((of, prefix), value)| (of == family).then_some((prefix, value))).collect()
 }
 

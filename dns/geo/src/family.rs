@@ -33,7 +33,7 @@ impl Family {
 }
 
 impl Prefix {
-    pub fn of(network: IpNet) -> (Family, Self) {
+    pub fn from_network(network: IpNet) -> (Family, Self) {
         let (family, first) = key(network.network());
         let is_mapped = family == Family::V4 && matches!(network, IpNet::V6(_));
         // A shorter prefix than 96 cuts the mark of mapped addresses, so it is not IPv4.

@@ -18,7 +18,7 @@ pub async fn check_edges(fleet: &Fleet, dial_map: &DialMap) -> Vec<(SocketAddr, 
         let probe = Probe { timeout: CHECK_TIMEOUT, bytes_max: BODY_BYTES_MAX, ..Probe::new(READY_PATH) };
         let response = probe.send(server).await;
         let response = response.as_ref().map(|it| (it.status().as_u16(), &it.body()[..]));
-        (*address, Check::of(edge, response.map_err(|error| chain(error))))
+        (*address, Check::from_response(edge, response.map_err(|error| chain(error))))
     };
     join_all(fleet.edges.iter().map(check)).await
 }

@@ -37,7 +37,7 @@ impl Route53 {
     /// Returns how many record sets and health checks it has created, changed or deleted.
     pub async fn publish(&self, hosted_zone_id: &str, snapshot: &Snapshot) -> Result<usize, Error> {
         let owner = Owner::new(hosted_zone_id, &snapshot.domain)?;
-        self.converge(&owner, &Layout::of(snapshot, &owner)?).await
+        self.converge(&owner, &Layout::new(snapshot, &owner)?).await
     }
 
     /// Deletes all that [`publish`](Self::publish) has created for the domain, and returns the number.

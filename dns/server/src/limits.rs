@@ -35,7 +35,7 @@ impl Default for Limits {
 pub(crate) struct Network(u64);
 
 impl Network {
-    pub fn of(address: IpAddr) -> Self {
+    pub fn containing(address: IpAddr) -> Self {
         match address.to_canonical() {
             // The top bit keeps the families apart.
             IpAddr::V4(address) => Self(1 << 63 | u64::from(address.to_bits() >> (32 - 24))),

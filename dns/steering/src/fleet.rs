@@ -27,7 +27,7 @@ impl Fleet {
     pub const KINDS: [Kind; 3] = [Kind::Region, Kind::Drain, Kind::Frontend];
 
     /// Edges of unknown regions are left out.
-    pub fn of<'a>(resources: impl IntoIterator<Item = &'a Resource>) -> Self {
+    pub fn from_resources<'a>(resources: impl IntoIterator<Item = &'a Resource>) -> Self {
         let (mut fleet, mut drained) = (Self::default(), BTreeSet::new());
         for resource in resources {
             match resource {

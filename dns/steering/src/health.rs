@@ -41,7 +41,7 @@ const LASTING: u8 = 10;
 
 impl Check {
     /// `response` is the status and the body, or why there is none.
-    pub fn of(edge: &Edge, response: Result<(u16, &[u8]), String>) -> Self {
+    pub fn from_response(edge: &Edge, response: Result<(u16, &[u8]), String>) -> Self {
         let (status, body) = match response {
             Ok(response) => response,
             Err(why) => return Self::Failed(why),
@@ -90,7 +90,7 @@ impl Health {
         }
     }
 
-    pub fn of(&self, address: SocketAddr) -> Option<&Check> {
+    pub fn get(&self, address: SocketAddr) -> Option<&Check> {
         self.0.get(&address).map(|seen| &seen.check)
     }
 

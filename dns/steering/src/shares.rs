@@ -48,7 +48,7 @@ pub struct Situation<'a> {
 }
 
 impl Levels {
-    pub fn of(&self, address: SocketAddr) -> f64 {
+    pub fn get(&self, address: SocketAddr) -> f64 {
         self.0.get(&address).copied().unwrap_or(0.0)
     }
 }
@@ -62,7 +62,7 @@ impl Situation<'_> {
         };
         let best = self.fleet.edges.iter().map(|(address, edge)| self.standing(*address, edge)).min();
         let level = |(address, edge): (&SocketAddr, &Edge)| {
-            let (now, standing) = (self.levels.of(*address), self.standing(*address, edge));
+            let (now, standing) = (self.levels.get(*address), self.standing(*address, edge));
             let level = match standing {
                 _ if Some(standing) == best => edge.weight(self.domain).clamp(now - step, now + step),
                 // When the first node of a cluster comes up, one edge finds it a moment before the others.
@@ -75,8 +75,9 @@ impl Situation<'_> {
     }
 
     pub fn standing(&self, address: SocketAddr, edge: &Edge) -> Standing {
-        let is_wanted = !edge.is_drained && (edge.weight(self.domain) > 0.0 || self.levels.of(address) > 0.0);
-        match (self.health.of(address), is_wanted) {
+        let is_wanted =
+            !edge.is_drained && (edge.weight(self.domain) > 0.0 || self.levels.get(address) > 0.0);
+        match (self.health.get(address), is_wanted) {
             (Some(Check::Misplaced(_)), _) => Standing::Misplaced,
             (Some(Check::Serving), true) => Standing::Serving,
             (Some(Check::Isolated), true) => Standing::Isolated,
@@ -155,7 +156,7 @@ impl Situation<'_> {
         for (address, edge, standing) in candidates {
             if Some(standing) == best && address.is_ipv6() == (family == Family::V6) {
                 // Without levels, as when only a residency name fails open, the weights decide.
-                let level = self.levels.of(address).max(edge.weight(self.domain).max(LEAST) * LEAST);
+                let level = self.levels.get(address).max(edge.weight(self.domain).max(LEAST) * LEAST);
                 regions.entry(edge.region.clone()).or_default().insert(address, level);
             }
         }

@@ -46,7 +46,7 @@ fn fleet(drained: &[&str]) -> Fleet {
         Resource::Drain(Drain { scope: region.parse().unwrap(), reason: String::new(), until_unix_ms: None })
     };
     let all = REGIONS.map(region).into_iter().chain(EDGES.map(frontend)).chain(drained.iter().map(drain));
-    Fleet::of(&Vec::from_iter(all))
+    Fleet::from_resources(&Vec::from_iter(all))
 }
 
 impl World {

@@ -110,10 +110,10 @@ impl Affinity {
         if session.is_none() && cuts.is_empty() {
             return Recall::default();
         }
-        let get = |key| self.cuts.get(of_version(key, request));
+        let get = |key| self.cuts.get(key_for_version(key, request));
         let longest =
             cuts.iter().enumerate().rev().find_map(|(index, cut)| Some((index, cut, get(cut.key)?)));
-        let named = session.and_then(|key| self.sessions.get(of_version(key, request)));
+        let named = session.and_then(|key| self.sessions.get(key_for_version(key, request)));
         let is_shared = named.is_some_and(|named| named.branches >= SESSION_BRANCHES_MAX);
         let (id, named) = if is_shared { (None, None) } else { (session, named) };
         // Without an answer in between, what ends like a turn may be a system prompt.
@@ -141,7 +141,7 @@ impl Affinity {
             has_history,
             known: longest.map(|(index, ..)| index),
             is_next_turn: own.is_some_and(|(_, cut, _)| is_turn(cut)),
-            group: of_version(first_block.map_or(0, |cut| cut.key), request),
+            group: key_for_version(first_block.map_or(0, |cut| cut.key), request),
         }
     }
 
@@ -168,10 +168,10 @@ impl Affinity {
             *seen = Seen { slot, branches, session: tag(session) };
         };
         for (index, cut) in cuts.iter().enumerate().skip(recall.known.unwrap_or(0)) {
-            note(self.cuts.entry(of_version(cut.key, request)), is_first && recall.known == Some(index));
+            note(self.cuts.entry(key_for_version(cut.key, request)), is_first && recall.known == Some(index));
         }
         if let Some(session) = session {
-            note(self.sessions.entry(of_version(session, request)), is_new);
+            note(self.sessions.entry(key_for_version(session, request)), is_new);
         }
         if is_new && recall.seed.is_some() {
             let Shares { group, count, .. } = self.shares(recall, region, nodes);
@@ -198,7 +198,7 @@ impl Shares<'_> {
 }
 
 /// Each model version has caches of its own.
-fn of_version(key: u64, request: &RouteRequest<'_>) -> u64 {
+fn key_for_version(key: u64, request: &RouteRequest<'_>) -> u64 {
     let version = request.version.digest().first_chunk().map_or(0, |first| u64::from_le_bytes(*first));
     mix(key, version)
 }

@@ -188,7 +188,7 @@ impl<'a> Builder<'a> {
                 };
                 // If agents also run the model, the server counts as another replica of their version.
                 let model = self.table.models.entry(name.clone()).or_insert_with(|| Model {
-                    version: deployed.get(name).copied().unwrap_or_else(|| ModelVersion::of_servers(name)),
+                    version: deployed.get(name).copied().unwrap_or_else(|| ModelVersion::for_servers(name)),
                     former: None,
                     is_former_kept: false,
                     created,
@@ -348,7 +348,7 @@ mod tests {
         let wanted = table.placed.iter().map(|(version, _)| *version).collect::<BTreeSet<_>>();
         assert_eq!(wanted, table.models.values().map(|model| model.version).collect());
         let versions: Vec<ModelVersion> = table.models.values().map(|model| model.version).collect();
-        let undeployed = ModelVersion::of_servers(&"undeployed".parse().unwrap());
+        let undeployed = ModelVersion::for_servers(&"undeployed".parse().unwrap());
         assert_eq!(versions, [version(2), version(1), undeployed]);
     }
 

@@ -1,7 +1,7 @@
 //! Hashes that are the same in every process, so that edges agree without communication.
 
 /// FNV-1a with a final mix, because names differ only in a few bytes, mostly the last ones.
-pub(crate) fn of_bytes(parts: &[&[u8]]) -> u64 {
+pub(crate) fn bytes(parts: &[&[u8]]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for part in parts {
         for byte in *part {

@@ -113,7 +113,7 @@ impl Index {
         }
         let pools = self.regions.iter().map(|region| {
             let place = (version, region.name.clone());
-            Pool::of(region.slots.len(), self.placed.contains(&place)).idle(self.idle.contains(&place))
+            Pool::new(region.slots.len(), self.placed.contains(&place)).idle(self.idle.contains(&place))
         });
         let pools = pools.collect();
         self.versions.insert(version, pools);

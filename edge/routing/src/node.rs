@@ -93,7 +93,7 @@ pub enum NodeState {
 
 impl NodeHealth {
     pub(crate) fn new(key: NodeKey) -> Self {
-        let hash = crate::hash::of_bytes(&[key.region.as_str().as_bytes(), key.node.as_str().as_bytes()]);
+        let hash = crate::hash::bytes(&[key.region.as_str().as_bytes(), key.node.as_str().as_bytes()]);
         Self {
             breaker: Breaker::default(),
             in_flight: 0,

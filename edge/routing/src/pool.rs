@@ -88,7 +88,7 @@ pub(crate) struct Sums {
 }
 
 impl Pool {
-    pub(crate) fn of(nodes: usize, is_wanted: bool) -> Self {
+    pub(crate) fn new(nodes: usize, is_wanted: bool) -> Self {
         Self { at: vec![None; nodes], is_wanted, ..Self::default() }
     }
 
@@ -102,7 +102,7 @@ impl Pool {
         let in_use = in_use && (is_wanted || !self.is_wanted);
         let lost_at = lost_at.filter(|_| in_use);
         let had_ready = had_ready && in_use;
-        Self { had_ready, lost_at, returned_at, shift, ..Self::of(nodes, is_wanted) }
+        Self { had_ready, lost_at, returned_at, shift, ..Self::new(nodes, is_wanted) }
     }
 
     /// A pool that was scaled to zero is not lost, and does not recover when it grows again.

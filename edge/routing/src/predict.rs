@@ -37,7 +37,7 @@ pub(crate) struct Usual {
 
 impl Load {
     /// From a load report, plus the requests that this edge has sent since.
-    pub(crate) fn of(frame: &LoadFrame, begun: u64, begun_tokens: u64) -> Self {
+    pub(crate) fn from_frame(frame: &LoadFrame, begun: u64, begun_tokens: u64) -> Self {
         // A busy engine uses its KV cache. If nothing is free and nothing runs, the value was not reported.
         let counts_kv = frame.kv_free_tokens > 0 || frame.running > 0 && frame.step_us > 0;
         Self {

@@ -48,7 +48,7 @@ pub(crate) enum RegionChoice {
 }
 
 impl View {
-    pub(crate) fn of(
+    pub(crate) fn new(
         region: usize,
         at_home: bool,
         pool: &Pool,

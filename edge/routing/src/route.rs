@@ -125,7 +125,7 @@ impl Context {
                 Some(home) => there.rtt_us[home],
                 None => there.rtt_us.iter().copied().max().unwrap_or(0),
             };
-            let mut view = View::of(region, at_home, pool, rtt_us, &request, now);
+            let mut view = View::new(region, at_home, pool, rtt_us, &request, now);
             let is_barred = request.purpose == Purpose::Resume
                 && (pool.sums.servers > 0 || request.family != Family::Agents);
             let is_barred = is_barred || request.needs_room() && pool.sums.without_room > 0;

@@ -122,7 +122,7 @@ impl Signals {
         match self.fresh(now) {
             Some(received) => {
                 let (begun, tokens) = self.begun.sum();
-                Load::of(&received.frame, begun, tokens)
+                Load::from_frame(&received.frame, begun, tokens)
             }
             None => Load::unknown(self.in_flight, self.in_flight_tokens),
         }

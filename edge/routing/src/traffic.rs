@@ -3,7 +3,7 @@
 //! A draw depends only on the conversation. So all edges agree without any state, and a conversation that has come to
 //! the new version stays there while the percentage rises.
 
-use crate::hash::{mix, of_bytes};
+use crate::hash::{bytes, mix};
 use crate::health::Health;
 use std::sync::Arc;
 use types::intent::{self, Rollout, Split};
@@ -79,7 +79,7 @@ fn by_split(split: &Split, request: Drawer<'_>) -> Option<Drawn> {
     if let Some(version) = split.pins.get(request.tenant) {
         return Some(Drawn::Pinned(*version));
     }
-    let of_tenant = || of_bytes(&[request.tenant.as_str().as_bytes()]);
+    let of_tenant = || bytes(&[request.tenant.as_str().as_bytes()]);
     let mut left = percentile(if split.by_tenant { of_tenant() } else { request.conversation }, SHARE_SALT);
     for share in &split.shares {
         let Some(rest) = left.checked_sub(share.percent) else { return Some(Drawn::Share(share.version)) };

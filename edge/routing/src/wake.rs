@@ -76,7 +76,7 @@ mod tests {
             Resource::Deployment(from_value(deployment).unwrap()),
         ];
         for ((region, longitude_e6), state) in [("near", 0), ("far", 90_000_000)].into_iter().zip(states) {
-            let spec = json!({"id": 1, "version": ModelVersion::of_servers(&"m".parse().unwrap()), "source": "", "engine": engine, "needs": {}});
+            let spec = json!({"id": 1, "version": ModelVersion::for_servers(&"m".parse().unwrap()), "source": "", "engine": engine, "needs": {}});
             let replicas: Value = state
                 .map(|state| json!({"name": "r", "state": state, "spec": 1, "nodes": ["n"]}))
                 .into_iter()

@@ -38,7 +38,7 @@ struct Received {
 
 impl<'a> Examiner<'a> {
     pub(crate) fn new(to: ServerProbe<'a>, run: &'a Run, model: &'a ModelName, deadline: Instant) -> Self {
-        Self { to, run, model, checkup: Checkup(Software::of(&run.listing)), deadline }
+        Self { to, run, model, checkup: Checkup(Software::from_listing(&run.listing)), deadline }
     }
 
     /// One finding for each check.

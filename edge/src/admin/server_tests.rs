@@ -112,7 +112,7 @@ impl ServerTests {
         let (key, model) = (request.node.parse().ok()?, request.model.parse().ok()?);
         let node = self.edge.routing_table.load_full()?.nodes.get(&key)?.clone();
         let server =
-            self.edge.servers.of(&key, &node.kind).filter(|server| server.config.models.contains(&model))?;
+            self.edge.servers.get(&key, &node.kind).filter(|server| server.config.models.contains(&model))?;
         Some((key, model, node, server))
     }
 }
@@ -136,7 +136,7 @@ async fn report(to: ServerProbe<'_>, model: &ModelName) -> Result<String, Untest
     Ok(proto::json::text(&Report {
         node: to.key,
         model,
-        engine: Software::of(&run.listing).name(),
+        engine: Software::from_listing(&run.listing).name(),
         duration_ms: began.elapsed().as_millis(),
         checks,
         learned: learned(to.edge, to.key, to.server, model).collect(),

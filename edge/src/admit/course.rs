@@ -81,7 +81,7 @@ pub(crate) async fn change(
     let (Some(mut plan), Ok(table)) = (plan, edge.routing_table()) else { return Err(stop) };
     let (lacks_capacity, is_too_long) = match &stop {
         Stop::Refused(refusal) => (is_lack_of_capacity(refusal), false),
-        Stop::Engine { body, .. } => (false, ErrorObject::of_engine(body).is_context_exceeded()),
+        Stop::Engine { body, .. } => (false, ErrorObject::from_engine(body).is_context_exceeded()),
         Stop::ClientGone => return Err(stop),
     };
     let (stand_in, was_tentative) = (plan.stand_in.take(), std::mem::take(&mut plan.is_tentative));

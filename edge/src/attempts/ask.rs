@@ -131,9 +131,9 @@ impl<'a> Question<'a> {
         let (config, pinned) = (&self.to.server.config, self.to.server.pinned);
         let name = config.served_name(self.model);
         let Some(run) = run else {
-            return pinned.apply(Dialect::of(&Listing::empty(config.dialect), None, name));
+            return pinned.apply(Dialect::from_listing(&Listing::empty(config.dialect), None, name));
         };
-        let known = pinned.apply(Dialect::of(&run.listing, run.engine(), name));
+        let known = pinned.apply(Dialect::from_listing(&run.listing, run.engine(), name));
         run.lessons().apply(known, self.model, &self.terms, self.to.edge.clock.now())
     }
 
@@ -150,7 +150,7 @@ impl<'a> Question<'a> {
             let (error, retry_after) = Box::pin(error_of(sent, self.to.server)).await;
             return Err(Unanswered::Error { error, has_head: false, retry_after });
         }
-        let mut stream = Stream::of_server(sent, response, self.terms.stream, self.to.server.clone());
+        let mut stream = Stream::from_server(sent, response, self.terms.stream, self.to.server.clone());
         let mut wait = self.left();
         loop {
             let advanced = timeout(wait, stream.advance()).await;

@@ -259,7 +259,7 @@ impl<'a> Attempt<'a> {
             return self.ask_server(server, deadline).await;
         }
         let (sent, head) = self.check_head(self.post().await?).await?;
-        let mut stream = Stream::of_agent(sent, head.start);
+        let mut stream = Stream::from_agent(sent, head.start);
         let left = self.deadline.saturating_duration_since(Instant::now());
         let advanced = alarm::timeout(left, stream.advance()).await;
         match advanced.unwrap_or(Err(UpstreamError::Stalled(left).into())) {
@@ -465,7 +465,7 @@ impl NodeFailed {
 
 impl Rejection {
     /// What the status of a server means. `condition` is what its body says of the server, if that was read.
-    fn of(status: u16, condition: Option<Condition>) -> Option<Self> {
+    fn from_status(status: u16, condition: Option<Condition>) -> Option<Self> {
         match (status, condition) {
             (401..=403 | 407, _) | (_, Some(Condition::Unpaid)) => Some(Self::Account),
             (429, _) => Some(Self::RateLimit),

@@ -33,7 +33,7 @@ pub(crate) struct Suspect {
 
 impl Suspect {
     /// `None` if the error leaves no doubt.
-    pub(crate) fn of(lease: &Lease<'_>, error: &ServerError) -> Option<Self> {
+    pub(crate) fn from_error(lease: &Lease<'_>, error: &ServerError) -> Option<Self> {
         let is_open = match error.cause {
             Cause::Unclear | Cause::Unsupported => true,
             Cause::Server => !error.is_finish_reason(),

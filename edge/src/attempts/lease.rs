@@ -40,7 +40,7 @@ impl<'a> Lease<'a> {
         let (node, version) = (choice.node.clone(), choice.cost.version);
         let now = edge.clock.now();
         let held = health.begin(&node, choice.cost, now);
-        let server = edge.servers.of(&node, &entry.kind);
+        let server = edge.servers.get(&node, &entry.kind);
         if server.is_some() && choice.cost.class != Priority::Batch {
             edge.held.preempt(health.preempt(&node, now));
         }

@@ -25,7 +25,7 @@ pub(crate) struct Observed {
 
 impl Observed {
     /// `None` unless the request takes part in a rollout.
-    pub(crate) fn of(admitted: &Admitted, choice: &routing::Choice, is_server: bool) -> Option<Box<Self>> {
+    pub(crate) fn new(admitted: &Admitted, choice: &routing::Choice, is_server: bool) -> Option<Box<Self>> {
         let plan = admitted.plan.as_ref()?;
         let (rollout, draw) = plan.trial.clone()?;
         let tokens = choice.cost.prefill_tokens.saturating_sub(choice.cost.cached_tokens);

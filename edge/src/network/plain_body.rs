@@ -50,7 +50,7 @@ pub(super) enum BadFraming {
 }
 
 impl Framing {
-    pub(super) fn of(status: u16, headers: &[httparse::Header<'_>]) -> Result<Self, BadFraming> {
+    pub(super) fn from_head(status: u16, headers: &[httparse::Header<'_>]) -> Result<Self, BadFraming> {
         let mut length = None;
         let mut is_chunked = false;
         for header in headers {
@@ -241,7 +241,7 @@ mod tests {
                 .iter()
                 .map(|(name, value)| httparse::Header { name, value: value.as_bytes() })
                 .collect();
-            Framing::of(status, &headers)
+            Framing::from_head(status, &headers)
         };
         assert_eq!(of(200, &[("Content-Length", "7")]), Ok(Framing::Length(7)));
         assert_eq!(of(200, &[("content-length", "7"), ("content-length", "7")]), Ok(Framing::Length(7)));

@@ -263,7 +263,7 @@ fn parse_head(head: &[u8]) -> Result<ResponseHead, BadResponse> {
     }
     let status = response.code.unwrap_or_default();
     let is_http11 = response.version == Some(1);
-    let framing = Framing::of(status, response.headers)?;
+    let framing = Framing::from_head(status, response.headers)?;
     let says = |word: &str| {
         let connection =
             response.headers.iter().filter(|header| header.name.eq_ignore_ascii_case("connection"));

@@ -67,7 +67,7 @@ impl ServerProbe<'_> {
             401 | 403 if stock::condition::lacks_permission(&body) => None,
             429 => self.server.run().map(|run| run.listing.clone()),
             _ => {
-                let condition = stock::condition::of_error(status, &body).unwrap_or(Condition::Failing);
+                let condition = stock::condition::from_error(status, &body).unwrap_or(Condition::Failing);
                 return Err(Fault {
                     condition,
                     detail: format!("it responds to probes with status {status}"),

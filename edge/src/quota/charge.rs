@@ -38,8 +38,8 @@ impl Charge {
 
 /// The charges of all limits that apply: those of the tenant, of the tenant for the model, and of the key.
 pub(super) fn charges(caller: &Caller, expected: ExpectedUse<'_>, now: UnixMs) -> Vec<Charge> {
-    let tokens = Need::of(expected.tokens, |tokens| units(tokens.total()));
-    let cost = Need::of(expected.tokens, |tokens| expected.price.map_or(0, |price| cost(price, tokens)));
+    let tokens = Need::new(expected.tokens, |tokens| units(tokens.total()));
+    let cost = Need::new(expected.tokens, |tokens| expected.price.map_or(0, |price| cost(price, tokens)));
     let needs = [
         (Limit::RequestsPerMinute, Need::exactly(UNIT)),
         (Limit::TokensPerMinute, tokens),
@@ -51,7 +51,7 @@ pub(super) fn charges(caller: &Caller, expected: ExpectedUse<'_>, now: UnixMs) -
     caller.each_limits(expected.model, |subject, limits| {
         // A request that costs nothing needs no budget.
         for (limit, need) in needs.into_iter().filter(|(_, need)| need.likely > 0) {
-            if let Some(spec) = LimitSpec::of(limits, limit, now) {
+            if let Some(spec) = LimitSpec::from_limits(limits, limit, now) {
                 let need = need.within(&spec);
                 charges.push(Charge { scope: (subject(), limit), spec, need, is_waived: false });
             }
@@ -74,7 +74,7 @@ struct Need {
 }
 
 impl Need {
-    fn of(expected: Expected, credit: impl Fn(Tokens) -> Credit) -> Self {
+    fn new(expected: Expected, credit: impl Fn(Tokens) -> Credit) -> Self {
         Self { likely: credit(expected.likely), least: credit(expected.least) }
     }
 
@@ -103,19 +103,19 @@ mod tests {
     #[test]
     fn a_request_of_unknown_cost_needs_a_budget_that_is_not_used_up() {
         let tokens = Tokens { prompt: 9, output: 0 };
-        let images = Price { output: PerMillion::of_nanos(40_000), ..Price::default() };
+        let images = Price { output: PerMillion::from_nanos(40_000), ..Price::default() };
         assert_eq!([cost(images, tokens), cost(Price::default(), tokens)], [1, 0]);
     }
 
     #[test]
     fn an_estimate_alone_is_never_too_large() {
         let (estimates, version) = (Estimates::default(), ModelVersion::from_digest([1; 32]));
-        let size = |bytes| Size::of(&vec![b' '; bytes], 0);
+        let size = |bytes| Size::measure(&vec![b' '; bytes], 0);
         estimates.learn(version, size(1_024), 256, Some(16_000));
         let spec = LimitSpec::new(Limit::TokensPerMinute, 2_000, 60);
         let need = |body_bytes, max_tokens| {
             let expected = estimates.expected(version, size(body_bytes), max_tokens, 1);
-            Need::of(expected, |tokens| units(tokens.total())).within(&spec)
+            Need::new(expected, |tokens| units(tokens.total())).within(&spec)
         };
         assert_eq!(need(1_024, None), spec.capacity / 4);
         assert!(need(1_024, Some(3_000)) > spec.capacity, "the client asked for these tokens");

@@ -28,7 +28,7 @@ pub(crate) struct Size {
 }
 
 impl Size {
-    pub(crate) fn of(body: &[u8], file_bytes: usize) -> Self {
+    pub(crate) fn measure(body: &[u8], file_bytes: usize) -> Self {
         Self { text: body.len() - file_bytes, files: file_bytes }
     }
 
@@ -207,7 +207,9 @@ mod tests {
             { "content": [{ "image_url": { "url": format!("data:image/png;base64,{image}") } }] },
             { "content": [{ "input_audio": { "data": image } }] },
         ] });
-        let size_of = |json: &str| Size::of(json.as_bytes(), openai::Outline::of(json.as_bytes()).file_bytes);
+        let size_of = |json: &str| {
+            Size::measure(json.as_bytes(), openai::Outline::from_body(json.as_bytes()).file_bytes)
+        };
         let size = size_of(&body.to_string());
         assert_eq!(size.files, 2 * image.len() + "data:image/png;base64,".len());
         assert!((text.len()..text.len() + 300).contains(&size.text), "{size:?}");

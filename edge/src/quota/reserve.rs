@@ -112,7 +112,7 @@ impl Pending<'_> {
     }
 
     fn wait(&self, contact: &Contact, now: Duration) -> Wait {
-        Wait::of(self.claim.charges.iter().map(|charge| &charge.spec), contact, self.claim.arrived, now)
+        Wait::decide(self.claim.charges.iter().map(|charge| &charge.spec), contact, self.claim.arrived, now)
     }
 
     fn reservation(self) -> Reservation {
@@ -237,7 +237,7 @@ mod tests {
     fn reserved(entry: &Arc<TenantEntry>, tenant: &TenantName, today: UnixMs) -> Reservation {
         let (limit, need) = (Limit::TokensPerDay, units(60_000));
         let limits = Limits { tokens_per_day: Some(90_000), ..Limits::NONE };
-        let spec = LimitSpec::of(&limits, limit, today).unwrap();
+        let spec = LimitSpec::from_limits(&limits, limit, today).unwrap();
         let charge = Charge { scope: (Subject::Tenant, limit), spec, need, is_waived: false };
         let quota = entry.quota();
         let id = LimitId { tenant: tenant.clone(), subject: Subject::Tenant, limit };

@@ -80,7 +80,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
         };
         let progress = match origin {
             None => progress.finishing_alone(admitted.choices <= 1),
-            Some(origin) => progress.finishing_alone(origin.is_ok()).of_server(origin.ok()),
+            Some(origin) => progress.finishing_alone(origin.is_ok()).on_server(origin.ok()),
         };
         let (stall_timeout, waiting_since) = (StallTimeout::default(), Instant::now());
         let mut delivery = Self {
@@ -378,7 +378,7 @@ impl Lost {
     pub(crate) fn to_client(&self) -> String {
         let mut error = cut_off();
         match self {
-            Self::Rejected(rejection) => return refusal::in_band(&refusal::of_request(rejection)),
+            Self::Rejected(rejection) => return refusal::in_band(&refusal::request_error_body(rejection)),
             Self::Unsaved { broke: StreamError::Server(said), .. } => {
                 error.message.extend(said.reason().map(|reason| format!(": {reason}")));
             }

@@ -25,12 +25,12 @@ pub(crate) struct KeepAlive {
 }
 
 impl KeepAlive {
-    pub(crate) fn of_stream(interval: Duration, request_id: &str) -> Self {
-        Self { interval: Some(interval), request_id: request_id.to_owned(), ..Self::of_whole() }
+    pub(crate) fn for_stream(interval: Duration, request_id: &str) -> Self {
+        Self { interval: Some(interval), request_id: request_id.to_owned(), ..Self::for_whole() }
     }
 
     /// For a whole answer, nothing can be sent before it.
-    pub(crate) fn of_whole() -> Self {
+    pub(crate) fn for_whole() -> Self {
         Self { interval: None, request_id: String::new(), since: Instant::now(), alarm: Alarm::default() }
     }
 

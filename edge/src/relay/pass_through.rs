@@ -36,7 +36,7 @@ pub(crate) async fn relay_pass_through(
 ) -> Result<(), Stop> {
     let mut attempts = Attempts::new(edge, admitted, decision, body).within(RESPONSE_TIMEOUT);
     // No comments can be sent before an answer of unknown format.
-    let mut keep_alive = KeepAlive::of_whole();
+    let mut keep_alive = KeepAlive::for_whole();
     let begun = keep_alive.during(recipient, Box::pin(attempts.begin_pass_through(request))).await?;
     record.attempted(attempts.count(), attempts.node());
     let PassThroughResponse { mut lease, mut upstream, first } = begun?;

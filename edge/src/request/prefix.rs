@@ -37,7 +37,7 @@ pub(crate) fn keys(tenant: &TenantName, session: Option<u64>, outline: &Outline,
     ends.dedup_by_key(|(end, _)| *end);
     let mut checksum = Checksum::default();
     let cuts = ends.iter().map(|&(end, ends_turn)| Cut {
-        key: salt.hash(&checksum.of(&prompt[..end]).to_le_bytes()),
+        key: salt.hash(&checksum.up_to(&prompt[..end]).to_le_bytes()),
         // Tools lie outside of the prompt, but templates put them first.
         permille: 1000 - (prompt.len() - end) as u64 * 1000 / body.len() as u64,
         ends_turn,
@@ -62,7 +62,7 @@ pub(crate) fn conversation(tenant: &TenantName, prefix: &Prefix, first_turn: &[u
     match (prefix.session, first_turn) {
         (Some(session), _) => session,
         (None, []) => fastrand::u64(..),
-        (None, turn) => salt_of(tenant).hash(&Checksum::default().of(turn).to_le_bytes()),
+        (None, turn) => salt_of(tenant).hash(&Checksum::default().up_to(turn).to_le_bytes()),
     }
 }
 
@@ -80,7 +80,7 @@ struct Checksum {
 }
 
 impl Checksum {
-    fn of(&mut self, start: &[u8]) -> u64 {
+    fn up_to(&mut self, start: &[u8]) -> u64 {
         let end = start.len().clamp(self.read_bytes, READ_BYTES_MAX);
         self.crc.update(start.get(self.read_bytes..end).unwrap_or_default());
         self.read_bytes = end;
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     fn keys_of(tenant: &str, body: &str) -> Prefix {
-        keys(&tenant.parse().unwrap(), None, &Outline::of(body.as_bytes()), body.as_bytes())
+        keys(&tenant.parse().unwrap(), None, &Outline::from_body(body.as_bytes()), body.as_bytes())
     }
 
     fn chat(front: &str, system_kib: usize, question: &str, turns: usize) -> String {

@@ -147,7 +147,7 @@ impl Progress {
     }
 
     /// Makes this the answer of a server without an agent. With an `origin`, another server can continue it.
-    pub(crate) fn of_server(self, origin: Option<Origin>) -> Self {
+    pub(crate) fn on_server(self, origin: Option<Origin>) -> Self {
         let kept = |origin| {
             Box::new(KeptTranscript { origin, transcript: Transcript::default(), reserved_bytes: 0 })
         };
@@ -411,7 +411,7 @@ mod tests {
 
     #[test]
     fn a_response_with_an_approximate_resume_is_marked_at_its_end() {
-        let start = StreamPosition::start(PrefixHash::of_prompt(&[]));
+        let start = StreamPosition::start(PrefixHash::from_prompt(&[]));
         let mut progress = Progress::streamed(Endpoint::Chat, true, start, 3, Err(NotResumable::Policy));
         let last = r#"{"id":"x","created":1,"model":"m","choices":[{"index":0,"finish_reason":"stop"}]}"#;
         let events = format!("data: {last}\n\n").into_bytes();

@@ -136,7 +136,7 @@ pub(crate) fn outcome_of(error: &ServerError) -> Outcome {
 }
 
 impl Stream {
-    pub(crate) fn of_agent(upstream: Upstream, start: StreamPosition) -> Box<Self> {
+    pub(crate) fn from_agent(upstream: Upstream, start: StreamPosition) -> Box<Self> {
         Box::new(Self {
             upstream,
             kind: Kind::Proven,
@@ -150,13 +150,13 @@ impl Stream {
         })
     }
 
-    pub(crate) fn of_server(
+    pub(crate) fn from_server(
         upstream: Upstream,
         response: Box<Response>,
         is_stream: bool,
         server: Arc<Server>,
     ) -> Box<Self> {
-        let mut stream = Self::of_agent(upstream, counted_position(response.meter()));
+        let mut stream = Self::from_agent(upstream, counted_position(response.meter()));
         stream.kind = if is_stream { Kind::Events(response) } else { Kind::Json(response, Vec::new()) };
         stream.server = Some(server);
         stream
@@ -189,7 +189,7 @@ impl Stream {
         if let (StreamError::Server(said), Some(server)) = (&mut error, &self.server)
             && server.redact(&mut said.body)
         {
-            said.error = ErrorObject::of_engine(&said.body);
+            said.error = ErrorObject::from_engine(&said.body);
         }
         error
     }
@@ -342,7 +342,7 @@ fn finishes(data: &[u8]) -> bool {
 
 /// A position that only counts tokens. No agent can continue from it.
 fn counted_position(meter: &Meter) -> StreamPosition {
-    static NO_TOKENS: LazyLock<PrefixHash> = LazyLock::new(|| PrefixHash::of_prompt(&[]));
+    static NO_TOKENS: LazyLock<PrefixHash> = LazyLock::new(|| PrefixHash::from_prompt(&[]));
     StreamPosition::at(meter.billed().completion, *NO_TOKENS)
 }
 

@@ -39,7 +39,7 @@ impl TenantQuota {
         let mut asks = Vec::new();
         self.buckets().retain(|(subject, limit), bucket| {
             // Allocators could not tell credit of yesterday from credit of today.
-            let window = Window::of(*limit, wall).map(Window::kind);
+            let window = Window::for_limit(*limit, wall).map(Window::kind);
             if window.is_some_and(|window| window != bucket.spec.kind) {
                 return false;
             }

@@ -15,7 +15,7 @@ macro_rules! rows {
 
         impl $type {
             /// Returns `None` for a resource of another kind.
-            pub(super) fn of(stored: &Arc<Stored>) -> Option<Self> {
+            pub(super) fn from_stored(stored: &Arc<Stored>) -> Option<Self> {
                 matches!(stored.resource, Resource::$kind(_)).then(|| Self(stored.clone()))
             }
         }

@@ -50,7 +50,7 @@ fn batch(mut waiting: impl Iterator<Item = Kept>, edge: &NodeKey) -> (u64, Bytes
     while spans.len() < BATCH_SPANS
         && let Some(Kept { context, decision, request, .. }) = waiting.next()
     {
-        spans.extend(spans::of(context, &decision.explained(""), &request));
+        spans.extend(spans::from_record(context, &decision.explained(""), &request));
         traces += 1;
     }
     let attributes = vec![

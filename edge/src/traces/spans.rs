@@ -35,7 +35,7 @@ struct AttemptOutcome<'a> {
     error: Option<&'a str>,
 }
 
-pub(super) fn of(context: Context, record: &RequestTrace, request: &Finished) -> Vec<Span> {
+pub(super) fn from_record(context: Context, record: &RequestTrace, request: &Finished) -> Vec<Span> {
     let trace = Trace { context, record, request };
     [trace.root()].into_iter().chain((0..record.steps.len()).flat_map(|step| trace.attempt(step))).collect()
 }

@@ -38,8 +38,8 @@ pub(crate) fn sum(batch: &Batch, options: &SumOptions<'_>) -> Summed {
     let mut is_whole = true;
     for entry in &batch.entries {
         let of = match &entry.item {
-            Item::Record(record) => of_record(record, options),
-            Item::Tally(tally) => of_tally(tally, options),
+            Item::Record(record) => record_key(record, options),
+            Item::Tally(tally) => tally_key(tally, options),
         };
         let sums = entry.item.sums();
         if of.5 < options.oldest_hour {
@@ -84,7 +84,7 @@ pub(crate) fn sum(batch: &Batch, options: &SumOptions<'_>) -> Summed {
     Summed { roll_up, too_old, oldest_ms }
 }
 
-fn of_record(record: &Record, options: &SumOptions<'_>) -> LineKey {
+fn record_key(record: &Record, options: &SumOptions<'_>) -> LineKey {
     // The hour in which it ended, as in the exported files.
     let hour = record.ended_hour().min(options.newest_hour);
     // A request that no region served counts for the edge's own.
@@ -92,7 +92,7 @@ fn of_record(record: &Record, options: &SumOptions<'_>) -> LineKey {
     (record.tenant.clone(), record.key, record.model.clone(), record.version, region, hour)
 }
 
-fn of_tally(tally: &Tally, options: &SumOptions<'_>) -> LineKey {
+fn tally_key(tally: &Tally, options: &SumOptions<'_>) -> LineKey {
     let hour = u32::try_from(tally.hour).unwrap_or(u32::MAX).min(options.newest_hour);
     let region = options.edge.region.clone();
     match &tally.of {
@@ -100,7 +100,7 @@ fn of_tally(tally: &Tally, options: &SumOptions<'_>) -> LineKey {
         None => {
             let model: ModelName = UNKNOWN.parse().expect("a fixed name");
             let tenant = UNKNOWN.parse().expect("a fixed name");
-            let version = ModelVersion::of_servers(&model);
+            let version = ModelVersion::for_servers(&model);
             (tenant, KeyId::from_random([0; 10]), model, version, region, hour)
         }
     }
@@ -134,7 +134,7 @@ mod tests {
             completion_tokens: tokens,
             outcome: Outcome::Complete,
             resumed: 0,
-            price: Some(Price { output: PerMillion::of_nanos(2), ..Price::default() }),
+            price: Some(Price { output: PerMillion::from_nanos(2), ..Price::default() }),
             witness: None,
         }));
         Entry { sequence, item }

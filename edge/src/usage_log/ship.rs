@@ -232,7 +232,7 @@ impl Shipment {
         last: impl Future<Output = ()> + Send + 'static,
     ) -> Self {
         let exports = recorder.destinations.start(log, &recorder.edge, last.shared());
-        Self { log: log.clone(), ledger: Cursor::of(log), exports }
+        Self { log: log.clone(), ledger: Cursor::from_log(log), exports }
     }
 
     /// Lets the log release the records that the ledger and all exports have.
@@ -318,7 +318,7 @@ impl Ledger {
 }
 
 impl Cursor {
-    fn of(log: &UsageLog) -> Self {
+    fn from_log(log: &UsageLog) -> Self {
         Self {
             next: log.status().shipped.saturating_add(1),
             lines_max: LINES_MAX,
@@ -496,7 +496,7 @@ mod tests {
     fn usage_from_the_future_counts_as_of_now() {
         let dir = tempfile::tempdir().unwrap();
         let (log, _) = UsageLog::open(dir.path(), "us-east/e1".parse().unwrap(), Options::default()).unwrap();
-        let (mut cursor, before) = (Cursor::of(&log), this_hour());
+        let (mut cursor, before) = (Cursor::from_log(&log), this_hour());
         // The ledger accepts hours up to a day ahead.
         let ahead = RolledUp::Refused(RollUpRefusal::Ahead { newest: before + 24 });
         assert_eq!(cursor.answered(&ahead, &log.status()), Step::Moved);

@@ -225,7 +225,7 @@ impl Checkup {
             }
             Failure::Server(error) if is_basic => {
                 let finding = self.finding(check, Verdict::Fails, detail, Some(Symptom::Lacking));
-                let condition = crate::condition::of_error(error.status, &error.body);
+                let condition = crate::condition::from_error(error.status, &error.body);
                 let advice = condition.filter(|_| failure.is_fault()).and_then(Condition::advice);
                 Finding { fix: advice.or(finding.fix.filter(|_| !failure.is_transient())), ..finding }
             }

@@ -4,7 +4,7 @@ use types::Condition;
 
 /// What an error says about the server; `None` if it is only busy, or the request is at fault. The body is never
 /// shown, because it may quote a prompt or a key.
-pub fn of_error(status: u16, body: &[u8]) -> Option<Condition> {
+pub fn from_error(status: u16, body: &[u8]) -> Option<Condition> {
     let text = String::from_utf8_lossy(&body[..body.len().min(READ_BYTES_MAX)]).to_lowercase();
     let says = |phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
     Some(match status {
@@ -24,7 +24,7 @@ pub fn of_error(status: u16, body: &[u8]) -> Option<Condition> {
 
 /// Whether a key is valid, and only may not make this call. OpenAI's keys can be restricted to chats.
 pub fn lacks_permission(body: &[u8]) -> bool {
-    openai::ErrorObject::of_engine(body).message.contains("Missing scopes")
+    openai::ErrorObject::from_engine(body).message.contains("Missing scopes")
 }
 
 /// Errors name their cause first.

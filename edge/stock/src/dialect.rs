@@ -78,7 +78,7 @@ pub type Adjusted = String;
 
 impl Dialect {
     /// Before anything was learned. `engine` is that of the listing, unless the server rejects its extensions.
-    pub fn of(listing: &Listing, engine: Option<Engine>, served_name: &str) -> Self {
+    pub fn from_listing(listing: &Listing, engine: Option<Engine>, served_name: &str) -> Self {
         let kind = match listing.engine {
             Some(Engine::Vllm) => VLLM,
             Some(Engine::Sglang) => SGLANG,

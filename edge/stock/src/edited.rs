@@ -12,7 +12,7 @@ pub struct Edited {
 
 impl Edited {
     /// Joins the pieces. Those that are long and lie in `original` stay there.
-    pub(crate) fn of(original: &[u8], pieces: impl FnOnce(&mut dyn FnMut(&[u8]))) -> Self {
+    pub(crate) fn from_pieces(original: &[u8], pieces: impl FnOnce(&mut dyn FnMut(&[u8]))) -> Self {
         let mut edited = Self {
             written: Vec::with_capacity(original.len().min(KEPT_BYTES_MIN) + ADDED_BYTES_USUAL),
             ..Self::default()

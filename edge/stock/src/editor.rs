@@ -104,7 +104,7 @@ impl Editor {
         }
         let data = cut.as_ref().map_or(&*data, |(rest, _)| rest);
         if let Some((_, prompt)) = &cut {
-            self.cut_prompt = PromptIds::of(prompt, memory);
+            self.cut_prompt = PromptIds::from_json(prompt, memory);
         }
         let choices: Vec<Object<'_>> = chunk.get("choices").unwrap_or_default();
         if choices.is_empty() && chunk.is_set("usage") {
@@ -273,7 +273,7 @@ impl Editor {
         let prompt = match object.json(PROMPT_IDS) {
             None => return Ok(()),
             Some(prompt_ids::CUT_OUT) => std::mem::take(&mut self.cut_prompt),
-            Some(json) => PromptIds::of(json, None),
+            Some(json) => PromptIds::from_json(json, None),
         };
         match &self.start {
             Start::First if !self.added.ids => {

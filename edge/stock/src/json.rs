@@ -92,7 +92,7 @@ impl<'a> Object<'a> {
 
     /// The same for an object that was read from `original`.
     pub(crate) fn to_edited(&self, original: &[u8]) -> Edited {
-        Edited::of(original, |add| self.write(|piece| add(piece.as_bytes())))
+        Edited::from_pieces(original, |add| self.write(|piece| add(piece.as_bytes())))
     }
 
     fn write(&self, mut add: impl FnMut(&str)) {

@@ -15,7 +15,7 @@ pub(crate) struct PromptIds {
 
 impl PromptIds {
     /// Keeps the memory of the event instead of a copy, if the list is nearly all of it.
-    pub(crate) fn of(json: &str, event: Option<&Memory>) -> Self {
+    pub(crate) fn from_json(json: &str, event: Option<&Memory>) -> Self {
         let shared = event.filter(|memory| json.len() >= memory.len() / 8 * 7).and_then(|memory| {
             let begin = json.as_ptr().addr().checked_sub(memory.as_ptr().addr())?;
             (begin + json.len() <= memory.len()).then(|| (memory.clone(), begin))
@@ -85,7 +85,7 @@ mod tests {
             let event = Memory::new(format!("{}{list}}}", " ".repeat(other)).into());
             let inside = str::from_utf8(&event[other..event.len() - 1]).unwrap();
             // Invalid UTF-8 in an event makes the list part of a repaired copy.
-            let ids = [inside, &list].map(|json| PromptIds::of(json, Some(&event)));
+            let ids = [inside, &list].map(|json| PromptIds::from_json(json, Some(&event)));
             assert_eq!(Memory::strong_count(&event), 1 + usize::from(is_kept));
             assert_eq!(ids[0].bytes(), if is_kept { event.capacity() } else { list.len() });
             assert!(ids.iter().all(|ids| ids.ids() == Some(vec![7; 1_000])));

@@ -23,7 +23,7 @@ pub(crate) struct Replay {
 pub struct Differs;
 
 impl Replay {
-    pub(crate) fn of(transcript: &Transcript) -> Self {
+    pub(crate) fn from_transcript(transcript: &Transcript) -> Self {
         let Transcript { prompt, ids, content, mut other, .. } = transcript.clone();
         let calls = other.keys().map(|channel| match channel {
             Channel::ToolName(index) | Channel::ToolArguments(index) => index.saturating_add(1),

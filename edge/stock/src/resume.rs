@@ -30,7 +30,7 @@ pub fn can_pause(engine: Engine, endpoint: Endpoint, body: &[u8]) -> bool {
 impl<'a> Request<'a> {
     /// The call that starts the answer over. Its editor checks and skips what the client has.
     pub(crate) fn replay(self, transcript: &Transcript) -> EngineCall<'a> {
-        let editor = self.editor().resuming(transcript, Start::Replay(Replay::of(transcript)));
+        let editor = self.editor().resuming(transcript, Start::Replay(Replay::from_transcript(transcript)));
         EngineCall { editor: Box::new(editor), ..self.begin() }
     }
 

@@ -68,7 +68,7 @@ impl Terms {
                 _ if !lacks_usage => return Ok(self.plain(None, dialect)),
                 Some(open) if !self.shape.has_stream_options => {
                     let asked = [open, br#","stream_options":"#, WITH_USAGE.as_bytes(), b"}"];
-                    let asked = Edited::of(body, |add| asked.into_iter().for_each(add));
+                    let asked = Edited::from_pieces(body, |add| asked.into_iter().for_each(add));
                     return Ok(self.plain(Some(asked), dialect));
                 }
                 _ => {}
@@ -87,7 +87,7 @@ impl Terms {
                 Some(transcript) => request.replay(transcript),
                 None => request.begin(),
             };
-            return Ok(Call { adjusted, obstacle, ..self.of_engine(call, body, dialect) });
+            return Ok(Call { adjusted, obstacle, ..self.engine_call(call, body, dialect) });
         }
         let shown = Shown { prefill: self.repeated_prefill(&edited, dialect), ..self.shown() };
         let response = Response::new(self.reader(dialect), None, shown);
@@ -105,7 +105,7 @@ impl Terms {
     ) -> Option<Call> {
         let (edited, _) = self.edit(body, dialect).ok()?;
         let request = Request::new(dialect.engine_with_ids()?, self.endpoint, edited, !self.include_usage);
-        Some(self.of_engine(request.by_ids(transcript, dialect.context, post).await?, body, dialect))
+        Some(self.engine_call(request.by_ids(transcript, dialect.context, post).await?, body, dialect))
     }
 
     pub(crate) fn edit<'a>(
@@ -137,7 +137,7 @@ impl Terms {
         }
     }
 
-    fn of_engine(&self, call: EngineCall<'_>, original: &[u8], dialect: &Dialect) -> Call {
+    fn engine_call(&self, call: EngineCall<'_>, original: &[u8], dialect: &Dialect) -> Call {
         let EngineCall { endpoint, body, mut editor } = call;
         // It writes each chunk again anyway.
         editor.model.clone_from(&self.shown_model);

@@ -80,14 +80,14 @@ async fn resident() -> [u64; 2] {
     let mut least = u64::MAX;
     for _ in 0..30 {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        least = least.min(of_status("VmRSS:"));
+        least = least.min(process_status("VmRSS:"));
     }
-    let most = of_status("VmHWM:");
+    let most = process_status("VmHWM:");
     std::fs::write("/proc/self/clear_refs", "5").unwrap();
     [most, least]
 }
 
-fn of_status(field: &str) -> u64 {
+fn process_status(field: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024

@@ -207,7 +207,7 @@ async fn play(stage: Arc<Stage>, request: Request<Incoming>) -> Result<Response<
     let path = head.uri.path().to_owned();
     let resumed = (path == header::RESUME_PATH).then(|| ResumeLine::split(&body).unwrap());
     let usage = body.windows(20).any(|window| window == b"\"include_usage\":true");
-    let prompt = PrefixHash::of_prompt(&[1, 2, 3]);
+    let prompt = PrefixHash::from_prompt(&[1, 2, 3]);
     let start = StreamPosition::start(prompt);
     let start = resumed.map_or(start, |(line, _)| {
         let mut start = start;
@@ -236,7 +236,7 @@ async fn play(stage: Arc<Stage>, request: Request<Incoming>) -> Result<Response<
         }
         streamed => {
             let start = match streamed {
-                Act::ServeOther => StreamPosition::at(start.position(), PrefixHash::of_prompt(&[8])),
+                Act::ServeOther => StreamPosition::at(start.position(), PrefixHash::from_prompt(&[8])),
                 _ => start,
             };
             let response = response
@@ -322,7 +322,7 @@ fn frames(act: &Act, mut position: StreamPosition, usage: bool) -> Vec<Frame<Byt
     let event = |id: EventId, data: String| Frame::data(Bytes::from(format!("id: {id}\ndata: {data}\n\n")));
     for (at, text) in TEXTS.iter().enumerate().skip(begun) {
         if *act == Act::Corrupt(frames.len()) {
-            position = StreamPosition::start(PrefixHash::of_prompt(&[9]));
+            position = StreamPosition::start(PrefixHash::from_prompt(&[9]));
         }
         let finish = if at + 1 == TEXTS.len() { r#""stop""# } else { "null" };
         let choices =

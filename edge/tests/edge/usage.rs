@@ -43,9 +43,9 @@ async fn every_outcome_is_counted_once_with_the_tokens_of_the_client() {
     };
     assert_eq!(ask(vec![], "anyone", "").await.status, 200);
     priced.price = Some(Price {
-        input: PerMillion::of_nanos(10),
-        cached_input: PerMillion::of_nanos(1),
-        output: PerMillion::of_nanos(100),
+        input: PerMillion::from_nanos(10),
+        cached_input: PerMillion::from_nanos(1),
+        output: PerMillion::from_nanos(100),
     });
     voter.change(vec![Change::Put(Resource::Version(Box::new(priced)))]).await.unwrap();
     assert!(ask(vec![], "anyone", STREAM).await.whole);

@@ -132,7 +132,7 @@ impl Record {
 }
 
 impl Served {
-    pub(crate) fn of(record: &Record) -> Self {
+    pub(crate) fn from_record(record: &Record) -> Self {
         Self {
             region: record.region.clone(),
             first_token_ms: record.first_token_ms,

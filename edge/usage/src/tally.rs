@@ -78,7 +78,7 @@ const HOUR_MS: u64 = 3_600_000;
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) fn of(number: u64) -> TallyOf {
+    pub(crate) fn subject(number: u64) -> TallyOf {
         TallyOf {
             tenant: format!("a{number:063}").parse().unwrap(),
             key: KeyId::from_random([3; 10]),
@@ -90,11 +90,11 @@ pub(crate) mod tests {
     #[test]
     fn usage_without_a_row_is_still_counted() {
         let mut tallies = Tallies::default();
-        let price = types::Price { output: types::PerMillion::of_nanos(3), ..Default::default() };
-        let one = Sums::of_request(Some(price), 0, 0, 10);
+        let price = types::Price { output: types::PerMillion::from_nanos(3), ..Default::default() };
+        let one = Sums::for_request(Some(price), 0, 0, 10);
         for number in 0..ROWS_MAX as u64 + 5 {
-            tallies.count(of(number), UnixMs(7 * HOUR_MS + 1), one);
-            tallies.count(of(number), UnixMs(8 * HOUR_MS - 1), one);
+            tallies.count(subject(number), UnixMs(7 * HOUR_MS + 1), one);
+            tallies.count(subject(number), UnixMs(8 * HOUR_MS - 1), one);
         }
         assert_eq!(tallies.rows(), ROWS_MAX + 1);
         let list = tallies.list();

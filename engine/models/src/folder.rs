@@ -50,7 +50,7 @@ pub fn manifest(directory: &Path, digests: &Digests) -> Result<Manifest, Directo
     let manifest = manifest::read(directory)?;
     for (name, expected) in &manifest.files {
         let path = directory.join(name);
-        match digests.of(&path).map(|digest| digest.to_string()) {
+        match digests.digest(&path).map(|digest| digest.to_string()) {
             Ok(found) if found == *expected => {}
             Ok(found) => return Err(VerifyError::Digest { path, expected: expected.clone(), found }.into()),
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -100,7 +100,7 @@ fn described(directory: &Path, digests: &Digests) -> Result<Manifest, DirectoryE
         weights.map_err(|source| DirectoryError::Weights { directory: directory.to_owned(), source })?;
     let digest = |name: String| {
         let path = directory.join(&name);
-        match digests.of(&path) {
+        match digests.digest(&path) {
             Ok(digest) => Ok((name, digest.to_string())),
             Err(source) => Err(DirectoryError::Unreadable { path, source }),
         }
@@ -179,7 +179,7 @@ mod tests {
     use crate::tiny;
     use proptest::prelude::*;
 
-    fn of(directory: &Path) -> Result<Manifest, DirectoryError> {
+    fn manifest_in(directory: &Path) -> Result<Manifest, DirectoryError> {
         manifest(directory, &Digests::below(None))
     }
 
@@ -190,18 +190,18 @@ mod tests {
         tiny::write(&one);
         tiny::write(&other);
         std::fs::write(other.join("README.md"), "more").unwrap();
-        let found = of(&one).unwrap();
-        assert_eq!(found.version(), of(&other).unwrap().version());
+        let found = manifest_in(&one).unwrap();
+        assert_eq!(found.version(), manifest_in(&other).unwrap().version());
         assert_eq!((found.context_length, found.dtype.as_str()), (16, "float32"));
         assert!(!names_a_model(&found) && !found.files.contains_key("README.md"));
 
         // The manifest can be written to the folder, and is then checked.
         std::fs::write(other.join(manifest::FILE_NAME), found.canonical()).unwrap();
-        assert_eq!(of(&other).unwrap(), found);
+        assert_eq!(manifest_in(&other).unwrap(), found);
         std::fs::write(other.join("tokenizer.json"), "{} ").unwrap();
-        assert!(matches!(of(&other), Err(DirectoryError::Verify(VerifyError::Digest { .. }))));
+        assert!(matches!(manifest_in(&other), Err(DirectoryError::Verify(VerifyError::Digest { .. }))));
         std::fs::write(one.join(GENERATION), r#"{"eos_token_id":3}"#).unwrap();
-        assert_ne!(of(&one).unwrap().version(), found.version());
+        assert_ne!(manifest_in(&one).unwrap().version(), found.version());
     }
 
     #[test]
@@ -211,20 +211,20 @@ mod tests {
         let whole = here.path().join(WEIGHTS);
         let part = "model-00001-of-00001.safetensors";
         std::fs::rename(&whole, here.path().join(part)).unwrap();
-        assert!(matches!(of(here.path()), Err(DirectoryError::NoWeights { .. })));
+        assert!(matches!(manifest_in(here.path()), Err(DirectoryError::NoWeights { .. })));
         let index = format!(r#"{{"metadata":{{}},"weight_map":{{"a":"{part}","b":"{part}"}}}}"#);
         std::fs::write(here.path().join(INDEX), index).unwrap();
-        let listed = listed(here.path(), &of(here.path()).unwrap()).unwrap();
+        let listed = listed(here.path(), &manifest_in(here.path()).unwrap()).unwrap();
         assert!(listed.contains_key(part) && listed.contains_key(INDEX));
         std::fs::remove_file(here.path().join(part)).unwrap();
-        assert!(matches!(of(here.path()), Err(DirectoryError::Verify(VerifyError::Missing { .. }))));
+        assert!(matches!(manifest_in(here.path()), Err(DirectoryError::Verify(VerifyError::Missing { .. }))));
     }
 
     #[test]
     fn errors_say_what_a_directory_lacks() {
         let here = tempfile::tempdir().unwrap();
         let refused = || {
-            let error = of(here.path()).unwrap_err();
+            let error = manifest_in(here.path()).unwrap_err();
             let cause = std::error::Error::source(&error).map(ToString::to_string);
             format!("{error}: {}", cause.unwrap_or_default())
         };

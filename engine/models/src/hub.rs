@@ -38,7 +38,7 @@ pub async fn fetch(
     settings: &Settings,
     on_progress: &mut dyn FnMut(Progress),
 ) -> Result<(PathBuf, HubModel), DownloadError> {
-    let cache = Cache::of(&settings.cache, model.name());
+    let cache = Cache::for_model(&settings.cache, model.name());
     let revision = model.revision().unwrap_or(MAIN);
     let kept = cache.commit(revision);
     // A branch that is given explicitly is resolved again; without a revision, the cached commit is used.

@@ -29,7 +29,7 @@ pub enum BadSource {
 
 impl Source {
     /// A path to an existing folder is a folder.
-    pub fn of(text: &Path) -> Result<Self, BadSource> {
+    pub fn parse(text: &Path) -> Result<Self, BadSource> {
         let path = || text.to_owned();
         if text.is_dir() {
             let absolute = text.canonicalize();
@@ -70,10 +70,10 @@ mod tests {
         let here = tempfile::tempdir().unwrap();
         let directory = here.path().join("owner").join("name");
         std::fs::create_dir_all(&directory).unwrap();
-        assert_eq!(Source::of(&directory), Ok(Source::Directory(directory.canonicalize().unwrap())));
+        assert_eq!(Source::parse(&directory), Ok(Source::Directory(directory.canonicalize().unwrap())));
         std::fs::write(directory.join("model.gguf"), "").unwrap();
-        assert!(matches!(Source::of(&directory.join("model.gguf")), Err(BadSource::File { .. })));
-        assert!(matches!(Source::of(&directory.join("typo")), Err(BadSource::NoDirectory { .. })));
-        assert!(matches!(Source::of(Path::new("./owner/name")), Err(BadSource::NoDirectory { .. })));
+        assert!(matches!(Source::parse(&directory.join("model.gguf")), Err(BadSource::File { .. })));
+        assert!(matches!(Source::parse(&directory.join("typo")), Err(BadSource::NoDirectory { .. })));
+        assert!(matches!(Source::parse(Path::new("./owner/name")), Err(BadSource::NoDirectory { .. })));
     }
 }

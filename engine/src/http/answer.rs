@@ -51,7 +51,7 @@ struct BrokenOff;
 
 impl Writer {
     pub fn new(served: &Served, head: &Head, style: &Style, sequence: &Sequence) -> Self {
-        let mut position = StreamPosition::start(PrefixHash::of_prompt(sequence.prompt()));
+        let mut position = StreamPosition::start(PrefixHash::from_prompt(sequence.prompt()));
         position.release(sequence.resumed().to_vec());
         let is_begun = position.position() > 0;
         Self {
@@ -82,11 +82,11 @@ impl Writer {
                     role: first.then_some("assistant"),
                     content: (first || !text.is_empty()).then_some(text.as_str()),
                 };
-                let logprobs = logprobs::of_chat(&piece.logprobs, &self.tokenizer);
+                let logprobs = logprobs::for_chat(&piece.logprobs, &self.tokenizer);
                 self.chat(vec![ChatChoice { index: 0, delta, logprobs, finish_reason }], usage)
             }
             Endpoint::Completions => {
-                let logprobs = logprobs::of_completion(&piece.logprobs, &self.tokenizer, self.characters);
+                let logprobs = logprobs::for_completion(&piece.logprobs, &self.tokenizer, self.characters);
                 let choice = CompletionChoice { index: 0, text: &text, logprobs, finish_reason };
                 self.completion(vec![choice], usage)
             }

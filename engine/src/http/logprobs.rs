@@ -5,7 +5,7 @@ use crate::tokenizer::Tokenizer;
 use openai::logprobs::{ChatLogprobs, CompletionLogprobs, Likelihood, TokenLogprob, TopLogprobs};
 
 /// `None` if no token has any, as in OpenAI's last chunk.
-pub fn of_chat(tokens: &[TokenLogprobs], tokenizer: &Tokenizer) -> Option<ChatLogprobs> {
+pub fn for_chat(tokens: &[TokenLogprobs], tokenizer: &Tokenizer) -> Option<ChatLogprobs> {
     let likelihood = |token: u32, logprob: f32| {
         let bytes = tokenizer.spelling(token);
         Likelihood { token: String::from_utf8_lossy(&bytes).into_owned(), logprob, bytes }
@@ -19,7 +19,7 @@ pub fn of_chat(tokens: &[TokenLogprobs], tokenizer: &Tokenizer) -> Option<ChatLo
 }
 
 /// `characters` is the position of the first token in the answer.
-pub fn of_completion(
+pub fn for_completion(
     tokens: &[TokenLogprobs],
     tokenizer: &Tokenizer,
     mut characters: usize,

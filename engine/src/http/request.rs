@@ -89,7 +89,7 @@ pub fn body(served: &Served, target: Target, head: &Head, body: &[u8]) -> Result
         Target::Begin(endpoint) => (endpoint, head.seed, Vec::new(), body),
         Target::Resume => {
             let (line, body) = ResumeLine::split(body)?;
-            let endpoint = Endpoint::of_path(&line.path).ok_or(Refusal::ResumePath)?;
+            let endpoint = Endpoint::from_path(&line.path).ok_or(Refusal::ResumePath)?;
             (endpoint, line.seed, line.token_ids, body)
         }
     };

@@ -148,7 +148,7 @@ async fn streams_that_cannot_be_resumed_fail_with_a_protocol_error() {
     let good = ResumeLine {
         path: CHAT.to_owned(),
         token_ids: vec![40, 41],
-        hash: PrefixHash::of_prompt(&[]),
+        hash: PrefixHash::from_prompt(&[]),
         seed: 1,
     };
     let refused = async |sent: Vec<u8>, headers: &[(&str, &str)]| {

@@ -91,7 +91,7 @@ async fn the_ids_of_an_annotated_stream_match_its_tokens() {
     let whole = read_annotated(response).await;
     let tokenizer = Tokenizer::read(&built_in::directory()).unwrap();
     let prompt = tokenizer.encode("<|bos|><|user|>What is Rhumb?<|end|><|assistant|>", false).unwrap();
-    assert_eq!(prompt_hash, PrefixHash::of_prompt(&prompt));
+    assert_eq!(prompt_hash, PrefixHash::from_prompt(&prompt));
     assert_eq!(whole.prompt_tokens, prompt.len() as u64);
     assert_eq!(whole.finish_reason, "stop");
     assert_eq!(whole.ids.last(), Some(&5), "the end of the turn is the last token");

@@ -96,7 +96,7 @@ impl SocketKind {
         }
     }
 
-    fn of(letter: u8) -> Option<Self> {
+    fn from_letter(letter: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.letter() == letter)
     }
 }
@@ -264,7 +264,7 @@ fn parse_sockets(reply: &[u8], sockets: Vec<OwnedFd>) -> Result<Vec<(SocketKind,
     }
     let named = |(&letter, socket): (&u8, OwnedFd)| {
         let socket = Socket::from(socket);
-        let kind = SocketKind::of(letter).filter(|_| socket.is_listener().unwrap_or(false));
+        let kind = SocketKind::from_letter(letter).filter(|_| socket.is_listener().unwrap_or(false));
         Some((kind?, socket))
     };
     letters.iter().zip(sockets).map(named).collect::<Option<_>>().ok_or(HandoverError::Malformed)

@@ -74,7 +74,8 @@ impl Api {
         // The credential chain is only available as part of a store, which is never used.
         let s3 = credentials.with_bucket_name("unused").with_region(region);
         let s3 = s3.with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
-        let s3 = s3.with_http_connector(Connector::of(client.clone())).build().map_err(no_credentials)?;
+        let s3 =
+            s3.with_http_connector(Connector::from_client(client.clone())).build().map_err(no_credentials)?;
         Ok(Self {
             client,
             credentials: Arc::clone(s3.credentials()),

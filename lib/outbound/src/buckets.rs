@@ -34,7 +34,7 @@ impl Connector {
         Self::through(store, &proxies)
     }
 
-    pub(crate) fn of(client: reqwest::Client) -> Self {
+    pub(crate) fn from_client(client: reqwest::Client) -> Self {
         Self(HttpClient::new(client))
     }
 
@@ -43,7 +43,7 @@ impl Connector {
             crate::client(proxies).map_err(|error| Error::Generic { store, source: error.into() })?;
         let client = client.connect_timeout(CONNECT_MAX).pool_idle_timeout(IDLE_MAX);
         let client = client.pool_max_idle_per_host(IDLE_CONNECTIONS_MAX).build();
-        client.map(Self::of).map_err(|error| Error::Generic { store, source: error.into() })
+        client.map(Self::from_client).map_err(|error| Error::Generic { store, source: error.into() })
     }
 }
 

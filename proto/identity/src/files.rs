@@ -74,7 +74,7 @@ impl Identity {
         let authority = CertificateDer::from_pem_slice(text(&paths.authority)?.as_bytes())
             .map_err(|source| LoadError::Read { path: paths.authority.clone(), source })?;
         let (certificate, key) = (text(&paths.certificate)?, text(&paths.key)?);
-        let trusted = read_trust(dir).and_then(|trust| Ok(Trusted::of(authority, trust)?));
+        let trusted = read_trust(dir).and_then(|trust| Ok(Trusted::from_authority(authority, trust)?));
         let trusted = trusted.map_err(|source| LoadError::Trust { dir: dir.to_owned(), source })?;
         Self::from_pem(Arc::new(trusted), certificate, key).map_err(|bad| match bad {
             BadPair::Certificate(source) => LoadError::Read { path: paths.certificate, source },
@@ -151,7 +151,7 @@ impl Identity {
 
     /// The pin of the authority that has signed this certificate. `None` if it is not trusted.
     pub fn issuer(&self) -> Option<Digest> {
-        pin(self.trusted.issuer(&Chain::of(&self.shown.cert).ok()?)?)
+        pin(self.trusted.issuer(&Chain::parse(&self.shown.cert).ok()?)?)
     }
 
     /// Whether another authority signs now, so that this certificate must be renewed at once.

@@ -71,7 +71,7 @@ impl From<&CertificateError> for Fault {
 
 impl Refusal {
     /// `None` if the connection failed for another reason.
-    pub fn of(error: &io::Error) -> Option<Self> {
+    pub fn from_io_error(error: &io::Error) -> Option<Self> {
         match error.get_ref()?.downcast_ref::<rustls::Error>()? {
             rustls::Error::InvalidCertificate(error) => Some(Self::Theirs(error.into())),
             rustls::Error::AlertReceived(alert) => hint(*alert).map(Self::Ours),
@@ -199,7 +199,7 @@ mod tests {
             remembering(TlsAcceptor::from(server.server_config()).accept(far)),
         );
         let fault = Refusal::Theirs(Fault::Expired(client.not_after()));
-        assert_eq!(Refusal::of(&accepted.err().unwrap()), Some(fault));
+        assert_eq!(Refusal::from_io_error(&accepted.err().unwrap()), Some(fault));
         let (name, not_after) = (client.name().to_string(), client.not_after());
         assert_eq!(refused, Some(Refused { name, not_after }));
     }
@@ -217,11 +217,12 @@ mod tests {
 
     #[test]
     fn alerts_about_certificates_are_told_from_others() {
-        let of = |error: rustls::Error| Refusal::of(&io::Error::new(io::ErrorKind::InvalidData, error));
+        let of =
+            |error: rustls::Error| Refusal::from_io_error(&io::Error::new(io::ErrorKind::InvalidData, error));
         let alert = |alert| of(rustls::Error::AlertReceived(alert));
         assert!(matches!(alert(AlertDescription::CertificateExpired), Some(Refusal::Ours(_))));
         assert_eq!(alert(AlertDescription::CloseNotify), None);
-        assert_eq!(Refusal::of(&io::ErrorKind::ConnectionReset.into()), None);
+        assert_eq!(Refusal::from_io_error(&io::ErrorKind::ConnectionReset.into()), None);
         let expired = CertificateError::ExpiredContext {
             time: UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_060)),
             not_after: UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000)),

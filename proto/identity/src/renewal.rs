@@ -81,7 +81,7 @@ impl Renewal {
 impl Identity {
     /// Checks that peers of this cluster would accept this identity, as a client and as a server.
     pub(crate) fn check_as_peer(&self, now: OffsetDateTime) -> Result<(), rustls::Error> {
-        let (chain, now) = (Chain::of(&self.shown.cert)?, unix_time(now));
+        let (chain, now) = (Chain::parse(&self.shown.cert)?, unix_time(now));
         self.trusted.verify_client(&chain, now)?;
         let host_name = ServerName::try_from(self.name().host_name())
             .map_err(|error| rustls::Error::General(error.to_string()))?;

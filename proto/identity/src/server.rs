@@ -260,7 +260,7 @@ impl Server {
     /// Warns if the handshake failed because of a certificate.
     fn warn(&self, from: SocketAddr, error: &io::Error, refused: Option<RefusedCertificate>) {
         let name = refused.as_ref().map_or_else(|| from.ip().to_string(), |refused| refused.name.clone());
-        let Some(refusal) = Refusal::of(error) else { return };
+        let Some(refusal) = Refusal::from_io_error(error) else { return };
         if !self.warnings.is_due(&name, Instant::now()) {
             return;
         }
@@ -291,7 +291,7 @@ impl Server {
         let mut changes = self.identity.changes();
         loop {
             let trusted = self.identity.current().trusted.clone();
-            let verified = Chain::of(certificates).and_then(|chain| trusted.verify_timeless(&chain));
+            let verified = Chain::parse(certificates).and_then(|chain| trusted.verify_timeless(&chain));
             match verified {
                 Err(rustls::Error::InvalidCertificate(CertificateError::Revoked)) => return true,
                 Err(_) if !trusted.trust().authorities.is_empty() => return false,

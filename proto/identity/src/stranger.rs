@@ -79,7 +79,7 @@ fn is_voter(
     authorities: &[&CertificateDer<'_>],
 ) -> bool {
     let signs = |authority: &&CertificateDer<'_>| {
-        let trusted = Trusted::of((*authority).clone().into_owned(), Trust::default());
+        let trusted = Trusted::from_authority((*authority).clone().into_owned(), Trust::default());
         trusted.is_ok_and(|trusted| trusted.verify_timeless(&Chain { first, others }).is_ok())
     };
     subject(first).is_ok_and(|it| it.name.role == Role::ControlPlane) && authorities.iter().any(signs)

@@ -31,10 +31,13 @@ pub struct BadTrust;
 impl Trusted {
     /// `authority`, in PEM, counts unless `trust` names others.
     pub fn new(authority: &str, trust: Trust) -> Result<Self, BadTrust> {
-        Self::of(CertificateDer::from_pem_slice(authority.as_bytes()).map_err(|_| BadTrust)?, trust)
+        Self::from_authority(
+            CertificateDer::from_pem_slice(authority.as_bytes()).map_err(|_| BadTrust)?,
+            trust,
+        )
     }
 
-    pub(crate) fn of(authority: CertificateDer<'static>, trust: Trust) -> Result<Self, BadTrust> {
+    pub(crate) fn from_authority(authority: CertificateDer<'static>, trust: Trust) -> Result<Self, BadTrust> {
         let named = trust.authorities.iter().map(|pem| CertificateDer::from_pem_slice(pem.as_bytes()));
         let named = named.collect::<Result<Vec<_>, _>>().map_err(|_| BadTrust)?;
         let authorities = if named.is_empty() { vec![authority] } else { named };
@@ -57,7 +60,7 @@ impl Trusted {
     /// With all that `other` adds. `None` if that is nothing.
     pub(crate) fn merged(&self, other: &Trust) -> Result<Option<Self>, BadTrust> {
         let merged = self.trust.merged(other);
-        (merged != self.trust).then(|| Self::of(self.signer().clone(), merged)).transpose()
+        (merged != self.trust).then(|| Self::from_authority(self.signer().clone(), merged)).transpose()
     }
 
     pub fn trust(&self) -> &Trust {
@@ -106,7 +109,7 @@ impl Trusted {
     /// The authority that has signed a certificate.
     pub(crate) fn issuer(&self, chain: &Chain<'_>) -> Option<&CertificateDer<'static>> {
         self.authorities.iter().find(|authority| {
-            Self::of((*authority).clone(), Trust::default())
+            Self::from_authority((*authority).clone(), Trust::default())
                 .is_ok_and(|one| one.verify_timeless(chain).is_ok())
         })
     }
@@ -128,7 +131,7 @@ pub(crate) struct Chain<'a> {
 }
 
 impl<'a> Chain<'a> {
-    pub(crate) fn of(certificates: &'a [CertificateDer<'a>]) -> Result<Self, rustls::Error> {
+    pub(crate) fn parse(certificates: &'a [CertificateDer<'a>]) -> Result<Self, rustls::Error> {
         let (first, others) = certificates.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
         Ok(Self { first, others })
     }

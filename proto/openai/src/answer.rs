@@ -136,7 +136,7 @@ impl Assembler {
                         refusal: (!self.refusal.is_empty()).then_some(&self.refusal),
                         tool_calls: self.tool_calls.into_values().collect(),
                     },
-                    logprobs: self.logprobs.as_ref().map(Joined::of_chat),
+                    logprobs: self.logprobs.as_ref().map(Joined::for_chat),
                     finish_reason,
                 }],
                 usage,
@@ -149,7 +149,7 @@ impl Assembler {
                 choices: [WholeCompletionChoice {
                     index: 0,
                     text: &self.text,
-                    logprobs: self.logprobs.as_ref().map(Joined::of_completion),
+                    logprobs: self.logprobs.as_ref().map(Joined::for_completion),
                     finish_reason,
                 }],
                 usage,

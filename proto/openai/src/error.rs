@@ -128,7 +128,7 @@ pub(crate) fn parse<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, BadRequ
 
 /// The same, and the body's outline from the pass that checks its depth.
 pub(crate) fn parse_outlined<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<(T, Outline), BadRequest> {
-    let outline = Outline::of(json);
+    let outline = Outline::from_body(json);
     Ok((parse_scanned(json, outline.flaw)?, outline))
 }
 

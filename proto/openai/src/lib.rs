@@ -53,7 +53,7 @@ impl Endpoint {
         }
     }
 
-    pub fn of_path(path: &str) -> Option<Self> {
+    pub fn from_path(path: &str) -> Option<Self> {
         [Self::Chat, Self::Completions].into_iter().find(|endpoint| endpoint.path() == path)
     }
 

@@ -100,11 +100,11 @@ impl Joined {
         [content, tokens, token_logprobs, top_logprobs, text_offset].iter().map(|list| list.len()).sum()
     }
 
-    pub(crate) fn of_chat(&self) -> Box<RawValue> {
+    pub(crate) fn for_chat(&self) -> Box<RawValue> {
         raw(format!(r#"{{"content":[{}],"refusal":null}}"#, self.content))
     }
 
-    pub(crate) fn of_completion(&self) -> Box<RawValue> {
+    pub(crate) fn for_completion(&self) -> Box<RawValue> {
         let Self { tokens, token_logprobs, top_logprobs, text_offset, .. } = self;
         raw(format!(
             r#"{{"tokens":[{tokens}],"token_logprobs":[{token_logprobs}],"top_logprobs":[{top_logprobs}],"text_offset":[{text_offset}]}}"#

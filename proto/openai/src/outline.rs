@@ -72,7 +72,7 @@ enum Within {
 
 impl Outline {
     /// Accepts any bytes. The result means something only for a valid request.
-    pub fn of(body: &[u8]) -> Self {
+    pub fn from_body(body: &[u8]) -> Self {
         Self::scan(body, Strings::Unchecked)
     }
 
@@ -251,10 +251,10 @@ mod tests {
         let second = r#", {"content":"\"assistant\"","role" : "assistant"}, {"role":"tool","content":""}"#;
         let body =
             |turns: usize| format!(r#"{first}{}], "tools":[{{"a":"assistant"}}]}}"#, second.repeat(turns));
-        let end = |turns| Outline::of(body(turns).as_bytes()).prompt.end;
+        let end = |turns| Outline::from_body(body(turns).as_bytes()).prompt.end;
         assert_eq!(end(0), first.len());
-        assert_eq!(Outline::of(body(2).as_bytes()).turn_ends, [end(0), end(1)]);
-        let long = Outline::of(body(100).as_bytes()).turn_ends;
+        assert_eq!(Outline::from_body(body(2).as_bytes()).turn_ends, [end(0), end(1)]);
+        let long = Outline::from_body(body(100).as_bytes()).turn_ends;
         assert_eq!((long.len(), long[0], long[TURNS_MAX - 1]), (TURNS_MAX, end(0), end(99)));
     }
 
@@ -263,7 +263,7 @@ mod tests {
         for (body, prompt) in
             [(r#"{"prompt":"a b","n":1}"#, r#""a b""#), (r#"{"prompt":[[1],[2]]}"#, "[[1],[2]")]
         {
-            assert_eq!(&body[Outline::of(body.as_bytes()).prompt], prompt);
+            assert_eq!(&body[Outline::from_body(body.as_bytes()).prompt], prompt);
         }
     }
 
@@ -275,21 +275,25 @@ mod tests {
             (r#"{"prompt_cache_key":null,"model":"m","session_id":["s"]}"#, None),
             (r#"{"input":[{"prompt_cache_key":"k"}],"tool":{"user_id":"u"},"metadata":"m"}"#, None),
         ] {
-            assert_eq!(Outline::of(body.as_bytes()).session.map(|text| &body[text]), session, "{body}");
+            assert_eq!(
+                Outline::from_body(body.as_bytes()).session.map(|text| &body[text]),
+                session,
+                "{body}"
+            );
         }
     }
 
     #[test]
     fn fields_are_found_whatever_their_values() {
         let body = r#" { "a" : [{"b":1}] , "\u0063":-1.5e3,"d":"}","e":{ },"f":null } "#;
-        let fields = Outline::of(body.as_bytes()).fields;
+        let fields = Outline::from_body(body.as_bytes()).fields;
         let found = fields
             .iter()
             .map(|it| format!("{}={}", it.name(body.as_bytes()).escape_ascii(), &body[it.value.clone()]));
         assert_eq!(Vec::from_iter(found), [r#"a=[{"b":1}]"#, "c=-1.5e3", r#"d="}""#, "e={ }", "f=null"]);
-        assert_eq!(Outline::of(br#"["a",{"b":1}]"#).fields, []);
+        assert_eq!(Outline::from_body(br#"["a",{"b":1}]"#).fields, []);
         let many = format!("{{{}\"z\":0}}", r#""a":0,"#.repeat(9_000));
-        assert_eq!(Outline::of(many.as_bytes()).fields.len(), FIELDS_MAX + 1);
+        assert_eq!(Outline::from_body(many.as_bytes()).fields.len(), FIELDS_MAX + 1);
     }
 
     #[test]
@@ -301,14 +305,14 @@ mod tests {
             (r#"{"\u0063ontent":[{"image_url":"a"}]}"#, true),
         ] {
             let body = format!(r#"{{"tools":[{{"content":[{{}}]}}],"messages":[{message}]}}"#);
-            assert_eq!(Outline::of(body.as_bytes()).has_media, has_media, "{message}");
+            assert_eq!(Outline::from_body(body.as_bytes()).has_media, has_media, "{message}");
         }
     }
 
     proptest! {
         #[test]
         fn positions_lie_in_any_body(body in r#"([\[\]{}:,"\\]|"messages":|"prompt":|"assistant"|"session_id":){0,30}"#) {
-            let Outline { prompt, session, turn_ends, .. } = Outline::of(body.as_bytes());
+            let Outline { prompt, session, turn_ends, .. } = Outline::from_body(body.as_bytes());
             prop_assert!([prompt].into_iter().chain(session).all(|range| body.get(range).is_some()));
             prop_assert!(turn_ends.iter().all(|end| *end <= body.len()));
         }

@@ -178,7 +178,7 @@ impl Reader {
         let bit = 1 << choice.index().min((u128::BITS - 1).into());
         self.begun |= bit;
         let Some(reason) = choice.finish_reason() else { return Ok(false) };
-        let finish = Finish::of(&reason);
+        let finish = Finish::from_reason(&reason);
         if let Some(Finish::GaveUp(cause)) = finish {
             return Err(Box::new(ServerError::gave_up(&reason, cause)).into());
         }

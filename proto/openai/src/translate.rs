@@ -125,7 +125,7 @@ impl Translation {
                 .end(&mut |piece| writer.add(piece, out))
                 .and_then(|end| writer.finish(end, out))
                 .map_err(broken),
-            _ if data.starts_with(b"{\"error\"") => Err(ErrorObject::of_engine(data)),
+            _ if data.starts_with(b"{\"error\"") => Err(ErrorObject::from_engine(data)),
             _ => reader.chunk(data, &mut |piece| writer.add(piece, out)).map_err(broken),
         };
         self.has_ended = data == DONE || read.is_err();

@@ -55,7 +55,7 @@ pub enum Demand {
 }
 
 impl Demand {
-    fn of(tool_choice: &RawValue) -> Self {
+    fn from_tool_choice(tool_choice: &RawValue) -> Self {
         let choice: Value = serde_json::from_str(tool_choice.get()).unwrap_or_default();
         match choice.as_str().or(choice["type"].as_str()) {
             Some("none") => Self::NoCall,
@@ -67,11 +67,11 @@ impl Demand {
 
 impl RequestView {
     pub fn parse(body: &[u8]) -> Result<Self, BadRequest> {
-        Self::of(body, Outline::of(body))
+        Self::with_outline(body, Outline::from_body(body))
     }
 
     /// The same for a body whose outline is known, like that of a translation.
-    pub fn of(body: &[u8], outline: Outline) -> Result<Self, BadRequest> {
+    pub fn with_outline(body: &[u8], outline: Outline) -> Result<Self, BadRequest> {
         let settings = outline.flaw.is_none().then(|| settings(body, &outline));
         let wire: Wire<'_> = match settings.as_deref().map(serde_json::from_slice) {
             Some(Ok(wire)) => wire,
@@ -94,7 +94,11 @@ impl RequestView {
             limit: max_tokens,
             has_completion_limit: wire.max_completion_tokens.is_some(),
             has_stream_options: wire.stream_options.is_some(),
-            demand: wire.tool_choice.filter(|_| !wire.tools.is_empty()).map(Demand::of).unwrap_or_default(),
+            demand: wire
+                .tool_choice
+                .filter(|_| !wire.tools.is_empty())
+                .map(Demand::from_tool_choice)
+                .unwrap_or_default(),
             may_pause: may_think || !wire.tools.is_empty() || !wire.functions.is_empty(),
             has_media: outline.has_media,
         };

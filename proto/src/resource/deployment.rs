@@ -29,7 +29,7 @@ impl TryFrom<v1::Deployment> for Deployment {
     fn try_from(wire: v1::Deployment) -> Result<Self, BadMessage> {
         let engine = engine(wire.engine)?;
         let (model, version) = (parse("model", &wire.model)?, parse("version", &wire.version)?);
-        let has_version = engine.kind.stock().is_none() || version != ModelVersion::of_servers(&model);
+        let has_version = engine.kind.stock().is_none() || version != ModelVersion::for_servers(&model);
         Ok(Self {
             model,
             version: has_version.then_some(version),

@@ -64,12 +64,12 @@ impl TryFrom<v1::Version> for Version {
             origin: wire.origin,
             prefetch: parse_all("prefetch", &wire.prefetch)?,
             price: wire.price.map(|price| Price {
-                input: PerMillion::of_parts(price.input_nanos_per_token, price.input_picos),
-                cached_input: PerMillion::of_parts(
+                input: PerMillion::from_parts(price.input_nanos_per_token, price.input_picos),
+                cached_input: PerMillion::from_parts(
                     price.cached_input_nanos_per_token,
                     price.cached_input_picos,
                 ),
-                output: PerMillion::of_parts(price.output_nanos_per_token, price.output_picos),
+                output: PerMillion::from_parts(price.output_nanos_per_token, price.output_picos),
             }),
             engine: wire.engine.map(engine).transpose().map_err(|bad| bad.within("engine"))?,
             files: each("files", wire.files, file)?.into_iter().collect(),

@@ -6,7 +6,7 @@ pub struct Month(pub u32);
 
 impl Month {
     /// The month of a day, which is counted since 1970.
-    pub fn of(day: u64) -> Self {
+    pub fn containing(day: u64) -> Self {
         let day = day.min(DAYS_MAX) + DAYS_TO_1970;
         let era = day / DAYS_OF_400_YEARS;
         let in_era = day % DAYS_OF_400_YEARS;
@@ -47,11 +47,11 @@ mod tests {
 
     #[test]
     fn each_day_is_in_its_month() {
-        assert_eq!((Month::of(0), Month(12 * 1970).first_day()), (Month(12 * 1970), 0));
+        assert_eq!((Month::containing(0), Month(12 * 1970).first_day()), (Month(12 * 1970), 0));
         // 29 February and 1 March 2024.
-        assert_eq!([19_782, 19_783].map(Month::of), [Month(12 * 2024 + 1), Month(12 * 2024 + 2)]);
+        assert_eq!([19_782, 19_783].map(Month::containing), [Month(12 * 2024 + 1), Month(12 * 2024 + 2)]);
         for day in (0..200_000).chain([u64::MAX]) {
-            let month = Month::of(day);
+            let month = Month::containing(day);
             assert!((month.first_day()..month.next().first_day()).contains(&day.min(DAYS_MAX)), "{day}");
         }
         assert_eq!(Month(0).first_day(), 0);

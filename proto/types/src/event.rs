@@ -15,7 +15,7 @@ use std::str::FromStr;
 pub struct PrefixHash([u8; 8]);
 
 impl PrefixHash {
-    pub fn of_prompt(ids: &[u32]) -> Self {
+    pub fn from_prompt(ids: &[u32]) -> Self {
         let mut hasher = blake3::Hasher::new();
         for id in ids {
             hasher.update(&id.to_le_bytes());
@@ -165,7 +165,7 @@ mod tests {
         let bytes: Vec<u8> = prompt.iter().flat_map(|id| id.to_le_bytes()).collect();
         let h0 = blake3::hash(&bytes);
         let h1 = blake3::hash(&[&h0.as_bytes()[..8], &9u32.to_le_bytes()].concat());
-        let mut stream = StreamPosition::start(PrefixHash::of_prompt(&prompt));
+        let mut stream = StreamPosition::start(PrefixHash::from_prompt(&prompt));
         let event = stream.release(vec![9]);
         assert_eq!(event.hash.0, h1.as_bytes()[..8]);
         assert_eq!(event.to_string(), format!("1:9:{}", event.hash));
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn an_event_without_tokens_keeps_the_position() {
-        let mut stream = StreamPosition::start(PrefixHash::of_prompt(&[]));
+        let mut stream = StreamPosition::start(PrefixHash::from_prompt(&[]));
         let text = stream.release(vec![]).to_string();
         assert!(text.starts_with("0::"), "{text}");
         assert_eq!(text.parse::<EventId>().unwrap().token_ids, Vec::<u32>::new());
@@ -182,7 +182,7 @@ mod tests {
     proptest! {
         #[test]
         fn ids_round_trip(position: u64, token_ids: Vec<u32>, seed: Vec<u32>) {
-            let event = EventId { position, token_ids, hash: PrefixHash::of_prompt(&seed) };
+            let event = EventId { position, token_ids, hash: PrefixHash::from_prompt(&seed) };
             prop_assert_eq!(event.to_string().parse::<EventId>(), Ok(event));
         }
 
@@ -197,7 +197,7 @@ mod tests {
             at in any::<prop::sample::Index>(),
             fault in 0..3,
         ) {
-            let start = StreamPosition::start(PrefixHash::of_prompt(&[1, 2]));
+            let start = StreamPosition::start(PrefixHash::from_prompt(&[1, 2]));
             let mut engine = start;
             let mut events: Vec<EventId> = tokens.into_iter().map(|ids| engine.release(ids)).collect();
             let at = at.index(events.len() - 1);

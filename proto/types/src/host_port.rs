@@ -21,7 +21,7 @@ pub struct BadHostPort;
 
 impl HostPort {
     /// `host` is an IP address or a host name.
-    pub fn of(host: &str, port: u16) -> Option<Self> {
+    pub fn from_parts(host: &str, port: u16) -> Option<Self> {
         match host.parse() {
             Ok(ip) => Some(Self::Address(SocketAddr::new(ip, port))),
             Err(_) => format!("{host}:{port}").parse().ok(),

@@ -54,16 +54,16 @@ impl Money {
 
 impl PerMillion {
     /// One unit of the currency per token: far above any price, and a request of 18 billion tokens still fits.
-    pub const MOST: Self = Self::of_nanos(1_000_000_000);
+    pub const MOST: Self = Self::from_nanos(1_000_000_000);
     /// A millionth of a millionth is a trillionth.
     const PLACES: usize = 6;
 
-    pub const fn of_nanos(nanos: u64) -> Self {
-        Self::of_parts(nanos, 0)
+    pub const fn from_nanos(nanos: u64) -> Self {
+        Self::from_parts(nanos, 0)
     }
 
     /// Prices are stored as whole nanos, which is all that the first release had, and the picos beyond them.
-    pub const fn of_parts(nanos: u64, picos: u32) -> Self {
+    pub const fn from_parts(nanos: u64, picos: u32) -> Self {
         Self(nanos.saturating_mul(PICOS_PER_NANO).saturating_add(picos as u64))
     }
 
@@ -222,7 +222,7 @@ mod tests {
         for huge in ["18446744073.709551616", "99999999999999999999999999"] {
             assert_eq!(huge.parse::<Money>(), Err(BadAmount::TooLarge), "{huge}");
         }
-        assert_eq!("0.15".parse(), Ok(PerMillion::of_nanos(150)));
+        assert_eq!("0.15".parse(), Ok(PerMillion::from_nanos(150)));
         assert_eq!("0.0000001".parse::<PerMillion>(), Err(BadAmount::Places { most: 6 }));
     }
 

@@ -5,7 +5,7 @@ use crate::access::Digest;
 use crate::{Place, RegionName};
 
 /// The place of a region. `us-east-1` is at the place of `us-east`, unless a cloud has it elsewhere.
-pub fn of(region: &RegionName) -> Place {
+pub fn locate(region: &RegionName) -> Place {
     known(region).unwrap_or_else(|| anywhere(region.as_str()))
 }
 
@@ -21,7 +21,7 @@ pub fn known(region: &RegionName) -> Option<Place> {
 
 /// Follows from the name, so that a region stays in its place.
 fn anywhere(name: &str) -> Place {
-    let Digest([a, b, c, d, ..]) = Digest::of(name.as_bytes());
+    let Digest([a, b, c, d, ..]) = Digest::from_content(name.as_bytes());
     let share = |high, low| f64::from(u16::from_be_bytes([high, low])) / f64::from(u16::MAX);
     let (south, north) = INHABITED_LATITUDES;
     // Two digits are about a kilometre, which is exact enough.
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     fn place(name: &str) -> Place {
-        of(&name.parse().unwrap())
+        locate(&name.parse().unwrap())
     }
 
     #[test]

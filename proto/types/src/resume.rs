@@ -97,7 +97,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn line(token_ids: Vec<u32>) -> ResumeLine {
-        let hash = PrefixHash::of_prompt(&token_ids);
+        let hash = PrefixHash::from_prompt(&token_ids);
         ResumeLine { path: "/v1/completions".to_owned(), token_ids, hash, seed: 7 }
     }
 
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn line_matches_the_protocol() {
         let found = String::from_utf8(line(vec![17, 204]).to_line()).unwrap();
-        let hash = PrefixHash::of_prompt(&[17, 204]);
+        let hash = PrefixHash::from_prompt(&[17, 204]);
         let expected =
             r#"{"path":"/v1/completions","position":2,"token_ids":[17,204],"hash":"HASH","seed":7}"#;
         assert_eq!(found, expected.replace("HASH", &hash.to_string()) + "\n");

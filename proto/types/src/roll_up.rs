@@ -127,7 +127,7 @@ pub struct BadDimension;
 pub const UNKNOWN: &str = "unknown";
 
 impl Sums {
-    pub fn of_request(
+    pub fn for_request(
         price: Option<Price>,
         prompt_tokens: u64,
         cached_tokens: u64,

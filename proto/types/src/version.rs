@@ -32,7 +32,7 @@ impl ModelVersion {
 
     /// The version of a model that is served only by servers without a region agent. Their manifest is unknown, so this
     /// is derived from the model's name. No real manifest has this digest.
-    pub fn of_servers(model: &ModelName) -> Self {
+    pub fn for_servers(model: &ModelName) -> Self {
         Self(blake3::derive_key("rhumb 2026 version of a model at openai nodes", model.as_str().as_bytes()))
     }
 }

@@ -148,7 +148,7 @@ pub(super) fn request(tried: &[u16]) -> SlotRequest {
     }
 }
 
-fn of(tenant: &str) -> SlotRequest {
+fn request_from(tenant: &str) -> SlotRequest {
     SlotRequest { tenant: Some(tenant.parse().unwrap()), ..request(&[]) }
 }
 
@@ -204,13 +204,13 @@ fn requests_of_one_tenant_are_first_come_first_served_and_bounded() {
 #[test]
 fn the_tenant_that_was_served_least_is_next() {
     let mut node = TestNode::with_replicas(1);
-    let (greedy, _) = node.start(of("greedy"));
-    node.start(of("modest"));
-    let [first, second] = ["greedy", "modest"].map(|tenant| node.wait(of(tenant)));
+    let (greedy, _) = node.start(request_from("greedy"));
+    node.start(request_from("modest"));
+    let [first, second] = ["greedy", "modest"].map(|tenant| node.wait(request_from(tenant)));
     // Both prompts were estimated at 5 tokens. A token of an answer counts twice.
     node.relayed(greedy, 10);
     assert_eq!(node.end_oldest(0), starts(second, 0));
-    let third = node.wait(of("modest"));
+    let third = node.wait(request_from("modest"));
     node.dispatch.prompt_counted(version(), second, 21, node.now);
     assert_eq!(node.end(second), starts(first, 0), "25 tokens against 26");
     assert_eq!(node.end(first), starts(third, 0));
@@ -221,15 +221,15 @@ fn a_tenant_with_one_long_stream_gets_no_more_than_the_head_start() {
     let mut node = TestNode { dispatch: Dispatch::new(90), ..TestNode::without_replicas() };
     node.set_versions(&BTreeSet::from([version()]));
     node.replica_ready(0);
-    node.start(of("light"));
+    node.start(request_from("light"));
     for _ in 0..100 {
-        let (ticket, _) = node.start(of("heavy"));
+        let (ticket, _) = node.start(request_from("heavy"));
         node.relayed(ticket, 10);
         node.end(ticket);
     }
-    let (mut running, _) = node.start(of("heavy"));
-    (0..50).for_each(|_| _ = node.wait(of("light")));
-    let heavy = node.wait(of("heavy"));
+    let (mut running, _) = node.start(request_from("heavy"));
+    (0..50).for_each(|_| _ = node.wait(request_from("light")));
+    let heavy = node.wait(request_from("heavy"));
     let before = (0..50).take_while(|_| {
         node.relayed(running, 10);
         let [Action::Start { ticket, .. }] = node.end(running)[..] else { panic!("a slot is free") };
@@ -258,9 +258,11 @@ fn endless_requests_of_one_tenant_leave_room_for_the_next() {
     let now = Monotonic::default();
     dispatch.set_versions(&BTreeSet::from([version()]), now);
     dispatch.replica_ready(version(), &replica(0), Capacity { slots: 1, ..CAPACITY }, now);
-    assert!(matches!(dispatch.request(of("greedy"), now).0, Decision::Start(..)));
+    assert!(matches!(dispatch.request(request_from("greedy"), now).0, Decision::Start(..)));
     let mut waiting = |tenant: &str| {
-        (0..100).filter(|_| matches!(dispatch.request(of(tenant), now).0, Decision::Wait(..))).count()
+        (0..100)
+            .filter(|_| matches!(dispatch.request(request_from(tenant), now).0, Decision::Wait(..)))
+            .count()
     };
     // Each tenant gets at most twice what is left, and keeps it when others come.
     assert_eq!([waiting("greedy"), waiting("second"), waiting("third")], [61, 20, 7]);
@@ -461,16 +463,16 @@ fn a_full_class_keeps_no_other_class_out() {
 fn slots_are_reserved_for_recently_active_tenants_with_less() {
     let mut node = TestNode::without_replicas();
     node.dispatch.replica_ready(version(), &replica(0), Capacity { slots: 8, ..CAPACITY }, node.now);
-    let (modest, _) = node.start(of("modest"));
+    let (modest, _) = node.start(request_from("modest"));
     assert_eq!(node.end(modest), []);
-    let greedy: Vec<_> = (0..6).map(|_| node.start(of("greedy")).0).collect();
-    let waits = node.wait(of("greedy"));
-    let (first, _) = node.start(of("modest"));
-    let (_, _) = node.start(of("modest"));
+    let greedy: Vec<_> = (0..6).map(|_| node.start(request_from("greedy")).0).collect();
+    let waits = node.wait(request_from("greedy"));
+    let (first, _) = node.start(request_from("modest"));
+    let (_, _) = node.start(request_from("modest"));
     assert_eq!(node.end(first), [], "reserved again");
     assert_eq!(node.end(greedy[0]), [], "two are reserved");
     assert_eq!(node.end(greedy[1]), starts(waits, 0));
-    let waits = node.wait(of("greedy"));
+    let waits = node.wait(request_from("greedy"));
     node.advance(Duration::from_secs(120));
     assert_eq!(node.end(greedy[2])[..1], starts(waits, 0), "no other tenant was active recently");
 }
@@ -552,7 +554,7 @@ proptest! {
                     let alike = queue.iter().filter(|(.., other)| other.is_resume() == kind.is_resume()).count();
                     let request = match kind {
                         Kind::Resume(class) => resume(class),
-                        Kind::New { tenant } => of(&format!("t{tenant}")),
+                        Kind::New { tenant } => request_from(&format!("t{tenant}")),
                     };
                     match dispatch.request(SlotRequest { tried: tried.clone(), ..request }, now).0 {
                         Decision::Start(ticket, replica) => {

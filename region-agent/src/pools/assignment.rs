@@ -93,7 +93,7 @@ fn group_flags(engine: Engine, size: usize, rank: usize, leader: SocketAddr) -> 
 /// another name.
 fn rendezvous_port(replica: &NodeName) -> u16 {
     // SGLang also uses the ports after it.
-    FIRST_PORT + u16::from(Digest::of(replica.as_str().as_bytes()).0[0] % 50) * 10
+    FIRST_PORT + u16::from(Digest::from_content(replica.as_str().as_bytes()).0[0] % 50) * 10
 }
 
 /// PyTorch's default.

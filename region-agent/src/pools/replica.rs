@@ -135,7 +135,7 @@ impl Replica {
 
     async fn with_files(&self, launch: Launch) -> Result<(Launch, Option<Lease>), String> {
         let (Stock { model, version, .. }, files) = (&*self.stock, &self.host.node.files);
-        if *version == ModelVersion::of_servers(model) {
+        if *version == ModelVersion::for_servers(model) {
             return Ok((launch, None));
         }
         // Without the path, vLLM would serve a model of its own choice.

@@ -25,7 +25,7 @@ pub(super) fn start(
     ip: IpAddr,
     log: &Path,
 ) -> io::Result<Process> {
-    let settings = Digest::of(proto::json::text(&(command, &launch.args, &launch.env)).as_bytes());
+    let settings = Digest::from_content(proto::json::text(&(command, &launch.args, &launch.env)).as_bytes());
     let purpose = Purpose::Server { name: name.clone(), settings };
     if let Some(adopted) = processes.adopt(&purpose) {
         return Ok(adopted);

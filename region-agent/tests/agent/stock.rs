@@ -38,7 +38,7 @@ fn pool(replicas: &[(&str, &[&str])]) -> Resource {
     let replicas = replicas
         .iter()
         .map(|(name, nodes)| json!({"name": name, "state": "active", "spec": 0, "nodes": nodes}));
-    let version = ModelVersion::of_servers(&"tiny".parse().unwrap());
+    let version = ModelVersion::for_servers(&"tiny".parse().unwrap());
     let spec = json!({"id": 0, "version": version, "source": "", "engine": {"kind": "vllm"}, "needs": {}});
     let pool = json!({"pool": "us-east/tiny", "specs": [spec], "replicas": replicas.collect::<Vec<_>>()});
     Resource::Pool(serde_json::from_value(pool).unwrap())

@@ -37,7 +37,7 @@ impl Digests {
         Self { directory, unsaved: Arc::default() }
     }
 
-    pub fn of(&self, path: &Path) -> io::Result<ModelVersion> {
+    pub fn digest(&self, path: &Path) -> io::Result<ModelVersion> {
         self.with_progress(path, &|_| ())
     }
 
@@ -62,7 +62,7 @@ impl Digests {
     /// The digest, unless that takes long or fails.
     pub(crate) fn quickly(&self, path: &Path) -> Option<ModelVersion> {
         let state = path.metadata().ok()?;
-        if state.len() < BIG_BYTES { self.of(path).ok() } else { self.kept(&state) }
+        if state.len() < BIG_BYTES { self.digest(path).ok() } else { self.kept(&state) }
     }
 
     /// Saves a digest that is already known, such as that of a download.
@@ -141,10 +141,10 @@ mod tests {
         let path = here.path().join("weights");
         let digests = Digests::below(Some(here.path().join("digests")));
         File::create(&path).unwrap().set_len(BIG_BYTES).unwrap();
-        let first = digests.of(&path).unwrap();
+        let first = digests.digest(&path).unwrap();
         assert_eq!(first, digest(&path));
         digests.remember(&path, OTHER);
-        assert_eq!(digests.of(&path).unwrap(), OTHER);
+        assert_eq!(digests.digest(&path).unwrap(), OTHER);
 
         // Another file of the same size and age in its place.
         let modified = path.metadata().unwrap().modified().unwrap();
@@ -152,7 +152,7 @@ mod tests {
         content[7] = 1;
         std::fs::write(&path, content).unwrap();
         File::options().write(true).open(&path).unwrap().set_modified(modified).unwrap();
-        let second = digests.of(&path).unwrap();
+        let second = digests.digest(&path).unwrap();
         assert!(second != first && second == digest(&path));
     }
 
@@ -164,7 +164,7 @@ mod tests {
         let unwritable = Digests::below(Some(path.join("digests")));
         for (digests, expected) in [(Digests::below(None), digest(&path)), (unwritable, OTHER)] {
             digests.remember(&path, OTHER);
-            assert_eq!(digests.of(&path).unwrap(), expected);
+            assert_eq!(digests.digest(&path).unwrap(), expected);
         }
     }
 }

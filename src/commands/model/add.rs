@@ -58,7 +58,7 @@ pub struct Add {
 
 impl Add {
     pub async fn run(self) -> anyhow::Result<()> {
-        let place = self.source.as_deref().map(Place::of).transpose()?;
+        let place = self.source.as_deref().map(Place::parse).transpose()?;
         let (cluster, new, local) = match (self.engine(), place, &self.name) {
             (Some(engine), place, _) => self.stock(engine, place).await?,
             (None, Some(place), _) => self.built_in(place).await?,
@@ -93,7 +93,7 @@ impl Add {
     async fn built_in(&self, place: Place) -> anyhow::Result<(Cluster, NewVersion, Option<PathBuf>)> {
         self.allow_in_place(!place.is_bucket())?;
         // An engine would also reject bad files, but only after they are deployed.
-        let (version, mut files) = files::of_built_in(place).await?;
+        let (version, mut files) = files::built_in_version(place).await?;
         let cluster = self.at.connect().await?;
         if self.in_place
             || !files.source.is_empty() && model::cluster_version(&cluster).await? < ClusterVersion::ROLLS_OUT
@@ -114,7 +114,7 @@ impl Add {
         let required = model::cluster_version(&cluster).await?.require(ClusterVersion::ROLLS_OUT);
         required.map_err(|needs| operator::Error::NeedsUpgrade(format!("`--engine` {needs}")))?;
         let mut files = match (place, &self.from) {
-            (Some(place), _) => files::of_stock(place, &engine, &self.include, self.in_place).await?,
+            (Some(place), _) => files::stock_version(place, &engine, &self.include, self.in_place).await?,
             (None, Some(from)) => {
                 let Version { source, origin, files, .. } =
                     model::version(&cluster, &self.model, from).await?;

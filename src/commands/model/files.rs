@@ -32,13 +32,13 @@ pub struct Files {
 }
 
 impl Place {
-    pub fn of(path: &Path) -> anyhow::Result<Self> {
+    pub fn parse(path: &Path) -> anyhow::Result<Self> {
         match path.to_str() {
             Some(url) if url.contains("://") => Ok(Self::Remote(url.parse()?)),
             _ if path.is_file() && path.extension().is_some_and(|kind| kind == "gguf") => {
                 Ok(Self::Local(path.into()))
             }
-            _ => Ok(match Source::of(path)? {
+            _ => Ok(match Source::parse(path)? {
                 Source::Directory(directory) => Self::Local(directory),
                 Source::Hub(model) => Self::Remote(Origin::Hub(model)),
             }),
@@ -64,13 +64,13 @@ impl fmt::Display for Place {
 }
 
 /// Downloads nothing large from a hub, which knows the digests.
-pub async fn of_stock(
+pub async fn stock_version(
     place: Place,
     engine: &VersionEngine,
     include: &[String],
     in_place: bool,
 ) -> anyhow::Result<Files> {
-    let (settings, context) = (Settings::of_this_process(), format!("cannot use the model {place}"));
+    let (settings, context) = (Settings::from_environment(), format!("cannot use the model {place}"));
     let found = async {
         let listing = match place {
             Place::Local(path) => Listing::local(&path, settings.digests())?,
@@ -100,7 +100,7 @@ pub async fn of_stock(
 }
 
 /// The manifest follows from the content of the files, so they are downloaded.
-pub async fn of_built_in(place: Place) -> anyhow::Result<(ModelVersion, Files)> {
+pub async fn built_in_version(place: Place) -> anyhow::Result<(ModelVersion, Files)> {
     let source = match &place {
         Place::Local(path) if path.is_file() => {
             bail!("the built-in engine cannot run GGUF; add `--engine llama.cpp`")
@@ -124,7 +124,7 @@ pub async fn of_built_in(place: Place) -> anyhow::Result<(ModelVersion, Files)> 
 }
 
 async fn in_bucket(origin: Origin) -> anyhow::Result<(ModelVersion, Files)> {
-    let settings = Settings::of_this_process();
+    let settings = Settings::from_environment();
     let listing = Listing::remote(origin, &settings).await?;
     let names: Vec<String> = listing.names.iter().filter(|name| folder::may_belong(name)).cloned().collect();
     // The directory for temporary files is often in memory.

@@ -75,7 +75,7 @@ impl Inspector<'_> {
         let response =
             probe.send(server.clone()).await.map_err(|error| Error::Unreachable(url.clone(), error))?;
         let (status, body) = (response.status().as_u16(), response.into_body());
-        match stock::condition::of_error(status, &body) {
+        match stock::condition::from_error(status, &body) {
             Some(Condition::WrongKey) if self.key.is_none() => Err(Error::NoKey(url.clone(), status)),
             Some(Condition::WrongKey) => Err(Error::WrongKey(url.clone(), status)),
             None if matches!(status, 429 | 503) => Err(Error::Busy(url.clone(), status)),

@@ -135,7 +135,7 @@ impl Reconcile {
                 continue;
             }
             revision = usage.revision;
-            let ledger = Counted::of_ledger(usage);
+            let ledger = Counted::from_ledger(usage);
             found.extend(differences(&ledger, &counted));
             in_ledger.add(&ledger.total());
             in_raw.add(&counted.total());
@@ -159,7 +159,7 @@ impl Reconcile {
 }
 
 impl Counted {
-    fn of_ledger(usage: metering::Usage) -> Self {
+    fn from_ledger(usage: metering::Usage) -> Self {
         let mut counted = Self::default();
         for (group, sums) in usage.groups {
             let Group { hour: Some(hour), tenant: Some(tenant), version: Some(version), model, .. } = group
@@ -182,7 +182,7 @@ impl Counted {
             // As edges send it to the ledger.
             Item::Tally(Tally { of: None, .. }) => {
                 let model: ModelName = UNKNOWN.parse().expect("a fixed name");
-                let version = ModelVersion::of_servers(&model);
+                let version = ModelVersion::for_servers(&model);
                 self.models.entry(version).or_default().insert(model.into());
                 (UNKNOWN.parse().expect("a fixed name"), version)
             }
@@ -350,9 +350,9 @@ mod tests {
             outcome: Outcome::Complete,
             resumed: 0,
             price: Some(Price {
-                input: PerMillion::of_nanos(3),
-                cached_input: PerMillion::of_nanos(1),
-                output: PerMillion::of_nanos(2),
+                input: PerMillion::from_nanos(3),
+                cached_input: PerMillion::from_nanos(1),
+                output: PerMillion::from_nanos(2),
             }),
             witness,
         }
@@ -389,7 +389,7 @@ mod tests {
     }
 
     fn ledger_of(group: Group, sums: Sums) -> Counted {
-        Counted::of_ledger(metering::Usage { groups: vec![(group, sums)], ..metering::Usage::default() })
+        Counted::from_ledger(metering::Usage { groups: vec![(group, sums)], ..metering::Usage::default() })
     }
 
     fn tally() -> Item {
@@ -429,7 +429,7 @@ mod tests {
         let group = Group {
             hour: Some(HOUR),
             tenant: Some("unknown".parse().unwrap()),
-            version: Some(ModelVersion::of_servers(&model)),
+            version: Some(ModelVersion::for_servers(&model)),
             model: Some(model),
             ..Group::default()
         };

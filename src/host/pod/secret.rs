@@ -153,7 +153,7 @@ async fn call(method: Method, path: &str, body: &Value) -> anyhow::Result<Status
         |name| std::env::var(name).with_context(|| format!("{name} is not set; this is not a pod"));
     let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse()?);
     let authority =
-        String::from(HostPort::of(&host, port).context("the address of Kubernetes is malformed")?);
+        String::from(HostPort::from_parts(&host, port).context("the address of Kubernetes is malformed")?);
     let account = Path::new(ACCOUNT);
     let read = |file| fs::read_to_string(account.join(file)).context("cannot read the pod's service account");
     let request = Request::builder()

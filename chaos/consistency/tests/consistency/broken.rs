@@ -34,7 +34,7 @@ async fn first_contradiction(lie: Lie) -> Contradiction {
     let (history, converged) = load.finish(TIMEOUT).await;
     up.wait().unwrap();
     converged.unwrap();
-    let summary = Summary::of(history);
+    let summary = Summary::new(history);
     assert!(!summary.is_good() && summary.verdict.lost.is_empty(), "{summary}");
     summary.verdict.contradictions[0].clone()
 }

@@ -29,8 +29,9 @@ pub async fn cut_power(it: &Making<'_>) -> Bite {
     let (pids, mut rng) = (processes::find(it, None).await?, fastrand::Rng::with_seed(it.order.seed));
     processes::revive_at_end(it);
     // A voter syncs so quickly that it would often have nothing to lose.
-    let voters =
-        Vec::from_iter(it.processes().filter(|it| it.role == Role::ControlPlane).map(|voter| of(it, voter)));
+    let voters = Vec::from_iter(
+        it.processes().filter(|it| it.role == Role::ControlPlane).map(|voter| disk_of(it, voter)),
+    );
     if !voters.is_empty() {
         voters.iter().try_for_each(|disk| disk.slow_down(2 * LOSS_WINDOW))?;
         it.undo(async move { voters.iter().try_for_each(|disk| disk.slow_down(Duration::ZERO)) });
@@ -44,10 +45,10 @@ pub async fn cut_power(it: &Making<'_>) -> Bite {
 }
 
 fn disks(it: &Making<'_>) -> Vec<Disk> {
-    it.processes().map(|process| of(it, process)).collect()
+    it.processes().map(|process| disk_of(it, process)).collect()
 }
 
-pub fn of(it: &Making<'_>, process: &Process) -> Disk {
+pub fn disk_of(it: &Making<'_>, process: &Process) -> Disk {
     Disk::open(it.site.equipment(process).join(DISK))
 }
 

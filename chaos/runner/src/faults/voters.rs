@@ -24,7 +24,7 @@ pub async fn swap_data(it: &Making<'_>, with: Data) -> Bite {
     let (other, own) = (data.with_extension("other"), data.with_extension("own"));
     processes::revive_at_end(it);
     kill(it, [voter]).await?;
-    disks::of(it, voter).settle()?;
+    disks::disk_of(it, voter).settle()?;
     copy(&data, &other)?;
     if with == Data::Copy {
         fs::remove_dir_all(&data)?;
@@ -52,7 +52,7 @@ pub async fn swap_data(it: &Making<'_>, with: Data) -> Bite {
     kill(it, away).await?;
     it.end.run_until_cancelled(sleep(it.order.lasts.0)).await;
     kill(it, present.iter().chain([voter])).await?;
-    disks::of(it, voter).settle()?;
+    disks::disk_of(it, voter).settle()?;
     fs::rename(&data, &own)?;
     fs::rename(&other, &data)?;
     if with == Data::Empty {
@@ -84,7 +84,7 @@ pub async fn replace(it: &Making<'_>) -> Bite {
     kill(it, [voter]).await?;
     let replaced = async {
         let id = eventually(async || add_in_place_of(&operator, old).await).await?;
-        disks::of(it, voter).settle()?;
+        disks::disk_of(it, voter).settle()?;
         write::new_member(&paths, &instance(voter), id)?;
         start(it, [voter])?;
         it.hold().await;

@@ -219,7 +219,7 @@ fn processes(hosts: &Hosts) -> Vec<Process> {
 fn edges(hosts: &Hosts) -> Vec<(String, Option<String>)> {
     let edges = hosts.processes().filter_map(|(host, edge)| {
         let reached = host.public_address.map_or_else(|| host.address.clone(), |public| public.to_string());
-        let address = HostPort::of(&reached, edge.public_port?.try_into().ok()?)?;
+        let address = HostPort::from_parts(&reached, edge.public_port?.try_into().ok()?)?;
         let scheme = if edge.public_certificate_end_unix_ms.is_some() { "https" } else { "http" };
         Some((format!("{scheme}://{address}/v1"), Some(host.name.region.to_string())))
     });

@@ -15,7 +15,7 @@ pub(super) fn judge(
 ) -> Firsthand {
     let mut known = Firsthand::default();
     for host in layout.hosts() {
-        let (state, findings) = of_host(&host, processes, &is_paused);
+        let (state, findings) = check_host(&host, processes, &is_paused);
         known.findings.extend(findings.into_iter().map(|finding| finding.in_region(&host.region)));
         known.regions.insert(host.region, state);
     }
@@ -46,7 +46,7 @@ pub(super) fn judge(
     known
 }
 
-fn of_host(host: &Host, processes: &[Process], is_paused: impl Fn(u32) -> bool) -> (State, Vec<Finding>) {
+fn check_host(host: &Host, processes: &[Process], is_paused: impl Fn(u32) -> bool) -> (State, Vec<Finding>) {
     let region = &host.region;
     let pid = |role: Role| {
         processes.iter().find(|it| it.region == *region && it.role == role.as_str()).map(|it| it.pid)

@@ -162,8 +162,8 @@ mod tests {
 
     /// As it stands on a terminal, a minute after everything was well.
     fn shown(layout: &Layout, faults: &Trouble, width: usize, height: usize) -> String {
-        let well = Frame::of(samples::measurement(layout, 60, &Trouble::default()), None);
-        let mut frame = Frame::of(samples::measurement(layout, 120, faults), Some(&well));
+        let well = Frame::new(samples::measurement(layout, 60, &Trouble::default()), None);
+        let mut frame = Frame::new(samples::measurement(layout, 120, faults), Some(&well));
         let mut events = Events::default();
         for event in std::mem::take(&mut frame.events) {
             events.add(frame.at_ms, event);

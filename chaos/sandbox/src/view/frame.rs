@@ -75,7 +75,7 @@ pub struct Link {
 }
 
 impl Frame {
-    pub fn of(measurement: Measurement, before: Option<&Self>) -> Self {
+    pub fn new(measurement: Measurement, before: Option<&Self>) -> Self {
         let seconds = before.map(|before| measurement.at.since(before.taken).as_secs_f64());
         let mut counters = before.map(|before| before.counters.clone()).unwrap_or_default();
         let readings = counters.read(measurement.traffic, measurement.clock);
@@ -86,7 +86,7 @@ impl Frame {
             let known = before
                 .and_then(|before| before.regions.iter().find(|known| known.name == status.region.name));
             let reading = readings.get(&status.region.name);
-            Region::of(
+            Region::new(
                 status,
                 measurement.knows_agents,
                 edge,
@@ -175,7 +175,7 @@ impl Frame {
 }
 
 impl Region {
-    fn of(
+    fn new(
         status: RegionStatus,
         knows_agents: bool,
         edge: EdgeState,
@@ -291,11 +291,11 @@ mod tests {
     use chaos::network::Faults;
 
     fn after(before: &Frame, seconds: u64, faults: &Trouble) -> Frame {
-        Frame::of(samples::measurement(&samples::layout(3), seconds, faults), Some(before))
+        Frame::new(samples::measurement(&samples::layout(3), seconds, faults), Some(before))
     }
 
     fn first() -> Frame {
-        Frame::of(samples::measurement(&samples::layout(3), 10, &Trouble::default()), None)
+        Frame::new(samples::measurement(&samples::layout(3), 10, &Trouble::default()), None)
     }
 
     #[test]

@@ -63,9 +63,9 @@ mod tests {
     #[test]
     fn each_thing_has_a_line() {
         let layout = samples::layout(2);
-        let first = Frame::of(samples::measurement(&layout, 1, &Trouble::default()), None);
+        let first = Frame::new(samples::measurement(&layout, 1, &Trouble::default()), None);
         let hangs = Trouble { hanging: vec!["us-east"], ..Trouble::default() };
-        let second = Frame::of(samples::measurement(&layout, 2, &hangs), Some(&first));
+        let second = Frame::new(samples::measurement(&layout, 2, &hangs), Some(&first));
         insta::assert_snapshot!(lines(&second));
     }
 }

@@ -144,7 +144,7 @@ struct VoterMeasurement {
 
 async fn region(host: Host) -> RegionMeasurement {
     let admin = |role| host.admin(role);
-    let agent = async { timeout(RESPONSE_TIMEOUT, replicas::of(&host)).await.ok()?.ok() };
+    let agent = async { timeout(RESPONSE_TIMEOUT, replicas::fetch(&host)).await.ok()?.ok() };
     let voter = async {
         let admin = host.voter.map(|_| admin(Role::ControlPlane))?;
         let (ready, page) = tokio::join!(page(admin, "/readyz"), page(admin, "/metrics"));

@@ -166,7 +166,7 @@ struct Row {
 impl Drawn {
     /// Only writes rows that changed, so that nothing flickers and a selection stays.
     fn replace(&mut self, next: Buffer, size: Size, colours: Colours) -> Vec<u8> {
-        let next: Vec<Row> = (0..next.area.height).map(|y| Row::of(&next, y, colours)).collect();
+        let next: Vec<Row> = (0..next.area.height).map(|y| Row::from_buffer(&next, y, colours)).collect();
         let mut bytes = String::from(BEGIN);
         let is_whole = self.rows.iter().all(|row| row.width < size.columns);
         if !is_whole || self.rows.len() >= usize::from(size.rows) {
@@ -217,7 +217,7 @@ impl Drawn {
 }
 
 impl Row {
-    fn of(buffer: &Buffer, y: u16, colours: Colours) -> Self {
+    fn from_buffer(buffer: &Buffer, y: u16, colours: Colours) -> Self {
         let cells: Vec<_> = (0..buffer.area.width).map(|x| &buffer[(x, y)]).collect();
         let width = cells.iter().rposition(|cell| cell.symbol() != " ").map_or(0, |last| last + 1);
         let (mut bytes, mut style) = (String::new(), String::new());
@@ -307,7 +307,7 @@ mod tests {
     fn without_colours_there_is_only_bold_and_dim() {
         let mut buffer = buffer(&["ab"]);
         buffer.set_style(Rect::new(0, 0, 1, 1), Style::new().fg(Color::Red).add_modifier(Modifier::BOLD));
-        assert_eq!(Row::of(&buffer, 0, Colours::Shown).bytes, "\x1b[0;1;31ma\x1b[0mb");
-        assert_eq!(Row::of(&buffer, 0, Colours::Hidden).bytes, "\x1b[0;1ma\x1b[0mb");
+        assert_eq!(Row::from_buffer(&buffer, 0, Colours::Shown).bytes, "\x1b[0;1;31ma\x1b[0mb");
+        assert_eq!(Row::from_buffer(&buffer, 0, Colours::Hidden).bytes, "\x1b[0;1ma\x1b[0mb");
     }
 }

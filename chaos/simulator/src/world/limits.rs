@@ -28,7 +28,7 @@ pub(super) struct Credit {
     pub(super) up: Option<Session>,
 }
 
-pub(super) fn of(plan: &Plan) -> Vec<Limit> {
+pub(super) fn from_plan(plan: &Plan) -> Vec<Limit> {
     let limit = |(number, tenant): (usize, &Tenant)| {
         let (limit, per_minute) = (intent::Limit::RequestsPerMinute, tenant.requests_per_minute?);
         let id = LimitId { tenant: name(&format!("tenant-{number}")), subject: Subject::Tenant, limit };
@@ -88,7 +88,7 @@ impl World<'_> {
         let Credit { buckets, waiting, contact, .. } = &mut self.edges[self.requests[number].edge].credit;
         let Some(&(limit, request, _)) = waiting.get(&number) else { return };
         let (spec, bucket) = (&self.limits[limit].spec, buckets.entry(limit).or_default());
-        let wait = Wait::of([spec], contact, request.arrived, self.now);
+        let wait = Wait::decide([spec], contact, request.arrived, self.now);
         if let Wait::For(time) = wait {
             return self.after(time, Event::AsksForCredit(number));
         }

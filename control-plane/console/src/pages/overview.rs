@@ -42,7 +42,7 @@ pub(crate) async fn show(State(console): State<Arc<Console>>, visitor: Visitor) 
         let degrees = |millionths: i32| f64::from(millionths) / 1e6;
         let stored =
             stored.map(|it| Place { latitude: degrees(it.latitude_e6), longitude: degrees(it.longitude_e6) });
-        stored.unwrap_or_else(|| places::of(name))
+        stored.unwrap_or_else(|| places::locate(name))
     };
     let faults = problems.iter().filter(|problem| problem.finding.is_fault).count();
     let (warnings, left_out) =

@@ -67,11 +67,11 @@ pub fn clock_offset(ahead_ms: i64) -> Option<String> {
 }
 
 pub(super) fn all(status: &Status, explained: &BTreeSet<NodeKey>, now: UnixMs) -> Vec<Finding> {
-    let mut found = of_hosts(&status.hosts, now);
-    found.extend(of_voters(status));
+    let mut found = check_hosts(&status.hosts, now);
+    found.extend(check_voters(status));
     let faulty =
         status.nodes.iter().flatten().filter(|node| node.state.is_fault() && !explained.contains(&node.name));
-    found.extend(faulty.map(|node| of_node(status, node).in_region(&node.name.region)));
+    found.extend(faulty.map(|node| node_finding(status, node).in_region(&node.name.region)));
     found.extend(status.plans.iter().flat_map(planned::findings));
     let failed: Vec<_> = status.fetches.iter().filter(|it| it.fetch.state == FetchState::Failed).collect();
     found.extend(failed.first().map(|NodeFetch { node, fetch }| {
@@ -92,8 +92,8 @@ pub(super) fn all(status: &Status, explained: &BTreeSet<NodeKey>, now: UnixMs) -
     found
 }
 
-fn of_voters(Status { voters, cluster, version, .. }: &Status) -> Vec<Finding> {
-    let mut found: Vec<Finding> = voters.iter().filter_map(of_voter).collect();
+fn check_voters(Status { voters, cluster, version, .. }: &Status) -> Vec<Finding> {
+    let mut found: Vec<Finding> = voters.iter().filter_map(check_voter).collect();
     if cluster.is_some() && !voters.iter().any(|voter| voter.leads_intent) {
         let next = if voters.iter().filter(|voter| voter.answers).count() > voters.len() / 2 {
             format!("a majority runs; unless an election ends this within seconds, {}", check_links())
@@ -115,7 +115,7 @@ fn of_voters(Status { voters, cluster, version, .. }: &Status) -> Vec<Finding> {
     found
 }
 
-fn of_voter(Voter { name, problem, lost, answers, replacement, .. }: &Voter) -> Option<Finding> {
+fn check_voter(Voter { name, problem, lost, answers, replacement, .. }: &Voter) -> Option<Finding> {
     if *answers && !lost {
         return replacement.map(|id| {
             let next = format!("start it, or keep the voter with `rhumb member remove {name}`");
@@ -141,7 +141,7 @@ fn check_links() -> String {
     format!("check that the voters reach each other, with a round-trip time of at most {limit} ms")
 }
 
-fn of_node(status: &Status, Node { name, state, .. }: &Node) -> Finding {
+fn node_finding(status: &Status, Node { name, state, .. }: &Node) -> Finding {
     match status.server(name) {
         Some(server) => Finding::fault(
             format!("server {name} is {}: {}", server.status.state, server.status.detail),
@@ -164,9 +164,9 @@ fn of_node(status: &Status, Node { name, state, .. }: &Node) -> Finding {
     }
 }
 
-fn of_hosts(hosts: &Hosts, now: UnixMs) -> Vec<Finding> {
+fn check_hosts(hosts: &Hosts, now: UnixMs) -> Vec<Finding> {
     let (vanished, others): (Vec<&Row>, Vec<&Row>) = hosts.0.iter().partition(|host| host.has_vanished());
-    let mut found: Vec<Finding> = others.into_iter().flat_map(|host| of_host(host, now)).collect();
+    let mut found: Vec<Finding> = others.into_iter().flat_map(|host| check_host(host, now)).collect();
     if let Some(first) = vanished.first() {
         let problem = format!("hosts of groups are silent: {}, such as {}", vanished.len(), first.name);
         let next =
@@ -194,7 +194,7 @@ fn of_hosts(hosts: &Hosts, now: UnixMs) -> Vec<Finding> {
     found
 }
 
-fn of_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Finding> {
+fn check_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Finding> {
     let mut found = Vec::new();
     if !missing.is_empty() {
         // Removing it would leave one voter less.
@@ -289,9 +289,9 @@ mod tests {
             ..ProcessStatus::default()
         };
         let problems = |other: ProcessStatus| {
-            let processes = [well(), other].iter().map(|status| Running::of(Role::Edge, status)).collect();
+            let processes = [well(), other].iter().map(|status| Running::new(Role::Edge, status)).collect();
             let host = Row { processes, ..Row::new("us-east/h1".parse().unwrap(), String::new()) };
-            of_hosts(&Hosts(vec![host]), UnixMs(0)).into_iter().map(|it| it.problem).collect::<Vec<_>>()
+            check_hosts(&Hosts(vec![host]), UnixMs(0)).into_iter().map(|it| it.problem).collect::<Vec<_>>()
         };
         assert!(problems(well()).is_empty(), "one edge takes over from another");
         for (status, words) in [

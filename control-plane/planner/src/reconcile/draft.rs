@@ -214,7 +214,7 @@ pub(super) fn replica_name(model: &ModelName, unique: &str) -> NodeName {
     let slug: String =
         letters.map(|it| if it.is_ascii_alphanumeric() { it.to_ascii_lowercase() } else { '-' }).collect();
     let slug = if slug.is_empty() { "model" } else { &slug };
-    let digits = Digest::of(unique.as_bytes()).short();
+    let digits = Digest::from_content(unique.as_bytes()).short();
     let name = format!("{slug}-{}", &digits[..NAME_DIGITS]);
     name.parse().expect("it has only the letters of a name, and not too many")
 }

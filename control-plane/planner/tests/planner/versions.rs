@@ -22,7 +22,7 @@ fn world(scaling: &str) -> World {
 
 /// Its steps are 25 and 50.
 fn roll(world: &mut World, state: &str, stage: u32) {
-    let from = ModelVersion::of_servers(&"chat".parse().unwrap());
+    let from = ModelVersion::for_servers(&"chat".parse().unwrap());
     let fields = format!(
         "from = '{from}'\nto = '{NEW}'\nstate = '{state}'\nstage = {stage}\nsettings.steps = [25, 50]"
     );

@@ -91,8 +91,8 @@ impl HeldCredit {
 impl LimitState {
     pub(super) fn new(spec: LimitSpec, issuer: Issuer, is_new: bool, now: Duration) -> Self {
         // Until the parent reports what is left there, it is taken to be all.
-        let full = if spec.kind == Kind::Rate { issuer.elsewhere(&spec).of(spec.capacity) } else { 0 };
-        let burst = if is_new && spec.is_rate() { issuer.fraction(&spec).of(spec.capacity) } else { 0 };
+        let full = if spec.kind == Kind::Rate { issuer.elsewhere(&spec).apply_to(spec.capacity) } else { 0 };
+        let burst = if is_new && spec.is_rate() { issuer.fraction(&spec).apply_to(spec.capacity) } else { 0 };
         Self {
             spec,
             knows_slots: is_new,
@@ -194,7 +194,7 @@ impl LimitState {
     /// The most credit that may be here and at clients. Clients issue what they gave again, so the central bucket may
     /// exceed its own part of the limit only by the rest.
     fn capacity(&self, issuer: Issuer, now: Duration) -> Credit {
-        issuer.fraction(&self.spec).of(self.spec.capacity).saturating_add(self.still_given(now))
+        issuer.fraction(&self.spec).apply_to(self.spec.capacity).saturating_add(self.still_given(now))
     }
 
     fn is_all_recalled(&self, now: Duration) -> bool {
@@ -218,7 +218,7 @@ impl LimitState {
         } else if self.spec != spec {
             self.spec = spec;
             self.given = 0;
-            self.bucket.level = self.bucket.level.min(issuer.fraction(&spec).of(spec.capacity));
+            self.bucket.level = self.bucket.level.min(issuer.fraction(&spec).apply_to(spec.capacity));
         }
     }
 
@@ -248,14 +248,14 @@ impl LimitState {
             self.bucket.level = self.bucket.level.min(capacity);
         }
         let others = issuer.elsewhere(&self.spec);
-        self.elsewhere.refill(self.spec.per_minute, others, others.of(self.spec.capacity), now);
+        self.elsewhere.refill(self.spec.per_minute, others, others.apply_to(self.spec.capacity), now);
     }
 
     /// The parent has `left`. It does not see the guaranteed shares of the other voters, which are taken to be as full,
     /// unless it has just recalled them.
     pub(super) fn update_elsewhere(&mut self, issuer: Issuer, left: Credit, now: Duration) {
         let (all, seen) = (issuer.elsewhere(&self.spec), Issuer::Central.fraction(&self.spec));
-        let (all, seen) = (all.of(self.spec.capacity), seen.of(self.spec.capacity).max(1));
+        let (all, seen) = (all.apply_to(self.spec.capacity), seen.apply_to(self.spec.capacity).max(1));
         if left > seen || self.all_recalled_at.is_some_and(|at| now.saturating_sub(at) < RECALL) {
             self.elsewhere.level = left.clamp(0, all);
             return;
@@ -399,7 +399,7 @@ impl LimitState {
         let may_ask = (has_grown
             || self.asked_parent_at.is_none_or(|asked| now.saturating_sub(asked) > UNANSWERED))
             && !self.is_exhausted(issuer, if need > 0 { need } else { Credit::MAX }, now);
-        let own_capacity = issuer.fraction(&self.spec).of(self.spec.capacity);
+        let own_capacity = issuer.fraction(&self.spec).apply_to(self.spec.capacity);
         let least = if issuer == Issuer::Central { self.spec.capacity / DRAW_PARTS } else { 0 };
         let mut ask = Ask { demand, ..Ask::new(limit.clone()) };
         let asks_each_time = issuer != Issuer::Central && !self.spec.is_split;
@@ -446,7 +446,7 @@ impl LimitState {
         } else if self.is_all_recalled(now) {
             let least = demand_in(self.spec.per_minute / 60, GIVEN_MIN).min(self.spec.capacity / 2);
             // Standing credit comes back from edges just after the rest has left.
-            if level > issuer.fraction(&self.spec).of(least) || self.has_given && level > 0 {
+            if level > issuer.fraction(&self.spec).apply_to(least) || self.has_given && level > 0 {
                 self.has_given = true;
                 ask.returned = level;
                 ask.given = level.min(own_capacity - self.held_by_clients()).max(0);
@@ -493,8 +493,9 @@ impl LimitState {
         if self.spec.is_concurrency() {
             return self.borrowed.max(0);
         }
-        (self.bucket.level + self.held_by_clients() - issuer.fraction(&self.spec).of(self.spec.capacity))
-            .max(0)
+        (self.bucket.level + self.held_by_clients()
+            - issuer.fraction(&self.spec).apply_to(self.spec.capacity))
+        .max(0)
     }
 
     pub(super) fn is_idle(&self, now: Duration) -> bool {

@@ -112,7 +112,7 @@ impl Allocator {
             // This leader grants credit without sending levels.
             (None, _) => self.mirror = None,
             (Some(Levels { limits, unlisted: None, .. }), Some(mirror)) => mirror.update(limits, now),
-            (Some(levels), _) => self.mirror = Mirror::of(levels, now),
+            (Some(levels), _) => self.mirror = Mirror::from_levels(levels, now),
         }
     }
 

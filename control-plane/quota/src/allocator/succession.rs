@@ -85,7 +85,7 @@ impl Allocator {
     pub fn central_closed(&mut self, central: &Self, central_now: Duration, now: Duration) {
         let mirror = central.mirror.as_ref().filter(|_| central.has_inherited());
         if let Some(levels) = mirror.and_then(|mirror| mirror.levels(central_now)) {
-            self.mirror = Mirror::of(&levels, now);
+            self.mirror = Mirror::from_levels(&levels, now);
         }
     }
 
@@ -96,7 +96,9 @@ impl Allocator {
     /// Adds a voter's copy to those from which the levels are inherited.
     pub(super) fn merge_report(&mut self, report: &Report, now: Duration) {
         let copy = report.levels.as_ref().filter(|_| !self.has_inherited());
-        let Some(copy) = copy.and_then(|levels| Mirror::of(levels, now + SPENT_WITHIN)) else { return };
+        let Some(copy) = copy.and_then(|levels| Mirror::from_levels(levels, now + SPENT_WITHIN)) else {
+            return;
+        };
         self.mirror = Some(self.mirror.take().into_iter().fold(copy, Mirror::merge));
     }
 

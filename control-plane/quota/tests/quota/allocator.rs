@@ -78,7 +78,7 @@ fn a_voter_reports_what_is_left_of_the_whole_limit() {
 #[test]
 fn returned_credit_is_granted_before_more_is_drawn() {
     let limits = Limits { tokens_per_day: Some(10_000_000), ..Limits::default() };
-    let spec = LimitSpec::of(&limits, Limit::TokensPerDay, UnixMs(0)).unwrap();
+    let spec = LimitSpec::from_limits(&limits, Limit::TokensPerDay, UnixMs(0)).unwrap();
     let mut allocator = Allocator::new(Issuer::Central);
     let (reserved, used, rounds) = (5_000_000 * UNIT, 100_000 * UNIT, 20);
     let mut drawn = 0;
@@ -133,7 +133,7 @@ fn a_voter_that_stood_still_issues_nothing_for_that_time() {
 #[test]
 fn a_voter_without_a_leader_reports_only_its_guaranteed_share_as_used_up() {
     let limits = Limits { tokens_per_day: Some(1_000_000), ..Limits::default() };
-    let day = LimitSpec::of(&limits, Limit::TokensPerDay, UnixMs(0)).unwrap();
+    let day = LimitSpec::from_limits(&limits, Limit::TokensPerDay, UnixMs(0)).unwrap();
     let guaranteed = LimitSpec::new(Limit::RequestsPerMinute, 600, 60);
     let one_a_minute = LimitSpec::new(Limit::RequestsPerMinute, 1, 60);
     for (spec, is_answered) in

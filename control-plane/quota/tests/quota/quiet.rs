@@ -7,7 +7,7 @@ use types::intent::{Limit, Limits};
 use types::{Money, UnixMs};
 
 fn period(limit: Limit, limits: Limits) -> LimitSpec {
-    LimitSpec::of(&limits, limit, UnixMs(1_795_237_200_000)).unwrap()
+    LimitSpec::from_limits(&limits, limit, UnixMs(1_795_237_200_000)).unwrap()
 }
 
 fn day(tokens: u64) -> LimitSpec {

@@ -228,7 +228,7 @@ fn a_leader_that_is_lost_leaves_small_limits_as_they_were() {
 fn an_edge_whose_voter_is_dead_can_use_small_limits_and_days() {
     let day = |_: &mut fastrand::Rng| {
         let limits = Limits { tokens_per_day: Some(90_000), ..Limits::NONE };
-        LimitSpec::of(&limits, Limit::TokensPerDay, UnixMs(0)).unwrap()
+        LimitSpec::from_limits(&limits, Limit::TokensPerDay, UnixMs(0)).unwrap()
     };
     for (name, spec) in [("per minute", per_minute as Draw), ("slots", slots), ("days", day)] {
         let (mut refused, mut all) = (0, 0);

@@ -287,7 +287,7 @@ fn requests_are_admitted_one_after_the_other_while_the_bucket_lasts() {
 fn a_daily_limit_is_used_up_and_not_exceeded_wherever_requests_come() {
     for (tokens, need) in [(500, 85), (50_000, 400), (2_000_000, 900)] {
         let limits = Limits { tokens_per_day: Some(tokens), ..Limits::default() };
-        let spec = LimitSpec::of(&limits, Limit::TokensPerDay, UnixMs(1_795_237_200_000)).unwrap();
+        let spec = LimitSpec::from_limits(&limits, Limit::TokensPerDay, UnixMs(1_795_237_200_000)).unwrap();
         for pause in [30, 400] {
             let mut world = World::new(tokens + pause, 3, 3, spec);
             let requests = tokens / need * 2 + 20;
@@ -310,7 +310,7 @@ fn a_daily_limit_is_used_up_and_not_exceeded_wherever_requests_come() {
 #[test]
 fn a_day_that_begins_at_different_times_on_different_clocks_adds_no_credit() {
     let limits = Limits { tokens_per_day: Some(200_000), ..Limits::default() };
-    let spec = LimitSpec::of(&limits, Limit::TokensPerDay, UnixMs(1_795_237_200_000)).unwrap();
+    let spec = LimitSpec::from_limits(&limits, Limit::TokensPerDay, UnixMs(1_795_237_200_000)).unwrap();
     for seed in seeds(20) {
         let mut world = World::new(seed, 3, 3, spec);
         world.midnight = Some(SECOND * 60);

@@ -97,7 +97,7 @@ fn restored_voters_have_everything_under_a_new_incarnation() {
         let state = machine.state();
         assert!(state.resources().eq(intent.state().resources()));
         assert_eq!(state.position(), position);
-        let restore = Restore::of(before.incarnation, None, position.revision);
+        let restore = Restore::new(before.incarnation, None, position.revision);
         assert_eq!(state.restored(), Some(&restore));
         assert_eq!(state.version(), ClusterVersion::NEWEST);
         assert_eq!(state.removals().map(|removal| removal.id).collect::<Vec<_>>(), [tenant("umbrella").id()]);

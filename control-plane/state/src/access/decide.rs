@@ -456,7 +456,7 @@ impl Access {
 
 /// A claim counts for one token only.
 fn bound(token: &Digest, claim: &Digest) -> Digest {
-    Digest::of(&[token.0, claim.0].concat())
+    Digest::from_content(&[token.0, claim.0].concat())
 }
 
 fn is_over(record: &Record, now: UnixMs) -> bool {

@@ -44,7 +44,7 @@ impl<'a> After<'a> {
     }
 
     pub(super) fn deployed_version(&self, model: &ModelName) -> ModelVersion {
-        self.deployment(model).map_or_else(|| ModelVersion::of_servers(model), Deployment::served_version)
+        self.deployment(model).map_or_else(|| ModelVersion::for_servers(model), Deployment::served_version)
     }
 
     pub(super) fn split(&self, model: &ModelName) -> Option<&'a Split> {
@@ -82,7 +82,7 @@ impl<'a> After<'a> {
     }
 
     fn all(&self, kind: Kind) -> impl Iterator<Item = &'a Resource> {
-        let stored = self.state.of_kind(kind).map(|stored| &stored.resource);
+        let stored = self.state.by_kind(kind).map(|stored| &stored.resource);
         let written = self.written.values().flatten().copied().filter(move |it| it.kind() == kind);
         stored.filter(|it| !self.written.contains_key(&it.id())).chain(written)
     }

@@ -47,7 +47,7 @@ impl Check<'_> {
         let Domain { name, ttl_seconds, shift_seconds, residency, weights, networks, .. } = domain;
         self.faults.text(&self.subject, "name", name.as_str(), Domain::NAME_BYTES_MAX);
         self.reject(name.as_str().contains('_'), "name", "is not a host name, because it has an underscore");
-        let stored = after.state.of_kind(Kind::Domain).map(|stored| stored.resource.id());
+        let stored = after.state.by_kind(Kind::Domain).map(|stored| stored.resource.id());
         for id in stored.chain(after.written.keys().cloned()).collect::<BTreeSet<_>>() {
             if let Some(Resource::Domain(other)) = after.get(&id).filter(|_| id.to_string() != self.subject) {
                 let text = format!("overlaps with {id}; for a name below a domain, use its `residency`");

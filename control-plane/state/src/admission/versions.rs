@@ -104,7 +104,7 @@ impl Check<'_> {
             &format!("is one of {model}, which it does not serve"),
         );
         let is_main =
-            |stated: Option<ModelVersion>| stated.is_none_or(|it| it == ModelVersion::of_servers(model));
+            |stated: Option<ModelVersion>| stated.is_none_or(|it| it == ModelVersion::for_servers(model));
         let is_left = || self.after.servers_of(model).any(|other| is_main(other.version));
         let text = format!(
             "would leave {model} without a server, because it has no deployment that names a version"

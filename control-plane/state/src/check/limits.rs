@@ -149,7 +149,7 @@ fn tenant_of_keys(faults: &mut Faults, state: &State, after: &After<'_>, id: &Re
         return;
     }
     let mut above: BTreeMap<Limit, (String, String, u64)> = BTreeMap::new();
-    for by in state.referrers.of(id).filter(|by| by.kind() == Kind::Key && !after.contains_key(*by)) {
+    for by in state.referrers.get(id).filter(|by| by.kind() == Kind::Key && !after.contains_key(*by)) {
         let Some(Resource::Key(key)) = state.get(by).map(|stored| &stored.resource) else { continue };
         for (limit, part, _) in exceeding(&key.limits, &tenant.limits) {
             above

@@ -19,7 +19,7 @@ fn act(world: &mut World, at: u64, action: Action, changes: Vec<Change>) -> Resu
 }
 
 fn once(number: u64) -> Idempotency {
-    Idempotency { id: Digest::of(&number.to_le_bytes()), request: Digest::default() }
+    Idempotency { id: Digest::from_content(&number.to_le_bytes()), request: Digest::default() }
 }
 
 #[test]

@@ -17,8 +17,8 @@ macro_rules! with {
     }};
 }
 
-fn of_servers(model: &str) -> ModelVersion {
-    ModelVersion::of_servers(&model.parse().unwrap())
+fn servers_version(model: &str) -> ModelVersion {
+    ModelVersion::for_servers(&model.parse().unwrap())
 }
 
 fn secret_to(base_url: &str) -> OpenAiServer {
@@ -93,7 +93,7 @@ fn every_invalid_field_is_reported() {
         (deployment("house", 2), &["version"]),
         // This version does not exist either, hence the second fault.
         (
-            with!(Deployment, deployment("house", 1), version = Some(of_servers("house"))),
+            with!(Deployment, deployment("house", 1), version = Some(servers_version("house"))),
             &["version", "version"],
         ),
         (with!(Deployment, deployment("house", 1), placements = placements(1)), &["placements[1]"]),
@@ -124,9 +124,9 @@ fn every_invalid_field_is_reported() {
 
 fn price(input: u64, cached_input: u64, output: u64) -> Option<Price> {
     Some(Price {
-        input: PerMillion::of_nanos(input),
-        cached_input: PerMillion::of_nanos(cached_input),
-        output: PerMillion::of_nanos(output),
+        input: PerMillion::from_nanos(input),
+        cached_input: PerMillion::from_nanos(cached_input),
+        output: PerMillion::from_nanos(output),
     })
 }
 
@@ -134,8 +134,8 @@ fn price(input: u64, cached_input: u64, output: u64) -> Option<Price> {
 fn only_versions_of_servers_have_no_source() {
     let nowhere =
         |of| with!(Version, with!(Version, version(2, "house"), version = of), source = String::new());
-    World::new().put(vec![nowhere(of_servers("house"))]).unwrap();
-    World::new().put(vec![nowhere(of_servers("other"))]).unwrap_err();
+    World::new().put(vec![nowhere(servers_version("house"))]).unwrap();
+    World::new().put(vec![nowhere(servers_version("other"))]).unwrap_err();
 }
 
 #[test]

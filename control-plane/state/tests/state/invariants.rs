@@ -57,7 +57,7 @@ fn any_change() -> impl Strategy<Value = Change> {
 
 fn holds_together(state: &State) {
     for stored in state.resources() {
-        for reference in references::of(&stored.resource) {
+        for reference in references::from_resource(&stored.resource) {
             assert!(state.get(&reference.to).is_some(), "{reference:?} leads nowhere");
         }
         assert!(stored.revision <= state.position().revision);

@@ -208,9 +208,9 @@ fn only_the_price_of_a_version_may_change() {
     let made = *made;
     let price = |nanos| {
         Some(Price {
-            input: PerMillion::of_nanos(nanos),
-            cached_input: PerMillion::of_nanos(0),
-            output: PerMillion::of_nanos(nanos),
+            input: PerMillion::from_nanos(nanos),
+            cached_input: PerMillion::from_nanos(0),
+            output: PerMillion::from_nanos(nanos),
         })
     };
     for price in [price(150), price(0), None] {

@@ -36,7 +36,7 @@ fn restore_is_confirmed_once_an_operator_says_so() {
     let before = world.state.clone();
     let _ = world.apply(Command::ConfirmRestore);
     assert_eq!(world.state, before, "this cluster was not restored");
-    let restore = Restore::of(Incarnation(7), None, Revision(1_000));
+    let restore = Restore::new(Incarnation(7), None, Revision(1_000));
     let head = Head { restore: Some(restore.clone()), ..before.head() };
     world.state = State::restore(head, before.resources().cloned().map(Record::Resource));
     assert_eq!(world.state.restored(), Some(&restore));

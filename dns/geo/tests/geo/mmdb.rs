@@ -92,7 +92,7 @@ fn a_missing_family_comes_from_the_embedded_table() {
     let mut aliased = File::with([("3.0.0.0/8", code("NZ"))]);
     aliased.link("2002::/16", Link::Node(96));
     for (file, expected) in [
-        (File::of_version(4, [("3.0.0.0/8", code("NZ"))]), ["NZ", "DE"]),
+        (File::with_ip_version(4, [("3.0.0.0/8", code("NZ"))]), ["NZ", "DE"]),
         (aliased, ["NZ", "DE"]),
         (File::with([("2a05::/16", code("NZ"))]), ["DE", "NZ"]),
     ] {
@@ -125,7 +125,7 @@ fn errors_name_the_cause() {
         (good[6..].to_vec(), "does not end where"),
         (changed(|file| file.link_bits = 0), "metadata"),
         (changed(|file| file.link("9.0.0.0/8", Link::Node(100))), "cycle"),
-        (File { nodes: shared, ..File::of_version(4, []) }.bytes(), "too many paths"),
+        (File { nodes: shared, ..File::with_ip_version(4, []) }.bytes(), "too many paths"),
         (aliases.bytes(), "too many paths"),
         (changed(|file| file.link("9.0.0.0/8", Link::Record(9999))), "invalid location"),
         (changed(|file| file.data[..2].copy_from_slice(&pointer(0))), "depth"),

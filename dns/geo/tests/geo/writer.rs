@@ -23,10 +23,13 @@ pub struct File {
 impl File {
     /// A network must come before the smaller ones within it.
     pub fn with(networks: impl IntoIterator<Item = (&'static str, Fields)>) -> Self {
-        Self::of_version(6, networks)
+        Self::with_ip_version(6, networks)
     }
 
-    pub fn of_version(ip_version: u8, networks: impl IntoIterator<Item = (&'static str, Fields)>) -> Self {
+    pub fn with_ip_version(
+        ip_version: u8,
+        networks: impl IntoIterator<Item = (&'static str, Fields)>,
+    ) -> Self {
         let mut file = Self { nodes: vec![[Link::Nothing; 2]], data: Vec::new(), link_bits: 24, ip_version };
         for (network, fields) in networks {
             file.link(network, Link::Record(file.data.len()));

@@ -40,7 +40,7 @@ pub(super) struct Config {
 }
 
 impl Target {
-    pub fn of(edge: &Edge) -> Option<Self> {
+    pub fn from_edge(edge: &Edge) -> Option<Self> {
         let address = edge.address.to_canonical();
         is_public(address)
             .then_some(Self { address: SocketAddr::new(address, edge.port), is_tls: edge.is_tls })

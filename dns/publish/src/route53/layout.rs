@@ -22,7 +22,7 @@ pub(super) struct Layout {
 type Regions<'a> = BTreeMap<&'a RegionName, Vec<&'a Edge>>;
 
 impl Layout {
-    pub fn of(snapshot: &Snapshot, owner: &Owner) -> Result<Self, Error> {
+    pub fn new(snapshot: &Snapshot, owner: &Owner) -> Result<Self, Error> {
         if snapshot.edges.is_empty() {
             return Err(Error::NoEdges);
         }
@@ -38,7 +38,10 @@ impl Layout {
             }
             for edges in regions.values() {
                 for (edge, weight) in weights(edges) {
-                    layout.add(weighted(edge, weight, kind, snapshot.ttl_seconds, owner), Target::of(edge));
+                    layout.add(
+                        weighted(edge, weight, kind, snapshot.ttl_seconds, owner),
+                        Target::from_edge(edge),
+                    );
                 }
             }
             for (name, Name { regions: allowed, .. }) in names.iter().zip(&snapshot.names) {

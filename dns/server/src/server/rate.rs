@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     fn sent(limiter: &RateLimiter, client: &str, code: Code, now_ms: u64) -> usize {
-        let (network, now) = (Network::of(client.parse().unwrap()), Duration::from_millis(now_ms));
+        let (network, now) = (Network::containing(client.parse().unwrap()), Duration::from_millis(now_ms));
         (0..1000).filter(|random| limiter.admit(network, code, now, *random) == Verdict::Send).count()
     }
 
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn network_of_ipv6_has_56_bits() {
-        let network = |address: &str| Network::of(address.parse().unwrap());
+        let network = |address: &str| Network::containing(address.parse().unwrap());
         assert_eq!(network("2001:db8:0:100::1"), network("2001:db8:0:1ff::2"));
         assert_ne!(network("2001:db8:0:100::1"), network("2001:db8::1"));
     }
@@ -118,7 +118,7 @@ mod tests {
     fn slip_is_a_share_of_what_is_limited() {
         for (slip, expected) in [(0, 0), (1, 100), (4, 25)] {
             let limiter = RateLimiter::new(&Limits { responses_per_second: 1, slip, ..Limits::default() });
-            let network = Network::of([192, 0, 2, 1].into());
+            let network = Network::containing([192, 0, 2, 1].into());
             let verdicts =
                 (0..=100).map(|random| limiter.admit(network, Code::NoError, Duration::ZERO, random));
             assert_eq!(verdicts.filter(|verdict| *verdict == Verdict::Slip).count(), expected);

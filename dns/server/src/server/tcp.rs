@@ -44,7 +44,7 @@ pub(super) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
             }
         };
         while tasks.try_join_next().is_some() {}
-        let admitted = shared.connections.admit(Network::of(client));
+        let admitted = shared.connections.admit(Network::containing(client));
         if admitted.as_ref().is_none_or(|admitted| admitted.has_evicted) {
             shared.counters.add(&Counts { tcp_rejected: 1, ..Counts::default() });
         }
@@ -125,7 +125,7 @@ mod tests {
     async fn kept_seconds(bytes: &'static [u8], buffer_bytes: usize) -> u64 {
         let shared = Shared::new(&Limits::default(), Arc::default());
         let client = IpAddr::from([192, 0, 2, 1]);
-        let connection = shared.connections.admit(Network::of(client)).unwrap().connection;
+        let connection = shared.connections.admit(Network::containing(client)).unwrap().connection;
         let (ours, mut theirs) = tokio::io::duplex(buffer_bytes);
         tokio::spawn(async move {
             while theirs.write_all(bytes).await.is_ok() {

@@ -71,7 +71,7 @@ fn answer(batch: &mut Batch, shared: &Shared, random: &mut fastrand::Rng) -> Cou
             counts.ignored += 1;
             continue;
         };
-        match shared.rate.admit(Network::of(client), response.code(), now, random.u32(..)) {
+        match shared.rate.admit(Network::containing(client), response.code(), now, random.u32(..)) {
             Verdict::Send => counts.record(response.write(Transport::Udp, out)),
             Verdict::Slip => {
                 response.write_truncated(out);

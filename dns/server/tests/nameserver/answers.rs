@@ -64,7 +64,7 @@ fn missing_type_differs_from_missing_name() {
 fn longest_origin_wins() {
     let records = vec![record("eu.api.test", RecordData::A([192, 0, 2, 9].into()))];
     let inner = ZoneData { origin: "eu.api.test".into(), records, steered: Vec::new(), ..data(0) };
-    let world = World::of(
+    let world = World::with_zones(
         [data(0), inner].map(|data| Zone::build(&data, &mut Signatures::default(), now()).unwrap()),
     );
     assert_eq!(lines(&world.ask(&Query::new("eu.api.test", A)).answers), ["300 A 192.0.2.9"]);

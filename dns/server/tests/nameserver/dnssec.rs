@@ -92,7 +92,8 @@ fn denials_carry_the_right_proofs() {
 fn ds_matches_the_published_key() {
     let new = NewKey::generate("api.test").unwrap();
     let data = ZoneData { keys: vec![Arc::new(Key::from_pkcs8(&new.document).unwrap())], ..data(0) };
-    let key = keys(&World::of([Zone::build(&data, &mut Signatures::default(), now()).unwrap()])).remove(0);
+    let key =
+        keys(&World::with_zones([Zone::build(&data, &mut Signatures::default(), now()).unwrap()])).remove(0);
     let digest = key.to_digest(&"api.test.".parse().unwrap(), DigestType::SHA256).unwrap();
     let digest: String = digest.as_ref().iter().map(|byte| format!("{byte:02X}")).collect();
     assert_eq!(new.tag, key.calculate_key_tag().unwrap());

@@ -17,11 +17,11 @@ pub struct World {
 
 impl World {
     pub fn new(key_count: usize) -> Self {
-        Self::of([Zone::build(&data(key_count), &mut Signatures::default(), now()).unwrap()])
+        Self::with_zones([Zone::build(&data(key_count), &mut Signatures::default(), now()).unwrap()])
     }
 
     /// Clients in 10.N.0.0/16 are in area N, and those of IPv6 in area 1.
-    pub fn of(zones: impl IntoIterator<Item = Zone>) -> Self {
+    pub fn with_zones(zones: impl IntoIterator<Item = Zone>) -> Self {
         let locate: Locate = Arc::new(|client| match client {
             IpAddr::V4(client) => (client.octets()[1].into(), 16),
             IpAddr::V6(_) => (1, 40),

@@ -48,7 +48,7 @@ fn table(nodes: &[&str]) -> RoutingTable {
 
 /// us-east has two nodes, eu-west one, ap-south one.
 fn world() -> World {
-    World::of(table(&["us-east/n1", "us-east/n2", "eu-west/n1", "ap-south/n1"]))
+    World::with_table(table(&["us-east/n1", "us-east/n2", "eu-west/n1", "ap-south/n1"]))
 }
 
 /// Seen by an edge in us-east.
@@ -87,7 +87,7 @@ fn frame() -> LoadFrame {
 }
 
 impl World {
-    fn of(table: RoutingTable) -> Self {
+    fn with_table(table: RoutingTable) -> Self {
         let mut health = Health::default();
         health.follow(&table);
         Self { table, health, here: region("us-east") }
@@ -95,7 +95,7 @@ impl World {
 
     /// These nodes, each of which has answered a probe.
     fn serving(nodes: &[&str]) -> Self {
-        let mut world = Self::of(table(nodes));
+        let mut world = Self::with_table(table(nodes));
         world.receive_all(frame(), at(0));
         world
     }
@@ -174,7 +174,8 @@ fn nearest_region_first_then_fewest_in_flight() {
 
 #[test]
 fn without_any_signals_requests_are_spread_evenly() {
-    let mut world = World::of(table(&["us-east/n1", "us-east/n2", "us-east/n3", "us-east/n4", "eu-west/n1"]));
+    let mut world =
+        World::with_table(table(&["us-east/n1", "us-east/n2", "us-east/n3", "us-east/n4", "eu-west/n1"]));
     let mut held = Vec::new();
     for random in 0..40 {
         let choice = world.route(request(), 100, random).unwrap();
@@ -210,7 +211,7 @@ fn a_retry_goes_to_a_node_that_was_not_tried() {
     assert_eq!(world.node(retry(&tried), 0, 1), "us-east/n2");
     // The second failure in a region sends a request out of it.
     let mut world =
-        World::of(table(&["us-east/n1", "us-east/n2", "us-east/n3", "eu-west/n1", "ap-south/n1"]));
+        World::with_table(table(&["us-east/n1", "us-east/n2", "us-east/n3", "eu-west/n1", "ap-south/n1"]));
     let mut tried = vec![key("us-east/n1"), key("us-east/n2")];
     for next in ["eu-west/n1", "ap-south/n1", "us-east/n3"] {
         assert_eq!(world.node(retry(&tried), 0, 1), next);
@@ -242,11 +243,11 @@ fn an_error_names_the_filter_that_left_no_node() {
     world.silence("eu-west/n1");
     let hedge = RouteRequest { purpose: Purpose::Hedge, ..in_europe };
     assert_eq!(world.route(hedge, 1, 0), Err(NoRoute::Down));
-    let mut world = World::of(table(&["eu-west/n1"]));
+    let mut world = World::with_table(table(&["eu-west/n1"]));
     world.fail("eu-west/n1", at(0));
     let Err(NoRoute::BreakersOpen { wait }) = world.route(hedge, 1, 0) else { panic!("an open breaker") };
     assert!((29..=37).contains(&wait.as_secs()), "{wait:?}");
-    let mut world = World::of(RoutingTable::default());
+    let mut world = World::with_table(RoutingTable::default());
     assert_eq!(world.route(request(), 1, 0), Err(NoRoute::NoNodes));
 }
 
@@ -275,7 +276,7 @@ fn an_unhealthy_node_is_used_if_there_is_no_other() {
     assert_eq!((choice.node, choice.reason), (key("us-east/n1"), Reason::LastResort));
     assert!(choice.reason.is_doubtful());
     assert_eq!(world.node(request(), 1, 0), "eu-west/n1", "other tenants have a better node");
-    let mut world = World::of(table(&["us-east/n1"]));
+    let mut world = World::with_table(table(&["us-east/n1"]));
     world.fail("us-east/n1", at(0));
     assert_eq!(world.route(at_home, 1, 0).unwrap().reason, Reason::LastResort);
 }
@@ -292,7 +293,7 @@ fn a_recovered_node_is_used_only_after_ten_good_probes() {
     }
     world.silence("us-east/n2");
     assert_eq!(world.node(request(), 9, 0), "us-east/n1", "it is used earlier if there is no other");
-    let mut world = World::of(table(&["us-east/n1", "us-east/n2"]));
+    let mut world = World::with_table(table(&["us-east/n1", "us-east/n2"]));
     world.silence("us-east/n1");
     world.receive_all(frame(), at(0));
     assert!(used(&mut world, at(0)), "a node that never answered before is not recovering");
@@ -389,7 +390,7 @@ fn if_most_nodes_look_unhealthy_and_the_rest_is_overloaded_some_requests_test_th
 
 #[test]
 fn a_node_with_fewer_requests_wins_whatever_is_predicted() {
-    let mut world = World::of(table(&["us-east/n1", "us-east/n2"]));
+    let mut world = World::with_table(table(&["us-east/n1", "us-east/n2"]));
     let fast = LoadFrame { running: 6, prefill_tokens_per_s: 100_000, ..frame() };
     world.receive("us-east/n1", fast, at(0));
     world.receive("us-east/n2", LoadFrame { prefill_tokens_per_s: 100, ..frame() }, at(0));
@@ -427,7 +428,7 @@ fn an_edge_uses_eight_nodes_of_a_remote_region() {
     let table = table(&nodes);
     let mut all = BTreeSet::new();
     for salt in 0..20 {
-        let mut world = World { health: Health::new(salt), ..World::of(table.clone()) };
+        let mut world = World { health: Health::new(salt), ..World::with_table(table.clone()) };
         world.follow();
         let used: BTreeSet<String> = world.spread(request(), at(0)).into_keys().collect();
         assert_eq!(used.len(), 8);
@@ -497,7 +498,7 @@ fn a_version_that_operators_removed_does_not_stay_lost() {
 
 #[test]
 fn a_node_with_a_corrected_address_is_tried_at_once() {
-    let mut world = World::of(table(&["us-east/n1", "us-east/n2", "us-east/n3"]));
+    let mut world = World::with_table(table(&["us-east/n1", "us-east/n2", "us-east/n3"]));
     world.fail("us-east/n1", at(100));
     assert_ne!(world.node(request(), 100, 0), "us-east/n1");
     let NodeKind::Agent(agent) = &mut world.table.nodes.get_mut(&key("us-east/n1")).unwrap().kind else {
@@ -580,7 +581,7 @@ proptest! {
         later in 0..8_u64,
         random: u64,
     ) {
-        let mut world = World::of(table(&NODES));
+        let mut world = World::with_table(table(&NODES));
         for node in &drained {
             world.table.nodes.get_mut(&key(node)).unwrap().drained = true;
         }
@@ -623,7 +624,7 @@ proptest! {
     ) {
         let mut choices = Vec::new();
         for order in [(0..NODES.len()).collect(), order] {
-            let mut world = World::of(table(&NODES));
+            let mut world = World::with_table(table(&NODES));
             // All nodes leave their pools and return in some order.
             world.health.catch_up(VERSION, at(0));
             world.receive_all(LoadFrame { replicas: 0, ..frame() }, at(0));
@@ -642,7 +643,7 @@ proptest! {
         events in prop::collection::vec(event(), 0..80),
         later in 0..8_u64,
     ) {
-        let mut world = World::of(table(&NODES));
+        let mut world = World::with_table(table(&NODES));
         world.health.catch_up(VERSION, at(0));
         happen(&mut world, &events, 1);
         let now = at(1 + later);

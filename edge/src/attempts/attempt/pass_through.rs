@@ -155,7 +155,7 @@ impl<'a> Attempt<'a> {
             return Err(Failed::node(NodeFailed {
                 replica: sent.header(header::REPLICA).and_then(|replica| replica.parse().ok()),
                 retry_after: retry_after(sent.header("retry-after"), sent.header("retry-after-ms")),
-                rejection: Rejection::of(status, None).filter(|_| reported.is_none()),
+                rejection: Rejection::from_status(status, None).filter(|_| reported.is_none()),
                 ..NodeFailed::new(format!("{} returned {status}", self.lease.node.region), stage, outcome)
             }));
         }
@@ -184,7 +184,7 @@ pub(crate) fn has_type(upstream: &Upstream, kind: &str) -> bool {
 /// Whether a refusal means that the server lacks the endpoint, not the model. Rhumb's own engine has codes for this;
 /// from other servers, any error that does not speak of a model means it.
 fn is_unknown_path(body: &[u8]) -> bool {
-    let error = ErrorObject::of_engine(body);
+    let error = ErrorObject::from_engine(body);
     let code = error.code.as_deref().unwrap_or_default();
     let is_about_model = code == "model_not_found" || error.message.to_lowercase().contains("model");
     matches!(code, "unknown_url" | "method_not_allowed") || !is_about_model

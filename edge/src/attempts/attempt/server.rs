@@ -193,17 +193,17 @@ impl Attempt<'_> {
         if error.cause == Cause::Request {
             return Failed::Request {
                 status: refusal::rejected_with(&error),
-                body: refusal::of_request(&error),
+                body: refusal::request_error_body(&error),
             };
         }
-        let suspect = Suspect::of(&self.lease, &error);
+        let suspect = Suspect::from_error(&self.lease, &error);
         // Many healthy servers have no completions.
         let is_chat = self.admitted.endpoint == Endpoint::Chat && !self.admitted.is_passed_through;
         let is_telling = suspect.is_none() && (error.cause != Cause::NotHere || is_chat);
         if is_telling {
             server.note_error(error.status, &error.body);
         }
-        let condition = stock::condition::of_error(error.status, &error.body)
+        let condition = stock::condition::from_error(error.status, &error.body)
             .filter(|_| is_telling || suspect.is_some() && error.cause != Cause::Unsupported);
         let mut reason = error.to_string();
         reason.extend(condition.map(|condition| format!(" ({condition})")));
@@ -212,7 +212,7 @@ impl Attempt<'_> {
         Failed::node(NodeFailed {
             retry_after,
             is_reported: true,
-            rejection: is_unable.or(Rejection::of(error.status, condition)),
+            rejection: is_unable.or(Rejection::from_status(error.status, condition)),
             said: error
                 .reason()
                 .filter(|_| matches!(error.cause, Cause::Unclear | Cause::Server) || stage == Stage::Head),

@@ -102,7 +102,7 @@ impl Connection {
         };
         let within = left.clamp(ANSWERED_MIN, ANSWERED_MAX);
         let value = timeout(within, taking).await.map_err(|_| Failure::silent())??;
-        Reply::of(&value, operations.len()).ok_or_else(|| Failure {
+        Reply::parse(&value, operations.len()).ok_or_else(|| Failure {
             reason: Reason::Reply,
             detail: "cannot read the script's response".to_owned(),
         })
@@ -133,7 +133,7 @@ impl Connection {
 
 impl Reply {
     /// `None` if this is not an answer of the script.
-    fn of(value: &Value, buckets: usize) -> Option<Self> {
+    fn parse(value: &Value, buckets: usize) -> Option<Self> {
         let Value::Array(values) = value else { return None };
         let number = |value: &Value| match value {
             Value::Int(number) if *number >= 0 => Some(*number),

@@ -31,7 +31,7 @@ pub(super) enum Symptom {
 }
 
 impl Software {
-    pub fn of(listing: &Listing) -> Self {
+    pub fn from_listing(listing: &Listing) -> Self {
         match listing.engine {
             Some(Engine::Vllm) => Vllm,
             Some(Engine::Sglang) => Sglang,

@@ -128,7 +128,7 @@ impl OfModel {
             learned.retain(|(other, until)| now < *until && !fact.replaces(*other));
             learned.push((fact, until));
         };
-        add(self.of_tenant(tenant));
+        add(self.tenant_entry(tenant));
         let is_sure = |(other, until): &&(Fact, Monotonic)| *other == fact && now + BRIEFLY < *until;
         let may_spread = matches!(fact, Fact::Quirk(at) if QUIRKS[at].scope == Scope::Server);
         if may_spread && self.of_tenants.values().flatten().filter(is_sure).count() > 1 {
@@ -137,7 +137,7 @@ impl OfModel {
     }
 
     /// Makes room by forgetting the tenant whose lessons expire first.
-    fn of_tenant(&mut self, tenant: &TenantName) -> &mut Learned {
+    fn tenant_entry(&mut self, tenant: &TenantName) -> &mut Learned {
         if self.of_tenants.len() >= TENANTS_MAX && !self.of_tenants.contains_key(tenant) {
             let last = |learned: &Learned| learned.iter().map(|(_, until)| *until).max();
             if let Some((oldest, _)) = self.of_tenants.iter().min_by_key(|(_, learned)| last(learned)) {

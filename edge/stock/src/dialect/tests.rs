@@ -34,7 +34,7 @@ pub(crate) fn terms(body: &str) -> Terms {
 pub(crate) fn dialect_of(owner: &str) -> Dialect {
     let page = json!({ "data": [{ "id": "m", "owned_by": owner, "max_model_len": 4096 }] });
     let listing = Listing::parse(page.to_string().as_bytes(), types::intent::Dialect::Auto).unwrap();
-    Dialect::of(&listing, listing.engine, "m")
+    Dialect::from_listing(&listing, listing.engine, "m")
 }
 
 /// One server with its lessons. It returns the status and the message of a rejection.

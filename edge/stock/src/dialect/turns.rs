@@ -6,14 +6,14 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 pub(super) fn remove(messages: &mut [Value], field: &str) {
-    for message in of_assistant(messages) {
+    for message in assistant_messages(messages) {
         message.remove(field);
     }
 }
 
 pub(super) fn remove_attachments(messages: &mut [Value]) {
     let known = ["role", "content", "name", "refusal", "audio", "tool_calls", "function_call", "prefix"];
-    for message in of_assistant(messages) {
+    for message in assistant_messages(messages) {
         message.retain(|name, _| {
             known.contains(&&**name) || ["reasoning", "reasoning_content"].contains(&&**name)
         });
@@ -27,7 +27,7 @@ pub(super) fn remove_attachments(messages: &mut [Value]) {
 }
 
 pub(super) fn add_reasoning_content(messages: &mut [Value]) {
-    for message in of_assistant(messages).filter(|message| message.contains_key("tool_calls")) {
+    for message in assistant_messages(messages).filter(|message| message.contains_key("tool_calls")) {
         if message.get("reasoning_content").and_then(Value::as_str).is_none_or(str::is_empty) {
             // Kimi takes an empty one for a missing one.
             message.insert("reasoning_content".into(), " ".into());
@@ -37,14 +37,15 @@ pub(super) fn add_reasoning_content(messages: &mut [Value]) {
 
 /// Gemini documents this value for calls that it has not made itself.
 pub(super) fn add_thought_signature(messages: &mut [Value]) {
-    for call in of_assistant(messages).filter_map(|message| calls(message).next()) {
+    for call in assistant_messages(messages).filter_map(|message| calls(message).next()) {
         let signature = json!({ "google": { "thought_signature": "skip_thought_signature_validator" } });
         call.entry("extra_content").or_insert(signature);
     }
 }
 
 pub(super) fn fill_content(messages: &mut [Value]) {
-    for message in of_assistant(messages).filter(|message| message.get("content").is_none_or(Value::is_null))
+    for message in
+        assistant_messages(messages).filter(|message| message.get("content").is_none_or(Value::is_null))
     {
         message.insert("content".into(), "".into());
     }
@@ -144,7 +145,7 @@ fn parts(content: Value) -> Vec<Value> {
     }
 }
 
-fn of_assistant(messages: &mut [Value]) -> impl Iterator<Item = &mut Map<String, Value>> {
+fn assistant_messages(messages: &mut [Value]) -> impl Iterator<Item = &mut Map<String, Value>> {
     messages.iter_mut().filter(|message| message["role"] == "assistant").filter_map(Value::as_object_mut)
 }
 

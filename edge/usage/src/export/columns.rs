@@ -329,7 +329,7 @@ impl Cells<'_> {
 
     /// Files of older releases have only the first column.
     fn price(&mut self, nanos: &'static str, picos: &'static str) -> Result<Option<PerMillion>, BadFile> {
-        let rounded = self.optional_number(nanos)?.map(PerMillion::of_nanos);
+        let rounded = self.optional_number(nanos)?.map(PerMillion::from_nanos);
         Ok(self.optional_number(picos)?.map(PerMillion).or(rounded))
     }
 
@@ -362,7 +362,7 @@ const ROWS_MAX: usize = 1_000_000;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tally::tests::of;
+    use crate::tally::tests::subject;
     use proptest::prelude::*;
     use types::roll_up::LogId;
 
@@ -383,7 +383,7 @@ mod tests {
             hour: u64,
         ) {
             let items = records.into_iter().map(|record| Item::Record(record.into()));
-            let items = items.chain([tallied(numbers, Some(of(3)), hour), tallied(numbers, None, hour)]);
+            let items = items.chain([tallied(numbers, Some(subject(3)), hour), tallied(numbers, None, hour)]);
             let log = LogId([7; 16]);
             let rows: Vec<Row> =
                 (u64::MAX - 30..).zip(items).map(|(sequence, item)| Row { log, sequence, item }).collect();
@@ -401,7 +401,7 @@ mod tests {
     fn damaged_file_is_an_error() {
         let log = LogId([7; 16]);
         let rows: Vec<Row> = (0..50)
-            .map(|sequence| Row { log, sequence, item: tallied([sequence; 6], Some(of(sequence)), 7) })
+            .map(|sequence| Row { log, sequence, item: tallied([sequence; 6], Some(subject(sequence)), 7) })
             .collect();
         let file = write(&rows).unwrap();
         for cut in 0..file.len() {

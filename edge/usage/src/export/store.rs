@@ -34,14 +34,14 @@ impl Store {
     /// Creates the folder if necessary, closed to other users of the host. An existing one keeps its mode. Does not
     /// connect to S3 yet.
     pub fn create(destination: &Destination) -> Result<Self, StoreError> {
-        Ok(Self::of(destination, create(destination)?))
+        Ok(Self::from_connected(destination, create(destination)?))
     }
 
     pub fn open(destination: &Destination) -> Result<Self, StoreError> {
-        Ok(Self::of(destination, open(destination)?))
+        Ok(Self::from_connected(destination, open(destination)?))
     }
 
-    fn of(destination: &Destination, (objects, prefix): Connected) -> Self {
+    fn from_connected(destination: &Destination, (objects, prefix): Connected) -> Self {
         Self { destination: destination.clone(), prefix, objects }
     }
 

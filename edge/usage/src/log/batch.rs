@@ -39,7 +39,7 @@ impl Item {
         match self {
             Self::Record(record) => {
                 let Record { price, prompt_tokens, cached_tokens, completion_tokens, .. } = **record;
-                Sums::of_request(price, prompt_tokens, cached_tokens, completion_tokens)
+                Sums::for_request(price, prompt_tokens, cached_tokens, completion_tokens)
             }
             Self::Tally(tally) => tally.sums,
         }

@@ -267,7 +267,7 @@ impl Life<'_> {
 
     fn count(&mut self) {
         let count = self.rng.u64(1..4);
-        let of = crate::tally::tests::of(self.rng.u64(..12));
+        let of = crate::tally::tests::subject(self.rng.u64(..12));
         let amounts = Sums { requests: count, ..Sums::default() };
         self.counted += count;
         self.tell(Event::Counted(self.counted));
@@ -318,7 +318,7 @@ fn run(seed: u64) -> [u64; 3] {
     let mut directory = in_memory();
     let (mut next_id, mut id_of_log, mut lost) = (1, None, 0);
     for _ in 0..3 {
-        let mut disk = CrashedDisk::of(directory.path());
+        let mut disk = CrashedDisk::from_directory(directory.path());
         let options = options(rng);
         STARTS_FULL.set(rng.u8(..8) == 0);
         let (log, recovered) = Log::open(directory.path(), options);
@@ -399,14 +399,14 @@ fn records_count_once_whatever_crashes() {
 #[test]
 fn a_segment_that_could_not_be_created_costs_nothing() {
     let directory = in_memory();
-    let mut disk = CrashedDisk::of(directory.path());
+    let mut disk = CrashedDisk::from_directory(directory.path());
     let (mut log, _) = Log::open(directory.path(), small());
     let mut tickets: Vec<_> = (0..12).map(|id| log.begin(id)).collect();
     log.step(true);
     // More than fits into the current segment.
     for number in 0..40 {
         let one = Sums { requests: 1, ..Sums::default() };
-        log.log.count_without_detail(crate::tally::tests::of(number), UnixMs(0), one);
+        log.log.count_without_detail(crate::tally::tests::subject(number), UnixMs(0), one);
     }
     log.writer.disk.tape.set_full(true);
     log.step(true);
@@ -445,7 +445,7 @@ fn records_not_written_at_the_end_count_once() {
         .flat_map(|late| (0..10).flat_map(move |fail| [(late, false, fail), (late, true, fail)]))
     {
         let directory = in_memory();
-        let mut disk = CrashedDisk::of(directory.path());
+        let mut disk = CrashedDisk::from_directory(directory.path());
         let (mut log, _) = Log::open(directory.path(), small());
         (0..4).for_each(|id| log.begin(id).close(closed(1)));
         log.step(true);
@@ -483,7 +483,7 @@ fn tallies_survive_power_failures() {
 
 fn tallies_outlive(rows: u64, syncs_that_fail: u32) {
     let directory = in_memory();
-    let mut disk = CrashedDisk::of(directory.path());
+    let mut disk = CrashedDisk::from_directory(directory.path());
     let (mut log, _) = Log::open(directory.path(), small());
     let ticket = log.begin(1);
     log.writer.disk.tape.set_full(true);
@@ -492,7 +492,7 @@ fn tallies_outlive(rows: u64, syncs_that_fail: u32) {
     for turn in 0..6 {
         for number in 0..rows {
             let one = Sums { requests: 1, ..Sums::default() };
-            log.log.count_without_detail(crate::tally::tests::of(number), UnixMs(0), one);
+            log.log.count_without_detail(crate::tally::tests::subject(number), UnixMs(0), one);
             counted += 1;
         }
         log.writer.disk.tape.fail_syncs(u32::from(turn == 3));

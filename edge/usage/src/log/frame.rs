@@ -304,7 +304,7 @@ mod tests {
         };
         let mut tallies = Tallies::default();
         for number in 0..=tally::ROWS_MAX as u64 {
-            tallies.count(tally::tests::of(number), UnixMs(most), amounts);
+            tallies.count(tally::tests::subject(number), UnixMs(most), amounts);
         }
         append_tallies(&mut frames, most, most, &tallies.list());
         assert!(matches!(only(&frames), Frame::Tallies { rows, .. } if rows == tallies.list()));

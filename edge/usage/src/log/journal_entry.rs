@@ -55,19 +55,19 @@ pub(crate) struct Draft(Vec<u8>);
 
 impl Draft {
     pub(crate) fn opened(record: &Record) -> Self {
-        Self::of(1, |fields| fields.record(record))
+        Self::new(1, |fields| fields.record(record))
     }
 
     pub(crate) fn served(served: &Served) -> Self {
-        Self::of(2, |fields| fields.served(served))
+        Self::new(2, |fields| fields.served(served))
     }
 
     pub(crate) fn closed(closed: &Closed) -> Self {
-        Self::of(3, |fields| fields.closed(closed))
+        Self::new(3, |fields| fields.closed(closed))
     }
 
     /// `tag` is that of the event in a [`JournalEntryBody`].
-    fn of(tag: u64, write: impl FnOnce(&mut Fields<'_>)) -> Self {
+    fn new(tag: u64, write: impl FnOnce(&mut Fields<'_>)) -> Self {
         let mut bytes = Vec::with_capacity(BYTES_USUAL);
         frame::begin(&mut bytes, frame::JOURNAL);
         Fields(&mut bytes).message(tag, write);

@@ -211,7 +211,7 @@ fn tallies_are_kept_and_shipped_once_there_is_room() {
     log.writer.disk.tape.set_full(true);
     log.step(true);
     assert_eq!(log.log.begin(opened(2)).err(), Some(Full::NoSpace));
-    let of = crate::tally::tests::of(1);
+    let of = crate::tally::tests::subject(1);
     let one = Sums { requests: 1, completion_tokens: 10, ..Sums::default() };
     for _ in 0..3 {
         log.log.count_without_detail(of.clone(), UnixMs(3_600_000), one);
@@ -257,7 +257,7 @@ fn tallies_are_not_saved_while_they_may_be_in_the_log() {
     log.step(false);
     assert_eq!(log.log.status().stuck, Some(NotDurable::Failing));
     log.writer.disk.tape.set_full(true);
-    log.log.count_without_detail(crate::tally::tests::of(1), UnixMs(0), Sums::default());
+    log.log.count_without_detail(crate::tally::tests::subject(1), UnixMs(0), Sums::default());
     log.step(true);
     drop(log);
     assert_eq!(Log::open(directory.path(), small()).1.tallies, 1);

@@ -59,7 +59,7 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         if !self.is_closed {
-            let served = Served::of(&self.live.state.lock().record);
+            let served = Served::from_record(&self.live.state.lock().record);
             self.end(Closed {
                 outcome: Outcome::Failed,
                 ended_ms: u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX),

@@ -59,9 +59,9 @@ pub(crate) fn usual(id: u64) -> Record {
 
 pub(crate) fn price() -> Price {
     Price {
-        input: PerMillion::of_nanos(500),
-        cached_input: PerMillion::of_nanos(50),
-        output: PerMillion::of_nanos(1_500),
+        input: PerMillion::from_nanos(500),
+        cached_input: PerMillion::from_nanos(50),
+        output: PerMillion::from_nanos(1_500),
     }
 }
 

@@ -161,9 +161,9 @@ impl TryFrom<RecordBody> for Record {
             outcome: outcome(body.outcome)?,
             resumed: body.resumed,
             price: body.price.map(|price| Price {
-                input: PerMillion::of_parts(price.input, price.input_picos),
-                cached_input: PerMillion::of_parts(price.cached_input, price.cached_input_picos),
-                output: PerMillion::of_parts(price.output, price.output_picos),
+                input: PerMillion::from_parts(price.input, price.input_picos),
+                cached_input: PerMillion::from_parts(price.cached_input, price.cached_input_picos),
+                output: PerMillion::from_parts(price.output, price.output_picos),
             }),
             witness: body.witness,
         })

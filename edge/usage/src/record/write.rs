@@ -116,8 +116,13 @@ mod tests {
             let read = RecordBody::decode(&record.encode()[..]).unwrap();
             assert_eq!((read.encode_to_vec(), read.try_into()), (record.encode(), Ok(record.clone())));
             let Record { outcome, ended_ms, completion_tokens, witness, .. } = record;
-            let closed =
-                Closed { outcome, ended_ms, completion_tokens, witness, served: Served::of(&record) };
+            let closed = Closed {
+                outcome,
+                ended_ms,
+                completion_tokens,
+                witness,
+                served: Served::from_record(&record),
+            };
             let mut written = Vec::new();
             Fields(&mut written).closed(&closed);
             let read = ClosedBody::decode(&written[..]).unwrap();

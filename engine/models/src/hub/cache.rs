@@ -21,7 +21,7 @@ pub struct Cache {
 }
 
 impl Cache {
-    pub fn of(root: &Path, model: &str) -> Self {
+    pub fn for_model(root: &Path, model: &str) -> Self {
         let directory = format!("models--{}", model.replace('/', "--"));
         Self { model: root.join(&directory), locks: root.join(".locks").join(directory) }
     }

@@ -208,7 +208,7 @@ async fn a_full_disk_is_noticed_before_and_during_the_download() {
     assert!(matches!(error, DownloadError::NoRoom { needed, .. } if needed == 1 << 60), "{error}");
     assert!(!server.hub().requests().iter().any(|request| request.contains("/storage")));
 
-    let cache = Cache::of(here.path(), "owner/tiny");
+    let cache = Cache::for_model(here.path(), "owner/tiny");
     let full = cache.storage(PathBuf::new(), std::io::ErrorKind::StorageFull.into());
     assert!(matches!(full, DownloadError::Full { .. }), "{full}");
 }

@@ -11,7 +11,7 @@ pub fn translate(status: u16, error: &ErrorObject, request_id: &str) -> (u16, St
         (422, _) => 400,
         _ => status,
     };
-    let mut body = of_status(status, error);
+    let mut body = from_status(status, error);
     body["request_id"] = request_id.into();
     (status, body.to_string())
 }
@@ -24,10 +24,10 @@ pub(super) fn event(error: &ErrorObject) -> Value {
         ("server_error", _) => 500,
         _ => 400,
     };
-    of_status(status, error)
+    from_status(status, error)
 }
 
-fn of_status(status: u16, error: &ErrorObject) -> Value {
+fn from_status(status: u16, error: &ErrorObject) -> Value {
     let kind = match status {
         401 => "authentication_error",
         402 => "billing_error",

@@ -39,7 +39,7 @@ fn the_outline_of_a_translation_is_what_a_scan_would_find() {
             Vec::from_iter([json!({ "role": "user", "content": contents[0] })].into_iter().chain(turns));
         let tools = json!([{ "name": "look", "input_schema": { "type": "object", "title": file } }]);
         let translated = request(json!({ "messages": messages, "tools": tools, "stream": true })).unwrap();
-        assert_eq!(translated.outline, crate::Outline::of(&translated.chat));
+        assert_eq!(translated.outline, crate::Outline::from_body(&translated.chat));
     }
 }
 

@@ -91,7 +91,7 @@ pub(super) fn choose(
     let chosen = chosen.map(|name| functions.name(&ClientTool::function(name))).transpose()?;
     let (offered, names) = functions.finish();
     let Some(Choice { kind, disable_parallel_tool_use, .. }) = choice else {
-        return Ok((Tools::of(offered, None, None), names));
+        return Ok((Tools::new(offered, None, None), names));
     };
     let choice = match (kind, chosen) {
         (ChoiceKind::Auto, _) => ToolChoice::Auto,
@@ -108,7 +108,7 @@ pub(super) fn choose(
             ));
         }
     };
-    Ok((Tools::of(offered, Some(choice), disable_parallel_tool_use.map(|is_disabled| !is_disabled)), names))
+    Ok((Tools::new(offered, Some(choice), disable_parallel_tool_use.map(|is_disabled| !is_disabled)), names))
 }
 
 const BASH: &str = r#"{"type":"object","properties":{

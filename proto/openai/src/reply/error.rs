@@ -34,8 +34,8 @@ pub enum Cause {
 
 impl ServerError {
     pub fn new(status: u16, body: Vec<u8>) -> Self {
-        let error = ErrorObject::of_engine(&body);
-        Self { status, cause: Cause::of(status, &error), error, body, finish_reason: None }
+        let error = ErrorObject::from_engine(&body);
+        Self { status, cause: Cause::classify(status, &error), error, body, finish_reason: None }
     }
 
     /// An error in a response with status 200. Servers write the real status into it.
@@ -106,7 +106,7 @@ impl ServerError {
 }
 
 impl Cause {
-    fn of(status: u16, error: &ErrorObject) -> Self {
+    fn classify(status: u16, error: &ErrorObject) -> Self {
         let words = words(error);
         match status {
             // Larger than a whole limit. A pause would only hit other requests.
@@ -136,7 +136,7 @@ impl Cause {
 impl ErrorObject {
     /// The error in any body. A context that is too long gets OpenAI's code and sentence, because frameworks shorten the
     /// conversation or change the model by them.
-    pub fn of_engine(bytes: &[u8]) -> Self {
+    pub fn from_engine(bytes: &[u8]) -> Self {
         // Plain text, or the start of a body that was too long.
         let start = String::from_utf8_lossy(&bytes[..bytes.len().min(MESSAGE_SHOWN_MAX)]);
         let plain = || Some(start.trim()).filter(|text| !text.starts_with('<'));
@@ -282,11 +282,11 @@ mod tests {
             (r#"{"error":"Trying to keep 9 tokens, which is greater than the context size"}"#, "exceeded: "),
             ("Input is too long for requested model.", "exceeded: "),
         ] {
-            let error = ErrorObject::of_engine(body.as_bytes());
+            let error = ErrorObject::from_engine(body.as_bytes());
             assert!(error.is_context_exceeded(), "{body}");
             assert!(error.message.starts_with(&format!("{CONTEXT_SENTENCE} {begins}")), "{}", error.message);
         }
-        let other = ErrorObject::of_engine(br#"{"error":{"message":"no","code":400,"param":"n"}}"#);
+        let other = ErrorObject::from_engine(br#"{"error":{"message":"no","code":400,"param":"n"}}"#);
         assert_eq!(other, ErrorObject::new("no", "invalid_request_error", "400").about("n"));
     }
 
@@ -300,7 +300,7 @@ mod tests {
             r#"{"choices":[{"error":{"message":"no top_k"},"finish_reason":"error"}]}"#,
             "no top_k\n",
         ] {
-            assert!(ErrorObject::of_engine(body.as_bytes()).message.contains("no top_k"), "{body}");
+            assert!(ErrorObject::from_engine(body.as_bytes()).message.contains("no top_k"), "{body}");
         }
     }
 

@@ -16,7 +16,7 @@ pub enum Finish {
 
 impl Finish {
     /// `None` for an unknown reason. Clients of chats get it as it is; no translation may call it a regular end.
-    pub fn of(reason: &str) -> Option<Self> {
+    pub fn from_reason(reason: &str) -> Option<Self> {
         // Gemini adds details after a colon, and gateways pass on the names of enums.
         let word = reason.rsplit([':', ' ']).next().unwrap_or(reason);
         let word = word.strip_prefix("FINISH_REASON_").unwrap_or(word);

@@ -31,7 +31,7 @@ impl Earlier {
 }
 
 impl References {
-    pub fn of(body: &[u8]) -> Result<Self, BadRequest> {
+    pub fn parse(body: &[u8]) -> Result<Self, BadRequest> {
         #[derive(Deserialize)]
         #[serde(expecting = "an object")]
         struct Wire<'a> {

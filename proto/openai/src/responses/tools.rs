@@ -133,7 +133,7 @@ pub(super) fn choose<'a>(
     if !is_possible {
         return Err(BadRequest::not_offered("tool_choice", ONLY_FUNCTIONS));
     }
-    Ok((Tools::of(offered, choice, parallel), names))
+    Ok((Tools::new(offered, choice, parallel), names))
 }
 
 fn define<'a>(

@@ -131,7 +131,7 @@ pub(crate) struct Tools<'a> {
 
 impl<'a> Tools<'a> {
     /// `None` without functions, because engines refuse a choice among none.
-    pub(crate) fn of(
+    pub(crate) fn new(
         functions: Vec<Function<'a>>,
         tool_choice: Option<ToolChoice<'a>>,
         parallel_tool_calls: Option<bool>,

@@ -30,7 +30,7 @@ impl Origin {
 impl FieldNames {
     pub(crate) fn renamed(&self, error: &ErrorObject) -> Option<ErrorObject> {
         let param = error.param.as_deref()?;
-        let own = self.of(param).filter(|own| own != param)?;
+        let own = self.original(param).filter(|own| own != param)?;
         Some(ErrorObject {
             message: error.message.replacen(param, &own, 1),
             param: Some(own),
@@ -38,7 +38,7 @@ impl FieldNames {
         })
     }
 
-    fn of(&self, param: &str) -> Option<String> {
+    fn original(&self, param: &str) -> Option<String> {
         if let Some((at, rest)) = param.strip_prefix("messages[").and_then(|rest| rest.split_once(']')) {
             let origin = self.origins.get(at.parse::<usize>().ok()?)?;
             return Some(origin.field(if rest.starts_with(".content") { "content" } else { "" }));

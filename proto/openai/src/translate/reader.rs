@@ -100,7 +100,7 @@ impl Reader {
         let finish = match self.finish_reason.take() {
             None if self.bytes == 0 => return Err(BrokenResponse::Unfinished),
             None => Finish::Stop,
-            Some(reason) => match Finish::of(&reason) {
+            Some(reason) => match Finish::from_reason(&reason) {
                 None | Some(Finish::GaveUp(_)) => {
                     return Err(BrokenResponse::UnknownEnd(reason.chars().take(REASON_SHOWN_MAX).collect()));
                 }

@@ -52,7 +52,7 @@ impl AuditEntry {
 
     fn due_hash(&self) -> Digest {
         let Self { number, unix_ms: UnixMs(unix_ms), by, what, previous, hash: _ } = self;
-        Digest::of(format!("{number}\n{unix_ms}\n{by}\n{what}\n{previous}\n").as_bytes())
+        Digest::from_content(format!("{number}\n{unix_ms}\n{by}\n{what}\n{previous}\n").as_bytes())
     }
 }
 

@@ -16,7 +16,7 @@ pub struct BadDigest;
 
 impl Digest {
     /// BLAKE3.
-    pub fn of(bytes: &[u8]) -> Self {
+    pub fn from_content(bytes: &[u8]) -> Self {
         Self(*blake3::hash(bytes).as_bytes())
     }
 

@@ -118,7 +118,8 @@ impl Applicant {
     /// Where hosts of its own region or of others reach one of its roles. `None` if the address is malformed.
     pub fn address_of(&self, role: Role, is_from_afar: bool) -> Option<HostPort> {
         let public = self.public_address.filter(|_| is_from_afar).map(|public| public.to_string());
-        HostPort::of(public.as_ref().unwrap_or(&self.address), port(role)).filter(HostPort::is_dialable)
+        HostPort::from_parts(public.as_ref().unwrap_or(&self.address), port(role))
+            .filter(HostPort::is_dialable)
     }
 }
 

@@ -30,7 +30,7 @@ pub enum BadToken {
 
 impl Secret {
     pub fn digest(&self) -> Digest {
-        Digest::of(&self.0)
+        Digest::from_content(&self.0)
     }
 }
 
@@ -46,7 +46,7 @@ impl Token {
     /// The whole token, to be shown once.
     pub fn reveal(&self) -> String {
         let content = [&self.secret.0[..], &self.pin.0].concat();
-        let bytes = [&content[..], &Digest::of(&content).0[..CHECKSUM_BYTES]].concat();
+        let bytes = [&content[..], &Digest::from_content(&content).0[..CHECKSUM_BYTES]].concat();
         format!("{}{}", Self::PREFIX, BASE32_NOPAD.encode(&bytes).to_ascii_lowercase())
     }
 }

@@ -169,13 +169,13 @@ impl Deployment {
 
     /// The version under which edges route and bill the model.
     pub fn served_version(&self) -> ModelVersion {
-        self.version.unwrap_or_else(|| ModelVersion::of_servers(&self.model))
+        self.version.unwrap_or_else(|| ModelVersion::for_servers(&self.model))
     }
 
     /// The deployment for another version, with the engine, GPUs and targets that this brings.
     #[must_use]
     pub fn with_version(&self, version: &Version) -> Self {
-        let is_known = version.version != ModelVersion::of_servers(&self.model);
+        let is_known = version.version != ModelVersion::for_servers(&self.model);
         let mut changed = Self { version: is_known.then_some(version.version), ..self.clone() };
         // Without scaling, only the built-in engine and the servers of operators run.
         let Some(own) = version.engine.clone().filter(|_| self.scaling.is_some()) else { return changed };

@@ -122,7 +122,7 @@ crate::text_enum! { Kind {
 
 impl Kind {
     /// The kinds that belong into the files of operators. The leader changes the others, or they hold private keys.
-    pub fn of_operators() -> impl Iterator<Item = Self> {
+    pub fn managed_by_operators() -> impl Iterator<Item = Self> {
         let others = [Self::Pool, Self::Rollout, Self::Frontend, Self::DnsKey, Self::Certificate, Self::Acme];
         Self::ALL.into_iter().filter(move |kind| !others.contains(kind))
     }

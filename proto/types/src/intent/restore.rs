@@ -16,7 +16,7 @@ pub struct Restore {
 
 impl Restore {
     /// A restore of a cluster that was of incarnation `before`, and may have been restored earlier.
-    pub fn of(before: Incarnation, earlier: Option<Self>, revision: Revision) -> Self {
+    pub fn new(before: Incarnation, earlier: Option<Self>, revision: Revision) -> Self {
         let mut continues = earlier.map_or_else(Vec::new, |earlier| earlier.continues);
         continues.push(before);
         continues.drain(..continues.len().saturating_sub(CONTINUES_MAX));
@@ -44,16 +44,16 @@ mod tests {
 
     #[test]
     fn restored_cluster_continues_all_earlier_ones() {
-        let first = Restore::of(Incarnation(1), None, Revision(100));
+        let first = Restore::new(Incarnation(1), None, Revision(100));
         assert!(first.keeps_waiting(Revision(99)) && !first.takes_over(Revision(99)));
-        let second = Restore::of(Incarnation(2), Some(first), Revision(200));
+        let second = Restore::new(Incarnation(2), Some(first), Revision(200));
         let confirmed = Restore { is_confirmed: true, ..second };
         for (revision, is_followed) in [(99, true), (150, true), (200, false)] {
             assert_eq!(confirmed.takes_over(Revision(revision)), is_followed, "{revision}");
             assert!(!confirmed.keeps_waiting(Revision(revision)));
         }
         let many = (0..100)
-            .fold(None, |earlier, number| Some(Restore::of(Incarnation(number), earlier, Revision(number))));
+            .fold(None, |earlier, number| Some(Restore::new(Incarnation(number), earlier, Revision(number))));
         let continues = many.unwrap().continues;
         assert_eq!((continues.len(), continues.last()), (CONTINUES_MAX, Some(&Incarnation(99))));
     }

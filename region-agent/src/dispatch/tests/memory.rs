@@ -48,13 +48,13 @@ fn a_prompt_shorter_than_estimated_makes_room() {
 #[test]
 fn a_refused_prompt_that_held_up_others_is_charged() {
     let (mut node, now) = with_cache(2);
-    let (small, _) = node.start(of("other"));
-    let refused = node.wait(SlotRequest { prompt_tokens: 900, ..of("careless") });
+    let (small, _) = node.start(request_from("other"));
+    let refused = node.wait(SlotRequest { prompt_tokens: 900, ..request_from("careless") });
     assert_eq!(node.end(small), starts(refused, 0));
     node.dispatch.prompt_counted(version(), refused, 0, now);
-    let (next, _) = node.start(of("other"));
-    let _again = node.wait(SlotRequest { prompt_tokens: 900, ..of("careless") });
-    let other = node.wait(of("other"));
+    let (next, _) = node.start(request_from("other"));
+    let _again = node.wait(SlotRequest { prompt_tokens: 900, ..request_from("careless") });
+    let other = node.wait(request_from("other"));
     assert_eq!(node.end(refused), starts(other, 0));
     node.end(next);
 }

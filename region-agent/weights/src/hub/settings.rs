@@ -28,7 +28,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub fn of_this_process() -> Self {
+    pub fn from_environment() -> Self {
         Self::from(|name| std::env::var(name).ok(), std::env::home_dir().as_deref())
     }
 

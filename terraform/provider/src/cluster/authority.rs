@@ -24,7 +24,7 @@ impl Resource for Authority {
         if plan.config.is_null() {
             return Ok(());
         }
-        match (Secret::of(provider)?, plan.prior["certificate"].as_str()) {
+        match (Secret::from_provider(provider)?, plan.prior["certificate"].as_str()) {
             (Some(secret), Some(certificate)) if !secret.owns(certificate) => Err(Diagnostic::new(
                 "the provider's secret is not the one of this cluster",
                 "The CA in the state was made from another secret, and hosts would reject all that follows from this \
@@ -39,7 +39,7 @@ impl Resource for Authority {
     }
 
     async fn create(&self, provider: &Provider, change: &mut Change) -> Result<()> {
-        let secret = Secret::known(Secret::of(provider)?)?;
+        let secret = Secret::known(Secret::from_provider(provider)?)?;
         change.planned.set("certificate", secret.certificate(OffsetDateTime::now_utc()));
         change.planned.set("package_key", secret.package_key().public());
         Ok(())

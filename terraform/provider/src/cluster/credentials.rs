@@ -59,7 +59,7 @@ impl Source for Founding {
 
     async fn read(&self, provider: &Provider, config: &Value) -> Result<Value> {
         let (Some(secret), Some(certificate), true) =
-            (Secret::of(provider)?, config["authority"].as_str(), config["voters"].is_known())
+            (Secret::from_provider(provider)?, config["authority"].as_str(), config["voters"].is_known())
         else {
             return Ok(with(config, "files", Value::Unknown));
         };

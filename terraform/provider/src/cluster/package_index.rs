@@ -51,7 +51,7 @@ impl Resource for PackageIndex {
         } else {
             ["files", "versions", "packages"].into_iter().for_each(|name| planned.set(name, Value::Unknown));
         }
-        let key = Secret::of(provider)?.map(|secret| Value::from(secret.package_key().public()));
+        let key = Secret::from_provider(provider)?.map(|secret| Value::from(secret.package_key().public()));
         if planned["packages"] != prior["packages"] || key.is_some_and(|key| key != prior["package_key"]) {
             planned.set("release", Value::Unknown);
             planned.set("package_key", Value::Unknown);
@@ -71,8 +71,10 @@ impl Resource for PackageIndex {
         if planned["release"].is_known() {
             return Ok(());
         }
-        let (key, at) =
-            (Secret::known(Secret::of(provider)?)?.package_key(), OffsetDateTime::now_utc() - CLOCK_SKEW);
+        let (key, at) = (
+            Secret::known(Secret::from_provider(provider)?)?.package_key(),
+            OffsetDateTime::now_utc() - CLOCK_SKEW,
+        );
         let packages = planned["packages"].as_str().unwrap_or_default();
         let lines = [
             "Origin: Rhumb".to_owned(),

@@ -30,7 +30,7 @@ impl FromStr for Secret {
 
 impl Secret {
     /// That of the provider. `None` while it is unknown.
-    pub(super) fn of(provider: &Provider) -> protocol::Result<Option<Self>> {
+    pub(super) fn from_provider(provider: &Provider) -> protocol::Result<Option<Self>> {
         let advice = "Set `secret` in the provider block, or RHUMB_CLUSTER_SECRET.";
         match &provider.settings.secret {
             None if !provider.settings.is_pending => {
@@ -42,7 +42,11 @@ impl Secret {
 
     /// The same, unless the attribute is set.
     pub(super) fn given(config: &Value, name: &str, provider: &Provider) -> protocol::Result<Option<Self>> {
-        if config[name].is_null() { Self::of(provider) } else { super::parsed(config, name, str::parse) }
+        if config[name].is_null() {
+            Self::from_provider(provider)
+        } else {
+            super::parsed(config, name, str::parse)
+        }
     }
 
     /// For an apply.
@@ -135,7 +139,7 @@ mod tests {
         assert_eq!(token(voter), "f84866d39f257ee7a1689b10e999d94d");
         let group = json!({"region": "us", "zone": "b", "roles": ["region-agent", "dns"], "serial": 2});
         assert_eq!(token(group), "fa31f993da374f09aec0877df1f87e71");
-        assert_eq!(Digest::of(secret.package_key().public().as_bytes()).short(), "e9bb5553fedc");
+        assert_eq!(Digest::from_content(secret.package_key().public().as_bytes()).short(), "e9bb5553fedc");
     }
 
     #[test]

@@ -24,12 +24,12 @@ impl Kind for Deployment {
     const SETTINGS: &[&str] = &[ROLLOUT];
 
     fn schema() -> Schema {
-        let mut schema = fields::of::<Self>().replaced_by(&["model"]);
+        let mut schema = fields::schema_for::<Self>().replaced_by(&["model"]);
         schema.attribute("version").description += " Its name or its digest.";
         if let Type::Object(scaling) = &mut schema.attribute("scaling").kind {
             scaling.retain(|attribute| !OVERRIDES.contains(&attribute.name.as_str()));
         }
-        let policy = fields::of::<RolloutSettings>().with([
+        let policy = fields::schema_for::<RolloutSettings>().with([
             Attribute::optional(
                 "regions",
                 Type::list(Type::String),

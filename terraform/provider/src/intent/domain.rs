@@ -18,7 +18,7 @@ impl Kind for Domain {
         &[intent::Kind::Frontend, intent::Kind::DnsKey, intent::Kind::Certificate];
 
     fn schema() -> Schema {
-        let mut schema = fields::of::<Self>().replaced_by(&["name"]).adopting(&["weights"]);
+        let mut schema = fields::schema_for::<Self>().replaced_by(&["name"]).adopting(&["weights"]);
         schema.attribute("route53_zone").name = ZONE.to_owned();
         let texts = || Type::list(Type::String);
         schema.with([

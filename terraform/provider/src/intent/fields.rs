@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 use serde_path_to_error::Segment;
 use std::time::Duration;
 
-pub fn of<T: JsonSchema>() -> Schema {
+pub fn schema_for<T: JsonSchema>() -> Schema {
     let settings = SchemaSettings::default().with(|settings| settings.inline_subschemas = true);
     let json = settings.into_generator().into_root_schema_for::<T>().to_value();
     Schema::new(&description(&json), attributes(&json))

@@ -25,7 +25,7 @@ impl Kind for Key {
     fn schema() -> Schema {
         let secret =
             "The whole key, or at least 32 random characters to derive it from. Only a create reads it.";
-        fields::of::<Self>().replaced_by(&["tenant"]).without(&["id", "hash"]).with([
+        fields::schema_for::<Self>().replaced_by(&["tenant"]).without(&["id", "hash"]).with([
             Attribute::computed("id", Type::String, "The public part of the key."),
             Attribute::optional(SECRET, Type::String, secret).write_only(),
             Attribute::required(

@@ -14,7 +14,7 @@ impl Kind for Node {
 
     fn schema() -> Schema {
         // A rollout sets the version of servers that state none.
-        let schema = fields::of::<Self>().replaced_by(&["node"]).adopting(&["version"]);
+        let schema = fields::schema_for::<Self>().replaced_by(&["node"]).adopting(&["version"]);
         let kinds = "`openai`, or `vllm`, `sglang`, `llama.cpp` or `attach` for a server on an agent's host.";
         schema
             .without(&["kind", "models", "key", "ingress", "server_name", "public_ingress", "dials_out"])

@@ -10,7 +10,7 @@ impl Kind for Tenant {
     const KIND: intent::Kind = intent::Kind::Tenant;
 
     fn schema() -> Schema {
-        fields::of::<Self>().replaced_by(&["name"])
+        fields::schema_for::<Self>().replaced_by(&["name"])
     }
 
     fn changes(value: &Value, known: &Resources) -> Result<Plan> {
@@ -22,7 +22,7 @@ impl Kind for Policy {
     const KIND: intent::Kind = intent::Kind::Policy;
 
     fn schema() -> Schema {
-        fields::of::<Self>().replaced_by(&["name"])
+        fields::schema_for::<Self>().replaced_by(&["name"])
     }
 
     fn changes(value: &Value, known: &Resources) -> Result<Plan> {
@@ -35,7 +35,7 @@ impl Kind for Model {
     const CONTEXT: &[intent::Kind] = &[intent::Kind::Version];
 
     fn schema() -> Schema {
-        fields::of::<Self>().replaced_by(&["name"])
+        fields::schema_for::<Self>().replaced_by(&["name"])
     }
 
     fn changes(value: &Value, known: &Resources) -> Result<Plan> {
@@ -45,7 +45,7 @@ impl Kind for Model {
     /// A rollout or a price adds a version for the servers that state none, and no configuration has that.
     fn removal(id: &ResourceId, known: &Resources) -> Plan {
         let ResourceId::Model(name) = id else { return Plan::default() };
-        let unnamed = ResourceId::Version(ModelVersion::of_servers(name));
+        let unnamed = ResourceId::Version(ModelVersion::for_servers(name));
         Plan::remove(known.get(&unnamed).into_iter().chain(known.get(id)))
     }
 }

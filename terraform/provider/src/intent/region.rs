@@ -21,8 +21,10 @@ impl Kind for Region {
 
     fn schema() -> Schema {
         let degrees = |name, text| Attribute::optional(name, Type::Number, text);
-        let schema =
-            fields::of::<Self>().replaced_by(&["name"]).without(&["latitude_e6", "longitude_e6"]).with([
+        let schema = fields::schema_for::<Self>()
+            .replaced_by(&["name"])
+            .without(&["latitude_e6", "longitude_e6"])
+            .with([
                 degrees(
                     "latitude",
                     "In degrees, north positive. Absent: where clouds have a region of this name.",
@@ -41,7 +43,7 @@ impl Kind for Region {
         fields::duration(value, TIMEOUT, DRAIN_TIMEOUT)?;
         let name = name(value)?;
         let stored = find::<Self>(known, &ResourceId::Region(name.clone()));
-        let default = stored.map_or_else(|| places::of(&name), Self::place);
+        let default = stored.map_or_else(|| places::locate(&name), Self::place);
         let degrees = |name, default, most: f64| match value[name].as_number().unwrap_or(default) {
             degrees if (-most..=most).contains(&degrees) => Ok(degrees),
             _ => Err(Diagnostic::invalid(name, format!("must be from -{most} to {most}"))),

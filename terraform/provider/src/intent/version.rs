@@ -17,7 +17,7 @@ impl Kind for Version {
 
     fn schema() -> Schema {
         // A version without a price gets that of the deployed one when it first gets traffic.
-        let mut schema = fields::of::<Self>().replaced_by(&["model"]).adopting(&["version", "price"]);
+        let mut schema = fields::schema_for::<Self>().replaced_by(&["model"]).adopting(&["version", "price"]);
         schema.attribute("version").description =
             "Its digest. Set it only for the built-in engine; otherwise it follows from `engine` and `files`, or from `name`.".to_owned();
         schema

@@ -46,7 +46,7 @@ impl World {
         let Edge { bucket, contact, waiting, was_alone, spec, .. } = &mut self.edges[edge];
         let Some(at) = waiting.iter().position(|waiting| waiting.id == id) else { return };
         let Waiting { request, registered, .. } = waiting[at];
-        let wait = Wait::of([&*spec], contact, request.arrived, self.now);
+        let wait = Wait::decide([&*spec], contact, request.arrived, self.now);
         if let Wait::For(time) = wait {
             return self.push(time, Event::HasWaited { edge, id });
         }

@@ -8,7 +8,7 @@ fn owner() -> Owner {
 }
 
 fn plan(snapshot: &Snapshot, present: &Present) -> Vec<Change> {
-    changes(&Layout::of(snapshot, &owner()).unwrap(), &BTreeMap::new(), present, &owner())
+    changes(&Layout::new(snapshot, &owner()).unwrap(), &BTreeMap::new(), present, &owner())
 }
 
 fn published(snapshot: &Snapshot) -> Present {
@@ -115,7 +115,7 @@ fn a_bias_and_the_spelling_of_an_address_are_no_difference() {
 
 #[test]
 fn records_of_others_are_never_changed_and_some_clash() {
-    let layout = Layout::of(&snapshot(&["us 10.0.0.2:80 100"]), &owner()).unwrap();
+    let layout = Layout::new(&snapshot(&["us 10.0.0.2:80 100"]), &owner()).unwrap();
     let neighbour = Owner::new("Z1", "eu.api.example.com").unwrap().set_identifier("", "A", "");
     for (name, kind, identifier, clashes) in [
         ("api.example.com.", "A", None, true),
@@ -145,9 +145,9 @@ fn each_public_edge_has_one_health_check() {
         "us [2001:db8::1]:80 9",
         "us [2a00::1]:80 9",
     ];
-    let layout = Layout::of(&snapshot(&edges), &owner()).unwrap();
+    let layout = Layout::new(&snapshot(&edges), &owner()).unwrap();
     let check = |id: &str, edge, zone| {
-        let target = Target::of(&snapshot(&[edge]).edges[0]).unwrap();
+        let target = Target::from_edge(&snapshot(&[edge]).edges[0]).unwrap();
         let caller_reference =
             Owner::new(zone, "api.example.com").unwrap().caller_reference(target.address, UNIX_EPOCH);
         HealthCheck {
@@ -173,11 +173,11 @@ fn each_public_edge_has_one_health_check() {
 
 #[test]
 fn a_snapshot_that_cannot_be_published_changes_nothing() {
-    assert!(matches!(Layout::of(&snapshot(&[]), &owner()), Err(Error::NoEdges)));
-    assert!(matches!(Layout::of(&snapshot(&["moon 10.0.0.1:80 1"]), &owner()), Err(Error::NoPlace(_))));
+    assert!(matches!(Layout::new(&snapshot(&[]), &owner()), Err(Error::NoEdges)));
+    assert!(matches!(Layout::new(&snapshot(&["moon 10.0.0.1:80 1"]), &owner()), Err(Error::NoPlace(_))));
     for name in ["myapi.example.com", "example.com", "eu.edges.api.example.com"] {
         let mut snapshot = snapshot(&["eu 10.0.0.1:80 1"]);
         snapshot.names[1].name = name.to_owned();
-        assert!(matches!(Layout::of(&snapshot, &owner()), Err(Error::Name { .. })), "{name}");
+        assert!(matches!(Layout::new(&snapshot, &owner()), Err(Error::Name { .. })), "{name}");
     }
 }

@@ -18,13 +18,13 @@ struct Flooded {
     now: u64,
 }
 
-fn of_class(priority: Priority) -> RouteRequest<'static> {
+fn request_with_priority(priority: Priority) -> RouteRequest<'static> {
     RouteRequest { priority, ..request() }
 }
 
 impl Flooded {
     fn new(limit: u32, slots: Option<u32>, yields: Yields) -> Self {
-        let mut world = World::of(table(&[NODE]));
+        let mut world = World::with_table(table(&[NODE]));
         world.add_model();
         world.change(NODE, |node| node.kind = server(limit));
         Self { world, slots, yields, batch: Vec::new(), higher: Vec::new(), others: 0, now: 0 }
@@ -44,7 +44,7 @@ impl Flooded {
             self.end(&preempted);
             self.end(self.batch.first().and_then(InFlight::batch_id).as_slice());
             loop {
-                match self.world.route(of_class(Priority::Batch), self.now, 0) {
+                match self.world.route(request_with_priority(Priority::Batch), self.now, 0) {
                     Ok(choice) => self.batch.push(self.world.health.begin(&node, choice.cost, now)),
                     Err(refused) => break assert_eq!(refused, NoRoute::Busy),
                 }
@@ -63,7 +63,7 @@ impl Flooded {
 
     /// Sends an interactive request. Returns how many it has preempted.
     fn interactive(&mut self) -> Result<usize, NoRoute> {
-        let choice = self.world.route(of_class(Priority::Interactive), self.now, 0)?;
+        let choice = self.world.route(request_with_priority(Priority::Interactive), self.now, 0)?;
         self.higher.push(self.world.health.begin(&choice.node, choice.cost, at(self.now)));
         let preempted = self.world.health.preempt(&choice.node, at(self.now));
         let youngest = self.batch.iter().rev().filter_map(InFlight::batch_id).take(preempted.len());
@@ -149,5 +149,5 @@ fn batch_goes_where_there_is_room_and_agents_always_have_some() {
             server.world.health.begin(&key("eu-west/n1"), Cost { class: Priority::Batch, ..COST }, at(1))
         })
         .collect();
-    assert_eq!(server.world.spread(of_class(Priority::Batch), at(1))["eu-west/n1"], 1000);
+    assert_eq!(server.world.spread(request_with_priority(Priority::Batch), at(1))["eu-west/n1"], 1000);
 }

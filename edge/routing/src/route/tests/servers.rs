@@ -30,7 +30,7 @@ fn a_server_gets_only_its_models_and_no_more_than_its_slots() {
 
 /// us-east has only servers without agents, of two slots each; eu-west has one agent.
 fn world_of_servers() -> World {
-    let mut world = World::of(table(&["us-east/n1", "us-east/n2", "eu-west/n1"]));
+    let mut world = World::with_table(table(&["us-east/n1", "us-east/n2", "eu-west/n1"]));
     world.add_model();
     for node in ["us-east/n1", "us-east/n2"] {
         world.table.nodes.get_mut(&key(node)).unwrap().kind = server(2);

@@ -57,7 +57,7 @@ fn turn(prefix: &Prefix) -> RouteRequest<'_> {
 
 /// Four servers that were added a moment ago, as in any trial.
 fn four_servers() -> World {
-    let mut world = World::of(table(&["eu-west/gone"]));
+    let mut world = World::with_table(table(&["eu-west/gone"]));
     world.table = table(&["us-east/n1", "us-east/n2", "us-east/n3", "us-east/n4"]);
     world.add_model();
     let server = OpenAiServer::new("http://vllm:8000/v1".parse().unwrap(), vec!["m".parse().unwrap()]);
@@ -136,7 +136,7 @@ fn another_edge_finds_most_sessions_without_communication() {
 #[test]
 fn a_few_questions_about_one_document_share_its_prefill() {
     let nodes: Vec<String> = (0..50).map(|node| format!("us-east/n{node}")).collect();
-    let mut world = World::of(table(&nodes.iter().map(String::as_str).collect::<Vec<_>>()));
+    let mut world = World::with_table(table(&nodes.iter().map(String::as_str).collect::<Vec<_>>()));
     let used = (1000..1012).map(|question| world.node(turn(&prefix(Ids::None, question, 0)), 0, question));
     assert_eq!(used.collect::<BTreeSet<_>>().len(), 3);
 }

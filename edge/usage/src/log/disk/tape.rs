@@ -156,7 +156,7 @@ struct Remains {
 
 impl CrashedDisk {
     /// Treats all existing files as synced.
-    pub(crate) fn of(directory: &Path) -> Self {
+    pub(crate) fn from_directory(directory: &Path) -> Self {
         let mut files = BTreeMap::new();
         for entry in fs::read_dir(directory).unwrap() {
             let entry = entry.unwrap();

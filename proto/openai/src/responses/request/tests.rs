@@ -184,7 +184,7 @@ fn a_request_continues_a_kept_response() {
     let earlier = Earlier { inputs: kept(first.input_to_keep), outputs: kept(translation.take_output()) };
     let next = |fields: &str| {
         let body = format!(r#"{{"model":"m",{fields}}}"#);
-        let references = References::of(body.as_bytes()).unwrap();
+        let references = References::parse(body.as_bytes()).unwrap();
         let request = ResponsesRequest::parse(body.as_bytes(), "0b", Some(&earlier));
         (
             references.outputs,

@@ -124,7 +124,7 @@ impl Client {
             }
         };
         let translated = translated.map_err(|bad| bad.to_error().param.unwrap())?;
-        assert_eq!(translated.outline, openai::Outline::of(&translated.chat));
+        assert_eq!(translated.outline, openai::Outline::from_body(&translated.chat));
         let chat = serde_json::from_slice(&translated.chat).unwrap();
         check(&chat);
         Ok((chat, translated.translation))

@@ -16,7 +16,7 @@ fn image() -> Value {
     json!([{ "type": "input_text", "text": "see" }, { "type": "input_image", "image_url": "data:," }])
 }
 
-fn of_items(items: Value) -> String {
+fn history_from_items(items: Value) -> String {
     outline(&Client::new(Api::Responses).after(items).chat()).join(" / ")
 }
 
@@ -64,7 +64,7 @@ fn each_call_is_followed_by_one_result() {
             "assistant a a:  / tool a: 1 / tool a: 2 / assistant a:  / tool a: 3",
         ),
     ] {
-        assert_eq!(of_items(items), expected);
+        assert_eq!(history_from_items(items), expected);
     }
 }
 
@@ -100,7 +100,7 @@ fn items_are_translated_or_left_out_unless_the_model_would_miss_them() {
         { "type": "current_time_reminder", "current_time": "noon" },
         { "role": "user", "content": [{ "type": "input_audio", "audio_url": "data:audio/wav;base64,AA" }] },
     ]);
-    assert_eq!(of_items(items), "user: u+From A:+go+It is now noon.|input_audio");
+    assert_eq!(history_from_items(items), "user: u+From A:+go+It is now noon.|input_audio");
     for item in [json!({ "type": "mesage", "content": "u" }), json!({ "type": "computer_call_output" })] {
         assert_eq!(Client::new(Api::Responses).after(json!([item])).rejected(), "input[0].type");
     }
@@ -149,7 +149,7 @@ fn a_compaction_carries_the_summary_that_the_model_wrote() {
     let items =
         asking.clone().streamed(&[json!({ "reasoning": "hm" }), json!({ "content": "short" })]).unwrap();
     assert_eq!(items[0]["type"], "compaction");
-    assert_eq!(of_items(items.into()), "user: Summary of the conversation so far:+short");
+    assert_eq!(history_from_items(items.into()), "user: Summary of the conversation so far:+short");
     assert!(asking.clone().streamed(&[json!({ "reasoning": "hm" })]).unwrap_err().contains("no summary"));
 }
 
