@@ -52,12 +52,12 @@ enum Command {
     /// Print a link to the web console
     ///
     /// For a cluster, the link signs you in with your own name and level.
-    Console(commands::look::Console),
+    Console(commands::live_view::Console),
     /// Show the live state of each region, until Ctrl-C
     ///
     /// A terminal shows a table that updates in place; a pipe gets lines of text. FAILED counts requests that were
     /// rejected or cut off since the command started.
-    Top(commands::look::Top),
+    Top(commands::live_view::Top),
     /// Create a cluster, with this host as its first
     ///
     /// Prints the commands for the next hosts.

@@ -59,7 +59,7 @@ impl AccessService {
         let endorsement =
             signer.endorse(next, dialer.identity().current().name(), OffsetDateTime::now_utc()).ok()?;
         all.extend([signer.certificate().to_owned(), endorsement]);
-        Some(all.split_off(all.len().saturating_sub(2 * identity::stranger::CHANGES_MAX)))
+        Some(all.split_off(all.len().saturating_sub(2 * identity::bootstrap::CHANGES_MAX)))
     }
 
     /// The list of authorities after a step. The first one signs.

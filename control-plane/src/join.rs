@@ -6,7 +6,7 @@
 
 use crate::cluster::Cluster;
 use futures_util::future::join_all;
-use identity::stranger::UnauthenticatedPeer;
+use identity::bootstrap::UnauthenticatedPeer;
 use identity::{Name, Subject};
 use proto::v1;
 use proto::v1::change_members_request::Change as MemberChange;

@@ -69,8 +69,8 @@ pub use raft::{
 
 use admin::Pages;
 use backup::Backups;
-use client::attend::Process;
 use client::own_address::Joined;
+use client::process_stream::Process;
 use client::renew::{Signer, keep_renewed};
 use client::responses::remote::Remote;
 use client::{Dialer, Operator, VoterList};

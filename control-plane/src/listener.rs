@@ -5,10 +5,10 @@ use crate::metrics::Metrics;
 use http::header::AUTHORIZATION;
 use http::{Request, Response};
 use hyper::body::Incoming;
+use identity::bootstrap::UnauthenticatedPeer;
 use identity::server::{
     Bounds, Event, Peer, Server, Service, UNAUTHENTICATED_MAX, UNAUTHENTICATED_PER_HOST_MAX,
 };
-use identity::stranger::UnauthenticatedPeer;
 use identity::{Live, Role};
 use std::sync::Arc;
 use tokio::net::TcpListener;

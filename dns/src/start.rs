@@ -6,7 +6,7 @@ use crate::inputs::{Inputs, Shared};
 use crate::intent::Intent;
 use crate::steer::Steering;
 use crate::{checks, map, round_trips, saved};
-use client::attend::Process;
+use client::process_stream::Process;
 use client::renew::{Signer, keep_renewed};
 use client::{Changed, Dialer, Follower, Interest, Snapshot, VoterList};
 use futures_util::future::BoxFuture;

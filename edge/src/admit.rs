@@ -1,7 +1,7 @@
 //! Admits a request: finds its model version, reserves what it may use of its tenant's limits, and opens its usage
 //! record.
 
-pub(crate) mod course;
+pub(crate) mod plan;
 
 use crate::Edge;
 use crate::admitted::{Admitted, Plan};

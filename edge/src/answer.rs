@@ -3,7 +3,7 @@
 //! Only [`Edge::receive`] reads from a connection. Requests that have none enter at [`Edge::response_without_client`].
 
 use crate::Edge;
-use crate::admit::{Parameters, admit, course};
+use crate::admit::{Parameters, admit, plan};
 use crate::admitted::Admitted;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::{JSON, PassThroughRequest};
@@ -224,7 +224,7 @@ impl Edge {
             let sent = if admitted.has_alternatives() { body.clone() } else { take(&mut body) };
             let relayed = relay(recipient, &mut Attempts::new(self, &admitted, decision, sent), record).await;
             let Err(stop) = relayed else { return Ok(()) };
-            Box::pin(course::change(self, caller, &mut admitted, stop, record)).await?;
+            Box::pin(plan::change(self, caller, &mut admitted, stop, record)).await?;
         }
     }
 
@@ -265,7 +265,7 @@ impl Edge {
         while let Err(stop) =
             relay_pass_through(self, recipient, &admitted, &request, decision, body.clone(), record).await
         {
-            course::change(self, caller, &mut admitted, stop, record).await?;
+            plan::change(self, caller, &mut admitted, stop, record).await?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ pub(crate) mod ask;
 pub(crate) mod attempt;
 pub(crate) mod blame;
 pub(crate) mod lease;
-pub(crate) mod patience;
+pub(crate) mod stall_timeout;
 
 mod cold;
 mod hold;

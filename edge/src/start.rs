@@ -18,7 +18,7 @@ use crate::usage_log::export::Destinations;
 use crate::usage_log::ship::keep_shipping;
 use crate::usage_log::spool::{Spool, SpoolError};
 use crate::{Edge, fleet_report, intent, probe};
-use client::attend::Process;
+use client::process_stream::Process;
 use client::responses::remote::Remote;
 use client::{Dialer, VoterList};
 use daemon::handover::{HandoverError, ListeningSockets, READY_MAX, SocketKind};

@@ -1,9 +1,9 @@
 //! The engine's server: the OpenAI endpoints, the internal stream, health, load and metrics.
 
-mod answer;
 mod logprobs;
 mod refusal;
 mod request;
+mod response;
 mod served;
 
 use axum::Router;
@@ -90,12 +90,12 @@ async fn answer(served: &Arc<Served>, target: Target, request: Request) -> Resul
     // Rendering and tokenising a long prompt takes long and must not block other requests.
     let parsed = tokio::task::spawn_blocking(move || request::body(&model, target, &checked, &body));
     let request::Parsed { style, sequence } = parsed.await.map_err(|_| Refusal::Lost)??;
-    let writer = answer::Writer::new(served, &head, &style, &sequence);
+    let writer = response::Writer::new(served, &head, &style, &sequence);
     let events = served.queue.submit(permit, sequence)?;
     if head.annotated || style.stream {
-        Ok(answer::stream(Arc::clone(served), events, writer))
+        Ok(response::stream(Arc::clone(served), events, writer))
     } else {
-        answer::whole(events, writer).await
+        response::whole(events, writer).await
     }
 }
 

@@ -1,13 +1,13 @@
 //! `rhumb member`: who belongs to the control plane. [`directory`] writes what a new host needs.
 
-mod folder;
+mod directory;
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::approved;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use configuration::voter::Voter;
-use folder::{CONFIGURATION, Directory, NewMember};
+use directory::{CONFIGURATION, Directory, NewMember};
 use operator::Cluster;
 use operator::member::{self, AddMember, Change, Member as Row, Members};
 use serde::Serialize;

@@ -4,7 +4,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod answers;
 mod drills;
 mod failures;
 mod hosts;
@@ -17,5 +16,6 @@ mod node_add;
 mod refusals;
 mod resume;
 mod sandbox;
+mod serving;
 #[path = "../world.rs"]
 mod world;

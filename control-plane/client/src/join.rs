@@ -3,7 +3,7 @@
 use crate::dial::{Dialer, open};
 use identity::refusal::Refusal;
 use identity::tls::unix_ms;
-use identity::{Identity, Name, stranger};
+use identity::{Identity, Name, bootstrap};
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -82,7 +82,7 @@ async fn exchange(
     let unreachable = |error| JoinError::Unreachable(address.clone(), error);
     let tcp = tcp.map_err(unreachable)?;
     let own_address = tcp.local_addr().map_err(unreachable)?.ip().to_canonical();
-    let asked = timeout(RESPONSE_TIMEOUT, stranger::ask(tcp, pins, own, question)).await;
+    let asked = timeout(RESPONSE_TIMEOUT, bootstrap::ask(tcp, pins, own, question)).await;
     let asked = asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     let (voter, Reply { unix_ms: then, outcome }) =
         asked.map_err(|error| match Refusal::from_io_error(&error) {

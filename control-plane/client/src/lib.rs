@@ -15,12 +15,11 @@
 //! - [`responses`]: responses that tenants keep for their next turn
 //! - [`operator`]: reads and writes for operators
 //! - `versions`: requests that are safe with voters of an older release
-//! - [`attend`]: lets operators reach a process through a voter; [`own_address`]: tells it where the host is now
+//! - [`process_stream`]: lets operators reach a process through a voter; [`own_address`]: tells it where the host is now
 //! - [`drill`]: faults that an admin orders and hosts make
 //! - [`join`]: gets the first certificate; [`renew`]: renews it
 
 pub mod addresses;
-pub mod attend;
 mod certificates;
 pub mod dial;
 pub mod drill;
@@ -31,6 +30,7 @@ pub mod last_good;
 mod load;
 pub mod operator;
 pub mod own_address;
+pub mod process_stream;
 pub mod renew;
 mod resources;
 pub mod responses;

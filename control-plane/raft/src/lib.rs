@@ -11,7 +11,7 @@
 //! - after a disaster: [`backup`], [`survivor`] and [`mod@restore`]
 //! - the network: [`wire`] for conversions, [`caller`] and [`process`] for checks, [`network`] to call other voters,
 //!   [`service`] to be called
-//! - what protects the data from mistakes with disks: [`meet`], with [`starts`] and [`checksum`]
+//! - what protects the data from mistakes with disks: [`peer_exchange`], with [`starts`] and [`checksum`]
 
 use crate::caller::LocalVoter;
 use crate::commands::Commands;
@@ -46,9 +46,9 @@ mod leadership;
 mod ledger;
 mod log;
 mod machine;
-mod meet;
 mod members;
 mod network;
+mod peer_exchange;
 mod process;
 mod recent;
 mod replicated;

@@ -3,8 +3,8 @@
 use crate::caller;
 use crate::checksum::Checksum;
 use crate::forward::now;
-use crate::meet::learn_members;
 use crate::network::MESSAGE_BYTES_MAX;
+use crate::peer_exchange::learn_members;
 use crate::replicated::Replicated;
 use crate::snapshot::{self, SnapshotFile};
 use crate::starts::Start;

@@ -3,9 +3,9 @@
 mod api;
 mod responses;
 
+use crate::desired::Goal;
 use crate::error::Error;
-use crate::rival::Ledger;
-use crate::wish::Goal;
+use crate::other_writer::Ledger;
 use api::Api;
 use outbound::aws::{Credentials, endpoint_from_env};
 use responses::{Description, Instance};

@@ -1,8 +1,8 @@
 //! When a platform is called: immediately for a new goal, otherwise at its own pace, and with backoff after errors.
 
+use crate::desired::{Desired, Goal};
 use crate::error::Error;
 use crate::webhook::Receiver;
-use crate::wish::{Desired, Goal};
 use std::time::{Duration, Instant};
 use types::Backoff;
 use types::fleet::ScalerReport;

@@ -4,9 +4,9 @@ mod cluster;
 mod pods;
 mod removal;
 
+use crate::desired::Goal;
 use crate::error::Error;
-use crate::rival::Ledger;
-use crate::wish::Goal;
+use crate::other_writer::Ledger;
 use cluster::{Cluster, Scale};
 use pods::Pod;
 use std::time::{Duration, Instant};

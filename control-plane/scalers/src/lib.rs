@@ -5,6 +5,7 @@
 
 #[cfg(feature = "aws")]
 mod aws;
+mod desired;
 mod driver;
 mod error;
 #[cfg(feature = "kubernetes")]
@@ -12,10 +13,9 @@ mod kubernetes;
 #[cfg(test)]
 mod mock;
 #[cfg(any(feature = "aws", feature = "kubernetes"))]
-mod rival;
+mod other_writer;
 mod webhook;
-mod wish;
 
+pub use desired::Desired;
 pub use driver::Driver;
 pub use error::Error;
-pub use wish::Desired;

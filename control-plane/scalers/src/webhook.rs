@@ -1,7 +1,7 @@
 //! Tells a receiver the whole wish, signed as <https://www.standardwebhooks.com> specifies.
 
+use crate::desired::{Desired, Goal};
 use crate::error::Error;
-use crate::wish::{Desired, Goal};
 use chrono::{DateTime, SecondsFormat};
 use outbound::webhook::{self, PostError, SetupError};
 use serde_json::json;

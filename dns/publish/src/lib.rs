@@ -7,13 +7,13 @@ mod check;
 mod error;
 #[cfg(test)]
 mod mock;
-mod picture;
 #[cfg_attr(not(feature = "aws"), path = "without_aws.rs")]
 mod route53;
+mod snapshot;
 mod webhook;
 
 pub use check::check_edges;
 pub use error::Error;
-pub use picture::{Edge, Name, Region, Snapshot};
 pub use route53::Route53;
+pub use snapshot::{Edge, Name, Region, Snapshot};
 pub use webhook::to_webhook;

@@ -14,7 +14,7 @@ mod tests;
 pub use error::DownloadError;
 
 use crate::Progress;
-use crate::folder::{self, CONFIG, INDEX, NEEDED, OPTIONAL, WEIGHTS};
+use crate::directory::{self, CONFIG, INDEX, NEEDED, OPTIONAL, WEIGHTS};
 use cache::Cache;
 use download::is_sha256;
 use engine::manifest::Manifest;
@@ -52,7 +52,7 @@ pub async fn fetch(
         Ok(commit) => Ok(found(&commit)),
         Err(DownloadError::Hub(error)) if error.is_unreachable() => match &kept {
             // Other clients may have left out files that they do not need.
-            Some(commit) if folder::files(&cache.snapshot(commit)).is_ok() => Ok(found(commit)),
+            Some(commit) if directory::files(&cache.snapshot(commit)).is_ok() => Ok(found(commit)),
             _ => Err(error.into()),
         },
         Err(error) => Err(error),
@@ -74,7 +74,7 @@ pub fn agree(directory: &Path, manifest: &Manifest) -> Result<(), DownloadError>
 /// All files are there, and missing optional ones are known not to exist.
 fn is_whole(cache: &Cache, commit: &str) -> bool {
     let is_settled = |name: &&str| cache.has(commit, name) || cache.is_absent(commit, name);
-    folder::files(&cache.snapshot(commit)).is_ok() && OPTIONAL.iter().all(is_settled)
+    directory::files(&cache.snapshot(commit)).is_ok() && OPTIONAL.iter().all(is_settled)
 }
 
 /// Small files first, so that an unsupported model is rejected before gigabytes are downloaded.
@@ -150,7 +150,7 @@ impl Fetch<'_> {
         if !self.small(INDEX, on_progress).await? {
             return Err(self.missing(WEIGHTS));
         }
-        let parts = folder::parts(&self.read(INDEX)?)
+        let parts = directory::parts(&self.read(INDEX)?)
             .map_err(|problem| DownloadError::Index { model: self.model.clone(), problem })?;
         let mut files = Vec::new();
         for part in parts.iter().filter(|part| !self.cache.has(&self.commit, part)) {

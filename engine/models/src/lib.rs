@@ -5,8 +5,8 @@
 //! One small model is [`built_in`].
 
 pub mod built_in;
+pub mod directory;
 pub mod download;
-pub mod folder;
 pub mod hub;
 pub mod source;
 #[cfg(test)]
@@ -15,8 +15,8 @@ mod tiny;
 pub use source::{BadSource, Source};
 pub use weights::hub::Settings;
 
+use directory::DirectoryError;
 use engine::manifest::Manifest;
-use folder::DirectoryError;
 use hub::DownloadError;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -66,7 +66,7 @@ pub async fn find(
             (directory, Source::Hub(pinned))
         }
     };
-    let manifest = folder::manifest(&directory, &settings.digests())?;
+    let manifest = directory::manifest(&directory, &settings.digests())?;
     hub::agree(&directory, &manifest)?;
     let name = match source {
         Source::Directory(directory) => name(directory, &manifest),
@@ -78,7 +78,8 @@ pub async fn find(
 /// The folder's name if the manifest has no name; characters that a model name cannot have become hyphens.
 fn name(directory: &Path, manifest: &Manifest) -> ModelName {
     let own = directory.file_name().map(|name| name.to_string_lossy().into_owned());
-    let text = if folder::names_a_model(manifest) { manifest.name.clone() } else { own.unwrap_or_default() };
+    let text =
+        if directory::names_a_model(manifest) { manifest.name.clone() } else { own.unwrap_or_default() };
     let allowed = |character: char| match character {
         'a'..='z' | 'A'..='Z' | '0'..='9' | '.' | '_' | '-' => character,
         _ => '-',

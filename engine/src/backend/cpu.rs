@@ -3,7 +3,7 @@
 //! Threads share the output elements and never a sum, so their number does not change a result. With one thread there
 //! is no pool.
 
-mod attend;
+mod attention;
 mod dot;
 mod exp;
 mod isa;
@@ -113,7 +113,7 @@ impl Cpu {
                 let (row, head) = (begin / shape.head_dim / heads, begin / shape.head_dim % heads);
                 let kv = cache.head(layer, head / (heads / shape.heads));
                 let query = &queries[begin..begin + shape.head_dim];
-                attend::row(self.isa, query, kv, locations[row], &mut scores, out);
+                attention::row(self.isa, query, kv, locations[row], &mut scores, out);
             }
         });
         out

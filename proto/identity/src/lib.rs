@@ -12,9 +12,10 @@
 //! - [`refusal`]: why a certificate was refused
 //! - [`server`]: the HTTP/2 server that voters and region agents run
 //! - [`public`]: the certificate that HTTPS clients see
-//! - [`stranger`]: connections of those who have no valid certificate yet
+//! - [`bootstrap`]: connections of those who have no valid certificate yet
 
 pub mod authority;
+pub mod bootstrap;
 pub mod files;
 pub mod live;
 pub mod name;
@@ -23,7 +24,6 @@ pub mod public;
 pub mod refusal;
 pub mod renewal;
 pub mod server;
-pub mod stranger;
 pub mod tls;
 pub mod trusted;
 

@@ -7,10 +7,10 @@ mod unauthenticated;
 
 pub use unauthenticated::{UNAUTHENTICATED_MAX, UNAUTHENTICATED_PER_HOST_MAX, Unauthenticated};
 
+use crate::bootstrap::{self, UnauthenticatedPeer};
 use crate::live::Live;
 use crate::name::{Name, Subject};
 use crate::refusal::{Refusal, Refused as RefusedCertificate, Warnings, remembering, utc};
-use crate::stranger::{self, UnauthenticatedPeer};
 use crate::tls::{PeerError, subject};
 use crate::trusted::Chain;
 use hyper::body::{Body, Incoming};
@@ -200,7 +200,7 @@ impl Server {
                 return close(stream).await;
             }
         };
-        if stream.get_ref().1.alpn_protocol() == Some(stranger::PROTOCOL) {
+        if stream.get_ref().1.alpn_protocol() == Some(bootstrap::PROTOCOL) {
             drop(handshake);
             // It keeps its slot among the unauthenticated.
             stop.run_until_cancelled(Box::pin(receive(stream, from, service.as_ref()))).await;
@@ -248,8 +248,8 @@ impl Server {
                 && begun
                     .client_hello()
                     .alpn()
-                    .is_some_and(|mut offered| offered.any(|it| it == stranger::PROTOCOL));
-            let config = if is_bootstrap { stranger::config(&self.identity) } else { self.config.clone() };
+                    .is_some_and(|mut offered| offered.any(|it| it == bootstrap::PROTOCOL));
+            let config = if is_bootstrap { bootstrap::config(&self.identity) } else { self.config.clone() };
             begun.into_stream(config).into_fallible().await.map_err(|(error, stream)| (error, Some(stream)))
         };
         timeout(HANDSHAKE_MAX, handshake)
@@ -378,12 +378,12 @@ fn after_others<F: Future>(
 }
 
 async fn receive(mut stream: TlsStream<TcpStream>, from: SocketAddr, service: &impl Service) {
-    let Ok(Ok((peer, question))) = timeout(HANDSHAKE_MAX, stranger::read(&mut stream, from)).await else {
+    let Ok(Ok((peer, question))) = timeout(HANDSHAKE_MAX, bootstrap::read(&mut stream, from)).await else {
         return;
     };
     let Some(reply) = service.receive(peer, question).await else { return };
     // A caller that has left asks again.
-    let _ = timeout(HANDSHAKE_MAX, stranger::send(&mut stream, &reply)).await;
+    let _ = timeout(HANDSHAKE_MAX, bootstrap::send(&mut stream, &reply)).await;
 }
 
 /// Closes a connection after its handshake failed. Unread data would make the kernel reset it, and the client could

@@ -5,7 +5,7 @@
 //! | [`view`], [`outline`] | the few fields of a request that the edge reads, and where its turns end |
 //! | [`request`] | all fields that the engine reads |
 //! | [`chunk`], [`logprobs`] | streamed answers |
-//! | [`answer`] | whole answers, assembled from chunks |
+//! | [`assemble`] | whole answers, assembled from chunks |
 //! | [`reply`] | what servers send: whether it is complete, whose fault an error is, and its usage |
 //! | [`responses`], [`messages`] | the Responses API and Anthropic's Messages API |
 //! | [`translate`] | what both need to become chats, and to be answered by them |
@@ -13,7 +13,7 @@
 //! | [`error`], [`models`] | errors, and the list of models |
 //! | [`sse`], [`scan`] | server-sent events, and one fast pass over JSON |
 
-pub mod answer;
+pub mod assemble;
 pub mod chunk;
 pub mod error;
 pub mod logprobs;
@@ -30,7 +30,7 @@ pub mod sse;
 pub mod translate;
 pub mod view;
 
-pub use answer::{Assembler, BrokenResponse};
+pub use assemble::{Assembler, BrokenResponse};
 pub use chunk::{ChatChunk, CompletionChunk, FinishReason, Usage};
 pub use error::{BadRequest, ErrorObject};
 pub use logprobs::{ChatLogprobs, CompletionLogprobs};

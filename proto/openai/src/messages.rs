@@ -1,14 +1,14 @@
 //! `POST /v1/messages`: Anthropic's API, [translated](crate::translate) to and from chat completions.
 //!
-//! [`request`] translates a request, its [`blocks`] and its [`tools`]; [`answer`] writes the message. [`error`] and
+//! [`request`] translates a request, its [`blocks`] and its [`tools`]; [`writer`] writes the message. [`error`] and
 //! [`models`] are this API's forms of errors and of the list of models.
 
-mod answer;
 mod blocks;
 pub mod error;
 pub mod models;
 mod request;
 mod tools;
+mod writer;
 
 pub use request::{Purpose, translate};
 

@@ -19,7 +19,7 @@ pub(crate) mod names;
 pub(crate) mod reader;
 pub(crate) mod text;
 
-use crate::answer::BrokenResponse;
+use crate::assemble::BrokenResponse;
 use crate::error::ErrorObject;
 use crate::outline::Outline;
 use crate::sse::{DONE, Framer, write_comment};

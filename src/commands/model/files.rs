@@ -2,7 +2,7 @@
 
 use anyhow::{Context, bail};
 use models::download::Download;
-use models::{Found, Settings, Source, folder};
+use models::{Found, Settings, Source, directory};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -112,7 +112,7 @@ pub async fn built_in_version(place: Place) -> anyhow::Result<(ModelVersion, Fil
         }
     };
     let Found { directory, manifest, pinned, .. } = crate::model::find_source(&source).await?;
-    let files = folder::listed(&directory, &manifest).context("cannot list the model's files")?;
+    let files = directory::listed(&directory, &manifest).context("cannot list the model's files")?;
     let (origin, local) = match pinned {
         Source::Hub(model) => (Origin::Hub(model), None),
         Source::Directory(local_dir) => (Origin::Upload, Some(local_dir)),
@@ -126,14 +126,15 @@ pub async fn built_in_version(place: Place) -> anyhow::Result<(ModelVersion, Fil
 async fn in_bucket(origin: Origin) -> anyhow::Result<(ModelVersion, Files)> {
     let settings = Settings::from_environment();
     let listing = Listing::remote(origin, &settings).await?;
-    let names: Vec<String> = listing.names.iter().filter(|name| folder::may_belong(name)).cloned().collect();
+    let names: Vec<String> =
+        listing.names.iter().filter(|name| directory::may_belong(name)).cloned().collect();
     // The directory for temporary files is often in memory.
     let within = settings.own_cache.unwrap_or_else(std::env::temp_dir);
     let copy = std::fs::create_dir_all(&within).and_then(|()| tempfile::tempdir_in(&within));
     let copy = copy.with_context(|| format!("cannot create a directory in {}", within.display()))?;
     describe(&listing, &names, Some(copy.path())).await?;
-    let manifest = folder::manifest(copy.path(), &Digests::below(None))?;
-    let files = folder::listed(copy.path(), &manifest)?;
+    let manifest = directory::manifest(copy.path(), &Digests::below(None))?;
+    let files = directory::listed(copy.path(), &manifest)?;
     Ok((manifest.version(), Files { origin: Some(listing.origin.to_string()), files, ..Files::default() }))
 }
 

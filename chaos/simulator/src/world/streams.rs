@@ -133,6 +133,6 @@ impl World<'_> {
     }
 }
 
-/// As in `edge/src/attempts/patience.rs`: the least time beyond a stream's rhythm before another node is asked.
+/// As in `edge/src/attempts/stall_timeout.rs`: the least time beyond a stream's rhythm before another node is asked.
 const SILENCE_EXTRA_MIN: Duration = Duration::from_millis(700);
 const WATCH_AGAIN_AFTER: Duration = Duration::from_millis(250);

@@ -1,7 +1,7 @@
 //! Which number makes Kubernetes remove the pods that have drained, and no others.
 
 use super::pods::{Pod, Progress};
-use crate::wish::Goal;
+use crate::desired::Goal;
 use std::cmp::Reverse;
 
 /// The number to set now.

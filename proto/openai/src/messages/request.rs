@@ -1,8 +1,8 @@
 //! Translates requests for `/v1/messages` to chat requests.
 
-use super::answer::{MessageWriter, Thoughts};
 use super::blocks::Blocks;
 use super::tools::{self, Choice, Tool};
+use super::writer::{MessageWriter, Thoughts};
 use crate::error::{BadRequest, parse_outlined};
 use crate::translate::chat::{Chat, Format, Prefill, Sampling, Schema, Stream};
 use crate::translate::conversation::Finished;

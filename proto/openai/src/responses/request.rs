@@ -1,9 +1,9 @@
 //! Translates requests for `/v1/responses` to chat requests.
 
-use super::answer::{Mode, ResponseWriter};
 use super::earlier::{self, Earlier, NOT_KEPT};
 use super::input::Input;
 use super::tools;
+use super::writer::{Mode, ResponseWriter};
 use crate::error::{BadRequest, parse_outlined, parse_within};
 use crate::translate::chat::{Chat, Format, Sampling, Schema, Stream};
 use crate::translate::conversation::Finished;

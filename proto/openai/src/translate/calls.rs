@@ -6,7 +6,7 @@
 use super::call_ids::CallIds;
 use super::functions::{ClientTool, ToolNames};
 use super::reader::{Piece, Sink};
-use crate::answer::BrokenResponse;
+use crate::assemble::BrokenResponse;
 use serde::de::IgnoredAny;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,7 +5,7 @@ use super::call_ids::CallIds;
 use super::calls::{Calls, Fragment};
 use super::carrier::{Attachment, Holder};
 use super::functions::{ClientTool, ToolNames};
-use crate::answer::{BrokenResponse, TEXT_BYTES_MAX};
+use crate::assemble::{BrokenResponse, TEXT_BYTES_MAX};
 use crate::reply::chunk::{self, Call, Chunk, Turn, text};
 use crate::reply::pattern::Pattern;
 use crate::reply::{Billed, Finish};

@@ -7,7 +7,7 @@
 //! never the first block: many clients look for the text or the call there.
 
 use super::error;
-use crate::answer::BrokenResponse;
+use crate::assemble::BrokenResponse;
 use crate::error::ErrorObject;
 use crate::reply::Finish;
 use crate::translate::carrier::Carrier;

@@ -11,7 +11,7 @@ use super::earlier::{RESPONSE, item_id};
 use super::request::Echo;
 use super::tools::custom_input;
 use super::wire::{Body, Call, Detail, Event, Failed, Fields, Incomplete, Item, Part, Response, Status};
-use crate::answer::BrokenResponse;
+use crate::assemble::BrokenResponse;
 use crate::error::ErrorObject;
 use crate::reply::Finish;
 use crate::translate::carrier::Carrier;
