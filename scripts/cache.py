@@ -57,7 +57,7 @@ def entry_of(name: str, key: object) -> Path:
 
 
 def stamps(name: str) -> list[Path]:
-    """Of the complete entries, most recently used first."""
+    """The stamps of the complete entries, most recently used first."""
     return sorted((CACHE / name).glob("*.used"), key=lambda stamp: stamp.stat().st_mtime, reverse=True)
 
 

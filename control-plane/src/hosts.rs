@@ -76,7 +76,7 @@ impl Cluster {
         if let NodeKind::Agent(agent) = &node.kind { Some(agent.clone()) } else { None }
     }
 
-    /// Those that attend any member.
+    /// The processes that have a stream to any member.
     pub(crate) async fn processes(&self) -> Vec<Process> {
         Operator::new(self.dialer.clone(), self.raft.places(self.id)).processes().await
     }

@@ -46,7 +46,7 @@ impl IntentService {
         let client = ClusterVersion::from_client(request.newest_version);
         match Write::try_from(request) {
             Ok(write) => {
-                // Of what the client has put there, only the idempotency key of an API token counts.
+                // The idempotency key of an API token is the only thing that a client may set there.
                 let once = write.act.and_then(|act| act.action);
                 let once = once.filter(|action| is_passed_on && matches!(action, Action::Once(_)));
                 let write = Write { act: self.guard.act(caller.holder(), once), ..write };

@@ -78,7 +78,7 @@ pub(crate) async fn admit(
     let reservation = edge.reserve(caller, ExpectedUse { model, tokens, price: admitted.price }).await?;
     recipient.tell_limits(degrade(edge, caller, &mut admitted, &reservation));
     admitted.count(edge, &table, caller.regions());
-    // With several answers, their lengths are known only as a sum.
+    // With several choices, their lengths are known only as a sum.
     let is_unbounded = max_tokens.is_none() && choices <= 1;
     record.reserved(reservation, admitted.price, size, is_unbounded);
     let opened = usage::Opened {

@@ -131,7 +131,7 @@ impl Admitted {
         }
     }
 
-    /// With a new id, and without its place in the demand and its course.
+    /// With a new id, and without its place in the demand and its plan.
     pub(crate) fn copy(&self) -> Self {
         let (model, prefix, tenant) = (self.model.clone(), self.prefix.clone(), self.tenant.clone());
         Self {

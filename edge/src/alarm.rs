@@ -16,7 +16,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 #[derive(Default)]
 pub(crate) struct Alarm {
     sleep: Option<Pin<Box<Sleep>>>,
-    /// Of the task that the timer wakes.
+    /// The waker of the task that the timer wakes.
     waker: Option<Waker>,
 }
 

@@ -218,7 +218,7 @@ impl<'a> Attempts<'a> {
         self.last = Some(failed);
     }
 
-    /// Starts a whole answer over that could not be completed or resumed. The client pays once, for the answer that it
+    /// Restarts a whole response that could not be completed or resumed. The client pays once, for the answer that it
     /// gets. Returns an error if there may be no further attempt.
     pub(crate) fn restart(&mut self, may_restart: bool) -> Result<(), Stop> {
         if !may_restart

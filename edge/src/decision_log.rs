@@ -15,7 +15,8 @@ use types::admin::request::{RequestTrace, Step};
 use types::admin::route::Predicted;
 use types::{ModelName, ModelVersion, RequestId, TenantName, UnixMs, VersionName};
 
-/// The latest requests of one edge. Requests without a valid key are left out: strangers must not push others out.
+/// The latest requests of one edge. Requests without a valid key are left out: unauthenticated clients must not push
+/// others out.
 #[derive(Debug, Default)]
 pub(crate) struct DecisionLog {
     ring: Mutex<VecDeque<Arc<Decision>>>,

@@ -140,7 +140,7 @@ impl Drop for Waiting {
     }
 }
 
-/// Of one model. The planner sees further requests only in the queues of engines.
+/// The limit for one model. The planner sees further requests only in the queues of engines.
 const FLOWS_MAX: usize = 192;
 /// A new leader learns from it how long a model has been idle.
 const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);

@@ -22,9 +22,9 @@ pub(crate) struct Held {
 struct State {
     /// Each request of a lane has a reference to its lock, which is fair.
     lanes: HashMap<Lane, Arc<tokio::sync::Mutex<()>>>,
-    /// Those that wait for other requests to end, and those that wait for a replica.
+    /// Requests that wait for other requests to end, and those that wait for a replica.
     requests: [usize; 2],
-    /// Of the batch requests at servers.
+    /// The tokens that preempt the batch requests at servers.
     preemptions: HashMap<BatchId, CancellationToken>,
 }
 
@@ -73,7 +73,7 @@ impl Held {
     /// `None` if too many requests wait.
     pub(crate) fn enter(&self, lane: Lane, is_cold: bool) -> Option<Place<'_>> {
         let mut state = self.state.lock();
-        // Those that may wait for minutes must not take the places of others.
+        // Requests that may wait for minutes must not take the places of others.
         let is_full =
             state.requests[usize::from(is_cold)] >= REQUESTS_MAX && (is_cold || lane.rank == Rank::NewBatch);
         if is_full || state.lanes.get(&lane).is_some_and(|turn| Arc::strong_count(turn) > LANE_REQUESTS_MAX) {

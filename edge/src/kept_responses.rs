@@ -20,7 +20,7 @@ pub(crate) struct Keeper {
 }
 
 impl Edge {
-    /// Those of the references that are still kept.
+    /// Fetches the referenced responses that are still stored.
     pub(crate) async fn earlier_responses(
         &self,
         owner: &Owner,

@@ -22,7 +22,7 @@ types::text_enum! { Ended {
 pub(crate) enum NotResumable {
     /// The tenant's policy turns resumes off.
     Policy,
-    /// The client wants several answers, but only one sequence of tokens can be resumed.
+    /// The client wants several choices, but only one sequence of tokens can be resumed.
     SeveralChoices,
     /// The server has no agent, and is not an engine whose streams the edge can read.
     Plain,

@@ -199,7 +199,7 @@ fn last_error(said: Option<&str>) -> String {
     said.map(|said| format!(". Last error: {said}")).unwrap_or_default()
 }
 
-/// The status for an error that is the request's fault. With the server's own, the client might doubt its key or its
+/// The status for an error that is the request's fault. With the server's own, the client might suspect its key or its
 /// model, or try again.
 pub(crate) fn rejected_with(error: &ServerError) -> u16 {
     if matches!(error.status, 403 | 404 | 408 | 409 | 424 | 425 | 429 | 500..) { 400 } else { error.status }

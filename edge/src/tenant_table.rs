@@ -35,7 +35,7 @@ struct Rows {
     keys: HashSet<KeyRow>,
     tenants: HashSet<TenantRow>,
     policies: HashSet<PolicyRow>,
-    /// Only tenants that have sent requests to this edge have an entry. Of a million, most never do.
+    /// Only tenants that have sent requests to this edge have an entry. With a million tenants, most never do.
     entries: HashMap<TenantName, Arc<TenantEntry>>,
 }
 

@@ -36,7 +36,7 @@ pub struct Sequence {
     stops: StopStrings,
     penalties: Penalties,
     top_logprobs: Option<usize>,
-    /// Of the tokens that were generated here and not sent yet.
+    /// The log probabilities of the tokens that were generated here and not sent yet.
     logprobs: VecDeque<TokenLogprobs>,
     /// How many tokens were sent before the stream was resumed here, and the characters of their text.
     resumed: usize,

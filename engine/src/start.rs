@@ -17,7 +17,7 @@ use types::ModelVersion;
 #[derive(Debug)]
 pub struct Loaded {
     pub version: ModelVersion,
-    /// Tokens of prompt and answer together.
+    /// Prompt and output tokens together.
     pub context_length: usize,
     /// The configured size of the KV cache, rounded up to whole blocks.
     pub kv_tokens: usize,

@@ -115,7 +115,7 @@ impl Templates {
     }
 }
 
-/// The names and texts of `bos_token`, `pad_token` and the like. Of two with one name, the later counts.
+/// The names and texts of `bos_token`, `pad_token` and the like. If two have one name, the later counts.
 fn special_tokens(settings: &Settings) -> impl Iterator<Item = (&str, &str)> {
     let extra = settings.get("extra_special_tokens").and_then(serde_json::Value::as_object);
     let named =

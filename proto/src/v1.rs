@@ -944,7 +944,7 @@ pub struct MemberStatus {
     /// Time since it last answered the voter that reports this. Absent in the first release.
     #[prost(uint64, optional, tag = "6")]
     pub silent_ms: ::core::option::Option<u64>,
-    /// The newest entry of its log, and of its log in the Raft group for usage. Of other voters, only the leader of a
+    /// The newest entry of its log, and of its log in the Raft group for usage. For other voters, only the leader of a
     /// group knows it.
     #[prost(uint64, optional, tag = "7")]
     pub log_index: ::core::option::Option<u64>,
@@ -988,7 +988,7 @@ pub struct StatusReply {
     pub term: u64,
     #[prost(message, repeated, tag = "7")]
     pub members: ::prost::alloc::vec::Vec<MemberStatus>,
-    /// Of the Raft group for usage, which may have another leader.
+    /// The leader of the Raft group for usage, which may be another voter.
     #[prost(uint64, tag = "8")]
     pub metering_leader: u64,
     #[prost(uint64, tag = "9")]
@@ -5005,7 +5005,7 @@ pub struct MeetRequest {
     /// The starts of the caller that its data directory remembers, oldest first. The last one is the current one.
     #[prost(message, repeated, tag = "1")]
     pub starts: ::prost::alloc::vec::Vec<Start>,
-    /// Of the caller's state.
+    /// The checksum of the caller's state.
     #[prost(message, optional, tag = "2")]
     pub checksum: ::core::option::Option<Checksum>,
     /// The members that the caller's log lists. A voter that has an older list takes this one over.
@@ -5044,7 +5044,7 @@ pub struct MeetReply {
     /// The voter that answers has more than the list of voters in its log, so the group exists already.
     #[prost(bool, tag = "2")]
     pub has_data: bool,
-    /// Of the state of the voter that answers.
+    /// The checksum of the state of the voter that answers.
     #[prost(message, optional, tag = "3")]
     pub checksum: ::core::option::Option<Checksum>,
     /// Whether the checksum in the request is right, as far as the voter that answers still knows.
@@ -5055,7 +5055,7 @@ pub struct MeetReply {
     pub members: ::core::option::Option<StoredMembership>,
     #[prost(message, repeated, tag = "6")]
     pub addresses: ::prost::alloc::vec::Vec<MemberAddress>,
-    /// Those of the voter that answers, as in the request. So both know each other's before they vote together.
+    /// The starts of the voter that answers, as in the request. So both know each other's before they vote together.
     #[prost(message, repeated, tag = "7")]
     pub starts: ::prost::alloc::vec::Vec<Start>,
 }
@@ -7060,7 +7060,7 @@ pub struct KeepRequest {
     pub owner: ::core::option::Option<ResponseOwner>,
     #[prost(message, repeated, tag = "2")]
     pub items: ::prost::alloc::vec::Vec<Items>,
-    /// Of a copy that is sent again, to a voter that has restarted.
+    /// The age of a copy that is sent again, to a voter that has restarted.
     #[prost(uint64, tag = "3")]
     pub age_ms: u64,
 }
@@ -7075,7 +7075,7 @@ pub struct FetchRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchReply {
-    /// Those that this voter has.
+    /// The items that this voter has.
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<Items>,
     /// Random for each start of the voter. A request without ids asks only for this.
@@ -7459,7 +7459,7 @@ pub struct AuditRequest {
     /// Entries with a higher number, oldest first.
     #[prost(uint64, tag = "1")]
     pub after: u64,
-    /// Of these, only the newest ones. 0: all.
+    /// Only this many of the newest entries. 0: all.
     #[prost(uint64, tag = "2")]
     pub last: u64,
 }
@@ -8299,7 +8299,7 @@ pub struct Upgrade {
 pub struct PageRequest {
     #[prost(uint64, tag = "1")]
     pub run: u64,
-    /// Of its admin port, with the query.
+    /// The path on its admin port, with the query.
     #[prost(string, tag = "2")]
     pub path: ::prost::alloc::string::String,
 }
@@ -8325,7 +8325,7 @@ pub struct UpgradeRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TestServerRequest {
-    /// Of an edge.
+    /// The run of an edge.
     #[prost(uint64, tag = "1")]
     pub run: u64,
     /// region/node
@@ -8372,7 +8372,7 @@ pub struct ProcessAnswer {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FromProcess {
-    /// Of the question that is answered.
+    /// The number of the question that is answered.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     #[prost(oneof = "from_process::Message", tags = "2, 3")]
@@ -8444,7 +8444,7 @@ pub struct Departure {
     /// region/name
     #[prost(string, tag = "1")]
     pub host: ::prost::alloc::string::String,
-    /// Of its last status.
+    /// The time of its last status.
     #[prost(uint64, tag = "2")]
     pub unix_ms: u64,
 }
@@ -8551,7 +8551,7 @@ pub mod processes_client {
             req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Processes", "Attend"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Those that attend this voter.
+        /// The processes that have a stream to this voter.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListProcessesRequest>,
@@ -8741,7 +8741,7 @@ pub mod processes_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::FromProcess>>,
         ) -> std::result::Result<tonic::Response<Self::AttendStream>, tonic::Status>;
-        /// Those that attend this voter.
+        /// The processes that have a stream to this voter.
         async fn list(
             &self,
             request: tonic::Request<super::ListProcessesRequest>,

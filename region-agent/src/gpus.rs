@@ -29,7 +29,7 @@ struct Users {
     pinned: Vec<(String, NodeName)>,
     /// What the agent's own `CUDA_VISIBLE_DEVICES` names.
     visible: Option<String>,
-    /// Those that have passed their self-test, and under which no engine has failed since.
+    /// GPUs that have passed their self-test, and under which no engine has failed since.
     trusted: BTreeSet<String>,
 }
 

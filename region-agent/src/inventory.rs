@@ -89,7 +89,7 @@ impl Reporter {
         }
     }
 
-    /// Those with the same settings are interchangeable. So they get the planner's names in order, the best first.
+    /// Replicas with the same settings are interchangeable. So they get the planner's names in order, the best first.
     fn built_in(&self, desired: &Desired, statuses: &BTreeMap<NodeName, Status>) -> Vec<ReplicaReport> {
         let (node, mut queues) = (self.replicas.borrow(), self.node.slots.status());
         let mut engines: Vec<&ReplicaStatus> = node.by_number.values().collect();

@@ -41,7 +41,8 @@ pub(crate) struct Planned {
 pub(crate) struct Status {
     pub(crate) state: ReplicaState,
     pub(crate) is_woken: bool,
-    /// Of a stock engine, apart from whether it serves: its [`Server`](crate::servers::server::Server) knows that.
+    /// The phase of a stock engine, apart from whether it serves: its [`Server`](crate::servers::server::Server) knows
+    /// that.
     pub(crate) phase: Phase,
     pub(crate) detail: String,
     waits_for_gpus: bool,

@@ -25,14 +25,14 @@ use types::NodeName;
 /// All engines of one agent. By default there is no handover.
 #[derive(Debug, Default)]
 pub struct Processes {
-    /// Of the notes.
+    /// The directory of the notes.
     dir: Option<PathBuf>,
-    /// Those of the former agent that are not adopted yet.
+    /// The previous agent's engines that are not adopted yet.
     inherited: Mutex<Vec<Note>>,
     /// Another agent supervises them: the former one still, or the next one already.
     are_shared: AtomicBool,
-    /// Those of engines that were given up while shared. One that the next agent does not adopt, because it drains,
-    /// must live until this agent has finished its requests.
+    /// The lifelines of engines that were given up while shared. One that the next agent does not adopt, because it
+    /// drains, must live until this agent has finished its requests.
     lifelines: Mutex<Vec<OwnedFd>>,
 }
 
@@ -105,7 +105,7 @@ impl Processes {
         self.inherited.lock().iter().map(|note| note.purpose.clone()).collect()
     }
 
-    /// Those of the former agent's server of this name, if it has one.
+    /// The GPUs of the previous agent's server of this name, if it has one.
     pub(crate) fn inherited_gpus(&self, server: &NodeName) -> Option<Vec<String>> {
         let is_meant = |note: &&Note| matches!(&note.purpose, Purpose::Server { name, .. } if name == server);
         self.inherited.lock().iter().find(is_meant).map(|note| note.gpus.clone())

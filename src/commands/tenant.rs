@@ -133,7 +133,7 @@ struct WithKeys {
 struct Created {
     #[serde(flatten)]
     tenant: WithKeys,
-    /// Of a removed tenant with the same name; null if there was none.
+    /// The history of a removed tenant with the same name; null if there was none.
     history: Option<History>,
 }
 

@@ -217,7 +217,7 @@ pub fn external(dir: &Path) -> anyhow::Result<Authority> {
     loaded.with_context(|| format!("cannot use the CA in {}", dir.display()))
 }
 
-/// That of the default route.
+/// The source address of the default route.
 fn own_address() -> anyhow::Result<String> {
     let far = [Ipv4Addr::new(192, 0, 2, 1).into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()];
     let found = far.into_iter().find_map(towards);

@@ -63,7 +63,7 @@ impl Layout {
         self.home(Role::ControlPlane).join("authority")
     }
 
-    /// Of the certificate for clients.
+    /// The directory of the certificate for clients.
     pub fn public(&self) -> PathBuf {
         self.etc().join("edge/public")
     }

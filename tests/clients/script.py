@@ -18,7 +18,7 @@ Turns = list[list[tuple[str, dict]]]
 class Script(puppet.Handler):
     model = MODEL
     turns: Turns = []
-    # Those that it has answered, and why it has rejected others.
+    # The chats that it has answered, and why it has rejected others.
     chats: list[dict] = []
     rejections: list[str] = []
 

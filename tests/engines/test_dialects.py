@@ -70,7 +70,7 @@ def give_up(cell: Cell, how: GiveUp, times: int) -> tuple[Client, Reply]:
     cell.server.gives_up_at, cell.server.give_ups = cell.dice.choice([0, 0.2, 0.5, 0.9]), itertools.repeat(how, times)
     reply = (client := cell.client()).say(f"{SECOND} {how} {times}")
     cell.server.give_ups = iter(())
-    # Of a stream that just ends, nobody knows the reason.
+    # A stream that just ends gives no reason.
     assert not reply.error or how.words.split(": ")[-1] in reply.error or cell.stream and how.how == "blank", (how, reply)
     return client, reply
 

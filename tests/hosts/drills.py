@@ -60,7 +60,7 @@ class GameDay:
         (host.disk / "etc/rhumb/drills.toml").write_text(f"faults = {KINDS}\n{longest = }\nwide = {json.dumps(wide)}\n")
 
     def file(self, *faults: tuple[str, str, int], together: bool = False) -> str:
-        """Of kinds with their settings, targets, and seconds."""
+        """Writes a drill. Each fault is a kind with its settings, its targets, and its seconds."""
         text, at = 'title = "Game day"\npromise = "no-stream-lost"\nhypothesis = "Nothing fails."\n', 1
         for kind, target, seconds in faults:
             name, _, settings = kind.partition(" ")

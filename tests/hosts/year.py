@@ -194,7 +194,7 @@ class Year:
         self.until_well()
 
     def disk_lost(self) -> None:
-        """Of the first host, which made the authority."""
+        """Loses the disk of the first host, which created the CA."""
         self.us1.power_off()
         call("find", self.us1.state, "-mindepth", 1, "-delete")
         self.us1.boot()

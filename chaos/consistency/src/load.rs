@@ -42,7 +42,7 @@ struct Client {
 struct Read {
     state: VoterState,
     revision: Revision,
-    /// That of the last write of this load.
+    /// The revision of the last write of this load.
     written: Revision,
 }
 

@@ -15,15 +15,15 @@ pub struct Tally {
 #[derive(Debug, Clone, Copy, Default, PartialEq, serde::Serialize)]
 pub struct Minute {
     pub work_ms: u64,
-    /// Of requests that waited for more than a second, or were rejected.
+    /// The work of requests that waited for more than a second, or were rejected.
     pub late_ms: u64,
     pub rejected_ms: u64,
-    /// Of requests that another region served.
+    /// The work of requests that another region served.
     pub remote_ms: u64,
     /// From the order to start until the replica has drained.
     pub replica_seconds: u64,
     pub starts: u64,
-    /// Those after which their region drained a replica within 15 minutes. A drain undoes the latest start.
+    /// Starts after which their region drained a replica within 15 minutes. A drain undoes the latest start.
     pub undone: u64,
 }
 

@@ -24,7 +24,7 @@ pub struct Settings {
     pub autoscaler: Autoscaler,
     /// Only the planner reads more of it than `hold_seconds`. Each region has the GPUs for half of `max`.
     pub scaling: Scaling,
-    /// Of one replica.
+    /// The slots of one replica.
     pub slots: u32,
     pub start_ms: u32,
     pub round_seconds: u32,

@@ -95,7 +95,7 @@ pub struct Update {
 pub enum Content {
     /// Replaces everything that the subscriber had.
     Snapshot(Vec<Observed>),
-    /// All changes since the update before. Of several changes of a resource, only the last one is included.
+    /// All changes since the update before. If a resource has changed several times, only the last change is included.
     Changes { put: Vec<Observed>, deleted: Vec<Key> },
 }
 

@@ -28,7 +28,7 @@ pub struct Received {
     /// 0 if the server does not report it.
     pub prompt_tokens: u64,
     pub request_id: Option<String>,
-    /// Of a stream's text, however it was split into events.
+    /// The hash of a stream's text, however it was split into events.
     pub text_hash: u64,
 }
 

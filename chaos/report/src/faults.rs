@@ -25,7 +25,7 @@ pub struct Lane<'a> {
 pub struct Band {
     from: f64,
     to: f64,
-    /// Of its first fault, unless the previous number is too near.
+    /// The number of its first fault, unless the previous number is too near.
     number: Option<usize>,
 }
 

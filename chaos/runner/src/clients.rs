@@ -22,7 +22,7 @@ pub struct Clients {
     prefix: String,
     /// What `{NAME}` stands for in commands.
     placeholders: Vec<(String, String)>,
-    /// Those of the drill, and last the one that asks for undisturbed responses.
+    /// The drill's tenants, and last the one that asks for undisturbed responses.
     tenants: Vec<Created>,
     pub chats: Vec<Chat>,
     pub is_deterministic: bool,
@@ -113,7 +113,7 @@ impl Clients {
         &self.tenants[tenant].key.as_ref().expect("all tenants have keys after `prepare`").2
     }
 
-    /// Of a tenant of the drill, or with the next number of the one that has sent the undisturbed requests.
+    /// The name of a tenant of the drill. The number after the last is the tenant that sent the undisturbed requests.
     pub fn name(&self, tenant: usize) -> &TenantName {
         &self.tenants[tenant].name
     }

@@ -23,7 +23,7 @@ pub struct History {
     recovery_timeout: Duration,
     /// Faults that began while a write had no response yet.
     hits: Cell<usize>,
-    /// Of voters that had exited without a fault.
+    /// Restarts of voters that had exited without a fault.
     restarts: Cell<usize>,
     /// Why writes did not continue after a fault.
     stall: OnceCell<String>,

@@ -1,7 +1,7 @@
 //! The injector on a host of a cluster: `rhumb-fault@ID.service`, which runs as root.
 //!
 //! Roles are less trusted than root. So a [`follower`] talks to the voters as the role's user, and what it passes on is
-//! only a wish: [`policy`] decides, and the only processes that can be hit are those of Rhumb's [`units`].
+//! only a request: [`policy`] decides, and the only processes that can be hit are those of Rhumb's [`units`].
 
 pub mod follower;
 pub mod policy;

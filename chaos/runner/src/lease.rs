@@ -41,7 +41,7 @@ impl Holder {
     /// Waits for the approval, if the drill needs one.
     pub async fn take(operator: &Operator, plan: Plan) -> anyhow::Result<Self> {
         let mut addresses = operator.voters().now().to_vec();
-        // Of two runners, the one that gets the first voter gets all.
+        // If two runners compete, the one that gets the first voter gets all.
         addresses.sort_by(|a, b| a.server_name.cmp(&b.server_name));
         let voters = Vec::from_iter(addresses.iter().map(|it| Voter::new(operator.dialer(), it)));
         let lease = Lease { drill: fastrand::u32(..), plan, faults: Vec::new(), is_over: false };

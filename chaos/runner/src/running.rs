@@ -22,7 +22,7 @@ pub struct Running<'a> {
     pub began: Instant,
     pub live: Live,
     pub requests: RefCell<Vec<Request>>,
-    /// Those that have not ended yet end in the far future.
+    /// Faults that have not ended yet end in the far future.
     pub faults: RefCell<Vec<Applied>>,
     /// Ends all faults early.
     pub abort: CancellationToken,

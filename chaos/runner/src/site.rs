@@ -59,7 +59,7 @@ impl Site {
         }
     }
 
-    /// Of the process, or of all engines of its host. Empty if it does not run.
+    /// The ids of the process, or of all engines of its host. Empty if it does not run.
     pub async fn pids(&self, process: &Process) -> anyhow::Result<Vec<Pid>> {
         if self.is_host() {
             return units::pids(process.role).await;

@@ -33,7 +33,7 @@ use types::{ModelName, NodeKey, RegionName};
 
 pub struct Stage {
     pub site: Site,
-    /// Those that stand for the drill's own, in their order.
+    /// The regions that stand for the drill's own, in their order.
     pub regions: Vec<RegionName>,
     pub model: ModelName,
     pub cluster: Cluster,

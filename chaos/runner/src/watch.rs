@@ -161,7 +161,7 @@ async fn billed(running: &Running<'_>, tenant: usize) -> Known<Billed> {
     })
 }
 
-/// Of all times, since a fault may have moved the clock of an edge.
+/// A query over all time, since a fault may have moved the clock of an edge.
 fn json_query(tenant: &str) -> Query {
     let query =
         serde_json::json!({"tenant": tenant, "by": "region", "from": "2000-01-01", "to": "2200-01-01"});

@@ -57,7 +57,7 @@ pub fn start(
     Ok(url)
 }
 
-/// Of the sandbox that runs in this directory.
+/// The console's URL for the sandbox that runs in this directory.
 pub fn url(paths: &Paths) -> anyhow::Result<String> {
     match control::ask(paths, &Question::Console)? {
         Reply::Console { url } => url.context("this sandbox has no console"),

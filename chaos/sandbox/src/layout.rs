@@ -303,7 +303,7 @@ impl Host {
         }
     }
 
-    /// Of the whole sandbox, next to the address for clients.
+    /// The name server of the whole sandbox, next to the address for clients.
     pub fn name_server(&self) -> SocketAddr {
         (Ipv4Addr::new(127, self.ip.octets()[1], 0, 1), DNS_PORT).into()
     }
@@ -427,7 +427,7 @@ fn name(text: &str) -> NodeName {
 pub const ENGINES_PER_REGION: u16 = 2;
 const VOTERS: usize = 3;
 const ENGINE_PORT: u16 = 7500;
-/// That of production needs privileges.
+/// Port 53, which production uses, needs privileges.
 const DNS_PORT: u16 = 5300;
 const EDGE_PORT: u16 = 8080;
 const EDGE_TLS_PORT: u16 = 8443;

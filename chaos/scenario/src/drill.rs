@@ -28,7 +28,7 @@ pub struct Drill {
     /// Between any two regions of a new sandbox. The default depends on their distance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub round_trip: Option<Time>,
-    /// Of the certificates of a new sandbox. The default is 7 days.
+    /// The lifetime of the certificates of a new sandbox. The default is 7 days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_life: Option<Time>,
     /// The faults have no `at`. They come one after the other, in an order that the seed draws, and last from a quarter
@@ -97,7 +97,7 @@ pub struct Incident {
 pub struct Load {
     /// Requests per second, of all tenants together.
     pub rate: u32,
-    /// Of each response.
+    /// The output tokens of each response.
     pub tokens: u32,
     pub through: Entrance,
     /// In a sandbox, use HTTPS.

@@ -113,7 +113,7 @@ pub enum Fault {
     },
     /// The first GPU of the agent fails, through a fake NVML. Needs a C compiler.
     Gpu { problem: GpuProblem },
-    /// The cloud of these agents' region rejects all wishes for replicas. In a sandbox, it is a webhook at `{cloud}`
+    /// The cloud of these agents' region rejects all requests for replicas. In a sandbox, it is a webhook at `{cloud}`
     /// with the secret RHUMB_SECRET_DRILL.
     NoCapacity {},
     /// The Redis that edges share stops responding. Needs redis-server.

@@ -28,7 +28,7 @@ pub struct Report {
     pub checks: Vec<Check>,
     pub faults: Vec<FaultReport>,
     pub requests: Counts,
-    /// Of all requests that were neither served nor limited.
+    /// The causes of all requests that were neither served nor limited.
     pub causes: BTreeMap<String, u64>,
     pub seconds: Vec<Second>,
 }
@@ -269,7 +269,7 @@ fn verdict(drill: &Drill, seen: &Observation, checks: &[Check]) -> (Verdict, Opt
             Some(format!("only {} of {} faults began", seen.faults.len(), drill.steps.len())),
         );
     }
-    // Of a fault that is repeated, one occurrence must bite.
+    // If a fault is repeated, one occurrence must bite.
     let has_bitten =
         |fault: &Fault| seen.faults.iter().any(|it| it.fault == *fault && it.outcome.bite.is_some());
     let is_repeated = |fault: &Fault| drill.steps.iter().any(|it| it.fault == *fault && it.repeat.is_some());

@@ -14,7 +14,7 @@ pub(crate) struct Node {
     pub(crate) key: NodeKey,
     pub(crate) region: usize,
     pub(crate) life: Life,
-    /// Those that have started and do not drain.
+    /// Replicas that have started and do not drain.
     pub(crate) replicas: u32,
     /// When engines that have died serve again.
     pub(crate) ready_at: Duration,

@@ -44,7 +44,7 @@ pub struct RegionPlan {
 /// All nodes are the same until a fault changes one.
 #[derive(Debug, Clone, Copy)]
 pub struct NodePlan {
-    /// Of each replica.
+    /// The slots of each replica.
     pub slots: usize,
     pub queue_max: usize,
     pub prefill_tokens_per_s: u32,

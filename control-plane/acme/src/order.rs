@@ -196,7 +196,7 @@ fn key_and_request(names: &[String]) -> Result<(KeyPair, Vec<u8>), rcgen::Error>
     Ok((key, request))
 }
 
-/// That of the first certificate.
+/// The public key of the first certificate.
 fn public_key(chain_pem: &str) -> Option<Vec<u8>> {
     let chain = CertificateDer::pem_slice_iter(chain_pem.as_bytes()).collect::<Result<Vec<_>, _>>().ok()?;
     let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;

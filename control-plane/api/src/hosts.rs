@@ -35,7 +35,7 @@ struct Health {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Target {
-    /// Of the package in the apt source of the hosts.
+    /// The version of the package in the apt source of the hosts.
     version: String,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Target {
 #[serde(deny_unknown_fields)]
 pub(super) struct NewUpgrade {
     host: NodeKey,
-    /// Of the package in the apt source of the host.
+    /// The version of the package in the apt source of the host.
     version: String,
 }
 

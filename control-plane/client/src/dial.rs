@@ -201,7 +201,7 @@ fn is_refusal(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset)
 }
 
-/// Of one host name.
+/// The limit on the addresses of one host name.
 const ADDRESSES_MAX: usize = 8;
 /// One round trip around the world.
 const REFUSED_WITHIN: Duration = Duration::from_millis(500);

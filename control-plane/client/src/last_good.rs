@@ -80,7 +80,7 @@ struct Content {
     /// Each is a `v1::Stored`.
     #[prost(bytes = "bytes", repeated, tag = "7")]
     resources: Vec<Bytes>,
-    /// Those that were added after cluster version 1.
+    /// The kinds that were added after cluster version 1.
     #[prost(string, repeated, tag = "8")]
     newer_kinds: Vec<String>,
     /// The newest cluster version that the writer supported. It has dropped all later fields.
@@ -285,7 +285,7 @@ impl LastGood {
         self.dir.join(format!("{GOOD}{number:020}.{EXTENSION}"))
     }
 
-    /// The numbers of all good snapshots. Of one whose file was lost, the copy may be left.
+    /// The numbers of all good snapshots. If the file of one was lost, its copy may be left.
     fn numbers(&self) -> io::Result<BTreeSet<u64>> {
         let number = |entry: io::Result<std::fs::DirEntry>| {
             let name = match entry {

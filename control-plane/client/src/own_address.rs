@@ -21,7 +21,7 @@ impl Joined {
         write_atomically(&identity.join(FILE), format!("{}\n", self.0), Readers::Everybody)
     }
 
-    /// That one as long as the host has it, and then the one from which it reaches that network.
+    /// The saved address as long as the host has it, and then the one from which it reaches that network.
     pub fn now(self) -> Option<IpAddr> {
         if is_own(self.0) { Some(self.0) } else { towards(self.0) }
     }

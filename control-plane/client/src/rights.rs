@@ -1,9 +1,9 @@
 //! The rights of tenants: keys, tenants and policies. They never go back to an older state.
 //!
-//! An older snapshot is a remedy for routes that crash their process. Of rights, it would undo what operators decided
-//! since: a revoked key would open again, and a tenant could leave its regions. So older rights are only a measure of
-//! what may be the cause: whatever has changed since is left out of the newest ones, and what depends on it too. The
-//! rest allows nothing that the newest rights forbid.
+//! An older snapshot is a remedy for routes that crash their process. For permissions, it would undo what operators
+//! decided since: a revoked key would open again, and a tenant could leave its regions. So older rights are only a
+//! measure of what may be the cause: whatever has changed since is left out of the newest ones, and what depends on it
+//! too. The rest allows nothing that the newest rights forbid.
 
 use crate::resources::Resources;
 use types::intent::{Kind, Resource, ResourceId, Stored};

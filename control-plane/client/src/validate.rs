@@ -15,7 +15,7 @@ use types::intent::{
 pub(crate) struct Validator {
     kinds: Vec<Kind>,
     parts: Option<Parts>,
-    /// Of the last snapshot, if its cluster was restored.
+    /// The restore of the last snapshot, if its cluster was restored.
     pub(crate) restore: Option<Restore>,
 }
 

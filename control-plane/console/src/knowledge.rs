@@ -118,7 +118,7 @@ impl Knowledge {
         self.customers.get(read_timeout, async move { cluster.read_without_leader(&kinds).await }).await
     }
 
-    /// Of this month, by tenant.
+    /// This month's usage, by tenant.
     pub(crate) async fn usage(&self, read_timeout: Duration) -> Seen<Report> {
         let (cluster, query) =
             (self.cluster(), usage::Query { by: vec![Dimension::Tenant], ..Default::default() });

@@ -35,7 +35,7 @@ pub(crate) struct Seen<T> {
 pub(crate) struct Staleness {
     /// `None` without a value.
     read_at: Option<UnixMs>,
-    /// Of the last read.
+    /// The error of the last read.
     pub(crate) error: Option<String>,
 }
 

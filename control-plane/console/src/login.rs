@@ -43,7 +43,7 @@ pub struct Login {
     settings: ConsoleFile,
     /// The tickets that were used here, until they expire.
     used: Mutex<BTreeMap<String, UnixMs>>,
-    /// Strangers can make the voter call the provider.
+    /// Unauthenticated clients can make the voter call the provider.
     calls: Semaphore,
 }
 
@@ -253,7 +253,7 @@ pub(crate) async fn end() -> Response {
 }
 
 fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    // Those of other applications at this host may be in any encoding.
+    // The cookies of other applications at this host may be in any encoding.
     let cookies = headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     cookies
         .filter_map(|it| str::from_utf8(it).ok())

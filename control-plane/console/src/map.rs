@@ -16,7 +16,7 @@ struct Marker {
     name: RegionName,
     state: State,
     at: Point,
-    /// Of the halo, whose area grows with the requests that the region serves.
+    /// The radius of the halo, whose area grows with the requests that the region serves.
     radius: f64,
     /// The top left corner of its name. `None` if there is no room.
     label: Option<Point>,

@@ -41,7 +41,7 @@ pub(crate) struct Paged<T> {
 }
 
 impl Console {
-    /// `sources` are those about what the page shows.
+    /// `sources` has the staleness of each value that the page shows.
     pub(crate) fn page(
         &self,
         name: &str,

@@ -30,7 +30,7 @@ pub struct Ledger {
 /// Everything that is not in the tables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Head {
-    /// Of the cluster.
+    /// The cluster version.
     pub version: ClusterVersion,
     /// The index of the last command that changed something.
     pub revision: u64,

@@ -19,7 +19,7 @@ pub struct Difference {
     pub action: Action,
     /// The fields that differ, for a change.
     pub fields: Vec<Field>,
-    /// Of an addition that brings back what was removed; null for all others.
+    /// The earlier removal, if this addition brings back what was removed; otherwise null.
     pub removed: Option<RemovedBefore>,
     #[serde(skip)]
     pub(crate) change: Change,

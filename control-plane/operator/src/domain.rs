@@ -25,7 +25,7 @@ pub struct Described {
     pub domain: Domain,
     pub name_servers: BTreeMap<DomainName, Vec<SocketAddr>>,
     pub edges: BTreeMap<NodeKey, Vec<SocketAddr>>,
-    /// Of its DNSSEC keys, oldest first.
+    /// The DS records of its DNSSEC keys, oldest first.
     pub ds: Vec<String>,
     /// What the parent zone needs, in the form of a zone file.
     pub parent_records: Vec<String>,

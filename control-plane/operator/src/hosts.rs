@@ -52,7 +52,7 @@ pub struct Running {
     pub certificate_end_unix_ms: UnixMs,
     /// When the CA expires.
     pub authority_end_unix_ms: UnixMs,
-    /// Of the certificate that clients see; null for all but edges with HTTPS.
+    /// The expiry of the certificate that clients see; null for all but edges with HTTPS.
     pub public_certificate_end_unix_ms: Option<UnixMs>,
     pub public_port: Option<u32>,
     /// Where clients reach an edge or a name server; 0.0.0.0 stands for the address of its host.

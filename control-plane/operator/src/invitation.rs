@@ -84,7 +84,7 @@ impl NewInvitation {
     }
 }
 
-/// Of the CA that signs.
+/// The pin of the CA that signs.
 pub fn pin(cluster: &Cluster) -> Result<Digest> {
     let pin = cluster.operator().dialer().identity().current().trusted().pins().first().copied();
     Ok(pin.ok_or_else(|| Failure::Other("the CA certificate is malformed".to_owned()))?)

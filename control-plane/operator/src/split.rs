@@ -24,7 +24,7 @@ pub enum SplitChange {
 pub struct Row {
     #[serde(flatten)]
     pub split: Split,
-    /// Of its versions.
+    /// The names of its versions.
     pub names: BTreeMap<ModelVersion, String>,
 }
 

@@ -32,7 +32,7 @@ pub struct Started {
     pub id: u64,
     pub host: NodeKey,
     pub version: String,
-    /// Those that ran before, and so must come back.
+    /// The roles that ran before, and so must come back.
     pub roles: BTreeSet<Role>,
 }
 

@@ -10,7 +10,7 @@ use types::Priority;
 /// What one region offers.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Offer {
-    /// Of a replica, in nanos per hour.
+    /// The price of a replica, in nanos per hour.
     pub(crate) price: u64,
     pub(crate) min: u32,
     pub(crate) max: u32,

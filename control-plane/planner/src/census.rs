@@ -26,7 +26,7 @@ pub(crate) struct Site<'a> {
     pub(crate) waiting_others: WaitingOthers,
     /// The replicas that are taken to serve behind an operator's node, because KEDA does not tell.
     pub(crate) assumed: u32,
-    /// Of each replica that serves, and the sum over all.
+    /// The load of each replica that serves, and the sum over all.
     pub(crate) engines: Vec<Occupancy>,
     pub(crate) load: Occupancy,
 }

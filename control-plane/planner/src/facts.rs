@@ -45,7 +45,7 @@ pub(crate) struct Model {
     /// The model has no other track.
     pub(crate) is_alone: bool,
     pub(crate) is_in_rollout: bool,
-    /// Of its stored pools, in nanos per hour.
+    /// The cost of its stored pools, in nanos per hour.
     pub(crate) cost: u64,
     pub(crate) deployment: Option<(Deployment, Revision)>,
     /// What new replicas are started with. Each pool gives it an id.

@@ -26,7 +26,7 @@ pub(crate) struct Found {
 
 #[derive(Default)]
 struct Zone {
-    /// Those of the pool.
+    /// The number of the pool's processes that run here.
     processes: u32,
     candidates: Vec<Candidate>,
 }
@@ -36,7 +36,7 @@ struct Candidate {
     host: usize,
     has_failed: bool,
     is_cold: bool,
-    /// Those of the pool.
+    /// The number of the pool's processes that run here.
     processes: u32,
     room: u32,
 }
@@ -64,7 +64,7 @@ impl<'a> Rooms<'a> {
         while places.len() < count {
             let roomy = zones.iter_mut().filter(|zone| zone.candidates.len() >= size);
             let Some(zone) = roomy.min_by_key(|zone| (zone.has_failed(size), zone.processes)) else { break };
-            // Full nodes leave whole ones for larger replicas. But the first replicas must not share their fate.
+            // Full nodes leave whole ones for larger replicas. But the first replicas must not fail together.
             let taken = zone.take(size, spec.needs.gpus > 0 && zone.processes >= SPREAD_PROCESSES);
             places.push(taken.into_iter().map(|at| hosts[at].name.clone()).collect());
         }

@@ -162,7 +162,7 @@ fn beside(
 fn sizes(model: &Model) -> BTreeMap<RegionName, u32> {
     let pools = model.pools.values().map(|(pool, _)| pool);
     let replicas = pools.flat_map(|pool| {
-        // Those of a webhook are among the servers.
+        // The replicas of a webhook are among the servers.
         let is_counted = |name| model.servers.iter().any(|server| server.key == pool.node(name));
         let active =
             pool.replicas.iter().filter(move |it| it.state == ReplicaState::Active && !is_counted(&it.name));

@@ -245,7 +245,7 @@ impl LocalBucket {
 
     /// A request begins to wait. Returns what to pass to [`Self::remove_waiting`].
     pub fn add_waiting(&mut self, request: Request, spec: &LimitSpec) -> Request {
-        // Of a split limit, the smallest need is served first.
+        // For a split limit, the smallest need is served first.
         let request = if spec.is_split { Request { arrived: Duration::ZERO, ..request } } else { request };
         *self.waiting.entry(request).or_default() += 1;
         self.standing.needed(request.need);
@@ -342,7 +342,7 @@ impl LocalBucket {
                 return None;
             }
             ask.need = least_useful(missing, level, spec);
-            // Of a day or month, no more than that is taken from others ahead of its use.
+            // For a daily or monthly limit, no more than that is taken from others ahead of its use.
             let ahead = standing.max(if spec.is_rate() { in_time(AHEAD_WHEN_SHORT) } else { 0 });
             ask.want = needs(&self.waiting).saturating_add(ahead).saturating_sub(level).max(missing);
         } else if spec.is_concurrency() {

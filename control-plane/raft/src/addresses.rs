@@ -19,7 +19,7 @@ use types::HostPort;
 pub(crate) struct AddressBook {
     path: PathBuf,
     own: u64,
-    /// Those of the configuration. Behind NAT, one of these may be the only one that works.
+    /// The addresses in the configuration. Behind NAT, one of these may be the only one that works.
     configured: BTreeMap<u64, HostPort>,
     known: Mutex<Known>,
     /// Locked while the file is written, which each group does on its own thread.

@@ -26,7 +26,7 @@ use types::{ClusterVersion, UnixMs};
 /// What a backup contains.
 pub struct BackupHead {
     pub cluster: String,
-    /// Of the intent.
+    /// The position in the log of the intent.
     pub position: Position,
     pub taken: UnixMs,
     /// The highest id that a voter of the cluster may have had.

@@ -11,7 +11,7 @@ pub struct MemberHealth {
     pub id: u64,
     /// Time since it last answered; if it never has, time since the voter that asks was started or learned of it.
     pub silent: Duration,
-    /// The newest entry of its log. Of other members, only the leader knows it, once they have received entries from
+    /// The newest entry of its log. For other members, only the leader knows it, once they have received entries from
     /// it.
     pub logged: Option<u64>,
 }

@@ -31,7 +31,7 @@ pub(crate) struct Image {
     durable_at: Instant,
     /// The version of the cluster that the voter file names.
     format: ClusterVersion,
-    /// Of all rows.
+    /// The checksum of all rows.
     sum: Sum,
 }
 

@@ -66,8 +66,8 @@ pub enum MemberChange {
 }
 
 impl Members {
-    /// Those of the configuration, which a voter knows before its log lists any. A voter that joins an existing group
-    /// has no vote there.
+    /// The members in the configuration, which a voter knows before its log lists any. A voter that joins an existing
+    /// group has no vote there.
     pub(crate) fn configured(voters: &[VoterConfig], joining: Option<u64>) -> Self {
         let member = |voter: &VoterConfig| Member {
             region: voter.region.clone(),

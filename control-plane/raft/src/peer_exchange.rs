@@ -238,7 +238,8 @@ fn may_found(met: &[(u64, Met)]) -> Founding {
     if silent.is_empty() { Founding::Now } else { Founding::WaitsFor(silent) }
 }
 
-/// Why this voter must stop if its state differs from that of more voters than have the same. Of two, the leader stays.
+/// Why this voter must stop if its state differs from that of more voters than have the same. With two voters, the
+/// leader stays.
 fn differs(met: &[(u64, Met)], is_leader: bool) -> Option<String> {
     let with = |wanted| {
         let same =

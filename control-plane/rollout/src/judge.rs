@@ -40,7 +40,7 @@ pub(crate) struct Region {
     pub(crate) since: Monotonic,
     /// One of its edges has reported since it was last drained.
     pub(crate) has_edges: bool,
-    /// Of this step, for the old version and the new one.
+    /// The rates in this step, for the old version and the new one.
     rates: [[Rate; 2]; MEASURES],
     /// The newest first, with the time at which each began.
     tests: [VecDeque<(Monotonic, Worse)>; MEASURES],
@@ -254,7 +254,7 @@ impl Judge {
 }
 
 impl Region {
-    /// Of both versions, in this step.
+    /// The attempts of both versions, in this step.
     pub(crate) fn attempts(&self) -> [u64; 2] {
         self.rates[Measure::Failed as usize].map(|rate| rate.attempts)
     }

@@ -58,7 +58,7 @@ pub struct Rollouts {
 /// The result of one round.
 #[derive(Debug, Default)]
 pub struct Round {
-    /// Those of one rollout must be written together. Each expects the revision that it was made from.
+    /// The changes of one rollout must be written together. Each expects the revision that it was made from.
     pub changes: Vec<Vec<Change>>,
     pub standings: Vec<Standing>,
 }

@@ -26,7 +26,7 @@ enum Next {
 
 struct Turn<'a> {
     rollout: &'a Rollout,
-    /// Of the new version.
+    /// The label of the new version.
     label: String,
     judge: &'a mut Judge,
     facts: &'a Facts<'a>,

@@ -8,7 +8,7 @@ use types::intent::{Pool, ReplicaState, Revision};
 #[derive(Debug, Clone, Copy)]
 pub struct Desired<'a> {
     pub pool: &'a Pool,
-    /// That of the pool.
+    /// The revision of the pool.
     pub revision: Revision,
     /// Why the planner wants this number.
     pub reason: &'a str,

@@ -16,10 +16,10 @@ use types::intent::scaler::Kubernetes;
 pub(crate) struct Workload {
     settings: Kubernetes,
     cluster: Option<Cluster>,
-    /// Of the object that `ledger` is about.
+    /// The UID of the object that `ledger` is about.
     uid: String,
     ledger: Ledger,
-    /// The number that a rival has set, and its name.
+    /// The number that another writer has set, and its name.
     other_writer: Option<(u32, String)>,
     /// When it last changed which pods would go first. The previous leader may just have changed that.
     reordered_at: Instant,

@@ -18,7 +18,7 @@ pub(crate) struct Ledger {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Seen {
-    /// That of our last write, if the platform shows an older one.
+    /// The number that we wrote last, if the platform shows an older one.
     pub number: u32,
     /// The driver must not write.
     pub has_other_writer: bool,
@@ -56,7 +56,7 @@ impl Ledger {
     }
 }
 
-/// How long a rival must leave the number alone. Argo CD syncs every 3 minutes, and autoscalers more often.
+/// How long another writer must leave the number alone. Argo CD syncs every 3 minutes, and autoscalers more often.
 const QUIET: Duration = Duration::from_secs(300);
 
 #[cfg(test)]

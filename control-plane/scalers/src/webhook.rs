@@ -1,4 +1,4 @@
-//! Tells a receiver the whole wish, signed as <https://www.standardwebhooks.com> specifies.
+//! Tells a receiver the whole desired state, signed as <https://www.standardwebhooks.com> specifies.
 
 use crate::desired::{Desired, Goal};
 use crate::error::Error;
@@ -109,7 +109,7 @@ impl Message {
 }
 
 const SERVICE: &str = "the webhook";
-/// How often an accepted wish is sent again, in case the receiver has lost it.
+/// How often an accepted message is sent again, in case the receiver has lost it.
 const REMIND: Duration = Duration::from_secs(60);
 
 #[cfg(test)]

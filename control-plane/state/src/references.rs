@@ -131,7 +131,7 @@ impl Referrers {
         self.after(id, None)
     }
 
-    /// Those of them whose ids sort after `after`.
+    /// The resources that refer to `id`, and whose ids sort after `after`.
     pub fn after(
         &self,
         id: &ResourceId,

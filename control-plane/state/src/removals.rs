@@ -88,7 +88,8 @@ impl Removed {
     }
 }
 
-/// Of each kind. Half a million removed keys take some 150 MB, a small part of what as many keys in use may take.
+/// The limit for each kind. Half a million removed keys take some 150 MB, a small part of what as many keys in use may
+/// take.
 pub const REMEMBERED_MAX: usize = 500_000;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Voters under real mutual TLS, as operators, subscribers, agents and strangers use them.
+//! Voters under real mutual TLS, as operators, subscribers, agents and unauthenticated peers use them.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

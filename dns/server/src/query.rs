@@ -1,4 +1,4 @@
-//! Reads a query in place. All of it comes from strangers.
+//! Reads a query in place. All of it is untrusted.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -50,7 +50,7 @@ pub(crate) struct Affinity {
 struct Seen {
     /// The node that got it last.
     slot: u32,
-    /// Of a cut: the requests for which no longer one was known. Of a session: those that continued no turn.
+    /// For a cut, the requests for which no longer cut was known. For a session, the requests that continued no turn.
     branches: u16,
     /// A part of the key of the session that sent it.
     session: u16,

@@ -30,7 +30,7 @@ pub(crate) struct Classes {
     higher: u32,
     /// Batch requests that can be preempted.
     yielding: BTreeMap<BatchId, Yields>,
-    /// Those that have been preempted, and are about to end.
+    /// Batch requests that have been preempted, and are about to end.
     leaving: BTreeSet<BatchId>,
     /// When the server last had other requests than this edge's batch requests.
     shared_at: Option<Monotonic>,
@@ -45,7 +45,7 @@ impl BatchId {
 }
 
 impl Classes {
-    /// Records a request. Those of higher classes have no id.
+    /// Records a request. Requests of higher classes have no id.
     pub(crate) fn begin(&mut self, id: Option<BatchId>) {
         *if id.is_some() { &mut self.batch } else { &mut self.higher } += 1;
     }

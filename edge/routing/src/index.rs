@@ -14,7 +14,7 @@ pub(crate) struct Index {
     versions: BTreeMap<ModelVersion, Vec<Pool>>,
     /// The regions where operators want each version to run.
     placed: BTreeSet<(ModelVersion, RegionName)>,
-    /// Those of them where the planner wants no replica now.
+    /// The entries of `placed` where the planner wants no replica now.
     idle: BTreeSet<(ModelVersion, RegionName)>,
     /// When the next signal of a node becomes too old, by time. Each node appears at most once.
     expiries: BTreeSet<(Monotonic, u32)>,

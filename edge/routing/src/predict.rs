@@ -12,7 +12,7 @@ pub(crate) struct Load {
     pub(crate) outstanding: u64,
     /// Prompt tokens that are not prefilled yet, counted the same way.
     pub(crate) queued_tokens: u64,
-    /// Those of them that the node has reported. The rest is guessed from the length of bodies.
+    /// The part of `queued_tokens` that the node has reported. The rest is guessed from the length of bodies.
     pub(crate) reported_tokens: u64,
     /// Sequences that can run at the same time; 0 if unknown.
     pub(crate) slots: u64,

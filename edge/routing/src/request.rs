@@ -94,7 +94,7 @@ pub enum Reason {
     Balanced,
     /// Its circuit breaker lets one request through as a test.
     Trial,
-    /// Fewer than half of the nodes look healthy, so the health signals themselves are in doubt.
+    /// Fewer than half of the nodes look healthy, so the health signals themselves are suspect.
     Panic,
     /// It looks unhealthy, but no better node is left.
     LastResort,

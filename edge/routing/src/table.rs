@@ -33,7 +33,7 @@ pub struct RoutingTable {
     pub promoted: BTreeSet<ModelVersion>,
     /// Models whose replicas the planner adds and removes.
     pub scaled: BTreeMap<ModelName, ScaledModel>,
-    /// Of `placed`, those where the planner wants no replica now. That is no outage.
+    /// The entries of `placed` where the planner wants no replica now. That is no outage.
     pub idle: BTreeSet<(ModelVersion, RegionName)>,
 }
 
@@ -42,7 +42,7 @@ pub struct ScaledModel {
     /// How long a request may wait for a replica.
     pub hold: Duration,
     pub pools: BTreeMap<RegionName, ScaledPool>,
-    /// Those of the versions that run beside the deployed one.
+    /// The pools of the versions that run beside the deployed one.
     pub others: BTreeMap<ModelVersion, BTreeMap<RegionName, ScaledPool>>,
     /// The regions that only these tenants may use.
     pub reserved: BTreeMap<RegionName, Vec<TenantName>>,
@@ -63,7 +63,7 @@ pub struct ScaledReplica {
     pub state: ReplicaState,
     /// The node that gets its requests.
     pub node: NodeKey,
-    /// Those that run its processes.
+    /// The agents that run its processes.
     pub agents: Vec<NodeKey>,
 }
 

@@ -25,7 +25,7 @@ pub struct Drawer<'a> {
     pub tenant: &'a TenantName,
     /// A hash that is the same for all its turns, at all edges.
     pub conversation: u64,
-    /// Those that the tenant may use; `None` for all.
+    /// The regions that the tenant may use; `None` for all.
     pub regions: Option<&'a [RegionName]>,
     pub here: &'a RegionName,
 }

@@ -32,7 +32,7 @@ pub(crate) struct Suspect {
 }
 
 impl Suspect {
-    /// `None` if the error leaves no doubt.
+    /// `None` if the error shows whose fault it is.
     pub(crate) fn from_error(lease: &Lease<'_>, error: &ServerError) -> Option<Self> {
         let is_open = match error.cause {
             Cause::Unclear | Cause::Unsupported => true,

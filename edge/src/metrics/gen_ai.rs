@@ -21,7 +21,7 @@ types::text_enum! { Operation {
     Other: "other",
 } }
 
-/// Of one operation of one model.
+/// The metrics of one operation of one model.
 pub(super) struct GenAi {
     duration: Histogram,
     input_tokens: IntCounter,

@@ -25,7 +25,7 @@ pub(crate) struct Certificates {
     named: ArcSwap<Named>,
 }
 
-/// Those from the intent.
+/// The certificates from the intent.
 #[derive(Debug, Default)]
 struct Named {
     /// The one that expires last comes first.

@@ -1,6 +1,6 @@
-//! Watches a server without an agent. Its list of models shows that it is up and what it serves. Of a known engine, the
-//! metrics page shows [`load`] and progress, and a request for one token its configuration. No probe loads, unloads or
-//! wakes a model.
+//! Watches a server without an agent. Its list of models shows that it is up and what it serves. For a known engine,
+//! the metrics page shows [`load`] and progress, and a request for one token its configuration. No probe loads, unloads
+//! or wakes a model.
 
 mod load;
 

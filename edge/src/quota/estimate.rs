@@ -52,7 +52,7 @@ pub(crate) struct Expected {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Tokens {
     pub(crate) prompt: u64,
-    /// Of all answers together.
+    /// The output tokens of all choices together.
     pub(crate) output: u64,
 }
 

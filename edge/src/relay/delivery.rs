@@ -33,7 +33,7 @@ pub(crate) struct Delivery<'a, 'b> {
     /// When the wait for the next event began.
     waiting_since: Instant,
     alarm: Alarm,
-    /// Of its model, from the first gap on.
+    /// The histogram of its model, from the first gap on.
     gaps: Option<Histogram>,
 }
 

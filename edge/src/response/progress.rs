@@ -159,8 +159,8 @@ impl Progress {
         }
     }
 
-    /// Sets whether the edge can complete the answer itself after a `finish_reason`. This needs a single answer from a
-    /// known engine: of several answers, the others may still continue, and other servers may send a reason early.
+    /// Sets whether the edge can complete the answer itself after a `finish_reason`. This needs a single choice from a
+    /// known engine: with several choices, the others may still continue, and other servers may send a reason early.
     pub(crate) fn finishing_alone(self, finishes_alone: bool) -> Self {
         Self { finishes_alone, ..self }
     }

@@ -28,7 +28,7 @@ pub struct Dialect {
     pub(crate) kind: Kind,
     pub(crate) context: Option<u64>,
     quirks: Quirks,
-    /// Those that the server has just shown not to have.
+    /// Quirks that the server has just shown not to have.
     disproved: Quirks,
     /// The most tokens that it generates for one request.
     limit_max: Option<u64>,

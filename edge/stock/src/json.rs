@@ -21,7 +21,7 @@ impl<'a> Object<'a> {
         serde_json::from_str(json).ok()
     }
 
-    /// Of a body whose fields have been found before.
+    /// Reads a body whose fields have been found before.
     pub(crate) fn outlined(json: &'a [u8], fields: &[Field]) -> Option<Self> {
         let json =
             simdutf8::basic::from_utf8(json).ok().filter(|_| (1..=FIELDS_MAX).contains(&fields.len()))?;
@@ -41,7 +41,7 @@ impl<'a> Object<'a> {
         self.0.iter().map(|(name, json)| (&**name, &**json)).filter(|(_, json)| *json != "null")
     }
 
-    /// A value as JSON, unless it is missing or null. Of two fields with one name, engines use the last.
+    /// A value as JSON, unless it is missing or null. If two fields have one name, engines use the last.
     pub(crate) fn json(&self, name: &str) -> Option<&str> {
         self.0
             .iter()

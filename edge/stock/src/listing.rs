@@ -31,7 +31,7 @@ pub struct ListedModel {
 }
 
 impl Listing {
-    /// Of a server that has no list of models.
+    /// The listing of a server that has no list of models.
     pub fn empty(pinned: Dialect) -> Self {
         Self { engine: pinned.engine(), is_ollama: pinned == Dialect::Ollama, models: Vec::new() }
     }

@@ -77,7 +77,7 @@ fn text_at_start(json: &[u8]) -> Option<(Cow<'_, str>, usize)> {
     Some((text, values.byte_offset()))
 }
 
-/// Of a list with one id, as most chunks have it.
+/// Reads a list with one id, as most chunks have it.
 fn only_id(json: &[u8]) -> Option<u32> {
     let [b'[', digits @ .., b']'] = json else { return None };
     let add = |id: u32, digit: &u8| id.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?);

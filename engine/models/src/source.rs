@@ -28,7 +28,7 @@ pub enum BadSource {
 }
 
 impl Source {
-    /// A path to an existing folder is a folder.
+    /// A path to an existing directory is a local model.
     pub fn parse(text: &Path) -> Result<Self, BadSource> {
         let path = || text.to_owned();
         if text.is_dir() {

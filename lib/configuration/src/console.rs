@@ -30,7 +30,7 @@ pub struct ConsoleFile {
 pub struct OidcFile {
     /// Exactly as the provider writes it into its tokens.
     pub issuer: String,
-    /// Of a client with the redirect URI /console/login/callback, below the console's URL.
+    /// The id of a client with the redirect URI /console/login/callback, below the console's URL.
     pub client_id: String,
     /// Who may read: `group:NAME`, or `email:ADDRESS` if the provider has verified it.
     #[serde(default)]

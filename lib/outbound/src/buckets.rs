@@ -18,7 +18,7 @@ pub fn s3(bucket: &str) -> Result<AmazonS3Builder> {
     Ok(s3.with_http_connector(connector))
 }
 
-/// Those of the environment, except for the URLs that hand out credentials in plain text, to the host that asks.
+/// The proxies of the environment, except for the URLs that hand out credentials in plain text, to the host that asks.
 pub(crate) fn proxies(s3: &AmazonS3Builder) -> Proxies {
     let mut proxies = Proxies::from_env();
     let local = [AmazonS3ConfigKey::MetadataEndpoint, AmazonS3ConfigKey::ContainerCredentialsFullUri];

@@ -171,7 +171,7 @@ fn moment(at: UnixTime) -> OffsetDateTime {
 /// The hint of a peer that knows of the revocation of this process.
 pub const REVOKED: &str = "it was revoked";
 const WARN_EVERY: Duration = Duration::from_secs(60);
-/// Strangers choose the names in their certificates. More than a hundred warnings a minute help nobody.
+/// Untrusted peers choose the names in their certificates. More than a hundred warnings a minute help nobody.
 const PEERS_MAX: usize = 100;
 
 #[cfg(test)]

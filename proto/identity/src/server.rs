@@ -1,6 +1,6 @@
 //! An HTTP/2 server under mutual TLS, for processes of the same cluster: voters and region agents run one each.
 //!
-//! Connections that have not authenticated yet have bounds of their own, so that a stranger who never finishes a
+//! Connections that have not authenticated yet have bounds of their own, so that a peer that never finishes a
 //! handshake cannot keep authenticated clients out.
 
 mod unauthenticated;

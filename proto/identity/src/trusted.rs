@@ -75,7 +75,7 @@ impl Trusted {
         &self.authorities[0]
     }
 
-    /// Of all authorities, the one that signs first.
+    /// The pins of all CAs. The CA that signs comes first.
     pub fn pins(&self) -> Vec<Digest> {
         self.authorities.iter().filter_map(pin).collect()
     }

@@ -19,9 +19,9 @@ pub struct Outline {
     pub latest_ends: [usize; 4],
     /// The text of `prompt_cache_key`, or else of `session_id`, `metadata.session_id` or `metadata.user_id`.
     pub session: Option<Range<usize>>,
-    /// Those of the request itself. Of more than [`FIELDS_MAX`], it has one more than that.
+    /// The top-level fields of the request. The list stops at one more than [`FIELDS_MAX`].
     pub fields: Vec<Field>,
-    /// Of long strings of Base64, which are audio and images.
+    /// The size of long strings of Base64, which are audio and images.
     pub file_bytes: usize,
     /// Some message has a part that is not text.
     pub(crate) has_media: bool,
@@ -47,7 +47,7 @@ struct Reader<'a> {
     body: &'a [u8],
     outline: Outline,
     within: Within,
-    /// Of the field of the request that is being read.
+    /// The name of the top-level field that is being read.
     name: Range<usize>,
     value_begin: usize,
     /// The latest names at the depths 2, 3 and 5, with their quotes.

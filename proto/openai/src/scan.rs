@@ -207,7 +207,7 @@ fn after_number(json: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Of the block that follows the first byte. A short one is filled with control characters.
+/// A bit for each stop in the block that follows the first byte. A short block is filled with control characters.
 #[inline]
 fn stops(bytes: &[u8]) -> u64 {
     let mut filled;

@@ -56,7 +56,7 @@ pub struct Framer {
     /// The next event has no end before this position.
     scanned: usize,
     has_several_lines: bool,
-    /// Of the last event, if that was long.
+    /// The memory of the last event, if that was long.
     long: Option<Memory>,
 }
 
@@ -182,7 +182,7 @@ fn parse(lines: &[u8]) -> Event<'_> {
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 const DATA: &[u8] = b"data:";
-/// The event of one token has about 300 bytes, but models that draw send each picture in one, as Base64.
+/// The event of one token has about 300 bytes, but models that draw send each image in one, as Base64.
 const EVENT_BYTES_MAX: usize = 32 << 20;
 /// A stream lasts for minutes, and must not keep the memory of a long first event.
 const KEPT_BYTES_MAX: usize = 16 << 10;

@@ -21,7 +21,7 @@ pub struct Inventory {
     pub releases: BTreeSet<String>,
     pub labels: BTreeMap<String, String>,
     pub memory_gib: u32,
-    /// Of the paths that deployments in its region need, those that exist.
+    /// The paths that deployments in its region need, and that exist.
     pub files: BTreeSet<String>,
     pub gpus: Vec<GpuReport>,
     /// Why the state of its GPUs is unknown. It gets no new replica that needs one, and loses none.
@@ -93,7 +93,7 @@ pub struct GpuReport {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaReport {
-    /// That of a replica in a pool, or of a hosted server's node.
+    /// The name of a replica in a pool, or of a hosted server's node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<NodeName>,
     /// Only for those of `replicas_per_node`, which have no name.
@@ -179,7 +179,7 @@ pub struct Flow {
     pub priority: Priority,
     /// Since the edge started, including those that it held or rejected for lack of capacity.
     pub arrived: u64,
-    /// Those of them that an engine has worked on, and that have ended.
+    /// Requests that an engine has worked on, and that have ended.
     pub served: u64,
     /// Requests that have not ended, and those of them that wait at the edge.
     pub open: u32,
@@ -241,7 +241,7 @@ pub struct ScalerReport {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Unit {
     pub id: String,
-    /// Of a pod that has an address.
+    /// The URL of a pod that has an address.
     pub url: Option<BaseUrl>,
     /// Why it does not start, such as `Insufficient nvidia.com/gpu` or `CrashLoopBackOff`.
     pub problem: Option<String>,

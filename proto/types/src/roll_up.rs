@@ -150,7 +150,7 @@ impl Sums {
         pairs.for_each(|(sum, more)| *sum = sum.saturating_add(more));
     }
 
-    /// Tokens of prompts and answers.
+    /// Prompt and output tokens.
     pub fn tokens(&self) -> u64 {
         self.prompt_tokens.saturating_add(self.completion_tokens)
     }

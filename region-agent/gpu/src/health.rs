@@ -46,7 +46,7 @@ pub struct Health {
     ecc_errors: Option<u64>,
 }
 
-/// Of several faults, the first in this order is reported.
+/// If a GPU has several faults, the first in this order is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
     OffTheBus,

@@ -72,7 +72,7 @@ impl Inventory {
         (self.problem, self.calling_since) = (Some(problem), None);
     }
 
-    /// That is normal on a CPU node.
+    /// A missing library is normal on a CPU node.
     pub fn has_no_library(&mut self) {
         self.failed("libnvidia-ml.so.1 is no longer installed; reinstall the NVIDIA driver".to_owned());
         self.problem.take_if(|_| self.entries.is_empty());

@@ -20,11 +20,11 @@ pub(super) struct Queue {
     resumes: BTreeSet<(Reverse<Priority>, Ticket)>,
     /// Never iterated: there may be thousands, and the queue is called for each request and many tokens.
     running: BTreeMap<Ticket, Running>,
-    /// Those of them that can still be preempted.
+    /// Running requests that can still be preempted.
     preemptible: BTreeSet<Ticket>,
-    /// Those of these that have sent tokens, by when they have run for [`RUN_MIN`]. The youngest is first.
+    /// Preemptible requests that have sent tokens, by when they have run for [`RUN_MIN`]. The youngest is first.
     preemptible_from: BTreeSet<(Reverse<Monotonic>, Ticket)>,
-    /// Those that were preempted, and when.
+    /// Requests that were preempted, and when.
     preempted: BTreeMap<Ticket, Monotonic>,
     /// How many interactive requests in a row started while a standard one waited.
     standard_passed_over: u32,

@@ -216,7 +216,7 @@ impl Node {
     }
 }
 
-/// Of the tenant's requests after the warm-up.
+/// The 99th percentile for the tenant's requests after the warm-up.
 fn first_token_ms_p99(nodes: &[Node], tenant: &str) -> f64 {
     let of = nodes.iter().flat_map(|node| {
         node.records

@@ -13,7 +13,7 @@ pub struct NodeStatus {
     pub by_number: BTreeMap<u16, ReplicaStatus>,
     /// Replicas that the intent wants on this node.
     pub wanted: u32,
-    /// Those of them for which no engine port is free.
+    /// Wanted replicas for which no engine port is free.
     pub waiting: Vec<ReplicaSet>,
 }
 

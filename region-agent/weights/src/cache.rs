@@ -191,7 +191,7 @@ impl Cache {
     }
 }
 
-/// Of files and links, at any depth.
+/// Counts files and links, at any depth.
 fn count(directory: &Path) -> io::Result<usize> {
     let of = |entry: fs::DirEntry| if entry.file_type()?.is_dir() { count(&entry.path()) } else { Ok(1) };
     directory.read_dir()?.map(|entry| of(entry?)).sum()

@@ -18,7 +18,7 @@ use types::ModelVersion;
 #[derive(Debug, Clone)]
 pub struct Digests {
     directory: Option<PathBuf>,
-    /// Those that could not be saved, so that a full disk does not make each look at a file read it.
+    /// Entries that could not be saved, so that a full disk does not make each look at a file read it.
     unsaved: Arc<Mutex<BTreeMap<PathBuf, Entry>>>,
 }
 

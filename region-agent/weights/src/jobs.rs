@@ -1,6 +1,6 @@
 //! One job for each missing file, however many replicas and peers wait for it.
 //!
-//! Those who wait ask again and again. A job ends when nobody has asked for a while, and what it has fetched stays for
+//! Waiting callers ask again and again. A job ends when nobody has asked for a while, and what it has fetched stays for
 //! the next one. After a failure, the next job waits.
 
 use crate::blocking;
@@ -152,5 +152,5 @@ const PARTS_MAX: usize = 16;
 const ABANDONED_AFTER: Duration = Duration::from_secs(20);
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(500), max: Duration::from_secs(60) };
 const FAILURES_MAX: u32 = 3;
-/// Of failures, and of peers that have sent wrong bytes.
+/// How long failures are remembered, and peers that have sent wrong bytes.
 const REMEMBERED: Duration = Duration::from_secs(3600);

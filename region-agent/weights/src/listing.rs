@@ -47,7 +47,7 @@ pub enum ListError {
 }
 
 impl Listing {
-    /// Of a directory, or of one file. It follows links, of which the cache of Hugging Face consists.
+    /// Lists a directory, or one file. It follows links, of which the cache of Hugging Face consists.
     pub fn local(path: &Path, digests: Digests) -> Result<Self, ListError> {
         let path = std::path::absolute(path).map_err(unusable(path))?;
         let mut names = Vec::new();
@@ -79,7 +79,7 @@ impl Listing {
         }
     }
 
-    /// Of local files.
+    /// The directory, if the files are local.
     pub fn directory(&self) -> Option<&Path> {
         match &self.place {
             Place::Directory(directory, _) => Some(directory),

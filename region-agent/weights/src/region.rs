@@ -37,7 +37,7 @@ pub trait Cluster: Send + Sync {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Catalog {
     pub versions: BTreeMap<ModelVersion, Arc<Version>>,
-    /// Those of this region, with this one.
+    /// The agents of this region, including this one.
     pub agents: BTreeMap<NodeName, Agent>,
     /// Versions that have replicas here, also on standby. Their files stay.
     pub placed: BTreeSet<ModelVersion>,

@@ -15,8 +15,8 @@ pub enum BadSelection {
     TooMany(usize),
 }
 
-/// Those that match one of `include`. Without patterns, all that the engine may read: repositories often hold the same
-/// weights in several formats. Hidden files never count.
+/// The files that match one of `include`. Without patterns, all that the engine may read: repositories often hold the
+/// same weights in several formats. Hidden files never count.
 pub fn choose(names: &[String], engine: Engine, include: &[String]) -> Result<Vec<String>, BadSelection> {
     let is_hidden = |name: &str| name.split('/').any(|part| part.starts_with('.') && part != "..");
     let all: Vec<&str> = names.iter().map(String::as_str).filter(|name| !is_hidden(name)).collect();

@@ -43,7 +43,7 @@ pub struct Lease {
     _used: Use,
 }
 
-/// Those who wait for one version, or hold it.
+/// The users that wait for one version, or hold it.
 struct Uses {
     version: Arc<Version>,
     all: usize,

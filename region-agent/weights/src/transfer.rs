@@ -71,7 +71,7 @@ impl Transfer {
 
     async fn receive(self, range: Range<u64>) -> Result<Range<u64>, TransferError> {
         let mut slot = pin!(self.slots.acquire());
-        // Those that hold the slots make progress or give up, so waiting for one is no stall.
+        // Transfers that hold the slots make progress or give up, so waiting for one is no stall.
         let _slot = loop {
             match timeout(self.stall / 4, &mut slot).await {
                 Ok(slot) => break slot,

@@ -176,7 +176,7 @@ async fn call(method: Method, path: &str, body: &Value) -> anyhow::Result<Status
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The operator that the audit log names for new tokens.
 const RENEWER: &str = "token-renewal";
-/// Of one group at a time, with those that have vanished and not expired yet.
+/// The limit on the pods of one group at a time, including those that have vanished and not expired yet.
 const PODS_MAX: u32 = 1_000;
 /// As for other groups.
 const SILENT_SECONDS: u64 = 3_600;

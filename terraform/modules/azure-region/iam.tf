@@ -16,7 +16,8 @@ resource "azurerm_user_assigned_identity" "this" {
   tags                = local.tags
 }
 
-# Those of voters and of groups are two resources, because the secrets of groups may have to wait for the voters.
+# The role assignments of voters and of groups are two resources, because the secrets of groups may have to wait for the
+# voters.
 resource "azurerm_role_assignment" "voter_secret" {
   for_each = local.voters
 

@@ -50,7 +50,8 @@ resource "google_compute_region_health_check" "this" {
   }
 }
 
-# Those of voters and that of edges are two resources, because edges start only after Terraform has reached the voters.
+# The backend services of voters and of edges are two resources, because edges start only after Terraform has reached
+# the voters.
 resource "google_compute_region_backend_service" "voter" {
   for_each = { for name, it in local.listeners : name => it if it.kind == "voter" }
 

@@ -4,7 +4,7 @@ output "region" {
     name             = var.region
     cidr_block       = var.cidr_block
     egress_addresses = local.network.egress_addresses
-    # Those of its name servers.
+    # The addresses of its name servers.
     public_addresses = [for kind, address in local.public_addresses : address if kind == "voter"]
     voters = [
       for host, zone in local.voters : {

@@ -10,7 +10,7 @@ use std::net::Ipv6Addr;
 use std::time::Duration;
 
 pub struct Settings {
-    /// Those that are known, each as `https://HOST:PORT/`.
+    /// The addresses that are known, each as `https://HOST:PORT/`.
     pub addresses: Vec<Url>,
     pub token: Option<String>,
     /// In PEM. Absent: the system's CAs.

@@ -248,7 +248,7 @@ class Story:
         return {it["region"]: it["id"] for it in listed}
 
     def lose_an_instance(self):
-        """That of the founder. Its replacement has its disk, and a new setting."""
+        """Loses the founder's instance. Its replacement has its disk, and a new setting."""
         before, (voter,) = self.members("eu"), self.cloud.running("us-east-1/rhumb-voter")
         self.edit("override.tf", 'module "eu"', 'module "us" { voters = { settings = { "control-plane.snapshot_every" = 5000 } } }\nmodule "eu"')
         with self.under_load():

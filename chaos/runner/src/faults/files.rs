@@ -115,7 +115,7 @@ fn find(it: &Making<'_>, process: &Process, file: File) -> anyhow::Result<Vec<Pa
     })
 }
 
-/// Of each directory in `parent`, the file of this kind that sorts last.
+/// The file of this kind that sorts last, in each directory of `parent`.
 fn last_in_each(parent: &Path, extension: &str) -> std::io::Result<Vec<PathBuf>> {
     let last = |directory: fs::DirEntry| {
         let files = fs::read_dir(directory.path()).ok()?.flatten().map(|file| file.path());

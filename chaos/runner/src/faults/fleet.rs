@@ -32,7 +32,8 @@ pub async fn break_gpu(it: &Making<'_>, problem: GpuProblem) -> Bite {
     counted("broke", used, ("GPU", "GPUs"))
 }
 
-/// The webhook at `{cloud}` accepts wishes for other regions, and starts nothing. Before and after, it does not exist.
+/// The webhook at `{cloud}` accepts requests for replicas in other regions, and starts nothing. Before and after, it
+/// does not exist.
 pub async fn reject_scaling(it: &Making<'_>) -> Bite {
     let (listener, rejected) = (TcpListener::bind(cloud(&it.site.paths())?).await?, &Cell::new(0));
     let respond = service_fn(|request: Request<Incoming>| async move {

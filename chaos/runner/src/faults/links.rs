@@ -61,7 +61,7 @@ pub fn heal(it: &Making<'_>) -> anyhow::Result<()> {
     set(it.site, &links(it)?, Faults::default())
 }
 
-/// Those that the fault hits.
+/// The links that the fault hits.
 fn links(it: &Making<'_>) -> anyhow::Result<Vec<LinkReport>> {
     let Reply::Links { mut links } = it.site.ask(&Question::Links)? else {
         anyhow::bail!("unexpected response from the sandbox");

@@ -163,7 +163,7 @@ async fn revive(site: &Site, process: &Process) -> anyhow::Result<()> {
     }
 }
 
-/// That of the kernel's own CPU limits.
+/// The period of the kernel's own CPU limits.
 const PERIOD: Duration = Duration::from_millis(100);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 const LIFE_MS: std::ops::Range<u64> = 50..1_000;

@@ -20,7 +20,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// That of this host.
+    /// Reads the policy of this host.
     pub fn read() -> anyhow::Result<Self> {
         let path = Path::new(POLICY);
         let is_of_root = |file: std::fs::Metadata| file.uid() == 0 && file.mode() & 0o022 == 0;

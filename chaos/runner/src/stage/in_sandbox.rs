@@ -93,7 +93,7 @@ impl InSandbox {
         self.metric(Started::RegionAgent, "rhumb_agent_requests_total").await
     }
 
-    /// Of those processes of a role that respond.
+    /// The metric of each process of a role that responds.
     async fn metric(&self, role: Started, name: &str) -> BTreeMap<NodeKey, u64> {
         let read = async |host: Host| {
             let page = Probe { timeout: METRIC_WITHIN, ..Probe::new("/metrics") }

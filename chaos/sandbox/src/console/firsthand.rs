@@ -20,7 +20,7 @@ pub(super) fn judge(
         known.regions.insert(host.region, state);
     }
     let mut faulty = Vec::from_iter(links.iter().filter(|link| !link.faults.is_none()));
-    // Of two regions, neither is the one that is cut off.
+    // With only two regions, neither counts as the one that is cut off.
     for region in layout.regions.names().iter().filter(|_| links.len() > 2) {
         let is_its = |link: &&LinkReport| link.from == *region || link.to == *region;
         if links.iter().filter(is_its).all(|link| link.faults.is_cut) {

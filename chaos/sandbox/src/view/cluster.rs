@@ -18,7 +18,7 @@ pub struct Remote {
     began: Instant,
     /// The regions in which an edge has ever responded.
     with_edges: BTreeSet<RegionName>,
-    /// Of the last status that had any. Without a voter they are shown as unknown.
+    /// The regions of the last status that had any. Without a voter they are shown as unknown.
     regions: Vec<RegionName>,
     grace: Grace,
 }
@@ -107,7 +107,7 @@ impl Grace {
     }
 }
 
-/// That of the region's worst edge.
+/// The state of the region's worst edge.
 fn edge_state(cluster: &ClusterStatus, region: &RegionName) -> EdgeState {
     let hosts = || cluster.hosts.0.iter().filter(|host| host.name.region == *region && !host.has_vanished());
     let edges = || hosts().flat_map(|host| &host.processes).filter(|process| process.role == Role::Edge);

@@ -26,7 +26,7 @@ pub(super) fn draw(drill: &Drill, options: &Options, seed: u64) -> Result<Drill,
         let pause = Duration::from_millis(rng.u64(..length.as_millis() as u64));
         (offset, percent, turns) = (offset + scaled(length, percent).0 + pause, rng.u32(50..=100), turns + 1);
     }
-    // Of a fault that is repeated, only one occurrence has to bite.
+    // If a fault is repeated, only one occurrence has to bite.
     for step in drawn.steps.iter_mut().filter(|_| turns > 1) {
         step.repeat.get_or_insert(Repeat { every: Time(2 * step.lasts.0), times: 1 });
     }

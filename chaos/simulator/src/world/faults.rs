@@ -13,12 +13,12 @@ use types::fleet::Occupancy;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Part {
     Process(Process),
-    /// Those of a node.
+    /// The engines of a node.
     Engine(usize),
     Link(usize, usize),
-    /// That of a region.
+    /// The cloud of a region.
     Cloud(usize),
-    /// That of a tenant.
+    /// A flood of requests from one tenant.
     Flood(usize),
 }
 

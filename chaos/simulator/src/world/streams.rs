@@ -15,7 +15,7 @@ impl World<'_> {
         frame.into_iter().for_each(|frame| self.receive_load(attempt, frame));
         let request = &mut self.requests[number];
         if request.first_token.is_some() {
-            // Those of one chunk would have come one by one.
+            // The tokens of one chunk would have come one by one.
             let spread = self.nodes[node].step() * (position - request.produced - 1) as u32;
             request.pause = request.pause.max((self.now - request.last_event).saturating_sub(spread));
         }

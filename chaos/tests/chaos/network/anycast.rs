@@ -180,6 +180,6 @@ fn a_connection_waits_shortly_for_an_edge_to_be_ready() {
     assert_eq!(read_exactly(&mut client, 1), b"a");
 }
 
-/// Of IPv4.
+/// The size of a PROXY header for IPv4.
 const HEADER: usize = 28;
 const HELLO: &[u8] = b"hello";

@@ -20,7 +20,7 @@ pub struct Process {
     client: ProcessesClient<Channel>,
 }
 
-/// What all members together know of processes. Those of older releases are missing.
+/// What all members together know of processes. Processes of older releases are missing.
 #[derive(Default)]
 pub struct Attendance {
     /// By host and role.

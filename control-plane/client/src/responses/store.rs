@@ -77,7 +77,7 @@ impl Store {
         evicted
     }
 
-    /// Those of `ids` that are younger than `keep`, as far as they fit into one message.
+    /// The items among `ids` that are younger than `keep`, as far as they fit into one message.
     pub fn get(&self, owner: &Owner, ids: &[ItemsId], keep: Duration, now: Duration) -> Vec<Items> {
         let find = |id: &ItemsId| {
             let (since, json) = self.queues.get(&(owner.clone(), id.is_input))?.lists.get(&id.response)?;

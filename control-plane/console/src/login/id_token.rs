@@ -55,7 +55,7 @@ pub(super) fn verify(
     claims.as_object().filter(|_| is_valid).cloned().ok_or(BadToken::Expired)
 }
 
-/// Returns how to call a person who may not sign in.
+/// If the user may not sign in, the error is their display name.
 pub(super) fn person(claims: &Claims, settings: &OidcFile, now: UnixMs) -> Result<Person, String> {
     let text = |name: &str| claims.get(name).and_then(Value::as_str);
     let is_verified = claims.get("email_verified").is_some_and(|it| *it == true || *it == "true");

@@ -19,7 +19,7 @@ use types::TenantName;
 use types::intent::{Key, ResourceId, Stored, Tenant};
 use types::roll_up::Dimension;
 
-/// Those that cost most come first. The id of a key finds its tenant.
+/// Tenants that cost most come first. The id of a key finds its tenant.
 pub(crate) async fn list(
     State(console): State<Arc<Console>>,
     visitor: Visitor,

@@ -16,7 +16,7 @@ pub struct DeploymentChange {
     pub version: Option<ModelVersion>,
     /// Regions that are not listed run no replicas. A new deployment needs it.
     pub regions: Option<Vec<RegionChange>>,
-    /// Of one replica for an hour, in all regions that `prices` leaves out.
+    /// The price of one replica for an hour, in all regions that `prices` leaves out.
     pub price: Option<Money>,
     pub prices: BTreeMap<RegionName, Money>,
     pub engine: EngineChange,

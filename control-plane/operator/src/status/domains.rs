@@ -33,7 +33,7 @@ pub(super) fn findings(known: &Resources, hosts: &Hosts) -> Vec<Finding> {
         }
     }
     let servers = Vec::from_iter(frontends.iter().filter(|it| !it.dns.is_empty()));
-    // That of a sandbox is on loopback.
+    // The name server of a sandbox is on loopback.
     if let [only] = servers[..]
         && !only.dns.iter().all(|address| address.ip().is_loopback())
     {

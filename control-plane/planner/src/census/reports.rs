@@ -24,7 +24,7 @@ pub(super) struct Sighting {
     pub(super) has_faulty_gpu: bool,
     pub(super) waits_for_gpus: bool,
     pub(super) is_woken: bool,
-    /// Of a server without an agent, also while it drains.
+    /// Whether a server without an agent is down, also while it drains.
     pub(super) is_down: bool,
     /// Its node is drained, or its agent is stopping.
     pub(super) is_displaced: bool,

@@ -21,7 +21,7 @@ pub(crate) struct Draft<'a> {
     /// Without its replicas, which are in `members`.
     pub(crate) pool: Pool,
     pub(crate) members: Vec<Member>,
-    /// Of a replica, in nanos per hour.
+    /// The price of a replica, in nanos per hour.
     pub(crate) price: u64,
     /// The most replicas that operators allow here, and that the scaler does.
     pub(crate) max: u32,
@@ -118,7 +118,7 @@ impl<'a> Draft<'a> {
         (self.count(Member::is_capacity) + self.unborn()).saturating_sub(self.surge())
     }
 
-    /// Those of them that are to be replaced, and the others.
+    /// The part of the capacity that is to be replaced.
     pub(super) fn outdated(&self) -> u32 {
         self.count(|member| member.is_capacity() && member.is_outdated)
     }

@@ -14,7 +14,7 @@ use types::intent::ReplicaState;
 pub(crate) enum Obstacle {
     /// Other replicas of the model take up its `max` or its budget.
     Model(Limit),
-    /// Those of the region take up the `max` of its placement or its scaler.
+    /// The replicas of the region take up the `max` of its placement or its scaler.
     RegionMax,
     Nodes,
     Barrier,

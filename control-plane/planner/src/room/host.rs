@@ -10,7 +10,7 @@ pub(super) struct Host<'a> {
     /// Its index among those of the region.
     pub(super) zone: usize,
     pub(super) has_faulty_gpu: bool,
-    /// Of any type, less those that are promised.
+    /// Free GPUs of any type, less those that are promised.
     free_gpus: i64,
     inventory: &'a Inventory,
     is_drained: bool,
@@ -23,7 +23,7 @@ pub(super) struct Host<'a> {
 pub(super) struct Guest {
     pub(super) name: NodeName,
     pub(super) state: ReplicaState,
-    /// Those that the agent has yet to give it.
+    /// GPUs that the agent has yet to give it.
     promised_gpus: u32,
     memory_gib: u32,
 }

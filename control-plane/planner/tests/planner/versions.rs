@@ -33,7 +33,7 @@ fn deploy_new(world: &mut World) {
     world.edit(|it| (it.version, it.engine.args) = (Some(NEW), vec!["org/new".to_owned()]));
 }
 
-/// Of the old version and the new one.
+/// The serving replicas of the old version and the new one.
 fn serving(world: &World) -> [u32; 2] {
     let of = |is_new| {
         world.round.supply.iter().filter(|it| (it.version == NEW) == is_new).map(|it| it.serving).sum()

@@ -35,7 +35,7 @@ pub struct World {
     pub traffic: Traffic,
     /// The leader's last.
     pub round: Round,
-    /// Of the planner.
+    /// How often the planner has written.
     pub writes: u32,
     store: Store,
     leader: Planner,
@@ -259,7 +259,7 @@ impl World {
         })
     }
 
-    /// That of `chat`.
+    /// The pool of `chat`.
     pub fn pool(&self, region: &str) -> &Pool {
         self.store.pool(&name(&format!("{region}/{CHAT}"))).unwrap()
     }

@@ -49,7 +49,8 @@ pub(super) struct LimitState {
     /// What clients gave of their guaranteed shares, and until when they issue nothing.
     given: Credit,
     given_until: Duration,
-    /// Of a day or month that is overdrawn: the capacity at which that was noticed, and what recorded usage leaves of it.
+    /// For a day or month that is overdrawn: the capacity at which that was noticed, and what recorded usage leaves of
+    /// it.
     recounted_at: Option<Credit>,
     unused: Option<Credit>,
     pub(super) used_at: Duration,
@@ -336,7 +337,7 @@ impl LimitState {
     /// No recall was sent, or the effect of the last one is about to end.
     pub(super) fn is_recall_due(&self, now: Duration) -> bool {
         let is_over = |sent| now.saturating_sub(sent) > RECALL_AGAIN;
-        // Of a small limit, only slots stay at clients.
+        // Clients keep nothing of a small limit but slots.
         let can_be_recalled = self.spec.is_split || self.spec.is_concurrency();
         can_be_recalled && (self.recall_sent.is_none_or(is_over) || self.needs_all(now))
     }
@@ -361,7 +362,7 @@ impl LimitState {
         is_large && self.spec.is_split && self.spec.kind == Kind::Rate && now >= self.given_until
     }
 
-    /// Whether the parent has just answered that it has less than `missing`. Of a small limit, a day or a month,
+    /// Whether the parent has just answered that it has less than `missing`. For a small limit, a day or a month,
     /// the leader has all that is left, so a smaller request may still fit.
     pub(super) fn is_exhausted(&self, issuer: Issuer, missing: Credit, now: Duration) -> bool {
         let is_at_leader = !self.spec.is_split || self.spec.is_period();

@@ -21,7 +21,7 @@ pub struct World {
     pub rollout: Rollout,
     pub deployed: Option<Deployment>,
     pub second: u64,
-    /// Of the old version and the new one.
+    /// The behaviour of the old version and the new one.
     pub versions: [Behaviour; 2],
     /// Requests per second in each region.
     pub load: [u32; 3],
@@ -38,7 +38,7 @@ pub struct World {
     pub dark: Option<&'static str>,
     pub is_frozen: bool,
     pub standing: Option<Standing>,
-    /// Of the new version.
+    /// The attempts of the new version.
     pub attempts: u64,
     voters: [Rollouts; 2],
     edges: Vec<(NodeKey, Tally)>,
@@ -275,5 +275,5 @@ fn version(arm: Arm) -> ModelVersion {
 }
 
 const EDGES: usize = 2;
-/// Of each version in a region, at most.
+/// The most replicas of each version in a region.
 const REPLICAS: usize = 10;

@@ -43,7 +43,7 @@ pub(super) fn cost(pod: &Pod, goal: &Goal) -> Option<i32> {
 }
 
 pub(super) const COST_STOPPING: i32 = -2_000_000_000;
-/// If KEDA or a rival lowers the number, these go before the pods that still get requests.
+/// If KEDA or another writer lowers the number, these go before the pods that still get requests.
 const COST_DRAINING: i32 = -1_000_000_000;
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use ring::hmac;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// That of the specification's example.
+/// The secret in the specification's example.
 const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 const PATH: &str = "/hooks/t0ken-in-path?key=t0ken-in-query";
 

@@ -48,7 +48,7 @@ impl Check<'_> {
     fn version(&mut self, version: &Version) {
         let Version { model, name, origin, files, engine, .. } = version;
         if let Some(Resource::Version(before)) = self.before {
-            // Those of earlier releases have no list of their files.
+            // Versions that earlier releases wrote have no list of their files.
             if !before.files.is_empty() && before.files != *files || before.engine != *engine {
                 return self.faults.add(&self.subject, "files, engine", Reason::Immutable);
             }

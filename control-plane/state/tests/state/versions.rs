@@ -11,7 +11,7 @@ fn resource(kind: &str, mut usual: Value, fields: Value) -> Resource {
     from_value(json!({ kind: usual })).unwrap()
 }
 
-/// Of vLLM, with the digest that fits the fields.
+/// A version for vLLM, with the digest that fits the fields.
 fn version(name: &str, fields: Value) -> Resource {
     let digest = format!("sha256:{}", "0".repeat(64));
     let usual =

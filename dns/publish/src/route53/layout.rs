@@ -124,7 +124,8 @@ fn absolute(name: &Name, domain: &str) -> Result<String, Error> {
     Ok(format!("{name}."))
 }
 
-/// Of each region with edges. Regions in the same place are moved a kilometre apart, so that one is the nearest.
+/// The coordinates of each region with edges. Regions in the same place are moved a kilometre apart, so that one is the
+/// nearest.
 fn places(snapshot: &Snapshot) -> Result<BTreeMap<&RegionName, Coordinates>, Error> {
     let names: BTreeSet<_> = snapshot.edges.iter().map(|edge| &edge.region).collect();
     let (mut places, mut taken) = (BTreeMap::new(), BTreeSet::new());

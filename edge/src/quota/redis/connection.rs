@@ -242,5 +242,5 @@ const ANSWERED_MIN: Duration = Duration::from_millis(20);
 const OPENED_WITHIN: Duration = Duration::from_millis(400);
 /// Unused credit expires after this time, in which a burst of the usual length is issued again.
 const KEPT_MS: u64 = 120_000;
-/// Of forty hexadecimal digits. This many are enough to tell the servers of a region apart.
+/// The ids of Redis have forty hexadecimal digits. This many are enough to tell the servers of a region apart.
 const HISTORY_CHARS: usize = 12;

@@ -417,7 +417,7 @@ impl Quirks {
         self.0 & 1 << at != 0
     }
 
-    /// Of two that contradict each other, the one that is added last counts.
+    /// If two quirks contradict each other, the one that is added last counts.
     #[must_use]
     pub(super) fn with(self, at: usize) -> Self {
         Self(self.0 & !opposite(at).map_or(0, |other| 1 << other) | 1 << at)

@@ -9,7 +9,7 @@ use std::time::Duration;
 use types::intent::{EnginePriority, PromptCache};
 use types::{Monotonic, Priority};
 
-/// Of a translation with an estimate of 100 tokens.
+/// The terms of a translation with an estimate of 100 tokens.
 pub(crate) fn terms(body: &str) -> Terms {
     let view = RequestView::parse(body.as_bytes()).unwrap();
     let (engine_priority, prompt_cache) = (EnginePriority::Omit, PromptCache::Shared);

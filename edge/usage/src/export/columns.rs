@@ -150,7 +150,7 @@ pub fn write(rows: &[Row]) -> Result<Bytes, ParquetError> {
     writer.into_inner().map(Bytes::from)
 }
 
-/// Those that are not null, and for each row whether it has one.
+/// The values that are not null, and for each row whether it has one.
 fn values<T>(cells: impl Iterator<Item = Option<T>>) -> (Vec<T>, Vec<i16>) {
     let mut present = Vec::new();
     (cells.inspect(|cell| present.push(cell.is_some().into())).flatten().collect(), present)

@@ -119,7 +119,7 @@ struct Message<'a> {
     role: Role,
     #[serde(borrow)]
     content: Option<&'a RawValue>,
-    /// Of a system message: until when the model sees it, and settings that hold from there on.
+    /// For a system message: until when the model sees it, and settings that hold from there on.
     clear_at: Option<String>,
     #[serde(borrow)]
     output_config: Option<OutputConfig<'a>>,

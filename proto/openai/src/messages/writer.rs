@@ -1,4 +1,4 @@
-//! Writes a message from the pieces of a chat's answer.
+//! Writes a message from the pieces of a chat completion.
 //!
 //! Blocks are streamed one after the other. Nothing tells that a call is complete before the answer ends, so all that
 //! comes after the first call is held back until then.

@@ -92,7 +92,7 @@ pub(crate) struct Turn<'a> {
     /// Some servers send the same thoughts under both names.
     pub(crate) reasoning: Option<&'a RawValue>,
     pub(crate) tool_calls: Vec<Call<'a>>,
-    /// Sound, pictures, and whatever else a server attaches.
+    /// Sound, images, and whatever else a server attaches.
     pub(crate) other: Fields<'a>,
 }
 
@@ -170,7 +170,7 @@ impl<'a> Choice<'a> {
         self.stop_reason.or(self.matched_stop).and_then(text)
     }
 
-    /// The length of its texts, or `None` without content. Sound and pictures are content without a length.
+    /// The length of its texts, or `None` without content. Sound and images are content without a length.
     pub(super) fn content_bytes(&self, is_whole: bool) -> Option<usize> {
         let length = |json: Option<&RawValue>| json.map_or(0, |json| json.get().len().saturating_sub(2));
         let Some(turn) = self.turn(is_whole) else {

@@ -222,7 +222,7 @@ fn is_about_context(words: &str) -> bool {
 const CONTEXT_CODE: &str = "context_length_exceeded";
 const CONTEXT_SENTENCE: &str = "This model's maximum context length is";
 const NO_MESSAGE: &str = "the engine rejected the request";
-/// Of OpenAI, Azure, OpenRouter, DeepSeek and Alibaba.
+/// How OpenAI, Azure, OpenRouter, DeepSeek and Alibaba report a content filter.
 const FILTERED: &[&str] = &[
     "content_filter",
     "content_policy",

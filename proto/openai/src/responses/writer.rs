@@ -1,4 +1,4 @@
-//! Writes a response from the pieces of a chat's answer.
+//! Writes a response of the Responses API from the pieces of a chat completion.
 //!
 //! The output has an item for each run of thoughts, each message and each call. Thoughts and messages end when something
 //! else begins. Calls end with the answer, because pieces of several calls may alternate.
@@ -31,7 +31,7 @@ pub(super) enum Mode {
 }
 
 pub(super) struct ResponseWriter {
-    /// That of the request.
+    /// The id of the request.
     id: String,
     echo: Echo,
     mode: Mode,

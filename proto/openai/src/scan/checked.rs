@@ -69,7 +69,8 @@ impl<'a> Checked<'a> {
     }
 }
 
-/// Of the string that opens `at`. A quote is escaped if an odd number of backslashes precedes it.
+/// Finds the closing quote of the string that opens `at`. A quote is escaped if an odd number of backslashes precedes
+/// it.
 #[inline]
 pub(super) fn closing_quote(json: &[u8], mut at: usize) -> usize {
     loop {

@@ -49,7 +49,7 @@ impl Attachments {
         }
     }
 
-    /// The fields that have changed since the last time. Those of calls wait until `id_of` knows the call.
+    /// The fields that have changed since the last time. The fields of calls wait until `id_of` knows the call.
     pub(super) fn take<'a>(&mut self, id_of: impl Fn(usize) -> Option<&'a str>) -> Vec<Attachment> {
         let changed =
             self.fields.iter_mut().filter(|(_, field)| field.has_changed && !is_blank(&field.value));

@@ -7,9 +7,9 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 pub(crate) struct CallIds {
-    /// Those that the client has.
+    /// The ids that the client has.
     taken: BTreeSet<String>,
-    /// Those that the server has given in this turn.
+    /// The ids that the server has given in this turn.
     given: BTreeSet<String>,
 }
 

@@ -24,7 +24,7 @@ pub(super) struct Calls {
     /// No call can come before a waiting one of at most this rank.
     next_rank: u64,
     begun: usize,
-    /// Those with something to send, in this order.
+    /// The calls with something to send, in this order.
     changed: Vec<usize>,
 }
 

@@ -31,7 +31,7 @@ pub(crate) enum Piece<'a> {
         id: &'a str,
         tool: &'a ClientTool,
     },
-    /// Those of several calls may alternate.
+    /// The arguments of several calls may alternate.
     Arguments {
         call: usize,
         text: &'a str,
@@ -57,7 +57,7 @@ pub(crate) struct Reader {
     has_answered: bool,
     calls: Calls,
     attachments: Attachments,
-    /// Of all pieces, which writers keep.
+    /// The size of all pieces, which writers keep.
     bytes: usize,
     finish_reason: Option<String>,
     end: End,

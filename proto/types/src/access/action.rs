@@ -84,7 +84,7 @@ pub enum Order {
 pub struct Enrolment {
     pub invitation: Digest,
     pub claim: Digest,
-    /// Of the host; empty for an operator.
+    /// The address of the host; empty for an operator.
     pub address: String,
     /// The IP address that the voter saw.
     pub from: String,

@@ -15,7 +15,7 @@ use std::str::FromStr;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiToken {
     pub name: TokenName,
-    /// Of the secret, which is stored nowhere.
+    /// The digest of the secret, which is stored nowhere.
     pub digest: Digest,
     /// Random, and known only to voters. Keys are derived from it, so a leaked token does not reveal the keys that it
     /// has created.
@@ -61,9 +61,9 @@ pub struct Bearer {
 /// Identifies a create by its `Idempotency-Key`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Idempotency {
-    /// Of the token and the idempotency key.
+    /// The digest of the token and the idempotency key.
     pub id: Digest,
-    /// Of the request, to notice an idempotency key that is used for another one.
+    /// The digest of the request, to notice an idempotency key that is used for another one.
     pub request: Digest,
 }
 

@@ -34,7 +34,7 @@ pub enum Record {
 /// What the holder of a token may become.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
-    /// Of the token's secret, which is stored nowhere.
+    /// The digest of the token's secret, which is stored nowhere.
     pub digest: Digest,
     pub grant: Grant,
     pub expires_unix_ms: UnixMs,
@@ -104,7 +104,7 @@ pub struct Operator {
 /// A change that waits for a second operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApprovalRequest {
-    /// Of the operator and the whole change, so that the approval fits nothing else.
+    /// The digest of the operator and the whole change, so that the approval fits nothing else.
     pub digest: Digest,
     pub by: Holder,
     pub what: String,

@@ -75,9 +75,9 @@ pub struct ModelPlan {
     pub waiting: u32,
     /// How long a request holds a slot; null until it is measured.
     pub request_seconds: Option<f64>,
-    /// Of one replica.
+    /// The slots of one replica.
     pub slots: u32,
-    /// Of all replicas, including those on standby; null without prices.
+    /// The cost of all replicas, including those on standby; null without prices.
     pub cost_per_hour: Option<Money>,
     pub regions: Vec<RegionPlan>,
 }
@@ -93,7 +93,7 @@ pub struct RegionPlan {
     pub starting: u32,
     pub draining: u32,
     pub standby: u32,
-    /// Those of `replicas_per_node` and nodes that operators have added, if they serve.
+    /// Replicas from `replicas_per_node`, and nodes that operators have added, if they serve.
     pub unmanaged: u32,
     /// How long a start takes; null until one was seen.
     pub start_seconds: Option<f64>,

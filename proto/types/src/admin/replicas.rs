@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 pub struct Replicas {
     pub region: RegionName,
     pub node: NodeName,
-    /// Of the whole node: `starting`, `serving` or `draining`.
+    /// The state of the whole node: `starting`, `serving` or `draining`.
     pub state: Word,
     pub queued: u32,
     pub running: u32,
@@ -19,10 +19,10 @@ pub struct Replicas {
     pub live: bool,
     /// Replicas that the intent wants on this node.
     pub wanted: u32,
-    /// Those of them that the planner has added.
+    /// Wanted replicas that the planner has added.
     #[serde(default)]
     pub planned: u32,
-    /// Those of them for which no engine port is free.
+    /// Wanted replicas for which no engine port is free.
     pub waiting: u32,
     /// Includes draining ones.
     pub replicas: Vec<Replica>,
@@ -53,7 +53,7 @@ impl Replicas {
         self.replicas.iter().filter(|replica| replica.state == SERVING).count()
     }
 
-    /// Replicas that must be ready. Those of the planner come and go.
+    /// Replicas that must be ready. The planner's replicas come and go.
     pub fn required(&self) -> u32 {
         self.wanted.saturating_sub(self.planned)
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 #[serde(default)]
 pub struct Traffic {
     pub in_flight: u64,
-    /// Those that have ended.
+    /// Requests that have ended.
     pub requests: u64,
     /// Rejected or cut off, by anybody's fault.
     pub unserved: u64,

@@ -44,7 +44,7 @@ pub struct Placement {
     /// The most. Absent: only `scaling.max` applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max: Option<u32>,
-    /// Of one replica. A budget needs it.
+    /// The price of one replica. A budget needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub price_per_hour: Option<Money>,
     /// Any measure of which less is better, such as grams of CO₂ per kWh.

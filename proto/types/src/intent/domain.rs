@@ -92,13 +92,13 @@ crate::text_enum! { Challenge {
 #[serde(deny_unknown_fields)]
 pub struct Frontend {
     pub host: NodeKey,
-    /// Of its edge. Edges behind one load balancer have the same.
+    /// The addresses of its edge. Edges behind one load balancer have the same.
     #[serde(default, skip_serializing_if = "is_default")]
     pub edge: Vec<SocketAddr>,
     /// Whether these speak HTTPS.
     #[serde(default)]
     pub tls: bool,
-    /// Of its name server.
+    /// The addresses of its name server.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dns: Vec<SocketAddr>,
 }

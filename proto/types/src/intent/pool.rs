@@ -29,7 +29,7 @@ pub struct Pool {
     /// The number of replicas that the scaler is asked for. Absent until the planner has seen those that it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wanted: Option<u32>,
-    /// Those of its placement, so that it stays reserved while it outlives that.
+    /// The tenants of its placement, so that it stays reserved while it outlives that.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tenants: Vec<TenantName>,
     /// No replica can be added now, so edges let no request wait for one.
@@ -94,7 +94,7 @@ pub struct Replica {
 pub struct External {
     /// The name of a pod or a node, or the id of an instance.
     pub id: String,
-    /// Of a pod that has an address.
+    /// The URL of a pod that has an address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<BaseUrl>,
 }

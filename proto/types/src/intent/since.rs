@@ -27,7 +27,7 @@ pub struct Since {
 }
 
 impl Since {
-    /// Of several fields, the one with the newest version is named, so that one upgrade is enough.
+    /// If several fields are used, the one with the newest version is named, so that one upgrade is enough.
     fn or(self, is_used: bool, field: &'static str, version: ClusterVersion) -> Self {
         if is_used && version > self.version { Self { version, field } } else { self }
     }

@@ -60,7 +60,7 @@ pub struct VersionEngine {
     pub args: Vec<String>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub env: BTreeMap<String, String>,
-    /// Of a replica, on each of its nodes. Absent: as the deployment says.
+    /// The GPUs of a replica, on each of its nodes. Absent: as the deployment says.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpus: Option<u16>,
     /// The Kubernetes workload or Auto Scaling group that runs it. Absent: that of each placement's scaler.

@@ -151,7 +151,7 @@ pub fn is_large_loss(lost: usize, of: usize) -> bool {
     of >= SHRINK_FROM && lost * 100 > of * SHRINK_PERCENT_MAX
 }
 
-/// Of one write. Keeps an entry of the log small enough to be replicated within a heartbeat. Old logs are
+/// The limit for one write. Keeps an entry of the log small enough to be replicated within a heartbeat. Old logs are
 /// checked against it, so it must not change.
 pub const CHANGES_MAX: usize = 1_000;
 const SHRINK_FROM: usize = 10;

@@ -23,7 +23,7 @@ pub struct World {
     pub hub: Arc<Mutex<Hub>>,
     pub region: Arc<Region>,
     pub dir: tempfile::TempDir,
-    /// Of nodes that are started next.
+    /// The stall timeout of nodes that are started next.
     pub stall: Duration,
     pub bytes_max: Option<u64>,
     pub url: String,

@@ -98,7 +98,7 @@ def write_environment(boot: Boot) -> None:
 
 
 def start(boot: Boot) -> None:
-    """Those roles that are set up. They need neither the cloud's secret store nor a voter for that."""
+    """The roles that are set up. They need neither the cloud's secret store nor a voter for that."""
     if units := [f"rhumb-{role}" for role in boot["roles"] if (SETTINGS / f"{role}.toml").exists()]:
         run("systemctl", "enable", "--now", "--no-block", *units)
 

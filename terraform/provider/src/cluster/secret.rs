@@ -29,7 +29,7 @@ impl FromStr for Secret {
 }
 
 impl Secret {
-    /// That of the provider. `None` while it is unknown.
+    /// The provider's secret. `None` while it is unknown.
     pub(super) fn from_provider(provider: &Provider) -> protocol::Result<Option<Self>> {
         let advice = "Set `secret` in the provider block, or RHUMB_CLUSTER_SECRET.";
         match &provider.settings.secret {

@@ -25,7 +25,8 @@ struct Process {
 }
 
 impl Host {
-    /// Those that it runs. A process that has handed over to one of the `wanted` version only finishes its requests.
+    /// The versions that it runs. A process that has handed over to one of the `wanted` version only finishes its
+    /// requests.
     pub(super) fn versions<'a>(&'a self, wanted: &'a str) -> impl Iterator<Item = &'a str> {
         let is_wanted = move |role| self.processes.iter().any(|it| it.role == role && it.release == wanted);
         self.processes.iter().map(move |it| if is_wanted(it.role.as_str()) { wanted } else { &it.release })

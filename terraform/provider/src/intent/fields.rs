@@ -81,7 +81,7 @@ fn attributes(json: &Json) -> Vec<Attribute> {
 
 fn kind(json: &Json) -> Type {
     let first = variants(json).first().copied().unwrap_or(json);
-    // That of an `Option` is a list which ends with "null".
+    // The type of an `Option` is a list which ends with "null".
     match list(&first["type"]).first().unwrap_or(&first["type"]).as_str() {
         Some("boolean") => Type::Bool,
         Some("integer" | "number") => Type::Number,

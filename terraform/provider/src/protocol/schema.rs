@@ -12,7 +12,7 @@ pub enum Type {
     Number,
     String,
     List(Box<Type>),
-    /// Of strings or numbers. Its value is a list.
+    /// A set of strings or numbers. Its value is a list.
     Set(Box<Type>),
     Map(Box<Type>),
     Object(Vec<Attribute>),
