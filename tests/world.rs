@@ -1,5 +1,5 @@
-//! A sandbox for one test: `rhumb up` on a free block of loopback addresses, with a temporary folder. The test fails if
-//! any process outlives it.
+//! A sandbox for one test: `rhumb up` on a free block of loopback addresses, with a temporary directory. The test fails
+//! if any process outlives it.
 
 use nix::sys::signal::{self, Signal};
 use nix::unistd::Pid;
@@ -24,7 +24,7 @@ pub struct World {
     pub facts: Value,
 }
 
-/// An answer to a request.
+/// A response to a request.
 #[derive(Debug)]
 pub struct Response {
     pub status: u16,
@@ -77,7 +77,7 @@ impl World {
         }
     }
 
-    /// Starts a sandbox in a folder that may contain an older one.
+    /// Starts a sandbox in a directory that may contain an older one.
     fn up(mut program: Command, data: &std::path::Path, options: &[&str]) -> Value {
         let output = program
             .args(["up", "--detach", "--json", "--subnet", "auto"])
@@ -240,7 +240,7 @@ impl World {
         self.stream_at(self.edge(region), path, body, go_on).unwrap()
     }
 
-    /// The same at any address; `None` if the connection ended without an answer.
+    /// The same at any address; `None` if the connection ended without a response.
     pub fn stream_at(
         &self,
         address: SocketAddr,
@@ -308,7 +308,7 @@ impl World {
         format!(r#"{{"model":"{}","messages":[{{"role":"user","content":{content}}}]{more}}}"#, self.model())
     }
 
-    /// The folder of a failed test is kept, but a CI machine is not.
+    /// The directory of a failed test is kept, but a CI machine is not.
     fn print_logs(&self) {
         for region in
             self.facts["regions"].as_array().into_iter().flatten().filter_map(|it| it["name"].as_str())
@@ -466,7 +466,7 @@ pub fn read_response(reader: &mut BufReader<TcpStream>) -> Option<Response> {
     Some(Response { status, headers, body: String::from_utf8(body).unwrap() })
 }
 
-/// Only the status, for an answer without a body.
+/// Only the status, for a response without a body.
 pub fn read_response_head(reader: &mut BufReader<TcpStream>) -> u16 {
     read_head(reader).unwrap().0
 }

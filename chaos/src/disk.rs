@@ -147,7 +147,7 @@ fn paths_by_inode(directory: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
     Ok(paths)
 }
 
-/// Copies a folder with everything in it.
+/// Copies a directory with everything in it.
 pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {

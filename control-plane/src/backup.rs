@@ -1,7 +1,7 @@
 //! Backups of both groups and of the certificate authority.
 //!
-//! Voters stream them to operators. With the feature `backup`, [`seal`] encrypts them, [`store`] keeps them in a folder or
-//! an S3 bucket, and [`schedule`] makes them regularly.
+//! Voters stream them to operators. With the feature `backup`, [`seal`] encrypts them, [`store`] keeps them in a directory
+//! or an S3 bucket, and [`schedule`] makes them regularly.
 
 #[cfg(feature = "backup")]
 pub(crate) mod schedule;

@@ -242,7 +242,7 @@ impl Cluster {
                 .await;
             changed.map_err(|status| Status::unavailable(status.message()))
         };
-        // A learner of this name has lost its data, or never got the answer to its join. Its id is not used again.
+        // A learner of this name has lost its data, or never got the response to its join. Its id is not used again.
         for id in known.iter().filter(|id| !members.is_voter(**id)) {
             change(MemberChange::Remove(*id)).await?;
         }

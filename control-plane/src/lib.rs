@@ -21,7 +21,8 @@
 //! The admin API and the console pass their changes to these services; [`api_host`] connects them to this voter.
 //!
 //! Beside them: [`config`], the [`jobs`] of the [`leader`], [`admin`], [`metrics`], [`discovery`] and
-//! [`missing_voters`] for operators, and [`parts`], which splits long answers. The replicated logs are in the package `raft`.
+//! [`missing_voters`] for operators, and [`parts`], which splits long responses. The replicated logs are in the package
+//! `raft`.
 //!
 //! **Invariant:** no user request waits for this process.
 

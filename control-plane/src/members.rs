@@ -103,7 +103,7 @@ impl Cluster {
             if !self.raft.is_new_id(*id) {
                 return Err(refuse(&Refused::Busy));
             }
-            // Without an answer from the host, the member would never catch up.
+            // Without a response from the host, the member would never catch up.
             self.dialer.reach(address).await.map_err(|error| {
                 Status::failed_precondition(format!(
                     "the leader does not reach {address} ({error}); start the host, and check its address, its name in DNS \

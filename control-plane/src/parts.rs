@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::vec::IntoIter;
 use types::intent::Stored;
 
-/// Converts resources only when they are sent, so that a large answer is never in memory twice.
+/// Converts resources only when they are sent, so that a large response is never in memory twice.
 pub(crate) struct Parts {
     left: IntoIter<Arc<Stored>>,
     /// The next resource, which did not fit into the previous part.

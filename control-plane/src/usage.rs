@@ -134,7 +134,7 @@ fn query(wire: &v1::UsageRequest) -> Result<Question, BadMessage> {
     Ok(Question { tenant, key, hours: wire.from_hour..wire.to_hour, by })
 }
 
-/// Splits an answer into messages; there is always at least one.
+/// Splits a response into messages; there is always at least one.
 fn parts(
     first: v1::UsageReply,
     groups: Vec<(Group, Sums)>,

@@ -30,9 +30,9 @@ pub(crate) struct Parameters<'a> {
     pub(crate) model: &'a str,
     pub(crate) stream: bool,
     pub(crate) include_usage: bool,
-    /// The number of answers that the client wants.
+    /// The number of responses that the client wants.
     pub(crate) choices: u64,
-    /// The most tokens that an answer may have, if the client set a limit.
+    /// The most tokens that a response may have, if the client set a limit.
     pub(crate) max_tokens: Option<u64>,
     pub(crate) size: Size,
     pub(crate) shape: Shape,
@@ -44,7 +44,7 @@ pub(crate) struct Parameters<'a> {
     pub(crate) prefix: Prefix,
     /// Empty if it belongs to no conversation.
     pub(crate) first_turn: &'a [u8],
-    /// Whether the edge passes the request and its answer through without parsing them.
+    /// Whether the edge passes the request and its response through without parsing them.
     pub(crate) is_passed_through: bool,
     /// The client's own header, for servers that trace requests.
     pub(crate) traceparent: Option<String>,
@@ -157,7 +157,7 @@ fn degrade(edge: &Edge, caller: &Caller, admitted: &mut Admitted, reservation: &
 }
 
 /// Looks up a model by name or alias, if the API key may use it. Tenants do not learn what exists outside of their
-/// regions: the answer is the same as for a model that does not exist.
+/// regions: the response is the same as for a model that does not exist.
 pub(crate) fn model(
     table: &RoutingTable,
     caller: &Caller,

@@ -46,9 +46,9 @@ pub(crate) struct Admitted {
     /// Whether the client wants a stream. Agents always send one.
     pub(crate) stream: bool,
     pub(crate) include_usage: bool,
-    /// The number of answers that the client wants.
+    /// The number of responses that the client wants.
     pub(crate) choices: u64,
-    /// Whether the edge passes the request and its answer through without parsing them.
+    /// Whether the edge passes the request and its response through without parsing them.
     pub(crate) is_passed_through: bool,
     /// The same for all attempts, so that they all sample the same tokens.
     pub(crate) seed: u64,

@@ -228,7 +228,7 @@ impl Edge {
         }
     }
 
-    /// Passes a request through. The edge only reads its model, and the usage in its answer.
+    /// Passes a request through. The edge only reads its model, and the usage in its response.
     async fn pass_through(
         &self,
         path: &'static str,
@@ -243,7 +243,7 @@ impl Edge {
             parse::read(body, move |body| pass_through::read(&content_type, body)).await?
         };
         let parameters = Parameters {
-            // Has no effect, because the answer is not parsed.
+            // Has no effect, because the response is not parsed.
             endpoint: Endpoint::Chat,
             model: &model,
             stream: false,

@@ -1,9 +1,9 @@
 //! Makes the attempts of a request until a node delivers a first event.
 //!
-//! Only the edge retries. Nothing of a node's answer reaches the client before the first event, so a node that answers
-//! with 200 and then dies costs the client only time. [`Round`] has the rules: how many attempts, how long, and what
-//! pays for them. [`race`] runs a second attempt beside a slow one, and [`resume`] continues an answer that broke off.
-//! Batch requests [`hold`] back and [`preempt`] for others, and those for a [`cold`] model wait for a replica.
+//! Only the edge retries. Nothing of a node's response reaches the client before the first event, so a node that
+//! answers with 200 and then dies costs the client only time. [`Round`] has the rules: how many attempts, how long, and
+//! what pays for them. [`race`] runs a second attempt beside a slow one, and [`resume`] continues a response that broke
+//! off. Batch requests [`hold`] back and [`preempt`] for others, and those for a [`cold`] model wait for a replica.
 //! [`blame`] decides whether an error is the fault of a server or of the request.
 
 pub(crate) mod ask;
@@ -54,7 +54,7 @@ pub(crate) struct Attempts<'a> {
     count: u32,
     /// The last failure of this round.
     last: Option<NodeFailed>,
-    /// Nodes that would answer the same again, so they get no further attempt to begin the answer.
+    /// Nodes that would answer the same again, so they get no further attempt to begin the response.
     rejected: Vec<Rejected>,
     suspects: Suspects,
     missed: Option<Box<cold::Missed>>,
@@ -94,7 +94,7 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Sets the time for the first event, for answers that take longer than others to begin.
+    /// Sets the time for the first event, for responses that take longer than others to begin.
     pub(crate) fn within(self, first_event_max: Duration) -> Self {
         Self { round: self.round.within(first_event_max, self.edge.clock.now()), ..self }
     }
@@ -103,12 +103,12 @@ impl<'a> Attempts<'a> {
         self.count
     }
 
-    /// The node of the latest attempt. If that was a hedge, the answer may come from the one before.
+    /// The node of the latest attempt. If that was a hedge, the response may come from the one before.
     pub(crate) fn node(&self) -> Option<&NodeKey> {
         self.round.tried().last()
     }
 
-    /// Makes attempts until an answer begins. The answer is boxed, because each future that it passes through would
+    /// Makes attempts until a response begins. The response is boxed, because each future that it passes through would
     /// otherwise reserve space for it.
     pub(crate) async fn begin(&mut self) -> Result<Box<Answering<'a>>, Stop> {
         let stop = loop {
@@ -153,7 +153,7 @@ impl<'a> Attempts<'a> {
         true
     }
 
-    /// Records that a node has begun or continued the answer.
+    /// Records that a node has begun or continued the response.
     pub(crate) fn answered(&mut self) {
         self.suspects.answered_elsewhere(self.edge);
         self.admitted.counted.iter().for_each(Counted::served);
@@ -218,7 +218,7 @@ impl<'a> Attempts<'a> {
         self.last = Some(failed);
     }
 
-    /// Restarts a whole response that could not be completed or resumed. The client pays once, for the answer that it
+    /// Restarts a whole response that could not be completed or resumed. The client pays once, for the response that it
     /// gets. Returns an error if there may be no further attempt.
     pub(crate) fn restart(&mut self, may_restart: bool) -> Result<(), Stop> {
         if !may_restart
@@ -253,7 +253,7 @@ impl<'a> Attempts<'a> {
                 && self.rejected.iter().all(|rejected| kinds.contains(&rejected.rejection))
         };
         let model = self.admitted.model.to_string();
-        // What every node says is the answer. Clients choose their fallbacks by its status.
+        // What every node says is the response. Clients choose their fallbacks by its status.
         if all(&[Rejection::NoModel, Rejection::NoPath]) && !self.has_unasked_server() {
             match all(&[Rejection::NoModel]) {
                 true => Refusal::UnknownModel { model },
@@ -300,7 +300,7 @@ impl<'a> Attempts<'a> {
         })
     }
 
-    /// Chooses a node for one attempt. That is boxed, like the answer.
+    /// Chooses a node for one attempt. That is boxed, like the response.
     fn choose(
         &mut self,
         tried: &[NodeKey],

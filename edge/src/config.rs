@@ -308,7 +308,7 @@ const SPOOL_BYTES_MIN: u64 = 1 << 20;
 /// Room for about a thousand million records.
 const SPOOL_BYTES_MAX: u64 = 1 << 39;
 const SEGMENTS_MIN: u64 = 16;
-/// Longer than the longest answer.
+/// Longer than the longest response.
 const DRAIN_SECONDS_MAX: u64 = 3600;
 /// More than any control plane has voters. The edge tries them in order until one answers.
 const MEMBERS_MAX: usize = 16;

@@ -214,12 +214,12 @@ impl Edge {
     /// Waits until probes find the node down while another one could take over, so that a request that hangs there does
     /// not have to wait for its own deadline. Without another node, all it can do is wait for this one.
     pub(crate) async fn until_lost(&self, node: &NodeKey, is_elsewhere: impl Fn() -> bool) {
-        // An answer is worth more than the result of a probe, so it gets some time to arrive.
+        // A response is worth more than the result of a probe, so it gets some time to arrive.
         alarm::sleep(DOWN_GRACE).await;
         self.until_down(node, is_elsewhere).await;
     }
 
-    /// Like [`Self::until_lost`], without the time for an answer to arrive.
+    /// Like [`Self::until_lost`], without the time for a response to arrive.
     pub(crate) async fn until_down(&self, node: &NodeKey, is_elsewhere: impl Fn() -> bool) {
         loop {
             let changed = self.node_changed.notified();

@@ -1,6 +1,6 @@
 //! The [responses](client::responses) that tenants keep: finds those that a request refers to, and keeps new ones.
 //!
-//! This edge has a copy of its own answers, so a conversation that stays here needs no voter.
+//! This edge has a copy of its own responses, so a conversation that stays here needs no voter.
 
 use crate::Edge;
 use crate::refusal::Refusal;

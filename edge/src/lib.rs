@@ -1,4 +1,4 @@
-//! The edge: carries requests from clients to regions, and their answers back.
+//! The edge: carries requests from clients to regions, and their responses back.
 //!
 //! Start reading at [`answer`], which calls the steps of a request in order.
 //!

@@ -6,7 +6,7 @@
 //! - [`socket`] adapts TCP streams to pingora. [`tls`] and [`proxy_header`] handle what comes before the first request.
 //!   [`balancers`] may say who the client is.
 //! - [`http1`] and [`http2`] read requests from a connection. [`head`] refuses ambiguous ones.
-//! - [`client`] is one request and its answer.
+//! - [`client`] is one request and its response.
 //! - [`round_trips`] measures how far clients are. [`admin_port`] accepts the health checks of load balancers.
 //!
 //! To nodes:

@@ -17,7 +17,7 @@ types::text_enum! { Ended {
     Broken: "broken",
 } }
 
-/// Why an answer could not be resumed if its stream broke.
+/// Why a response could not be resumed if its stream broke.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NotResumable {
     /// The tenant's policy turns resumes off.
@@ -28,7 +28,7 @@ pub(crate) enum NotResumable {
     Plain,
     /// The request has images or audio, which token ids do not describe.
     Media,
-    /// The edge's resume buffer is full, or the answer is too long to be resumed.
+    /// The edge's resume buffer is full, or the response is too long to be resumed.
     Buffer,
 }
 

@@ -144,16 +144,16 @@ fn interval(kind: &NodeKind, serves: bool, in_flight: u32) -> Duration {
     }
 }
 
-/// Sends one probe. Each time that `miss_timeout` passes without an answer, the node counts as having missed a probe, so
-/// that a silent node is found quickly. The probe itself continues, because a late answer still shows that the node
-/// is up.
+/// Sends one probe. Each time that `miss_timeout` passes without a response, the node counts as having missed a probe,
+/// so that a silent node is found quickly. The probe itself continues, because a late response still shows that the
+/// node is up.
 async fn ask(edge: &Arc<Edge>, on: &Handle, target: &Arc<Target>, miss_timeout: Duration) -> Option<Frames> {
     let asked = Instant::now();
     let mut load = {
         let (edge, target) = (edge.clone(), target.clone());
         AbortOnDropHandle::new(on.spawn(async move { stopwatch::timed(load(&edge, &target)).await }))
     };
-    // It ends before the probe's own timeout does, so that a late answer is never taken for an error.
+    // It ends before the probe's own timeout does, so that a late response is never taken for an error.
     while asked.elapsed() + miss_timeout < RESPONSE_TIMEOUT {
         let Ok(answered) = tokio::time::timeout(miss_timeout, &mut load).await else {
             record_late(edge, target, asked.elapsed());
@@ -182,7 +182,7 @@ fn record_late(edge: &Edge, target: &Target, waited: Duration) {
     record(edge, target, Err(&down(format!("no response within {} ms", waited.as_millis()))), waited);
 }
 
-/// Updates the node's health with the answer to a probe, or with the lack of one.
+/// Updates the node's health with the response to a probe, or with the lack of one.
 fn record(edge: &Edge, target: &Target, answered: Result<&Frames, &Fault>, took: Duration) {
     let key = &target.key;
     let now = edge.clock.now();
@@ -221,7 +221,7 @@ fn record(edge: &Edge, target: &Target, answered: Result<&Frames, &Fault>, took:
     }
 }
 
-/// How long to wait for an answer: twice as long as the last one took, within bounds.
+/// How long to wait for a response: twice as long as the last one took, within bounds.
 fn miss_timeout(took: Duration) -> Duration {
     (2 * took).clamp(MISS_TIMEOUT, MISS_TIMEOUT_MAX)
 }

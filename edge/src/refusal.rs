@@ -233,7 +233,7 @@ pub(crate) fn in_band(refusal: &[u8]) -> String {
     }
     let error = ErrorObject::from_engine(refusal);
     let body = serde_json::from_slice(refusal).and_then(|body: Body| serde_json::to_string(&body));
-    // Without `error` around it, SDKs would read it as a part of the answer.
+    // Without `error` around it, SDKs would read it as a part of the response.
     body.ok().filter(|_| !error.is_context_exceeded()).unwrap_or_else(|| error.to_json())
 }
 

@@ -1,4 +1,4 @@
-//! Relays the answer from the nodes to the recipient.
+//! Relays the response from the nodes to the recipient.
 
 mod delivery;
 mod keep_alive;
@@ -18,7 +18,7 @@ use crate::request_record::Record;
 use openai::BrokenResponse;
 use std::pin::pin;
 
-/// Makes attempts until one begins an answer, and relays that. Starts over if a whole answer is lost on the way.
+/// Makes attempts until one begins a response, and relays that. Starts over if a whole response is lost on the way.
 pub(crate) async fn relay(
     recipient: &mut Recipient<'_>,
     attempts: &mut Attempts<'_>,
@@ -29,14 +29,14 @@ pub(crate) async fn relay(
         false => KeepAlive::for_whole(),
     };
     loop {
-        // Boxed until the answer begins, because this future is several times larger than what a stream needs later.
+        // Boxed until the response begins, because this future is several times larger than what a stream needs later.
         let begun = keep_alive.during(recipient, Box::pin(attempts.begin())).await;
         record.attempted(attempts.count(), attempts.node());
         if recipient.has_begun() {
             record.kept_alive();
         }
         let answering = begun??;
-        // If the last attempt was a hedge that lost, the answer comes from another node.
+        // If the last attempt was a hedge that lost, the response comes from another node.
         record.attempted(attempts.count(), Some(&answering.lease.node));
         record.first_token(
             answering.prompt_tokens,
@@ -50,7 +50,7 @@ pub(crate) async fn relay(
         if attempts.admitted.stream {
             return relay_events(recipient, attempts, keep_alive, answering, record).await;
         }
-        // The client has received nothing yet, so a whole answer that is lost can be started over. Boxed, so that
+        // The client has received nothing yet, so a whole response that is lost can be started over. Boxed, so that
         // streams do not reserve space for it.
         match Box::pin(relay_whole(recipient, attempts, &mut keep_alive, answering, record)).await? {
             Ok(()) => return Ok(()),
@@ -140,7 +140,7 @@ async fn end_broken(
     Ok(())
 }
 
-/// Returns [`Lost`] if the answer was lost before the client received any of it, so that another attempt may follow.
+/// Returns [`Lost`] if the response was lost before the client received any of it, so that another attempt may follow.
 async fn relay_whole<'a>(
     recipient: &mut Recipient<'_>,
     attempts: &mut Attempts<'a>,
@@ -176,7 +176,7 @@ async fn relay_whole<'a>(
         Refusal::AttemptsFailed { attempts: attempts.count(), retry_after: None, said }
     })?;
     let resumed = delivered.joins.exactness.map(|exactness| ("rhumb-resume", exactness.as_str()));
-    // Recorded before the write, so that a client that never reads the last byte still pays for the answer.
+    // Recorded before the write, so that a client that never reads the last byte still pays for the response.
     record.delivered(delivered, Ended::ClientGone);
     recipient.write_json(200, record.request_id(), resumed.as_slice(), json).await?;
     record.delivered(delivered, Ended::Complete);

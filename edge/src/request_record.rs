@@ -65,7 +65,7 @@ struct Reserved {
     reservation: Reservation,
     price: Option<Price>,
     size: Size,
-    /// The request is for one answer, and the client set no limit on its length.
+    /// The request is for one response, and the client set no limit on its length.
     is_unbounded: bool,
 }
 
@@ -199,7 +199,7 @@ impl<'a> Record<'a> {
         Ok(())
     }
 
-    /// Notes the region that answers, or that resumes an answer.
+    /// Notes the region that answers, or that resumes a response.
     pub(crate) fn served_by(&mut self, region: &RegionName) {
         self.served_by = Some(region.clone());
         if let Some(usage) = &self.usage {
@@ -223,7 +223,7 @@ impl<'a> Record<'a> {
         self.prompt_tokens = prompt_tokens;
     }
 
-    /// Notes that the client has received status 200, before there was an answer.
+    /// Notes that the client has received status 200, before there was a response.
     pub(crate) fn kept_alive(&mut self) {
         self.status = Some(200);
     }
@@ -269,7 +269,7 @@ impl<'a> Record<'a> {
         (self.ended, self.cause) = (Ended::Refused, Some(Cause::from_engine_status(status)));
     }
 
-    /// Notes a complete answer without tokens, such as the list of models.
+    /// Notes a complete response without tokens, such as the list of models.
     pub(crate) fn complete(&mut self) {
         self.delivered(Delivered::default(), Ended::Complete);
     }

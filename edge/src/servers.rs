@@ -129,7 +129,7 @@ impl Server {
         self.facts().run.clone()
     }
 
-    /// Records that an answer has advanced.
+    /// Records that a response has advanced.
     pub(crate) fn note_output(&self) {
         // All streams of the server do this for each token, and only a write makes their threads contend.
         if !self.has_output.load(Relaxed) {
@@ -137,7 +137,7 @@ impl Server {
         }
     }
 
-    /// Whether an answer has advanced since the last call, or may have done so unseen.
+    /// Whether a response has advanced since the last call, or may have done so unseen.
     pub(crate) fn take_output(&self) -> bool {
         self.has_output.swap(false, Relaxed) || self.pausing.load(Relaxed) > 0
     }
@@ -155,7 +155,7 @@ impl Server {
         self.run().map(|run| run.lessons().list(now)).unwrap_or_default()
     }
 
-    /// Records an error in the answer to a request, and returns what it says about the server.
+    /// Records an error in the response to a request, and returns what it says about the server.
     pub(crate) fn note_error(&self, status: u16, body: &[u8]) -> Option<Condition> {
         let condition = stock::condition::from_error(status, body)?;
         let fault = Fault { condition, detail: format!("it responded to a request with status {status}") };

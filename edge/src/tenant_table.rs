@@ -43,7 +43,7 @@ struct Rows {
 #[derive(Debug, Default)]
 pub(crate) struct TenantEntry {
     pub(crate) requests: AtomicUsize,
-    /// Size of the bodies of requests in progress. They are kept until the answer is complete, for further attempts.
+    /// Size of the bodies of requests in progress. They are kept until the response is complete, for further attempts.
     pub(crate) body_bytes: AtomicUsize,
     /// Created by the first request with a limit.
     quota: OnceLock<Box<TenantQuota>>,
@@ -92,7 +92,7 @@ impl TenantEntry {
 
 impl TenantTable {
     /// Finds the tenant of a key. The secret is hashed and compared even if the id is unknown, so that the time of the
-    /// answer does not reveal which ids exist.
+    /// response does not reveal which ids exist.
     pub(crate) fn owner(&self, shown: &ApiKey, now: UnixMs) -> Result<Caller, KeyRefused> {
         let hash = shown.hash();
         let (key, tenant) = {

@@ -15,7 +15,8 @@ use types::{ModelName, NodeKey, NodeName, header};
 
 #[derive(Default)]
 pub(crate) struct Wakes {
-    /// By model, and replica if that has an agent. One request at a time asks the agent, and the others use its answer.
+    /// By model, and replica if that has an agent. One request at a time asks the agent, and the others use its
+    /// response.
     starts: Mutex<HashMap<(ModelName, Option<NodeName>), Entry>>,
     /// The nodes that requests wait for, and until when that is known.
     awaited: Mutex<HashMap<NodeKey, Instant>>,
@@ -101,7 +102,7 @@ impl Wakes {
         Some(if start.is_quick { Duration::ZERO } else { usual.saturating_sub(start.began.elapsed()) })
     }
 
-    /// Returns the answer of the one that gets the requests.
+    /// Returns the response of the one that gets the requests.
     async fn ask_agents(
         upstreams: &Upstreams,
         table: &RoutingTable,

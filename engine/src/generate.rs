@@ -69,7 +69,7 @@ impl Generator {
         self.model.config().vocabulary
     }
 
-    /// The tokens that end an answer, unless the client ignores them.
+    /// The tokens that end a response, unless the client ignores them.
     pub fn end_tokens(&self) -> Vec<u32> {
         self.model.config().end_tokens.clone()
     }

@@ -56,12 +56,12 @@ use types::{ModelName, ModelVersion, ReplicaId};
 #[derive(Debug, Clone)]
 pub struct Config {
     pub listen: SocketAddr,
-    /// The folder that holds the model's files.
+    /// The directory that holds the model's files.
     pub model_dir: PathBuf,
-    /// The manifest, if the caller has just compared these files with it. Without it, the folder's `manifest.json` is
-    /// read, and every file is compared with it.
+    /// The manifest, if the caller has just compared these files with it. Without it, the directory's `manifest.json`
+    /// is read, and every file is compared with it.
     pub manifest: Option<Manifest>,
-    /// The version that is expected in the folder. Any other is refused.
+    /// The version that is expected in the directory. Any other is refused.
     pub version: Option<ModelVersion>,
     /// Returned in the headers of internal responses.
     pub replica: Option<ReplicaId>,
@@ -198,7 +198,7 @@ fn spawn_step_loop(work: impl FnOnce() + Send + 'static) -> Result<oneshot::Rece
     Ok(ended)
 }
 
-/// Longer than any answer of a small model. An agent that allows less kills the process.
+/// Longer than any response of a small model. An agent that allows less kills the process.
 const DRAIN_MAX: Duration = Duration::from_secs(60);
 /// Enough to write an error event to each open stream.
 const LAST_WORDS: Duration = Duration::from_secs(2);

@@ -11,7 +11,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use types::ModelVersion;
 
-/// `manifest.json` in a model's folder. The fields are in alphabetical order, which is the canonical one.
+/// `manifest.json` in a model's directory. The fields are in alphabetical order, which is the canonical one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
@@ -23,7 +23,7 @@ pub struct Manifest {
     pub name: String,
 }
 
-/// Why a folder has no usable manifest.
+/// Why a directory has no usable manifest.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error("{} does not exist; use the directory with the model's files", path.display())]
@@ -51,7 +51,7 @@ pub enum VerifyError {
     Digest { path: PathBuf, expected: String, found: String },
 }
 
-/// Reads the manifest of a model's folder, without checking the files: see [`Manifest::verify`].
+/// Reads the manifest of a model's directory, without checking the files: see [`Manifest::verify`].
 pub fn read(directory: &Path) -> Result<Manifest, ReadError> {
     let path = directory.join(FILE_NAME);
     let text = match std::fs::read(&path) {
@@ -105,8 +105,8 @@ impl Manifest {
     }
 }
 
-/// Only such names are allowed, so that no manifest names files outside of its folder, and all JSON writers write the
-/// names alike, without escapes.
+/// Only such names are allowed, so that no manifest names files outside of its directory, and all JSON writers write
+/// the names alike, without escapes.
 pub fn is_plain(name: &str) -> bool {
     !name.starts_with('.') && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }

@@ -20,7 +20,7 @@ pub struct Sampler {
 pub struct NotANumber;
 
 impl Sampler {
-    /// The token at `position` of the answer, counted from 0. Tokens in `forbidden` cannot be drawn.
+    /// The token at `position` of the response, counted from 0. Tokens in `forbidden` cannot be drawn.
     pub fn draw(&self, logits: &mut [f32], position: u64, forbidden: &[u32]) -> Result<u32, NotANumber> {
         if logits.iter().any(|logit| logit.is_nan()) {
             return Err(NotANumber);

@@ -73,7 +73,7 @@ impl Scheduler {
         Self { limits, pool: BlockPool::new(blocks), waiting: VecDeque::new(), running: Vec::new() }
     }
 
-    /// Adds a sequence. Its prompt and its answer together must fit into the whole cache.
+    /// Adds a sequence. Its prompt and its response together must fit into the whole cache.
     pub fn enqueue(&mut self, id: SequenceId, prompt_tokens: usize) {
         assert!(
             prompt_tokens > 0 && blocks_for(prompt_tokens) <= self.pool.total(),

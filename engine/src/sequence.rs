@@ -1,4 +1,4 @@
-//! One answer while it is generated: its tokens, which text can be sent, and when it ends.
+//! One response while it is generated: its tokens, which text can be sent, and when it ends.
 
 use crate::logprobs::TokenLogprobs;
 use crate::penalty::Penalties;
@@ -51,7 +51,7 @@ pub enum Progress {
     Ended(Piece, FinishReason),
 }
 
-/// Why the answer cannot continue.
+/// Why the response cannot continue.
 #[derive(Debug, thiserror::Error)]
 pub enum Broken {
     #[error(transparent)]
@@ -60,7 +60,7 @@ pub enum Broken {
     Tokenizer(#[from] TokenizeError),
 }
 
-/// Why an answer cannot be resumed after these tokens.
+/// Why a response cannot be resumed after these tokens.
 #[derive(Debug, thiserror::Error)]
 pub enum NotResumable {
     #[error("the response has ended at token {position}")]
@@ -93,8 +93,8 @@ impl Sequence {
         }
     }
 
-    /// Continues an answer whose first tokens were generated and sent elsewhere. They take the same steps as if they
-    /// had been generated here, but nothing is sent. Text that an uninterrupted answer would hold back at this point
+    /// Continues a response whose first tokens were generated and sent elsewhere. They take the same steps as if they
+    /// had been generated here, but nothing is sent. Text that an uninterrupted response would hold back at this point
     /// is held back here too, although it was sent: later tokens had shown that it does not begin a stop string. They
     /// will show it again.
     pub fn resume(
@@ -125,7 +125,7 @@ impl Sequence {
         &self.tokens[..self.prompt_tokens]
     }
 
-    /// The tokens that were sent before the answer was resumed here.
+    /// The tokens that were sent before the response was resumed here.
     pub fn resumed(&self) -> &[u32] {
         &self.tokens[self.prompt_tokens..][..self.resumed]
     }

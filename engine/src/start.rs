@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use types::ModelVersion;
 
-/// Everything that was read from the folder.
+/// Everything that was read from the directory.
 #[derive(Debug)]
 pub struct Loaded {
     pub version: ModelVersion,

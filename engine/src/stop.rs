@@ -1,4 +1,4 @@
-//! Ends an answer at a stop string, and holds back text that may be the beginning of one.
+//! Ends a response at a stop string, and holds back text that may be the beginning of one.
 //!
 //! Tokens are held back whole, because an event has exactly the tokens whose text it sends. The stop string and the
 //! text after it are never sent, but their tokens were generated and are part of the last event.
@@ -10,7 +10,7 @@ use crate::logprobs::TokenLogprobs;
 pub struct Piece {
     pub ids: Vec<u32>,
     pub text: String,
-    /// For each token except the one that ended the answer. Empty unless the client asked for them.
+    /// For each token except the one that ended the response. Empty unless the client asked for them.
     pub logprobs: Vec<TokenLogprobs>,
 }
 
@@ -20,7 +20,7 @@ pub struct StopStrings {
     held: Vec<Piece>,
     /// The text of all held pieces.
     text: String,
-    /// How many of the first held pieces were sent before the answer was resumed here. Their text only counts as a
+    /// How many of the first held pieces were sent before the response was resumed here. Their text only counts as a
     /// possible beginning of a stop string.
     gone: usize,
 }
@@ -30,7 +30,7 @@ pub struct StopStrings {
 pub enum Release {
     /// This can be sent now. It may be empty.
     Go(Piece),
-    /// A stop string is complete, so the answer ends.
+    /// A stop string is complete, so the response ends.
     Stop(Piece),
 }
 
@@ -63,13 +63,13 @@ impl StopStrings {
         Release::Go(self.take(count))
     }
 
-    /// The answer ended without a stop string, so the held text is part of it.
+    /// The response ended without a stop string, so the held text is part of it.
     pub fn flush(&mut self) -> Piece {
         self.text.clear();
         self.take(self.held.len())
     }
 
-    /// Marks all held pieces as sent, because the answer is resumed after them. Returns their text.
+    /// Marks all held pieces as sent, because the response is resumed after them. Returns their text.
     pub fn mark_all_sent(&mut self) -> &str {
         self.gone = self.held.len();
         &self.text
@@ -82,7 +82,7 @@ impl StopStrings {
         self.held.drain(..count).skip(gone).reduce(Piece::followed_by).unwrap_or_default()
     }
 
-    /// The start of the stop string that is complete first; of several, the longest. So the answer does not depend on
+    /// The start of the stop string that is complete first; of several, the longest. So the response does not depend on
     /// how its text is split into tokens.
     fn first_completed(&self) -> Option<usize> {
         let places =

@@ -83,7 +83,7 @@ impl Tokenizer {
         byte.map_or_else(|| token.replace('\u{2581}', " ").into_bytes(), |byte| vec![byte])
     }
 
-    /// False for added tokens, which have no text in an answer.
+    /// False for added tokens, which have no text in a response.
     pub fn is_text(&self, id: u32) -> bool {
         !self.added.contains(&id)
     }

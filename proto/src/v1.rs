@@ -3629,7 +3629,7 @@ pub struct QuotaAsks {
     #[prost(message, optional, tag = "6")]
     pub report: ::core::option::Option<QuotaReport>,
 }
-/// An allocator's answer for one limit.
+/// An allocator's response for one limit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QuotaGrant {
     #[prost(message, optional, tag = "1")]
@@ -5096,7 +5096,7 @@ pub mod propose_request {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProposeReply {
-    /// The answer to a write, as in WriteReply.
+    /// The response to a write, as in WriteReply.
     #[prost(uint64, tag = "1")]
     pub incarnation: u64,
     #[prost(uint64, tag = "2")]
@@ -8307,7 +8307,7 @@ pub struct PageRequest {
 pub struct LogRequest {
     #[prost(uint64, tag = "1")]
     pub run: u64,
-    /// `next` of the last answer, or 0.
+    /// `next` of the last response, or 0.
     #[prost(uint64, tag = "2")]
     pub from: u64,
     /// The end of the logs of an agent's engines instead.
@@ -8333,7 +8333,7 @@ pub struct TestServerRequest {
     pub node: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub model: ::prost::alloc::string::String,
-    /// 0 starts the test, and `next` of the answer is its id. The status is 202 until the test has ended.
+    /// 0 starts the test, and `next` of the response is its id. The status is 202 until the test has ended.
     #[prost(uint64, tag = "4")]
     pub id: u64,
 }
@@ -8341,7 +8341,7 @@ pub struct TestServerRequest {
 pub struct FaultRequest {
     #[prost(uint64, tag = "1")]
     pub run: u64,
-    /// Its id in the lease. 0 only asks which faults the host accepts: the answer is a client::drill::Offer as JSON.
+    /// Its id in the lease. 0 only asks which faults the host accepts: the response is a client::drill::Offer as JSON.
     #[prost(uint64, tag = "2")]
     pub fault: u64,
 }
@@ -8414,7 +8414,7 @@ pub mod to_process {
         /// For an agent that dials out. First, and after each change.
         #[prost(message, tag = "7")]
         Edges(super::EdgeAddresses),
-        /// After a restore. The body of the answer is the types::access::Trust of the process, as JSON.
+        /// After a restore. The body of the response is the types::access::Trust of the process, as JSON.
         #[prost(message, tag = "8")]
         Recall(super::RecallRequest),
         #[prost(message, tag = "9")]

@@ -1,4 +1,4 @@
-//! Converts writes, the faults in the answer to a write, and removals.
+//! Converts writes, the faults in the response to a write, and removals.
 
 use crate::bad::{BadMessage, parse};
 use crate::{json, v1};

@@ -246,7 +246,7 @@ async fn finish(config: &Config, node: &Arc<Node>, engines: [JoinHandle<()>; 3],
             error!(%error, "a task that manages engines ended unexpectedly");
         }
     }
-    // Answers that engines have finished may still be on their way to slow edges.
+    // Responses that engines have finished may still be on their way to slow edges.
     if tokio::time::timeout_at(until, node.in_flight.wait()).await.is_err() {
         warn!(
             in_flight = node.in_flight.len(),

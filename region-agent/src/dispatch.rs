@@ -22,7 +22,7 @@
 //! were always taken, every new request would have to wait for one, however fair the order.
 //!
 //! A free slot is not enough when the engine's KV cache is full, because the engine would have to preempt a sequence
-//! to continue. A request therefore starts only where its prompt and an answer of average length fit into the free
+//! to continue. A request therefore starts only where its prompt and a response of average length fit into the free
 //! cache. If they fit nowhere, the request keeps its turn and nothing behind it starts; otherwise smaller requests
 //! would take the memory for ever.
 //!
@@ -86,7 +86,7 @@ pub struct Capacity {
     pub kv_tokens: u64,
 }
 
-/// The answer to a [`SlotRequest`].
+/// The response to a [`SlotRequest`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Decision {
     Start(Ticket, ReplicaId),
@@ -246,7 +246,7 @@ impl Dispatch {
             .map_or_else(Vec::new, |queue| queue.prompt_counted(ticket, prompt_tokens, now))
     }
 
-    /// `tokens` more of an answer were relayed.
+    /// `tokens` more of a response were relayed.
     pub fn tokens_relayed(
         &mut self,
         version: ModelVersion,

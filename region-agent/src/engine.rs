@@ -1,7 +1,7 @@
 //! One engine as its agent sees it: its address, idle connections, and the load that it last reported.
 //!
 //! The agent manages connections itself instead of using a pooling client, because a slot belongs to a connection: the
-//! slot is free when the answer has ended or the connection is closed, and not before.
+//! slot is free when the response has ended or the connection is closed, and not before.
 
 use crate::dispatch::Capacity;
 use crate::forward::upload::{Upload, UploadStatus};
@@ -184,7 +184,7 @@ impl Engine {
     }
 }
 
-/// A connection to an engine. Dropping it closes it, which makes the engine stop an unfinished answer.
+/// A connection to an engine. Dropping it closes it, which makes the engine stop an unfinished response.
 pub struct Connection {
     sender: SendRequest<Upload>,
     slot: HeldSlot,
@@ -198,7 +198,7 @@ pub struct Connection {
 type HeldSlot = Arc<Mutex<Option<Slot>>>;
 
 impl Connection {
-    /// The answer has ended: frees the slot and keeps the connection for the next request.
+    /// The response has ended: frees the slot and keeps the connection for the next request.
     pub fn finish(self) {
         let Some(slot) = self.release() else { return };
         let mut idle = slot.engine.idle.lock();
@@ -231,7 +231,7 @@ struct Socket {
 
 /// Engines listen on loopback, which connects in microseconds unless the engine hangs and its backlog is full.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// A connection whose answer has just ended needs a moment to be ready for the next request.
+/// A connection whose response has just ended needs a moment to be ready for the next request.
 const SETTLE_MAX: Duration = Duration::from_millis(5);
 const HEADERS_MAX: usize = 64;
 /// Bounds the head of a response, and what is read ahead of a slow edge.

@@ -1,4 +1,4 @@
-//! The way of one request: wait for a slot, send it to the engine, relay the answer.
+//! The way of one request: wait for a slot, send it to the engine, relay the response.
 
 pub mod headers;
 mod in_flight;

@@ -5,7 +5,7 @@
 //! plane.
 //!
 //! The way of a request: [`ingress`] accepts it from an edge over mutual TLS. [`forward`] reads its headers, waits for
-//! one of the [`slots`] that [`dispatch`] shares out, sends it to the [`engine`] and relays the answer.
+//! one of the [`slots`] that [`dispatch`] shares out, sends it to the [`engine`] and relays the response.
 //!
 //! The life of a replica: [`intent`] receives what this node should run. [`replicas`] plans the changes, and supervises
 //! a process for each replica.

@@ -67,11 +67,11 @@ types::text_enum! { Kind {
 /// How a request ended at this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// The engine's answer was relayed completely.
+    /// The engine's response was relayed completely.
     Served,
     /// The client made a mistake.
     ClientError,
-    /// The engine broke off its answer.
+    /// The engine broke off its response.
     Broken,
     /// The edge cancelled the request.
     Cancelled,

@@ -20,7 +20,7 @@ pub struct Node {
     pub(crate) gpus: Gpus,
     pub(crate) files: Files,
     pub metrics: Metrics,
-    /// Holds a token for each request until its answer has ended. A drain waits for them.
+    /// Holds a token for each request until its response has ended. A drain waits for them.
     pub in_flight: TaskTracker,
     boot: u64,
 }

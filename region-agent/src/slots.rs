@@ -137,7 +137,7 @@ impl Slots {
         self.change(|state, now| state.dispatch.prompt_counted(version, ticket, prompt_tokens, now));
     }
 
-    /// `tokens` more of an answer were relayed.
+    /// `tokens` more of a response were relayed.
     pub fn tokens_relayed(self: &Arc<Self>, version: ModelVersion, ticket: Ticket, tokens: u64) {
         self.change(|state, now| state.dispatch.tokens_relayed(version, ticket, tokens, now));
     }

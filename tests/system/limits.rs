@@ -26,13 +26,13 @@ fn ask(world: &World, region: usize, key: &str, max_tokens: u32) -> Response {
     world.post_as(key, region, CHAT, &world.chat("Hello", &format!(r#","max_tokens":{max_tokens}"#)))
 }
 
-/// On a busy machine, an edge may get no answer for so long that it uses its own share: a sixth of the bucket, and one
-/// more request at each of the three edges.
+/// On a busy machine, an edge may get no response for so long that it uses its own share: a sixth of the bucket, and
+/// one more request at each of the three edges.
 fn own_shares(bucket: u64) -> u64 {
     3 * (bucket / 6 + 1)
 }
 
-/// A request with a small limit. On a busy machine the leader's answer may come too late. The client is then told to
+/// A request with a small limit. On a busy machine the leader's response may come too late. The client is then told to
 /// retry in exactly half a second, as SDKs do.
 fn ask_leader(world: &World, region: usize, key: &str, max_tokens: u32) -> Response {
     let is_answered = |response: &Response| response.header("retry-after-ms") != Some("500");
@@ -146,7 +146,7 @@ fn concurrent_requests_are_counted_over_all_regions(world: &World) {
 }
 
 fn near_a_limit_responses_are_capped(world: &World) {
-    // Ten at once, then one per second: less than the requests need, however slow the answers are.
+    // Ten at once, then one per second: less than the requests need, however slow the responses are.
     let limits = ["--requests-per-minute", "60", "--burst", "10s", "--near-limit", "50%:cap-output=2"];
     let key = world.tenant("near", &limits);
     let first = ask_leader(world, 0, &key, 6);
@@ -294,7 +294,7 @@ fn the_metering_leader_can_die_under_load() {
     assert_eq!(counted(), served);
 }
 
-/// Each request is counted once in both places, and each answer has as many tokens as its agent counted.
+/// Each request is counted once in both places, and each response has as many tokens as its agent counted.
 #[cfg(feature = "export")]
 fn until_ledger_and_files_agree(world: &World) {
     let raw = format!("file://{}", world.data().join("usage").display());

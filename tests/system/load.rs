@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-/// The default number of tokens of an answer, which `ignore_eos` makes exact.
+/// The default number of tokens of a response, which `ignore_eos` makes exact.
 const OUTPUT_TOKENS: u64 = 32;
 
 #[test]
@@ -62,7 +62,7 @@ fn all_requests_are_served_and_counted(world: &World) {
         (&report["ttft_ms"]["count"], &report["end_to_end_ms"]["count"]),
         (&served.into(), &served.into())
     );
-    // An edge may count a request shortly after its client has read the answer.
+    // An edge may count a request shortly after its client has read the response.
     eventually("the edge counts the same", LONG, || {
         world.edge_metric(0, "rhumb_edge_requests_total", "") - before == served as f64
     });

@@ -1,4 +1,4 @@
-//! Answers to clients while everything works.
+//! Responses to clients while everything works.
 
 use crate::world::{CHAT, World};
 use serde_json::Value;
@@ -91,7 +91,7 @@ fn models_are_listed(world: &World) {
     assert_eq!(world.get(0, "/v1/models/none").refusal(), (404, "model_not_found".to_owned()));
 }
 
-/// The edge creates the answer's id, so a client's own internal headers were not forwarded.
+/// The edge creates the response's id, so a client's own internal headers were not forwarded.
 fn internal_headers_of_clients_are_ignored(world: &World) {
     let head = format!(
         "POST {CHAT} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {}\r\nrhumb-request-id: {}\r\n\

@@ -155,7 +155,7 @@ impl Drop for Load {
 
 impl Client {
     async fn run(mut self, is_writer: bool, stop: CancellationToken) {
-        // An operation is never cancelled, because the end of its answer belongs to the history.
+        // An operation is never cancelled, because the end of its response belongs to the history.
         while !stop.is_cancelled() {
             if is_writer {
                 self.write().await;

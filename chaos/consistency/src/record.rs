@@ -52,7 +52,7 @@ impl Record {
         self.in_flight.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// Writes without an answer yet.
+    /// Writes without a response yet.
     pub fn in_flight(&self) -> usize {
         self.in_flight.load(Ordering::SeqCst)
     }

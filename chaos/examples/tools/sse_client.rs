@@ -84,7 +84,7 @@ struct Seen {
     other: Vec<u8>,
 }
 
-/// Returns when the answer has ended, with or without an error.
+/// Returns when the response has ended, with or without an error.
 async fn stream(address: SocketAddr, request: &[u8], seen: &mut Seen) -> io::Result<()> {
     seen.began = Some(Instant::now());
     let mut socket = TcpStream::connect(address).await?;
@@ -121,7 +121,7 @@ async fn stream(address: SocketAddr, request: &[u8], seen: &mut Seen) -> io::Res
     }
 }
 
-/// How the end of the answer is recognised.
+/// How the end of the response is recognised.
 enum Framing {
     Length(usize),
     /// Bytes left in this chunk, including its closing line.

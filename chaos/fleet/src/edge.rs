@@ -33,7 +33,7 @@ impl Edge {
         let frames =
             [(version, LoadFrame { state: LoadState::Serving, replicas: 1, slots, ..Default::default() })];
         let now = clock(now_ms);
-        // An answer that says the same as the last one only has to come before that one is too old.
+        // A response that says the same as the last one only has to come before that one is too old.
         let is_due = now_ms % 4_000 == 1_000;
         // Routing takes the round trip to another region from its distance.
         let rtt = Duration::from_micros(500);

@@ -57,13 +57,13 @@ pub enum Broken {
         revision: Revision,
         next: Revision,
     },
-    /// An answer or an update lacks a write that it must include.
+    /// A response or an update lacks a write that it must include.
     Missing {
         key: Key,
         expected: Option<Value>,
         seen: Option<Value>,
     },
-    /// An answer or an update includes a write that is newer than its revision.
+    /// A response or an update includes a write that is newer than its revision.
     Early {
         key: Key,
     },
@@ -102,7 +102,7 @@ impl Contradiction {
     /// Orders contradictions by how well they explain what went wrong.
     pub(crate) fn rank(&self, history: &History) -> (u8, usize, Monotonic, &Broken) {
         let consequence = match self.broken {
-            // When the log is wrong, answers are wrong too.
+            // When the log is wrong, responses are wrong too.
             Broken::Refounded
             | Broken::SharedRevision { .. }
             | Broken::AppliedTwice { .. }

@@ -1,15 +1,15 @@
 //! Checks what the clients of a control plane saw against its promises: no acknowledged write is lost or applied twice,
 //! reads are linearizable, subscribers get every change once and in order, and all voters agree.
 //!
-//! Every answer of the control plane carries a revision, its position in the log. So no order has to be searched for:
-//! the revisions claim one, and it is enough to check that claim. If each answer equals what the writes up to its
+//! Every response of the control plane carries a revision, its position in the log. So no order has to be searched for:
+//! the revisions claim one, and it is enough to check that claim. If each response equals what the writes up to its
 //! revision give, and revisions never go back in real time, then that order is a linearization.
 //!
 //! In reading order:
 //! - [`record`]: what is recorded
 //! - `timeline`: all writes that took effect, in the order of their revisions
 //! - `order`: whether that order agrees with real time
-//! - `writes`, `reads`, `subscribers`, `voters`: whether each answer agrees with it
+//! - `writes`, `reads`, `subscribers`, `voters`: whether each response agrees with it
 //! - [`contradiction`]: what was found, in words
 
 pub mod contradiction;
@@ -39,13 +39,13 @@ pub struct Verdict {
     pub contradictions: Vec<Contradiction>,
     /// Acknowledged writes that a voter does not have at the end, as indexes of operations.
     pub lost: BTreeSet<usize>,
-    /// Writes without an answer that took effect, as indexes of operations.
+    /// Writes without a response that took effect, as indexes of operations.
     pub applied_unanswered: BTreeSet<usize>,
 }
 
 /// Checks a complete history.
 ///
-/// A write without an answer may have been applied or not; what was seen later decides. So the history must end with a
+/// A write without a response may have been applied or not; what was seen later decides. So the history must end with a
 /// read of everything from each voter, and each write must put a resource that no other write touches.
 ///
 /// # Panics

@@ -8,7 +8,7 @@ use types::intent::Revision;
 
 /// For any time, which revisions were known before it, and which writes began after it.
 pub(crate) struct Order {
-    /// Ends of answers and updates, each with the newest revision until then and who saw it.
+    /// Ends of responses and updates, each with the newest revision until then and who saw it.
     known: Vec<(Monotonic, Revision, Part)>,
     /// Begins of writes that took effect, each with the oldest revision of this write and all later ones.
     begun: Vec<(Monotonic, Revision)>,
@@ -88,7 +88,7 @@ fn check_incarnations(history: &History, found: &mut Vec<Contradiction>) {
     }
 }
 
-/// A client's write without an answer may be applied late, but not after the client's next one.
+/// A client's write without a response may be applied late, but not after the client's next one.
 fn check_turns(history: &History, timeline: &Timeline, found: &mut Vec<Contradiction>) {
     let turn = |write: usize| (history.operations[write].client, history.operations[write].began);
     let mut writes = timeline.writes().to_vec();

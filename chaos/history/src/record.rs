@@ -26,7 +26,7 @@ pub struct Operation {
     /// A client has at most one operation at a time.
     pub client: u32,
     pub began: Monotonic,
-    /// When the answer arrived, or the client gave up.
+    /// When the response arrived, or the client gave up.
     pub ended: Monotonic,
     pub call: Call,
 }
@@ -37,7 +37,7 @@ pub enum Call {
         changes: Vec<Change>,
         outcome: Outcome,
     },
-    /// Reads without an answer say nothing and are not recorded.
+    /// Reads without a response say nothing and are not recorded.
     Read {
         selection: Selection,
         position: Position,
@@ -59,7 +59,7 @@ pub enum Outcome {
     Written(Position),
     /// Nothing was changed.
     Refused(Vec<Fault>),
-    /// No answer: the write was applied as a whole, or not at all.
+    /// No response: the write was applied as a whole, or not at all.
     Unknown,
 }
 

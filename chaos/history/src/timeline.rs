@@ -1,6 +1,6 @@
 //! All writes that took effect, in the order of their revisions.
 //!
-//! Acknowledged writes name their revision. A write without an answer took effect if one of its values was seen; the
+//! Acknowledged writes name their revision. A write without a response took effect if one of its values was seen; the
 //! revision of that resource is the write's.
 
 use crate::contradiction::{Broken, Contradiction, Part};
@@ -19,7 +19,7 @@ pub(crate) struct Timeline {
     writes: Vec<(Revision, usize)>,
     /// When each operation took effect, if it is a write that did.
     revisions: Vec<Option<Revision>>,
-    /// Who saw the values of writes without an answer.
+    /// Who saw the values of writes without a response.
     witnesses: BTreeSet<(usize, Part)>,
 }
 
@@ -159,7 +159,7 @@ impl Timeline {
         &self.writes
     }
 
-    /// A contradiction between writes that took effect and other parts. A write without an answer needs a witness; if
+    /// A contradiction between writes that took effect and other parts. A write without a response needs a witness; if
     /// possible, that is one of the parts.
     pub(crate) fn prove(
         &self,

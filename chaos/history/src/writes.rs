@@ -11,7 +11,7 @@ pub(crate) fn check(history: &History, timeline: &Timeline, order: &Order, found
         let Call::Write { changes, outcome } = &operation.call else { continue };
         match (outcome, timeline.revision(at)) {
             (Outcome::Refused(faults), _) => {
-                // The answer does not say in which state the write was checked: in any that it could have met.
+                // The response does not say in which state the write was checked: in any that it could have met.
                 let from = order.known_before(operation.began).map_or(Revision(0), |(known, _)| known);
                 let upto = order.begun_after(operation.ended).map_or(Revision(u64::MAX), before);
                 if !is_right(timeline, changes, faults, from, upto) {

@@ -1,4 +1,4 @@
-//! How other commands talk to a running `up`: one question and one answer, each a line of JSON, over a Unix socket in
+//! How other commands talk to a running `up`: one question and one response, each a line of JSON, over a Unix socket in
 //! the data directory.
 
 use crate::claim;
@@ -60,7 +60,7 @@ pub enum Reply {
     },
 }
 
-/// A question that waits for an answer from the task that owns the processes.
+/// A question that waits for a response from the task that owns the processes.
 #[derive(Debug)]
 pub struct Request {
     pub question: Question,

@@ -114,7 +114,7 @@ pub struct Lookups {
     pub answered: u64,
     /// Answers without an address.
     pub empty: u64,
-    /// Queries without an answer, although no fault had hit a name server.
+    /// Queries without a response, although no fault had hit a name server.
     pub lost: u64,
 }
 

@@ -1,4 +1,4 @@
-//! A simulated node: a queue, an accelerator that prefills one prompt at a time, and slots for running answers.
+//! A simulated node: a queue, an accelerator that prefills one prompt at a time, and slots for running responses.
 
 use crate::arrivals::BLOCK_TOKENS;
 use crate::plan::{Life, NodePlan};
@@ -33,7 +33,7 @@ pub(crate) struct Node {
     measured: f64,
 }
 
-/// Resumes go first within their class, because a client is already reading the answer.
+/// Resumes go first within their class, because a client is already reading the response.
 type Position = (Reverse<Priority>, bool, u64);
 
 #[derive(Debug, Clone)]
@@ -88,7 +88,7 @@ impl Node {
         self.queue.pop_last().map(|(_, work)| work.attempt)
     }
 
-    /// Starts the next prompt if there is one, and a free slot for its answer.
+    /// Starts the next prompt if there is one, and a free slot for its response.
     pub(crate) fn prefill(&mut self) -> Option<Prefill> {
         if self.prefilling.is_some() || self.running.len() >= self.slots() {
             return None;

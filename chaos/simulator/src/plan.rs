@@ -48,7 +48,7 @@ pub struct NodePlan {
     pub slots: usize,
     pub queue_max: usize,
     pub prefill_tokens_per_s: u32,
-    /// The time between two tokens of one answer.
+    /// The time between two tokens of one response.
     pub step: Duration,
     /// This many tokens travel as one message, to save events.
     pub chunk_tokens: u64,
@@ -245,7 +245,7 @@ impl Plan {
         }
     }
 
-    /// Answers take half a minute, and nodes have enough slots for them. The loss of a region then breaks hundreds of
+    /// Responses take half a minute, and nodes have enough slots for them. The loss of a region then breaks hundreds of
     /// streams at once.
     pub fn long_responses(seed: u64, percent: u32) -> Self {
         let mut plan = Self::three_regions(seed, percent);

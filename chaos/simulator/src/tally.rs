@@ -10,7 +10,7 @@ pub struct Tally {
     pub causes: BTreeMap<&'static str, u64>,
     pub attempts: u64,
     pub retries: u64,
-    /// Answers that continued on another node.
+    /// Responses that continued on another node.
     pub resumes: u64,
     pub blocks: u64,
     pub blocks_hit: u64,

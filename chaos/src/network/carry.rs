@@ -68,7 +68,7 @@ enum Delivered {
 }
 
 impl Connection {
-    /// The target has accepted the connection, and its answer is on the way back.
+    /// The target has accepted the connection, and its response is on the way back.
     pub(super) fn new(
         (client, target): (Arc<TcpStream>, TcpStream),
         (there, back): (Way, Way),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The last answer of one edge. The checks do not cross links, because a real network knows the state of its own
+/// The last response of one edge. The checks do not cross links, because a real network knows the state of its own
 /// sites.
 #[derive(Clone, Default)]
 pub(super) struct Readiness(Arc<Mutex<Option<Instant>>>);

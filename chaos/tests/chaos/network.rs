@@ -16,7 +16,7 @@ fn round_trips_take_no_less_than_the_distance() {
     let began = Instant::now();
     let (mut client, mut target) = pair.connect();
     assert!(began.elapsed() >= Duration::from_millis(30), "{:?} to ask for a connection", began.elapsed());
-    // The first bytes are sent after the handshake, and the answer after their arrival.
+    // The first bytes are sent after the handshake, and the response after their arrival.
     for least in [120, 60, 60] {
         let began = if least == 120 { began } else { Instant::now() };
         client.write_all(b"ping").unwrap();

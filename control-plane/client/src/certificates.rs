@@ -26,14 +26,14 @@ pub(crate) struct Refusals {
 }
 
 /// A connection to a voter. In TLS 1.3, a server verifies the client's certificate after the client's part of the
-/// handshake. So the client learns of a refusal when it reads the first answer.
+/// handshake. So the client learns of a refusal when it reads the first response.
 pub(crate) struct Connection {
     stream: TlsStream<TcpStream>,
-    /// `None` after the first answer.
+    /// `None` after the first response.
     first: Option<First>,
 }
 
-/// What the first answer decides.
+/// What the first response decides.
 pub(crate) struct First {
     pub refusals: Arc<Refusals>,
     pub voter: VoterAddress,

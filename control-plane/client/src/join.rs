@@ -14,7 +14,7 @@ use types::access::Digest;
 use types::access::join::{Outcome, Question, Reply};
 use types::{DialMap, HostPort};
 
-/// An answer, and what its connection has shown.
+/// A response, and what its connection has shown.
 #[derive(Debug)]
 pub struct Answered {
     pub outcome: Outcome,

@@ -62,7 +62,7 @@ pub fn items_wire((id, json): Items) -> v1::Items {
     v1::Items { id: Some(id.into()), json }
 }
 
-/// The largest conversation and the largest answer, with room for the escapes of JSON.
+/// The largest conversation and the largest response, with room for the escapes of JSON.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// How long a response stays in memory after it was erased or has expired. No request gets it in that time.
 pub const SWEEP_EVERY: Duration = Duration::from_millis(500);

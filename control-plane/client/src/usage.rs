@@ -18,7 +18,7 @@ pub struct RollUpSender {
     open: Option<(MeteringClient<Channel>, Instant)>,
 }
 
-/// A roll-up without an answer: it may have been counted or not. Sending it again is safe.
+/// A roll-up without a response: it may have been counted or not. Sending it again is safe.
 #[derive(Debug, thiserror::Error)]
 #[error("no voter confirmed the roll-up")]
 pub struct Unanswered {

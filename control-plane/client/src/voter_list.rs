@@ -190,7 +190,7 @@ fn from_line(line: &str) -> Option<VoterAddress> {
 const FILE: &str = "voters";
 /// More than a control plane has.
 const VOTERS_MAX: usize = 16;
-/// Each answer takes a new connection, and there can be thousands of processes. One that loses a voter continues with
+/// Each response takes a new connection, and there can be thousands of processes. One that loses a voter continues with
 /// another one meanwhile.
 const REFRESH_EVERY: Duration = Duration::from_secs(60);
 const ANSWERED_WITHIN: Duration = Duration::from_secs(3);

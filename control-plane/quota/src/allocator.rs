@@ -59,7 +59,7 @@ impl Ask {
     }
 }
 
-/// An allocator's answer about one limit.
+/// An allocator's response about one limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
     pub limit: LimitId,
@@ -338,8 +338,8 @@ impl Allocator {
         self.serve(&limit.clone(), now)
     }
 
-    /// The parent no longer answers, until [`Self::found_parent`]. Returns the answers to clients that wait for credit
-    /// that is issued here alone.
+    /// The parent no longer answers, until [`Self::found_parent`]. Returns the responses to clients that wait for
+    /// credit that is issued here alone.
     pub fn lost_parent(&mut self, now: Duration) -> Vec<(ClientId, Grant)> {
         self.is_orphan = true;
         self.lends_until = self.lends_until.min(now + SLOTS_LOST_FOR);

@@ -65,7 +65,7 @@ pub struct Request {
 /// Why a bucket does not have the credit that a request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shortage {
-    /// Ask the allocator, and wait a short time for its answer.
+    /// Ask the allocator, and wait a short time for its response.
     Ask,
     /// The limit is used up for about this time.
     RetryAfter(Duration),
@@ -152,7 +152,7 @@ impl LocalBucket {
     }
 
     /// Begins a transfer to the shared bucket and returns its amount. Credit leaves here before it is sent, so that it
-    /// is lost if the answer is. A debt (below zero) leaves once it is known to be paid.
+    /// is lost if the response is. A debt (below zero) leaves once it is known to be paid.
     pub fn begin_transfer(&mut self) -> Credit {
         let transferred = self.bucket.level.clamp(-SHARED_BUCKET_MAX, SHARED_BUCKET_MAX);
         self.bucket.level -= transferred.max(0);

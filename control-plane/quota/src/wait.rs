@@ -46,5 +46,5 @@ fn longest(spec: &LimitSpec, contact: &Contact) -> Duration {
 /// Processes that are near each other still need some ticks.
 const WAIT_MIN: Duration = Duration::from_millis(300);
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(1);
-/// What a client is told if no answer came in time.
+/// What a client is told if no response came in time.
 pub const RETRY_AFTER_UNANSWERED: Duration = Duration::from_millis(500);

@@ -110,7 +110,7 @@ pub(crate) fn watch_standing<S: Replicated>(
 /// Replaces openraft's own timer, whose interval is also the deadline for a reply: a majority that is a little slower
 /// than that would count as lost.
 async fn send_heartbeats<S: Replicated>(raft: OpenRaft<S>, mut standing: watch::Receiver<Standing>) {
-    // A leader that reaches others but hears no answers must stop. Otherwise they never elect another one.
+    // A leader that reaches others but hears no responses must stop. Otherwise they never elect another one.
     while standing.wait_for(|standing| standing.is_leader).await.is_ok() {
         if raft.trigger().heartbeat().await.is_err() {
             return;

@@ -11,7 +11,7 @@ use crate::tables::Tables;
 pub trait Replicated: Commands {
     /// The group's name in calls between voters.
     const GROUP: &'static str;
-    /// The folder of its files within the data directory. Empty for the data directory itself.
+    /// The directory of its files within the data directory. Empty for the data directory itself.
     const DIRECTORY: &'static str;
     /// After a snapshot, the next one waits this many times as long as it took. The log grows meanwhile.
     const SNAPSHOT_PAUSES: u32 = 0;

@@ -28,7 +28,7 @@ struct VoterFile {
     joins: bool,
 }
 
-/// Makes the folders of all groups. The folder of intent contains the others and is finished last.
+/// Makes the directories of all groups. The directory of intent contains the others and is finished last.
 pub(crate) fn create(data: &Path, cluster: &str, id: u64, inner: &[&str]) -> Result<(), StartError> {
     make(data, cluster, id, false, inner)
 }
@@ -52,7 +52,7 @@ fn make(data: &Path, cluster: &str, id: u64, joins: bool, inner: &[&str]) -> Res
     finish(data, cluster, id, version, joins, inner)
 }
 
-/// Finishes the folders of a new or a restored voter, that of intent last. Until then, no voter starts with them.
+/// Finishes the directories of a new or a restored voter, that of intent last. Until then, no voter starts with them.
 pub(crate) fn finish(
     data: &Path,
     cluster: &str,

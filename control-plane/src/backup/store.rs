@@ -1,4 +1,5 @@
-//! Stores backups in a folder or an S3 bucket. A backup appears under its name only after it was read back and verified.
+//! Stores backups in a directory or an S3 bucket. A backup appears under its name only after it was read back and
+//! verified.
 //!
 //! Everything here blocks, and must be called outside of the async threads.
 
@@ -27,7 +28,7 @@ pub struct Place {
     pub name: String,
 }
 
-/// The backups in one folder or under one prefix.
+/// The backups in one directory or under one prefix.
 #[derive(Clone)]
 pub struct Store {
     destination: Destination,
@@ -99,7 +100,7 @@ impl fmt::Display for Place {
 }
 
 impl Store {
-    /// Creates the folder if it does not exist. Does not connect to S3 yet.
+    /// Creates the directory if it does not exist. Does not connect to S3 yet.
     pub fn create(destination: &Destination, runtime: Handle) -> Result<Self, StoreError> {
         Ok(Self::from_connected(destination, outbound::store::create(destination)?, runtime))
     }

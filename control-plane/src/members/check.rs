@@ -79,7 +79,7 @@ pub(crate) fn name(member: &Member) -> &str {
     member.server_name.split('.').next().unwrap_or_default()
 }
 
-/// The change to make. `None` if it was made before: the request is repeated if its answer was lost.
+/// The change to make. `None` if it was made before: the request is repeated if its response was lost.
 pub(crate) fn check(situation: &Situation<'_>, request: &Request) -> Result<Option<MemberChange>, Refused> {
     let Situation { version, members, running, caught_up, is_complete } = situation;
     if *version < ClusterVersion::CHANGES_MEMBERS {

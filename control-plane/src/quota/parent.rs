@@ -23,7 +23,7 @@ impl Quota {
                     let own = &self.allocators().own;
                     own.allocator.report(own.now())
                 };
-                // Not before the next leader is known: the answers of this one may still be on their way.
+                // Not before the next leader is known: the responses of this one may still be on their way.
                 let another =
                     standing.wait_for(|standing| standing.leader.is_some_and(|id| Some(id) != leader));
                 let keeping = async {

@@ -1,4 +1,4 @@
-//! Why a picture was not published. Operators see the whole chain, so it contains no secret and no URL of a webhook.
+//! Why a snapshot was not published. Operators see the whole chain, so it contains no secret and no URL of a webhook.
 
 use outbound::webhook::{PostError, SetupError};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A picture, and a server on loopback that follows a script.
+//! A snapshot, and a server on loopback that follows a script.
 
 use crate::{Edge, Name, Region, Snapshot};
 use axum::extract::Request;

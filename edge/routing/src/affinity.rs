@@ -116,7 +116,7 @@ impl Affinity {
         let named = session.and_then(|key| self.sessions.get(key_for_version(key, request)));
         let is_shared = named.is_some_and(|named| named.branches >= SESSION_BRANCHES_MAX);
         let (id, named) = if is_shared { (None, None) } else { (session, named) };
-        // Without an answer in between, what ends like a turn may be a system prompt.
+        // Without a response in between, what ends like a turn may be a system prompt.
         let is_turn = |cut: &Cut| cut.ends_turn && has_history;
         let own = longest.filter(|(_, cut, seen)| {
             seen.branches < CUT_BRANCHES_MAX

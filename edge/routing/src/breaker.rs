@@ -9,8 +9,8 @@
 //! Each ejection is longer than the one before, so a node that keeps coming back and failing is tried less and less
 //! often. A node that serves for a while has its ejections forgiven, one at a time.
 //!
-//! An answer may take minutes, so the first token of a probe already closes the breaker. The next failure opens it
-//! again; an answer that is served to its end completes the trial.
+//! A response may take minutes, so the first token of a probe already closes the breaker. The next failure opens it
+//! again; a response that is served to its end completes the trial.
 
 use crate::window::Window;
 use std::time::Duration;
@@ -87,18 +87,18 @@ impl Breaker {
         match self.state {
             State::Closed { .. } => {}
             State::Open { .. } => self.enter(State::Probing { until }),
-            // The probe has no result yet. It may be lost, or its answer may take long. Another one may start, and
+            // The probe has no result yet. It may be lost, or its response may take long. Another one may start, and
             // the first to finish decides for both.
             State::Probing { .. } => self.state = State::Probing { until },
         }
         Ok(Permit { generation: self.generation })
     }
 
-    /// The answer to a permitted request has begun. This is enough for a probe to succeed. It does not reset the
+    /// The response to a permitted request has begun. This is enough for a probe to succeed. It does not reset the
     /// count of failures, or a node that dies after every first token would never be ejected.
     pub fn begun(&mut self, permit: &Permit) {
         if permit.generation == self.generation && matches!(self.state, State::Probing { .. }) {
-            // The generation stays the same, so that the rest of this answer still counts.
+            // The generation stays the same, so that the rest of this response still counts.
             self.state = State::Closed { failures: FAILURES_MAX - 1 };
         }
     }

@@ -31,8 +31,8 @@ struct RetryBudget {
     retries: Window,
 }
 
-/// Pays for continuing answers whose stream broke. It is separate from retries, so that neither starves the other: the
-/// loss of a region breaks all of its streams at once.
+/// Pays for continuing responses whose stream broke. It is separate from retries, so that neither starves the other:
+/// the loss of a region breaks all of its streams at once.
 #[derive(Debug)]
 struct ResumeBudget {
     earned: Window,
@@ -85,7 +85,7 @@ impl Budgets {
         self.rate_set = Some(now);
     }
 
-    /// Queues a broken stream whose prompt and answer so far have `tokens`. Returns `None` if the budget is spent or the
+    /// Queues a broken stream whose prompt and output so far have `tokens`. Returns `None` if the budget is spent or the
     /// queue is full. A place in the queue is free, because many streams give up before their turn if it is long.
     pub fn queue_resume(&mut self, class: Priority, tokens: u64, now: Monotonic) -> Option<Ticket> {
         let may = self.resumes.allows(class, tokens, now);
@@ -139,7 +139,7 @@ impl Default for ResumeBudget {
 }
 
 impl ResumeBudget {
-    /// Allows about one resume for each request, with an answer as long as the prompt; the loss of a region needs no
+    /// Allows about one resume for each request, with a response as long as the prompt; the loss of a region needs no
     /// more. Lower classes reach the end of the budget earlier, so that the rest is left for higher ones.
     fn allows(&self, class: Priority, tokens: u64, now: Monotonic) -> bool {
         let percent = match class {

@@ -14,7 +14,7 @@ pub(crate) fn rtt_us(table: &RoutingTable, from: &RegionName, to: &RegionName) -
     FOREIGN_US + (kilometres * US_PER_KM) as u64
 }
 
-/// Light travels 200 km in a millisecond in fibre, and the answer has to come back.
+/// Light travels 200 km in a millisecond in fibre, and the response has to come back.
 const US_PER_KM: f64 = 10.0;
 /// Leaving a region costs at least this much.
 const FOREIGN_US: u64 = 2_000;

@@ -27,8 +27,8 @@ pub struct Health {
     nodes: Vec<Option<NodeHealth>>,
     free: Vec<u32>,
     pub(crate) index: Index,
-    /// A request changes its node when it is sent, when its answer begins and when it ends. The latest such change reaches
-    /// the index only before the next decision or another change.
+    /// A request changes its node when it is sent, when its response begins and when it ends. The latest such change
+    /// reaches the index only before the next decision or another change.
     unindexed: Option<(u32, Changed, Monotonic)>,
     pub(crate) affinity: Affinity,
     last_batch_id: BatchId,
@@ -150,7 +150,7 @@ impl Health {
         self.node_mut(key).map(|node| node.preempt(now)).unwrap_or_default()
     }
 
-    /// Records that the answer to a request has begun.
+    /// Records that the response to a request has begun.
     pub fn response_begun(&mut self, key: &NodeKey, held: &mut InFlight, after: Duration, now: Monotonic) {
         let version = held.cost.version;
         self.change_load(key, version, now, |node| {
@@ -190,7 +190,7 @@ impl Health {
         self.forget_if_done(key);
     }
 
-    /// Records the answer to a probe, which has the load of every version on the node and came after `rtt`.
+    /// Records the response to a probe, which has the load of every version on the node and came after `rtt`.
     pub fn probe_answered(
         &mut self,
         key: &NodeKey,
@@ -209,7 +209,7 @@ impl Health {
         });
     }
 
-    /// Records the hash of engine and weights for each version whose answers a server without an agent can continue.
+    /// Records the hash of engine and weights for each version whose responses a server without an agent can continue.
     pub fn server_listed(&mut self, key: &NodeKey, weights: Vec<(ModelVersion, u64)>, now: Monotonic) {
         self.change(key, now, |node| {
             node.weights = weights;
@@ -237,7 +237,7 @@ impl Health {
         });
     }
 
-    /// Records a load report that came with an answer.
+    /// Records a load report that came with a response.
     pub fn load_received(&mut self, key: &NodeKey, version: ModelVersion, frame: LoadFrame, now: Monotonic) {
         self.change(key, now, |node| {
             let state = node.state();

@@ -10,7 +10,7 @@ use types::Monotonic;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Liveness {
-    /// How long its answers usually take to begin.
+    /// How long its responses usually take to begin.
     usual: Duration,
     /// Its metrics tell whether the engine computes.
     shows_steps: bool,
@@ -35,7 +35,7 @@ struct Silence {
 /// What an edge has seen of a server in the last second.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Observation {
-    /// Some answer to this edge has advanced.
+    /// Some response to this edge has advanced.
     pub has_output: bool,
     /// Whether the engine has computed anything for any client; `None` if its metrics do not tell.
     pub has_worked: Option<bool>,
@@ -73,15 +73,15 @@ impl Liveness {
         }
     }
 
-    /// Records that an answer began `after` its request. A whole answer begins when it is complete.
+    /// Records that a response began `after` its request. A whole response begins when it is complete.
     pub(crate) fn response_begun(&mut self, after: Duration) {
-        // Metrics show the tokens of whole answers, and those of other requests while this one is queued.
+        // Metrics show the tokens of whole responses, and those of other requests while this one is queued.
         let silent = if self.shows_steps { after.min(self.silence.length) } else { after };
         self.usual = silent.max(self.usual - self.usual / DECAY_RESPONSES);
         self.silence = Silence::default();
     }
 
-    /// `in_flight` and `prompt_tokens` are this edge's requests there, and the prompts of those without an answer.
+    /// `in_flight` and `prompt_tokens` are this edge's requests there, and the prompts of those without a response.
     pub(crate) fn observe(&mut self, seen: &Observation, in_flight: u32, prompt_tokens: u64, now: Monotonic) {
         self.shows_steps = seen.has_worked.is_some();
         if seen.has_output || seen.has_worked == Some(true) {
@@ -109,7 +109,7 @@ const GRACE: Duration = Duration::from_millis(3_900);
 /// A large model on one accelerator.
 const PREFILL_MS_PER_TOKEN: u64 = 1;
 const PREFILL_MAX: Duration = Duration::from_secs(120);
-/// The weight of a slow answer halves within 14 answers.
+/// The weight of a slow response halves within 14 responses.
 const DECAY_RESPONSES: u32 = 20;
 const TRIAL_PAUSE: Duration = Duration::from_secs(10);
 const TRIAL_TIME: Duration = Duration::from_secs(1);

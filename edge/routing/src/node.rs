@@ -17,7 +17,7 @@ pub struct NodeHealth {
     pub breaker: Breaker,
     /// This edge's own requests that run there. Always exact, unlike load reports.
     pub in_flight: u32,
-    /// Prompt tokens of those requests whose answers have not begun.
+    /// Prompt tokens of those requests whose responses have not begun.
     pub in_flight_prefill_tokens: u64,
     /// The part of them that it probably has cached. They are no load, but a node may take the time for them before it
     /// counts as hung.
@@ -34,7 +34,7 @@ pub struct NodeHealth {
     /// The versions that the routing table assigns to a server without an agent; `None` if the node reports them
     /// itself.
     pub(crate) serves_only: Option<Vec<ModelVersion>>,
-    /// The hash of engine and weights for each version whose answers a server without an agent can continue.
+    /// The hash of engine and weights for each version whose responses a server without an agent can continue.
     pub(crate) weights: Vec<(ModelVersion, u64)>,
     pub(crate) liveness: Liveness,
     pub(crate) classes: Classes,
@@ -164,7 +164,7 @@ impl NodeHealth {
         }
     }
 
-    /// The nodes whose answers it can continue.
+    /// The nodes whose responses it can continue.
     pub(crate) fn family(&self, version: ModelVersion) -> Option<Family> {
         if self.serves_only.is_none() {
             return Some(Family::Agents);
@@ -394,7 +394,7 @@ const PROBES_MISSED_MAX: u32 = 3;
 const PROBES_GOOD_MIN: u32 = 10;
 /// Some providers name the end of a day. One request in ten minutes shows whether they mean it.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
-/// An answer to a probe has space for about two hundred versions.
+/// A response to a probe has space for about two hundred versions.
 const VERSIONS_MAX: usize = 256;
 /// Nothing on Earth is further away.
 const RTT_US_MAX: u64 = 2_000_000;

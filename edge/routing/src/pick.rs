@@ -24,7 +24,7 @@ pub(crate) struct Criteria<'a> {
     /// Nodes that this request was already sent to. Another replica there might work, but when a host fails, its
     /// engines die one after the other and would use up all attempts.
     pub(crate) tried: &'a [u32],
-    /// For a resume: the nodes that can continue the answer.
+    /// For a resume: the nodes that can continue the response.
     pub(crate) family: Option<Family>,
     pub(crate) needs_room: bool,
     /// Hashes of nodes that may be used although their breakers are open.

@@ -49,7 +49,7 @@ pub(crate) struct Member {
     /// A hash of the node's name, from which random choices are derived.
     pub(crate) hash: u64,
     pub(crate) state: NodeState,
-    /// The nodes whose answers it can continue.
+    /// The nodes whose responses it can continue.
     pub(crate) family: Option<Family>,
     /// It has reported a ready replica.
     pub(crate) is_ready: bool,

@@ -90,19 +90,19 @@ pub(crate) fn predict(
     }
 }
 
-/// One of `slots` answers has to end before a slot is free.
+/// One of `slots` responses has to end before a slot is free.
 pub(crate) fn slot_us(outstanding: u64, slots: u64, step_us: u64) -> u64 {
     let Some(ahead) = (outstanding + 1).checked_sub(slots).filter(|ahead| *ahead > 0) else { return 0 };
     let step_us = if step_us > 0 { step_us } else { STEP_US };
     ahead.saturating_mul(step_us.saturating_mul(RESPONSE_STEPS)) / slots.max(1)
 }
 
-/// The same for short answers: the shortest wait that is certain.
+/// The same for short responses: the shortest wait that is certain.
 pub(crate) fn slot_us_least(outstanding: u64, slots: u64, step_us: u64) -> u64 {
     slot_us(outstanding, slots, step_us) / RESPONSE_STEPS * RESPONSE_STEPS_LEAST
 }
 
-/// Zero while memory is plentiful, then growing fast: a node that has to evict slows down all its answers.
+/// Zero while memory is plentiful, then growing fast: a node that has to evict slows down all its responses.
 fn memory_us(load: &Load, prompt_tokens: u64) -> u64 {
     let need = prompt_tokens.saturating_add(RESPONSE_STEPS);
     let kv = match load.kv_free_tokens {
@@ -121,9 +121,9 @@ fn memory_us(load: &Load, prompt_tokens: u64) -> u64 {
 }
 
 const SECOND_US: u64 = 1_000_000;
-/// Tokens of a typical answer.
+/// Tokens of a typical response.
 const RESPONSE_STEPS: u64 = 200;
-/// Few answers are shorter. The typical length is a guess, and a guess must never reject a request.
+/// Few responses are shorter. The typical length is a guess, and a guess must never reject a request.
 const RESPONSE_STEPS_LEAST: u64 = 32;
 /// One decoding step of a mid-size model on one accelerator, until a step was measured.
 const STEP_US: u64 = 20_000;

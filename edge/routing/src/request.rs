@@ -17,11 +17,11 @@ pub struct RouteRequest<'a> {
     /// Nodes that earlier attempts of this request were sent to.
     pub tried: &'a [NodeKey],
     pub purpose: Purpose,
-    /// For a resume: the nodes that can continue the answer.
+    /// For a resume: the nodes that can continue the response.
     pub family: Family,
 }
 
-/// Nodes that can continue each other's answers.
+/// Nodes that can continue each other's responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Family {
     #[default]
@@ -37,7 +37,7 @@ impl RouteRequest<'_> {
         self.priority == Priority::Batch && self.purpose != Purpose::Hedge
     }
 
-    /// Whether a node of this family may get the attempt. `None` is a node that cannot continue any answer.
+    /// Whether a node of this family may get the attempt. `None` is a node that cannot continue any response.
     pub(crate) fn accepts(&self, family: Option<Family>) -> bool {
         self.purpose != Purpose::Resume || family == Some(self.family)
     }
@@ -52,7 +52,7 @@ pub enum Purpose {
     Retry,
     /// A second attempt while the first one still runs. It never goes to a node that looks unhealthy.
     Hedge,
-    /// Continues an answer whose stream was lost.
+    /// Continues a response whose stream was lost.
     Resume,
 }
 

@@ -61,7 +61,7 @@ impl ResumeQueue {
         self.tokens_per_s = tokens_per_s;
     }
 
-    /// Adds a stream whose prompt and answer so far have `tokens`. Returns `None` if the queue is full.
+    /// Adds a stream whose prompt and output so far have `tokens`. Returns `None` if the queue is full.
     pub fn enqueue(&mut self, class: Priority, tokens: u64, now: Monotonic) -> Option<Ticket> {
         self.admit(now);
         if self.waiting.len() >= WAITING_MAX {

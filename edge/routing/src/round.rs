@@ -1,9 +1,9 @@
 //! The rules for a round of attempts: everything that is tried until one node answers.
 //!
 //! A request starts with a round that looks for its first token. If the stream breaks later, another round looks for a
-//! node that continues the answer. A [`Round`] decides how many attempts there are, how long they may take together, and
-//! when a second attempt starts beside a slow one. It sends nothing itself: the edge and the simulator make the attempts
-//! and report their results.
+//! node that continues the response. A [`Round`] decides how many attempts there are, how long they may take together,
+//! and when a second attempt starts beside a slow one. It sends nothing itself: the edge and the simulator make the
+//! attempts and report their results.
 
 use crate::budgets::Budgets;
 use crate::request::{Family, Purpose};
@@ -15,10 +15,10 @@ use types::{ModelVersion, Monotonic, NodeKey, RegionName, ReplicaId};
 pub struct Round {
     kind: Kind,
     waits: Waits,
-    /// What a node has to prefill before it can send anything: the prompt, and for a resume also the answer so far.
+    /// What a node has to prefill before it can send anything: the prompt, and for a resume also the response so far.
     tokens: u64,
     /// The nodes that the next attempt should avoid, in the order of the attempts. In a resume, the node that lost the
-    /// answer comes first.
+    /// response comes first.
     tried: Vec<NodeKey>,
     attempts: u32,
     /// Failed attempts that a node may have worked on.
@@ -27,18 +27,18 @@ pub struct Round {
     failed_replicas: Vec<ReplicaId>,
     deadline: Monotonic,
     family: Family,
-    /// How long a server needs to generate the answer so far again.
+    /// How long a server needs to generate the response so far again.
     replay: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     First,
-    /// Starts a whole answer over of which the client has received nothing.
+    /// Starts a whole response over of which the client has received nothing.
     Restart,
-    /// Continues an answer whose stream broke or hangs.
+    /// Continues a response whose stream broke or hangs.
     Resume,
-    /// Continues an answer that a node gave up for a request of a higher class.
+    /// Continues a response that a node gave up for a request of a higher class.
     Preempted,
 }
 
@@ -53,7 +53,7 @@ pub enum Stage {
     Head,
 }
 
-/// Why a round ends without an answer.
+/// Why a round ends without a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GaveUp {
     /// The attempts or the time are used up.
@@ -76,15 +76,15 @@ impl Round {
         Self::new(Kind::First, prompt_tokens, waits, now)
     }
 
-    /// Starts the answer over. Attempts and nodes of the last round still count.
+    /// Starts the response over. Attempts and nodes of the last round still count.
     pub fn restart(&mut self, prompt_tokens: u64, now: Monotonic) {
         (self.kind, self.tokens) = (Kind::Restart, prompt_tokens);
         self.attempts = self.tried.len() as u32;
         self.start_timer(now);
     }
 
-    /// Continues an answer of which prompt and answer so far have `tokens`. `node` is the one that lost it, unless only
-    /// its replica failed.
+    /// Continues a response of which prompt and output so far have `tokens`. `node` is the one that lost it, unless
+    /// only its replica failed.
     pub fn resume(
         tokens: u64,
         waits: Waits,
@@ -98,7 +98,7 @@ impl Round {
         round
     }
 
-    /// Makes this the resume of an answer that a server without an agent began `age` ago. Another one may have to
+    /// Makes this the resume of a response that a server without an agent began `age` ago. Another one may have to
     /// generate all of it again.
     #[must_use]
     pub fn on_servers(self, weights: u64, age: Duration) -> Self {
@@ -109,7 +109,7 @@ impl Round {
         self.family
     }
 
-    /// Continues an answer that was preempted. Its node is healthy, and may well be the best one to continue.
+    /// Continues a response that was preempted. Its node is healthy, and may well be the best one to continue.
     pub fn preempted(tokens: u64, waits: Waits, now: Monotonic) -> Self {
         Self::new(Kind::Preempted, tokens, waits, now)
     }
@@ -155,7 +155,7 @@ impl Round {
         self.attempts = self.attempts.saturating_sub(1);
     }
 
-    /// Replaces the time of the round, for answers that take longer than others to begin.
+    /// Replaces the time of the round, for responses that take longer than others to begin.
     #[must_use]
     pub fn within(self, time: Duration, now: Monotonic) -> Self {
         Self { deadline: now + time, ..self }
@@ -270,7 +270,7 @@ impl Round {
             Kind::Resume if self.family != Family::Agents => {
                 Some((RESUME_LATE_MAX + LATE_TIMES * self.replay, PaidBy::Resumes))
             }
-            // The client already sees the answer stand still, and this node may hang like the last one.
+            // The client already sees the response stand still, and this node may hang like the last one.
             Kind::Resume => {
                 let late = (LATE_TIMES * predicted).clamp(RESUME_LATE_MIN, RESUME_LATE_MAX);
                 Some((late, PaidBy::Resumes))
@@ -311,13 +311,13 @@ pub const ATTEMPTS_MAX: u32 = 3;
 /// Attempts in all. Dead nodes get no load from them, and it takes this many to get past two regions that have just
 /// died, before probes have noticed.
 const ATTEMPTS_WITH_DEAD_NODES_MAX: u32 = 6;
-/// How often a whole answer may be started over.
+/// How often a whole response may be started over.
 pub const RESTARTS_MAX: u32 = ATTEMPTS_MAX - 1;
-/// How often an answer may be resumed. One that breaks more often probably breaks its engines.
+/// How often a response may be resumed. One that breaks more often probably breaks its engines.
 pub const RESUMES_MAX: u32 = 8;
 /// How many of these may be preemptions.
 pub const PREEMPTIONS_MAX: u32 = 3;
-/// A preempted answer waits behind all other requests, so it may stand still for this many times as long.
+/// A preempted response waits behind all other requests, so it may stand still for this many times as long.
 const PREEMPTED_TIMES: u32 = 4;
 /// Agents reject a list of more than 32.
 const REPLICAS_MAX: usize = 12;
@@ -330,7 +330,7 @@ const LATE_SHARE: u32 = 3;
 /// Long enough for a new connection and the engine's next step. Together with the silence before it and the time of the
 /// second attempt, the client waits for about a second.
 const RESUME_LATE_MIN: Duration = Duration::from_millis(300);
-/// A sixth of the time that an answer may usually stand still, however long the queue at the node is.
+/// A sixth of the time that a response may usually stand still, however long the queue at the node is.
 const RESUME_LATE_MAX: Duration = Duration::from_secs(5);
 /// Twice this is the timeout of OpenAI's SDKs.
 const REPLAY_MAX: Duration = Duration::from_secs(300);

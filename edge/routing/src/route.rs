@@ -158,7 +158,7 @@ impl Context {
 }
 
 /// Healthy nodes of a region that the request has not tried. `barred` is set if some of them may be unable to continue
-/// its answer, or have no room for it.
+/// its response, or have no room for it.
 fn untried_good(
     health: &Health,
     pool: &Pool,
@@ -388,7 +388,7 @@ fn last_resort(
 
 /// Rejects a request that would wait longer than its class may. Only reported load counts.
 fn check_wait(view: &View, request: RouteRequest<'_>, is_lost: bool) -> Result<(), NoRoute> {
-    // The client is already reading this answer, so it is not rejected early.
+    // The client is already reading this response, so it is not rejected early.
     let is_lost = is_lost && request.purpose != Purpose::Resume;
     let wait = Duration::from_micros(view.measured_wait_us);
     match wait.checked_sub(region::tolerated_wait(request.priority, is_lost)) {

@@ -1,6 +1,6 @@
 //! The load of one model version on one node: the latest report, plus what this edge has sent there since.
 //!
-//! Load reports come with answers, with answers to probes, and through the control plane. Between two reports this
+//! Load reports come with responses, with responses to probes, and through the control plane. Between two reports this
 //! edge counts its own requests. Otherwise a burst would go to the one node that looked idle last.
 
 use crate::predict::Load;
@@ -33,7 +33,7 @@ pub(crate) struct Signals {
     /// The latest report that came through others.
     pub(crate) reported: Option<LoadReport>,
     begun: Begun,
-    /// This edge's requests there, and the prompt tokens of those whose answers have not begun.
+    /// This edge's requests there, and the prompt tokens of those whose responses have not begun.
     in_flight: u64,
     in_flight_tokens: u64,
 }

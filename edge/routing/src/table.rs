@@ -125,7 +125,7 @@ pub struct Model {
 pub struct Waits {
     /// Until the first token, for all attempts together.
     pub first_token: Duration,
-    /// Between two tokens, while the answer makes no progress.
+    /// Between two tokens, while the response makes no progress.
     pub stall: Duration,
 }
 

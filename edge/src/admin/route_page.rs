@@ -10,7 +10,7 @@ use types::admin::route::{Candidate, Choice, Learned, Pinned, Route, RouteQuery,
 use types::intent::Dialect;
 use types::{ModelName, NodeKey, Priority, TenantName};
 
-/// Why the query has no answer.
+/// Why the query has no response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CannotExplain {
     #[error("this edge has no routing table yet")]

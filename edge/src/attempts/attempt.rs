@@ -1,4 +1,4 @@
-//! One attempt: sends a request to one node and waits for the first event of the answer.
+//! One attempt: sends a request to one node and waits for the first event of the response.
 
 pub(crate) mod pass_through;
 mod server;
@@ -44,17 +44,17 @@ pub(crate) struct Attempt<'a> {
     pub(crate) body: Bytes,
     /// The body is the one that was admitted.
     pub(crate) is_original: bool,
-    /// How often nodes may preempt the answer for requests of a higher class.
+    /// How often nodes may preempt the response for requests of a higher class.
     pub(crate) preemptions_left: u32,
-    /// The position at which this attempt continues the answer of an agent.
+    /// The position at which this attempt continues the response of an agent.
     pub(crate) from: Option<StreamPosition>,
-    /// The answer of a server without an agent that this attempt continues.
+    /// The response of a server without an agent that this attempt continues.
     pub(crate) interrupted: Option<Arc<Interrupted>>,
     /// The unsettled error of an earlier attempt.
     pub(crate) earlier: Option<Box<ServerError>>,
 }
 
-/// An answer that has begun, or continues on another node.
+/// A response that has begun, or continues on another node.
 pub(crate) struct Answering<'a> {
     pub(crate) lease: Lease<'a>,
     /// Has received at least one event.
@@ -63,16 +63,16 @@ pub(crate) struct Answering<'a> {
     pub(crate) start: StreamPosition,
     pub(crate) prompt_tokens: u64,
     pub(crate) exactness: Exactness,
-    /// How long one step of the engine took when the answer began.
+    /// How long one step of the engine took when the response began.
     pub(crate) step: Option<Duration>,
     pub(crate) replica: Option<ReplicaId>,
-    /// For an answer that a server without an agent has begun: which servers can continue it.
+    /// For a response that a server without an agent has begun: which servers can continue it.
     pub(crate) origin: Option<Result<Origin, NotResumable>>,
     /// The client's hints and limits that were lowered or left out.
     pub(crate) adjusted: String,
 }
 
-/// A node's failure to begin an answer.
+/// A node's failure to begin a response.
 pub(crate) struct NodeFailed {
     pub(crate) reason: String,
     /// How far the attempt got.
@@ -108,7 +108,7 @@ pub(crate) enum Rejection {
     Account,
 }
 
-/// Why an attempt ended without an answer.
+/// Why an attempt ended without a response.
 pub(crate) enum Failed {
     Node(Box<NodeFailed>),
     /// The engine refused the request itself. Other engines would refuse it too.
@@ -118,7 +118,7 @@ pub(crate) enum Failed {
     },
 }
 
-/// Facts from the head of an answer.
+/// Facts from the head of a response.
 struct Head {
     queue_us: Option<u64>,
     start: StreamPosition,
@@ -131,7 +131,7 @@ struct Head {
 }
 
 impl<'a> Attempt<'a> {
-    /// Whether the node sends nothing before the whole answer is complete.
+    /// Whether the node sends nothing before the whole response is complete.
     pub(crate) fn is_silent_to_the_end(&self) -> bool {
         !self.admitted.stream && matches!(self.lease.entry.kind, NodeKind::OpenAi(_))
     }

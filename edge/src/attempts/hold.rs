@@ -102,7 +102,7 @@ impl<'a> Attempts<'a> {
     }
 }
 
-/// Half of the timeout of OpenAI's SDKs, which leaves time for the answer.
+/// Half of the timeout of OpenAI's SDKs, which leaves time for the response.
 const BATCH_WAIT_MAX: Duration = Duration::from_secs(300);
 const HEAD_START: Duration = Duration::from_millis(2);
 /// Room can also come from metrics, new servers and the passing of time.

@@ -117,7 +117,7 @@ impl<'a> Lease<'a> {
         }
     }
 
-    /// Returns the lease after a complete answer. Records the load that the node reported last, and keeps the
+    /// Returns the lease after a complete response. Records the load that the node reported last, and keeps the
     /// connection for other requests.
     pub(crate) fn served(mut self, upstream: Upstream, load: Option<LoadFrame>) {
         self.give_back(Outcome::Served);

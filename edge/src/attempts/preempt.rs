@@ -1,5 +1,5 @@
 //! Ends batch requests at servers without an agent when routing preempts them, so that the client notices only a pause.
-//! An answer that has not begun is started over, and a stream is resumed.
+//! A response that has not begun is started over, and a stream is resumed.
 
 use super::Attempts;
 use super::attempt::{Answering, Attempt, Failed};
@@ -10,7 +10,7 @@ use routing::Yields;
 use routing::round::PREEMPTIONS_MAX;
 
 impl<'a> Attempts<'a> {
-    /// Makes an attempt to begin the answer. Returns `None` if it is preempted.
+    /// Makes an attempt to begin the response. Returns `None` if it is preempted.
     pub(super) async fn open_until_preempted(
         &mut self,
         mut attempt: Box<Attempt<'a>>,

@@ -1,4 +1,4 @@
-//! Runs a second attempt beside one that is late. The first answer wins, and the other attempt is dropped.
+//! Runs a second attempt beside one that is late. The first response wins, and the other attempt is dropped.
 
 use super::resume::{QueuePlace, Resumed};
 use super::{Answering, Attempt, Attempts, Failed};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use types::{NodeKey, Priority};
 
 impl<'a> Attempts<'a> {
-    /// Makes an attempt, and a second one if the first is late. `resumed` is the answer to continue, if there is one.
+    /// Makes an attempt, and a second one if the first is late. `resumed` is the response to continue, if there is one.
     pub(super) async fn open(
         &mut self,
         attempt: Box<Attempt<'a>>,
@@ -18,7 +18,7 @@ impl<'a> Attempts<'a> {
     ) -> Result<Box<Answering<'a>>, Failed> {
         let (edge, version) = (self.edge, self.admitted.version);
         if attempt.is_silent_to_the_end() {
-            // It sends nothing before the answer is complete. That says nothing about first tokens, and a second
+            // It sends nothing before the response is complete. That says nothing about first tokens, and a second
             // attempt would take as long, unless the server hangs.
             let opened = self.race(attempt, None, resumed).await;
             // It may have used up the whole time for a first token.

@@ -1,4 +1,4 @@
-//! Continues an answer on another replica after its stream broke, hung or was preempted.
+//! Continues a response on another replica after its stream broke, hung or was preempted.
 
 use super::Attempts;
 use crate::Edge;
@@ -17,7 +17,7 @@ use stock::Transcript;
 use types::intent::Resume;
 use types::{NodeKey, Priority, ReplicaId, ResumeLine, StreamPosition};
 
-/// An answer to continue, in the form that nodes expect.
+/// A response to continue, in the form that nodes expect.
 pub(crate) enum Resumed {
     OnAgent {
         body: Bytes,
@@ -27,14 +27,14 @@ pub(crate) enum Resumed {
     OnServer(Arc<Interrupted>),
 }
 
-/// The answer of a server without an agent, as far as the client has it.
+/// The response of a server without an agent, as far as the client has it.
 pub(crate) struct Interrupted {
     pub(super) origin: Origin,
     pub(super) transcript: Arc<Transcript>,
     pub(super) delivered: Delivered,
 }
 
-/// Why an answer cannot continue on another node.
+/// Why a response cannot continue on another node.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unsaved {
     #[error("the response cannot be resumed: {}", .0.as_str())]
@@ -56,7 +56,7 @@ pub(super) struct QueuePlace<'a> {
 }
 
 impl<'a> Attempts<'a> {
-    /// Reserves space for what another node would need to continue the answer.
+    /// Reserves space for what another node would need to continue the response.
     pub(crate) fn keep(&self) -> Result<Kept, NotResumable> {
         if self.admitted.resume == Resume::Off {
             return Err(NotResumable::Policy);
@@ -72,7 +72,7 @@ impl<'a> Attempts<'a> {
         self.body = Bytes::new();
     }
 
-    /// How often nodes may still preempt the answer. Zero if it could not continue after that.
+    /// How often nodes may still preempt the response. Zero if it could not continue after that.
     pub(super) fn preemptions_left(&self) -> u32 {
         let admitted = self.admitted;
         let is_parsed = !admitted.is_passed_through && admitted.choices <= 1;
@@ -81,7 +81,7 @@ impl<'a> Attempts<'a> {
         if may { PREEMPTIONS_MAX.saturating_sub(self.preemptions) } else { 0 }
     }
 
-    /// The round that continues an answer which `node` or its `replica` lost.
+    /// The round that continues a response which `node` or its `replica` lost.
     pub(crate) fn resume_round(
         &self,
         progress: &Progress,
@@ -93,8 +93,8 @@ impl<'a> Attempts<'a> {
         for_its_family(round, progress)
     }
 
-    /// The round that continues a preempted answer. It does not use the resume budget or the queue for broken streams:
-    /// slots limit how many such answers there are, and they wait behind the requests of higher classes.
+    /// The round that continues a preempted response. It does not use the resume budget or the queue for broken
+    /// streams: slots limit how many such responses there are, and they wait behind the requests of higher classes.
     pub(crate) fn preempted_round(&mut self, progress: &Progress) -> Round {
         self.preemptions += 1;
         self.edge.metrics.preempted.inc();
@@ -102,7 +102,7 @@ impl<'a> Attempts<'a> {
         for_its_family(round, progress)
     }
 
-    /// Makes the attempts of a round until a node continues the answer.
+    /// Makes the attempts of a round until a node continues the response.
     pub(crate) async fn resume(
         &mut self,
         round: Round,
@@ -216,8 +216,8 @@ fn for_its_family(round: Round, progress: &Progress) -> Round {
     }
 }
 
-/// The prompt and the answer so far, as the node counted them. An estimate from the length of the body would let padded
-/// requests spend the budget of all others.
+/// The prompt and the response so far, as the node counted them. An estimate from the length of the body would let
+/// padded requests spend the budget of all others.
 fn tokens(progress: &Progress) -> u64 {
     let Delivered { prompt_tokens, completion_tokens, .. } = progress.delivered();
     prompt_tokens.saturating_add(completion_tokens)

@@ -1,9 +1,9 @@
-//! Decides how long a stream may be silent before another node is asked to continue the answer.
+//! Decides how long a stream may be silent before another node is asked to continue the response.
 //!
 //! An engine that hangs sends nothing, but neither does one that computes a long prompt between two steps. So each
 //! stream is compared to its own rhythm. The old stream stays open beside the new one, and the first to send an event
-//! carries the answer. A false alarm costs the computation of one prompt, and makes the next alarm of this stream come
-//! later.
+//! carries the response. A false alarm costs the computation of one prompt, and makes the next alarm of this stream
+//! come later.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ impl StallTimeout {
     }
 
     /// The silence after which another node is asked. `step` is the duration of one step at the node. Of `stall_max`,
-    /// the longest time that the answer may stand still, half is left for the other node, until there were too many
+    /// the longest time that the response may stand still, half is left for the other node, until there were too many
     /// false alarms.
     pub(crate) fn silence_max(&self, step: Option<Duration>, stall_max: Duration) -> Duration {
         let beyond = |usual: Duration, times: u32| usual + (times * usual).max(EXTRA_MIN);

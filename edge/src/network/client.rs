@@ -1,4 +1,4 @@
-//! One request of a client, and the answer to it.
+//! One request of a client, and the response to it.
 
 mod in_place;
 
@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-/// The client left before its answer was complete.
+/// The client left before its response was complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ClientGone;
 
@@ -52,7 +52,7 @@ pub(crate) struct Client {
     sent: Pace,
     /// Set after an error in the body: it is unknown where the next request begins.
     lost_track: bool,
-    /// The headers about the client's limits, which are sent with the head of the answer.
+    /// The headers about the client's limits, which are sent with the head of the response.
     rate_limits: HeaderMap,
 }
 
@@ -66,11 +66,11 @@ struct Pace {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// No part of the answer has been sent.
+    /// No part of the response has been sent.
     Asked,
     Answering,
     Answered,
-    /// The answer is incomplete.
+    /// The response is incomplete.
     Broken,
 }
 
@@ -95,12 +95,12 @@ impl Client {
         self.session
     }
 
-    /// The bytes of the answer so far.
+    /// The bytes of the response so far.
     pub(crate) fn bytes_sent(&self) -> u64 {
         self.sent.bytes
     }
 
-    /// Sends what is left of the client's limits with the head of the answer.
+    /// Sends what is left of the client's limits with the head of the response.
     pub(crate) fn tell_limits(&mut self, limits: HeaderMap) {
         self.rate_limits = limits;
     }
@@ -131,7 +131,7 @@ impl Client {
         self.address
     }
 
-    /// Adds a header to the answer, whatever that will be.
+    /// Adds a header to the response, whatever that will be.
     pub(crate) fn add_header(&mut self, name: &'static str, value: &str) {
         self.more_headers.push((name, ours(value)));
     }
@@ -175,7 +175,7 @@ impl Client {
         }
     }
 
-    /// Whether the head of the answer has been sent, so that its status can no longer change.
+    /// Whether the head of the response has been sent, so that its status can no longer change.
     pub(crate) fn has_begun(&self) -> bool {
         self.state != State::Asked
     }
@@ -202,7 +202,7 @@ impl Client {
         self.session.is_body_done()
     }
 
-    /// Returns the next part of the body, or `None` at its end. After an error, the connection ends with the answer.
+    /// Returns the next part of the body, or `None` at its end. After an error, the connection ends with the response.
     pub(crate) async fn read_body(&mut self) -> Result<Option<Bytes>, BodyError> {
         if self.has_sent_all() {
             return Ok(None);
@@ -234,7 +234,7 @@ impl Client {
         ClientGone
     }
 
-    /// Sends a complete answer, with `more` than the usual headers.
+    /// Sends a complete response, with `more` than the usual headers.
     pub(crate) async fn answer_json(
         &mut self,
         status: u16,
@@ -270,7 +270,7 @@ impl Client {
         self.write(body, true).await
     }
 
-    /// Sends the head of an answer that is passed through.
+    /// Sends the head of a response that is passed through.
     pub(crate) async fn begin(
         &mut self,
         status: u16,
@@ -283,7 +283,7 @@ impl Client {
             headers.insert(header::CONTENT_TYPE, content_type.parse().expect("it was a header value before"));
         }
         if status == 204 {
-            // Such an answer has no body and must not have a length: RFC 9110, 8.6 and RFC 9112, 6.1.
+            // Such a response has no body and must not have a length: RFC 9110, 8.6 and RFC 9112, 6.1.
         } else if let Some(length) = length {
             headers.insert(header::CONTENT_LENGTH, length.into());
         } else {
@@ -338,7 +338,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sends an error if the answer has not begun. Otherwise the answer stays incomplete.
+    /// Sends an error if the response has not begun. Otherwise the response stays incomplete.
     pub(super) async fn refuse_after_panic(&mut self) {
         if self.state == State::Asked {
             self.session.set_keepalive(None);
@@ -425,7 +425,7 @@ fn ours(value: &str) -> HeaderValue {
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const EVENTS: (&str, &str) = ("content-type", "text/event-stream");
-/// nginx holds answers back otherwise.
+/// nginx holds responses back otherwise.
 const UNBUFFERED: (&str, &str) = ("x-accel-buffering", "no");
 const JSON: (&str, &str) = ("content-type", "application/json");
 /// The same as in `Socket`, for clients that read nothing.

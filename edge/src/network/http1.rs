@@ -64,7 +64,7 @@ async fn serve_one<A: Answer>(
     let mut session = client.into_session();
     if !reusable {
         session.shutdown().await;
-        // If the connection closed at once, a reset because of unread bytes could overtake the answer.
+        // If the connection closed at once, a reset because of unread bytes could overtake the response.
         sleep(UNREAD_MAX).await;
         return None;
     }
@@ -149,7 +149,7 @@ async fn refuse<T>(mut stream: Stream, status: &str, message: &str, code: &str) 
 }
 
 /// Ends a connection whose request was refused before its body was complete. Unread bytes cause a reset, which could
-/// destroy the answer. So this reads and ignores some of the body, for a bounded time and number of bytes.
+/// destroy the response. So this reads and ignores some of the body, for a bounded time and number of bytes.
 async fn linger(mut session: Box<ServerSession>) {
     session.shutdown().await;
     let swallow = async {
@@ -165,7 +165,7 @@ async fn linger(mut session: Box<ServerSession>) {
 const TOO_LARGE: &str = "431 Request Header Fields Too Large";
 const PARSE_MAX: Duration = Duration::from_millis(500);
 const DRAIN_GRACE: Duration = Duration::from_secs(1);
-/// Enough for the answer to arrive.
+/// Enough for the response to arrive.
 const UNREAD_MAX: Duration = Duration::from_millis(500);
 const LINGER_MAX: Duration = Duration::from_secs(2);
 /// A little more than the largest body that the edge accepts.

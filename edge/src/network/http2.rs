@@ -84,7 +84,7 @@ pub(super) async fn serve<A: Answer>(listener: &Arc<Listener<A>>, stream: Stream
     }
 }
 
-/// Returns whether the answer was completed.
+/// Returns whether the response was completed.
 async fn answer<A: Answer>(listener: &Listener<A>, session: HttpSession) -> bool {
     let mut client = Client::new(Box::new(ServerSession::new_http2(session)), None);
     let whole = listener.answer(&mut client).await;
@@ -99,7 +99,7 @@ async fn answer<A: Answer>(listener: &Listener<A>, session: HttpSession) -> bool
 }
 
 /// Reads the rest of a body whose request has already been answered. HTTP/2 allows a reset instead, but curl 7.88 of
-/// Debian 12 then loses most answers. The rest is bounded. If there is more, the answer has arrived long before the
+/// Debian 12 then loses most responses. The rest is bounded. If there is more, the response has arrived long before the
 /// reset.
 async fn linger(session: &mut ServerSession) {
     let swallow = async {

@@ -175,7 +175,7 @@ impl<A: Answer> Listener<A> {
         Some(())
     }
 
-    /// Answers one request. Returns false if the connection must end, because the answer may be incomplete.
+    /// Answers one request. Returns false if the connection must end, because the response may be incomplete.
     pub(super) async fn answer(&self, client: &mut Client) -> bool {
         client.find_address(&self.balancers);
         let _in_flight = self.metrics.requests_in_flight.guard();

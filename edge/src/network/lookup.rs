@@ -18,7 +18,7 @@ struct State {
     began: Option<Instant>,
     /// The resolver may hang, and each lookup takes a thread.
     is_running: bool,
-    /// The last answer, and when it was asked for.
+    /// The last response, and when it was asked for.
     resolved: Option<(Vec<IpAddr>, Instant)>,
 }
 

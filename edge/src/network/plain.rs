@@ -57,14 +57,14 @@ struct Idle {
     since: Instant,
 }
 
-/// A request whose answer has begun. If it is dropped early, its connection closes, which tells an HTTP/1.1 server to
+/// A request whose response has begun. If it is dropped early, its connection closes, which tells an HTTP/1.1 server to
 /// stop.
 pub(super) struct Exchange {
     server: Arc<Server>,
     connection: Box<Connection>,
     status: u16,
     framing: Framing,
-    /// Whether the server keeps the connection open after this answer.
+    /// Whether the server keeps the connection open after this response.
     keeps: bool,
     /// For a body that is compressed, although no request asks for that.
     unpacker: Option<Box<MultiGzDecoder<Vec<u8>>>>,
@@ -101,7 +101,7 @@ impl Plain {
         self.servers.store(Arc::new(servers));
     }
 
-    /// Sends a request and waits for the head of the answer.
+    /// Sends a request and waits for the head of the response.
     pub(super) async fn send(
         &self,
         (url, config): (&BaseUrl, &OpenAiServer),
@@ -229,10 +229,10 @@ fn fixed_headers(url: &BaseUrl, key: Option<&ServerKey>) -> String {
     format!("host: {host}\r\nuser-agent: rhumb\r\naccept: */*\r\naccept-encoding: identity\r\n{key}")
 }
 
-/// Why a request got no answer.
+/// Why a request got no response.
 struct Unanswered {
     error: UpstreamError,
-    /// Whether any byte of an answer was received.
+    /// Whether any byte of a response was received.
     has_reply: bool,
 }
 
@@ -250,8 +250,8 @@ async fn exchange(
     connection.write_head(server.url.path(), method, path, fixed, headers, body.iter().map(Bytes::len).sum());
     let head = match connection.write(body).await {
         Ok(()) => connection.read_head().await,
-        // A server that refuses a request early stops reading, so its answer counts more than the failed write. An
-        // answer that comes much later is ignored, because it would be based on half a request.
+        // A server that refuses a request early stops reading, so its response counts more than the failed write. A
+        // response that comes much later is ignored, because it would be based on half a request.
         Err(unwritten) => match timeout(EARLY_RESPONSE_TIMEOUT, connection.read_head()).await {
             Ok(Ok(head)) if head.status != 200 => Ok(ResponseHead { keeps: false, ..head }),
             _ => Err(unwritten.into()),
@@ -315,7 +315,7 @@ impl Exchange {
         self.connection.close();
     }
 
-    /// Keeps the connection for the next request, if the answer has ended or ends soon.
+    /// Keeps the connection for the next request, if the response has ended or ends soon.
     pub(super) fn release(mut self) {
         match self.rest().now_or_never() {
             Some(true) => self.keep(),
@@ -329,14 +329,14 @@ impl Exchange {
         }
     }
 
-    /// Reads to the end of the answer. Returns false if there is more data, or if the connection cannot be kept.
+    /// Reads to the end of the response. Returns false if there is more data, or if the connection cannot be kept.
     async fn rest(&mut self) -> bool {
         self.keeps && matches!(self.read().await, Ok(None))
     }
 
     fn keep(self) {
         let Self { server, mut connection, keeps, .. } = self;
-        // If there are bytes after the end of the answer, the connection cannot be trusted.
+        // If there are bytes after the end of the response, the connection cannot be trusted.
         if keeps && !connection.has_unread() {
             connection.forget();
             server.put_idle(connection);

@@ -1,4 +1,4 @@
-//! Separates the body of an HTTP/1.1 answer from its framing, and finds its end. Pure.
+//! Separates the body of an HTTP/1.1 response from its framing, and finds its end. Pure.
 
 use std::ops::Range;
 

@@ -1,7 +1,7 @@
-//! One HTTP/1.1 connection to a server without an agent. It writes head and body together, and reads answers without
+//! One HTTP/1.1 connection to a server without an agent. It writes head and body together, and reads responses without
 //! copying them.
 //!
-//! These servers are not trusted: the size of their answers is bounded, and ambiguous framing is refused.
+//! These servers are not trusted: the size of their responses is bounded, and ambiguous framing is refused.
 
 use super::plain_body::{BadFraming, Framing, Step};
 use super::upstream::UpstreamError;
@@ -24,7 +24,7 @@ pub(super) struct Connection {
     stream: Stream,
     pub(super) peer: IpAddr,
     pub(super) opened: Instant,
-    /// The head of the answer, then the part of its body that has been received.
+    /// The head of the response, then the part of its body that has been received.
     read: Vec<u8>,
     head_bytes: usize,
     /// The end of the bytes in `read` that have been used.
@@ -38,7 +38,7 @@ pub(super) enum Stream {
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// Why the answer of a server is invalid.
+/// Why the response of a server is invalid.
 #[derive(Debug, thiserror::Error)]
 enum BadResponse {
     #[error("the response headers are larger than {HEAD_BYTES_MAX} bytes")]
@@ -53,7 +53,7 @@ enum BadResponse {
     Encoding(String),
 }
 
-/// The content of an answer's head.
+/// The content of a response's head.
 pub(super) struct ResponseHead {
     pub(super) status: u16,
     pub(super) framing: Framing,
@@ -126,7 +126,7 @@ impl Connection {
         std::str::from_utf8(found.value).ok()
     }
 
-    /// Whether any byte of an answer was received.
+    /// Whether any byte of a response was received.
     pub(super) fn has_reply(&self) -> bool {
         !self.read.is_empty()
     }
@@ -145,12 +145,12 @@ impl Connection {
         socket2::SockRef::from(tcp).shutdown(std::net::Shutdown::Both).ok();
     }
 
-    /// Whether the connection is still open, and has received nothing since the last answer.
+    /// Whether the connection is still open, and has received nothing since the last response.
     pub(super) fn is_alive(&mut self) -> bool {
         self.stream.read(&mut [0]).now_or_never().is_none()
     }
 
-    /// Prepares for the next request. Frees memory that was needed only for a large answer.
+    /// Prepares for the next request. Frees memory that was needed only for a large response.
     pub(super) fn forget(&mut self) {
         self.read.clear();
         self.read.shrink_to(READ_BYTES);

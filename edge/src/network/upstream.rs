@@ -1,4 +1,4 @@
-//! Sends requests to nodes, and reads the answers event by event.
+//! Sends requests to nodes, and reads the responses event by event.
 
 use super::agents::{Agents, Opened};
 use super::plain::{self, Plain};
@@ -23,8 +23,8 @@ pub(crate) struct Upstreams {
     agents: Agents,
 }
 
-/// A request whose answer has begun. Dropping it resets the stream or closes its connection, so that the node stops
-/// working on the answer.
+/// A request whose response has begun. Dropping it resets the stream or closes its connection, so that the node stops
+/// working on the response.
 pub(crate) struct Upstream {
     way: Way,
     framer: Framer,
@@ -40,7 +40,7 @@ enum Way {
 /// An error of either protocol.
 pub(super) type Cause = Box<dyn std::error::Error + Send + Sync>;
 
-/// Why a request got no answer, or why its stream broke.
+/// Why a request got no response, or why its stream broke.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UpstreamError {
     #[error("cannot connect")]
@@ -102,7 +102,7 @@ impl Upstreams {
         &self.agents.tunnels
     }
 
-    /// Sends a request, whose body may be in several slices, and waits for the head of the answer.
+    /// Sends a request, whose body may be in several slices, and waits for the head of the response.
     pub(crate) async fn send(
         &self,
         node: &Node,
@@ -126,8 +126,8 @@ impl Upstreams {
         Ok(Upstream { way: Way::Plain(sent), framer: Framer::default() })
     }
 
-    /// Sends a request to a server that an agent hosts. The agent passes request and answer on as they are, or says why
-    /// it cannot.
+    /// Sends a request to a server that an agent hosts. The agent passes request and response on as they are, or says
+    /// why it cannot.
     async fn send_via_agent(
         &self,
         node: &Node,
@@ -226,7 +226,7 @@ async fn exchange(
 ) -> Result<(), Box<pingora_core::Error>> {
     session.write_request_header(Box::new(head), false)?;
     let Err(unwritten) = write(session, body).await else { return session.read_response_header().await };
-    // A node that refuses a request early stops reading, so its answer counts more than the failed write. An answer
+    // A node that refuses a request early stops reading, so its response counts more than the failed write. A response
     // that comes much later is ignored, because it would be based on half a request.
     match timeout(EARLY_RESPONSE_TIMEOUT, session.read_response_header()).await {
         Ok(Ok(())) if session.response_header().is_some_and(|head| head.status != 200) => Ok(()),
@@ -292,7 +292,7 @@ impl Upstream {
         Ok(true)
     }
 
-    /// Returns the next bytes of an answer that is passed through, or `None` at its regular end.
+    /// Returns the next bytes of a response that is passed through, or `None` at its regular end.
     pub(crate) async fn read_part(&mut self) -> Result<Option<Bytes>, UpstreamError> {
         loop {
             let part = match &mut self.way {
@@ -309,7 +309,7 @@ impl Upstream {
         &mut self.framer
     }
 
-    /// Reads the next bytes of an answer that is not a stream. Returns false at its end.
+    /// Reads the next bytes of a response that is not a stream. Returns false at its end.
     pub(crate) async fn read_more(&mut self, into: &mut Vec<u8>) -> Result<bool, UpstreamError> {
         match &mut self.way {
             Way::Agent(session) => match read(session).await? {
@@ -324,7 +324,7 @@ impl Upstream {
         Ok(true)
     }
 
-    /// Reads an answer that is not a stream. Returns `None` if it is longer than `bytes_max`.
+    /// Reads a response that is not a stream. Returns `None` if it is longer than `bytes_max`.
     pub(crate) async fn read_all(
         &mut self,
         bytes_max: usize,

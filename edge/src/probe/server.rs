@@ -62,7 +62,7 @@ impl ServerProbe<'_> {
                     detail: format!("its API is at {url}/v1"),
                 });
             }
-            // Some servers have no list of models. An answer that says so is enough.
+            // Some servers have no list of models. A response that says so is enough.
             404 | 405 => None,
             401 | 403 if stock::condition::lacks_permission(&body) => None,
             429 => self.server.run().map(|run| run.listing.clone()),
@@ -126,7 +126,7 @@ impl ServerProbe<'_> {
         Ok(self.server.facts().listed(run.listing.clone()))
     }
 
-    /// Returns false if the server was asked and gave no clear answer.
+    /// Returns false if the server was asked and gave no clear response.
     async fn identify(self, run: &Run) -> bool {
         let is_unknown = self.server.config.dialect == Dialect::Auto && run.listing.may_be_ollama();
         if is_unknown && self.server.facts().is_ollama.is_none() {
@@ -138,7 +138,7 @@ impl ServerProbe<'_> {
         true
     }
 
-    /// Asks for one token, and keeps what the first answer shows. Does nothing if that would load a model.
+    /// Asks for one token, and keeps what the first response shows. Does nothing if that would load a model.
     pub(crate) async fn test(self, run: &Run) {
         let request = run.listing.model_to_test(self.server.served_names()).map(SelfTest::request);
         let (path, body) = match request {
@@ -159,7 +159,7 @@ impl ServerProbe<'_> {
         run.self_test.get_or_init(|| SelfTest::from_response(status, &response));
     }
 
-    /// Returns the answer if its status is 200.
+    /// Returns the response if its status is 200.
     pub(crate) async fn post(self, path: &'static str, body: String) -> Option<Vec<u8>> {
         let (status, response) = self.fetch(path, Some(body), RESPONSE_TIMEOUT).await.ok()?;
         (status == 200).then(|| response.into())

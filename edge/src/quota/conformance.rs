@@ -262,7 +262,7 @@ async fn small_limits_together_admit_what_each_allows() {
     let limits = [requests(30, 60), slots, tokens(15_000, 60)];
     for kind in KINDS.iter().copied() {
         let Some((mut world, _servers)) = world(kind, 11, 3, 2, &limits).await else { return };
-        // Three at a time, each of them before the answer to the one before.
+        // Three at a time, each of them before the response to the one before.
         for request in 0..60 {
             let needs = vec![(UNIT, UNIT), (UNIT, 0), (units(500), units(400))];
             let at = SECOND * 10 + SECOND * 7 * (request / 3) + SECOND / 40 * (request % 3);

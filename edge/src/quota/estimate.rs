@@ -12,7 +12,7 @@ pub(crate) struct Estimates(Mutex<BTreeMap<ModelVersion, Estimate>>);
 struct Estimate {
     /// Tokens of the prompt per 1,024 bytes of the body. Nine of ten requests have fewer.
     prompt_per_kib: u64,
-    /// Tokens of an answer whose client set no maximum. Nine of ten answers have fewer.
+    /// Tokens of a response whose client set no maximum. Nine of ten responses have fewer.
     output: u64,
     /// Tokens of a usual prompt per MiB of the body, for each magnitude of its size; 0 if unknown. A short body is mostly
     /// JSON, a long one mostly text.

@@ -103,7 +103,7 @@ const REQUESTS: &[&str] =
     &["x-ratelimit-limit-requests", "x-ratelimit-remaining-requests", "x-ratelimit-reset-requests"];
 const TOKENS: &[&str] =
     &["x-ratelimit-limit-tokens", "x-ratelimit-remaining-tokens", "x-ratelimit-reset-tokens"];
-/// Enough for all headers of an answer: six for limits, length, date, connection and others.
+/// Enough for all headers of a response: six for limits, length, date, connection and others.
 const HEADERS_USUAL: usize = 12;
 
 #[cfg(test)]

@@ -246,7 +246,7 @@ impl Redis {
         Ok(operations)
     }
 
-    /// Applies the server's answer. `None` means that the claim has all its credit.
+    /// Applies the server's response. `None` means that the claim has all its credit.
     fn end(&self, claim: &Claim<'_>, sent: &[Operation], reply: &Reply, at: Conditions) -> Option<Denied> {
         let mut buckets = claim.quota.buckets();
         let shared = claim.charges.iter().enumerate().filter(|(_, charge)| charge.spec.can_be_shared());

@@ -35,7 +35,7 @@ pub(crate) struct Used {
 }
 
 /// Reserves what a request is expected to use, or says which limit has no room for it. It waits only for the
-/// allocator's answer.
+/// allocator's response.
 pub(crate) async fn reserve(
     quotas: &Quotas,
     clock: &Clock,

@@ -1,4 +1,4 @@
-//! Why the handling of a request ends before its answer does.
+//! Why the handling of a request ends before its response does.
 
 use crate::network::client::{BodyError, ClientGone};
 use crate::refusal::Refusal;
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 pub(crate) enum Stop {
     Refused(Refusal),
-    /// The engine refused the request; its answer is passed on unchanged.
+    /// The engine refused the request; its response is passed on unchanged.
     Engine {
         status: u16,
         body: Bytes,

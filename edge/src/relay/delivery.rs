@@ -1,8 +1,8 @@
-//! Delivers an answer that has begun, and continues it on another stream if the first one is lost.
+//! Delivers a response that has begun, and continues it on another stream if the first one is lost.
 //!
 //! A stream is lost when it breaks. If it only hangs, it races against a second stream, and the first to send an event
-//! carries the answer. Streams are never mixed: events are taken over as a whole, and the next stream continues exactly
-//! after the last one.
+//! carries the response. Streams are never mixed: events are taken over as a whole, and the next stream continues
+//! exactly after the last one.
 
 use crate::alarm::Alarm;
 use crate::attempts::Attempts;
@@ -37,7 +37,7 @@ pub(crate) struct Delivery<'a, 'b> {
     gaps: Option<Histogram>,
 }
 
-/// Why an answer that had begun cannot be completed.
+/// Why a response that had begun cannot be completed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Lost {
     #[error("{broke}; {unsaved}")]
@@ -51,11 +51,11 @@ pub(crate) enum Lost {
     Unfit(#[from] BrokenResponse),
 }
 
-/// The result of waiting for more of the answer.
+/// The result of waiting for more of the response.
 enum Next<'a> {
     Events,
     Broke(StreamError),
-    /// Another stream continues the answer.
+    /// Another stream continues the response.
     Resumed(Box<Answering<'a>>),
     Unsaved(StreamError, Unsaved),
     Stalled,
@@ -100,12 +100,12 @@ impl<'a, 'b> Delivery<'a, 'b> {
         &mut self.progress
     }
 
-    /// Where the answer comes from.
+    /// Where the response comes from.
     pub(crate) fn node(&self) -> &NodeKey {
         &self.answering.lease.node
     }
 
-    /// Waits for more of the answer, from any stream.
+    /// Waits for more of the response, from any stream.
     pub(crate) async fn advance(&mut self) -> Result<(), Lost> {
         // Starts here and not after the last event: a client that reads slowly does not make the node silent.
         self.waiting_since = Instant::now();
@@ -173,7 +173,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
         }
     }
 
-    /// Ends the request at the node, and returns the complete answer.
+    /// Ends the request at the node, and returns the complete response.
     pub(crate) fn served(self) -> Progress {
         let Answering { mut lease, stream, .. } = *self.answering;
         lease.observed.iter_mut().for_each(|observed| observed.completed(&self.progress));
@@ -181,7 +181,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
             let load = stream.last_load();
             lease.served(stream.into_upstream(), load);
         } else {
-            // The answer was completed without the end of this stream.
+            // The response was completed without the end of this stream.
             lease.end(Outcome::Unknown);
         }
         self.progress
@@ -201,7 +201,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
             Err(error) => Next::Broke(error),
         };
         if progress.has_finished() || progress.kept().is_err() {
-            // Either only the end of the stream is missing, or the answer cannot continue elsewhere anyway.
+            // Either only the end of the stream is missing, or the response cannot continue elsewhere anyway.
             let silence_max = if progress.has_finished() { FINISH_MAX } else { stall_max };
             return tokio::select! {
                 biased;
@@ -258,7 +258,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
                     return Next::Resumed(answering);
                 }
                 (Err(unsaved), Some(broke)) => return Next::Unsaved(broke, unsaved),
-                // No other node can continue the answer, but the old stream still may.
+                // No other node can continue the response, but the old stream still may.
                 (Err(_), None) => stall_timeout.false_alarm(),
             }
             // The cause of the alarm persists, and a resume can fail at once, so this pause is needed.
@@ -355,14 +355,14 @@ fn broken(decision: &Decision, lease: &mut Lease<'_>, progress: &Progress, broke
 /// Frees what was kept for a resume.
 fn not_resumable(attempts: &mut Attempts<'_>, reason: NotResumable) {
     attempts.edge.metrics.not_resumable.with_label_values(&[reason.as_str()]).inc();
-    // A whole answer may still be started over.
+    // A whole response may still be started over.
     if attempts.admitted.stream {
         attempts.forget_body();
     }
 }
 
 impl Lost {
-    /// Whether an answer may be started over if the client has received nothing of it yet.
+    /// Whether a response may be started over if the client has received nothing of it yet.
     pub(crate) fn may_restart(&self) -> bool {
         match self {
             Self::Unsaved { unsaved, .. } => match unsaved {

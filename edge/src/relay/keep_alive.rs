@@ -1,6 +1,6 @@
 //! Sends comments to clients that wait for a stream, so that proxies do not close the idle connection.
 //!
-//! The head of an answer is normally sent with its first event, so that a request that fails before gets an error
+//! The head of a response is normally sent with its first event, so that a request that fails before gets an error
 //! status. If the first event takes longer than the interval, the client gets the head and a comment, and another
 //! comment after each further interval without an event. If all attempts fail after that, the error is sent as an
 //! event.
@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(crate) struct KeepAlive {
-    /// `None` if nothing can be sent before the answer.
+    /// `None` if nothing can be sent before the response.
     interval: Option<Duration>,
     request_id: String,
     /// When something was last sent, or when the wait began.
@@ -29,7 +29,7 @@ impl KeepAlive {
         Self { interval: Some(interval), request_id: request_id.to_owned(), ..Self::for_whole() }
     }
 
-    /// For a whole answer, nothing can be sent before it.
+    /// For a whole response, nothing can be sent before it.
     pub(crate) fn for_whole() -> Self {
         Self { interval: None, request_id: String::new(), since: Instant::now(), alarm: Alarm::default() }
     }

@@ -1,4 +1,4 @@
-//! Relays pass-through answers to the client. The edge only reads their usage, and estimates one that is missing.
+//! Relays pass-through responses to the client. The edge only reads their usage, and estimates one that is missing.
 
 use super::fix_version;
 use crate::Edge;
@@ -24,7 +24,7 @@ use routing::Outcome;
 use std::pin::pin;
 use stock::response::{with_model, with_prompt_tokens};
 
-/// Relays a pass-through answer to the client.
+/// Relays a pass-through response to the client.
 pub(crate) async fn relay_pass_through(
     edge: &Edge,
     recipient: &mut Recipient<'_>,
@@ -35,7 +35,7 @@ pub(crate) async fn relay_pass_through(
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     let mut attempts = Attempts::new(edge, admitted, decision, body).within(RESPONSE_TIMEOUT);
-    // No comments can be sent before an answer of unknown format.
+    // No comments can be sent before a response of unknown format.
     let mut keep_alive = KeepAlive::for_whole();
     let begun = keep_alive.during(recipient, Box::pin(attempts.begin_pass_through(request))).await?;
     record.attempted(attempts.count(), attempts.node());
@@ -86,7 +86,7 @@ pub(crate) async fn relay_pass_through(
     }
     recipient.begin(status, content_type.as_deref(), length, record.request_id()).await?;
     loop {
-        // Recorded before the write, so that a client that never reads the last byte still pays for the answer.
+        // Recorded before the write, so that a client that never reads the last byte still pays for the response.
         if !is_refusal {
             record.delivered(delivered(&meter), Ended::ClientGone);
         }
@@ -104,7 +104,7 @@ pub(crate) async fn relay_pass_through(
                     // The blank line ends an incomplete event.
                     recipient.end_events(b"\n\n".to_vec(), &cut_off().to_json()).await?;
                 }
-                // Other formats have no place for an error. The missing end shows the client that the answer is
+                // Other formats have no place for an error. The missing end shows the client that the response is
                 // incomplete.
                 return Ok(());
             }
@@ -145,7 +145,7 @@ fn delivered(meter: &Meter) -> Delivered {
     }
 }
 
-/// A longer answer is no error, and is not parsed.
+/// A longer response is no error, and is not parsed.
 const ERROR_BYTES_MAX: usize = 16 << 10;
-/// The endpoints whose answers have a `usage` with `prompt_tokens`.
+/// The endpoints whose responses have a `usage` with `prompt_tokens`.
 const WITH_PROMPT_TOKENS: [&str; 2] = ["/v1/embeddings", "/v1/rerank"];

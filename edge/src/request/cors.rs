@@ -3,7 +3,7 @@
 use crate::network::client::Client;
 use crate::refusal::stop::Stop;
 
-/// Adds the headers for the page's origin to the answer. Returns true if the request was only a browser's question
+/// Adds the headers for the page's origin to the response. Returns true if the request was only a browser's question
 /// before the real one, and has been answered.
 pub(crate) async fn allow(origins: &[String], client: &mut Client, request_id: &str) -> Result<bool, Stop> {
     client.add_header("vary", "origin");

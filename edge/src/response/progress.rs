@@ -1,4 +1,4 @@
-//! The answer that the client gets, assembled from one or more streams.
+//! The response that the client gets, assembled from one or more streams.
 
 use crate::outcome::NotResumable;
 use crate::response::resume_buffer::Kept;
@@ -24,14 +24,14 @@ pub(crate) struct Progress {
     is_output_estimated: bool,
     cached_tokens: u64,
     witness: Option<u64>,
-    /// What another node would need to continue the answer.
+    /// What another node would need to continue the response.
     kept: Result<Kept, NotResumable>,
     /// For a server without an agent, `kept` only reserves the memory of this.
     transcript: Option<Box<KeptTranscript>>,
     form: Form,
     /// The chunk with the first `finish_reason`.
     finish: Option<Vec<u8>>,
-    /// Whether the answer is complete after that chunk, so that the edge can write the rest itself.
+    /// Whether the response is complete after that chunk, so that the edge can write the rest itself.
     finishes_alone: bool,
     has_usage: bool,
     /// False for servers without an agent, whose streams come with the usage that is billed.
@@ -46,7 +46,7 @@ struct KeptTranscript {
     reserved_bytes: usize,
 }
 
-/// The server without an agent that began an answer.
+/// The server without an agent that began a response.
 #[derive(Debug, Clone)]
 pub(crate) struct Origin {
     pub(crate) run: Arc<Run>,
@@ -60,7 +60,7 @@ pub(crate) struct Delivered {
     pub(crate) prompt_tokens: u64,
     /// No server has counted the tokens of the prompt.
     pub(crate) is_prompt_estimated: bool,
-    /// The same for the tokens of the answer.
+    /// The same for the tokens of the response.
     pub(crate) is_output_estimated: bool,
     /// Prompt tokens that the engine reports as cached.
     pub(crate) cached_tokens: u64,
@@ -70,7 +70,7 @@ pub(crate) struct Delivered {
     pub(crate) joins: Joins,
 }
 
-/// How often an answer was resumed, and how long the client had to wait for that.
+/// How often a response was resumed, and how long the client had to wait for that.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Joins {
     pub(crate) count: u32,
@@ -81,7 +81,7 @@ pub(crate) struct Joins {
     pub(crate) expected_gap: Duration,
 }
 
-/// Whether a resumed answer has the same tokens as the original would have had.
+/// Whether a resumed response has the same tokens as the original would have had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exactness {
     /// The tokens so far are proven to be the same, and the engines are configured alike.
@@ -90,13 +90,13 @@ pub(crate) enum Exactness {
     Approximate,
 }
 
-/// The form in which the client gets the answer.
+/// The form in which the client gets the response.
 enum Form {
     /// A stream. Holds the events that wait to be written.
     Events(Vec<u8>),
-    /// A whole answer, assembled from events.
+    /// A whole response, assembled from events.
     Whole(Box<Assembler>),
-    /// A whole answer that the server sent as such.
+    /// A whole response that the server sent as such.
     Json(Vec<u8>),
 }
 
@@ -129,7 +129,7 @@ impl Progress {
         }
     }
 
-    /// Assembles a whole answer from events.
+    /// Assembles a whole response from events.
     pub(crate) fn whole(
         endpoint: Endpoint,
         start: StreamPosition,
@@ -140,13 +140,13 @@ impl Progress {
         Self { form, ..Self::streamed(endpoint, false, start, prompt_tokens, kept) }
     }
 
-    /// Passes on a whole answer that the server sends as such.
+    /// Passes on a whole response that the server sends as such.
     pub(crate) fn json(endpoint: Endpoint, start: StreamPosition, prompt_tokens: u64) -> Self {
         let form = Form::Json(Vec::new());
         Self { form, ..Self::streamed(endpoint, false, start, prompt_tokens, Err(NotResumable::Plain)) }
     }
 
-    /// Makes this the answer of a server without an agent. With an `origin`, another server can continue it.
+    /// Makes this the response of a server without an agent. With an `origin`, another server can continue it.
     pub(crate) fn on_server(self, origin: Option<Origin>) -> Self {
         let kept = |origin| {
             Box::new(KeptTranscript { origin, transcript: Transcript::default(), reserved_bytes: 0 })
@@ -159,13 +159,13 @@ impl Progress {
         }
     }
 
-    /// Sets whether the edge can complete the answer itself after a `finish_reason`. This needs a single choice from a
-    /// known engine: with several choices, the others may still continue, and other servers may send a reason early.
+    /// Sets whether the edge can complete the response itself after a `finish_reason`. This needs a single choice from
+    /// a known engine: with several choices, the others may still continue, and other servers may send a reason early.
     pub(crate) fn finishing_alone(self, finishes_alone: bool) -> Self {
         Self { finishes_alone, ..self }
     }
 
-    /// Adds events from a stream. Returns the reason if the answer can no longer be resumed because of them.
+    /// Adds events from a stream. Returns the reason if the response can no longer be resumed because of them.
     pub(crate) fn take(&mut self, batch: Batch) -> Result<Option<NotResumable>, BrokenResponse> {
         let Batch {
             position,
@@ -225,7 +225,7 @@ impl Progress {
         if transcript.is_complete() { Ok(()) } else { Err(NotResumable::Plain) }
     }
 
-    /// What a server without an agent needs to continue the answer.
+    /// What a server without an agent needs to continue the response.
     pub(crate) fn transcript(&self) -> Option<(&Origin, &Transcript)> {
         self.transcript.as_ref().map(|kept| (&kept.origin, &kept.transcript))
     }
@@ -234,7 +234,7 @@ impl Progress {
         self.transcript.as_mut().map(|kept| &mut kept.transcript)
     }
 
-    /// Records that another stream continues the answer.
+    /// Records that another stream continues the response.
     pub(crate) fn joined(
         &mut self,
         start: StreamPosition,
@@ -250,7 +250,8 @@ impl Progress {
         self.joins.expected_gap = expected;
     }
 
-    /// Completes the answer after its last token. The edge can write the usage and `[DONE]` itself if they are missing.
+    /// Completes the response after its last token. The edge can write the usage and `[DONE]` itself if they are
+    /// missing.
     pub(crate) fn finish(&mut self) {
         let is_owed = self.include_usage && !self.has_usage && self.writes_usage;
         if let (true, Form::Events(events), Some(finish)) = (is_owed, &mut self.form, &self.finish) {
@@ -273,7 +274,7 @@ impl Progress {
         self.is_complete = true;
     }
 
-    /// Whether the last token has arrived, so that the edge can complete the answer without an engine.
+    /// Whether the last token has arrived, so that the edge can complete the response without an engine.
     pub(crate) fn has_finished(&self) -> bool {
         self.finishes_alone && self.finish.is_some()
     }
@@ -332,7 +333,7 @@ impl Progress {
         }
     }
 
-    /// The JSON of the whole answer.
+    /// The JSON of the whole response.
     pub(crate) fn into_whole(self) -> Result<Vec<u8>, BrokenResponse> {
         let usage = Usage::new(self.prompt_tokens, self.position.position());
         match self.form {
@@ -359,7 +360,7 @@ pub(crate) fn data_of(events: &[u8]) -> impl Iterator<Item = &[u8]> {
     lines.filter_map(|line| line.strip_prefix(b"data: "))
 }
 
-/// Marks the last chunk, because the answer may differ from the original after a resume.
+/// Marks the last chunk, because the response may differ from the original after a resume.
 fn mark_approximate(events: &mut Vec<u8>) {
     if let Some(end) = events.len().checked_sub(b"}\n\n".len()).filter(|end| events[*end..] == *b"}\n\n") {
         events.truncate(end);
@@ -368,7 +369,7 @@ fn mark_approximate(events: &mut Vec<u8>) {
     }
 }
 
-/// A chunk with the usage and the id of the answer. Returns `None` if the chunk before it cannot be parsed.
+/// A chunk with the usage and the id of the response. Returns `None` if the chunk before it cannot be parsed.
 fn usage_chunk(endpoint: Endpoint, finish: &[u8], usage: Usage) -> Option<Vec<u8>> {
     #[derive(Deserialize)]
     struct Named<'a> {

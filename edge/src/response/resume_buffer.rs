@@ -25,7 +25,7 @@ pub(crate) struct Kept {
     held: usize,
 }
 
-/// The buffer has no space for the stream, or the answer is too long to be resumed.
+/// The buffer has no space for the stream, or the response is too long to be resumed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Full;
 
@@ -109,9 +109,9 @@ fn bytes_of(id: u32) -> impl Iterator<Item = u8> {
 
 /// Set if the next byte belongs to the same id.
 const MORE: u8 = 1 << 7;
-/// Ten thousand streams with prompts of 8 KiB and answers of 2,000 tokens use a quarter of this.
+/// Ten thousand streams with prompts of 8 KiB and responses of 2,000 tokens use a quarter of this.
 pub(crate) const RESUME_BYTES_MAX: usize = 512 << 20;
-/// About 200 tokens. Most short answers fit into one block, and long ones waste little of their last.
+/// About 200 tokens. Most short responses fit into one block, and long ones waste little of their last.
 const BLOCK_BYTES: usize = 512;
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! Reads the answer of one attempt. Agents annotate their streams: each event has an id that proves that it continues
-//! the answer. The annotations are checked and removed here. Servers without an agent send a plain stream or a whole
-//! answer.
+//! Reads the response of one attempt. Agents annotate their streams: each event has an id that proves that it continues
+//! the response. The annotations are checked and removed here. Servers without an agent send a plain stream or a whole
+//! response.
 
 use crate::network::upstream::{Upstream, UpstreamError};
 use crate::servers::{Pausing, Server};
@@ -36,7 +36,7 @@ enum Kind {
     Proven,
     /// A stream from a server without an agent.
     Events(Box<Response>),
-    /// A whole answer from such a server, as far as it has arrived.
+    /// A whole response from such a server, as far as it has arrived.
     Json(Box<Response>, Vec<u8>),
 }
 
@@ -83,7 +83,7 @@ pub(crate) enum StreamError {
 }
 
 impl StreamError {
-    /// Whether the node itself reported the failure. Another replica of the node may then continue the answer.
+    /// Whether the node itself reported the failure. Another replica of the node may then continue the response.
     pub(crate) fn is_from_node(&self) -> bool {
         match self {
             Self::Upstream(error) => error.is_from_node(),
@@ -92,7 +92,7 @@ impl StreamError {
         }
     }
 
-    /// Whether a healthy node preempted the answer for a request of a higher class.
+    /// Whether a healthy node preempted the response for a request of a higher class.
     pub(crate) fn is_preemption(&self) -> bool {
         matches!(self, Self::Reported(Failure::Preempted))
     }
@@ -162,7 +162,7 @@ impl Stream {
         stream
     }
 
-    /// The position at which the answer begins or continues.
+    /// The position at which the response begins or continues.
     pub(crate) fn start(&self) -> StreamPosition {
         self.start
     }
@@ -194,7 +194,7 @@ impl Stream {
         error
     }
 
-    /// Whether the end of the answer has been read.
+    /// Whether the end of the response has been read.
     pub(crate) fn is_done(&self) -> bool {
         self.is_done
     }
@@ -204,7 +204,7 @@ impl Stream {
         self.last_load
     }
 
-    /// Returns the events since the last call, and adds them to the transcript if the answer has one.
+    /// Returns the events since the last call, and adds them to the transcript if the response has one.
     pub(crate) fn take(&mut self, transcript: Option<&mut Transcript>) -> Batch {
         if let Kind::Events(response) = &mut self.kind {
             response.commit(transcript);

@@ -13,7 +13,7 @@ use types::{TenantName, UnixMs};
 pub(crate) struct TenantQuota {
     /// Boxed, because a tree node has room for eleven, and most tenants have two.
     buckets: Mutex<BTreeMap<Scope, Box<Bucket>>>,
-    /// Notified when the answer to an ask arrives.
+    /// Notified when the response to an ask arrives.
     pub(crate) answered: Notify,
 }
 

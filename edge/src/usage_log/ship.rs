@@ -1,9 +1,9 @@
 //! Sends closed usage records to the ledger, which counts each exactly once, however often it is sent.
 //!
-//! The ledger tracks how far it has counted each log and says so in every answer; that alone decides what is sent next.
-//! The log releases a record only once the ledger and every export have it.
+//! The ledger tracks how far it has counted each log and says so in every response; that alone decides what is sent
+//! next. The log releases a record only once the ledger and every export have it.
 //!
-//! | Answer | What follows |
+//! | Response | What follows |
 //! |---|---|
 //! | none | the next voter, after a longer pause each time; everything waits on disk |
 //! | applied, repeated | continue with the next record |
@@ -75,7 +75,7 @@ struct Shipper {
 struct Ledger {
     sender: RollUpSender,
     is_answering: bool,
-    /// No roll-up is sent before, since the last one had no answer.
+    /// No roll-up is sent before, since the last one had no response.
     not_before: Instant,
 }
 

@@ -16,7 +16,7 @@ pub(crate) struct Editor {
     engine: Engine,
     added: Added,
     start: Start,
-    /// The fields that name the answer in its first stream. Clients expect them in all chunks.
+    /// The fields that name the response in its first stream. Clients expect them in all chunks.
     names: Vec<(&'static str, String)>,
     /// The name to put into each chunk.
     pub(crate) model: Option<String>,
@@ -34,16 +34,16 @@ pub(crate) struct Editor {
 /// How the stream relates to what the client has.
 #[derive(Debug)]
 pub(crate) enum Start {
-    /// It begins the answer.
+    /// It begins the response.
     First,
-    /// It begins the answer again.
+    /// It begins the response again.
     Replay(Replay),
-    /// It is a completion whose prompt ends with `kept` ids of the answer. `unsent` is the part of their text that the
-    /// client lacks.
+    /// It is a completion whose prompt ends with `kept` ids of the response. `unsent` is the part of their text that
+    /// the client lacks.
     ByIds { kept: usize, unsent: String, is_chat: bool },
 }
 
-/// What a choice adds to the answer.
+/// What a choice adds to the response.
 #[derive(PartialEq)]
 enum News {
     Nothing,
@@ -144,7 +144,7 @@ impl Editor {
         self.prompt_tokens
     }
 
-    /// The tokens of the answer so far, if the engine reports each of them. llama.cpp leaves out those without text.
+    /// The tokens of the response so far, if the engine reports each of them. llama.cpp leaves out those without text.
     pub(crate) fn completion_tokens(&self) -> Option<u64> {
         Some(self.part.position() as u64).filter(|tokens| *tokens > 0 && self.engine == Engine::Vllm)
     }
@@ -289,7 +289,7 @@ impl Editor {
         Ok(())
     }
 
-    /// The server that continues an answer counts the ids so far as part of the prompt.
+    /// The server that continues a response counts the ids so far as part of the prompt.
     fn correct_usage(&self, chunk: &mut Object<'_>) {
         let (Start::ByIds { kept, .. }, Some(mut usage)) = (&self.start, chunk.get::<Object<'_>>("usage"))
         else {

@@ -23,8 +23,8 @@
 //! 2. [`editor`] removes them from each [`chunk`] again, and adds the chunk to a [`transcript`]. [`pattern`] does the
 //!    same faster for most chunks, and [`prompt_ids`] for the first.
 //! 3. After a break, [`resume`] makes a request from the transcript with which another server continues.
-//! 4. Where that would change the answer, the other server starts over, and [`replay`] checks and skips what the client
-//!    already has.
+//! 4. Where that would change the response, the other server starts over, and [`replay`] checks and skips what the
+//!    client already has.
 
 pub mod adapt;
 pub mod checkup;

@@ -1,4 +1,4 @@
-//! Reads a server's answer to `GET /v1/models`: which engine it is, and what it serves.
+//! Reads a server's response to `GET /v1/models`: which engine it is, and what it serves.
 
 use crate::json::Object;
 use crate::sleep::Residence;
@@ -24,7 +24,7 @@ pub struct ListedModel {
     pub parent: Option<String>,
     /// Only for the models of llama.cpp's router, which loads them on demand.
     pub residence: Option<Residence>,
-    /// The most tokens that prompt and answer may have together.
+    /// The most tokens that prompt and output may have together.
     pub context: Option<u64>,
     /// A hash of the engine and of all that it says about the weights. Engines report no digest of them.
     pub weights: u64,
@@ -95,7 +95,7 @@ impl Listing {
         (self.engine == Some(Engine::Sglang)).then(adapter).flatten().map_or(name, |model| &model.name)
     }
 
-    /// The hash of the weights behind `name`, if the engine is one whose answers can be continued.
+    /// The hash of the weights behind `name`, if the engine is one whose responses can be continued.
     pub fn weights(&self, name: &str) -> Option<u64> {
         self.engine.and(self.model(name)).map(|model| model.weights)
     }

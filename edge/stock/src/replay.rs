@@ -1,4 +1,4 @@
-//! Compares an answer that was started over with what the client already has, id by id and byte by byte.
+//! Compares a response that was started over with what the client already has, id by id and byte by byte.
 //!
 //! The two servers may group their tokens into different chunks, so chunks are not compared.
 

@@ -29,7 +29,7 @@ pub(crate) struct EngineCall<'a> {
     pub(crate) editor: Box<Editor>,
 }
 
-/// Why no other server could continue an answer.
+/// Why no other server could continue a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Obstacle {
     /// The server is not a known engine, or the response is not a stream.
@@ -59,7 +59,7 @@ impl<'a> Request<'a> {
         Self { engine, endpoint, body, added: Added { ids, usage } }
     }
 
-    /// The call that begins the answer.
+    /// The call that begins the response.
     pub(crate) fn begin(self) -> EngineCall<'a> {
         EngineCall { endpoint: self.endpoint, editor: Box::new(self.editor()), body: self.body }
     }

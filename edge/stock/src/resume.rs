@@ -1,8 +1,8 @@
-//! Makes the request with which another server continues an answer.
+//! Makes the request with which another server continues a response.
 //!
-//! The cheap way is a completion whose prompt ends with the ids of the answer so far. It is right only if the engine
-//! keeps no other state of an answer than its tokens. Grammars, parsers and random number generators are such state; then
-//! the answer is replayed from its start.
+//! The cheap way is a completion whose prompt ends with the ids of the response so far. It is right only if the engine
+//! keeps no other state of a response than its tokens. Grammars, parsers and random number generators are such state;
+//! then the response is replayed from its start.
 
 use crate::editor::Start;
 use crate::json::{Object, to_json};
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use types::Engine;
 
-/// Where an answer is continued.
+/// Where a response is continued.
 struct Cut {
     /// The number of its ids that become part of the prompt.
     kept: usize,
@@ -28,13 +28,13 @@ pub fn can_pause(engine: Engine, endpoint: Endpoint, body: &[u8]) -> bool {
 }
 
 impl<'a> Request<'a> {
-    /// The call that starts the answer over. Its editor checks and skips what the client has.
+    /// The call that starts the response over. Its editor checks and skips what the client has.
     pub(crate) fn replay(self, transcript: &Transcript) -> EngineCall<'a> {
         let editor = self.editor().resuming(transcript, Start::Replay(Replay::from_transcript(transcript)));
         EngineCall { editor: Box::new(editor), ..self.begin() }
     }
 
-    /// Whether the answer certainly cannot be continued by ids.
+    /// Whether the response certainly cannot be continued by ids.
     fn needs_replay(&self, transcript: &Transcript) -> bool {
         self.has_state() || !transcript.is_plain_ids()
     }
@@ -62,8 +62,8 @@ impl<'a> Request<'a> {
         has_state || STATEFUL.iter().any(|name| body.is_set(name)) || hides_text
     }
 
-    /// The call that continues the answer by its ids, or `None` if it has to be replayed. `context` is the model's
-    /// context length. `post` sends a body to a path of the new server, and returns the answer if its status is 200.
+    /// The call that continues the response by its ids, or `None` if it has to be replayed. `context` is the model's
+    /// context length. `post` sends a body to a path of the new server, and returns the response if its status is 200.
     pub(crate) async fn by_ids<Reply: Future<Output = Option<Vec<u8>>>>(
         &self,
         transcript: &Transcript,
@@ -140,7 +140,7 @@ impl<'a> Request<'a> {
         None
     }
 
-    /// The most tokens that the whole answer may have.
+    /// The most tokens that the whole response may have.
     fn limit(&self) -> Option<u64> {
         let names = LIMITS.iter().filter(|name| match self.engine {
             Engine::Vllm if self.endpoint == Endpoint::Completions => **name == "max_tokens",
@@ -169,7 +169,7 @@ impl<'a> Request<'a> {
     }
 }
 
-/// The text in an answer of `/detokenize` or `/apply-template`.
+/// The text in a response of `/detokenize` or `/apply-template`.
 fn text_of(reply: &[u8]) -> Option<String> {
     let reply: Object<'_> = serde_json::from_slice(reply).ok()?;
     reply.get("prompt").or_else(|| reply.get("content"))
@@ -180,7 +180,7 @@ fn ends_inside(text: &str, stop: &str) -> bool {
     stop.char_indices().skip(1).take(text.len()).any(|(at, _)| text.ends_with(&stop[..at]))
 }
 
-/// Fields with which an engine treats the answer so far differently from the prompt.
+/// Fields with which an engine treats the response so far differently from the prompt.
 const STATEFUL: &[&str] = &[
     "bad_words",
     "echo",
@@ -219,7 +219,7 @@ const FOR_THE_PROMPT: &[&str] = &[
     "top_logprobs",
     "truncate_prompt_tokens",
 ];
-/// Names for the length of an answer. The first one that an engine knows counts.
+/// Names for the length of a response. The first one that an engine knows counts.
 const LIMITS: &[&str] = &["n_predict", "max_completion_tokens", "max_tokens"];
 /// The length of a completion of vLLM without `max_tokens`.
 const COMPLETION_TOKENS: u64 = 16;

@@ -1,5 +1,5 @@
-//! A request for one token. Its answer shows that an engine generates, how it is configured, and whether it accepts the
-//! fields that edges add.
+//! A request for one token. Its response shows that an engine generates, how it is configured, and whether it accepts
+//! the fields that edges add.
 
 use crate::json::Object;
 use serde_json::json;

@@ -52,7 +52,7 @@ impl Pace {
     }
 }
 
-/// Reads llama.cpp's answer to `GET /props`.
+/// Reads llama.cpp's response to `GET /props`.
 pub fn is_asleep(props: &[u8]) -> bool {
     serde_json::from_slice(props).is_ok_and(|props: Object<'_>| props.is_set("is_sleeping"))
 }

@@ -1,16 +1,16 @@
-//! What a client has received of an answer: all that another server needs to continue it.
+//! What a client has received of a response: all that another server needs to continue it.
 
 use crate::prompt_ids::PromptIds;
 use std::collections::BTreeMap;
 
-/// An answer from its start, or the part of it that some chunks have added.
+/// A response from its start, or the part of it that some chunks have added.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Transcript {
-    /// The fields that name the answer in each chunk, as JSON.
+    /// The fields that name the response in each chunk, as JSON.
     pub(crate) names: Vec<(&'static str, String)>,
     /// Empty if the engine does not report the ids of the prompt.
     pub(crate) prompt: PromptIds,
-    /// The position of the first of `ids` in the answer.
+    /// The position of the first of `ids` in the response.
     from: usize,
     pub(crate) ids: Vec<u32>,
     pub(crate) content: String,
@@ -33,7 +33,7 @@ pub(crate) enum Channel {
     ToolArguments(u32),
 }
 
-/// A position from which an answer might be continued.
+/// A position from which a response might be continued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) ids: usize,
@@ -47,7 +47,7 @@ impl Transcript {
         Self { from, ..Self::default() }
     }
 
-    /// The number of ids from the start of the answer to the end of this part.
+    /// The number of ids from the start of the response to the end of this part.
     pub(crate) fn position(&self) -> usize {
         self.from + self.ids.len()
     }
@@ -63,7 +63,7 @@ impl Transcript {
 
     /// Moves the contents of `part` here, and leaves it ready for the next chunks.
     pub(crate) fn append(&mut self, part: &mut Self) {
-        // A server that continues an answer generates the last ids again if their text was not delivered.
+        // A server that continues a response generates the last ids again if their text was not delivered.
         self.ids.truncate(part.from);
         self.ids.extend_from_slice(&part.ids);
         self.content += &part.content;
@@ -109,5 +109,5 @@ impl Transcript {
     }
 }
 
-/// Enough for more than a hundred tool calls in one answer.
+/// Enough for more than a hundred tool calls in one response.
 const CHANNELS_MAX: usize = 256;

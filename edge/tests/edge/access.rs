@@ -29,7 +29,7 @@ pub async fn client_of(request_id: &str) -> String {
     line_of(request_id).await["client"].clone()
 }
 
-/// Waits for the line of a request, which may be written a little after the answer.
+/// Waits for the line of a request, which may be written a little after the response.
 pub async fn line_of(request_id: &str) -> Fields {
     let line = async || LINES.get().unwrap().lock().unwrap().get(request_id).cloned();
     eventually_within("the access log has the line", SOON, line).await

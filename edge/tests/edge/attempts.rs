@@ -147,7 +147,7 @@ async fn a_request_is_cancelled_when_its_client_leaves() {
     tokio::time::timeout(SOON, left).await.expect("the node was told").unwrap();
 }
 
-/// A world whose edge has seen enough answers to know which one is late.
+/// A world whose edge has seen enough responses to know which one is late.
 async fn with_known_latency() -> World {
     let world = World::start().await;
     for _ in 0..30 {
@@ -220,7 +220,7 @@ async fn retries_after_computed_prompts_have_a_budget() {
     assert!(retried >= 64, "{retried}");
 }
 
-/// An answer with two choices cannot be resumed, so it is restarted.
+/// A response with two choices cannot be resumed, so it is restarted.
 #[tokio::test(flavor = "multi_thread")]
 async fn restarts_of_whole_responses_use_the_same_budget() {
     let world = World::start().await;

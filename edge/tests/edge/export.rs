@@ -9,7 +9,7 @@ use std::path::Path;
 use usage::Item;
 use usage::export::{RawRecords, Row, Store};
 
-/// Settings to export to a folder of this world.
+/// Settings to export to a directory of this world.
 pub fn exporting(dir: &Path) -> UsageFile {
     let url = format!("file://{}", dir.join("raw").display());
     UsageFile { export: Some(ExportFile { url }), ..UsageFile::default() }

@@ -61,7 +61,7 @@ pub fn world(near: &Node, far: &Node) -> Vec<Resource> {
     let mut resources = vec![
         region("us-east", 39.0, -77.5),
         // On the other side of the Earth, so that the near node is preferred even if a busy machine delays its first
-        // answers.
+        // responses.
         region("eu-west", -39.0, 102.5),
         zone("us-east"),
         zone("eu-west"),

@@ -104,7 +104,7 @@ async fn a_refusal_after_a_comment_is_an_event_of_the_stream() {
     world.until_metric(r#"rhumb_edge_requests_total{outcome="refused"}"#, |count| count == 2.0).await;
 }
 
-/// Waits for the first comment, calls `happens`, and returns the rest of the answer.
+/// Waits for the first comment, calls `happens`, and returns the rest of the response.
 async fn commented(world: &World, tenant: &str, happens: impl Fn()) -> Got {
     let (status, headers, mut response) = world.begin(tenant, STREAM).await;
     assert_eq!((status, next(&mut response).await.as_str()), (200, COMMENT));

@@ -27,7 +27,7 @@ fn place(resources: &mut Vec<Resource>, resource: Resource) {
     resources.push(resource);
 }
 
-/// The time until a request has its whole answer, which must have no error.
+/// The time until a request has its whole response, which must have no error.
 async fn time_of(world: &World, options: &str) -> Duration {
     let began = Instant::now();
     let got = got(world.begin("anyone", options).await, || {}).await;

@@ -50,9 +50,9 @@ pub enum Act {
     WaitAfter(usize),
     /// Sends a head, then events of a kilobyte for as long as the edge reads them.
     Endless,
-    /// Sends a head and one such event, then ends the stream without `[DONE]`, also when it resumes an answer.
+    /// Sends a head and one such event, then ends the stream without `[DONE]`, also when it resumes a response.
     OneMore,
-    /// Sends this answer, part by part. If it `breaks`, it waits for [`Node::go_on`] and is then cut off.
+    /// Sends this response, part by part. If it `breaks`, it waits for [`Node::go_on`] and is then cut off.
     Respond {
         status: u16,
         content_type: &'static str,
@@ -61,7 +61,7 @@ pub enum Act {
     },
     /// Sends a head with an impossible number of prompt tokens.
     Lie,
-    /// Serves, but with other tokens for the prompt than the node that began the answer.
+    /// Serves, but with other tokens for the prompt than the node that began the response.
     ServeOther,
     /// Sends nothing before [`Node::go_on`], then does another act, like a node with a queue.
     Later(Box<Act>),
@@ -91,13 +91,13 @@ struct Stage {
     load: String,
     probed: Notify,
     answers_probes: AtomicBool,
-    /// Bytes sent in endless answers.
+    /// Bytes sent in endless responses.
     sent: AtomicUsize,
     /// The client certificate of each connection, in DER.
     certificates: Mutex<Vec<Vec<u8>>>,
 }
 
-/// The tokens of every answer, and their text.
+/// The tokens of every response, and their text.
 pub const TEXTS: [&str; 3] = ["one ", "two ", "three"];
 
 impl Node {
@@ -262,7 +262,7 @@ fn whole(text: String) -> Body {
     Full::from(text).map_err(|never| match never {}).boxed()
 }
 
-/// Reports when the rest of an answer is dropped.
+/// Reports when the rest of a response is dropped.
 struct Wanted(Arc<Stage>);
 
 impl Drop for Wanted {
@@ -312,7 +312,7 @@ fn parts_of(stage: &Arc<Stage>, parts: &[&'static [u8]], breaks: bool) -> Body {
     BodyExt::boxed(StreamBody::new(UnboundedReceiverStream::new(frames)))
 }
 
-/// The events of an answer from a position on, each in its own frame, without `[DONE]`.
+/// The events of a response from a position on, each in its own frame, without `[DONE]`.
 fn frames(act: &Act, mut position: StreamPosition, usage: bool) -> Vec<Frame<Bytes>> {
     let begun = position.position() as usize;
     let mut frames = Vec::new();

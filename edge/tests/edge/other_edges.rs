@@ -39,7 +39,7 @@ async fn any_edge_explains_a_request_of_another() {
     let (world, _second, second) = two_edges(Vec::new()).await;
     let got = world.ask(r#", "stream":true"#).await;
     let path = format!("/requests/{}", got.headers["x-request-id"].to_str().unwrap());
-    // The client may have its answer a moment before the edge has recorded the end.
+    // The client may have its response a moment before the edge has recorded the end.
     let has_ended = |told: &Got| told.status != 200 || !json(&told.body)["ended"].is_null();
     let told = eventually_within("the end is recorded", SOON, async || {
         Some(page(second, &path).await).filter(has_ended)
@@ -75,7 +75,7 @@ async fn unreachable_edges_are_named() {
     assert!(message.contains(&gone.to_string()) && message.contains(&hangs.to_string()), "{message}");
     assert!(!message.contains(&world.file().admin.to_string()), "it answered: {message}");
 
-    // Silent edges do not delay an answer that another edge has.
+    // Silent edges do not delay a response that another edge has.
     let got = world.ask("").await;
     let path = format!("/requests/{}", got.headers["x-request-id"].to_str().unwrap());
     let asked = std::time::Instant::now();

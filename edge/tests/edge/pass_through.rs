@@ -1,4 +1,4 @@
-//! Pass-through endpoints, whose requests and answers the edge does not read.
+//! Pass-through endpoints, whose requests and responses the edge does not read.
 
 use crate::attempts::until_no_retry_is_left;
 use crate::node::Act;
@@ -33,7 +33,7 @@ async fn requests_and_responses_are_passed_through_unchanged() {
     }
 }
 
-/// Before the first byte of an answer, another node can take over unnoticed.
+/// Before the first byte of a response, another node can take over unnoticed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failure_before_the_first_byte_is_invisible() {
     let world = World::start().await;

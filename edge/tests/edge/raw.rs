@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// One answer.
+/// One response.
 #[derive(Debug)]
 pub struct Response {
     pub status: u16,
@@ -63,7 +63,7 @@ impl Connection {
         self.response().await
     }
 
-    /// Reads the next answer. Fails if the connection ends before it is complete.
+    /// Reads the next response. Fails if the connection ends before it is complete.
     pub async fn response(&mut self) -> io::Result<Response> {
         let end = loop {
             if let Some(at) = self.ahead.windows(4).position(|bytes| bytes == b"\r\n\r\n") {

@@ -28,7 +28,7 @@ async fn reset(body: &mut SendStream<Bytes>) -> Reason {
     timeout(SOON, poll_fn(|cx| body.poll_reset(cx))).await.expect("reset soon").unwrap()
 }
 
-/// curl 7.88 discards the answer if the stream is reset, even with `NO_ERROR`.
+/// curl 7.88 discards the response if the stream is reset, even with `NO_ERROR`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_h2_body_of_normal_size_may_be_sent_to_its_end() {
     let world = World::start().await;

@@ -21,7 +21,7 @@ fn deaths(events: usize) -> Vec<Act> {
     deaths
 }
 
-/// The answer without a failure. Resumed streams must equal it, except for the comment about the resume.
+/// The response without a failure. Resumed streams must equal it, except for the comment about the resume.
 async fn undisturbed(world: &World, options: &str) -> String {
     world.near.will([]);
     let got = world.ask(options).await;
@@ -244,7 +244,7 @@ async fn a_hanging_resume_is_replaced_as_soon_as_a_node_is_available() {
     assert_eq!(got(response, || {}).await.body.replace(EXACT, ""), wanted);
 }
 
-/// The first resume is only slow. It still completes the answer, and the second one is cancelled.
+/// The first resume is only slow. It still completes the response, and the second one is cancelled.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_of_two_resumes_may_win() {
     let world = World::start().await;
@@ -336,7 +336,7 @@ async fn without_resume_a_client_gets_an_error_or_a_new_response() {
         !world.near.seen()[0].headers.contains_key(header::YIELDS),
         "a stream that cannot be resumed must not be preempted"
     );
-    // A whole answer can be restarted, since the client has received nothing.
+    // A whole response can be restarted, since the client has received nothing.
     world.near.will([Act::EndAfter(1)]);
     let got = world.ask_as("off", "").await;
     assert!(got.status == 200 && got.body.contains(&TEXTS.concat()), "{got:?}");

@@ -119,7 +119,7 @@ impl Reply {
         Self { bytes: bytes.into(), rest: None, then: Then::Close }
     }
 
-    /// A whole answer with a length.
+    /// A whole response with a length.
     pub fn json(status: u16, headers: &str, body: &str) -> Self {
         let length = body.len();
         let head = format!("HTTP/1.1 {status} X\r\n{headers}content-length: {length}\r\n\r\n{body}");

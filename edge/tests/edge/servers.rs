@@ -153,7 +153,7 @@ async fn a_whole_response_is_not_changed() {
     assert_eq!((got.status, got.body.as_str()), (200, odd));
     assert_eq!(server.seen()[0].body, body(""));
     assert_eq!(tokens(&world).await, ("3".to_owned(), "2".to_owned()));
-    // This answer has no length: it ends with the connection.
+    // This response has no length: it ends with the connection.
     server.will([Reply::raw(format!("HTTP/1.0 200 OK\r\n\r\n{odd}"))]);
     assert_eq!(world.ask("").await.body, odd);
     assert!(world.far.seen().is_empty());

@@ -264,7 +264,7 @@ async fn a_stopping_edge_is_unready_before_it_refuses_connections() {
     eventually("its port closes", async || TcpStream::connect(world.edge).await.is_err()).await;
     let noticed = began.elapsed();
     assert!(noticed >= Duration::from_secs(2), "{noticed:?}");
-    // Open connections still get an answer to their next request.
+    // Open connections still get a response to their next request.
     for kept in [&mut connection, &mut idle] {
         let response = kept.ask(&request("")).await.unwrap();
         assert!(response.status == 200 && response.closes(), "{response:?}");

@@ -39,7 +39,7 @@ pub struct Running {
     pub shutdown: DropGuard,
 }
 
-/// The answer that a client got.
+/// The response that a client got.
 #[derive(Debug)]
 pub struct Got {
     pub status: u16,
@@ -289,7 +289,7 @@ impl World {
         exchange(self.edge, request).await
     }
 
-    /// Sends a chat request and reads only the head of the answer. Dropping the body cancels the request.
+    /// Sends a chat request and reads only the head of the response. Dropping the body cancels the request.
     pub async fn begin(&self, tenant: &str, options: &str) -> Response {
         let request = hyper::Request::post("/v1/chat/completions")
             .header("host", "test")
@@ -319,7 +319,7 @@ pub async fn page(admin: SocketAddr, path: &str) -> Got {
     got(exchange(admin, request).await, || {}).await
 }
 
-/// Reads an answer to its end, and calls `heard` for each part.
+/// Reads a response to its end, and calls `heard` for each part.
 pub async fn got((status, headers, mut body): Response, heard: impl Fn()) -> Got {
     let mut got = Got { status, headers, body: String::new(), whole: false };
     loop {

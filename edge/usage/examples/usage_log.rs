@@ -1,8 +1,8 @@
 //! Measures the usage log: `cargo run --release -p rhumb-usage --example usage_log -- DIR`. DIR selects the disk.
 //!
 //! On a shared machine with 2 cores and a virtual disk that syncs in 0.1 ms, begin and close take 0.15 µs (p50) and 2.5
-//! µs (p99), and progress takes 20 ns. A record takes 316 bytes on disk, and 190 more if its answer begins between two
-//! syncs.
+//! µs (p99), and progress takes 20 ns. A record takes 316 bytes on disk, and 190 more if its response begins between
+//! two syncs.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a tool for people at a terminal")]
 

@@ -1,5 +1,5 @@
-//! Exports raw records as Parquet files to an object store, with one folder per hour, or as messages to a Kafka topic
-//! (feature `kafka`).
+//! Exports raw records as Parquet files to an object store, with one directory per hour, or as messages to a Kafka
+//! topic (feature `kafka`).
 //!
 //! ```text
 //! UsageLog ── closed_after ──▶ Exporter ── at the end of an hour, or if many wait ──▶ Files ── put ──▶ stored

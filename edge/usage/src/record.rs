@@ -36,7 +36,7 @@ pub struct Record {
     /// Tokens that were delivered to the client.
     pub completion_tokens: u64,
     pub outcome: Outcome,
-    /// How often another node continued the answer.
+    /// How often another node continued the response.
     pub resumed: u32,
     /// The price when the request was admitted.
     pub price: Option<Price>,
@@ -82,9 +82,9 @@ pub struct Closed {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Outcome {
-    /// The client received the whole answer.
+    /// The client received the whole response.
     Complete,
-    /// The answer was interrupted and could not be resumed.
+    /// The response was interrupted and could not be resumed.
     CutOff,
     /// The client disconnected before the end.
     ClientGone,

@@ -1,7 +1,7 @@
-//! Makes the manifest of a folder of files in the format of transformers.
+//! Makes the manifest of a directory of files in the format of transformers.
 //!
-//! Equal files give an equal manifest on every host, whatever the folder's name and other content. So `manifest.json`
-//! need not be written: it can always be computed again.
+//! Equal files give an equal manifest on every host, whatever the directory's name and other content. So
+//! `manifest.json` need not be written: it can always be computed again.
 
 use engine::manifest::{self, Manifest, ReadError, VerifyError};
 use engine::model::config::{self, ConfigError, GENERATION};
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use types::intent::ModelFile;
 use weights::Digests;
 
-/// Why the engine cannot run the model in a folder.
+/// Why the engine cannot run the model in a directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
     #[error(
@@ -42,7 +42,8 @@ pub enum DirectoryError {
     Verify(#[from] VerifyError),
 }
 
-/// Reads the folder's `manifest.json`, or computes it from the files. In both cases the files are checked against it.
+/// Reads the directory's `manifest.json`, or computes it from the files. In both cases the files are checked against
+/// it.
 pub fn manifest(directory: &Path, digests: &Digests) -> Result<Manifest, DirectoryError> {
     if !directory.join(manifest::FILE_NAME).exists() {
         return described(directory, digests);
@@ -62,7 +63,7 @@ pub fn manifest(directory: &Path, digests: &Digests) -> Result<Manifest, Directo
     Ok(manifest)
 }
 
-/// All files that an engine needs to arrive at this manifest in another folder.
+/// All files that an engine needs to arrive at this manifest in another directory.
 pub fn listed(directory: &Path, manifest: &Manifest) -> io::Result<BTreeMap<String, ModelFile>> {
     let describing =
         match (directory.join(manifest::FILE_NAME).exists(), manifest.files.contains_key(WEIGHTS)) {
@@ -164,7 +165,7 @@ pub fn parts(index: &[u8]) -> Result<BTreeSet<String>, String> {
 
 pub const CONFIG: &str = "config.json";
 pub const NEEDED: [&str; 3] = [CONFIG, "tokenizer.json", "tokenizer_config.json"];
-/// Optional, but they change answers.
+/// Optional, but they change responses.
 pub const OPTIONAL: [&str; 2] = [GENERATION, "chat_template.jinja"];
 pub const WEIGHTS: &str = "model.safetensors";
 pub const INDEX: &str = "model.safetensors.index.json";
@@ -195,7 +196,7 @@ mod tests {
         assert_eq!((found.context_length, found.dtype.as_str()), (16, "float32"));
         assert!(!names_a_model(&found) && !found.files.contains_key("README.md"));
 
-        // The manifest can be written to the folder, and is then checked.
+        // The manifest can be written to the directory, and is then checked.
         std::fs::write(other.join(manifest::FILE_NAME), found.canonical()).unwrap();
         assert_eq!(manifest_in(&other).unwrap(), found);
         std::fs::write(other.join("tokenizer.json"), "{} ").unwrap();

@@ -32,7 +32,7 @@ struct Fetch<'a> {
     commit: String,
 }
 
-/// Returns the folder with the model's files, and the model pinned to its commit.
+/// Returns the directory with the model's files, and the model pinned to its commit.
 pub async fn fetch(
     model: &HubModel,
     settings: &Settings,

@@ -1,7 +1,7 @@
 //! Finds the model that a user names, and downloads it if needed, so that an engine can run it.
 //!
-//! In reading order: [`source`] parses a folder or a name on Hugging Face; [`hub`] downloads a name into the cache;
-//! [`directory`] makes the manifest of a folder; [`download`] shows the progress.
+//! In reading order: [`source`] parses a directory or a name on Hugging Face; [`hub`] downloads a name into the cache;
+//! [`directory`] makes the manifest of a directory; [`download`] shows the progress.
 //! One small model is [`built_in`].
 
 pub mod built_in;
@@ -75,7 +75,7 @@ pub async fn find(
     Ok(Found { directory, manifest, name, pinned })
 }
 
-/// The folder's name if the manifest has no name; characters that a model name cannot have become hyphens.
+/// The directory's name if the manifest has no name; characters that a model name cannot have become hyphens.
 fn name(directory: &Path, manifest: &Manifest) -> ModelName {
     let own = directory.file_name().map(|name| name.to_string_lossy().into_owned());
     let text =

@@ -1,4 +1,4 @@
-//! Parses what a user gives as a model: a folder, or a name on Hugging Face.
+//! Parses what a user gives as a model: a directory, or a name on Hugging Face.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use weights::hub::{BadHubModel, HubModel};
 /// Where a model comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
-    /// An existing folder, as an absolute path.
+    /// An existing directory, as an absolute path.
     Directory(PathBuf),
     Hub(HubModel),
 }

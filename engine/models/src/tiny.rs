@@ -1,4 +1,4 @@
-//! For tests: a folder with files of the right format and little content.
+//! For tests: a directory with files of the right format and little content.
 
 use std::path::Path;
 

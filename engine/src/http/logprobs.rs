@@ -18,7 +18,7 @@ pub fn for_chat(tokens: &[TokenLogprobs], tokenizer: &Tokenizer) -> Option<ChatL
     (!tokens.is_empty()).then_some(ChatLogprobs { content, refusal: None })
 }
 
-/// `characters` is the position of the first token in the answer.
+/// `characters` is the position of the first token in the response.
 pub fn for_completion(
     tokens: &[TokenLogprobs],
     tokenizer: &Tokenizer,

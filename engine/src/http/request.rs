@@ -44,7 +44,7 @@ pub struct Style {
     pub model: String,
     pub stream: bool,
     pub include_usage: bool,
-    /// Text of the prompt that precedes the answer.
+    /// Text of the prompt that precedes the response.
     pub echo: String,
 }
 
@@ -159,7 +159,7 @@ fn checked(served: &Served, inputs: Inputs) -> Result<(Style, Task), Refusal> {
         max_tokens: sampling.max_tokens.unwrap_or(1),
         context_length: served.context_length as u64,
     })?;
-    // As in OpenAI's API, streams report usage only on request, and whole answers always.
+    // As in OpenAI's API, streams report usage only on request, and whole responses always.
     let include_usage = sampling.stream && sampling.include_usage;
     let style = Style { endpoint, model, stream: sampling.stream, include_usage, echo };
     let Sampling { frequency_penalty, presence_penalty, logit_bias, .. } = sampling;
@@ -170,7 +170,7 @@ fn checked(served: &Served, inputs: Inputs) -> Result<(Style, Task), Refusal> {
             temperature: sampling.temperature,
             top_p: sampling.top_p,
             top_k: sampling.top_k as usize,
-            // The client's own seed has priority, so that the same body gives the same answer through any edge.
+            // The client's own seed has priority, so that the same body gives the same response through any edge.
             seed: sampling.seed.map_or(seed, i64::cast_unsigned),
         },
         penalties: Penalties::new(frequency_penalty, presence_penalty, logit_bias),

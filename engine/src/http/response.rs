@@ -1,4 +1,4 @@
-//! Writes answers: as an annotated stream for edges, as a plain stream, or whole.
+//! Writes responses: as an annotated stream for edges, as a plain stream, or whole.
 
 use super::logprobs;
 use super::refusal::Refusal;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc::Receiver;
 use types::{EventId, PrefixHash, StreamPosition, header as internal};
 
-/// Writes the chunks of one answer.
+/// Writes the chunks of one response.
 #[derive(Debug)]
 pub struct Writer {
     endpoint: Endpoint,
@@ -31,7 +31,7 @@ pub struct Writer {
     echo: Option<String>,
     prompt_tokens: usize,
     position: StreamPosition,
-    /// Characters of the answer so far.
+    /// Characters of the response so far.
     characters: usize,
     tokenizer: Arc<Tokenizer>,
 }
@@ -184,7 +184,7 @@ pub fn stream(served: Arc<Served>, events: Receiver<Event>, writer: Writer) -> R
     (headers, Body::from_stream(body)).into_response()
 }
 
-/// Waits for the end and sends the answer in one piece.
+/// Waits for the end and sends the response in one piece.
 pub async fn whole(mut events: Receiver<Event>, mut writer: Writer) -> Result<Response, Refusal> {
     let mut assembler = Assembler::new(writer.endpoint);
     loop {

@@ -22,7 +22,7 @@ pub struct Config {
     pub rope_theta: f64,
     /// The embedding matrix is also the output head.
     pub tied: bool,
-    /// Tokens that end an answer.
+    /// Tokens that end a response.
     pub end_tokens: Vec<u32>,
 }
 
@@ -90,7 +90,7 @@ struct Quantization {
     quant_method: Option<String>,
 }
 
-/// The part of `generation_config.json` that says when an answer ends.
+/// The part of `generation_config.json` that says when a response ends.
 #[derive(Deserialize)]
 struct Generation {
     eos_token_id: Option<OneOrMore>,

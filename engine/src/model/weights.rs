@@ -75,7 +75,7 @@ impl Weights {
             let path = directory.join(name.as_ref());
             let unreadable = |source| WeightsError::Unreadable { path: path.clone(), source };
             let file = File::open(&path).map_err(unreadable)?;
-            // SAFETY: files of a model version are never changed in place; a new version is a new folder.
+            // SAFETY: files of a model version are never changed in place; a new version is a new directory.
             let file = Arc::new(unsafe { Mmap::map(&file) }.map_err(unreadable)?);
             let read = SafeTensors::deserialize(&file)
                 .map_err(|source| WeightsError::NotSafetensors { path: path.clone(), source })?;

@@ -65,7 +65,7 @@ impl Engine {
         get(self.address, path).await
     }
 
-    /// The whole answer to a question.
+    /// The whole response to a question.
     pub async fn ask(&self, question: &str, more: Value) -> String {
         let response = self.post(CHAT, asking(question, more)).await;
         assert_eq!(response.status, 200);
@@ -89,7 +89,7 @@ pub const ANNOTATED: [(&str, &str); 5] = [
     ("rhumb-seed", "18446744073709551615"),
 ];
 
-/// The body of a greedy request for an answer to `question`, with more fields.
+/// The body of a greedy request for a response to `question`, with more fields.
 pub fn asking(question: &str, more: Value) -> Value {
     let messages = json!([{"role": "user", "content": question}]);
     merged(json!({"model": "house", "temperature": 0, "messages": messages}), more)
@@ -116,7 +116,7 @@ pub async fn post_bytes(address: SocketAddr, path: &str, headers: &[(&str, &str)
     send(address, request.body(Full::from(body)).unwrap()).await
 }
 
-/// Uses a new connection, which closes when the answer is dropped.
+/// Uses a new connection, which closes when the response is dropped.
 async fn send(address: SocketAddr, request: Request<Full<Bytes>>) -> Reply {
     let connection = TokioIo::new(TcpStream::connect(address).await.unwrap());
     let (mut sender, connection) = http1::handshake(connection).await.unwrap();

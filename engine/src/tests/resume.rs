@@ -34,7 +34,7 @@ async fn lines(response: Reply) -> Vec<Event> {
     response.events().await.into_iter().filter(|event| event.comment.is_none()).collect()
 }
 
-/// Reads an answer from one engine, and resumes it after each of its events on the other. Returns the uninterrupted
+/// Reads a response from one engine, and resumes it after each of its events on the other. Returns the uninterrupted
 /// events.
 async fn check(one: &Engine, other: &Engine, path: &str, body: Value) -> Vec<Event> {
     let uninterrupted = one.annotated(path, body.clone()).await;
@@ -193,7 +193,7 @@ async fn a_resume_counts_as_prefill_and_not_as_generation() {
     engine.stop().await;
 }
 
-/// An answer from given tokens, without a model.
+/// A response from given tokens, without a model.
 fn run(mut sequence: Sequence, tokens: &[u32], tokenizer: &Tokenizer) -> Vec<(Piece, bool)> {
     let mut events = Vec::new();
     for token in &tokens[sequence.generated()..] {

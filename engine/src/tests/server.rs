@@ -262,7 +262,7 @@ async fn bias_and_penalties_change_the_sampled_tokens() {
     engine.stop().await;
 }
 
-/// Prompts and seeds of some sampled answers.
+/// Prompts and seeds of some sampled responses.
 fn sampled(number: usize) -> Value {
     let question = ["What is Rhumb?", "Tell me a story", "What is an edge?"][number % 3];
     let top_p = if number.is_multiple_of(2) { 0.9 } else { 1.0 };
@@ -315,7 +315,7 @@ async fn other_requests_do_not_change_a_sampled_response() {
 
 #[tokio::test]
 async fn a_disconnected_client_frees_its_slot() {
-    // Without a cancellation, these answers would take a minute.
+    // Without a cancellation, these responses would take a minute.
     let engine = Engine::start(Config { slots: 1, step_time: Duration::from_millis(60), ..config() }).await;
     let endless = asking("What is Rhumb?", json!({"ignore_eos": true, "max_tokens": 990}));
     let mut streamed = engine.annotated(CHAT, endless.clone()).await;

@@ -1,4 +1,4 @@
-//! Small Llamas of odd shapes with random weights from a fixed seed. Their answers make no sense, but are always the
+//! Small Llamas of odd shapes with random weights from a fixed seed. Their responses make no sense, but are always the
 //! same.
 
 use safetensors::Dtype;
@@ -85,7 +85,7 @@ pub fn write(directory: &Path, shape: Shape) {
     write_manifest(directory);
 }
 
-/// Writes a manifest of the files that are in the folder now.
+/// Writes a manifest of the files that are in the directory now.
 pub fn write_manifest(directory: &Path) {
     let mut files = BTreeMap::new();
     for name in ["model.safetensors", "config.json", "tokenizer.json", "tokenizer_config.json"] {

@@ -255,7 +255,7 @@ fn notice_seconds() -> u64 {
 }
 
 /// Load balancers, proxies, browsers and mobile networks close connections after 30 to 60 s of silence. The first
-/// comment also fixes the status of the answer, and most answers begin sooner than this.
+/// comment also fixes the status of the response, and most responses begin sooner than this.
 fn keep_alive_seconds() -> u64 {
     10
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// A local folder, or a prefix in an S3 bucket. Credentials, region and endpoint of S3 are environment variables:
+/// A local directory, or a prefix in an S3 bucket. Credentials, region and endpoint of S3 are environment variables:
 /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION`, `AWS_ENDPOINT`, and `AWS_ALLOW_HTTP` for endpoints
 /// without TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]

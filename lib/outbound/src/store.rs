@@ -21,8 +21,8 @@ pub enum OpenError {
 /// An object store, and the prefix of all names in it.
 pub type Connected = (Arc<dyn ObjectStore>, Path);
 
-/// Creates the folder if necessary, closed to other users of the host. An existing one keeps its mode. Does not connect
-/// to S3 yet.
+/// Creates the directory if necessary, closed to other users of the host. An existing one keeps its mode. Does not
+/// connect to S3 yet.
 pub fn create(destination: &Destination) -> Result<Connected, OpenError> {
     if let Destination::Directory(directory) = destination {
         let failed = |source| OpenError::Make { destination: destination.clone(), source };

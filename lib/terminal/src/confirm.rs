@@ -4,7 +4,7 @@ use crate::failure::WrongUsage;
 use crate::say;
 use std::io::{IsTerminal, Write};
 
-/// Whether to go on: because of `--yes`, or because of the answer at the terminal.
+/// Whether to go on: because of `--yes`, or because of the response at the terminal.
 pub fn confirm(question: &str, yes: bool) -> anyhow::Result<bool> {
     if yes {
         return Ok(true);

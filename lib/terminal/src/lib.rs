@@ -1,6 +1,6 @@
 //! How commands read their input, and print results and errors.
 //!
-//! - Input: [`options`] that many commands have, a [`duration`], and the answer to [`confirm`]
+//! - Input: [`options`] that many commands have, a [`duration`], and the response to [`confirm`]
 //! - Output: data on [`stdout`], often as a [`table`]; messages with [`say!`]; a [`failure`] and its exit status
 //! - The [`text`] of others, in output and in commands
 

@@ -402,9 +402,9 @@ async fn close(stream: Option<TcpStream>) {
 
 /// Several round trips around the world. A silent client holds a slot that others may wait for.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-/// Running answers may finish on a connection from before a change of the authority.
+/// Running responses may finish on a connection from before a change of the authority.
 const REPLACED_LASTS: Duration = Duration::from_secs(300);
-/// A host that leaves revokes its own certificates, and needs the answer to that call.
+/// A host that leaves revokes its own certificates, and needs the response to that call.
 const REVOKED_LASTS: Duration = Duration::from_secs(1);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// A few round trips around the world.

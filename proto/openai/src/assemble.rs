@@ -1,7 +1,7 @@
-//! Assembles a whole answer from the chunks of a stream.
+//! Assembles a whole response from the chunks of a stream.
 //!
-//! Edges always request a stream from region agents, so that they notice when a long answer stalls. This makes the
-//! answer for clients that did not ask for a stream.
+//! Edges always request a stream from region agents, so that they notice when a long response stalls. This makes the
+//! response for clients that did not ask for a stream.
 
 use crate::Endpoint;
 use crate::chunk::{FinishReason, TEXT_COMPLETION, Usage};
@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// Joins the chunks of one answer, in order.
+/// Joins the chunks of one response, in order.
 #[derive(Debug)]
 pub struct Assembler {
     endpoint: Endpoint,
@@ -26,7 +26,7 @@ pub struct Assembler {
     finish_reason: Option<FinishReason>,
 }
 
-/// Why the chunks do not make an answer.
+/// Why the chunks do not make a response.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BrokenResponse {
     #[error("a chunk of the stream is malformed")]
@@ -116,7 +116,7 @@ impl Assembler {
         if self.held > TEXT_BYTES_MAX { Err(BrokenResponse::TooLong) } else { Ok(text) }
     }
 
-    /// Returns the whole answer as JSON.
+    /// Returns the whole response as JSON.
     pub fn finish(self, usage: Usage) -> Result<String, BrokenResponse> {
         let head = self.head.ok_or(BrokenResponse::Unfinished)?;
         let finish_reason = self.finish_reason.ok_or(BrokenResponse::Unfinished)?;
@@ -131,7 +131,7 @@ impl Assembler {
                     index: 0,
                     message: ResponseMessage {
                         role: "assistant",
-                        // An answer that only calls tools or refuses has no content, rather than an empty text.
+                        // A response that only calls tools or refuses has no content, rather than an empty text.
                         content: (!self.text.is_empty() || is_text_only).then_some(&self.text),
                         refusal: (!self.refusal.is_empty()).then_some(&self.refusal),
                         tool_calls: self.tool_calls.into_values().collect(),

@@ -1,13 +1,13 @@
-//! Chunks of streamed answers, one per event.
+//! Chunks of streamed responses, one per event.
 
 use crate::logprobs::{ChatLogprobs, CompletionLogprobs};
 use serde::{Deserialize, Serialize};
 
-/// Why an answer ended.
+/// Why a response ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FinishReason {
-    /// The model ended the answer, or a stop string was found.
+    /// The model ended the response, or a stop string was found.
     Stop,
     /// `max_tokens` or the end of the context was reached.
     Length,
@@ -63,7 +63,7 @@ pub struct Delta<'a> {
     pub content: Option<&'a str>,
 }
 
-/// `text_completion`, as a whole answer or as a chunk.
+/// `text_completion`, as a whole response or as a chunk.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct CompletionChunk<'a> {
     pub id: &'a str,

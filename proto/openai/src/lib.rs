@@ -1,11 +1,11 @@
-//! Requests, answers, errors and streams of the OpenAI API, as far as Rhumb supports them. Pure.
+//! Requests, responses, errors and streams of the OpenAI API, as far as Rhumb supports them. Pure.
 //!
 //! | Module | Content |
 //! |---|---|
 //! | [`view`], [`outline`] | the few fields of a request that the edge reads, and where its turns end |
 //! | [`request`] | all fields that the engine reads |
-//! | [`chunk`], [`logprobs`] | streamed answers |
-//! | [`assemble`] | whole answers, assembled from chunks |
+//! | [`chunk`], [`logprobs`] | streamed responses |
+//! | [`assemble`] | whole responses, assembled from chunks |
 //! | [`reply`] | what servers send: whether it is complete, whose fault an error is, and its usage |
 //! | [`responses`], [`messages`] | the Responses API and Anthropic's Messages API |
 //! | [`translate`] | what both need to become chats, and to be answered by them |
@@ -57,7 +57,7 @@ impl Endpoint {
         [Self::Chat, Self::Completions].into_iter().find(|endpoint| endpoint.path() == path)
     }
 
-    /// The prefix of its answers' ids.
+    /// The prefix of its responses' ids.
     pub fn id_prefix(self) -> &'static str {
         match self {
             Self::Chat => "chatcmpl-",

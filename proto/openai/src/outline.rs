@@ -15,7 +15,7 @@ pub struct Outline {
     /// Where the messages before an assistant's end, for the first turn and the latest ones. The requests of those turns
     /// ended there.
     pub turn_ends: Vec<usize>,
-    /// Where the last messages end, or zero. Some clients add to a conversation without the assistant's answers.
+    /// Where the last messages end, or zero. Some clients add to a conversation without the assistant's responses.
     pub latest_ends: [usize; 4],
     /// The text of `prompt_cache_key`, or else of `session_id`, `metadata.session_id` or `metadata.user_id`.
     pub session: Option<Range<usize>>,

@@ -1,4 +1,4 @@
-//! Pass-through endpoints. The edge reads only the model's name from the request and the usage from the answer.
+//! Pass-through endpoints. The edge reads only the model's name from the request and the usage from the response.
 
 use crate::error::{BadRequest, parse_outlined};
 use crate::multipart;

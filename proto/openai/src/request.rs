@@ -1,6 +1,6 @@
 //! Requests as the engine reads them: messages or a prompt, and sampling parameters.
 //!
-//! Fields of OpenAI or vLLM that this engine does not support are rejected if they would change the answer. Unknown
+//! Fields of OpenAI or vLLM that this engine does not support are rejected if they would change the response. Unknown
 //! fields are ignored, as clients expect.
 
 mod foreign;
@@ -25,7 +25,7 @@ pub struct ChatRequest {
 pub struct CompletionRequest {
     pub model: String,
     pub prompt: Prompt,
-    /// Begin the answer with the text of the prompt.
+    /// Begin the response with the text of the prompt.
     pub echo: bool,
     pub sampling: Sampling,
 }
@@ -58,9 +58,9 @@ pub struct Sampling {
     pub seed: Option<i64>,
     pub stop: Vec<String>,
     pub max_tokens: Option<u64>,
-    /// Extension of vLLM: the least number of tokens in the answer.
+    /// Extension of vLLM: the least number of tokens in the response.
     pub min_tokens: u64,
-    /// Extension of vLLM: generate `max_tokens`, even if the model ends the answer.
+    /// Extension of vLLM: generate `max_tokens`, even if the model ends the response.
     pub ignore_eos: bool,
     /// Subtracted from a token's logit for each time that it was generated. From -2 to 2.
     pub frequency_penalty: f64,

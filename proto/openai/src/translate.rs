@@ -2,8 +2,8 @@
 //! billing are the same for all.
 //!
 //! A request becomes a [`conversation`] of [`message`]s with their [`text`] and its [`functions`], and then a [`chat`].
-//! The [`reader`] takes the chat's answer apart, with its [`calls`] and [`attachments`], and the `Writer` of an API puts
-//! it together again. What the server needs back in the next turn travels in a [`carrier`] and in [`call_ids`].
+//! The [`reader`] takes the chat's response apart, with its [`calls`] and [`attachments`], and the `Writer` of an API
+//! puts it together again. What the server needs back in the next turn travels in a [`carrier`] and in [`call_ids`].
 //! [`names`] translates the fields that errors speak of.
 
 mod attachments;
@@ -28,7 +28,7 @@ use reader::{End, Piece, Reader};
 use serde::Serialize;
 use std::ops::Range;
 
-/// A request as a chat, and the way back for its answer.
+/// A request as a chat, and the way back for its response.
 pub struct Translated {
     /// The body of the chat request.
     pub chat: Vec<u8>,
@@ -38,7 +38,7 @@ pub struct Translated {
     pub session: Option<Range<usize>>,
 }
 
-/// Translates the answer to a chat, as events or as one object.
+/// Translates the response to a chat, as events or as one object.
 pub struct Translation {
     events: Framer,
     reader: Reader,
@@ -47,12 +47,12 @@ pub struct Translation {
     has_ended: bool,
 }
 
-/// Writes an answer in the form of one API. Each method appends the events of a stream to `out`.
+/// Writes a response in the form of one API. Each method appends the events of a stream to `out`.
 pub(crate) trait Writer: Send + Sync {
     fn add(&mut self, piece: Piece<'_>, out: &mut Vec<u8>);
     fn finish(&mut self, end: End, out: &mut Vec<u8>) -> Result<(), BrokenResponse>;
     fn fail(&mut self, error: &ErrorObject, out: &mut Vec<u8>);
-    /// The answer as one object, after `finish`.
+    /// The response as one object, after `finish`.
     fn whole(&self) -> String;
     /// The items that later requests can refer to, as a JSON list. Once, and only after `finish`.
     fn take_output(&mut self) -> Option<String> {
@@ -65,7 +65,7 @@ impl Translation {
         Self { events: Framer::default(), reader, writer: Box::new(writer), names, has_ended: false }
     }
 
-    /// Sets the length of the prompt as far as it is known before the answer. Its usage comes only at its end.
+    /// Sets the length of the prompt as far as it is known before the response. Its usage comes only at its end.
     pub fn expect_prompt(&mut self, tokens: u64) {
         self.reader.prompt_tokens = tokens;
     }
@@ -91,7 +91,7 @@ impl Translation {
         out
     }
 
-    /// Translates a whole answer.
+    /// Translates a whole response.
     pub fn whole(&mut self, chat: &[u8]) -> Result<String, BrokenResponse> {
         // It is read as a stream of one chunk, whose events nobody gets.
         let (writer, mut unsent) = (&mut self.writer, Vec::new());
@@ -111,7 +111,7 @@ impl Translation {
         self.writer.take_output()
     }
 
-    /// After invalid data the answer fails; events after its end are ignored.
+    /// After invalid data the response fails; events after its end are ignored.
     fn event(&mut self, data: &[u8], out: &mut Vec<u8>) {
         if self.has_ended {
             return;

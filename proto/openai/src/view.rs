@@ -21,7 +21,7 @@ pub struct RequestView {
     pub include_usage: bool,
     /// Maximum number of tokens to generate, if the client set one.
     pub max_tokens: Option<u64>,
-    /// Number of answers.
+    /// Number of responses.
     pub n: u64,
     pub seed: Option<i64>,
     /// Whether it has `priority` or `cache_salt`, which are subject to the tenant's policy.

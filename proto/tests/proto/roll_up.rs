@@ -1,4 +1,4 @@
-//! Roll-ups and their answers survive conversion, and errors name the malformed field.
+//! Roll-ups and their responses survive conversion, and errors name the malformed field.
 
 use crate::wire::name;
 use proptest::prelude::*;

@@ -108,7 +108,7 @@ impl StreamPosition {
         Self { position: 0, hash: prompt }
     }
 
-    /// A position in the middle of an answer, from the headers of a resumed stream.
+    /// A position in the middle of a response, from the headers of a resumed stream.
     pub fn at(position: u64, hash: PrefixHash) -> Self {
         Self { position, hash }
     }

@@ -1,6 +1,6 @@
 //! Why an attempt failed, as region agents report it in the `rhumb-failure` header.
 
-/// An answer with this header comes from the region agent, never from the model, so the edge tries another node.
+/// A response with this header comes from the region agent, never from the model, so the edge tries another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Failure {
     /// The node's queue is full.

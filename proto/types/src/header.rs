@@ -21,10 +21,10 @@ pub const TRIED: &str = "rhumb-tried";
 /// How often this stream may still be preempted by a request of a higher class. Absent: never.
 pub const YIELDS: &str = "rhumb-yields";
 pub const SEED: &str = "rhumb-seed";
-/// A limit on the answer's length in addition to the body's own, because the tenant is near a limit.
+/// A limit on the response's length in addition to the body's own, because the tenant is near a limit.
 pub const MAX_TOKENS: &str = "rhumb-max-tokens";
 pub const CREATED_UNIX_MS: &str = "rhumb-created-unix-ms";
-/// With the value `annotated`, the answer is an internal stream, whatever `stream` is in the body.
+/// With the value `annotated`, the response is an internal stream, whatever `stream` is in the body.
 pub const STREAM: &str = "rhumb-stream";
 pub const STREAM_ANNOTATED: &str = "annotated";
 

@@ -12,7 +12,7 @@ pub struct ResumeLine {
     pub path: String,
     /// All tokens sent so far, in order. Their number is the position.
     pub token_ids: Vec<u32>,
-    /// hₙ as computed by the edge. The answering node sends its own in the headers of its answer.
+    /// hₙ as computed by the edge. The answering node sends its own in the headers of its response.
     pub hash: PrefixHash,
     /// As in the `rhumb-seed` header. A seed in the client's body takes precedence over both.
     pub seed: u64,

@@ -60,7 +60,7 @@ pub struct Sums {
     pub unpriced_requests: u64,
 }
 
-/// The ledger's answer to a roll-up.
+/// The ledger's response to a roll-up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RolledUp {
     /// All records up to `last` are counted.

@@ -22,7 +22,7 @@ pub struct Occupancy {
 pub(super) enum Fit {
     /// The least occupied of the replicas that can.
     On(ReplicaId),
-    /// A slot is free, but the KV cache may run full before the answer ends.
+    /// A slot is free, but the KV cache may run full before the response ends.
     NoMemory,
     /// All suitable replicas are full.
     NoSlot,

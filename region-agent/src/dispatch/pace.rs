@@ -37,7 +37,7 @@ impl Pace {
         self.charge.get().unwrap_or(1).max(1)
     }
 
-    /// How long an answer will be.
+    /// How long a response will be.
     pub(super) fn output_tokens(&self) -> u64 {
         self.output_tokens.get().unwrap_or(OUTPUT_TOKENS)
     }
@@ -69,7 +69,7 @@ pub(super) fn micros(duration: Duration) -> u64 {
 
 /// Fewer say too little to refuse a request because of them.
 pub(super) const SAMPLES_MIN: u64 = 8;
-/// Assumed until an answer has ended.
+/// Assumed until a response has ended.
 const OUTPUT_TOKENS: u64 = 256;
 /// A week in microseconds; 32 of them in 1/256 fit.
 const VALUE_MAX: u64 = 604_800_000_000;

@@ -221,7 +221,7 @@ impl Queue {
         self.schedule(now)
     }
 
-    /// `tokens` more of an answer were relayed.
+    /// `tokens` more of a response were relayed.
     pub(super) fn tokens_relayed(&mut self, ticket: Ticket, tokens: u64, now: Monotonic) -> Vec<Action> {
         let Some(running) = self.running.get_mut(&ticket) else { return Vec::new() };
         if running.first_token_at.is_none() {

@@ -66,7 +66,7 @@ const SLOTS: u32 = 8;
 const STEP_US: u64 = 20_000;
 /// A prompt takes two steps, and the first token comes with the second.
 const PREFILL_US: u64 = 40_000;
-/// Mean length of answers. It is exponential, so the tokens so far do not predict the end.
+/// Mean length of responses. It is exponential, so the tokens so far do not predict the end.
 const TOKENS_MEAN: f64 = 100.0;
 const PROMPT_TOKENS: u64 = 50;
 /// Requests a second that keep all slots busy.

@@ -315,7 +315,7 @@ pub(super) fn index(class: Priority) -> usize {
     }
 }
 
-/// An answer's token takes a step that reads all weights and caches, while the tokens of a prompt are computed
+/// A response's token takes a step that reads all weights and caches, while the tokens of a prompt are computed
 /// together. These are the weights of the paper.
 const PROMPT_WEIGHT: u64 = 1;
 const OUTPUT_WEIGHT: u64 = 2;

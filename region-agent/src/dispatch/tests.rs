@@ -207,7 +207,7 @@ fn the_tenant_that_was_served_least_is_next() {
     let (greedy, _) = node.start(request_from("greedy"));
     node.start(request_from("modest"));
     let [first, second] = ["greedy", "modest"].map(|tenant| node.wait(request_from(tenant)));
-    // Both prompts were estimated at 5 tokens. A token of an answer counts twice.
+    // Both prompts were estimated at 5 tokens. A token of a response counts twice.
     node.relayed(greedy, 10);
     assert_eq!(node.end_oldest(0), starts(second, 0));
     let third = node.wait(request_from("modest"));

@@ -5,7 +5,7 @@ use crate::node::Node;
 use std::sync::Arc;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-/// Lives from the head of a request to the end of its answer. A drain waits for it.
+/// Lives from the head of a request to the end of its response. A drain waits for it.
 pub struct InFlight {
     node: Arc<Node>,
     kind: Kind,

@@ -59,7 +59,7 @@ impl LoadComments {
         join(changed, bytes.slice(passed..))
     }
 
-    /// How many tokens of the answer were relayed.
+    /// How many tokens of the response were relayed.
     pub fn tokens(&self) -> u64 {
         self.tokens
     }

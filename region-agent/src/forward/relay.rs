@@ -1,8 +1,8 @@
-//! Relays an engine's answer to the edge.
+//! Relays an engine's response to the edge.
 //!
-//! However the answer ends, its slot is freed. If the engine breaks off, the body ends with an error, which resets the
-//! stream: an edge must never take a dead engine's answer for a complete one. If the agent preempts the answer, it
-//! writes a comment between two events and ends the stream without `[DONE]`, because a reset could overtake the
+//! However the response ends, its slot is freed. If the engine breaks off, the body ends with an error, which resets
+//! the stream: an edge must never take a dead engine's response for a complete one. If the agent preempts the response,
+//! it writes a comment between two events and ends the stream without `[DONE]`, because a reset could overtake the
 //! comment.
 
 use crate::dispatch::Ticket;
@@ -24,7 +24,7 @@ use types::{Failure, header};
 
 pub struct Relay {
     body: Incoming,
-    /// `None` once the answer has ended.
+    /// `None` once the response has ended.
     exchange: Option<Exchange>,
     in_flight: InFlight,
     /// Only for event streams, as others carry no comments.
@@ -46,7 +46,7 @@ pub struct Exchange {
     pub preempted: CancellationToken,
     pub connection: Connection,
     pub upload: UploadStatus,
-    /// Counted if the answer is complete.
+    /// Counted if the response is complete.
     pub outcome: Outcome,
 }
 
@@ -98,7 +98,7 @@ impl Relay {
     fn preempt(&mut self) -> Bytes {
         self.report_tokens(1);
         self.in_flight.set_outcome(Outcome::Failed(Failure::Preempted));
-        // Dropping the connection in the middle of an answer makes the engine stop.
+        // Dropping the connection in the middle of a response makes the engine stop.
         (self.exchange, self.comments) = (None, None);
         Bytes::from(format!(": {}{}\n\n", header::FAILURE_COMMENT, Failure::Preempted))
     }

@@ -1,4 +1,4 @@
-//! Passes a request of an edge to a hosted server, and the answer back, both as they are.
+//! Passes a request of an edge to a hosted server, and the response back, both as they are.
 
 use crate::forward::refusal::visible;
 use crate::forward::upload::Upload;

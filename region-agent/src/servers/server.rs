@@ -15,7 +15,7 @@ pub(crate) struct Servers(Mutex<BTreeMap<NodeName, Arc<Server>>>);
 
 pub(crate) struct Server {
     pub(crate) name: NodeName,
-    /// Holds a token for each request until its answer has ended. Probes have none.
+    /// Holds a token for each request until its response has ended. Probes have none.
     pub(crate) in_flight: TaskTracker,
     state: Mutex<State>,
 }

@@ -12,8 +12,8 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Judges one probe. `gauges` is `None` if it got no answer. The engine's own count of requests stands still while
-    /// it hangs, so `has_requests` of the agent counts too. Returns `None` if the probe proves nothing.
+    /// Judges one probe. `gauges` is `None` if it got no response. The engine's own count of requests stands still
+    /// while it hangs, so `has_requests` of the agent counts too. Returns `None` if the probe proves nothing.
     pub(super) fn judge(&mut self, gauges: Option<Gauges>, has_requests: bool) -> Option<Event> {
         let is_idle = !has_requests && gauges.and_then(|gauges| gauges.running).unwrap_or(0) == 0;
         if !is_idle {

@@ -36,7 +36,7 @@ pub struct Timeouts {
 
 impl Timeouts {
     /// Loading many gigabytes of weights from a slow disk takes a minute or more, but a start that hangs must end. One
-    /// late answer can be caused by a busy host; after three the engine hangs.
+    /// late response can be caused by a busy host; after three the engine hangs.
     pub const BUILT_IN_ENGINE: Self = Self { start: Duration::from_secs(120), missed_probes: 3 };
 }
 

@@ -119,7 +119,7 @@ impl Edge {
         Self { sender }
     }
 
-    /// Sends a request whose answer ends when the gate opens.
+    /// Sends a request whose response ends when the gate opens.
     pub async fn ask(&self, version_number: u32, gate: &str) -> Response<Incoming> {
         let request = Request::post("http://n1/v1/chat/completions")
             .header(header::PROTOCOL, "1")
@@ -139,7 +139,7 @@ impl Edge {
     }
 }
 
-/// A stand-in engine waits here before it ends its answer.
+/// A stand-in engine waits here before it ends its response.
 pub struct Gate {
     pub address: String,
     listener: TcpListener,

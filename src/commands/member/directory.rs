@@ -1,4 +1,4 @@
-//! Writes the folder from which a new member of the control plane starts: configuration, identity, and an empty data
+//! Writes the directory from which a new member of the control plane starts: configuration, identity, and an empty data
 //! directory with its id.
 
 use anyhow::{Context, bail};
@@ -21,7 +21,7 @@ pub struct NewMember {
     pub issued: Issued,
 }
 
-/// A complete folder under a temporary name. It is deleted unless it is kept.
+/// A complete directory under a temporary name. It is deleted unless it is kept.
 #[must_use = "the folder is deleted unless it is kept"]
 pub struct Directory {
     unfinished: PathBuf,
@@ -127,7 +127,7 @@ mod tests {
         assert!(Directory::check(&path).unwrap_err().to_string().contains("--out"));
         let text = fs::read_to_string(path.join(CONFIGURATION)).unwrap();
         let file: control_plane::File = toml::from_str(&text).unwrap();
-        // As it is read in the folder.
+        // As it is read in the directory.
         let inside = |relative: &Path| path.join(relative);
         let file = control_plane::File {
             identity: inside(&file.identity),

@@ -1,7 +1,7 @@
 //! `rhumb usage reconcile`: checks the ledger against the raw records, and these against the region agents.
 //!
 //! Ledger and records are independent: edges send sums to one and files to the other. Engines count tokens too, but
-//! only in total since their start. So each record carries the tokens that the region agent counted for that answer,
+//! only in total since their start. So each record carries the tokens that the region agent counted for that response,
 //! and these are compared.
 
 use super::{Reconcile, cells};
@@ -48,14 +48,14 @@ struct Difference {
     raw: Amounts,
 }
 
-/// Tokens counted by region agents, for the answers that have such a count.
+/// Tokens counted by region agents, for the responses that have such a count.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 struct Witness {
     records: u64,
     delivered_tokens: u64,
     counted_tokens: u64,
-    /// Complete answers of a single replica whose counts differ. Others may differ: the last agent of a resumed answer
-    /// only saw its end.
+    /// Complete responses of a single replica whose counts differ. Others may differ: the last agent of a resumed
+    /// response only saw its end.
     contradictions: u64,
     /// The first of them.
     examples: Vec<Contradiction>,

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-/// The processes whose command line contains this folder, with their states.
+/// The processes whose command line contains this directory, with their states.
 fn processes(directory: &Path) -> Vec<(u32, char)> {
     let directory = directory.to_str().unwrap();
     let process = |entry: std::io::Result<std::fs::DirEntry>| {

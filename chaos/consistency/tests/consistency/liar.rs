@@ -58,7 +58,7 @@ struct Between {
     voter: VoterAddress,
     lie: Lie,
     has_lied: Arc<AtomicBool>,
-    /// The first answer to each question.
+    /// The first response to each question.
     reads: Mutex<BTreeMap<Vec<String>, Vec<v1::ReadReply>>>,
 }
 

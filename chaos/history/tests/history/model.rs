@@ -15,7 +15,7 @@ pub struct World {
     pub history: History,
     /// The state after each write that took effect.
     pub log: Vec<(Revision, Vec<Change>)>,
-    /// Writes without an answer that took effect.
+    /// Writes without a response that took effect.
     pub applied_unanswered: BTreeSet<usize>,
     pub state: State,
     rng: Rng,

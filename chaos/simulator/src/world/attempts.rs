@@ -20,7 +20,7 @@ pub(super) struct Attempt {
     /// `None` once the edge has ended it.
     pub(super) held: Option<InFlight>,
     pub(super) has_reached: bool,
-    /// The tokens of the answer before it, and with those that its node has computed.
+    /// The tokens of the response before it, and with those that its node has computed.
     pub(super) from: u64,
     pub(super) position: u64,
     pub(super) misbehaves: Option<Misbehaviour>,

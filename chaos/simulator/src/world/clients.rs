@@ -21,14 +21,14 @@ pub(crate) struct Request {
     pub(crate) pause: Duration,
     pub(crate) end: Option<End>,
     pub(crate) prompt_tokens: u64,
-    /// Tokens of the answer that the client has received.
+    /// Tokens of the response that the client has received.
     pub(crate) produced: u64,
     pub(super) output_tokens: u64,
     pub(super) edge: usize,
     pub(super) class: Priority,
     pub(super) blocks: Rc<[u64]>,
     pub(super) prefix: Prefix,
-    /// The attempt that carries the answer.
+    /// The attempt that carries the response.
     pub(super) stream: Option<usize>,
     /// The search for a node. It can run beside a stream that is silent.
     pub(super) round: Option<Round>,

@@ -44,7 +44,7 @@ impl Operator {
     }
 }
 
-/// Asks one voter until all edges that are connected to it use the change. Returns its last answer.
+/// Asks one voter until all edges that are connected to it use the change. Returns its last response.
 async fn once_confirmed(
     channel: Channel,
     revision: Revision,

@@ -1,4 +1,4 @@
-//! Gets an answer from any voter. A slow one is not given up when the next is asked: over long or busy links every
+//! Gets a response from any voter. A slow one is not given up when the next is asked: over long or busy links every
 //! voter is slow, and to start again and again would never finish.
 
 use super::{OperatorError, too_late};

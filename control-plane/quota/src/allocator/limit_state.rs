@@ -395,7 +395,8 @@ impl LimitState {
         let in_time = |time: Duration| demand_in(demand, time);
         let need = self.waiting.front().map_or(0, |waiting| (waiting.need - level).max(1));
         let waited = self.waiting.iter().fold(0, |sum: Credit, waiting| sum.saturating_add(waiting.want));
-        // A burst has no time for a second round trip. So it waits for no answer about far less, or about a mere fill.
+        // A burst has no time for a second round trip. So it waits for no response about far less, or about a mere
+        // fill.
         let has_grown = need > 0 && (self.asked_for.0 == 0 || waited - level > self.asked_for.1 * 3 / 2);
         let may_ask = (has_grown
             || self.asked_parent_at.is_none_or(|asked| now.saturating_sub(asked) > UNANSWERED))

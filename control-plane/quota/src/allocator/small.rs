@@ -1,6 +1,6 @@
 //! Serves small limits, whose credit stays at the leader until a request needs it.
 //!
-//! A client asks again whenever what it waits for changes, without waiting for the last answer. Otherwise a request
+//! A client asks again whenever what it waits for changes, without waiting for the last response. Otherwise a request
 //! that arrives just after another would need two round trips. Each ask replaces the one before, and the allocator
 //! subtracts the grants that are still on their way.
 

@@ -42,7 +42,7 @@ pub(super) struct Succession {
     unwitnessed: VecDeque<Unwitnessed>,
 }
 
-/// An answer to the leader's own voter that waits for a witness. Refusals wait too, or they would overtake grants.
+/// A response to the leader's own voter that waits for a witness. Refusals wait too, or they would overtake grants.
 #[derive(Debug)]
 struct Unwitnessed {
     /// The levels that a witness has to acknowledge.
@@ -154,7 +154,7 @@ impl Allocator {
         Some(bucket)
     }
 
-    /// Notes the level of a small limit per minute for the voters, and returns those of the answers that need no
+    /// Notes the level of a small limit per minute for the voters, and returns those of the responses that need no
     /// witness.
     pub(super) fn publish(
         &mut self,

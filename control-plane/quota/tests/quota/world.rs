@@ -99,7 +99,7 @@ pub struct World {
     pub waits: Vec<Duration>,
     /// If set, each request that ends or is refused is followed by another at any edge.
     pub next_request_within: Option<Duration>,
-    /// What the last refused request was told: how much is left, if its edge had an answer in time, and when to retry.
+    /// What the last refused request was told: how much is left, if its edge had a response in time, and when to retry.
     pub told: Option<(Option<Credit>, Duration)>,
     /// How long requests take, for a limit of concurrent requests.
     pub request_time: Duration,

@@ -1,4 +1,4 @@
-//! The record sets that a picture needs. It is pure.
+//! The record sets that a snapshot needs. It is pure.
 //!
 //! IPv4 and IPv6 are laid out separately, and each fails open: if none of a name's edges is in service, all count.
 

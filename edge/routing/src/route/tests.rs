@@ -354,7 +354,7 @@ fn a_lost_region_sheds_batch_first_and_interactive_last() {
             matches!(outcome, Err(NoRoute::Shed { class: shed, .. }) if shed == *class)
         };
         shed.push(classes.into_iter().filter(is_shed).count());
-        // A client is already reading the start of this answer.
+        // A client is already reading the start of this response.
         let resumed = RouteRequest { priority: Priority::Batch, purpose: Purpose::Resume, ..request() };
         assert!(world.route(resumed, 0, 1).is_ok(), "{seconds} s");
     }

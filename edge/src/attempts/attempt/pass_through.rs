@@ -1,7 +1,7 @@
-//! Attempts of pass-through requests, such as embeddings, images and speech. The edge does not parse their answers.
+//! Attempts of pass-through requests, such as embeddings, images and speech. The edge does not parse their responses.
 //!
 //! Another node may be tried until the first byte is sent to the client. After that, no other node can continue the
-//! answer. An image or an hour of speech is expensive work that the node may have done and billed, so another attempt
+//! response. An image or an hour of speech is expensive work that the node may have done and billed, so another attempt
 //! uses the retry budget unless the node reported that it did nothing.
 
 use super::server::uneditable;
@@ -30,22 +30,22 @@ pub(crate) struct PassThroughRequest {
     pub(crate) model: String,
 }
 
-/// A pass-through answer whose first part has arrived.
+/// A pass-through response whose first part has arrived.
 pub(crate) struct PassThroughResponse<'a> {
     pub(crate) lease: Lease<'a>,
     pub(crate) upstream: Upstream,
     pub(crate) first: First,
 }
 
-/// What has arrived of an answer. JSON is read whole, because its usage comes last and the client must be told what it is
-/// billed.
+/// What has arrived of a response. JSON is read whole, because its usage comes last and the client must be told what it
+/// is billed.
 pub(crate) struct First {
     pub(crate) part: Bytes,
     pub(crate) has_ended: bool,
 }
 
 impl<'a> Attempts<'a> {
-    /// Makes attempts until an answer begins.
+    /// Makes attempts until a response begins.
     pub(crate) async fn begin_pass_through(
         &mut self,
         request: &PassThroughRequest,
@@ -132,7 +132,7 @@ impl<'a> Attempt<'a> {
         Ok((sent, First { part: part.into(), has_ended }))
     }
 
-    /// Tells an answer from a refusal and from a failure of the node.
+    /// Tells a response from a refusal and from a failure of the node.
     async fn check_pass_through(&self, mut sent: Upstream) -> Result<Upstream, Failed> {
         let status = sent.status();
         // Clients cannot follow a redirect inside the network. It does not count as a failure: otherwise requests for a
@@ -192,8 +192,8 @@ fn is_unknown_path(body: &[u8]) -> bool {
 
 /// The time that a large image may take, including the queue.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
-/// The longest pause between two parts of an answer. Audio and images arrive in one piece or steadily.
+/// The longest pause between two parts of a response. Audio and images arrive in one piece or steadily.
 const STALL_MAX: Duration = Duration::from_secs(60);
-/// Enough for some hundred embeddings. The rest of a longer answer is passed on as it arrives.
+/// Enough for some hundred embeddings. The rest of a longer response is passed on as it arrives.
 const HELD_BYTES_MAX: usize = 8 << 20;
 pub(crate) const JSON: &str = "application/json";

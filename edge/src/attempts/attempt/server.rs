@@ -23,7 +23,7 @@ use stock::{Obstacle, Terms};
 use types::intent::Resume;
 
 impl Attempt<'_> {
-    /// Asks a server to begin or continue the answer.
+    /// Asks a server to begin or continue the response.
     pub(super) async fn ask_server(
         &self,
         server: &Arc<Server>,
@@ -112,7 +112,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// Continues an answer by its token ids if possible, and otherwise replays it.
+    /// Continues a response by its token ids if possible, and otherwise replays it.
     async fn resume(
         &self,
         question: &Question<'_>,
@@ -136,8 +136,8 @@ impl Attempt<'_> {
         Ok((stream, head))
     }
 
-    /// Compares the server with the one that began the answer. It is asked again, because it may have changed its model
-    /// since the last probe.
+    /// Compares the server with the one that began the response. It is asked again, because it may have changed its
+    /// model since the last probe.
     async fn check_alike(
         &self,
         probe: ServerProbe<'_>,
@@ -240,7 +240,7 @@ pub(super) fn uneditable(error: stock::adapt::Uneditable) -> Failed {
     Failed::Request { status: 400, body: error.to_json().into() }
 }
 
-/// A server that cannot continue this answer, and has done no work for it.
+/// A server that cannot continue this response, and has done no work for it.
 fn unsuitable(reason: String) -> Failed {
     Failed::node(NodeFailed {
         is_gone: false,

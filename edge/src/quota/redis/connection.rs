@@ -25,7 +25,7 @@ pub(super) struct Operation {
     pub(super) capacity: Credit,
 }
 
-/// The script's answer.
+/// The script's response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Reply {
     /// The first bucket with too little credit, if any. Then nothing was taken from the others.
@@ -47,7 +47,7 @@ pub(crate) enum Reason {
     Loading,
     Memory,
     Busy,
-    /// The answer is not one of Redis, or not one of the script.
+    /// The response is not one of Redis, or not one of the script.
     Reply,
     /// A bucket had invalid values.
     Garbage,
@@ -132,7 +132,7 @@ impl Connection {
 }
 
 impl Reply {
-    /// `None` if this is not an answer of the script.
+    /// `None` if this is not a response of the script.
     fn parse(value: &Value, buckets: usize) -> Option<Self> {
         let Value::Array(values) = value else { return None };
         let number = |value: &Value| match value {

@@ -25,7 +25,7 @@ pub(crate) struct Export {
 }
 
 impl Destinations {
-    /// Creates the folder if it does not exist. Blocks.
+    /// Creates the directory if it does not exist. Blocks.
     pub(crate) fn open(config: &Config) -> Result<Self, StoreError> {
         Ok(Self {
             files: config.export.as_ref().map(Store::create).transpose()?,

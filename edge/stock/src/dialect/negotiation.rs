@@ -13,7 +13,7 @@ use openai::reply::{Cause, ServerError};
 pub struct Negotiation {
     pub(super) dialect: Dialect,
     pub(super) steps: Vec<Step>,
-    /// The rejection that the last step is an answer to.
+    /// The rejection that the last step is a response to.
     rejection: Option<Box<ServerError>>,
     /// The one for the client, if nothing helps.
     reason: Option<Box<ServerError>>,

@@ -177,7 +177,7 @@ fn reason(code: u32) -> String {
     format!("{:?}", h2::Reason::from(code))
 }
 
-/// The status of an answer, from an index into the static table or a Huffman-coded value.
+/// The status of a response, from an index into the static table or a Huffman-coded value.
 fn status(block: &[u8]) -> u16 {
     let block = match block {
         // A change of the table's size may come first.

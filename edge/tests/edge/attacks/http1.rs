@@ -165,7 +165,7 @@ fn attacks() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// The status and code of each answer, whether the connection was closed, and what the nodes received.
+/// The status and code of each response, whether the connection was closed, and what the nodes received.
 async fn observe(world: &World, bytes: &[u8], is_cut: bool) -> String {
     let mut connection = Connection::open(world.edge).await.unwrap();
     // The edge may stop reading after a refusal.
@@ -175,7 +175,7 @@ async fn observe(world: &World, bytes: &[u8], is_cut: bool) -> String {
     }
     let mut told = Vec::new();
     let end = loop {
-        // Only the first answer may take a while.
+        // Only the first response may take a while.
         let read_timeout = if told.is_empty() { 3 * SOON } else { Duration::from_millis(200) };
         match tokio::time::timeout(read_timeout, connection.response()).await {
             Ok(Ok(response)) => match response.code() {

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// Sends a byte every 200 ms until the edge closes the connection. Returns how long that took, and the answer.
+/// Sends a byte every 200 ms until the edge closes the connection. Returns how long that took, and the response.
 async fn drip(stream: impl AsyncRead + AsyncWrite, what: Vec<u8>) -> (Duration, String) {
     let began = Instant::now();
     let (mut reader, mut writer) = tokio::io::split(stream);
@@ -176,7 +176,7 @@ async fn an_h2_client_without_a_window_pauses_its_stream_and_then_loses_it() {
     }
 }
 
-/// Each stream gets an answer before the client resets it, so the protocol's own limits do not apply.
+/// Each stream gets a response before the client resets it, so the protocol's own limits do not apply.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_cancels_every_response_is_disconnected() {
     let world = World::start().await;
@@ -192,7 +192,7 @@ async fn a_client_that_cancels_every_response_is_disconnected() {
         if talk.send(&ask.concat()).await.is_err() {
             break;
         }
-        // Resets that overtake their answers would reach the protocol's limit first.
+        // Resets that overtake their responses would reach the protocol's limit first.
         let mut heard = talk.hear(Duration::from_millis(5)).await;
         while !heard.closed && heard.statuses.iter().all(|(answered, _)| *answered != stream) {
             let goaway = heard.goaway;

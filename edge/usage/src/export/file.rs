@@ -28,7 +28,7 @@ impl FileName {
         Self { hour, edge: format!("{}-{}", edge.region, edge.name), log, first, last }
     }
 
-    /// The folder for an hour.
+    /// The directory for an hour.
     pub fn directory(hour: u32) -> String {
         let at = OffsetDateTime::UNIX_EPOCH.checked_add(Duration::hours(hour.into()));
         // After the year 9999.

@@ -31,7 +31,7 @@ pub enum StoreError {
 }
 
 impl Store {
-    /// Creates the folder if necessary, closed to other users of the host. An existing one keeps its mode. Does not
+    /// Creates the directory if necessary, closed to other users of the host. An existing one keeps its mode. Does not
     /// connect to S3 yet.
     pub fn create(destination: &Destination) -> Result<Self, StoreError> {
         Ok(Self::from_connected(destination, create(destination)?))

@@ -29,7 +29,7 @@ impl Ticket {
         self.live.state.lock().record.id
     }
 
-    /// A node has begun to answer. Call it again when another node continues the answer.
+    /// A node has begun to answer. Call it again when another node continues the response.
     pub fn served(&self, served: Served) {
         let draft = Draft::served(&served);
         let is_news = {

@@ -1,5 +1,5 @@
-//! Exports records to a folder, and to S3 (moto, if it can be installed). Each record must be there exactly once, even
-//! if the store or the process fails.
+//! Exports records to a directory, and to S3 (moto, if it can be installed). Each record must be there exactly once,
+//! even if the store or the process fails.
 
 #[cfg(feature = "kafka")]
 mod kafka;

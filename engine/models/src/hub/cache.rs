@@ -47,7 +47,7 @@ impl Cache {
         self.absent(commit).join(name).exists()
     }
 
-    /// Creates the folders, and saves the commit of the revision.
+    /// Creates the directories, and saves the commit of the revision.
     pub fn prepare(&self, revision: &str, commit: &str) -> Result<(), DownloadError> {
         let failed = |path: &Path| {
             let path = path.to_owned();

@@ -1,6 +1,6 @@
 //! Writes a message from the pieces of a chat completion.
 //!
-//! Blocks are streamed one after the other. Nothing tells that a call is complete before the answer ends, so all that
+//! Blocks are streamed one after the other. Nothing tells that a call is complete before the response ends, so all that
 //! comes after the first call is held back until then.
 //!
 //! The signature of thoughts carries what the server has attached so far. The rest follows as redacted thinking, which is

@@ -1,11 +1,11 @@
-//! Finds the token usage in an answer while it is forwarded.
+//! Finds the token usage in a response while it is forwarded.
 
 use super::Meter;
 
-/// Searches for `usage` in an answer that arrives in parts. The answer is not kept, since embeddings can have
+/// Searches for `usage` in a response that arrives in parts. The response is not kept, since embeddings can have
 /// megabytes.
 ///
-/// The answer is JSON, or server-sent events with JSON, whose framing has no quotes or brackets. The last `usage`
+/// The response is JSON, or server-sent events with JSON, whose framing has no quotes or brackets. The last `usage`
 /// counts.
 ///
 /// Only a field of the outermost object counts: an inner one may be text from the client, for example in the documents
@@ -149,7 +149,7 @@ mod tests {
     }
 
     proptest! {
-        /// Finds what a JSON parser would, wherever the answer is cut and whatever strings are in it.
+        /// Finds what a JSON parser would, wherever the response is cut and whatever strings are in it.
         #[test]
         fn result_matches_a_json_parser(
             text in ".{0,40}", key in "(usage|u|usages)", tokens in 1..1_000_000_u32, cut in any::<prop::sample::Index>()

@@ -7,7 +7,7 @@ use std::fmt;
 /// The value of an unsupported field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Foreign {
-    /// Absent, `null`, `false`, zero or empty: the answer is the same without the field.
+    /// Absent, `null`, `false`, zero or empty: the response is the same without the field.
     #[default]
     Neutral,
     /// `"none"` or `"auto"`. Without tools, both mean that no tool is called.

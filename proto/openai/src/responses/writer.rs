@@ -1,7 +1,7 @@
 //! Writes a response of the Responses API from the pieces of a chat completion.
 //!
 //! The output has an item for each run of thoughts, each message and each call. Thoughts and messages end when something
-//! else begins. Calls end with the answer, because pieces of several calls may alternate.
+//! else begins. Calls end with the response, because pieces of several calls may alternate.
 //!
 //! The `encrypted_content` of thoughts carries what the server has attached so far. The rest follows in a last item of
 //! reasoning, never in the first: many clients look for the text or the call there.
@@ -39,7 +39,7 @@ pub(super) struct ResponseWriter {
     carrier: Carrier,
     /// The number of the next event. Atomic, so that events can borrow from the writer.
     sequence: AtomicU64,
-    /// When the answer was created, and by which model; `None` before it has begun.
+    /// When the response was created, and by which model; `None` before it has begun.
     head: Option<(u64, String)>,
     items: Vec<Item>,
     /// The index of the message or the thoughts that further text may belong to.
@@ -119,7 +119,7 @@ impl Writer for ResponseWriter {
             self.open = Some(self.begin_item("cmp", Body::Compaction { encrypted_content }, out));
         }
         if self.items.is_empty() {
-            // An answer without output is an empty text.
+            // A response without output is an empty text.
             self.append(empty_text(), "", out);
         }
         self.close_open(status, out);

@@ -1,6 +1,6 @@
 //! Collects the fields that a server attaches to its message and to its calls, such as the signatures of thoughts.
 //!
-//! The server expects each back as a whole answer would have had it, so the pieces of a stream are merged: texts are
+//! The server expects each back as a whole response would have had it, so the pieces of a stream are merged: texts are
 //! joined, objects are merged by field, and lists grow, except where an element continues an earlier one.
 
 use super::carrier::{Attachment, CARRIED_BYTES_MAX, Holder};

@@ -18,7 +18,7 @@ impl CallIds {
         Self { taken, given: BTreeSet::new() }
     }
 
-    /// The client's id for the next call of the answer to `request`.
+    /// The client's id for the next call of the response to `request`.
     pub(super) fn for_client(&mut self, request: &str, id: &str) -> String {
         // With one id for two calls of a turn, the server could not tell their results apart.
         let is_usable = !id.is_empty() && self.given.insert(id.to_owned());

@@ -1,4 +1,4 @@
-//! Puts the calls of an answer together from their pieces.
+//! Puts the calls of a response together from their pieces.
 //!
 //! Both APIs begin a call with its id and its whole name, while a server may send these late or in pieces, and several
 //! calls at once. So a call waits until they are certain and the calls before it have begun, at most until the end.
@@ -64,7 +64,7 @@ impl Calls {
         self.all.len()
     }
 
-    /// Returns which call the fragment belongs to. In a whole answer, each is a call.
+    /// Returns which call the fragment belongs to. In a whole response, each is a call.
     pub(super) fn add(&mut self, fragment: &Fragment<'_>, is_whole: bool) -> usize {
         let Fragment { id, name, arguments, .. } = *fragment;
         let index = fragment.index.filter(|_| !is_whole).unwrap_or(fragment.place);

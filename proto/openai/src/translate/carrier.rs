@@ -64,8 +64,8 @@ impl Carrier {
 }
 
 impl<Call> Holder<Call> {
-    /// False for fields that the translation writes itself, that change how a message is read, or that only describe an
-    /// answer. Servers in Go match names in any case.
+    /// False for fields that the translation writes itself, that change how a message is read, or that only describe a
+    /// response. Servers in Go match names in any case.
     pub(super) fn can_have(&self, name: &str) -> bool {
         let others: &[&str] = match self {
             Self::Message => &[

@@ -1,4 +1,4 @@
-//! Takes the answer to a chat apart into pieces that are the same from every server.
+//! Takes the response to a chat apart into pieces that are the same from every server.
 
 use super::attachments::Attachments;
 use super::call_ids::CallIds;
@@ -43,7 +43,7 @@ pub(crate) enum Piece<'a> {
 #[derive(Default)]
 pub(crate) struct End {
     pub(crate) finish: Finish,
-    /// The stop string that ended the answer, if the engine names it.
+    /// The stop string that ended the response, if the engine names it.
     pub(crate) stop: Option<String>,
     pub(crate) usage: Option<Billed>,
     /// The extra field that the edge adds to the stream.

@@ -77,7 +77,7 @@ pub struct Host {
     pub address: String,
     /// Its certificates carry this time, which tells them from earlier ones of the same name.
     pub enrolled_unix_ms: UnixMs,
-    /// Identifies its join, which it may repeat if an answer was lost.
+    /// Identifies its join, which it may repeat if a response was lost.
     pub claim: Digest,
     /// Where hosts of other regions reach it, if not at `address`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -60,7 +60,7 @@ pub struct DomainLookup {
     /// What has decided: `override`, `measured`, `map`, or `name-server` if nothing else is known.
     pub by: Word,
     pub nearest: Vec<RegionName>,
-    /// The length of the prefix for which resolvers may cache the answer.
+    /// The length of the prefix for which resolvers may cache the response.
     pub scope: u8,
     /// For each name, the percentage of such clients that goes to each address.
     pub answers: BTreeMap<DomainName, BTreeMap<IpAddr, f64>>,

@@ -36,7 +36,7 @@ pub struct NearLimit {
 pub enum NearAction {
     /// Requests run in the next lower priority class.
     LowerClass,
-    /// Answers are limited to this length, even if the client allows more.
+    /// Responses are limited to this length, even if the client allows more.
     CapOutput { max_tokens: u32 },
 }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
     pub client: ClientId,
-    /// Grows with each write of a client. A repeated write changes nothing and gets the answer of the first.
+    /// Grows with each write of a client. A repeated write changes nothing and gets the response of the first.
     pub sequence: u64,
     pub changes: Vec<Change>,
     /// Confirms that the write removes a large part of some kind of resource. The control plane and all subscribers

@@ -14,7 +14,7 @@ fn with_cache(slots: u32) -> (TestNode, Monotonic) {
 fn a_request_that_does_not_fit_into_the_cache_waits_and_keeps_its_turn() {
     let (mut node, now) = with_cache(8);
     let long = |prompt_tokens| SlotRequest { prompt_tokens, ..request(&[]) };
-    // No answer has ended yet, so each is estimated at 256 tokens.
+    // No response has ended yet, so each is estimated at 256 tokens.
     let (first, _) = node.start(long(3000));
     assert_eq!(node.dispatch.release(version(), first, now), [], "a request may always try an idle replica");
     node.start(long(400));

@@ -69,7 +69,7 @@ impl HubError {
         matches!(self, Self::Unreachable { .. } | Self::Offline { .. })
     }
 
-    /// The meaning of an answer without a file. The hub explains it in a header, but does not tell others whether a
+    /// The meaning of a response without a file. The hub explains it in a header, but does not tell others whether a
     /// private model exists. Mirrors only send a status.
     pub(super) fn refused(asked: &FailedRequest<'_>, status: StatusCode, headers: &HeaderMap) -> Self {
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();

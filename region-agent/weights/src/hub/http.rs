@@ -26,7 +26,7 @@ pub struct Http {
     client: Client,
     endpoint: Url,
     token: Option<HeaderValue>,
-    /// Timeouts until the head of an answer: for the description of a file, and for its content.
+    /// Timeouts until the head of a response: for the description of a file, and for its content.
     response_timeout: Duration,
     pub(super) silence_max: Duration,
     pub(super) pause: Duration,
@@ -148,7 +148,7 @@ impl Http {
         self.ask(&Method::GET, url, Some(&range), self.silence_max).await
     }
 
-    /// The hub's own answer, before a redirect to the storage.
+    /// The hub's own response, before a redirect to the storage.
     async fn head(&self, url: &Url) -> Result<Response, HubError> {
         self.ask(&Method::HEAD, url, None, self.response_timeout).await
     }

@@ -65,7 +65,7 @@ pub fn is_commit(revision: &str) -> bool {
     revision.len() == 40 && revision.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// The hub's own rules. In addition, two hyphens would give two models the same folder in the cache.
+/// The hub's own rules. In addition, two hyphens would give two models the same directory in the cache.
 fn is_part(part: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     part.bytes().all(is_allowed)

@@ -47,7 +47,7 @@ impl Server {
         std::thread::spawn(move || {
             for connection in listener.incoming() {
                 let server = serving.clone();
-                // A client that disconnected does not need an answer.
+                // A client that disconnected does not need a response.
                 std::thread::spawn(move || while server.answer(connection.as_ref().unwrap()).is_some() {});
             }
         });

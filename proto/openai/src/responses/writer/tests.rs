@@ -139,7 +139,7 @@ fn interrupted_stream_ends_with_failed_and_error_events() {
     assert!(written.trim_end().ends_with(error), "{written}");
 
     assert_eq!(kinds(&events(answering(""), &[cut.to_owned()])), ["error"]);
-    // Invalid data must not look like a complete answer.
+    // Invalid data must not look like a complete response.
     for broken in ["{", &chunk(r#"{"finish_reason":"tired"}"#), r#"{"error":7}"#] {
         let written = events(answering(""), &[begun.clone(), broken.to_owned(), "[DONE]".to_owned()]);
         assert_eq!(kinds(&written)[5..], ["response.failed", "error"], "{broken}: {written}");

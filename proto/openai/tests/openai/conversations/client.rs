@@ -50,7 +50,7 @@ impl Client {
         self.ask().err().unwrap()
     }
 
-    /// Takes a whole answer. Returns its blocks or items.
+    /// Takes a whole response. Returns its blocks or items.
     pub fn whole(&mut self, message: &Value) -> Vec<Value> {
         let chat = json!({ "choices": [{ "message": message, "finish_reason": "stop" }] }).to_string();
         let response: Value =
