@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Package, its folder, whether it is pure, and which of our packages it may use. Give a reason for each new
+/// Package, its directory, whether it is pure, and which of our packages it may use. Give a reason for each new
 /// dependency: an edit recompiles every package that uses the edited one. So only the root uses an edge, an agent, a
 /// name server or a voter.
 #[rustfmt::skip]
@@ -260,8 +260,7 @@ const UNCLEAR: &[(&str, &str)] = &[
     ("whom", "the actor: the client, the operator, another process"),
 ];
 
-/// Words that an SRE would not search for, and the usual term. Only pages are checked: comments and identifiers still
-/// have some of them.
+/// Words in pages that an SRE would not search for, and the usual term.
 const OLD_TERMS: &[(&str, &str)] = &[
     ("an answer", "a response"),
     ("answer tokens", "output tokens"),
@@ -283,6 +282,28 @@ const OLD_TERMS: &[(&str, &str)] = &[
     ("time-out", "timeout"),
 ];
 
+/// Words that the docs do not use, and their term. They are checked in the names and comments of Rust files. "Answer" is
+/// fine as a verb, so only phrases with the noun are listed.
+const OLD_WORDS: &[(&[&str], &str)] = &[
+    (&["an answer", "the answer", "its answer", "the answers", "whole answer"], "response"),
+    (&["let answer", "mut answer", "struct answer", "enum answer", "type answer"], "response"),
+    (&["answer tokens"], "output tokens"),
+    (&["course", "courses"], "plan or route"),
+    (&["doubt", "doubts"], "staleness"),
+    (&["fate"], "outcome"),
+    (&["fn of"], "new, from_… or check_…"),
+    (&["folder", "folders"], "directory"),
+    (&["patience"], "timeout"),
+    (&["picture", "pictures"], "snapshot"),
+    (&["rival", "rivals"], "other writer"),
+    (&["stranger", "strangers"], "unauthenticated"),
+    (&["wish", "wishes"], "desired or demand"),
+];
+
+/// Contracts that keep an old word: protobuf names, the extension of saved snapshots, and variables of templates.
+const OLD_CONTRACTS: &[&str] =
+    &["v1::Picture", "PicturesRequest", "PicturesStream", "pictures(", ".picture`", "doubt =>"];
+
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -296,17 +317,17 @@ fn ours_in(manifest: &toml::Table, section: &str) -> BTreeSet<String> {
     section.keys().filter(|name| names.contains(name.as_str())).cloned().collect()
 }
 
-/// Every file below a folder, except build output and hidden files.
-fn files_below(folder: &Path) -> Vec<PathBuf> {
+/// Every file below a directory, except build output and hidden files.
+fn files_below(directory: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).unwrap() {
+    let mut directories = vec![directory.to_owned()];
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(&directory).unwrap() {
             let path = entry.unwrap().path();
             let name = path.file_name().unwrap().to_string_lossy().into_owned();
             if path.is_dir() {
                 if name != "target" && !name.starts_with('.') {
-                    folders.push(path);
+                    directories.push(path);
                 }
             } else {
                 files.push(path);
@@ -317,15 +338,18 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn rust_files_below(folder: &Path) -> Vec<PathBuf> {
-    files_below(folder).into_iter().filter(|path| path.extension().is_some_and(|kind| kind == "rs")).collect()
+fn rust_files_below(directory: &Path) -> Vec<PathBuf> {
+    files_below(directory)
+        .into_iter()
+        .filter(|path| path.extension().is_some_and(|kind| kind == "rs"))
+        .collect()
 }
 
 #[test]
 fn packages_use_only_what_the_table_allows() {
     let mut wrong = Vec::new();
-    for (name, folder, pure, allowed) in PACKAGES {
-        let text = fs::read_to_string(root().join(folder).join("Cargo.toml")).unwrap();
+    for (name, directory, pure, allowed) in PACKAGES {
+        let text = fs::read_to_string(root().join(directory).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = toml::from_str(&text).unwrap();
         for used in ours_in(&manifest, "dependencies") {
             let is_allowed = allowed.contains(&used.as_str()) || !pure && FOR_ALL.contains(&used.as_str());
@@ -343,19 +367,22 @@ fn every_member_is_in_the_table() {
     let manifest: toml::Table = toml::from_str(&text).unwrap();
     let members = manifest["workspace"]["members"].as_array().unwrap();
     let members: BTreeSet<&str> = members.iter().map(|member| member.as_str().unwrap()).collect();
-    let table: BTreeSet<&str> =
-        PACKAGES.iter().map(|(_, folder, ..)| *folder).filter(|folder| !folder.is_empty()).collect();
+    let table: BTreeSet<&str> = PACKAGES
+        .iter()
+        .map(|(_, directory, ..)| *directory)
+        .filter(|directory| !directory.is_empty())
+        .collect();
     assert_eq!(members, table);
 }
 
 /// Manifests switch off kinds of tests that a library does not have, to save builds. Cargo would skip a new one silently.
 #[test]
 fn no_test_is_switched_off() {
-    for (_, folder, ..) in PACKAGES {
-        let manifest = fs::read_to_string(root().join(folder).join("Cargo.toml")).unwrap();
+    for (_, directory, ..) in PACKAGES {
+        let manifest = fs::read_to_string(root().join(directory).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = toml::from_str(&manifest).unwrap();
         let is_off = |kind| manifest.get("lib").and_then(|lib| lib.get(kind)) == Some(&false.into());
-        for path in rust_files_below(&root().join(folder).join("src")) {
+        for path in rust_files_below(&root().join(directory).join("src")) {
             let text = fs::read_to_string(&path).unwrap();
             let fences =
                 text.lines().map(str::trim).filter(|line| line.starts_with("//") && line.contains(" ```"));
@@ -373,11 +400,11 @@ fn no_test_is_switched_off() {
 #[test]
 fn pure_packages_are_pure() {
     let mut wrong = Vec::new();
-    for (_, folder, pure, _) in PACKAGES {
+    for (_, directory, pure, _) in PACKAGES {
         if !pure {
             continue;
         }
-        for path in rust_files_below(&root().join(folder).join("src")) {
+        for path in rust_files_below(&root().join(directory).join("src")) {
             for (number, line) in fs::read_to_string(&path).unwrap().lines().enumerate() {
                 if let Some(found) = IMPURE.iter().find(|word| line.contains(**word)) {
                     wrong.push(format!("{}:{}: {found}", path.display(), number + 1));
@@ -435,6 +462,90 @@ fn texts_are_clear() {
             wrong.extend(unclear.map(|(phrase, better)| {
                 format!("{}:{number}: write {better:?} instead of {phrase:?}", path.display())
             }));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// Empties the string literals of Rust code, and keeps its lines.
+fn without_strings(mut rest: &str) -> String {
+    let mut code = String::new();
+    while let Some(at) = rest.find(['"', '/']) {
+        let (before, from) = rest.split_at(at);
+        code.push_str(before);
+        let length = if from.starts_with("//") {
+            from.find('\n').unwrap_or(from.len())
+        } else if from.starts_with('/') || before.ends_with(['\'', '\\']) {
+            1
+        } else {
+            let unhashed = before.trim_end_matches('#');
+            let (is_raw, closing) = (unhashed.ends_with('r'), format!("\"{}", &before[unhashed.len()..]));
+            let mut end = 1;
+            while !from.as_bytes()[end..].starts_with(closing.as_bytes()) {
+                end += if !is_raw && from.as_bytes()[end] == b'\\' { 2 } else { 1 };
+            }
+            code.extend(from[..end].matches('\n'));
+            rest = &from[end + closing.len()..];
+            continue;
+        };
+        code.push_str(&from[..length]);
+        rest = &from[length..];
+    }
+    code + rest
+}
+
+/// Writes `FolderError` and `FOLDER_ERROR` as "folder error".
+fn as_words(line: &str) -> String {
+    let mut words = String::new();
+    for (previous, letter) in std::iter::once(' ').chain(line.chars()).zip(line.chars()) {
+        if previous.is_lowercase() && letter.is_uppercase() {
+            words.push(' ');
+        }
+        words.push(if letter == '_' { ' ' } else { letter.to_ascii_lowercase() });
+    }
+    words
+}
+
+#[test]
+fn code_uses_the_usual_terms() {
+    let mut wrong = Vec::new();
+    for path in rust_files_below(root()) {
+        let text = fs::read_to_string(&path).unwrap();
+        if text.starts_with("// This file is @generated") || path.ends_with(file!()) {
+            continue;
+        }
+        // DNS has an answer section.
+        let is_dns = path.starts_with(root().join("dns"));
+        let code = OLD_CONTRACTS.iter().fold(without_strings(&text), |code, name| code.replace(name, ""));
+        let words = as_words(&code);
+        for (phrases, usual) in OLD_WORDS.iter().filter(|(_, usual)| !is_dns || *usual != "response") {
+            for old in phrases.iter().filter(|old| words.contains(**old)) {
+                for (number, _) in (1..).zip(words.lines()).filter(|(_, line)| contains(line, old)) {
+                    wrong.push(format!("{}:{number}: write {usual:?} instead of {old:?}", path.display()));
+                }
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// "Of the last read." and "Those of the pool." leave the reader to guess what they describe.
+#[test]
+fn comments_name_their_subject() {
+    let mut wrong = Vec::new();
+    for path in files_below(root()) {
+        if !path.extension().is_some_and(|kind| ["rs", "proto", "py", "tf"].iter().any(|it| kind == *it)) {
+            continue;
+        }
+        let mut is_continued = false;
+        for (number, line) in (1..).zip(fs::read_to_string(&path).unwrap().lines()) {
+            let comment =
+                ["/// ", "//! ", "// ", "# ", "\"\"\""].iter().find_map(|it| line.trim().strip_prefix(it));
+            let is_riddle = |text: &str| ["Of ", "That of ", "Those "].iter().any(|it| text.starts_with(it));
+            if !is_continued && comment.is_some_and(is_riddle) {
+                wrong.push(format!("{}:{number}: begin with a noun or a verb", path.display()));
+            }
+            is_continued = comment.is_some();
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
