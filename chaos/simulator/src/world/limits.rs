@@ -234,7 +234,7 @@ fn position(limits: &[Limit], id: &LimitId) -> usize {
     limits.iter().position(|limit| limit.id == *id).expect("all credit is for a limit of the plan")
 }
 
-/// As in `control-plane/client/src/quota.rs`.
+/// As in `control-plane/quota/client/src/lib.rs`.
 const TICK: Duration = Duration::from_millis(100);
 const URGENT_PAUSE: Duration = Duration::from_millis(5);
 const SILENCE_MAX: Duration = SECOND;
