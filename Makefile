@@ -33,6 +33,7 @@ up: prepare ## Build Rhumb and start a sandbox with three regions (MODEL=… for
 	$(RHUMB) up $(if $(MODEL),--model $(MODEL))
 
 test: prepare ## Run the tests, except those of the features that only some clusters need
+	@$(if $(findstring no-default,$(BUILD)),,scripts/prepare redis-server python3)
 	@if command -v cargo-nextest >/dev/null; then \
 		echo cargo nextest run --workspace --tests $(BUILD); cargo nextest run --workspace --tests $(BUILD); \
 	else \
@@ -68,7 +69,7 @@ deny: prepare ## Check the licences, bans and sources of dependencies
 	"$$tool/bin/cargo-deny" --all-features check licenses bans sources
 
 test-long: ## Run the tests of all default features, with the long form of each simulation
-	@scripts/prepare redis-server faketime
+	@scripts/prepare faketime
 	RHUMB_LONG=1 NEXTEST_PROFILE=long $(MAKE) --no-print-directory test BUILD=
 
 clients: program ## Run SDKs, frameworks and coding agents against sandboxes, in their newest and oldest versions

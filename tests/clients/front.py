@@ -3,7 +3,6 @@
 import functools
 import json
 import os
-import shutil
 import subprocess
 import tempfile
 import threading
@@ -46,6 +45,7 @@ def thoughts_that_a_client_does_not_get_leave_no_silence() -> None:
     assert ": keep-alive" in events.split("message_start")[-1] and "message_stop" in events, events
 
 
+@case
 def a_page_of_a_listed_origin_can_use_the_npm_sdk() -> None:
     (MODULES / "page.html").write_text(PAGE)
     server = ThreadingHTTPServer(("127.0.0.1", 0), functools.partial(SimpleHTTPRequestHandler, directory=MODULES))
@@ -65,6 +65,4 @@ def a_page_of_a_listed_origin_can_use_the_npm_sdk() -> None:
     assert "1 messages 32" in (page := shown()), page
 
 
-if shutil.which("chromium"):
-    case(a_page_of_a_listed_origin_can_use_the_npm_sdk)
 run_cases()

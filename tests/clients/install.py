@@ -1,6 +1,5 @@
 """Installs the clients in the cache, in the locked versions, from this machine's package registry."""
 
-import re
 import shutil
 import subprocess
 import sys
@@ -11,17 +10,6 @@ HERE = Path(__file__).resolve().parent
 sys.path.append(str(HERE.parents[1] / "scripts"))
 
 import cache
-
-# Messages of pip and npm for an unreachable registry. Everything else, such as a wrong hash, is a failure.
-OFFLINE = re.compile(
-    r"\(from versions: none\)|Failed to establish a new connection"
-    "|Temporary failure in name resolution|Network is unreachable"
-    "|Connection refused|ConnectTimeoutError|ENOTFOUND|EAI_AGAIN|ECONNREFUSED|ENETUNREACH|ETIMEDOUT"
-)
-
-
-class Skipped(Exception):
-    """Cannot be installed on this machine, which is not our fault."""
 
 
 def once(function):
@@ -74,9 +62,5 @@ def node(versions: str) -> tuple[Path, Path]:
 def run(*command: str) -> str:
     done = subprocess.run(command, capture_output=True, text=True)
     if done.returncode != 0:
-        output = done.stdout + done.stderr
-        offline = OFFLINE.search(output)
-        if offline:
-            raise Skipped(f"cannot reach the package registry: {offline.group()}")
-        raise RuntimeError(f"{' '.join(command)} failed:\n{output[-2000:]}")
+        raise RuntimeError(f"{' '.join(command)} failed:\n{(done.stdout + done.stderr)[-2000:]}")
     return done.stdout

@@ -34,13 +34,12 @@ ENDED_BY = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
 @dataclass
 class Suite:
     client: str
-    # Installs what the suite needs and returns its command; raises `install.Skipped`.
+    # Installs what the suite needs and returns its command.
     command: Callable[[], list[str]]
     # What its sandbox is started with.
     options: list[str] = field(default_factory=lambda: worlds.ONE_REGION)
     # Whether it needs a model that calls tools.
     has_puppet: bool = False
-    skipped: str | None = None
     # Per case: seconds, and the reason if it failed.
     outcomes: dict[str, tuple[float, str | None]] = field(default_factory=dict)
     # Why the whole suite failed.
@@ -49,9 +48,6 @@ class Suite:
     def run(self, wanted: list[str]) -> None:
         try:
             command = self.command() + wanted
-        except install.Skipped as reason:
-            self.skipped = str(reason)
-            return
         except Exception as error:
             self.failure = str(error)
             return
@@ -121,13 +117,8 @@ def with_modules(script: str) -> Callable[[], list[str]]:
     return lambda: ["env", f"RHUMB_CLIENTS_MODULES={install.node('newest')[1]}", sys.executable, str(HERE / script)]
 
 
-def tool(name: str, script: str) -> Callable[[], list[str]]:
-    def command():
-        if not shutil.which(name):
-            raise install.Skipped("it is missing and could not be installed")
-        return [sys.executable, str(HERE / script)]
-
-    return command
+def tool(script: str) -> Callable[[], list[str]]:
+    return lambda: [sys.executable, str(HERE / script)]
 
 
 def chat_model() -> list[str]:
@@ -135,7 +126,7 @@ def chat_model() -> list[str]:
     try:
         urllib.request.urlopen(f"{hub}/{CHAT_MODEL}/resolve/main/config.json", timeout=30).close()
     except OSError as error:
-        raise install.Skipped(f"{CHAT_MODEL} cannot be downloaded: {error}") from error
+        raise RuntimeError(f"{CHAT_MODEL} cannot be downloaded: {error}") from error
     return [sys.executable, str(HERE / "chat_model.py")]
 
 
@@ -186,7 +177,7 @@ def main() -> int:
     if "--oldest" in sys.argv:
         others.append(Suite("old python", python("frameworks.py", "oldest"), has_puppet=True))
         others.append(Suite("old node", node("frameworks.mjs", "oldest"), has_puppet=True))
-    tools = [Suite("curl", tool("curl", "curl.py")), Suite("h2load", tool("h2load", "h2load.py"))]
+    tools = [Suite("curl", tool("curl.py")), Suite("h2load", tool("h2load.py"))]
     tools.append(Suite("chat model", chat_model, ["--regions", "2", "--model", CHAT_MODEL]))
     # The tools make load, so each runs alone.
     groups = [sdks, others, *([suite] for suite in tools)]
@@ -213,8 +204,6 @@ def main() -> int:
     print_table(others)
     held, failures = 0, []
     for suite in suites:
-        if suite.skipped:
-            print(f"SKIPPED {suite.client}: {suite.skipped}")
         if suite.failure:
             failures.append(f"{suite.client}: {suite.failure}")
         for case, (_, why) in suite.outcomes.items():
@@ -224,7 +213,7 @@ def main() -> int:
                 held += 1
     for failure in failures:
         print(f"\nFAILED {failure}", file=sys.stderr)
-    if not any(suite.outcomes or suite.skipped or suite.failure for suite in suites):
+    if not any(suite.outcomes or suite.failure for suite in suites):
         print(f"no case has {wanted[0]!r} in its name", file=sys.stderr)
         return 2
     print(f"{held} passed, {len(failures)} failed, in {time.monotonic() - began:.0f} s")

@@ -58,20 +58,20 @@ async fn world(
     voters: usize,
     edges: usize,
     limits: &[(Limit, LimitSpec)],
-) -> Option<(World, Box<dyn Any>)> {
+) -> (World, Box<dyn Any>) {
     match kind {
         Kind::Embedded => {
             let world = World::new(seed, voters, edges, limits, &|_| Store::Embedded(Embedded));
-            Some((world, Box::new(())))
+            (world, Box::new(()))
         }
         #[cfg(feature = "redis")]
         Kind::Redis => {
-            let servers: Vec<_> = (0..voters).map(|_| server::server()).collect::<Option<_>>()?;
+            let servers: Vec<_> = (0..voters).map(|_| server::Server::start(&[])).collect();
             let world = World::new(seed, voters, edges, limits, &|voter| servers[voter].store());
             for redis in world.redis() {
                 assert!(redis.connect_if_lost().await);
             }
-            Some((world, Box::new(servers)))
+            (world, Box::new(servers))
         }
     }
 }
@@ -108,13 +108,13 @@ async fn admitted(
     skew: Skew,
     per_minute: u64,
     seconds: u32,
-) -> Option<(f64, f64)> {
+) -> (f64, f64) {
     let limit = requests(per_minute, 10);
-    let (mut world, _servers) = world(kind, 1, voters, edges, &[limit]).await?;
+    let (mut world, _servers) = world(kind, 1, voters, edges, &[limit]).await;
     let until = SECOND * seconds;
     load(&mut world, per_minute / 60 * 3, (SECOND, until), (skew, voters * edges), one);
     world.run(until).await;
-    Some((world.ratio(0, SECOND * 20, until), world.beyond(0, limit.1.capacity).max(0.0)))
+    (world.ratio(0, SECOND * 20, until), world.beyond(0, limit.1.capacity).max(0.0))
 }
 
 fn is_long() -> bool {
@@ -134,11 +134,7 @@ async fn the_admitted_rate_is_the_limit_whatever_the_skew() {
         for &(voters, edges) in shapes {
             for skew in [Skew::Even, Skew::One, Skew::Moving] {
                 for per_minute in rates {
-                    let Some((ratio, beyond)) =
-                        admitted(kind, (voters, edges), skew, *per_minute, seconds).await
-                    else {
-                        return;
-                    };
+                    let (ratio, beyond) = admitted(kind, (voters, edges), skew, *per_minute, seconds).await;
                     let row = format!(
                         "| {kind:?} | {voters} × {edges} | {skew:?} | {per_minute} | {ratio:.4} | {beyond:.2} |"
                     );
@@ -160,9 +156,7 @@ async fn after_a_pause_one_bucket_is_admitted_and_no_more() {
         for (voters, edges) in [(1, 12), (3, 4)] {
             for pause in [3, 1, 20].into_iter().take(if is_long() { 3 } else { 1 }) {
                 let limit = requests(6_000, 10);
-                let Some((mut world, _servers)) = world(kind, 2, voters, edges, &[limit]).await else {
-                    return;
-                };
+                let (mut world, _servers) = world(kind, 2, voters, edges, &[limit]).await;
                 let again = 21 + pause;
                 load(&mut world, 70, (SECOND, SECOND * 20), (Skew::Moving, 12), one);
                 load(&mut world, 1_000, (SECOND * again, SECOND * (again + 6)), (Skew::Even, 12), one);
@@ -182,7 +176,7 @@ async fn after_a_pause_one_bucket_is_admitted_and_no_more() {
 #[tokio::test]
 async fn a_limit_of_one_a_minute_admits_one_in_each_minute() {
     for kind in KINDS.iter().copied() {
-        let Some((mut world, _servers)) = world(kind, 3, 1, 12, &[requests(1, 60)]).await else { return };
+        let (mut world, _servers) = world(kind, 3, 1, 12, &[requests(1, 60)]).await;
         load(&mut world, 4, (SECOND, SECOND * 600), (Skew::Even, 12), one);
         world.run(SECOND * 600).await;
         let times: Vec<Duration> = world.admitted.iter().map(|(at, ..)| *at).collect();
@@ -197,7 +191,7 @@ async fn used_tokens_count_not_reserved_ones() {
     for kind in KINDS.iter().copied() {
         for used in [400, 1_600] {
             let limits = [requests(60_000, 10), tokens(600_000, 10)];
-            let Some((mut world, _servers)) = world(kind, 5, 1, 3, &limits).await else { return };
+            let (mut world, _servers) = world(kind, 5, 1, 3, &limits).await;
             let needs = move |_: &mut fastrand::Rng| vec![(UNIT, UNIT), (units(1_000), units(used))];
             load(&mut world, 60, (SECOND, SECOND * 60), (Skew::Even, 3), needs);
             world.run(SECOND * 60).await;
@@ -221,7 +215,7 @@ async fn used_tokens_count_not_reserved_ones() {
 async fn a_request_that_one_limit_refuses_costs_the_others_nothing() {
     for kind in KINDS.iter().copied() {
         let limits = [requests(6_000, 10), tokens(600_000, 1)];
-        let Some((mut world, _servers)) = world(kind, 7, 1, 3, &limits).await else { return };
+        let (mut world, _servers) = world(kind, 7, 1, 3, &limits).await;
         // One of ten requests needs no tokens, and the others need more than there are.
         let asked = Cell::new(0);
         let needs = |rng: &mut fastrand::Rng| {
@@ -241,7 +235,7 @@ async fn a_request_that_one_limit_refuses_costs_the_others_nothing() {
 #[tokio::test]
 async fn a_limit_that_is_deleted_and_created_again_has_new_credit() {
     for kind in KINDS.iter().copied() {
-        let Some((mut world, _servers)) = world(kind, 9, 1, 3, &[requests(6_000, 10)]).await else { return };
+        let (mut world, _servers) = world(kind, 9, 1, 3, &[requests(6_000, 10)]).await;
         load(&mut world, 300, (SECOND, SECOND * 30), (Skew::Even, 3), one);
         world.run(SECOND * 12).await;
         world.deleted = true;
@@ -261,7 +255,7 @@ async fn small_limits_together_admit_what_each_allows() {
     let slots = (Limit::ConcurrentRequests, LimitSpec::concurrency(5));
     let limits = [requests(30, 60), slots, tokens(15_000, 60)];
     for kind in KINDS.iter().copied() {
-        let Some((mut world, _servers)) = world(kind, 11, 3, 2, &limits).await else { return };
+        let (mut world, _servers) = world(kind, 11, 3, 2, &limits).await;
         // Three at a time, each of them before the response to the one before.
         for request in 0..60 {
             let needs = vec![(UNIT, UNIT), (UNIT, 0), (units(500), units(400))];
@@ -278,7 +272,7 @@ async fn small_limits_together_admit_what_each_allows() {
 async fn requests_that_use_more_than_a_bucket_do_not_block_others_for_ever() {
     for (per_minute, every) in [(2_000, 3), (60_000, 1)] {
         let limits = [tokens(per_minute, 60)];
-        let (mut world, _) = world(Kind::Embedded, 13, 3, 1, &limits).await.unwrap();
+        let (mut world, _) = world(Kind::Embedded, 13, 3, 1, &limits).await;
         let until = SECOND * 1_800;
         for request in 1..until.as_secs() / every {
             let needs = vec![(units(300), units(per_minute * 13 / 10))];

@@ -1,7 +1,7 @@
 //! A Redis server is killed, slow, stopped, demoted, replaced, flushed or has invalid data. No request waits for it, no
 //! credit is spent twice, and it is used again within a second.
 
-use super::server::{Server, server};
+use super::server::Server;
 use super::world::{MS, SECOND, World};
 use super::{Skew, load, one, requests};
 use crate::metrics::Metrics;
@@ -57,7 +57,7 @@ const FAULTS: &[Fault] = &[
 
 /// Three edges of one region get twice the limit, on a paused clock.
 async fn inject((name, reason, begin, end): &Fault) {
-    let Some(mut server) = server() else { return };
+    let mut server = Server::start(&[]);
     let mut pace = Some(server.pace_clock());
     let (limit, spec) = requests(6_000, 2);
     let mut world = World::new(11, 1, 3, &[(limit, spec)], &|_| server.store());
@@ -188,7 +188,7 @@ impl Edge {
 
 #[tokio::test]
 async fn credit_from_a_replica_or_a_disk_is_not_spent_again() {
-    let Some(mut server) = server() else { return };
+    let mut server = Server::start(&[]);
     let limits = [requests(6_000, 60)];
     let (mut one, mut two) = (Edge::at(&server, &limits).await, Edge::at(&server, &limits).await);
     assert_eq!((one.take(&[UNIT]).await, two.take(&[UNIT]).await), (Err(0), Err(0)));
@@ -217,7 +217,7 @@ async fn credit_from_a_replica_or_a_disk_is_not_spent_again() {
 
 #[tokio::test]
 async fn a_debt_stays_with_its_edge_until_it_is_paid() {
-    let Some(server) = server() else { return };
+    let server = Server::start(&[]);
     let limits = [requests(6_000, 60), super::tokens(600_000, 60)];
     let (mut one, mut two) = (Edge::at(&server, &limits).await, Edge::at(&server, &limits).await);
     assert_eq!((one.take(&[UNIT, UNIT]).await, two.take(&[UNIT, UNIT]).await), (Err(0), Err(0)));
@@ -238,7 +238,7 @@ async fn a_debt_stays_with_its_edge_until_it_is_paid() {
 
 #[tokio::test]
 async fn invalid_data_in_redis_is_no_credit() {
-    let Some(server) = server() else { return };
+    let server = Server::start(&[]);
     let limits = [requests(6_000, 60)];
     let mut edge = Edge::at(&server, &limits).await;
     assert_eq!(edge.take(&[UNIT]).await, Err(0));

@@ -1,6 +1,6 @@
 //! Measures what it costs to take credit: figures for `docs/performance.md`, with RHUMB_LONG.
 
-use super::server::server;
+use super::server::Server;
 use super::{requests, tokens};
 use crate::metrics::Metrics;
 use crate::quota::Quotas;
@@ -73,7 +73,7 @@ async fn cost_of_taking_credit() {
         let took = median_ns(&open(Store::Embedded(Embedded)), limits, rounds).await;
         println!("embedded, {} limits: {took} ns", limits.len());
     }
-    let Some(server) = server() else { return };
+    let server = Server::start(&[]);
     let client = server.config().client;
     let mut connection = client.get_multiplexed_async_connection().await.unwrap();
     let mut pings = Vec::new();

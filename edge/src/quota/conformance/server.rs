@@ -20,16 +20,6 @@ pub(crate) struct Server {
     directory: TempDir,
 }
 
-/// Starts a server, or prints why the test is skipped.
-pub(crate) fn server() -> Option<Server> {
-    let there = Command::new("redis-server").arg("--version").stdout(Stdio::null()).status();
-    if there.is_err() {
-        println!("SKIPPED: no redis-server here; apt-get install redis-server");
-        return None;
-    }
-    Some(Server::start(&[]))
-}
-
 impl Server {
     pub(crate) fn start(more: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
@@ -138,5 +128,5 @@ fn spawn(directory: &Path, socket: &Path, more: &[&str]) -> Child {
     let mut command = Command::new("redis-server");
     command.args(["--port", "0", "--save", "", "--daemonize", "no", "--repl-diskless-sync-delay", "0"]);
     command.arg("--unixsocket").arg(socket).arg("--dir").arg(directory).args(more);
-    command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+    command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("redis-server is installed")
 }

@@ -65,10 +65,7 @@ fn as_sent(row: &Row) -> (u64, Value) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_are_ordered_and_repetitions_detectable() {
-    let Some(python) = install("confluent-kafka", "python") else {
-        println!("SKIPPED: confluent-kafka cannot be installed from PyPI here, so Kafka is not tested");
-        return;
-    };
+    let python = install("confluent-kafka", "python");
     let mut cluster = Cluster::start(&python);
     let directory = tempfile::tempdir().unwrap();
     let log = open(directory.path());
