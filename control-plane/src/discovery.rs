@@ -81,10 +81,10 @@ fn groups(host: &NodeKey, role: Role, reached_at: &str, status: &ProcessStatus) 
 
 /// At the loopback address of another host, Prometheus would scrape its own host under a wrong name.
 fn target(admin: SocketAddr, reached_at: &str) -> Option<HostPort> {
-    let of_host = HostPort::from_parts(reached_at, admin.port())?;
-    let is_local = matches!(of_host, HostPort::Address(address) if address.ip().is_loopback());
+    let host_address = HostPort::from_parts(reached_at, admin.port())?;
+    let is_local = matches!(host_address, HostPort::Address(address) if address.ip().is_loopback());
     Some(if admin.ip().is_unspecified() || admin.ip().is_loopback() && !is_local {
-        of_host
+        host_address
     } else {
         admin.into()
     })

@@ -187,9 +187,9 @@ impl Selection {
     }
 
     fn find(&self, state: &State) -> Vec<Arc<Stored>> {
-        let of_kinds = self.kinds.iter().flat_map(|kind| state.by_kind(*kind));
+        let selected = self.kinds.iter().flat_map(|kind| state.by_kind(*kind));
         let singles = self.ids.iter().filter(|id| !self.kinds.contains(&id.kind()));
-        of_kinds.chain(singles.filter_map(|id| state.get(id))).map(Stored::redacted).collect()
+        selected.chain(singles.filter_map(|id| state.get(id))).map(Stored::redacted).collect()
     }
 
     /// The removals of those that it names and that do not exist.

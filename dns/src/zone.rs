@@ -14,11 +14,11 @@ pub(crate) fn data(situation: Situation<'_>, areas: &[Vec<RegionName>], intent: 
     let (mut records, mut steered) = (name_servers(domain, intent), Vec::new());
     for (name, allowed) in domain.names() {
         let [v4, v6] = [Family::V4, Family::V6].map(|family| {
-            let of_area = |nearest: &Vec<RegionName>| {
+            let for_area = |nearest: &Vec<RegionName>| {
                 let sets = situation.variants(allowed, nearest, family);
                 Vec::from_iter(sets.into_iter().map(|(weight, addresses)| Variant { weight, addresses }))
             };
-            Vec::from_iter(areas.iter().map(of_area).filter(|variants| !variants.is_empty()))
+            Vec::from_iter(areas.iter().map(for_area).filter(|variants| !variants.is_empty()))
         });
         records.extend(service(situation, &name, allowed));
         steered.push(Steered { name: name.into(), ttl_seconds: domain.ttl_seconds, v4, v6 });

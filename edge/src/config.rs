@@ -86,9 +86,9 @@ impl TryFrom<File> for Config {
         }
         let port =
             file.public_port.map(u16::from).or(tls.or(file.listen).map(|own| own.port())).unwrap_or_default();
-        let of_host = file.public_addresses.is_empty().then_some(IpAddr::from(Ipv4Addr::UNSPECIFIED));
+        let host_address = file.public_addresses.is_empty().then_some(IpAddr::from(Ipv4Addr::UNSPECIFIED));
         let public_addresses =
-            file.public_addresses.iter().chain(&of_host).map(|ip| (*ip, port).into()).collect();
+            file.public_addresses.iter().chain(&host_address).map(|ip| (*ip, port).into()).collect();
         if file.notice_seconds > NOTICE_SECONDS_MAX {
             problems.push(format!("notice_seconds: must be at most {NOTICE_SECONDS_MAX}"));
         }
@@ -124,8 +124,8 @@ impl TryFrom<File> for Config {
             let form = "write it as browsers do: https://app.example.com, in lower case, without a path or a slash at the end";
             problems.push(format!("cors_origins[{at}]: {origin:?} is not an origin; {form}"));
         }
-        let of_handover = file.handover.iter().flat_map(|path| daemon::handover::problems_of(path));
-        problems.extend(of_handover.map(|problem| format!("handover: {problem}")));
+        let handover_problems = file.handover.iter().flat_map(|path| daemon::handover::problems_of(path));
+        problems.extend(handover_problems.map(|problem| format!("handover: {problem}")));
         if file.other_edges.len() > OTHER_EDGES_MAX {
             problems.push(format!("other_edges: must list at most {OTHER_EDGES_MAX} addresses"));
         }

@@ -187,9 +187,10 @@ impl Server {
     fn fault(&self, facts: &Facts, health: &NodeHealth, now: Monotonic) -> Option<Fault> {
         let recent = facts.request_fault.clone().filter(|(_, at)| at.elapsed() < FAULT_AGE_MAX);
         // One request can cause an internal error. The circuit breaker tells whether many do.
-        let of_request = recent.map(|(fault, _)| fault).filter(|fault| fault.condition != Condition::Failing);
+        let request_cause =
+            recent.map(|(fault, _)| fault).filter(|fault| fault.condition != Condition::Failing);
         let fault = |condition, detail: &str| Some(Fault { condition, detail: detail.to_owned() });
-        match (facts.probe_fault.clone().or_else(|| self.missing_model(facts)), of_request) {
+        match (facts.probe_fault.clone().or_else(|| self.missing_model(facts)), request_cause) {
             // Engines exit after they have run out of memory.
             (_, Some(fault)) if fault.condition == Condition::OutOfMemory => Some(fault),
             (Some(fault), _) | (None, Some(fault)) => Some(fault),

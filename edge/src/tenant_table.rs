@@ -284,8 +284,8 @@ impl Caller {
     pub(crate) fn each_limits(&self, model: &str, mut each: impl FnMut(&dyn Fn() -> Subject, &Limits)) {
         each(&|| Subject::Tenant, &self.row.limits);
         // There are at most a few, so a search is fast.
-        let of_model = self.row.model_limits.iter().find(|(name, _)| name.as_str() == model);
-        if let Some((name, limits)) = of_model {
+        let for_model = self.row.model_limits.iter().find(|(name, _)| name.as_str() == model);
+        if let Some((name, limits)) = for_model {
             each(&|| Subject::Model(name.clone()), limits);
         }
         each(&|| Subject::Key(self.key.id), &self.key.limits);

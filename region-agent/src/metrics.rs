@@ -232,9 +232,9 @@ impl Metrics {
         let replicas = &current.replicas.by_number;
         let versions: BTreeSet<_> = replicas.values().map(|replica| replica.spec.version).collect();
         for version in versions {
-            let of_version = || replicas.values().filter(|replica| replica.spec.version == version);
+            let with_version = || replicas.values().filter(|replica| replica.spec.version == version);
             for stage in Stage::ALL {
-                let count = of_version().filter(|replica| replica.stage == stage).count();
+                let count = with_version().filter(|replica| replica.stage == stage).count();
                 self.replicas
                     .with_label_values(&[version.to_string().as_str(), stage.as_str()])
                     .set(count as i64);

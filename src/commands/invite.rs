@@ -138,9 +138,9 @@ impl Invite {
             return Err(WrongUsage("--expire-after: is for groups; give --uses above 1".to_owned()).into());
         }
         let is_reusable = self.reusable || self.offline.is_some() && self.host.is_some();
-        let of_group =
+        let group_default =
             (self.uses > 1 && is_current).then_some(Standing { silent_seconds: Some(SILENT_SECONDS) });
-        let standing = self.expire_after.or(of_group).or(is_reusable.then(Standing::default));
+        let standing = self.expire_after.or(group_default).or(is_reusable.then(Standing::default));
         let lasts = self.lasts.unwrap_or(if is_reusable || self.offline.is_some() { YEAR } else { LASTS });
         Ok(Terms { grant, lasts, uses: self.uses, standing })
     }

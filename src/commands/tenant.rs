@@ -289,9 +289,9 @@ fn render_regions(row: &Row) -> String {
 fn render(row: &Row) -> String {
     let or_none = |text: Option<String>| text.unwrap_or("none".to_owned());
     let line = |name: &str, value: &dyn std::fmt::Display| format!("{name:20} {value}\n");
-    let of_models = row.model_limits.iter();
-    let of_models =
-        of_models.map(|(model, limits)| line(&format!("limits for {model}"), &limits::render(limits)));
+    let per_model = row.model_limits.iter();
+    let per_model =
+        per_model.map(|(model, limits)| line(&format!("limits for {model}"), &limits::render(limits)));
     [
         line("tenant", &row.name),
         line("policy", &or_none(row.policy.as_ref().map(ToString::to_string))),
@@ -299,7 +299,7 @@ fn render(row: &Row) -> String {
         line("priority", &row.priority),
         line("resume", &row.resume),
         line("limits", &limits::render(&row.limits)),
-        of_models.collect(),
+        per_model.collect(),
         row.aliases.iter().map(|(name, model)| line(&format!("alias {name}"), model)).collect(),
         line("near a limit", &or_none(row.near_limit.map(|near| near.to_string()))),
         line("limits on stale", &row.on_stale),

@@ -24,12 +24,12 @@ pub(super) async fn findings(agent: SocketAddr) -> Vec<Finding> {
 }
 
 fn faults(Reading { gpus, problem }: &Reading) -> impl Iterator<Item = Finding> {
-    let of_gpus = gpus.iter().filter_map(|Gpu { index, name, fault, .. }| {
+    let gpu_findings = gpus.iter().filter_map(|Gpu { index, name, fault, .. }| {
         let Fault { detail, advice, .. } = fault.as_ref()?;
         Some(Finding::fault(format!("GPU {index} ({name}): {detail}"), advice))
     });
     let unread = problem
         .iter()
         .map(|why| Finding::fault(format!("cannot read the GPUs: {why}"), "check `nvidia-smi`"));
-    unread.chain(of_gpus)
+    unread.chain(gpu_findings)
 }

@@ -24,7 +24,7 @@ fn bad_input_is_refused() {
 }
 
 fn bad_keys_are_refused_before_the_body(world: &World) {
-    let of_another = "rk_aaaaaaaaaaaaaaaa_0000000000000000000000000000000000000000000";
+    let foreign_key = "rk_aaaaaaaaaaaaaaaa_0000000000000000000000000000000000000000000";
     let other_secret = format!("{}{}", &world.key()[..20], "0".repeat(43));
     for authorization in [
         String::new(),
@@ -32,7 +32,7 @@ fn bad_keys_are_refused_before_the_body(world: &World) {
         "authorization: Bearer\r\n".to_owned(),
         "authorization: Bearer sk-1234\r\n".to_owned(),
         format!("authorization: Basic {}\r\n", world.key()),
-        format!("authorization: Bearer {of_another}\r\n"),
+        format!("authorization: Bearer {foreign_key}\r\n"),
         format!("authorization: Bearer {other_secret}\r\n"),
     ] {
         let head = format!("POST {CHAT} HTTP/1.1\r\nhost: a\r\n{authorization}");

@@ -68,10 +68,10 @@ impl Trace {
             peak_slots * f64::from(period) / self.0.iter().map(|it| f64::from(it.work_ms)).sum::<f64>();
         let (mut seeds, mut all) = (Rng::with_seed(seed), Vec::new());
         for (region, (_, _, longitude)) in (0..).zip(REGIONS) {
-            let (mut rng, mut of_days) = (seeds.fork(), seeds.fork());
+            let (mut rng, mut day_rng) = (seeds.fork(), seeds.fork());
             // Its days begin in its night, so that a new level is no large step.
             let ahead_ms = (longitude - 4 * 15).rem_euclid(360).cast_unsigned() * (DAY_MS / 360);
-            let days: Vec<Day> = (0..=end_ms / DAY_MS + 1).map(|day| Day::new(day, &mut of_days)).collect();
+            let days: Vec<Day> = (0..=end_ms / DAY_MS + 1).map(|day| Day::new(day, &mut day_rng)).collect();
             let offset = rng.u32(..period);
             let replayed = (0..).flat_map(|turn| self.0.iter().map(move |it| (turn * period + it.at_ms, it)));
             let replayed = replayed.filter_map(|(at, it)| Some((at.checked_sub(offset)?, it)));

@@ -229,11 +229,11 @@ impl Drill {
     }
 
     pub fn commands(&self) -> impl Iterator<Item = &Command> {
-        let of_faults = self.steps.iter().flat_map(|step| match &step.fault {
+        let fault_commands = self.steps.iter().flat_map(|step| match &step.fault {
             Fault::Command { run, undo, .. } => [Some(run), undo.as_ref()],
             _ => [None, None],
         });
-        self.setup.iter().chain(of_faults.flatten()).chain(self.expectations.iter().map(|it| &it.run))
+        self.setup.iter().chain(fault_commands.flatten()).chain(self.expectations.iter().map(|it| &it.run))
     }
 
     /// Puts other regions in the place of those of the file, in their order.

@@ -61,11 +61,11 @@ pub(super) async fn list(
             limit,
         ),
         Some(tenants) => {
-            let of_tenant = |tenant| {
+            let for_tenant = |tenant| {
                 let keys = state.referring_to(&ResourceId::Tenant(tenant), after.map(ResourceId::Key));
                 keys.filter_map(row).take(limit.get() + 1)
             };
-            let mut rows: Vec<_> = tenants.into_iter().flat_map(of_tenant).collect();
+            let mut rows: Vec<_> = tenants.into_iter().flat_map(for_tenant).collect();
             rows.sort_by_key(|(id, _)| *id);
             Page::new(rows.into_iter(), limit)
         }

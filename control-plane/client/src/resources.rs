@@ -76,7 +76,7 @@ impl Resources {
 
     /// The number of resources of a kind. Only blocks with several kinds are searched.
     pub(crate) fn count(&self, kind: Kind) -> usize {
-        let of_block = |block: &Arc<Vec<Arc<Stored>>>| {
+        let in_block = |block: &Arc<Vec<Arc<Stored>>>| {
             let is = |stored: &Arc<Stored>| stored.resource.kind() == kind;
             let ends = [&block[0], &block[block.len() - 1]].map(|stored| stored.resource.kind());
             match ends[0] == ends[1] {
@@ -90,7 +90,7 @@ impl Resources {
                 false => block.iter().filter(|stored| is(stored)).count(),
             }
         };
-        self.blocks.iter().map(of_block).sum()
+        self.blocks.iter().map(in_block).sum()
     }
 
     /// Makes a new resource share memory with existing ones: the name of its tenant, and the limits of its plan.

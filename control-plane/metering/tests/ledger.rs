@@ -448,9 +448,9 @@ fn usage_is_grouped_by_the_requested_fields() {
     assert_eq!(tokens(0..day, &[Dimension::Key]), [0; 0], "no groups, and totals of zero");
     let (tenant, by) = (Some("t1".parse().unwrap()), BTreeSet::from([Dimension::Version]));
     let question = Question { tenant, key: None, hours: 0..u32::MAX, by };
-    let of_one = world.ledger.snapshot(None).usage(&question).unwrap();
-    assert_eq!(world.ledger.snapshot(question.tenant.as_ref()).usage(&question).unwrap(), of_one);
-    assert_eq!((of_one.groups.len(), of_one.totals.tokens()), (2, 1_011));
+    let for_one_key = world.ledger.snapshot(None).usage(&question).unwrap();
+    assert_eq!(world.ledger.snapshot(question.tenant.as_ref()).usage(&question).unwrap(), for_one_key);
+    assert_eq!((for_one_key.groups.len(), for_one_key.totals.tokens()), (2, 1_011));
 }
 
 #[test]
@@ -477,8 +477,12 @@ fn size_of_a_result_is_bounded() {
     assert_eq!(world.ledger.snapshot(None).usage(&question).unwrap().groups.len(), GROUPS_MAX);
     add(&mut world, most..most + 1);
     assert_eq!(world.ledger.snapshot(None).usage(&question), Err(TooManyGroups));
-    let of_one = Question { key: Some(key(7)), ..question };
-    assert_eq!(world.ledger.snapshot(None).usage(&of_one).unwrap().groups.len(), 1, "only this key counts");
+    let for_one_key = Question { key: Some(key(7)), ..question };
+    assert_eq!(
+        world.ledger.snapshot(None).usage(&for_one_key).unwrap().groups.len(),
+        1,
+        "only this key counts"
+    );
 }
 
 #[test]

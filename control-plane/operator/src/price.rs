@@ -39,13 +39,13 @@ fn choose_version(known: &Resources, model: &ModelName, named: Option<ModelVersi
     // Stock engines have a version that was never added, since it has no files.
     let is_served = deployed(known, model).is_some_and(|deployment| deployment.version.is_none())
         || all::<Node>(known).filter_map(|(node, _)| node.server()).any(|it| it.models.contains(model));
-    let of_servers =
+    let server_version =
         is_served.then(|| Version::new(ModelVersion::for_servers(model), model.clone(), String::new()));
     let in_use =
-        deployed(known, model).and_then(|it| it.version).or(of_servers.as_ref().map(|it| it.version));
+        deployed(known, model).and_then(|it| it.version).or(server_version.as_ref().map(|it| it.version));
     match (named.or(in_use), &versions[..]) {
         (Some(version), _) => {
-            let found = versions.iter().copied().chain(&of_servers).find(|it| it.version == version);
+            let found = versions.iter().copied().chain(&server_version).find(|it| it.version == version);
             Ok(found.ok_or_else(|| Unknown::Version { model: model.clone(), version })?.clone())
         }
         (None, [only]) => Ok(Version::clone(only)),
@@ -86,8 +86,8 @@ mod tests {
         assert!(choose_version("", None).unwrap_err().contains("model/m: not found"));
         let server = "[[node]]\nnode = 'r/n'\nzone = 'a'\nkind = 'openai'\nbase_url = 'http://n/v1'\n\
                       models = ['m']\nslots = 1\n";
-        let of_servers = ModelVersion::for_servers(&"m".parse().unwrap()).to_string();
-        assert_eq!(choose_version(&format!("{model}{server}"), None), Ok(of_servers));
+        let server_version = ModelVersion::for_servers(&"m".parse().unwrap()).to_string();
+        assert_eq!(choose_version(&format!("{model}{server}"), None), Ok(server_version));
         assert_eq!(choose_version(&format!("{two}{deployment}{server}"), None), Ok(id("8")));
     }
 }

@@ -62,7 +62,7 @@ fn replica(member: &Member) -> ReplicaPlan {
 }
 
 fn problems(round: &Reconciler<'_, '_>, draft: &Draft<'_>) -> Vec<String> {
-    let of_members = draft.members.iter().filter_map(|member| match member.health {
+    let member_problems = draft.members.iter().filter_map(|member| match member.health {
         Health::Stalled | Health::Failed | Health::Lost => Some(member.trouble()),
         Health::FaultyGpu => Some(format!("{}; it stays until a replacement serves", member.trouble())),
         _ => None,
@@ -76,7 +76,7 @@ fn problems(round: &Reconciler<'_, '_>, draft: &Draft<'_>) -> Vec<String> {
         .cloned()
         .chain(explain_scaler(draft))
         .chain(setback)
-        .chain(of_members)
+        .chain(member_problems)
         .take(PROBLEMS_MAX)
         .collect();
     problems.dedup();

@@ -172,8 +172,8 @@ impl Model {
 
     /// The most requests that a replica is configured to run.
     pub(crate) fn slots(&self) -> u32 {
-        let of_servers = || self.servers.iter().map(|server| server.slots).max();
-        self.deployment().map(|deployment| deployment.engine.slots).or_else(of_servers).unwrap_or(1)
+        let server_slots = || self.servers.iter().map(|server| server.slots).max();
+        self.deployment().map(|deployment| deployment.engine.slots).or_else(server_slots).unwrap_or(1)
     }
 
     /// After this time, a start is given up.

@@ -185,9 +185,9 @@ pub(crate) fn price_in(deployment: &Deployment, region: &RegionName) -> Option<M
 
 /// In nanos per hour.
 fn cost(model: &Model, deployment: &Deployment) -> u64 {
-    let of_pool = |(pool, _): &(Pool, Revision)| {
+    let pool_cost = |(pool, _): &(Pool, Revision)| {
         let size = pool.wanted.unwrap_or(0).max(pool.replicas.len() as u32);
         price_in(deployment, &pool.key.region).unwrap_or_default().0.saturating_mul(size.into())
     };
-    model.pools.values().map(of_pool).fold(0, u64::saturating_add)
+    model.pools.values().map(pool_cost).fold(0, u64::saturating_add)
 }

@@ -118,11 +118,11 @@ fn wanted<'a>(
 }
 
 fn addresses(status: &ProcessStatus, host: Option<&Host>) -> Vec<SocketAddr> {
-    let of_host = host.and_then(|host| host.public_address.or_else(|| host.address.parse().ok()));
-    let of_host: Option<IpAddr> = of_host.or_else(|| status.address.parse().ok());
+    let host_address = host.and_then(|host| host.public_address.or_else(|| host.address.parse().ok()));
+    let host_address: Option<IpAddr> = host_address.or_else(|| status.address.parse().ok());
     let complete = |text: &String| {
         let address: SocketAddr = text.parse().ok()?;
-        let ip = if address.ip().is_unspecified() { of_host? } else { address.ip() };
+        let ip = if address.ip().is_unspecified() { host_address? } else { address.ip() };
         Some(SocketAddr::new(ip.to_canonical(), address.port()))
     };
     Vec::from_iter(BTreeSet::from_iter(

@@ -32,8 +32,8 @@ pub(crate) struct Update {
 /// None before the cluster has a state.
 pub(crate) fn snapshot(state: &State, interest: &Interest) -> Option<Snapshot> {
     state.cluster()?;
-    let of_kinds = interest.kinds.iter().flat_map(|kind| state.by_kind(*kind));
-    let (shown, hidden): (Vec<_>, Vec<_>) = of_kinds.partition(|stored| interest.includes(&stored.resource));
+    let selected = interest.kinds.iter().flat_map(|kind| state.by_kind(*kind));
+    let (shown, hidden): (Vec<_>, Vec<_>) = selected.partition(|stored| interest.includes(&stored.resource));
     // An older snapshot may still have all deployments that operators have since moved to other regions. Their removal
     // is expected.
     let moved = hidden.iter().filter(|stored| stored.resource.kind() == Kind::Deployment);

@@ -39,34 +39,36 @@ impl Removals {
 
     fn remember_up_to(&mut self, most: usize, removal: Removal) -> Option<ResourceId> {
         let Removal { id, revision, removed_unix_ms: at, expires_unix_ms: expires } = removal;
-        let of_kind = self.0.entry(id.kind()).or_default();
-        of_kind.by_age.insert((revision, id.clone()));
-        of_kind.by_expiry.extend(expires.map(|expires| (expires, id.clone())));
-        of_kind.removed.insert(id, Removed { revision, at, expires });
-        if of_kind.removed.len() <= most {
+        let same_kind = self.0.entry(id.kind()).or_default();
+        same_kind.by_age.insert((revision, id.clone()));
+        same_kind.by_expiry.extend(expires.map(|expires| (expires, id.clone())));
+        same_kind.removed.insert(id, Removed { revision, at, expires });
+        if same_kind.removed.len() <= most {
             return None;
         }
         // A key that has expired opens nothing, even if it is created again.
-        let expired = of_kind.by_expiry.first().filter(|(expires, _)| *expires <= at);
-        let oldest = || of_kind.by_age.first().map(|(_, id)| id);
+        let expired = same_kind.by_expiry.first().filter(|(expires, _)| *expires <= at);
+        let oldest = || same_kind.by_age.first().map(|(_, id)| id);
         let forgotten = expired.map(|(_, id)| id).or_else(oldest).cloned()?;
-        of_kind.forget(&forgotten);
+        same_kind.forget(&forgotten);
         Some(forgotten)
     }
 
     /// Forgets the removal of a resource that exists again. Returns whether there was one.
     pub fn forget(&mut self, id: &ResourceId) -> bool {
-        let Some(of_kind) = self.0.get_mut(&id.kind()) else { return false };
-        let is_forgotten = of_kind.forget(id);
+        let Some(same_kind) = self.0.get_mut(&id.kind()) else { return false };
+        let is_forgotten = same_kind.forget(id);
         // States with equal removals must be equal.
-        if of_kind.removed.is_empty() {
+        if same_kind.removed.is_empty() {
             self.0.remove(&id.kind());
         }
         is_forgotten
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Removal> {
-        self.0.values().flat_map(|of_kind| of_kind.removed.iter().map(|(id, removed)| removed.removal(id)))
+        self.0
+            .values()
+            .flat_map(|same_kind| same_kind.removed.iter().map(|(id, removed)| removed.removal(id)))
     }
 }
 

@@ -201,10 +201,10 @@ impl State {
     }
 
     fn delete(&mut self, id: &ResourceId) -> Option<Arc<Stored>> {
-        let of_kind = self.resources.get_mut(&id.kind())?;
-        let gone = of_kind.remove(id)?;
+        let same_kind = self.resources.get_mut(&id.kind())?;
+        let gone = same_kind.remove(id)?;
         // States with equal resources must be equal, so an empty table is removed.
-        if of_kind.is_empty() {
+        if same_kind.is_empty() {
             self.resources.remove(&id.kind());
         }
         self.referrers.remove(&gone.resource);

@@ -14,12 +14,12 @@ async fn only_the_leader_reports_on_voters() {
     eventually("the leader exports the silence of the dead voter", async || {
         let pages = [world.page(0, "/metrics").await, world.page(1, "/metrics").await];
         let silent = r#"rhumb_control_plane_voter_last_heard_seconds{voter="ap-south/cp3"}"#;
-        let of_leaders: Vec<bool> =
+        let leader_flags: Vec<bool> =
             pages.iter().map(|page| metric(page, "rhumb_control_plane_leader") == Some(1.0)).collect();
-        let of_silence: Vec<bool> = pages.iter().map(|page| metric(page, silent) >= Some(2.0)).collect();
+        let silence_flags: Vec<bool> = pages.iter().map(|page| metric(page, silent) >= Some(2.0)).collect();
         let are_quiet =
-            pages.iter().zip(&of_leaders).all(|(page, leads)| *leads || !page.contains("plane_voter_"));
-        of_leaders.contains(&true) && of_leaders == of_silence && are_quiet
+            pages.iter().zip(&leader_flags).all(|(page, leads)| *leads || !page.contains("plane_voter_"));
+        leader_flags.contains(&true) && leader_flags == silence_flags && are_quiet
     })
     .await;
     eventually("every voter tells operators which others it hears", async || {

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// Posts the snapshot as JSON. The secret is `whsec_` and a key in base64, as for the webhook of a scaler.
 pub async fn to_webhook(url: &str, secret: &str, snapshot: &Snapshot) -> Result<(), Error> {
     let webhook = Webhook::new(url, secret).map_err(Error::WebhookSetup)?;
-    let json = serde_json::to_string(snapshot).expect("a picture has no map");
+    let json = serde_json::to_string(snapshot).expect("a snapshot has no map");
     let now = SystemTime::now();
     // Receivers drop ids that they have seen, and an earlier snapshot returns when an edge recovers.
     let id = message_id(&format!("{}{json}", now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos()));

@@ -79,8 +79,8 @@ fn by_split(split: &Split, request: Drawer<'_>) -> Option<Drawn> {
     if let Some(version) = split.pins.get(request.tenant) {
         return Some(Drawn::Pinned(*version));
     }
-    let of_tenant = || bytes(&[request.tenant.as_str().as_bytes()]);
-    let mut left = percentile(if split.by_tenant { of_tenant() } else { request.conversation }, SHARE_SALT);
+    let tenant_hash = || bytes(&[request.tenant.as_str().as_bytes()]);
+    let mut left = percentile(if split.by_tenant { tenant_hash() } else { request.conversation }, SHARE_SALT);
     for share in &split.shares {
         let Some(rest) = left.checked_sub(share.percent) else { return Some(Drawn::Share(share.version)) };
         left = rest;

@@ -139,15 +139,15 @@ impl Suspects {
             one.error.cause != Cause::Server
                 || all.iter().any(|other| other.key != one.key && other.error.is_like(&one.error))
         };
-        let mut of_request = None;
+        let mut request_error = None;
         for (suspect, is_innocent) in all.iter().zip(verdicts) {
             match is_innocent {
-                Some(true) if is_lasting(suspect) => of_request = Some(suspect),
+                Some(true) if is_lasting(suspect) => request_error = Some(suspect),
                 Some(false) => suspect.blame(edge),
                 Some(true) | None => {}
             }
         }
-        of_request.map(|suspect| suspect.error.clone())
+        request_error.map(|suspect| suspect.error.clone())
     }
 }
 

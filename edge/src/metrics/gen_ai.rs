@@ -35,24 +35,24 @@ impl GenAi {
     pub(super) fn new(series: &mut Series, model: &str, operation: Operation) -> Self {
         let labels = labels(model, operation);
         // Engines do not count the tokens of images and audio apart.
-        let of_tokens = [&labels[..], &[("gen_ai_token_modality", "unknown")]].concat();
+        let token_labels = [&labels[..], &[("gen_ai_token_modality", "unknown")]].concat();
         let generates = matches!(operation, Operation::Chat | Operation::TextCompletion);
         Self {
             duration: duration(series, model, operation, None),
             input_tokens: series.counter(
                 "gen_ai_client_inference_usage_input_tokens_total",
                 "Billed prompt tokens, including cached ones.",
-                &of_tokens,
+                &token_labels,
             ),
             cached_tokens: series.counter(
                 "gen_ai_client_inference_usage_cache_read_input_tokens_total",
                 "Prompt tokens that an engine had in its cache.",
-                &of_tokens,
+                &token_labels,
             ),
             output_tokens: series.counter(
                 "gen_ai_client_inference_usage_output_tokens_total",
                 "Billed output tokens.",
-                &of_tokens,
+                &token_labels,
             ),
             pace: generates.then(|| {
                 (

@@ -178,8 +178,8 @@ pub(super) fn api_key(
     secret: Option<SecretName>,
     key: Option<ServerKey>,
 ) -> Result<Option<ServerKey>, NoSecret> {
-    let of_secret = secret.map(|name| read_secret(name, |name| std::env::var(name).ok())).transpose()?;
-    Ok(of_secret.or(key))
+    let secret_value = secret.map(|name| read_secret(name, |name| std::env::var(name).ok())).transpose()?;
+    Ok(secret_value.or(key))
 }
 
 impl Server {

@@ -137,12 +137,12 @@ mod tests {
     #[test]
     fn connections_are_bounded_in_total_and_for_each_address() {
         let slots = slots();
-        let mut of_one = take(&slots, ONE, usize::MAX);
-        assert_eq!(of_one.len(), CONNECTIONS_PER_ADDRESS_MAX);
-        let of_other = take(&slots, OTHER, usize::MAX);
-        assert_eq!(of_one.len() + of_other.len(), CONNECTIONS_MAX);
+        let mut own_slots = take(&slots, ONE, usize::MAX);
+        assert_eq!(own_slots.len(), CONNECTIONS_PER_ADDRESS_MAX);
+        let other_slots = take(&slots, OTHER, usize::MAX);
+        assert_eq!(own_slots.len() + other_slots.len(), CONNECTIONS_MAX);
         assert!(slots.take(Owner::Unnamed).is_none(), "nor is there room for a balancer");
-        of_one.pop();
+        own_slots.pop();
         assert!(slots.take(OTHER).is_some() && slots.take(ONE).is_some());
     }
 

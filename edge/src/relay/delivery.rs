@@ -294,8 +294,8 @@ impl<'a, 'b> Delivery<'a, 'b> {
             self.attempts.edge.metrics.resumes.with_label_values(&["failed"]).inc();
         }
         self.attempts.decision.add(Event::Lost { why: unsaved.to_string() });
-        let of_request = self.attempts.fault_of_request(self.attempts.admitted.endpoint.path()).await;
-        Err(of_request.map_or(Lost::Unsaved { broke, unsaved }, Lost::Rejected))
+        let request_error = self.attempts.fault_of_request(self.attempts.admitted.endpoint.path()).await;
+        Err(request_error.map_or(Lost::Unsaved { broke, unsaved }, Lost::Rejected))
     }
 
     fn join(&mut self, answering: Box<Answering<'a>>, outcome_of_last: Outcome) -> Result<(), Lost> {

@@ -18,8 +18,8 @@ type Fields = HashMap<&'static str, String>;
 /// Starts capturing, for all tests of this process.
 pub fn keep() {
     LINES.get_or_init(|| {
-        let of_access = filter_fn(|line| line.target() == "rhumb::access");
-        tracing_subscriber::registry().with(Kept.with_filter(of_access)).init();
+        let only_access = filter_fn(|line| line.target() == "rhumb::access");
+        tracing_subscriber::registry().with(Kept.with_filter(only_access)).init();
         Mutex::default()
     });
 }

@@ -54,9 +54,9 @@ async fn a_crowd_of_tenants_fits_into_memory() {
     };
     let empty = resident().await;
     let tell = |when: &str, [most, rest]: [u64; 2]| {
-        let of_one = |bytes: u64| bytes.saturating_sub(empty[1]) / CROWD;
-        println!("{when}: {} bytes a tenant, {} at most", of_one(rest), of_one(most));
-        of_one(rest)
+        let per_client = |bytes: u64| bytes.saturating_sub(empty[1]) / CROWD;
+        println!("{when}: {} bytes a tenant, {} at most", per_client(rest), per_client(most));
+        per_client(rest)
     };
     send_snapshot().await;
     let first = tell("from a voter", resident().await);

@@ -93,8 +93,8 @@ pub fn world(near: &Node, far: &Node) -> Vec<Resource> {
 
 /// A snapshot of some kinds of resources, as an edge keeps it on disk.
 pub fn snapshot(resources: &[Resource], kinds: &[Kind]) -> Snapshot {
-    let of_kinds = resources.iter().filter(|resource| kinds.contains(&resource.kind()));
-    Snapshot::new(position(1), Revision(0), of_kinds.map(|resource| stored(resource.clone(), 1)))
+    let selected = resources.iter().filter(|resource| kinds.contains(&resource.kind()));
+    Snapshot::new(position(1), Revision(0), selected.map(|resource| stored(resource.clone(), 1)))
 }
 
 pub const ROUTING: [Kind; 7] =

@@ -536,17 +536,17 @@ mod tests {
 
     #[test]
     fn logprobs_differ_between_endpoints() {
-        let of_chat = |fields: &str| chat(fields).unwrap().sampling.logprobs;
-        assert_eq!(of_chat(r#","logprobs":false,"top_logprobs":0"#), None);
-        assert_eq!(of_chat(r#","logprobs":true"#), Some(0));
-        assert_eq!(of_chat(r#","logprobs":true,"top_logprobs":20"#), Some(20));
-        let of_completion = |fields: &str| {
+        let in_chat = |fields: &str| chat(fields).unwrap().sampling.logprobs;
+        assert_eq!(in_chat(r#","logprobs":false,"top_logprobs":0"#), None);
+        assert_eq!(in_chat(r#","logprobs":true"#), Some(0));
+        assert_eq!(in_chat(r#","logprobs":true,"top_logprobs":20"#), Some(20));
+        let in_completion = |fields: &str| {
             let body = format!(r#"{{"model":"m","prompt":"a"{fields}}}"#);
             CompletionRequest::parse(body.as_bytes()).map(|request| request.sampling.logprobs)
         };
-        assert_eq!(of_completion(r#","logprobs":null"#), Ok(None));
-        assert_eq!(of_completion(r#","logprobs":0"#), Ok(Some(0)));
-        assert_eq!(of_completion(r#","logprobs":5"#), Ok(Some(5)));
+        assert_eq!(in_completion(r#","logprobs":null"#), Ok(None));
+        assert_eq!(in_completion(r#","logprobs":0"#), Ok(Some(0)));
+        assert_eq!(in_completion(r#","logprobs":5"#), Ok(Some(5)));
         for (fields, named) in [
             (r#","logprobs":6"#, "logprobs"),
             (r#","logprobs":-1"#, "logprobs"),
@@ -554,7 +554,7 @@ mod tests {
             (r#","logprobs":1,"echo":true"#, "echo"),
         ] {
             assert_eq!(
-                of_completion(fields).unwrap_err().to_error().param.as_deref(),
+                in_completion(fields).unwrap_err().to_error().param.as_deref(),
                 Some(named),
                 "{fields}"
             );

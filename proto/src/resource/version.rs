@@ -94,12 +94,12 @@ impl TryFrom<v1::Split> for Split {
     type Error = BadMessage;
 
     fn try_from(wire: v1::Split) -> Result<Self, BadMessage> {
-        let of_version = |wire| share(wire).map(|(version, percent)| Share { version, percent });
+        let version_share = |wire| share(wire).map(|(version, percent)| Share { version, percent });
         Ok(Self {
             model: parse("model", &wire.model)?,
-            shares: each("shares", wire.shares, of_version)?,
+            shares: each("shares", wire.shares, version_share)?,
             by_tenant: wire.by_tenant,
-            shadow: wire.shadow.map(of_version).transpose().map_err(|bad| bad.within("shadow"))?,
+            shadow: wire.shadow.map(version_share).transpose().map_err(|bad| bad.within("shadow"))?,
             pins: aliases("pins", &wire.pins)?,
         })
     }

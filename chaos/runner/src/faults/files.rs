@@ -119,9 +119,9 @@ fn find(it: &Making<'_>, process: &Process, file: File) -> anyhow::Result<Vec<Pa
 fn last_in_each(parent: &Path, extension: &str) -> std::io::Result<Vec<PathBuf>> {
     let last = |directory: fs::DirEntry| {
         let files = fs::read_dir(directory.path()).ok()?.flatten().map(|file| file.path());
-        let of_kind = files.filter(|file| file.extension().is_some_and(|it| it == extension));
+        let same_kind = files.filter(|file| file.extension().is_some_and(|it| it == extension));
         // Snapshots have their state before their number.
-        of_kind.max_by_key(|file| {
+        same_kind.max_by_key(|file| {
             file.file_name().map(|name| name.to_string_lossy().rsplit('-').next().map(str::to_owned))
         })
     };

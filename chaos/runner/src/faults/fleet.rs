@@ -59,7 +59,7 @@ pub async fn reject_scaling(it: &Making<'_>) -> Bite {
         () = serve => {}
         () = it.hold() => {}
     }
-    counted("rejected", rejected.get(), ("wish", "wishes"))
+    counted("rejected", rejected.get(), ("scaling request", "scaling requests"))
 }
 
 const REQUEST_BYTES_MAX: usize = 1 << 20;

@@ -24,13 +24,13 @@ pub struct Opened<P> {
 pub struct Unable(pub String);
 
 pub fn processes(layout: &Layout) -> Vec<Process> {
-    let of_host = |host: Host| {
+    let on_host = |host: Host| {
         let roles = Role::ALL.into_iter().filter(|role| host.has(site::started(*role)));
         let process =
             |role| Process { role, region: host.region.clone(), host: host.process(site::started(role)) };
         Vec::from_iter(roles.map(process))
     };
-    layout.hosts().flat_map(of_host).collect()
+    layout.hosts().flat_map(on_host).collect()
 }
 
 pub fn choose(

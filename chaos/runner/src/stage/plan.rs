@@ -72,9 +72,9 @@ impl Roster {
             .filter_map(|it| if let Victim::Link { from, to } = it { Some([from, to]) } else { None });
         let shared = links.clone().flatten().find(|region| links.clone().all(|ends| ends.contains(region)));
         let key = |it: &Process| NodeKey { region: it.region.clone(), node: it.host.clone() };
-        let of_process =
+        let process_target =
             |it| Hit { host: key(it), part: access_role(it.role).map_or(Part::Engines, Part::Process) };
-        let mut hits = BTreeSet::from_iter(victims.iter().filter_map(Victim::process).map(of_process));
+        let mut hits = BTreeSet::from_iter(victims.iter().filter_map(Victim::process).map(process_target));
         for [from, to] in links {
             let (region, part) = if shared == Some(to) {
                 (to, Part::From(from.clone()))

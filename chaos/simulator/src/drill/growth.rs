@@ -84,14 +84,14 @@ fn measure(
     play.world.run_until(WARM_UP + MEASURED);
 
     let (work, seconds) = (&mut play.world.tally.work, MEASURED.as_secs_f64());
-    let of_all_edges = |count: f64| count / seconds * edges as f64 / edges.div_ceil(nth) as f64;
+    let fleet_rate = |count: f64| count / seconds * edges as f64 / edges.div_ceil(nth) as f64;
     Ok([
         (play.world.requests.len() - requests) as f64 / seconds,
-        of_all_edges(work.probes as f64),
-        of_all_edges(work.reports_delivered as f64),
+        fleet_rate(work.probes as f64),
+        fleet_rate(work.reports_delivered as f64),
         (edges * nodes) as f64,
         work.quota_messages as f64 / seconds,
-        of_all_edges(work.routes.len() as f64) * median_ms(&mut work.routes),
+        fleet_rate(work.routes.len() as f64) * median_ms(&mut work.routes),
         edges as f64 * median_ms(&mut tables_followed),
         median_ms(&mut work.planner_rounds),
     ])

@@ -82,11 +82,11 @@ fn behind(known: Vec<EdgeStatus>, revision: Revision, kinds: &BTreeSet<Kind>) ->
     for status in known {
         edges.entry(status.edge.clone()).or_default().push(status);
     }
-    let behind = |of_edge: Vec<EdgeStatus>| {
+    let behind = |statuses: Vec<EdgeStatus>| {
         let newest = |kind: &Kind| {
-            let subscribed = of_edge.iter().filter(|status| status.kinds.contains(kind));
+            let subscribed = statuses.iter().filter(|status| status.kinds.contains(kind));
             // Without one, the edge is known from its usage, or by what else it has subscribed to.
-            let any = || of_edge.iter().min_by_key(|status| status.silent);
+            let any = || statuses.iter().min_by_key(|status| status.silent);
             subscribed.min_by_key(|status| status.silent).or_else(any)
         };
         let is_behind = |status: &&EdgeStatus| status.revision < revision || status.kinds.is_disjoint(kinds);

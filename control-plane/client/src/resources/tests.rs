@@ -64,8 +64,8 @@ fn equal_names_share_memory() {
             _ => None,
         })
         .collect();
-    let [[one, name], [other, _], [_, of_key]] = names[..] else { panic!("{names:?}") };
-    assert!(std::ptr::eq(one, other) && std::ptr::eq(name, of_key));
+    let [[one, name], [other, _], [_, key_name]] = names[..] else { panic!("{names:?}") };
+    assert!(std::ptr::eq(one, other) && std::ptr::eq(name, key_name));
     let mut changed = tenant(1);
     resources.share(&mut changed);
     assert!(matches!(&changed, Resource::Tenant(tenant) if std::ptr::eq(tenant.name.as_str(), name)));
@@ -73,13 +73,13 @@ fn equal_names_share_memory() {
 
 #[test]
 fn equal_limits_share_memory() {
-    let of_plan = |number: usize| {
+    let on_plan = |number: usize| {
         let limits = Limits { requests_per_minute: Some(number as u64 % 3 + 1), ..Limits::NONE };
         let name = format!("t{number}").parse().unwrap();
         let model_limits = BTreeMap::from([("m".parse().unwrap(), limits)]).into();
         Resource::Tenant(Tenant { limits: limits.into(), model_limits, ..Tenant::named(name) })
     };
-    let resources: Resources = (0..1_000).map(|number| stored(of_plan(number), 1)).collect();
+    let resources: Resources = (0..1_000).map(|number| stored(on_plan(number), 1)).collect();
     let places = |resources: &Resources| {
         let mut places = BTreeMap::<_, usize>::new();
         for stored in resources.iter() {

@@ -82,8 +82,8 @@ fn restored_cluster_is_followed_once_an_operator_has_confirmed_it() {
     let restore = v1::Restore { continues: vec![6, 7], revision: 1_000, confirmed: true };
     let Ok(Accepted::Snapshot(new)) = restored(Some(restore.clone())) else { panic!("it is confirmed") };
     assert_eq!((new.position().incarnation, new.count(Kind::Tenant)), (Incarnation(8), 10));
-    let of_older_backup = v1::Restore { continues: vec![6], ..restore.clone() };
-    assert!(restored(Some(of_older_backup)).is_ok());
+    let from_older_backup = v1::Restore { continues: vec![6], ..restore.clone() };
+    assert!(restored(Some(from_older_backup)).is_ok());
     let superseded = v1::Restore { revision: 5, ..restore.clone() };
     for refused in [None, Some(v1::Restore { confirmed: false, ..restore }), Some(superseded)] {
         assert!(matches!(restored(refused), Err(Refusal::Foreign { .. })));

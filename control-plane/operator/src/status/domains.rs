@@ -60,10 +60,10 @@ pub(super) fn findings(known: &Resources, hosts: &Hosts) -> Vec<Finding> {
 }
 
 fn claims(row: &Row, edge: &Running, address: SocketAddr) -> bool {
-    let of_host = row.public_address.or_else(|| row.address.parse().ok());
+    let host_address = row.public_address.or_else(|| row.address.parse().ok());
     let mut own = edge
         .public_addresses
         .iter()
-        .map(|own| if own.ip().is_unspecified() { of_host } else { Some(own.ip()) });
+        .map(|own| if own.ip().is_unspecified() { host_address } else { Some(own.ip()) });
     own.any(|own| own == Some(address.ip()))
 }

@@ -66,7 +66,7 @@ impl Status {
         };
         let known = facts.resources.iter().flatten().map(|stored| (stored.resource.id(), stored.clone()));
         let known = known.collect();
-        let of_resources = [
+        let resource_problems = [
             versions::findings(&known, now),
             tls::findings(&known, now),
             domains::findings(&known, &status.hosts),
@@ -75,13 +75,13 @@ impl Status {
         let add = |resources| {
             status.add_resources(resources, facts.reports.as_deref(), &facts.servers, &facts.views)
         };
-        let (explained, of_reach) = facts.resources.map(add).unwrap_or_default();
+        let (explained, reach_problems) = facts.resources.map(add).unwrap_or_default();
         status.healthy = status.voters.iter().all(|voter| voter.answers && !voter.lost)
             && voters.intent_leader.is_some()
             && voters.usage_leader.is_some()
             && status.regions.as_ref().is_some_and(|all| !all.iter().any(|region| region.state.is_fault()));
         status.findings = findings::all(&status, &explained, now);
-        status.findings.extend(of_reach.into_iter().chain(of_resources));
+        status.findings.extend(reach_problems.into_iter().chain(resource_problems));
         status
     }
 

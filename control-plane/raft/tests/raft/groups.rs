@@ -71,6 +71,6 @@ fn groups_have_independent_leaders() {
     });
     let question = Question { hours: 0..u32::MAX, ..Question::default() };
     assert_eq!(everywhere.snapshot(None).usage(&question).unwrap().totals.requests, 60);
-    let of_snapshots = |path: &str| std::fs::read_dir(group.data(next).join(path)).unwrap().count();
-    assert!(of_snapshots("snapshots") > 0 && of_snapshots("metering/snapshots") > 0);
+    let count_snapshots = |path: &str| std::fs::read_dir(group.data(next).join(path)).unwrap().count();
+    assert!(count_snapshots("snapshots") > 0 && count_snapshots("metering/snapshots") > 0);
 }

@@ -32,14 +32,14 @@ fn other_roles_of_the_cluster_are_refused() {
     assert_eq!(call(as_voter), Code::PermissionDenied);
     assert_eq!(call(&[]), Code::InvalidArgument);
     // The other group checks the same, and there is no third one.
-    let of_metering: &[_] = &[
+    let metering_calls: &[_] = &[
         ("rhumb-group", "metering"),
         ("rhumb-cluster", "c1"),
         ("rhumb-member", "2"),
         ("rhumb-to", "1"),
         ("rhumb-boot", "1-0000000000000001"),
     ];
-    assert_eq!(call(of_metering), Code::PermissionDenied);
+    assert_eq!(call(metering_calls), Code::PermissionDenied);
     assert_eq!(call(&[("rhumb-group", "quotas")]), Code::FailedPrecondition);
 }
 

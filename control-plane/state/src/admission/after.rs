@@ -13,7 +13,7 @@ pub(super) struct After<'a> {
     pub(super) written: BTreeMap<ResourceId, Option<&'a Resource>>,
 }
 
-macro_rules! of_kind {
+macro_rules! same_kind {
     ($kind:ident, $resource:expr) => {
         match $resource {
             Some(Resource::$kind(it)) => Some(&**it),
@@ -36,11 +36,11 @@ impl<'a> After<'a> {
     }
 
     pub(super) fn version(&self, version: ModelVersion) -> Option<&'a Version> {
-        of_kind!(Version, self.get(&ResourceId::Version(version)))
+        same_kind!(Version, self.get(&ResourceId::Version(version)))
     }
 
     pub(super) fn deployment(&self, model: &ModelName) -> Option<&'a Deployment> {
-        of_kind!(Deployment, self.get(&ResourceId::Deployment(model.clone())))
+        same_kind!(Deployment, self.get(&ResourceId::Deployment(model.clone())))
     }
 
     pub(super) fn deployed_version(&self, model: &ModelName) -> ModelVersion {
@@ -48,32 +48,32 @@ impl<'a> After<'a> {
     }
 
     pub(super) fn split(&self, model: &ModelName) -> Option<&'a Split> {
-        of_kind!(Split, self.get(&ResourceId::Split(model.clone())))
+        same_kind!(Split, self.get(&ResourceId::Split(model.clone())))
     }
 
     pub(super) fn rollout(&self, model: &ModelName) -> Option<&'a Rollout> {
-        of_kind!(Rollout, self.get(&ResourceId::Rollout(model.clone())))
+        same_kind!(Rollout, self.get(&ResourceId::Rollout(model.clone())))
     }
 
     pub(super) fn rollout_before(&self, model: &ModelName) -> Option<&'a Rollout> {
-        of_kind!(Rollout, self.stored(&ResourceId::Rollout(model.clone())))
+        same_kind!(Rollout, self.stored(&ResourceId::Rollout(model.clone())))
     }
 
     pub(super) fn deployments(&self) -> impl Iterator<Item = &'a Deployment> {
-        self.all(Kind::Deployment).filter_map(|resource| of_kind!(Deployment, Some(resource)))
+        self.all(Kind::Deployment).filter_map(|resource| same_kind!(Deployment, Some(resource)))
     }
 
     pub(super) fn pools(&self) -> impl Iterator<Item = &'a Pool> {
-        self.all(Kind::Pool).filter_map(|resource| of_kind!(Pool, Some(resource)))
+        self.all(Kind::Pool).filter_map(|resource| same_kind!(Pool, Some(resource)))
     }
 
     pub(super) fn versions_of(&self, model: &ModelName) -> impl Iterator<Item = &'a Version> {
-        let versions = self.all(Kind::Version).filter_map(|resource| of_kind!(Version, Some(resource)));
+        let versions = self.all(Kind::Version).filter_map(|resource| same_kind!(Version, Some(resource)));
         versions.filter(move |version| version.model == *model)
     }
 
     pub(super) fn servers_of(&self, model: &ModelName) -> impl Iterator<Item = &'a OpenAiServer> {
-        let servers = self.all(Kind::Node).filter_map(|resource| of_kind!(Node, Some(resource))?.server());
+        let servers = self.all(Kind::Node).filter_map(|resource| same_kind!(Node, Some(resource))?.server());
         servers.filter(move |server| server.models.contains(model))
     }
 

@@ -163,14 +163,14 @@ fn all_faults_of_a_write_are_reported() {
     ];
     let faults = world.write(changes).unwrap_err();
     let texts: Vec<String> = faults.iter().map(ToString::to_string).collect();
-    let of_key = format!("{}: tenant: tenant/nobody does not exist", key(5, "acme").id());
+    let key_problem = format!("{}: tenant: tenant/nobody does not exist", key(5, "acme").id());
     assert_eq!(
         texts,
         [
             "tenant/acme: already exists",
             "tenant/ghost: does not exist",
             "tenant/beta: is listed twice",
-            &of_key
+            &key_problem
         ]
     );
     assert!(world.write(vec![]).is_err(), "an empty write is refused");

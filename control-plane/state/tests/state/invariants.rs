@@ -31,11 +31,11 @@ fn any_resource() -> impl Strategy<Value = Resource> {
             Resource::Tenant(tenant)
         }),
         (tenant_name.clone(), few(), few(), model_name.clone()).prop_map(
-            |(name, limits, of_model, model)| {
+            |(name, limits, for_model, model)| {
                 let Resource::Tenant(mut tenant) = tenant(name) else { unreachable!() };
                 tenant.limits = limits.into();
-                if !of_model.is_empty() {
-                    tenant.model_limits = BTreeMap::from([(model.parse().unwrap(), of_model)]).into();
+                if !for_model.is_empty() {
+                    tenant.model_limits = BTreeMap::from([(model.parse().unwrap(), for_model)]).into();
                 }
                 Resource::Tenant(tenant)
             }

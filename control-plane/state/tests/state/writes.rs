@@ -95,22 +95,22 @@ fn unmet_expectation_refuses_the_write() {
 #[test]
 fn what_was_removed_comes_back_only_on_purpose() {
     let mut world = World::new();
-    let of_acme = || key(1, "acme");
-    let id = of_acme().id();
+    let acme_key = || key(1, "acme");
+    let id = acme_key().id();
     let remove = |world: &mut World| world.delete(&id.to_string()).unwrap();
     remove(&mut world);
-    world.write(vec![put(Expect::Absent, of_acme())]).expect("clusters of version 1 remember no removals");
+    world.write(vec![put(Expect::Absent, acme_key())]).expect("clusters of version 1 remember no removals");
     let _ = world.apply(Command::RaiseVersion(ClusterVersion::REMEMBERS_REMOVALS));
     let removed = remove(&mut world);
     for expect in [Expect::Anything, Expect::Absent] {
-        let faults = world.write(vec![put(expect, of_acme())]).unwrap_err();
+        let faults = world.write(vec![put(expect, acme_key())]).unwrap_err();
         let [fault] = &faults[..] else { panic!("{faults:?}") };
         assert_eq!(fault.to_string(), format!("{id}: was removed at revision {removed}"));
         assert!(matches!(fault.reason, Reason::Removed { revision, .. } if revision == removed));
     }
-    world.write(vec![put(Expect::AbsentOrRemoved, of_acme())]).unwrap();
+    world.write(vec![put(Expect::AbsentOrRemoved, acme_key())]).unwrap();
     assert_eq!(world.state.removal(&id), None);
-    let again = world.write(vec![put(Expect::AbsentOrRemoved, of_acme())]).unwrap_err();
+    let again = world.write(vec![put(Expect::AbsentOrRemoved, acme_key())]).unwrap_err();
     assert_eq!(again[0].reason, Reason::Exists);
     // Only kinds that decide what customers may do are remembered.
     world.delete("deployment/house").unwrap();

@@ -29,8 +29,8 @@ pub struct Lesson {
 
 #[derive(Debug, Default)]
 struct OfModel {
-    of_all: Learned,
-    of_tenants: BTreeMap<TenantName, Learned>,
+    for_all: Learned,
+    by_tenant: BTreeMap<TenantName, Learned>,
     /// What the server has recently accepted in a stream, and until when that counts. It is not guessed then, so a bad
     /// request is sent only once.
     accepted: (Quirks, Monotonic),
@@ -55,7 +55,7 @@ impl Lessons {
     pub fn apply(&self, mut dialect: Dialect, model: &ModelName, terms: &Terms, now: Monotonic) -> Dialect {
         let Some(known) = self.0.get(model) else { return dialect };
         let learned =
-            known.of_all.iter().chain(known.of_tenants.get(&terms.policy.tenant).into_iter().flatten());
+            known.for_all.iter().chain(known.by_tenant.get(&terms.policy.tenant).into_iter().flatten());
         for (fact, _) in learned.filter(|(_, until)| now < *until) {
             match *fact {
                 Fact::Quirk(at) => dialect.quirks = dialect.quirks.with(at),
@@ -86,12 +86,12 @@ impl Lessons {
         }
         for step in steps {
             let until = now + if step.is_doubtful { BRIEFLY } else { REMEMBERED };
-            let of_limit = match (&step.change, terms.shape.limit) {
+            let limit_change = match (&step.change, terms.shape.limit) {
                 (Change::LimitMax(most), _) => Some(Fact::LimitMax(*most)),
                 (Change::NoLimit, Some(limit)) => Some(Fact::NoRoom { limit, body_bytes: terms.body_bytes }),
                 _ => None,
             };
-            for fact in step.change.quirks().iter().map(|at| Fact::Quirk(*at)).chain(of_limit) {
+            for fact in step.change.quirks().iter().map(|at| Fact::Quirk(*at)).chain(limit_change) {
                 known.add(fact, &terms.policy.tenant, until, now);
             }
         }
@@ -101,9 +101,9 @@ impl Lessons {
     pub fn list(&self, now: Monotonic) -> Vec<Lesson> {
         let mut all = BTreeMap::new();
         for (model, known) in &self.0 {
-            let of_all = known.of_all.iter().map(|learned| (learned, true));
-            let of_tenants = known.of_tenants.values().flatten().map(|learned| (learned, false));
-            for ((fact, until), is_for_all) in of_all.chain(of_tenants).filter(|((_, until), _)| now < *until)
+            let for_all = known.for_all.iter().map(|learned| (learned, true));
+            let by_tenant = known.by_tenant.values().flatten().map(|learned| (learned, false));
+            for ((fact, until), is_for_all) in for_all.chain(by_tenant).filter(|((_, until), _)| now < *until)
             {
                 let (name, effect) = fact.text();
                 let new = Lesson {
@@ -131,20 +131,20 @@ impl OfModel {
         add(self.tenant_entry(tenant));
         let is_sure = |(other, until): &&(Fact, Monotonic)| *other == fact && now + BRIEFLY < *until;
         let may_spread = matches!(fact, Fact::Quirk(at) if QUIRKS[at].scope == Scope::Server);
-        if may_spread && self.of_tenants.values().flatten().filter(is_sure).count() > 1 {
-            add(&mut self.of_all);
+        if may_spread && self.by_tenant.values().flatten().filter(is_sure).count() > 1 {
+            add(&mut self.for_all);
         }
     }
 
     /// Makes room by forgetting the tenant whose lessons expire first.
     fn tenant_entry(&mut self, tenant: &TenantName) -> &mut Learned {
-        if self.of_tenants.len() >= TENANTS_MAX && !self.of_tenants.contains_key(tenant) {
+        if self.by_tenant.len() >= TENANTS_MAX && !self.by_tenant.contains_key(tenant) {
             let last = |learned: &Learned| learned.iter().map(|(_, until)| *until).max();
-            if let Some((oldest, _)) = self.of_tenants.iter().min_by_key(|(_, learned)| last(learned)) {
-                self.of_tenants.remove(&oldest.clone());
+            if let Some((oldest, _)) = self.by_tenant.iter().min_by_key(|(_, learned)| last(learned)) {
+                self.by_tenant.remove(&oldest.clone());
             }
         }
-        self.of_tenants.entry(tenant.clone()).or_default()
+        self.by_tenant.entry(tenant.clone()).or_default()
     }
 }
 

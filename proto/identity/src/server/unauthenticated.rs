@@ -65,9 +65,9 @@ impl<'a> Slot<'a> {
     pub async fn handshake(&self) -> Option<Handshake<'a>> {
         let both = async {
             // The host's own permit first, so that waiting for it does not hold up other hosts.
-            let of_host = self.handshakes.clone().acquire_owned().await.ok()?;
-            let of_all = self.all.handshakes.acquire().await.ok()?;
-            Some(Handshake { _of_host: of_host, _of_all: of_all })
+            let host_permit = self.handshakes.clone().acquire_owned().await.ok()?;
+            let shared_permit = self.all.handshakes.acquire().await.ok()?;
+            Some(Handshake { _of_host: host_permit, _of_all: shared_permit })
         };
         tokio::time::timeout(HANDSHAKE_WAIT_MAX, both).await.ok()?
     }

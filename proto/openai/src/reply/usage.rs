@@ -140,12 +140,12 @@ impl Meter {
 impl Reported {
     /// Zero stands for what is missing or odd.
     pub(crate) fn read(&self) -> Billed {
-        let [of_prompt, of_input, of_completion] =
+        let [prompt_details, input_details, completion_details] =
             [&self.prompt_tokens_details, &self.input_tokens_details, &self.completion_tokens_details]
                 .map(|details| details.0.unwrap_or_default());
         let cached = first(&[
-            of_prompt.cached_tokens,
-            of_input.cached_tokens,
+            prompt_details.cached_tokens,
+            input_details.cached_tokens,
             self.prompt_cache_hit_tokens,
             self.cached_tokens,
             self.num_cached_tokens,
@@ -164,7 +164,7 @@ impl Reported {
         };
         // Some providers count thoughts beside the completion, and charge for them. The total shows that.
         let beside = total.saturating_sub(prompt + completion);
-        let reasoning = first(&[of_completion.reasoning_tokens, self.reasoning_tokens]);
+        let reasoning = first(&[completion_details.reasoning_tokens, self.reasoning_tokens]);
         let beside = if total == 0 && reasoning > completion { reasoning } else { beside };
         let reasoning = if reasoning == 0 && completion > 0 { beside } else { reasoning };
         Billed { prompt, cached, completion: completion + beside, reasoning }
