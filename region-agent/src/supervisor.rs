@@ -13,6 +13,7 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
+use tracing::field::display;
 use tracing::{error, info, warn};
 use types::Monotonic;
 
@@ -25,8 +26,12 @@ pub(crate) trait Kind {
     /// How long an idle engine may take to end.
     const STOP_MAX: Duration;
 
-    /// Its name in the log. `start` counts the earlier starts.
-    fn name(&self, start: u32) -> String;
+    /// `start` counts the earlier starts.
+    fn log_fields(&self, start: u32) -> LogFields;
+    /// The reason in the words of its settings.
+    fn describe(&self, reason: KillReason) -> String {
+        format!("{reason:?}")
+    }
     /// Runs before each start, and is dropped if the engine drains meanwhile.
     async fn prepare(&mut self) {}
     /// Starts the process or adopts it, or says why it cannot.
@@ -40,6 +45,16 @@ pub(crate) trait Kind {
     fn note(&self, run: &mut Self::Run, change: Change<'_>);
     /// Called after each event, with the process if there is one.
     fn publish(&self, _life: &Life, _running: Option<(&Process, &Self::Run)>) {}
+}
+
+/// How the log names an engine. Operators filter by these fields, and those that are `None` are left out.
+#[derive(Default)]
+pub(crate) struct LogFields {
+    pub(crate) replica: Option<String>,
+    pub(crate) server: Option<String>,
+    pub(crate) model: Option<String>,
+    /// The file with the engine's own output.
+    pub(crate) log: Option<String>,
 }
 
 /// What decides whether an engine gets requests.
@@ -87,18 +102,19 @@ pub(crate) async fn run_once<K: Kind>(
     let began = Instant::now();
     let now = || Monotonic::from_micros(began.elapsed().as_micros() as u64);
     let start = life.start(now());
-    let engine = kind.name(start);
+    let LogFields { replica, server, model, log } = kind.log_fields(start);
+    let [replica, server, model, log] = [replica, server, model, log].map(|field| field.map(display));
     let (mut process, mut run) = match kind.start(start) {
         Ok(started) => started,
         Err(reason) => {
-            error!(%engine, reason, "cannot start engine");
+            error!(replica, server, reason, "cannot start engine");
             let delay = life.rest();
             kind.publish(life, None);
             return Some(delay);
         }
     };
     let (address, mut drain) = (process.address, pin!(drain));
-    info!(%engine, pid = process.id(), %address, "engine started");
+    info!(replica, server, pid = process.id(), %address, model, "engine started");
     loop {
         kind.publish(life, Some((&process, &run)));
         let (stage, deadline) = (life.stage(), life.wakes_at());
@@ -114,28 +130,25 @@ pub(crate) async fn run_once<K: Kind>(
         match action {
             Action::Nothing => {}
             Action::Announce if event == Event::Ready => {
-                info!(%engine, "engine ready");
+                info!(replica, server, "engine ready");
                 kind.note(&mut run, Change::Ready { took: process.age() });
             }
             Action::Announce => kind.note(&mut run, Change::ProbeAnswered),
-            Action::Withdraw => {
-                info!(%engine, "engine draining");
-                kind.note(&mut run, Change::Draining);
-            }
+            Action::Withdraw => kind.note(&mut run, Change::Draining),
             Action::Kill(reason) => {
-                warn!(%engine, ?reason, "killing engine");
+                warn!(replica, server, reason = kind.describe(reason), "killing engine");
                 kind.note(&mut run, Change::Killed(reason));
                 process.stop(Duration::ZERO).await;
             }
             // An engine that is asked to end would first finish its requests, beyond the promised time. Killing it
             // breaks its streams at once, and edges resume them elsewhere.
             Action::Terminate if kind.is_busy(&run) => {
-                warn!(%engine, "requests did not finish within drain_seconds; killing engine");
+                warn!(replica, server, "requests did not finish within drain_seconds; killing engine");
                 process.stop(Duration::ZERO).await;
             }
             Action::Terminate => {
                 if !process.stop(K::STOP_MAX).await {
-                    warn!(%engine, "engine ignored SIGTERM; killed it");
+                    warn!(replica, server, "engine ignored SIGTERM; killed it");
                 }
             }
             Action::Rest(_) | Action::Finish => {
@@ -147,10 +160,10 @@ pub(crate) async fn run_once<K: Kind>(
                 process.stop(Duration::ZERO).await;
                 kind.publish(life, None);
                 let Action::Rest(delay) = action else {
-                    info!(%engine, status, "engine exited");
+                    info!(replica, server, status, "engine exited");
                     return None;
                 };
-                warn!(%engine, status, ?delay, "engine exited; starting it again after a delay");
+                warn!(replica, server, status, log, ?delay, "engine exited; starting it again after a delay");
                 return Some(delay);
             }
         }

@@ -8,7 +8,7 @@ use crate::replicas::launch::Launcher;
 use crate::replicas::placement::ReplicaSpec;
 use crate::replicas::status::NodeStatus;
 use crate::supervisor::life::{Event, Life};
-use crate::supervisor::{Change, Kind};
+use crate::supervisor::{Change, Kind, LogFields};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use outbound::probe::Probe;
@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tracing::info;
 use types::error::chain;
 use types::{ReplicaId, header};
 use weights::Lease;
@@ -51,8 +52,9 @@ impl Kind for BuiltIn {
     /// An idle engine ends in milliseconds.
     const STOP_MAX: Duration = Duration::from_secs(5);
 
-    fn name(&self, start: u32) -> String {
-        self.id(start).to_string()
+    fn log_fields(&self, start: u32) -> LogFields {
+        let (replica, model) = (self.id(start).to_string(), self.spec.served_name.to_string());
+        LogFields { replica: Some(replica), model: Some(model), ..LogFields::default() }
     }
 
     /// The replica counts as starting meanwhile, so those that it replaces go on serving.
@@ -129,7 +131,10 @@ impl Kind for BuiltIn {
                 self.node.slots.engine_ready(engine);
             }
             Change::ProbeAnswered => self.node.slots.engine_ready(engine),
-            Change::Draining => self.node.slots.suspend(engine),
+            Change::Draining => {
+                info!(replica = %engine.replica, "engine draining");
+                self.node.slots.suspend(engine);
+            }
             Change::Killed(_) | Change::Exited { .. } => self.node.slots.engine_gone(engine),
         }
     }

@@ -8,7 +8,7 @@ use crate::servers::process;
 use crate::servers::server::Server;
 use crate::servers::watchdog::Watchdog;
 use crate::supervisor::life::{Event, KillReason, Life, Timeouts};
-use crate::supervisor::{self, Change, Kind};
+use crate::supervisor::{self, Change, Kind, LogFields};
 use bytes::Bytes;
 use http::Response;
 use outbound::probe::{Probe, ProbeError};
@@ -50,7 +50,6 @@ pub(super) async fn run(host: Host, server: Arc<Server>, supervision: Supervisio
         }
         Supervision::Attach(address) => {
             drain.run_until_cancelled(watch(&server, address)).await;
-            info!(engine = %server.name, "engine draining");
             refuse_requests(&server);
             let _ = timeout(host.config.drain, server.in_flight.wait()).await;
         }
@@ -64,8 +63,17 @@ impl Kind for StockEngine {
     /// An idle vLLM needs some seconds to stop its workers.
     const STOP_MAX: Duration = Duration::from_secs(10);
 
-    fn name(&self, _: u32) -> String {
-        self.server.name.to_string()
+    fn log_fields(&self, _: u32) -> LogFields {
+        let (server, log) = (self.server.name.to_string(), self.log().display().to_string());
+        LogFields { server: Some(server), log: Some(log), ..LogFields::default() }
+    }
+
+    fn describe(&self, reason: KillReason) -> String {
+        let Launch { start_seconds, hang_seconds, .. } = self.launch;
+        match reason {
+            KillReason::NotReadyInTime => format!("was not ready after start_seconds ({start_seconds})"),
+            KillReason::MissedProbes => format!("computed nothing for hang_seconds ({hang_seconds})"),
+        }
     }
 
     fn start(&self, _: u32) -> Result<(Process, Watchdog), String> {
@@ -144,12 +152,7 @@ impl Kind for StockEngine {
             }
             Change::Draining if self.member.is_none() => refuse_requests(&self.server),
             Change::Draining | Change::ProbeAnswered => {}
-            Change::Killed(KillReason::NotReadyInTime) => {
-                self.stopped(&format!("was not ready after start_seconds ({})", self.launch.start_seconds));
-            }
-            Change::Killed(KillReason::MissedProbes) => {
-                self.stopped(&format!("computed nothing for hang_seconds ({})", self.launch.hang_seconds));
-            }
+            Change::Killed(reason) => self.stopped(&self.describe(reason)),
             Change::Exited { status, has_crashed } => {
                 if has_crashed {
                     self.stopped(&format!("exited with {status}"));
@@ -204,6 +207,7 @@ async fn watch(server: &Server, address: SocketAddr) {
 }
 
 fn refuse_requests(server: &Server) {
+    info!(server = %server.name, in_flight = server.in_flight.len(), "engine draining");
     server.set(Condition::Draining, "its agent stops, or its node was changed");
     server.in_flight.close();
 }
