@@ -1,6 +1,6 @@
 //! Answers a request. Each step is one call, with a file of its own.
 //!
-//! Only [`Edge::receive`] reads from a connection. Requests that have none enter at [`Edge::response_without_client`].
+//! Only [`Edge::receive`] reads from a connection. Requests that have none enter at [`Edge::answer_without_client`].
 
 use crate::Edge;
 use crate::admit::{Parameters, admit, plan};
@@ -8,7 +8,7 @@ use crate::admitted::Admitted;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::{JSON, PassThroughRequest};
 use crate::decision_log::Decision;
-use crate::network::client::{Client, ClientGone};
+use crate::network::client::{Api, Client, ClientGone};
 use crate::network::listen::Answer;
 use crate::network::tunnels::Tunnels;
 use crate::outcome::Ended;
@@ -83,7 +83,7 @@ impl Answer for Arc<Edge> {
 impl Edge {
     /// Runs a request that has no connection. An error goes to `destination` too. Dropping the future cancels the
     /// request, like a client that leaves.
-    pub(crate) async fn response_without_client(
+    pub(crate) async fn answer_without_client(
         self: &Arc<Self>,
         sender: Sender<'_>,
         body: Bytes,
@@ -92,6 +92,9 @@ impl Edge {
         let mut recipient = Recipient::new(destination);
         let (outcome, mut record) = match sender {
             Sender::Tenant(caller, kind) => {
+                if matches!(kind, Kind::Message | Kind::CountTokens) {
+                    recipient.api = Api::Anthropic;
+                }
                 let mut record = Record::begin(self, None);
                 let outcome = match self.accept(caller, kind, body, &mut record) {
                     Ok(mut request) => Box::pin(self.steps(&mut request, &mut recipient, &mut record)).await,
@@ -274,7 +277,7 @@ impl Edge {
         let edge = self.clone();
         tokio::spawn(self.leaving.clone().run_until_cancelled_owned(async move {
             let sender = Sender::Edge(&shadow.admitted);
-            let outcome = edge.response_without_client(sender, body, Destination::Nowhere).await;
+            let outcome = edge.answer_without_client(sender, body, Destination::Nowhere).await;
             shadow.ended(&edge, &outcome);
         }));
     }

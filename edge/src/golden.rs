@@ -86,11 +86,8 @@ async fn is_missed(
     let plan = Plan { regions: Some(regions.clone()), ..Plan::default() };
     let admitted = Admitted::own(edge, rollout.model.clone(), version, body.as_bytes(), plan);
     let mut response = Collected::default();
-    let asked = edge.response_without_client(
-        Sender::Edge(&admitted),
-        body.into(),
-        Destination::Memory(&mut response),
-    );
+    let asked =
+        edge.answer_without_client(Sender::Edge(&admitted), body.into(), Destination::Memory(&mut response));
     match tokio::time::timeout(RESPONSE_MAX, asked).await {
         Ok(Ok(_)) => Some(!contains(&response.body, expect) && !daemon::sabotage::is_off("golden-prompts")),
         Ok(Err(Stop::Refused(Refusal::NoRoute(_) | Refusal::ServersLimited { .. }))) => None,

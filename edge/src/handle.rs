@@ -19,7 +19,7 @@ impl Handle {
         Some(Box::pin(async move {
             let mut response = Collected::default();
             // The response has the error too.
-            let _ = self.0.response_without_client(sender, body, Destination::Memory(&mut response)).await;
+            let _ = self.0.answer_without_client(sender, body, Destination::Memory(&mut response)).await;
             response
         }))
     }

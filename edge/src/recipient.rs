@@ -33,11 +33,13 @@ pub(crate) struct Recipient<'a> {
     /// Translates responses for requests of the Responses API and of Anthropic's.
     translation: Option<Box<Translation>>,
     keeper: Option<Box<Keeper>>,
+    /// The form of errors without a client. A client has its own, from the head of its request.
+    pub(crate) api: Api,
 }
 
 impl<'a> Recipient<'a> {
     pub(crate) fn new(destination: Destination<'a>) -> Self {
-        Self { destination, translation: None, keeper: None }
+        Self { destination, translation: None, keeper: None, api: Api::OpenAi }
     }
 
     pub(crate) fn client(&mut self) -> Option<&mut Client> {
@@ -212,7 +214,7 @@ impl<'a> Recipient<'a> {
     /// Status and body of an error, if this recipient needs another form or other names than clients of chats.
     fn reworded(&mut self, status: u16, error: &ErrorObject, request_id: &str) -> Option<(u16, String)> {
         let renamed = self.translation.as_ref().and_then(|translation| translation.renamed(error));
-        match self.client().map_or(Api::OpenAi, |client| client.api) {
+        match self.client().map(|client| client.api).unwrap_or(self.api) {
             Api::OpenAi => Some((status, renamed?.to_json())),
             Api::Anthropic => Some(openai::messages::error::translate(
                 status,

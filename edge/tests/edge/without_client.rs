@@ -86,6 +86,8 @@ async fn it_is_rejected_over_its_limit() {
     assert!(status == 429 && error.contains("tokens per min"), "{status} {error}");
     let (status, error) = post(&edge, "anyone", CHAT, " ".repeat((32 << 20) + 1)).await;
     assert!(status == 413 && error.contains("request_too_large"), "{status} {error}");
+    let (status, error) = post(&edge, "anyone", "/v1/messages", body(r#", "max_tokens":1000"#)).await;
+    assert!(status == 429 && error.contains(r#""type":"error""#), "Anthropic's form: {status} {error}");
     assert!(world.near.seen().is_empty() && world.far.seen().is_empty());
     drop(edge);
     assert_eq!(billed(world, &voter).await, (0, 0, 0));
