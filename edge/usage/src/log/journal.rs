@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 pub(crate) struct Journal {
     pages: Pages,
-    size: u64,
+    pub(crate) size: u64,
     /// Position of the next entry. Positions only grow; the offset in the file is the position modulo the file's size.
     next: u64,
     /// Segments contain everything before this position, so it may be overwritten.

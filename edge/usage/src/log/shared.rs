@@ -86,7 +86,9 @@ impl Shared {
     pub(crate) fn new(options: Options, log: LogId, edge: EdgeId, state: State, last_sequence: u64) -> Self {
         let closed = watch::Sender::new(last_sequence);
         let recent = Mutex::new(Recent::after(last_sequence));
-        let queue_wakes = (journal::size(options.bytes_max) / JOURNAL_BYTES_PER_COMMAND) as usize;
+        // An existing journal keeps its size when the log may grow.
+        let journal_bytes = state.journal.as_ref().map_or(journal::size(options.bytes_max), |it| it.size);
+        let queue_wakes = (journal_bytes / JOURNAL_BYTES_PER_COMMAND) as usize;
         let (state, wake, stepped) = (Mutex::new(state), Condvar::new(), Notify::new());
         Self { options, log, edge, state, wake, queue_wakes, stepped, recent, closed }
     }
