@@ -33,7 +33,7 @@ pub(super) fn blocks(
         let leaf = leaf.map_err(damaged)?;
         let network = leaf.network().map_err(damaged)?;
         let block = family::key(network.ip()).1 & !(u64::MAX >> family.finest());
-        let is_alias = family == Family::V6 && block >> 48 == SIX_TO_FOUR;
+        let is_alias = family == Family::V6 && (block >> 48 == SIX_TO_FOUR || block >> 32 == TEREDO);
         let location = if is_alias { UNKNOWN } else { records.location_of(&leaf)? };
         let length = if location == UNKNOWN { u8::MAX } else { network.prefix() };
         if largest.is_none_or(|(previous, shortest)| previous != block || length < shortest) {
@@ -50,8 +50,9 @@ pub(super) fn blocks(
 /// All other IPv6 addresses are special, and have no place.
 const GLOBAL_UNICAST: &str = "2000::/3";
 
-/// Vendors repeat all of IPv4 in `2002::/16`, which would double the blocks.
+/// Vendors repeat all of IPv4 in `2002::/16` and `2001::/32`, which would multiply the blocks and lookups.
 const SIX_TO_FOUR: u64 = 0x2002;
+const TEREDO: u64 = 0x2001_0000;
 
 /// For each family: as many as there are /24 networks. They take 200 MB.
 pub(super) const BLOCKS_MAX: usize = 1 << 24;
