@@ -1,6 +1,6 @@
 """Measures whole answers through a proxy: a worker that gives them, wrk as the client, and Rhumb's edge in between."""
 
-import json, os, re, statistics, subprocess
+import json, os, re, subprocess
 
 import peers
 from peers import Process, Sandbox
@@ -113,8 +113,3 @@ def body(folder, size):
     file = folder / f"body-{size}"
     file.write_bytes(question(size))
     return file
-
-
-def median_ratio(before, now):
-    """The median ratio of pairs, each measured right after one another."""
-    return round(statistics.median(one / other for one, other in zip(before, now, strict=True)), 3)
