@@ -534,7 +534,10 @@ fn code_uses_the_usual_terms() {
 fn comments_name_their_subject() {
     let mut wrong = Vec::new();
     for path in files_below(root()) {
-        if !path.extension().is_some_and(|kind| ["rs", "proto", "py", "tf"].iter().any(|it| kind == *it)) {
+        if !path
+            .extension()
+            .is_some_and(|kind| ["rs", "proto", "py", "tf", "yaml"].iter().any(|it| kind == *it))
+        {
             continue;
         }
         let mut is_continued = false;

@@ -35,7 +35,7 @@ controlPlane:
   # Others reach a voter at POD.DOMAIN. Permanent. Empty: the domain of the headless Service, which other regions lack.
   domain: ""
   service:
-    # Of the headless Service, for example to publish `domain` with ExternalDNS.
+    # Annotations of the headless Service, for example to publish `domain` with ExternalDNS.
     annotations: {}
   persistence:
     size: 20Gi
@@ -164,12 +164,12 @@ agent:
   extraVolumes: []
   extraVolumeMounts: []
 
-# Of the voters.
+# The account of the voters.
 serviceAccount:
   create: true
   name: ""
   annotations: {}
-# Of edges and agents, for example with a role in the cloud for buckets. It has no rights in Kubernetes.
+# The account of edges and agents, for example with a role in the cloud for buckets. It has no rights in Kubernetes.
 workerServiceAccount:
   create: true
   name: ""

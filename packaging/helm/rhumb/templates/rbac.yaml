@@ -26,7 +26,7 @@ metadata:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{- $metadata | nindent 2 }}
-# Those of packaging/kubernetes/rbac.yaml, which explains them.
+# The rules of packaging/kubernetes/rbac.yaml, which explains them.
 rules:
   - apiGroups: [apps]
     resources: [deployments/scale]
