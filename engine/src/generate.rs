@@ -26,6 +26,7 @@ pub struct Generator {
     ids: u64,
     /// The minimum duration of a step.
     step_time: Duration,
+    prefill_chunk: usize,
     load: Arc<Load>,
     metrics: Arc<Metrics>,
 }
@@ -60,6 +61,7 @@ impl Generator {
             generations: BTreeMap::new(),
             ids: 0,
             step_time,
+            prefill_chunk: limits.prefill_chunk,
             load,
             metrics,
         }
@@ -133,11 +135,16 @@ impl Generator {
             self.draw(work.id, logits);
         }
         // The tokens were sent before, so the wait delays only the next step.
-        std::thread::sleep(self.step_time.saturating_sub(began.elapsed()));
+        let computing = began.elapsed();
+        std::thread::sleep(self.step_time.saturating_sub(computing));
         let (took, drawn) = (began.elapsed(), draws.count());
         let decoded = step.work.iter().filter(|work| work.count == 1).count();
         let computed: usize = step.work.iter().map(|work| work.count).sum();
-        self.load.stepped(took, computed - decoded, decoded);
+        let prefilled = computed - decoded;
+        // A whole chunk would have fitted into the minimum duration, so a shorter prompt is charged its share of that.
+        let share = self.step_time.mul_f64(prefilled as f64 / self.prefill_chunk as f64);
+        self.load.prefilled(computing.max(share), prefilled);
+        self.load.stepped(took, decoded);
         self.metrics.stepped(took.as_secs_f64(), drawn, step.preempted.len());
     }
 

@@ -68,17 +68,19 @@ impl Load {
     }
 
     /// `took` includes the wait for the minimum duration of a step.
-    pub fn stepped(&self, took: Duration, prefilled: usize, decoded: usize) {
+    pub fn stepped(&self, took: Duration, decoded: usize) {
         self.step_began.store(0, Relaxed);
         let seconds = took.as_secs_f64().max(1e-6);
         self.step_us.add(seconds * 1e6);
+        if decoded > 0 {
+            self.decode_rate.add(decoded as f64 / seconds);
+        }
+    }
+
+    pub fn prefilled(&self, took: Duration, tokens: usize) {
         // A short prompt takes a whole step too, which says nothing about the speed of long ones.
-        for (mean, tokens, min) in
-            [(&self.prefill_rate, prefilled, PREFILL_MEASURED_MIN), (&self.decode_rate, decoded, 1)]
-        {
-            if tokens >= min {
-                mean.add(tokens as f64 / seconds);
-            }
+        if tokens >= PREFILL_MEASURED_MIN {
+            self.prefill_rate.add(tokens as f64 / took.as_secs_f64().max(1e-6));
         }
     }
 
@@ -146,10 +148,12 @@ mod tests {
         let load = Load::new(7, 8, 1024);
         load.step_begins();
         assert!(load.step_age().is_some());
-        load.stepped(Duration::from_millis(10), 200, 0);
+        load.prefilled(Duration::from_millis(10), 200);
+        load.stepped(Duration::from_millis(10), 0);
         assert_eq!(load.step_age(), None);
         // The prompt is too short to count.
-        load.stepped(Duration::from_millis(20), 6, 4);
+        load.prefilled(Duration::from_millis(20), 6);
+        load.stepped(Duration::from_millis(20), 4);
         load.update(SchedulerState { running: 3, uncomputed_tokens: 50_000, kv_free_tokens: 64 });
         let frame = load.frame(LoadState::Serving, 5);
         assert_eq!((frame.prefill_tokens_per_s, frame.decode_tokens_per_s), (20_000, 200));

@@ -14,7 +14,7 @@ pub fn sum(queue: &QueueStatus, engines: &BTreeMap<ReplicaId, LoadFrame>, is_dra
         queued_prefill_tokens: queue.waiting_prompt_tokens,
         ..Default::default()
     };
-    let mut steps_us = Vec::new();
+    let (mut steps_us, mut prefill_rates) = (Vec::new(), Vec::new());
     for (id, replica) in &queue.replicas {
         if !replica.is_usable {
             // It gets no new requests, but some still run on it.
@@ -32,21 +32,25 @@ pub fn sum(queue: &QueueStatus, engines: &BTreeMap<ReplicaId, LoadFrame>, is_dra
             frame.queued_prefill_tokens.saturating_add(engine.queued_prefill_tokens);
         frame.kv_free_tokens = frame.kv_free_tokens.saturating_add(engine.kv_free_tokens);
         frame.gpu_free_mib = frame.gpu_free_mib.saturating_add(engine.gpu_free_mib);
-        frame.prefill_tokens_per_s = frame.prefill_tokens_per_s.saturating_add(engine.prefill_tokens_per_s);
         frame.decode_tokens_per_s = frame.decode_tokens_per_s.saturating_add(engine.decode_tokens_per_s);
-        if engine.step_us > 0 {
-            steps_us.push(u64::from(engine.step_us));
-        }
+        steps_us.push(engine.step_us);
+        prefill_rates.push(engine.prefill_tokens_per_s);
     }
-    if let Some(mean) = steps_us.iter().sum::<u64>().checked_div(steps_us.len() as u64) {
-        frame.step_us = u32::try_from(mean).unwrap_or(u32::MAX);
-    }
+    frame.step_us = mean_of_measured(&steps_us);
+    // An engine that has had only short prompts is as fast as the others.
+    frame.prefill_tokens_per_s = mean_of_measured(&prefill_rates).saturating_mul(frame.replicas);
     frame.state = match (is_draining, frame.replicas) {
         (true, _) => LoadState::Draining,
         (false, 0) => LoadState::Starting,
         (false, _) => LoadState::Serving,
     };
     frame
+}
+
+/// Zero stands for a value that is not measured yet.
+fn mean_of_measured(values: &[u32]) -> u32 {
+    let measured = || values.iter().copied().filter(|value| *value > 0).map(u64::from);
+    measured().sum::<u64>().checked_div(measured().count() as u64).unwrap_or(0) as u32
 }
 
 /// Engines and agents report their load at the same path.
@@ -94,6 +98,13 @@ mod tests {
         assert_eq!((frame.replicas, frame.slots, frame.running, frame.queued), (2, 8, 6, 3));
         assert_eq!((frame.queued_prefill_tokens, frame.kv_free_tokens), (120, 2000));
         assert_eq!((frame.step_us, frame.decode_tokens_per_s), (200, 100));
+    }
+
+    #[test]
+    fn an_engine_without_a_prefill_rate_counts_like_the_others() {
+        let readings =
+            BTreeMap::from([(replica(0), LoadFrame { prefill_tokens_per_s: 700, ..Default::default() })]);
+        assert_eq!(sum(&queue(&[0, 0, 0]), &readings, false).prefill_tokens_per_s, 2_100);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::index::Index;
 use crate::liveness::Observation;
 use crate::node::{NodeHealth, Pause};
 use crate::request::Cost;
-use crate::signals::Readiness;
+use crate::signals::{LoadReport, Readiness};
 use crate::table::RoutingTable;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -108,12 +108,22 @@ impl Health {
     }
 
     /// Prompt tokens per second of all nodes together, from recent load reports. Work that the nodes already have is
-    /// not subtracted.
+    /// not subtracted. Replicas without a measured rate count like the others of their version.
     pub fn prefill_tokens_per_s(&self, now: Monotonic) -> u64 {
-        let alive = self.nodes.iter().flatten().filter(|node| !node.is_down());
-        let own = alive.flat_map(|node| node.versions.values().filter_map(|signals| signals.own.as_ref()));
-        let fresh = own.filter(|received| received.is_fresh(now));
-        fresh.fold(0, |sum, received| sum.saturating_add(received.frame.prefill_tokens_per_s.into()))
+        // For each version: the sum of the rates, the replicas that it stands for, and all replicas.
+        let mut sums: BTreeMap<ModelVersion, [u64; 3]> = BTreeMap::new();
+        let alive = self.nodes.iter().flatten().filter(|node| !node.is_down() && node.serves_only.is_none());
+        for (version, signals) in alive.flat_map(|node| &node.versions) {
+            let Some(LoadReport { frame, .. }) = signals.own.filter(|own| own.is_fresh(now)) else {
+                continue;
+            };
+            let [rate, measured, replicas] = sums.entry(*version).or_default();
+            *rate += u64::from(frame.prefill_tokens_per_s);
+            *measured += u64::from(if frame.prefill_tokens_per_s > 0 { frame.replicas } else { 0 });
+            *replicas += u64::from(frame.replicas);
+        }
+        let whole = |[rate, measured, replicas]: [u64; 3]| rate.saturating_mul(replicas) / measured.max(1);
+        sums.into_values().map(whole).fold(0, u64::saturating_add)
     }
 
     /// Records that a request is being sent to a node.
