@@ -213,7 +213,9 @@ pub(crate) fn decide(
             {
                 return Ok(decided);
             }
-            check_wait(&context.views[view], request, context.is_lost)?;
+            if let Err(shed) = check_wait(&context.views[view], request, context.is_lost) {
+                return returned(health, context, request, now, random).ok_or(shed);
+            }
             (view, false)
         }
         RegionChoice::NoneHealthy if request.purpose == Purpose::Hedge => return Err(no_node()),
@@ -384,6 +386,22 @@ fn last_resort(
     let reason = if rank == 2 { Reason::Balanced } else { reason };
     let predicted = predict(&member.load, &view.usual, member.rtt_us, request.prompt_tokens, 0);
     decided(health, view, member, predicted, reason, false, request)
+}
+
+/// A node that has only just come back, if the request would not wait too long there. That is better than to shed it.
+fn returned(
+    health: &Health,
+    context: &Context,
+    request: RouteRequest<'_>,
+    now: Monotonic,
+    random: u64,
+) -> Option<Decided> {
+    let decided = last_resort(health, context, request, now, random, Reason::Panic)?;
+    let wait = Duration::from_micros(decided.choice.predicted.total_us());
+    let has_returned = health.slot(decided.slot)?.state() == NodeState::Recovering;
+    let is_worth_it =
+        request.purpose != Purpose::Hedge && wait <= region::tolerated_wait(request.priority, true);
+    (has_returned && is_worth_it).then_some(decided)
 }
 
 /// Rejects a request that would wait longer than its class may. Only reported load counts.

@@ -359,6 +359,12 @@ fn a_lost_region_sheds_batch_first_and_interactive_last() {
         assert!(world.route(resumed, 0, 1).is_ok(), "{seconds} s");
     }
     assert_eq!(shed, [0, 1, 2, 3]);
+
+    let batch = RouteRequest { priority: Priority::Batch, purpose: Purpose::Retry, ..request() };
+    world.receive("us-east/n1", queued(0), at(0));
+    assert_eq!(world.node(batch, 0, 1), "us-east/n1", "it is back, though not trusted yet");
+    world.receive("us-east/n1", queued(3_000), at(0));
+    assert!(matches!(world.route(batch, 0, 1), Err(NoRoute::Shed { .. })), "it is busy too");
 }
 
 #[test]
@@ -656,6 +662,17 @@ proptest! {
         let counted: Vec<_> = world.health.index.pools(VERSION).iter().map(|pool| pool.sums).collect();
         prop_assert_eq!(kept, counted);
     }
+}
+
+#[test]
+fn a_node_without_a_prefill_rate_counts_like_the_others() {
+    let mut world = World::serving(&["us-east/n1", "us-east/n2"]);
+    world.receive(
+        "us-east/n2",
+        LoadFrame { sequence: 1, replicas: 2, prefill_tokens_per_s: 0, ..frame() },
+        at(0),
+    );
+    assert_eq!(world.health.prefill_tokens_per_s(at(0)), 3_000);
 }
 
 #[test]
