@@ -17,6 +17,7 @@ pub(crate) struct Flows {
 pub(crate) struct Counted {
     flow: Arc<Flow>,
     is_served: AtomicBool,
+    is_invalid: bool,
 }
 
 /// A request, while it waits at this edge.
@@ -31,6 +32,8 @@ struct Flow {
     priority: Priority,
     arrived: AtomicU64,
     served: AtomicU64,
+    /// Arrivals that no replica would have served.
+    invalid: AtomicU64,
     open: AtomicU32,
     held: AtomicU32,
     /// The arrivals at the last report that found a request, and its time. So requests need not read the clock.
@@ -66,7 +69,7 @@ impl Flows {
         });
         flow.arrived.fetch_add(1, Relaxed);
         flow.open.fetch_add(1, Relaxed);
-        Counted { flow, is_served: AtomicBool::new(false) }
+        Counted { flow, is_served: AtomicBool::new(false), is_invalid: false }
     }
 
     pub(crate) fn report(&self, uptime: Duration) -> Vec<fleet::Flow> {
@@ -106,7 +109,7 @@ impl Flow {
             version: self.version,
             regions: self.regions.clone(),
             priority: self.priority,
-            arrived,
+            arrived: arrived.saturating_sub(self.invalid.load(Relaxed)),
             served: self.served.load(Relaxed),
             open,
             held: self.held.load(Relaxed),
@@ -121,6 +124,11 @@ impl Counted {
         self.is_served.store(true, Relaxed);
     }
 
+    /// Takes it out of the demand, unless an engine has worked on it.
+    pub(crate) fn invalid(&mut self) {
+        self.is_invalid = true;
+    }
+
     pub(crate) fn waiting(&self) -> Waiting {
         self.flow.held.fetch_add(1, Relaxed);
         Waiting(self.flow.clone())
@@ -129,7 +137,11 @@ impl Counted {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.flow.served.fetch_add(u64::from(*self.is_served.get_mut()), Relaxed);
+        if *self.is_served.get_mut() {
+            self.flow.served.fetch_add(1, Relaxed);
+        } else if self.is_invalid {
+            self.flow.invalid.fetch_add(1, Relaxed);
+        }
         self.flow.open.fetch_sub(1, Relaxed);
     }
 }

@@ -77,6 +77,9 @@ pub(crate) async fn change(
     stop: Stop,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
+    if let Some(counted) = admitted.counted.as_mut().filter(|_| stop.is_engines_error()) {
+        counted.invalid();
+    }
     let plan = admitted.plan.take().filter(|_| record.may_turn());
     let (Some(mut plan), Ok(table)) = (plan, edge.routing_table()) else { return Err(stop) };
     let (lacks_capacity, is_too_long) = match &stop {

@@ -14,6 +14,20 @@ pub(crate) enum Stop {
     ClientGone,
 }
 
+impl Stop {
+    /// Whether engines have answered with an error, so that more of them would not have helped.
+    pub(crate) fn is_engines_error(&self) -> bool {
+        use Refusal::{AttemptsFailed, NotServed, UnknownModel};
+        matches!(
+            self,
+            Self::Engine { .. }
+                | Self::Refused(
+                    AttemptsFailed { said: Some(_), .. } | NotServed { .. } | UnknownModel { .. }
+                )
+        )
+    }
+}
+
 impl<R: Into<Refusal>> From<R> for Stop {
     fn from(refusal: R) -> Self {
         Self::Refused(refusal.into())

@@ -131,6 +131,27 @@ async fn it_may_be_a_stream_a_translation_or_passed_through() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn it_is_demand_unless_an_engine_rejects_it() {
+    let (world, voter, edge) = start(Scene::set().await, |_| {}).await;
+    let flows = Arc::new(Mutex::new(Vec::new()));
+    let reported = flows.clone();
+    voter.on("Fleet/Report", move |_, report: FleetReport| {
+        *reported.lock().unwrap() = serde_json::from_slice::<Demand>(&report.json).unwrap().flows;
+        Ok(vec![ReportReply {}])
+    });
+    world.far.will([Act::Respond {
+        status: 400,
+        content_type: "application/json",
+        parts: &[b"{}"],
+        breaks: false,
+    }]);
+    assert_eq!(post(&edge, "european", CHAT, body("")).await.0, 400);
+    assert_eq!(post(&edge, "european", CHAT, body("")).await.0, 200);
+    let served = || flows.lock().unwrap().iter().find(|it| it.served == 1 && it.open == 0).cloned();
+    assert_eq!(eventually("the edge reports", async || served()).await.arrived, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn shadow_copies_keep_to_residency_and_are_not_billed() {
     let (world, voter, new) = start_with_new_version().await;
     let split = json!({"model": "m", "shadow": {"version": digest(NEW), "percent": 100}});
