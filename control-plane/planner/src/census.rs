@@ -146,6 +146,13 @@ impl<'a> Site<'a> {
         self.unmanaged + self.assumed + self.members.iter().filter(serves).count() as u32
     }
 
+    /// Whether a replica starts in order to serve, or its scaler has been asked for one.
+    pub(crate) fn is_starting(&self) -> bool {
+        let starts = |it: &Member| it.is(ReplicaState::Active, Health::Starting) || it.is_woken;
+        let wanted = self.pool().and_then(|pool| pool.wanted).unwrap_or(0);
+        self.members.iter().any(starts) || wanted as usize > self.members.len()
+    }
+
     pub(crate) fn is_reserved(&self) -> bool {
         self.placement.is_some_and(|placement| !placement.tenants.is_empty())
     }

@@ -9,6 +9,7 @@ use crate::census::{Health, Site};
 use crate::demand::{Class, Sizing};
 use crate::facts::Model;
 use crate::forecast::Mean;
+use crate::headroom::allowed;
 use crate::rates::Rates;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -101,12 +102,19 @@ impl Memory {
         );
         self.waiting =
             arrivals.samples.iter().map(|sample| sample.flow.held).fold(queued, u32::saturating_add);
-        self.observe_classes(arrivals.samples, queued, elapsed, now);
+        self.observe_classes(sites, arrivals.samples, queued, elapsed, now);
         let own = if occupied > 0 { Duration::ZERO } else { self.idle + elapsed };
         self.idle = self.classes.values().map(|class| class.idle).fold(own, Duration::min);
     }
 
-    fn observe_classes(&mut self, samples: &[Sample<'_>], queued: u32, elapsed: Duration, now: Monotonic) {
+    fn observe_classes(
+        &mut self,
+        sites: &[Site<'_>],
+        samples: &[Sample<'_>],
+        queued: u32,
+        elapsed: Duration,
+        now: Monotonic,
+    ) {
         let mut by_class: BTreeMap<_, Vec<&Sample<'_>>> = BTreeMap::new();
         samples.iter().for_each(|sample| by_class.entry(&sample.flow.regions).or_default().push(sample));
         let is_new = now.since(self.known_since) > FIRST_REPORTS;
@@ -120,7 +128,13 @@ impl Memory {
         self.classes.retain(|regions, class| {
             let samples = by_class.get(regions).map_or(&[][..], Vec::as_slice);
             let share = samples.iter().copied().map(at_engines).sum::<f64>() / all;
+            let idle = class.idle;
             class.observe(samples, f64::from(queued) * share, self.sizing, elapsed, now);
+            // Its clients were told to come back when the start is over.
+            let set = allowed(sites, regions.as_deref());
+            if set.sum(|at| sites[at].serving()) == 0 && set.iter().any(|at| sites[at].is_starting()) {
+                class.idle = class.idle.min(idle);
+            }
             class.idle < FORGOTTEN_AFTER
         });
     }

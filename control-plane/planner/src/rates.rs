@@ -71,6 +71,8 @@ impl Rates {
         self.saturated_for = if is_saturated { self.saturated_for + elapsed } else { Duration::ZERO };
         let seen = match self.slots {
             _ if self.saturated_for >= SATURATED_MIN => full.iter().sum::<f64>() / full.len() as f64,
+            // An engine has shown that the estimate is plainly wrong.
+            Some(slots) if most >= 2.0 * slots => return self.slots = Some(most),
             Some(slots) if most > slots => most,
             _ => return,
         };
@@ -113,7 +115,8 @@ const WINDOW: Duration = Duration::from_secs(300);
 const EVIDENCE_MIN: f64 = 20.0;
 /// A counter that stands still must not make requests seem endless.
 const REQUEST_SECONDS_MAX: f64 = 3_600.0;
-const SATURATED_MIN: Duration = Duration::from_secs(3);
+/// A long prefill or a warm-up keeps requests waiting for some seconds too.
+const SATURATED_MIN: Duration = Duration::from_secs(10);
 const SLOTS_WINDOW: Duration = Duration::from_secs(30);
 const STARTS_KEPT: usize = 9;
 
@@ -148,11 +151,12 @@ mod tests {
             rates.slots().map(f64::round)
         };
         assert_eq!(after(60, &[(9, 1), (9, 0), (9, 0)]), None);
-        assert_eq!(after(2, &[(9, 1), (9, 1)]), None, "a burst");
+        assert_eq!(after(9, &[(1, 2)]), None, "a long prefill");
         assert_eq!(after(1, &[(9, 0)]), None);
-        assert_eq!(after(3, &[(20, 4), (24, 1), (0, 0)]), Some(22.0));
+        assert_eq!(after(10, &[(20, 4), (24, 1), (0, 0)]), Some(22.0));
         assert_eq!(after(600, &[(3, 0)]), Some(22.0), "a calm engine says nothing about its limit");
         assert_eq!(after(600, &[(40, 0)]), Some(40.0), "prompts have become shorter");
+        assert_eq!(after(1, &[(90, 0)]), Some(90.0), "it was plainly wrong");
     }
 
     #[test]

@@ -31,6 +31,23 @@ fn a_model_warms_up_once_rests_on_standby_and_is_woken_by_a_request() {
 }
 
 #[test]
+fn a_start_is_finished_for_a_client_that_was_told_to_come_back() {
+    let mut world = World::with_nodes(&["us"], 1, 1);
+    world.agent("us/n0").start_ms = 400_000;
+    world.deploy(
+        "placements = [{ region = 'us' }]\nscaling = { max = 1, idle_seconds = 30, scale_down_seconds = 10 }",
+    );
+    world.until(500, |world| world.phases() == [Phase::Stopped]);
+    world.load("us", 1);
+    world.run(1);
+    world.load("us", 0);
+    world.until(405, |world| world.serving() == 1);
+    assert_eq!(world.traffic.rejected, 1);
+    world.always(25, |world| world.serving() == 1);
+    world.until(40, |world| world.states("us") == [Standby]);
+}
+
+#[test]
 fn a_request_that_is_reported_before_the_wake_starts_no_second_replica() {
     let mut world = World::with_nodes(&["us", "eu"], 1, 2);
     world.deploy("placements = [{ region = 'us' }, { region = 'eu' }]\nscaling.max = 4");
