@@ -45,7 +45,8 @@ pub fn route(
     Ok(decided.choice)
 }
 
-/// Whether another healthy node than the last one tried could take the request, be it after a wait for room.
+/// Whether another healthy node than the last one tried could take the request, be it after a wait for room. For a stream
+/// that would otherwise be lost, a node with an open breaker will do, if it answers probes and does not hang.
 pub fn is_elsewhere(
     table: &RoutingTable,
     health: &mut Health,
@@ -57,7 +58,12 @@ pub fn is_elsewhere(
     let context = Context::new(health, here, request, now);
     let choice = decide(table, health, &context, request, now, random).map(|decided| decided.choice);
     match choice {
-        Ok(choice) => request.tried.last() != Some(&choice.node) && !choice.reason.is_doubtful(),
+        Ok(choice) if request.tried.last() == Some(&choice.node) => false,
+        Ok(choice) if choice.reason.is_doubtful() => {
+            let may_work = |node: &NodeHealth| !node.is_down() && !node.hangs();
+            request.purpose == Purpose::Resume && health.node(&choice.node).is_some_and(may_work)
+        }
+        Ok(_) => true,
         Err(NoRoute::Busy) if request.needs_room() => is_elsewhere(
             table,
             health,
@@ -368,12 +374,17 @@ fn last_resort(
                 continue;
             }
             let admits = health.slot(member.slot).is_some_and(|node| node.would_admit(now).is_ok());
+            // The node that is losing a stream looks well until that has failed.
+            let is_losing =
+                request.purpose == Purpose::Resume && member.family != Some(Family::Agents) && tries > 0;
             let rank = match (member.state, tries) {
                 (NodeState::Recovering, 0) => 0,
                 (NodeState::Broken, 0) if admits => 1,
-                (NodeState::Good, _) => 2,
-                (_, 0) => 3,
-                _ => 4,
+                (NodeState::Good, _) if !is_losing => 2,
+                (NodeState::Broken, 0) => 3,
+                (NodeState::Good, _) => 4,
+                (_, 0) => 5,
+                _ => 6,
             };
             let order = (rank, tries, view.tries, place, mix(member.hash, random));
             if best.as_ref().is_none_or(|(least, ..)| order < *least) {
@@ -381,9 +392,9 @@ fn last_resort(
             }
         }
     }
-    let ((rank, ..), view, member) = best?;
+    let (_, view, member) = best?;
     // It is healthy and was only tried before.
-    let reason = if rank == 2 { Reason::Balanced } else { reason };
+    let reason = if member.state == NodeState::Good { Reason::Balanced } else { reason };
     let predicted = predict(&member.load, &view.usual, member.rtt_us, request.prompt_tokens, 0);
     decided(health, view, member, predicted, reason, false, request)
 }

@@ -147,3 +147,19 @@ fn prompts_that_no_node_has_counted_reject_no_request() {
     world.receive_all(LoadFrame { sequence: 1, queued_prefill_tokens: 5_000_000, ..frame() }, at(1));
     assert!(matches!(world.route(request(), 1, 0), Err(NoRoute::Shed { .. })));
 }
+
+#[test]
+fn a_stream_that_stalls_may_continue_at_a_server_whose_breaker_is_open() {
+    let mut world = world_of_servers();
+    for node in ["us-east/n1", "us-east/n2"] {
+        world.health.server_listed(&key(node), vec![(VERSION, 7)], at(0));
+    }
+    world.fail("us-east/n2", at(0));
+    let tried = [key("us-east/n1")];
+    let resume = RouteRequest { purpose: Purpose::Resume, family: Family::Servers(7), ..retry(&tried) };
+    assert!(is_elsewhere(&world.table, &mut world.health, &world.here, resume, at(1), 0));
+    assert_eq!(world.node(resume, 1, 0), "us-east/n2");
+    world.silence("us-east/n2");
+    assert!(!is_elsewhere(&world.table, &mut world.health, &world.here, resume, at(1), 0));
+    assert_eq!(world.node(resume, 1, 0), "us-east/n1", "it is better than one that is down");
+}
