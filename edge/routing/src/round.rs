@@ -275,11 +275,11 @@ impl Round {
                 let late = (LATE_TIMES * predicted).clamp(RESUME_LATE_MIN, RESUME_LATE_MAX);
                 Some((late, PaidBy::Resumes))
             }
-            // An attempt that hangs must not use up the time of all others. But a node that was predicted to be slow
-            // does not hang, however short the timeout of the model is.
+            // An attempt that hangs must not use up the time of all others. A node that was predicted to be slow gets
+            // longer, but the second attempt must still be able to finish.
             Kind::First | Kind::Restart => {
                 let late = (self.waits.first_token / LATE_SHARE).max(LATE_TIMES * predicted);
-                Some((late, PaidBy::Retries))
+                Some((late.min(self.deadline.since(now) / 2), PaidBy::Retries))
             }
         }
     }
@@ -440,6 +440,7 @@ mod tests {
         assert!(matches!(after(&round, 50, &measured), Some((90..=110, PaidBy::Hedges))));
         assert_eq!(after(&round, 50, &unmeasured), Some((20_000, PaidBy::Retries)));
         assert_eq!(after(&round, 15_000, &unmeasured), Some((30_000, PaidBy::Retries)), "slow by prediction");
+        assert_eq!(after(&round, 90_000, &unmeasured), Some((30_000, PaidBy::Retries)), "half of the time");
         round.sent(node(2));
         assert_eq!(after(&round, 50, &measured), Some((20_000, PaidBy::Retries)), "only the first is hedged");
         for (predicted_ms, expected) in [(50, 300), (400, 800), (60_000, 5_000)] {
