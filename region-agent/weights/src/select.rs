@@ -24,11 +24,14 @@ pub fn choose(names: &[String], engine: Engine, include: &[String]) -> Result<Ve
         return Err(BadSelection::NoMatch(pattern.clone()));
     }
     let has_safetensors = all.iter().any(|name| name.ends_with(".safetensors") && !name.contains('/'));
+    // Mistral's repositories have the same weights in its own format too.
+    let has_shards = all.iter().any(|name| matches("model*.safetensors", name));
     let is_chosen = |name: &&str| {
         let is_any = |patterns: &[&str]| patterns.iter().any(|pattern| matches(pattern, name));
         match engine {
             _ if !include.is_empty() => include.iter().any(|pattern| matches(pattern, name)),
             Engine::LlamaCpp => name.ends_with(".gguf"),
+            _ if has_shards && matches("consolidated*.safetensors*", name) => false,
             Engine::Vllm | Engine::Sglang => !(is_any(UNREAD) || has_safetensors && is_any(OTHER_WEIGHTS)),
         }
     };
@@ -96,6 +99,9 @@ mod tests {
             ".git/x README.md config.json m.safetensors pytorch_model.bin original/c.pth Q4/a.gguf a-Q8.gguf";
         assert_eq!(chosen(all, Engine::Vllm, "").unwrap(), "config.json m.safetensors");
         assert_eq!(chosen("a.json pytorch_model.bin", Engine::Vllm, "").unwrap(), "a.json pytorch_model.bin");
+        let twice = "consolidated.safetensors consolidated.safetensors.index.json model-1-of-1.safetensors";
+        assert_eq!(chosen(twice, Engine::Vllm, "").unwrap(), "model-1-of-1.safetensors");
+        assert_eq!(chosen("consolidated.safetensors", Engine::Vllm, "").unwrap(), "consolidated.safetensors");
         assert_eq!(chosen(all, Engine::LlamaCpp, "").unwrap(), "Q4/a.gguf a-Q8.gguf");
         assert_eq!(chosen(all, Engine::LlamaCpp, "*Q4* c?nfig.json").unwrap(), "config.json Q4/a.gguf");
         assert_eq!(chosen(all, Engine::Vllm, "*.json Q8"), Err(BadSelection::NoMatch("Q8".into())));
