@@ -6,7 +6,9 @@ use std::path::Path;
 
 /// Reads a file, or standard input for `-`. It is UTF-8, or UTF-16 with a byte order mark, as PowerShell writes it.
 pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<String> {
-    decode(read(path, bytes_max)?).map_err(|_| io::Error::other("it is not valid UTF-8"))
+    let text = decode(read(path, bytes_max)?).map_err(|_| io::Error::other("it is not valid UTF-8"))?;
+    // TOML would keep the carriage returns in a string of several lines.
+    Ok(text.replace("\r\n", "\n"))
 }
 
 /// The same for a table of numbers. Spreadsheets also save in the code page of their country, which is read as Latin-1:
@@ -55,6 +57,7 @@ mod tests {
     fn text_is_read_as_editors_save_it() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let read = |bytes: &[u8]| std::fs::write(&file, bytes).and_then(|()| read_text(file.path(), 8)).ok();
+        assert_eq!(read(b"1\r\n2\r3").as_deref(), Some("1\n2\r3"));
         for bytes in [&b"ok"[..], b"\xef\xbb\xbfok", b"\xff\xfeo\0k\0", b"\xfe\xff\0o\0k"] {
             assert_eq!(read(bytes).as_deref(), Some("ok"), "{bytes:?}");
         }
