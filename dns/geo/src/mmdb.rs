@@ -1,5 +1,6 @@
 //! Turns a file in the MaxMind DB format into maps.
 
+mod fields;
 mod metadata;
 mod records;
 mod tree;

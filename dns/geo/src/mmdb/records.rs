@@ -11,10 +11,9 @@
 use std::collections::BTreeMap;
 
 use maxminddb::LookupResult;
-use serde::Deserialize;
-use serde_json::Value;
 use types::Place;
 
+use super::fields::{Record, Value};
 use super::{BadMmdb, damaged};
 use crate::atlas::{self, Location, UNKNOWN};
 use crate::countries::{self, Country};
@@ -26,19 +25,6 @@ pub(super) struct Records {
     by_location: BTreeMap<(Option<Country>, [u64; 2]), u32>,
     /// Many networks share a record, which is decoded once.
     by_offset: BTreeMap<usize, u32>,
-}
-
-/// Other fields, such as the names of a city in all languages, are skipped without being decoded.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Record {
-    country_code: Value,
-    country: Value,
-    location: Value,
-    latitude: Value,
-    longitude: Value,
-    lat: Value,
-    lng: Value,
 }
 
 impl Records {
@@ -73,21 +59,19 @@ impl Records {
     }
 
     fn locate(&self, record: &Record) -> Option<Location> {
-        let Record { country_code, country, location, latitude, longitude, lat, lng } = record;
-        let codes = [country_code, &country["iso_code"], country];
-        let country = codes.into_iter().find_map(|code| Country::parse(code.as_str()?.as_bytes()));
-        let coordinates =
-            [[&location["latitude"], &location["longitude"]], [latitude, longitude], [lat, lng]];
-        let place =
-            coordinates.into_iter().find_map(place).or_else(|| self.countries.get(&country?).copied());
+        let Record { country_code, country, location, latitude, longitude, lat, lng, .. } = record;
+        let codes = [country_code, country.map().map_or(country, |it| &it.iso_code)];
+        let country = codes.into_iter().find_map(|code| Country::parse(code.text()?.as_bytes()));
+        let nested = location.map().map(|it| [&it.latitude, &it.longitude]);
+        let mut coordinates = nested.into_iter().chain([[latitude, longitude], [lat, lng]]);
+        let place = coordinates.find_map(place).or_else(|| self.countries.get(&country?).copied());
         place.map(|place| Location { country, place })
     }
 }
 
 /// Whole degrees are at most 80 km off, less than a millisecond, and let neighbouring networks merge.
 fn place(coordinates: [&Value; 2]) -> Option<Place> {
-    let [latitude, longitude] =
-        coordinates.map(|degrees| degrees.as_f64().or_else(|| degrees.as_str()?.parse().ok()));
+    let [latitude, longitude] = coordinates.map(Value::number);
     let (latitude, longitude) = (latitude?, longitude?);
     // Some vendors write zeros for unknown.
     let is_known = Place { latitude, longitude }.is_on_earth() && (latitude, longitude) != (0.0, 0.0);

@@ -9,7 +9,9 @@ fn code(code: &str) -> Fields {
 }
 
 fn layouts() -> File {
-    let location = map(vec![("latitude", double(47.61)), ("longitude", double(-122.33))]);
+    let (bytes, u128_max) = (vec![4 << 5 | 1, 0xff], [vec![16, 3], vec![0xff; 16]].concat());
+    let unused = [("hash", bytes), ("lat", u128_max)];
+    let location = map([[("latitude", double(47.61)), ("longitude", double(-122.33))], unused].concat());
     let iso_code = |code| map(vec![("iso_code", text(code))]);
     File::with([
         ("2600::/32", vec![("iso_code", text("US"))]),
