@@ -75,11 +75,13 @@ impl<'a> Reader<'a> {
         let stalled = |_| SourceError::Passing(format!("no data for {} s", stall.as_secs()));
         let (attempts_max, pause) =
             self.long_pause.map_or((ATTEMPTS_MAX, PAUSE), |pause| (LONG_ATTEMPTS_MAX, pause));
-        let mut attempts = 1;
+        let (mut attempts, mut may_ask_again) = (1, self.long_pause.is_some());
         loop {
             match timeout(stall, self.attempt()).await.map_err(stalled) {
                 Err(stalled) if self.long_pause.is_none() => return Err(stalled),
                 Err(_) | Ok(Err(SourceError::Passing(_))) if attempts < attempts_max => attempts += 1,
+                // There is no other source, and the hub may redirect to other storage next time.
+                Ok(Err(SourceError::Lasting(_))) if may_ask_again => may_ask_again = false,
                 chunk => return chunk?.map(Some),
             }
             sleep(pause).await;

@@ -65,7 +65,10 @@ async fn fetch(
             // The rest of an earlier attempt may be damaged, so try once more from the start.
             Ok(Some(_)) => {}
             Err(SourceError::IgnoresRanges) if restarts < RESTARTS_MAX => restarts += 1,
-            Err(SourceError::Lasting(problem)) => return Err(HubError::Changed { name, problem }.into()),
+            Err(SourceError::Lasting(problem)) => {
+                let problem = problem.trim_start_matches("it has changed: ").to_owned();
+                return Err(HubError::Changed { name, problem }.into());
+            }
             Err(cause) => return Err(DownloadError::BrokeOff { name, done, size, cause: cause.to_string() }),
         }
         part.set_len(0).map_err(storage)?;
