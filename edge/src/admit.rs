@@ -110,6 +110,7 @@ fn prepare(
         endpoint: parameters.endpoint,
         is_aliased: name.as_str() != parameters.model,
         hold: table.scaled.get(&name).map(|scaled| scaled.hold),
+        is_own: false,
         counted: None,
         plan: None,
         model: name,

@@ -62,6 +62,8 @@ pub(crate) struct Admitted {
     pub(crate) max_tokens: Option<u32>,
     /// How long it may wait for a replica; `None` unless its model is scaled.
     pub(crate) hold: Option<Duration>,
+    /// It is a shadow copy or a golden prompt, which the metrics about clients leave out.
+    pub(crate) is_own: bool,
     /// Set once it is within its tenant's limits.
     pub(crate) counted: Option<Counted>,
     /// `None` unless its model has fallbacks, or versions that are named or several.
@@ -126,6 +128,7 @@ impl Admitted {
             tenant: "rhumb-golden".parse().expect("it is a name"),
             max_tokens: None,
             hold: None,
+            is_own: true,
             counted: None,
             plan: Some(Box::new(plan)),
         }
@@ -141,6 +144,7 @@ impl Admitted {
             id: RequestId::from_random(random::bytes()).to_string(),
             fields: self.fields.clone(),
             traceparent: None,
+            is_own: true,
             counted: None,
             plan: None,
             ..*self

@@ -318,7 +318,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
 
     fn count_gap(&mut self, gap: Duration) {
         // Only the usage and `[DONE]` follow the last token.
-        if !self.progress.has_finished() {
+        if !self.progress.has_finished() && !self.attempts.admitted.is_own {
             let Attempts { edge, admitted, .. } = &*self.attempts;
             self.gaps
                 .get_or_insert_with(|| edge.metrics.breakdown.token_gaps(&admitted.model))
@@ -354,7 +354,9 @@ fn broken(decision: &Decision, lease: &mut Lease<'_>, progress: &Progress, broke
 
 /// Frees what was kept for a resume.
 fn not_resumable(attempts: &mut Attempts<'_>, reason: NotResumable) {
-    attempts.edge.metrics.not_resumable.with_label_values(&[reason.as_str()]).inc();
+    if !attempts.admitted.is_own {
+        attempts.edge.metrics.not_resumable.with_label_values(&[reason.as_str()]).inc();
+    }
     // A whole response may still be started over.
     if attempts.admitted.stream {
         attempts.forget_body();

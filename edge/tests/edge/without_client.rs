@@ -179,6 +179,9 @@ async fn shadow_copies_keep_to_residency_and_are_not_billed() {
     world.until_metric(&copies("failed"), |count| count == 1.0).await;
     assert_eq!(new.seen().len(), 1, "a copy is neither resumed nor retried");
 
+    let not_resumable = world.metric(r#"rhumb_edge_streams_not_resumable_total{reason="policy"}"#).await;
+    assert_eq!(not_resumable.unwrap_or(0.0), 0.0, "that metric is about clients");
+
     requests += 2;
     let complete = r#"rhumb_edge_requests_total{outcome="complete"}"#;
     world.until_metric(complete, |count| count == requests as f64).await;
