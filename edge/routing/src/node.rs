@@ -146,6 +146,11 @@ impl NodeHealth {
         self.liveness.next_trial().is_some()
     }
 
+    /// True if it answers probes and does not hang, whatever its breaker says.
+    pub(crate) fn may_work(&self) -> bool {
+        !self.is_down() && !self.hangs()
+    }
+
     /// True if more than silence shows that it makes no progress.
     pub fn is_stuck(&self) -> bool {
         self.is_down() || self.liveness.is_hang_shown()

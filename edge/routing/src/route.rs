@@ -60,8 +60,7 @@ pub fn is_elsewhere(
     match choice {
         Ok(choice) if request.tried.last() == Some(&choice.node) => false,
         Ok(choice) if choice.reason.is_doubtful() => {
-            let may_work = |node: &NodeHealth| !node.is_down() && !node.hangs();
-            request.purpose == Purpose::Resume && health.node(&choice.node).is_some_and(may_work)
+            request.purpose == Purpose::Resume && health.node(&choice.node).is_some_and(NodeHealth::may_work)
         }
         Ok(_) => true,
         Err(NoRoute::Busy) if request.needs_room() => is_elsewhere(
@@ -220,7 +219,7 @@ pub(crate) fn decide(
                 return Ok(decided);
             }
             if let Err(shed) = check_wait(&context.views[view], request, context.is_lost) {
-                return returned(health, context, request, now, random).ok_or(shed);
+                return doubtful(health, context, request, now, random).ok_or(shed);
             }
             (view, false)
         }
@@ -399,8 +398,9 @@ fn last_resort(
     decided(health, view, member, predicted, reason, false, request)
 }
 
-/// A node that has only just come back, if the request would not wait too long there. That is better than to shed it.
-fn returned(
+/// A node that has only just come back or has failed lately, if the request would not wait too long there. That is
+/// better than to shed it.
+fn doubtful(
     health: &Health,
     context: &Context,
     request: RouteRequest<'_>,
@@ -409,10 +409,9 @@ fn returned(
 ) -> Option<Decided> {
     let decided = last_resort(health, context, request, now, random, Reason::Panic)?;
     let wait = Duration::from_micros(decided.choice.predicted.total_us());
-    let has_returned = health.slot(decided.slot)?.state() == NodeState::Recovering;
     let is_worth_it =
         request.purpose != Purpose::Hedge && wait <= region::tolerated_wait(request.priority, true);
-    (has_returned && is_worth_it).then_some(decided)
+    (is_worth_it && health.slot(decided.slot)?.may_work()).then_some(decided)
 }
 
 /// Rejects a request that would wait longer than its class may. Only reported load counts.

@@ -363,6 +363,8 @@ fn a_lost_region_sheds_batch_first_and_interactive_last() {
     let batch = RouteRequest { priority: Priority::Batch, purpose: Purpose::Retry, ..request() };
     world.receive("us-east/n1", queued(0), at(0));
     assert_eq!(world.node(batch, 0, 1), "us-east/n1", "it is back, though not trusted yet");
+    world.fail("us-east/n1", at(0));
+    assert_eq!(world.node(batch, 0, 1), "us-east/n1", "it may have recovered");
     world.receive("us-east/n1", queued(3_000), at(0));
     assert!(matches!(world.route(batch, 0, 1), Err(NoRoute::Shed { .. })), "it is busy too");
 }
