@@ -36,10 +36,10 @@ pub fn find(samples: &[CpuSample]) -> Option<String> {
     ))
 }
 
-/// Single seconds say little: drills pass with 40 threads waiting in one.
+/// Single seconds say little: drills pass with 30 threads waiting in one.
 const WINDOW_SAMPLES: usize = 5;
-/// Drills that failed for lack of CPU time had 25 to 100. Those that passed beside a compiler had 7 to 35.
-const WAITING_THREADS: f64 = 20.0;
+/// Drills that missed an objective for lack of CPU time had 12 to 100. With the cores that they need, they have 1 to 4.
+const WAITING_THREADS: f64 = 8.0;
 /// Three quarters of the two cores that drills are written for. One that gets this much has no excuse.
 const AMPLE_CORES: f64 = 1.5;
 /// More than the kernel takes, and the commands of a drill that end between two samples.

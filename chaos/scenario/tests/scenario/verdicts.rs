@@ -103,18 +103,18 @@ fn a_host_starves_a_drill_that_waits_while_others_take_its_cores() {
     for (case, sample, is_starved) in [
         ("a quiet host", sample(1_000, 600, 500, 50), false),
         ("all processes are paused", sample(1_000, 0, 0, 2_000), false),
-        ("a busy host", sample(1_000, 600, 19_999, 1_400), false),
-        ("a starved host", sample(1_000, 600, 20_000, 1_400), true),
-        ("a long sample of a busy host", sample(3_000, 1_800, 30_000, 4_200), false),
-        ("a long sample of a starved host", sample(3_000, 1_800, 90_000, 4_200), true),
+        ("a busy host", sample(1_000, 600, 7_999, 1_400), false),
+        ("a starved host", sample(1_000, 600, 8_000, 1_400), true),
+        ("a long sample of a busy host", sample(3_000, 1_800, 21_000, 4_200), false),
+        ("a long sample of a starved host", sample(3_000, 1_800, 27_000, 4_200), true),
         ("roles spin on the only core", sample(1_000, 950, 30_000, 50), false),
         ("roles spin for a moment", sample(1_000, 800, 25_000, 100), false),
         ("roles spin on a large, busy host", sample(1_000, 4_000, 30_000, 12_000), false),
     ] {
         assert_eq!(starvation::find(&[sample]).is_some(), is_starved, "{case}");
     }
-    for (waited_ms, is_starved) in [(40_000, false), (100_000, true)] {
-        let mut samples = [sample(1_000, 600, 5_000, 1_400); 30];
+    for (waited_ms, is_starved) in [(30_000, false), (40_000, true)] {
+        let mut samples = [sample(1_000, 600, 2_000, 1_400); 30];
         samples[10].waited = ms(waited_ms);
         assert_eq!(starvation::find(&samples).is_some(), is_starved, "one second with {waited_ms} ms");
     }
