@@ -3,6 +3,7 @@
 use crate::world::{LONG, World, eventually, interrupt, is_alive, kill, rhumb, stderr, terminate};
 use serde_json::{Value, json};
 use std::process::{Child, Output, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use tempfile::TempDir;
 
 macro_rules! gate {
@@ -23,8 +24,15 @@ mod gate {
     }
 }
 
+/// Two drills at a time would starve each other. Nextest knows that from its configuration, but `cargo test` does not.
+fn alone() -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::new(());
+    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// An invalid run shows nothing, so it is repeated, and never passes. One that fails is not repeated.
 fn passes(drill: &str) {
+    let _turn = alone();
     let output = rhumb(&["drill", "run", drill, "--attempts", "3", "--json"]).output().unwrap();
     let mut report = report(&output);
     report["seconds"].take();
@@ -38,6 +46,7 @@ fn report(output: &Output) -> Value {
 
 #[test]
 fn a_drill_fails_without_its_safeguard() {
+    let _turn = alone();
     let output =
         rhumb(&["drill", "run", "half-streams", "--sabotage", "--attempts", "3", "--json"]).output().unwrap();
     let reason = report(&output)["reason"].to_string();
@@ -46,6 +55,7 @@ fn a_drill_fails_without_its_safeguard() {
 
 #[test]
 fn a_sandbox_in_use_gets_everything_back() {
+    let _turn = alone();
     let (world, directory) = (World::start(&[]), TempDir::new().unwrap());
     let drill = |faults: &str| {
         let head = "title = '<b>'\npromise = 'one-record'\nhypothesis = ''\nregions = ['us-east', 'eu-west']\nload.rate = 4";
