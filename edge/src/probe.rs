@@ -175,11 +175,18 @@ fn record_late(edge: &Edge, target: &Target, waited: Duration) {
     if let Some(server) = &target.server {
         server.facts().is_probe_late = true;
         // Many servers cannot answer while they compute. Whether its requests advance decides then.
-        if in_flight(edge, target) > 0 {
+        if in_flight(edge, target) > 0 && !is_agent_down(edge, target) {
             return;
         }
     }
     record(edge, target, Err(&down(format!("no response within {} ms", waited.as_millis()))), waited);
+}
+
+/// An agent answers however busy its engines are, so its silence is theirs too.
+fn is_agent_down(edge: &Edge, Target { key, node, .. }: &Target) -> bool {
+    let NodeKind::OpenAi(server) = &node.kind else { return false };
+    let agent = server.hosted().map(|it| NodeKey { region: key.region.clone(), node: it.agent.clone() });
+    agent.is_some_and(|agent| edge.health().node(&agent).is_some_and(NodeHealth::is_down))
 }
 
 /// Updates the node's health with the response to a probe, or with the lack of one.
