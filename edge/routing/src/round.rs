@@ -266,9 +266,10 @@ impl Round {
         match self.kind {
             // It waits at the node on purpose. A second attempt would only wait twice.
             Kind::Preempted => None,
-            // Servers report no rates, so there is no prediction.
+            // Servers report no rates, so the prediction is only a guess by the length of the prompt.
             Kind::Resume if self.family != Family::Agents => {
-                Some((RESUME_LATE_MAX + LATE_TIMES * self.replay, PaidBy::Resumes))
+                let late = (LATE_TIMES * predicted).min(RESUME_LATE_MAX) + LATE_TIMES * self.replay;
+                Some((late.max(SERVER_RESUME_LATE_MIN), PaidBy::Resumes))
             }
             // The client already sees the response stand still, and this node may hang like the last one.
             Kind::Resume => {
@@ -330,6 +331,8 @@ const LATE_SHARE: u32 = 3;
 /// Long enough for a new connection and the engine's next step. Together with the silence before it and the time of the
 /// second attempt, the client waits for about a second.
 const RESUME_LATE_MIN: Duration = Duration::from_millis(300);
+/// A server may need a moment to find a slot, or to evict a prompt from its cache.
+const SERVER_RESUME_LATE_MIN: Duration = Duration::from_secs(3);
 /// A sixth of the time that a response may usually stand still, however long the queue at the node is.
 const RESUME_LATE_MAX: Duration = Duration::from_secs(5);
 /// Twice this is the timeout of OpenAI's SDKs.
@@ -445,6 +448,10 @@ mod tests {
         assert_eq!(after(&round, 50, &measured), Some((20_000, PaidBy::Retries)), "only the first is hedged");
         for (predicted_ms, expected) in [(50, 300), (400, 800), (60_000, 5_000)] {
             assert_eq!(after(&resume(), predicted_ms, &measured), Some((expected, PaidBy::Resumes)));
+        }
+        let on_servers = resume().on_servers(7, Duration::from_millis(400));
+        for (predicted_ms, expected) in [(50, 3_000), (60_000, 5_800)] {
+            assert_eq!(after(&on_servers, predicted_ms, &measured), Some((expected, PaidBy::Resumes)));
         }
         let preempted = Round::preempted(100, Waits::default(), at_ms(0));
         assert_eq!(after(&preempted, 50, &measured), None);
