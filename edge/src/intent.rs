@@ -65,7 +65,10 @@ pub(crate) fn open(
         let (edge, mut state) = (edge.clone(), followers.routing.state());
         tokio::spawn(async move {
             while state.changed().await.is_ok() {
-                edge.is_revoked.store(!state.borrow().is_live, std::sync::atomic::Ordering::Relaxed);
+                let is_live = state.borrow().is_live;
+                edge.is_revoked.store(!is_live, std::sync::atomic::Ordering::Relaxed);
+                // A follower may be back before any request has met the fault.
+                tokio::time::sleep(std::time::Duration::from_secs(if is_live { 0 } else { 2 })).await;
             }
         });
     }
