@@ -28,6 +28,8 @@ struct Silence {
     prompt_tokens: Option<u64>,
     requests: u32,
     trials: u32,
+    /// A probe was overdue at the last observation.
+    is_mute: bool,
     /// Set while the server hangs.
     next_trial: Option<Monotonic>,
 }
@@ -51,6 +53,11 @@ impl Liveness {
     /// When the server may get its next request; `None` if it does not hang.
     pub(crate) fn next_trial(&self) -> Option<Monotonic> {
         self.silence.next_trial
+    }
+
+    /// Whether it sends neither tokens nor the response to a probe. That is the first sign of a hang.
+    pub(crate) fn is_mute(&self) -> bool {
+        self.silence.is_mute
     }
 
     /// Whether its own metrics show the hang. Without them, it may be writing a tool call.
@@ -88,6 +95,7 @@ impl Liveness {
             self.silence = Silence::default();
         }
         let silence = &mut self.silence;
+        silence.is_mute = seen.is_probe_late && !seen.has_output;
         let busy_at = silence.busy_at.take();
         if in_flight == 0 && !(self.shows_steps && seen.running > Some(0)) {
             return;

@@ -32,7 +32,16 @@ pub fn route(
     random: u64,
 ) -> Result<Choice, NoRoute> {
     let context = Context::new(health, here, request, now);
-    let decided = decide(table, health, &context, request, now, random)?;
+    let mut decided = decide(table, health, &context, request, now, random)?;
+    // Engines of one host often hang together, and each resume that finds that out adds seconds to the client's pause.
+    let is_mute = || health.slot(decided.slot).is_some_and(|node| node.liveness.is_mute());
+    if request.purpose == Purpose::Resume && is_mute() {
+        let tried = [request.tried, std::slice::from_ref(&decided.choice.node)].concat();
+        let request = RouteRequest { tried: &tried, ..request };
+        let context = Context::new(health, here, request, now);
+        let other = decide(table, health, &context, request, now, random).ok();
+        decided = other.filter(|other| !tried.contains(&other.choice.node)).unwrap_or(decided);
+    }
     if decided.spilled
         && request.purpose == Purpose::First
         && let Some(pool) = health.index.pools_mut(request.version).get_mut(decided.region)
@@ -218,10 +227,11 @@ pub(crate) fn decide(
             {
                 return Ok(decided);
             }
-            if let Err(shed) = check_wait(&context.views[view], request, context.is_lost) {
-                return doubtful(health, context, request, now, random).ok_or(shed);
+            match check_wait(&context.views[view], request, context.is_lost) {
+                Ok(()) => (view, false),
+                Err(shed) if request.purpose == Purpose::Hedge => return Err(shed),
+                Err(shed) => return doubtful(health, context, request, now, random).ok_or(shed),
             }
-            (view, false)
         }
         RegionChoice::NoneHealthy if request.purpose == Purpose::Hedge => return Err(no_node()),
         RegionChoice::NoneHealthy => {
@@ -409,8 +419,7 @@ fn doubtful(
 ) -> Option<Decided> {
     let decided = last_resort(health, context, request, now, random, Reason::Panic)?;
     let wait = Duration::from_micros(decided.choice.predicted.total_us());
-    let is_worth_it =
-        request.purpose != Purpose::Hedge && wait <= region::tolerated_wait(request.priority, true);
+    let is_worth_it = wait <= region::tolerated_wait(request.priority, true);
     (is_worth_it && health.slot(decided.slot)?.may_work()).then_some(decided)
 }
 

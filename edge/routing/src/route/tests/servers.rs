@@ -163,3 +163,21 @@ fn a_stream_that_stalls_may_continue_at_a_server_whose_breaker_is_open() {
     assert!(!is_elsewhere(&world.table, &mut world.health, &world.here, resume, at(1), 0));
     assert_eq!(world.node(resume, 1, 0), "us-east/n1", "it is better than one that is down");
 }
+
+#[test]
+fn a_resume_passes_over_a_server_that_has_fallen_silent_too() {
+    let mut world = world_of_servers();
+    world.change("eu-west/n1", |node| node.kind = server(2));
+    for node in ["us-east/n1", "us-east/n2", "eu-west/n1"] {
+        world.health.server_listed(&key(node), vec![(VERSION, 7)], at(0));
+    }
+    let tried = [key("us-east/n1")];
+    let resume = RouteRequest { purpose: Purpose::Resume, family: Family::Servers(7), ..retry(&tried) };
+    let mute = Observation { is_probe_late: true, ..Observation::default() };
+    world.health.server_observed(&key("us-east/n2"), &Observation { has_output: true, ..mute }, at(0));
+    assert_eq!(world.node(resume, 0, 0), "us-east/n2", "it is only busy");
+    world.health.server_observed(&key("us-east/n2"), &mute, at(1));
+    assert_eq!(world.node(resume, 1, 0), "eu-west/n1");
+    let home = [region("us-east")];
+    assert_eq!(world.node(RouteRequest { regions: Some(&home), ..resume }, 1, 0), "us-east/n2");
+}
