@@ -177,6 +177,11 @@ impl<'a> Attempts<'a> {
 
     /// What the client gets after the last attempt.
     async fn give_up(&mut self, stop: Stop, path: &'static str) -> Stop {
+        if self.last.as_ref().is_some_and(|last| last.is_rejected)
+            && !matches!(stop, Stop::Refused(Refusal::Starting { .. }))
+        {
+            self.admitted.counted.iter().for_each(Counted::invalid);
+        }
         if self.admitted.is_tentative() {
             return stop;
         }

@@ -17,7 +17,7 @@ pub(crate) struct Flows {
 pub(crate) struct Counted {
     flow: Arc<Flow>,
     is_served: AtomicBool,
-    is_invalid: bool,
+    is_invalid: AtomicBool,
 }
 
 /// A request, while it waits at this edge.
@@ -69,7 +69,7 @@ impl Flows {
         });
         flow.arrived.fetch_add(1, Relaxed);
         flow.open.fetch_add(1, Relaxed);
-        Counted { flow, is_served: AtomicBool::new(false), is_invalid: false }
+        Counted { flow, is_served: AtomicBool::new(false), is_invalid: AtomicBool::new(false) }
     }
 
     pub(crate) fn report(&self, uptime: Duration) -> Vec<fleet::Flow> {
@@ -125,8 +125,8 @@ impl Counted {
     }
 
     /// Takes it out of the demand, unless an engine has worked on it.
-    pub(crate) fn invalid(&mut self) {
-        self.is_invalid = true;
+    pub(crate) fn invalid(&self) {
+        self.is_invalid.store(true, Relaxed);
     }
 
     pub(crate) fn waiting(&self) -> Waiting {
@@ -139,7 +139,7 @@ impl Drop for Counted {
     fn drop(&mut self) {
         if *self.is_served.get_mut() {
             self.flow.served.fetch_add(1, Relaxed);
-        } else if self.is_invalid {
+        } else if *self.is_invalid.get_mut() {
             self.flow.invalid.fetch_add(1, Relaxed);
         }
         self.flow.open.fetch_sub(1, Relaxed);

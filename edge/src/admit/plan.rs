@@ -77,7 +77,7 @@ pub(crate) async fn change(
     stop: Stop,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    if let Some(counted) = admitted.counted.as_mut().filter(|_| stop.is_engines_error()) {
+    if let Some(counted) = admitted.counted.as_ref().filter(|_| stop.is_engines_error()) {
         counted.invalid();
     }
     let plan = admitted.plan.take().filter(|_| record.may_turn());

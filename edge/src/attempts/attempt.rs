@@ -81,6 +81,8 @@ pub(crate) struct NodeFailed {
     pub(crate) is_gone: bool,
     /// The engine itself has reported an error, so it is alive.
     is_reported: bool,
+    /// The server has answered with an error that is not about its load.
+    pub(crate) is_rejected: bool,
     /// Its time was over.
     is_late: bool,
     pub(crate) replica: Option<ReplicaId>,
@@ -423,6 +425,7 @@ impl NodeFailed {
             stage,
             is_gone: stage == Stage::NotReached,
             is_reported: false,
+            is_rejected: false,
             is_late: false,
             replica: None,
             outcome,

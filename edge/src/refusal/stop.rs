@@ -15,16 +15,10 @@ pub(crate) enum Stop {
 }
 
 impl Stop {
-    /// Whether engines have answered with an error, so that more of them would not have helped.
+    /// Whether engines have rejected the request, so that more of them would not have helped.
     pub(crate) fn is_engines_error(&self) -> bool {
-        use Refusal::{AttemptsFailed, NotServed, UnknownModel};
-        matches!(
-            self,
-            Self::Engine { .. }
-                | Self::Refused(
-                    AttemptsFailed { said: Some(_), .. } | NotServed { .. } | UnknownModel { .. }
-                )
-        )
+        use Refusal::{NotServed, UnknownModel};
+        matches!(self, Self::Engine { .. } | Self::Refused(NotServed { .. } | UnknownModel { .. }))
     }
 }
 

@@ -212,6 +212,7 @@ impl Attempt<'_> {
         Failed::node(NodeFailed {
             retry_after,
             is_reported: true,
+            is_rejected: error.cause != Cause::NoRoom,
             rejection: is_unable.or(Rejection::from_status(error.status, condition)),
             said: error
                 .reason()
