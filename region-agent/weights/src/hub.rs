@@ -78,7 +78,7 @@ impl Repository {
             StatusCode::OK => return Err(SourceError::IgnoresRanges),
             StatusCode::NOT_FOUND => return Err(SourceError::Lasting("not found".to_owned())),
             StatusCode::RANGE_NOT_SATISFIABLE => {
-                return Err(SourceError::Lasting("it has changed: it is shorter now".to_owned()));
+                return Err(SourceError::Changed("it is shorter now".to_owned()));
             }
             // Also for a refusal, because a signed URL may have expired.
             _ => {

@@ -185,7 +185,9 @@ impl Attempt {
                     errors += 1;
                     sleep(stall / 30).await;
                 }
-                Ok(Err(error @ SourceError::IgnoresRanges)) => return Err(error.to_string()),
+                Ok(Err(error @ (SourceError::IgnoresRanges | SourceError::Changed(_)))) => {
+                    return Err(error.to_string());
+                }
                 Err(_) => {}
             }
             sleep(POLL.delay(polls)).await;

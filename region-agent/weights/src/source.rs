@@ -28,6 +28,8 @@ pub enum SourceError {
     Passing(String),
     #[error("{0}")]
     Lasting(String),
+    #[error("it has changed: {0}")]
+    Changed(String),
     #[error("the server ignores ranges")]
     IgnoresRanges,
 }
@@ -46,7 +48,7 @@ pub struct Reader<'a> {
 
 impl SourceError {
     pub(crate) fn changed(found: u64, file: ModelFile) -> Self {
-        Self::Lasting(format!("it has changed: it has {found} bytes instead of {}", file.bytes))
+        Self::Changed(format!("it has {found} bytes instead of {}", file.bytes))
     }
 }
 
@@ -81,7 +83,9 @@ impl<'a> Reader<'a> {
                 Err(stalled) if self.long_pause.is_none() => return Err(stalled),
                 Err(_) | Ok(Err(SourceError::Passing(_))) if attempts < attempts_max => attempts += 1,
                 // There is no other source, and the hub may redirect to other storage next time.
-                Ok(Err(SourceError::Lasting(_))) if may_ask_again => may_ask_again = false,
+                Ok(Err(SourceError::Lasting(_) | SourceError::Changed(_))) if may_ask_again => {
+                    may_ask_again = false
+                }
                 chunk => return chunk?.map(Some),
             }
             sleep(pause).await;

@@ -65,8 +65,7 @@ async fn fetch(
             // The rest of an earlier attempt may be damaged, so try once more from the start.
             Ok(Some(_)) => {}
             Err(SourceError::IgnoresRanges) if restarts < RESTARTS_MAX => restarts += 1,
-            Err(SourceError::Lasting(problem)) => {
-                let problem = problem.trim_start_matches("it has changed: ").to_owned();
+            Err(SourceError::Lasting(problem) | SourceError::Changed(problem)) => {
                 return Err(HubError::Changed { name, problem }.into());
             }
             Err(cause) => return Err(DownloadError::BrokeOff { name, done, size, cause: cause.to_string() }),
