@@ -55,7 +55,7 @@ pub(crate) async fn relay(
         match Box::pin(relay_whole(recipient, attempts, &mut keep_alive, answering, record)).await? {
             Ok(()) => return Ok(()),
             // The edge's own requests test a version, and a second try would hide that it has failed.
-            Err(lost) => attempts.restart(lost.may_restart() && !record.is_own())?,
+            Err(lost) => attempts.restart(lost.may_restart() && !attempts.admitted.is_own)?,
         }
     }
 }

@@ -448,9 +448,9 @@ fn usage_is_grouped_by_the_requested_fields() {
     assert_eq!(tokens(0..day, &[Dimension::Key]), [0; 0], "no groups, and totals of zero");
     let (tenant, by) = (Some("t1".parse().unwrap()), BTreeSet::from([Dimension::Version]));
     let question = Question { tenant, key: None, hours: 0..u32::MAX, by };
-    let for_one_key = world.ledger.snapshot(None).usage(&question).unwrap();
-    assert_eq!(world.ledger.snapshot(question.tenant.as_ref()).usage(&question).unwrap(), for_one_key);
-    assert_eq!((for_one_key.groups.len(), for_one_key.totals.tokens()), (2, 1_011));
+    let for_one_tenant = world.ledger.snapshot(None).usage(&question).unwrap();
+    assert_eq!(world.ledger.snapshot(question.tenant.as_ref()).usage(&question).unwrap(), for_one_tenant);
+    assert_eq!((for_one_tenant.groups.len(), for_one_tenant.totals.tokens()), (2, 1_011));
 }
 
 #[test]

@@ -54,9 +54,9 @@ async fn a_crowd_of_tenants_fits_into_memory() {
     };
     let empty = resident().await;
     let tell = |when: &str, [most, rest]: [u64; 2]| {
-        let per_client = |bytes: u64| bytes.saturating_sub(empty[1]) / CROWD;
-        println!("{when}: {} bytes a tenant, {} at most", per_client(rest), per_client(most));
-        per_client(rest)
+        let per_tenant = |bytes: u64| bytes.saturating_sub(empty[1]) / CROWD;
+        println!("{when}: {} bytes a tenant, {} at most", per_tenant(rest), per_tenant(most));
+        per_tenant(rest)
     };
     send_snapshot().await;
     let first = tell("from a voter", resident().await);
