@@ -10,8 +10,10 @@ use crate::commands::{ClusterOptions, change};
 use clap::{Args, Subcommand};
 use operator::model::{self, Row, Timeouts, VersionRow};
 use operator::moment;
+use terminal::table::printable;
 use terminal::table::table;
 use types::ModelName;
+use types::intent::VersionEngine;
 
 #[derive(Debug, Subcommand)]
 pub enum Model {
@@ -104,6 +106,21 @@ impl From<TimeoutOptions> for Timeouts {
     }
 }
 
+/// The environment and the arguments of an engine, much as a shell would have them.
+pub fn command_line(VersionEngine { kind, args, env, .. }: &VersionEngine) -> String {
+    let word = |text: &str| {
+        if text.is_empty() || text.contains(' ') { format!("'{text}'") } else { text.to_owned() }
+    };
+    let is_secret = |name: &str| {
+        ["KEY", "TOKEN", "SECRET", "PASSWORD"].iter().any(|it| name.split('_').any(|part| part == *it))
+    };
+    let env =
+        env.iter().map(|(name, value)| format!("{name}={}", word(if is_secret(name) { "…" } else { value })));
+    printable(
+        &Vec::from_iter(env.chain([kind.to_string()]).chain(args.iter().map(|arg| word(arg)))).join(" "),
+    )
+}
+
 fn render_list(rows: &[Row]) -> String {
     let head = ["MODEL", "VERSIONS", "FIRST TOKEN", "STALL", "DEPLOYED"];
     let cells = |row: &Row| {
@@ -145,6 +162,10 @@ fn render(model: &Row) -> String {
         ]
     };
     let mut text = table(head, model.versions.iter().map(cells));
+    for VersionRow { name, version, engine, .. } in &model.versions {
+        let label = name.as_ref().map_or_else(|| version.short(), ToString::to_string);
+        text.extend(engine.iter().map(|engine| format!("{label} runs: {}\n", command_line(engine))));
+    }
     if !model.fallbacks.is_empty() {
         text += &format!(
             "fallbacks: {}\n",

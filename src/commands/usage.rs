@@ -126,7 +126,12 @@ impl Show {
         let Self { tenant, key, model, region, during: During { from, to }, by, at } = self;
         // Wrong usage is reported also without a cluster.
         operator::usage::period(from, to, Hour::now())?;
-        let query = Query { tenant, key, model, region, from, to, by };
+        let mut query = Query { tenant, key, model, region, from, to, by };
+        // Many models have a v1. Each version has one model, so this splits no row.
+        let needs_model = query.model.is_none() && !query.by.contains(&Dimension::Model) && !at.output.json;
+        if let Some(at) = query.by.iter().position(|by| *by == Dimension::Version).filter(|_| needs_model) {
+            query.by.insert(at, Dimension::Model);
+        }
         let report = report(&at.connect().await?, &query).await?;
         report.notes.iter().for_each(|note| say!("note: {note}"));
         if at.output.json {

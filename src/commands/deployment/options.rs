@@ -31,7 +31,7 @@ pub struct Options {
     sleep: Option<bool>,
 
     /// Name or digest of the version [default: the deployed one, or the only one]
-    #[arg(long, help_heading = BUILT_IN)]
+    #[arg(long, help_heading = ENGINE)]
     pub(super) version: Option<String>,
     /// CPU threads per replica
     #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = BUILT_IN)]

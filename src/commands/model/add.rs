@@ -116,8 +116,18 @@ impl Add {
         let mut files = match (place, &self.from) {
             (Some(place), _) => files::stock_version(place, &engine, &self.include, self.in_place).await?,
             (None, Some(from)) => {
-                let Version { source, origin, files, .. } =
+                let Version { source, origin, files, engine: theirs, .. } =
                     model::version(&cluster, &self.model, from).await?;
+                let is_lost = |theirs: &VersionEngine| {
+                    theirs.args.iter().any(|arg| !engine.args.contains(arg))
+                        || theirs.env.keys().any(|name| !engine.env.contains_key(name))
+                };
+                if let Some(theirs) = theirs.filter(is_lost) {
+                    let [theirs, own] = [&theirs, &engine].map(super::command_line);
+                    say!(
+                        "note: `--from` takes only the files. {from} runs `{theirs}`, and the new version `{own}`"
+                    );
+                }
                 ensure!(
                     !files.is_empty(),
                     "version {from} does not list its files; give their source instead"
