@@ -183,6 +183,8 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "proto",
             "identity",
             "routing",
+            // `rhumb rollout start` checks the cases of an evaluation as edges do.
+            "rollout",
             // `rhumb node add` reads a server as edges do.
             "stock",
             "client",

@@ -117,7 +117,7 @@ const TABLE: &[Rule] = &[
     rule("Uploads/Append", NONE, Some(Operator)),
     // Only agents serve it.
     rule("Files/Find", NONE, None),
-    rule("Files/Read", &[Role::RegionAgent], None),
+    rule("Files/Read", &[Role::RegionAgent, Role::Edge], None),
     rule("Identity/Renew", ALL, Some(Viewer)),
     // Only for the edge in the certificate.
     rule("Metering/RollUp", EDGES, None),

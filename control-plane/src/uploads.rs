@@ -41,7 +41,7 @@ impl Uploads {
         (UploadsServer::new(self.clone()), FilesServer::new(self.clone()))
     }
 
-    /// Removes the files that no version names.
+    /// Removes the files that no version and no rollout names.
     pub(crate) async fn keep_sweeping(self) {
         let mut before = (BTreeSet::new(), SystemTime::now());
         loop {
@@ -69,8 +69,17 @@ impl Uploads {
             Resource::Version(version) if version.origin.as_deref() == Some(Version::UPLOAD) => Some(version),
             _ => None,
         });
-        versions.flat_map(|version| version.files.values().map(|file| file.digest)).collect()
+        let files = versions.flat_map(|version| version.files.values().map(|file| file.digest));
+        files.chain(evaluations(&state)).collect()
     }
+}
+
+/// The files that active rollouts still have to evaluate.
+fn evaluations(state: &State) -> impl Iterator<Item = ModelVersion> {
+    state.by_kind(Kind::Rollout).filter_map(|stored| match &stored.resource {
+        Resource::Rollout(rollout) if rollout.is_active() => Some(rollout.evaluation.as_ref()?.file.digest),
+        _ => None,
+    })
 }
 
 /// An upload comes before its version, so a file that none has named yet gets time. `before` is what the last sweep saw,
@@ -122,7 +131,11 @@ impl v1::files_server::Files for Uploads {
         &self,
         request: Request<v1::ReadFileRequest>,
     ) -> Result<Response<Self::ReadStream>, Status> {
+        let is_edge = caller(&request)?.role == identity::Role::Edge;
         let (file, range) = request.into_inner().parsed().map_err(invalid)?;
+        if is_edge && !evaluations(&self.raft.state()).any(|digest| digest == file.digest) {
+            return Err(Status::permission_denied("edges may read only the cases of an evaluation"));
+        }
         let chunks = self.cache.read(file.digest, range).await.map_err(|error| match error.kind() {
             ErrorKind::NotFound => Status::not_found("not found; `rhumb model add` uploads it again"),
             _ => error.into(),

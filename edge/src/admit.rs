@@ -5,6 +5,7 @@ pub(crate) mod plan;
 
 use crate::Edge;
 use crate::admitted::{Admitted, Plan};
+use crate::losses::Losses;
 use crate::quota::charge::ExpectedUse;
 use crate::quota::estimate::Size;
 use crate::quota::headers::RateLimits;
@@ -46,6 +47,7 @@ pub(crate) struct Parameters<'a> {
     pub(crate) first_turn: &'a [u8],
     /// Whether the edge passes the request and its response through without parsing them.
     pub(crate) is_passed_through: bool,
+    pub(crate) is_for_vectors: bool,
     /// The client's own header, for servers that trace requests.
     pub(crate) traceparent: Option<String>,
 }
@@ -58,15 +60,19 @@ pub(crate) async fn admit(
     parameters: Parameters<'_>,
     record: &mut Record<'_>,
 ) -> Result<Admitted, Refusal> {
-    let Parameters { choices, max_tokens, size, .. } = parameters;
+    let Parameters { choices, max_tokens, size, is_for_vectors, .. } = parameters;
     let table = edge.routing_table()?;
     let first_turn = parameters.first_turn;
     let mut admitted = prepare(edge, &table, caller, parameters, record)?;
     if table.traffic.contains_key(&admitted.model) {
         let conversation = prefix::conversation(&caller.tenant, &admitted.prefix, first_turn);
-        let mut plan = Box::new(Plan { conversation, size, max_tokens, ..Plan::default() });
+        let mut plan = Box::new(Plan { conversation, size, is_for_vectors, max_tokens, ..Plan::default() });
         plan.allow_fallbacks(&table, caller, &admitted.model);
         plan.draw(edge, &table, caller, &mut admitted);
+    } else if let Some(other) =
+        (!is_for_vectors).then(|| plan::other_version(edge, &table, &admitted)).flatten()
+    {
+        admitted.plan = Some(Box::new(Plan { stand_in: Some(other), ..Plan::default() }));
     } else if table.names.contains_key(&admitted.version) {
         // Only so that the client is told the name.
         admitted.plan = Some(Box::default());
@@ -112,6 +118,7 @@ fn prepare(
         hold: table.scaled.get(&name).map(|scaled| scaled.hold),
         is_own: false,
         counted: None,
+        losses: Losses::default(),
         plan: None,
         model: name,
         version,

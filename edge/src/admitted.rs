@@ -2,6 +2,7 @@
 
 use crate::Edge;
 use crate::demand::Counted;
+use crate::losses::Losses;
 use crate::quota::estimate::Size;
 use crate::random;
 use crate::refusal::Refusal;
@@ -66,6 +67,8 @@ pub(crate) struct Admitted {
     pub(crate) is_own: bool,
     /// Set once it is within its tenant's limits.
     pub(crate) counted: Option<Counted>,
+    /// At all versions and models that it has tried.
+    pub(crate) losses: Losses,
     /// `None` unless its model has fallbacks, or versions that are named or several.
     pub(crate) plan: Option<Box<Plan>>,
 }
@@ -75,6 +78,8 @@ pub(crate) struct Admitted {
 pub(crate) struct Plan {
     pub(crate) conversation: u64,
     pub(crate) size: Size,
+    /// It asks for embeddings, which must not come from two versions that differ.
+    pub(crate) is_for_vectors: bool,
     /// The client's own limit.
     pub(crate) max_tokens: Option<u64>,
     /// Its first attempt is evidence in this rollout.
@@ -130,6 +135,7 @@ impl Admitted {
             hold: None,
             is_own: true,
             counted: None,
+            losses: Losses::default(),
             plan: Some(Box::new(plan)),
         }
     }
@@ -146,6 +152,7 @@ impl Admitted {
             traceparent: None,
             is_own: true,
             counted: None,
+            losses: Losses::default(),
             plan: None,
             ..*self
         }

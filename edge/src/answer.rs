@@ -42,6 +42,8 @@ pub(crate) enum Sender<'a> {
     Tenant(Caller, Kind),
     /// The edge itself, which has chosen the version. No limit counts the request, and nobody is billed.
     Edge(&'a Admitted),
+    /// The same for a path whose requests are passed through.
+    EdgeAt(&'a Admitted, &'static str),
 }
 
 /// A tenant's request that has arrived as a whole.
@@ -106,6 +108,24 @@ impl Edge {
                 let (mut record, decision) = (Record::own(self), Decision::unlisted(admitted.tenant.clone()));
                 let mut attempts = Attempts::new(self, admitted, &decision, body);
                 (relay(&mut recipient, &mut attempts, &mut record).await, record)
+            }
+            Sender::EdgeAt(admitted, path) => {
+                let (mut record, decision) = (Record::own(self), Decision::unlisted(admitted.tenant.clone()));
+                let request = PassThroughRequest {
+                    path,
+                    content_type: JSON.to_owned(),
+                    model: admitted.model.to_string(),
+                };
+                let relayed = relay_pass_through(
+                    self,
+                    &mut recipient,
+                    admitted,
+                    &request,
+                    &decision,
+                    body,
+                    &mut record,
+                );
+                (Box::pin(relayed).await, record)
             }
         };
         if let Err(stop) = &outcome {
@@ -215,6 +235,7 @@ impl Edge {
             prefix: prefix::keys(&caller.tenant, request.session.or(session), &view.outline, &body),
             first_turn: prefix::first_turn(&view.outline, &body),
             is_passed_through: false,
+            is_for_vectors: false,
             traceparent: request.traceparent.take(),
         };
         let mut admitted = admit(self, recipient, caller, parameters, record).await?;
@@ -261,6 +282,7 @@ impl Edge {
             prefix: routing::Prefix::default(),
             first_turn: &[],
             is_passed_through: true,
+            is_for_vectors: path == rollout::vectors::PATH,
             traceparent: traceparent.take(),
         };
         let mut admitted = admit(self, recipient, caller, parameters, record).await?;

@@ -4,7 +4,7 @@
 //! answers with 200 and then dies costs the client only time. [`Round`] has the rules: how many attempts, how long, and
 //! what pays for them. [`race`] runs a second attempt beside a slow one, and [`resume`] continues a response that broke
 //! off. Batch requests [`hold`] back and [`preempt`] for others, and those for a [`cold`] model wait for a replica.
-//! [`blame`] decides whether an error is the fault of a server or of the request.
+//! [`blame`] decides whether an error is the fault of a server or of the request, and [`crashes`] stops one that is fatal.
 
 pub(crate) mod ask;
 pub(crate) mod attempt;
@@ -13,6 +13,7 @@ pub(crate) mod lease;
 pub(crate) mod stall_timeout;
 
 mod cold;
+mod crashes;
 mod hold;
 mod observed;
 mod preempt;
@@ -177,6 +178,10 @@ impl<'a> Attempts<'a> {
 
     /// What the client gets after the last attempt.
     async fn give_up(&mut self, stop: Stop, path: &'static str) -> Stop {
+        if matches!(stop, Stop::Refused(Refusal::CrashesEngines)) || self.check_crashes().await.is_err() {
+            self.decision.add(Event::Refused { why: "the request crashes engines".to_owned() });
+            return Refusal::CrashesEngines.into();
+        }
         if self.last.as_ref().is_some_and(|last| last.is_rejected)
             && !matches!(stop, Stop::Refused(Refusal::Starting { .. }))
         {
@@ -291,6 +296,7 @@ impl<'a> Attempts<'a> {
 
     /// Prepares the next attempt of this round.
     pub(crate) async fn next_attempt(&mut self) -> Result<Box<Attempt<'a>>, Refusal> {
+        self.check_crashes().await?;
         // Listed twice, so that a node which only failed is preferred.
         let rejected = self.rejected.iter().map(|rejected| &rejected.node);
         let tried: Vec<_> = rejected.chain(self.round.tried()).cloned().collect();
@@ -308,6 +314,17 @@ impl<'a> Attempts<'a> {
     /// Chooses a node for one attempt. That is boxed, like the response.
     fn choose(
         &mut self,
+        tried: &[NodeKey],
+        purpose: Purpose,
+        resumed: Option<&Resumed>,
+    ) -> Result<Box<Attempt<'a>>, Refusal> {
+        self.choose_instead_of(None, tried, purpose, resumed)
+    }
+
+    /// The same, but if the request waits at a `full` node, only one with a free slot will do.
+    fn choose_instead_of(
+        &mut self,
+        full: Option<&NodeKey>,
         tried: &[NodeKey],
         purpose: Purpose,
         resumed: Option<&Resumed>,
@@ -340,8 +357,12 @@ impl<'a> Attempts<'a> {
             if self.is_futile(&choice, &health, tried) {
                 return Err(NoRoute::NotReady.into());
             }
+            let nodes = full.map(|full| health.node(&choice.node).zip(health.node(full)));
+            if nodes.is_some_and(|nodes| !nodes.is_some_and(|(chosen, full)| chosen.has_slot_for(full))) {
+                return Err(NoRoute::Full.into());
+            }
             let entry = table.nodes.get(&choice.node).ok_or(NoRoute::NoNodes)?.clone();
-            (Lease::take(edge, &mut health, &choice, entry), choice)
+            (Lease::take(edge, admitted, &mut health, &choice, entry), choice)
         };
         if self.count == 0 {
             // Only this one was drawn at random.

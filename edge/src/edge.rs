@@ -30,6 +30,7 @@ use identity::Live;
 use identity::files::Paths;
 use parking_lot::{Mutex, MutexGuard};
 use rollout::tally::Tally;
+use routing::fatal::Quarantine;
 use routing::{Budgets, Health, NodeHealth, RoutingTable};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,6 +58,7 @@ pub(crate) struct Edge {
     pub(crate) health: Mutex<Health>,
     pub(crate) servers: Servers,
     pub(crate) budgets: Mutex<Budgets>,
+    pub(crate) quarantine: Mutex<Quarantine>,
     pub(crate) held: Held,
     pub(crate) flows: Flows,
     pub(crate) wakes: Wakes,
@@ -113,6 +115,7 @@ impl Edge {
             health: Mutex::new(Health::new(random::seed())),
             servers: Servers::default(),
             budgets: Mutex::default(),
+            quarantine: Mutex::default(),
             held: Held::default(),
             flows: Flows::new(random::seed()),
             wakes: Wakes::default(),

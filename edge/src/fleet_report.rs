@@ -1,43 +1,65 @@
-//! What an edge reports to the voters each second: its demand, the servers that it sees, and its evidence for rollouts.
+//! What an edge reports to the voters each second: its demand, what its requests have experienced at each server, and
+//! its evidence for rollouts.
 
 use crate::Edge;
+use crate::evaluation::Evaluations;
 use crate::golden::Schedule;
 use crate::servers::Server;
+use routing::RoutingTable;
 use std::sync::Arc;
-use types::fleet::{Demand, ServerView};
+use types::NodeKey;
+use types::fleet::{Demand, ServerView, Verdict};
 
 /// `None` without a routing table, when it would seem that there is no demand. Without reports nobody would read the
-/// responses to golden prompts, so this also asks those that are due.
-pub(crate) fn next(edge: &Arc<Edge>, golden: &Arc<Schedule>) -> Option<Demand> {
+/// responses to golden prompts and evaluations, so this also starts those that are due.
+pub(crate) fn next(edge: &Arc<Edge>, golden: &Arc<Schedule>, evaluations: &Evaluations) -> Option<Demand> {
     let (table, servers, uptime) = (edge.routing_table.load_full()?, edge.servers.all(), edge.clock.uptime());
-    let unhosted = || servers.iter().filter(|(_, server)| server.config.base_url().is_some());
-    let is_large = unhosted().count() > SERVERS_MAX;
-    let view = |(key, server): (&_, &Arc<Server>)| {
-        let queued = server.facts().gauges.waiting;
-        let (health, now) = (edge.health(), edge.clock.now());
-        let node = health.node(key)?;
-        let is_serving = node.serves_any(now);
-        let is_told =
-            (!is_serving || node.hangs()) && table.nodes.get(key).is_some_and(|node| node.is_planned);
-        let view = ServerView {
-            node: key.clone(),
-            is_serving,
-            hangs: node.hangs(),
-            problem: is_told.then(|| server.status(key, node, now).problem()).flatten(),
-            is_drained: table.is_drained(key),
-            in_flight: node.in_flight,
-            queued,
-        };
-        (!is_large || key.region == edge.region || view.in_flight > 0).then_some(view)
+    let is_partial = servers.len() > SERVERS_MAX;
+    let is_of_interest = |view: &ServerView| match view.verdict {
+        Some(verdict) => {
+            !is_partial || view.node.region == edge.region || view.in_flight > 0 || verdict.is_bad()
+        }
+        None => view.in_flight > 0,
     };
-    let (flows, servers) = (edge.flows.report(uptime), unhosted().filter_map(view).collect());
-    golden.ask_due(edge, &table);
-    let evidence = edge.tally.lock().report(|model, started| {
+    let views = table.nodes.keys().filter_map(|key| view(edge, &table, key, servers.get(key)));
+    let flows = edge.flows.report(uptime);
+    golden.ask_due(edge, &table, &flows);
+    let is_active = |model: &_, started| {
         let rollout = table.traffic.get(model).and_then(|traffic| traffic.rollout.as_ref());
         rollout.is_some_and(|rollout| rollout.started_unix_ms == started)
-    });
-    Some(Demand { boot: edge.flows.boot, uptime_ms: uptime.as_millis() as u64, flows, servers, evidence })
+    };
+    let (servers, evaluations) = (views.filter(is_of_interest).collect(), evaluations.follow(edge, &table));
+    let evidence = edge.tally.lock().report(is_active, edge.clock.now());
+    let unreachable = Some(edge.unreachable.lock().keys().take(SERVERS_MAX).cloned().collect());
+    let (boot, uptime_ms) = (edge.flows.boot, uptime.as_millis() as u64);
+    Some(Demand { boot, uptime_ms, flows, servers, is_partial, unreachable, evidence, evaluations })
 }
 
-/// With more servers, an edge reports only those in its region and those that it uses.
+fn view(
+    edge: &Edge,
+    table: &RoutingTable,
+    key: &NodeKey,
+    server: Option<&Arc<Server>>,
+) -> Option<ServerView> {
+    let queued = server.and_then(|server| server.facts().gauges.waiting);
+    let (health, now) = (edge.health(), edge.clock.now());
+    let node = health.node(key)?;
+    let is_serving = node.serves_any(now);
+    let verdict = server.map(|_| if is_serving { node.proof.verdict(now) } else { Verdict::Unproven });
+    // An agent says itself why its replica does not serve.
+    let is_pod = table.nodes.get(key).is_some_and(|node| node.is_planned && node.via.is_none());
+    let is_told = verdict.is_some_and(Verdict::is_bad) || is_pod && (!is_serving || node.hangs());
+    Some(ServerView {
+        node: key.clone(),
+        is_serving,
+        hangs: node.hangs(),
+        problem: server.filter(|_| is_told).and_then(|server| server.status(key, node, now).problem()),
+        is_drained: table.is_drained(key),
+        in_flight: node.in_flight,
+        queued,
+        verdict,
+    })
+}
+
+/// With more servers, an edge reports only those in its region, those that it uses, and those that fail.
 const SERVERS_MAX: usize = 1_000;

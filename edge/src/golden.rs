@@ -1,19 +1,19 @@
-//! Asks both versions of a rollout its golden prompts, before the new one gets traffic and for as long as it does.
+//! Asks both versions of a rollout its golden prompts, before the new one gets traffic and for as long as it does. If
+//! clients ask for embeddings, it compares those too.
 
 use crate::Edge;
-use crate::admitted::{Admitted, Plan};
-use crate::answer::Sender;
-use crate::recipient::{Collected, Destination};
-use crate::refusal::Refusal;
-use crate::refusal::stop::Stop;
+use crate::own_request::{Reply, Target};
 use parking_lot::Mutex;
+use rollout::cases::TOKENS_MAX;
+use rollout::vectors;
 use routing::RoutingTable;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use types::fleet::Flow;
 use types::intent::{Golden, Rollout};
-use types::{ModelName, ModelVersion, RegionName, UnixMs};
+use types::{ModelName, UnixMs};
 
 #[derive(Default)]
 pub(crate) struct Schedule(Mutex<HashMap<ModelName, Due>>);
@@ -23,23 +23,34 @@ struct Due {
     asked: (UnixMs, u32),
     /// `None` while a round runs.
     at: Option<Instant>,
+    /// The last round could not ask the new version, or has found a miss.
+    is_urgent: bool,
 }
 
 impl Schedule {
-    pub(crate) fn ask_due(self: &Arc<Self>, edge: &Arc<Edge>, table: &RoutingTable) {
+    pub(crate) fn ask_due(self: &Arc<Self>, edge: &Arc<Edge>, table: &RoutingTable, flows: &[Flow]) {
         let (mut all, now) = (self.0.lock(), Instant::now());
         all.retain(|model, due| {
             due.at.is_none() || table.traffic.get(model).is_some_and(|it| it.rollout.is_some())
         });
         for rollout in table.traffic.values().filter_map(|traffic| traffic.rollout.clone()) {
             let asked = (rollout.started_unix_ms, rollout.stage);
-            let is_due = |due: &Due| due.at.is_some_and(|at| at <= now || due.asked != asked);
+            // Otherwise the prompts would keep a model without clients from scaling to zero.
+            let has_clients = flows.iter().any(|it| it.model == rollout.model && it.idle_ms < CLIENTS_MS);
+            let is_wanted =
+                has_clients || rollout.percents.is_empty() || !table.scaled.contains_key(&rollout.model);
+            let wants_vectors = edge.tally.lock().wants_vectors(&rollout);
+            let is_due = |due: &Due| {
+                due.at.is_some_and(|at| {
+                    at <= now && (is_wanted || due.is_urgent) || due.asked != asked || wants_vectors
+                })
+            };
             if all.get(&rollout.model).is_none_or(is_due) {
-                all.insert(rollout.model.clone(), Due { asked, at: None });
+                all.insert(rollout.model.clone(), Due { asked, at: None, is_urgent: false });
                 let (schedule, edge) = (self.clone(), edge.clone());
                 tokio::spawn(async move {
                     let pause = round(&edge, &rollout).await.unwrap_or_default();
-                    let due = Due { asked, at: Some(Instant::now() + pause) };
+                    let due = Due { asked, at: Some(Instant::now() + pause), is_urgent: pause.is_zero() };
                     schedule.0.lock().insert(rollout.model.clone(), due);
                 });
             }
@@ -53,13 +64,16 @@ async fn round(edge: &Arc<Edge>, rollout: &Rollout) -> Option<Duration> {
     let own = &rollout.settings.golden;
     // Even without any, the new version has to complete a response before a client gets one.
     let hello = [Golden { prompt: "Hello".to_owned(), expect: String::new() }];
-    let everywhere = Vec::from_iter(edge.routing_table().ok()?.regions.keys().cloned());
+    let [old, new] = Target::both(edge, rollout)?;
+    let wants_vectors = edge.tally.lock().wants_vectors(rollout);
+    if wants_vectors && let Some(agree) = vectors_agree(&rollout.model, &old, &new).await {
+        edge.tally.lock().vectors(rollout, region, agree);
+    }
     let mut missed = Vec::new();
     for golden in if own.is_empty() { &hello[..] } else { own } {
-        let new = is_missed(edge, rollout, rollout.to, vec![region.clone()], golden).await?;
+        let by_new = is_missed(&new, &rollout.model, golden).await?;
         // An old version that is down must not keep its successor out, nor count as better.
-        let old = is_missed(edge, rollout, rollout.from, everywhere.clone(), golden).await.unwrap_or(new);
-        missed.push([old, new]);
+        missed.push([is_missed(&old, &rollout.model, golden).await.unwrap_or(by_new), by_new]);
     }
     edge.tally.lock().golden(rollout, region, &missed, fastrand::u64(..));
     Some(match missed.contains(&[false, true]) {
@@ -71,28 +85,30 @@ async fn round(edge: &Arc<Edge>, rollout: &Rollout) -> Option<Duration> {
 
 /// `None` if no replica was there to ask.
 async fn is_missed(
-    edge: &Arc<Edge>,
-    rollout: &Rollout,
-    version: ModelVersion,
-    regions: Vec<RegionName>,
+    target: &Target<'_>,
+    model: &ModelName,
     Golden { prompt, expect }: &Golden,
 ) -> Option<bool> {
-    let is_served = || edge.health().is_served(version, Some(&regions), edge.clock.now());
-    is_served().then_some(())?;
     let messages = [json!({"role": "user", "content": prompt})];
     let limit = if expect.is_empty() { 8 } else { TOKENS_MAX };
-    let body = json!({"model": rollout.model, "messages": messages, "temperature": 0, "max_tokens": limit})
-        .to_string();
-    let plan = Plan { regions: Some(regions.clone()), ..Plan::default() };
-    let admitted = Admitted::own(edge, rollout.model.clone(), version, body.as_bytes(), plan);
-    let mut response = Collected::default();
-    let asked =
-        edge.answer_without_client(Sender::Edge(&admitted), body.into(), Destination::Memory(&mut response));
-    match tokio::time::timeout(RESPONSE_MAX, asked).await {
-        Ok(Ok(_)) => Some(!contains(&response.body, expect) && !daemon::sabotage::is_off("golden-prompts")),
-        Ok(Err(Stop::Refused(Refusal::NoRoute(_) | Refusal::ServersLimited { .. }))) => None,
-        // The death of a replica is not the prompt's business.
-        Ok(Err(_)) | Err(_) => is_served().then_some(true),
+    let body = json!({"model": model, "messages": messages, "temperature": 0, "max_tokens": limit});
+    let is_met_by =
+        |response: &[u8]| contains(response, expect) || daemon::sabotage::is_off("golden-prompts");
+    target.chat(body.to_string()).await.is_missed(is_met_by)
+}
+
+/// `None` if that cannot be told now.
+async fn vectors_agree(model: &ModelName, old: &Target<'_>, new: &Target<'_>) -> Option<bool> {
+    let new = new.pass_through(vectors::PATH, vectors::request(model)).await;
+    if matches!(new, Reply::Unasked) {
+        return None;
+    }
+    match (old.pass_through(vectors::PATH, vectors::request(model)).await, new) {
+        // It has no vectors that others could be mixed with.
+        (Reply::Rejected, _) => Some(true),
+        (Reply::Complete(old), Reply::Complete(new)) => Some(vectors::agree(&old, &new)),
+        (Reply::Complete(_), Reply::Rejected) => Some(false),
+        _ => None,
     }
 }
 
@@ -105,6 +121,4 @@ fn contains(response: &[u8], expect: &str) -> bool {
 const EVERY: Duration = Duration::from_secs(30);
 /// Edges elsewhere ask too, because a region need not have one.
 const EVERY_FROM_AFAR: Duration = Duration::from_secs(300);
-/// Leaves room for some reasoning.
-const TOKENS_MAX: u32 = 1_024;
-const RESPONSE_MAX: Duration = Duration::from_secs(120);
+const CLIENTS_MS: u64 = 30_000;

@@ -8,9 +8,11 @@
 
 // Runs an edge, and shows operators and voters what it does.
 mod admin;
+mod evaluation;
 mod fleet_report;
 mod golden;
 mod handle;
+mod own_request;
 mod prepare;
 mod shutdown;
 mod start;
@@ -44,6 +46,7 @@ mod edge;
 mod decision_log;
 mod demand;
 mod held;
+mod losses;
 mod response;
 mod servers;
 mod traces;

@@ -78,6 +78,7 @@ fn start(edge: &Arc<Edge>, key: &NodeKey, node: &Node, dead_turn: &Arc<Mutex<()>
             tokio::join!(
                 Box::pin(server.keep_observing()),
                 Box::pin(server.keep_testing()),
+                Box::pin(server.keep_proving()),
                 Box::pin(server.keep_identifying()),
             );
         }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use openai::reply::ServerError;
 use openai::{BadRequest, ErrorObject};
 use routing::NoRoute;
+use routing::fatal::Quarantine;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use types::intent::Limit;
@@ -74,6 +75,11 @@ pub(crate) enum Refusal {
     NoRoute(#[from] NoRoute),
     #[error("the model is starting; try again in {} s", retry_after.as_secs_f64().ceil().max(1.0))]
     Starting { retry_after: Duration },
+    #[error(
+        "two engines crashed while they had this request, for example by running out of memory, so it is rejected for {} minutes; shorten or change it",
+        Quarantine::TIME.as_secs() / 60
+    )]
+    CrashesEngines,
     /// The log has the edge's reasons. Clients do not get them, because they name regions; only what a server has `said`.
     #[error("no engine responded in {attempts} attempt(s); try again{}", last_error(said.as_deref()))]
     AttemptsFailed { attempts: u32, retry_after: Option<Duration>, said: Option<String> },
@@ -120,6 +126,7 @@ impl Refusal {
             Self::NoRoute(_) => (503, SERVER, "no_capacity"),
             Self::Starting { .. } => (503, SERVER, "model_starting"),
             Self::AttemptsFailed { .. } => (503, SERVER, "upstream_failed"),
+            Self::CrashesEngines => (400, REQUEST, "request_crashes_engines"),
             Self::UsageLogFull => (503, SERVER, "usage_log_full"),
         };
         let error = ErrorObject::new(self.to_string(), kind, code);
@@ -140,6 +147,7 @@ impl Refusal {
             (Self::NoRoute(_), _) => Cause::NoCapacity,
             (Self::Starting { .. }, _) => Cause::ModelStarting,
             (Self::AttemptsFailed { .. }, _) => Cause::UpstreamFailed,
+            (Self::CrashesEngines, _) => Cause::RejectedByServer,
             (Self::UsageLogFull, _) => Cause::UsageLogFull,
             (Self::OverLimit(over), _) if over.limit == Limit::BudgetPerMonth && over.wait.is_none() => {
                 Cause::Budget

@@ -2,12 +2,16 @@
 //!
 //! Probes and requests write it. What routing needs of it goes on to [`routing::Health`].
 
+mod uses;
+
+pub(crate) use uses::Use;
+
 use crate::network::upstream::key_of;
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use routing::{NodeHealth, RoutingTable};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use stock::dialect::{Lesson, Lessons, Pinned};
@@ -17,12 +21,18 @@ use types::intent::{NodeKind, OpenAiServer};
 use types::{Condition, Engine, ModelName, ModelVersion, Monotonic, NodeKey, ServerKey, ServerStatus};
 
 #[derive(Default)]
-pub(crate) struct Servers(ArcSwap<BTreeMap<NodeKey, Arc<Server>>>);
+pub(crate) struct Servers {
+    by_key: ArcSwap<BTreeMap<NodeKey, Arc<Server>>>,
+    /// When a server last completed such a request.
+    uses: Mutex<BTreeMap<(ModelName, Use), Monotonic>>,
+}
 
 pub(crate) struct Server {
     pub(crate) config: OpenAiServer,
     pub(crate) pinned: Pinned,
     has_output: AtomicBool,
+    /// A bit for each [`Use`].
+    uses: AtomicU8,
     /// The number of [`Pausing`] streams.
     pausing: AtomicU32,
     /// Failed requests wait here for one trial, so that many do not cause many.
@@ -49,6 +59,8 @@ pub(crate) struct Facts {
     /// What the last request found, and when. Some faults do not affect the list of models.
     pub(crate) request_fault: Option<(Fault, Instant)>,
     pub(crate) last_trial: Option<Trial>,
+    /// Why the edge's last request of its own has failed.
+    pub(crate) failed_test: Option<String>,
 }
 
 /// A request that shows whether the server works: one that it has answered, or a plain one that it has failed.
@@ -78,11 +90,11 @@ impl Servers {
     pub(crate) fn follow(&self, table: &RoutingTable) {
         let servers =
             table.nodes.iter().filter_map(|(key, node)| Some((key.clone(), self.get(key, &node.kind)?)));
-        self.0.store(Arc::new(servers.collect()));
+        self.by_key.store(Arc::new(servers.collect()));
     }
 
     pub(crate) fn all(&self) -> Arc<BTreeMap<NodeKey, Arc<Server>>> {
-        self.0.load_full()
+        self.by_key.load_full()
     }
 
     /// How many other servers could continue a stream of this one exactly.
@@ -100,12 +112,13 @@ impl Servers {
     /// `None` for an agent. For a node of an older routing table, nothing is known.
     pub(crate) fn get(&self, key: &NodeKey, kind: &NodeKind) -> Option<Arc<Server>> {
         let NodeKind::OpenAi(config) = kind else { return None };
-        let known = self.0.load().get(key).filter(|server| server.config == *config).cloned();
+        let known = self.by_key.load().get(key).filter(|server| server.config == *config).cloned();
         Some(known.unwrap_or_else(|| {
             Arc::new(Server {
                 config: config.clone(),
                 pinned: Pinned::new(&config.quirks),
                 has_output: AtomicBool::new(false),
+                uses: AtomicU8::new(0),
                 pausing: AtomicU32::new(0),
                 trial_turn: Semaphore::new(1),
                 facts: Mutex::default(),
@@ -199,6 +212,10 @@ impl Server {
                 fault(Condition::Hung, "it has requests but is in sleep mode; call its /wake_up")
             }
             _ if health.hangs() => fault(Condition::Hung, "it has requests but generates no tokens"),
+            _ if health.proof.is_failing() => fault(
+                Condition::Failing,
+                facts.failed_test.as_deref().unwrap_or("it fails the requests of several tenants"),
+            ),
             _ if health.breaker.would_admit(now).is_err() => {
                 fault(Condition::Failing, "its circuit breaker is open")
             }

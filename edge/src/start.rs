@@ -4,6 +4,7 @@ use crate::admin::other_edges::OtherEdges;
 use crate::admin::server_tests::ServerTests;
 use crate::admin::{self, Pages};
 use crate::config::Config;
+use crate::evaluation::Evaluations;
 use crate::metrics::Metrics;
 use crate::network::admin_port::AdminPort;
 use crate::network::listen::Listener;
@@ -155,7 +156,10 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let statuses = move || reporter.server_statuses();
     background.spawn(client::signal::report_servers(dialer.clone(), voters.clone(), statuses, stop.clone()));
     let (reporter, golden) = (edge.clone(), Arc::default());
-    let demand = move || fleet_report::next(&reporter, &golden).map(|demand| proto::json::text(&demand));
+    let own_name = identity.current().name().host();
+    let evaluations = Evaluations::new(own_name, voters.clone());
+    let demand =
+        move || fleet_report::next(&reporter, &golden, &evaluations).map(|demand| proto::json::text(&demand));
     background.spawn(client::signal::report_fleet(dialer.clone(), voters.clone(), demand, stop.clone()));
     let signer = client::renew::Signer::Voters { dialer, voters };
     background.spawn(client::renew::keep_renewed(signer, identity, config.identity, stop.clone()));

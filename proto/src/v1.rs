@@ -590,6 +590,22 @@ pub struct Rollout {
     pub timeline: ::prost::alloc::vec::Vec<Milestone>,
     #[prost(message, repeated, tag = "16")]
     pub evidence: ::prost::alloc::vec::Vec<Finding>,
+    /// Cluster version 11 or later, like the next field.
+    #[prost(bool, tag = "17")]
+    pub mix_vectors: bool,
+    #[prost(message, optional, tag = "18")]
+    pub evaluation: ::core::option::Option<Evaluation>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Evaluation {
+    #[prost(string, tag = "1")]
+    pub digest: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    #[prost(uint32, tag = "3")]
+    pub cases: u32,
+    #[prost(string, optional, tag = "4")]
+    pub edge: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Milestone {

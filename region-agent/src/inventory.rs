@@ -69,7 +69,9 @@ impl Reporter {
         for (name, version) in stock.chain(desired.servers.keys().map(|name| (name, None))) {
             let (server, status) = (self.node.servers.get(name.as_str()), statuses.get(name));
             let awaited = version.filter(|_| server.is_none() && status.is_some_and(Status::runs));
-            replicas.push(self.with_fetch(server_report(name, server.as_deref(), status), awaited));
+            let crashes = self.node.servers.exits.crashes(name);
+            let report = ReplicaReport { crashes, ..server_report(name, server.as_deref(), status) };
+            replicas.push(self.with_fetch(report, awaited));
         }
         Some(Inventory {
             gpus: self.node.gpus.reports(&reading),
@@ -177,6 +179,7 @@ fn server_report(name: &NodeName, server: Option<&Server>, planned: Option<&Stat
         load: server.map(Server::load).unwrap_or_default(),
         is_woken: planned.is_some_and(|status| status.is_woken),
         start_ms: millis(state.and_then(|state| state.start)),
+        crashes: 0,
         detail,
     }
 }

@@ -4,6 +4,7 @@ mod options;
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Removed};
+use crate::commands::status::render::cell;
 use clap::{Args, Subcommand};
 use operator::deployment::{self, Control, DeploymentChange, Planned, Row};
 use operator::rollout::NewRollout;
@@ -92,8 +93,14 @@ impl Deployment {
                     planned.plan.is_empty(),
                     "a rollout changes only the version; apply the other options first"
                 );
-                let new = NewRollout { model, version, regions: Vec::new(), settings: Default::default() };
-                super::rollout::start(&new, false, &at).await.map(drop)
+                let new = NewRollout {
+                    model,
+                    version,
+                    regions: Vec::new(),
+                    settings: Default::default(),
+                    evaluation: None,
+                };
+                super::rollout::start(&new, None, false, &at).await.map(drop)
             }
             Self::List { at } => {
                 let rows = deployment::list(&at.connect().await?).await?;
@@ -167,7 +174,7 @@ fn render(rows: &[Row]) -> String {
             engine.kind.to_string(),
             engine.slots.to_string(),
             format!("{}ms", engine.step_time_ms),
-            version.map_or("-".to_owned(), |version| version.to_string()),
+            row.version_name.as_ref().map_or_else(|| cell(*version, ""), ToString::to_string),
         ]
     };
     table(head, rows.iter().map(cells))

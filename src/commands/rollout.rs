@@ -1,12 +1,15 @@
 //! `rhumb rollout`: moves a model to a new version, region by region.
 
+mod cases;
 mod render;
 
 use crate::commands::{ClusterOptions, change};
 use anyhow::Context;
+use cases::Cases;
 use clap::{Args, Subcommand};
-use operator::rollout::{self, NewRollout, Order, Row};
-use operator::{Cluster, Error, moment};
+use operator::error::Conflict;
+use operator::rollout::{self, NewRollout, Order, Row, room};
+use operator::{Cluster, Error, moment, version};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -62,6 +65,16 @@ pub enum Rollout {
         #[arg(long, value_name = "TEXT", default_value = "")]
         reason: String,
     },
+    /// Go back to the version before the latest rollout, also after its promotion
+    ///
+    /// That version gets its replicas again, and then all traffic, without steps.
+    Undo {
+        #[command(flatten)]
+        target: Target,
+        /// Follow it until that version is deployed
+        #[arg(long)]
+        wait: bool,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -89,21 +102,29 @@ pub struct Options {
     /// Share of attempts that may be bad in addition; half of it needs twice the traffic [default: 1]
     #[arg(long, value_name = "PERCENT", value_parser = per_million)]
     tolerance: Option<u32>,
-    /// How much slower than the old version's 95th percentile a first token or a gap may be [default: 50]
+    /// How much slower than the old version's 95th percentile a first token, a gap or each token may be [default: 50]
     #[arg(long, value_name = "PERCENT")]
     slowdown: Option<u32>,
     /// TOML file with [[golden]] tables: a `prompt`, and text to `expect` in its response
     #[arg(long, value_name = "FILE")]
     golden: Option<PathBuf>,
+    /// JSON Lines with `messages` and `expect`; roll back before any traffic if the new version misses more of them
+    #[arg(long, value_name = "FILE")]
+    eval: Option<PathBuf>,
+    /// Let clients get embeddings of both versions, even if their vectors differ
+    #[arg(long)]
+    mix_vectors: bool,
 }
 
 impl Rollout {
     pub async fn run(self) -> anyhow::Result<ExitCode> {
         match self {
             Self::Start { target: Target { model, at }, version, options, wait } => {
-                let new =
-                    NewRollout { model, version, settings: options.settings()?, regions: options.regions };
-                start(&new, wait, &at).await
+                let (settings, cases) =
+                    (options.settings()?, options.eval.as_deref().map(Cases::read).transpose()?);
+                let evaluation = cases.as_ref().map(|cases| cases.evaluation.clone());
+                let new = NewRollout { model, version, settings, regions: options.regions, evaluation };
+                start(&new, cases.as_ref(), wait, &at).await
             }
             Self::Status { target: Target { model, at }, wait } => {
                 show(&at.connect().await?, &model, wait, &at).await
@@ -116,11 +137,17 @@ impl Rollout {
             Self::Resume(target) => target.give(&Order::Resume).await,
             Self::Promote { target, full } => target.give(&Order::Promote { is_full: full }).await,
             Self::Abort { target, reason } => target.give(&Order::Abort { reason }).await,
+            Self::Undo { target, wait } => target.undo(wait).await,
         }
     }
 }
 
-pub async fn start(new: &NewRollout, wait: bool, at: &ClusterOptions) -> anyhow::Result<ExitCode> {
+pub async fn start(
+    new: &NewRollout,
+    cases: Option<&Cases>,
+    wait: bool,
+    at: &ClusterOptions,
+) -> anyhow::Result<ExitCode> {
     let (cluster, NewRollout { model, version, .. }) = (at.connect().await?, new);
     let plan = new.plan(&cluster, moment::now()).await?;
     if plan.is_empty() {
@@ -131,6 +158,11 @@ pub async fn start(new: &NewRollout, wait: bool, at: &ClusterOptions) -> anyhow:
         }
         say!("nothing to do: this rollout is in progress");
     } else {
+        announce(&cluster, new).await?;
+        if let Some(cases) = cases {
+            cluster.check(&plan).await?;
+            cases.upload(&cluster, model).await?;
+        }
         let revision = change::write(&cluster, &plan).await?;
         let others = plan.differences.iter().filter(|it| it.id.kind() != types::intent::Kind::Rollout);
         others.for_each(|difference| say!("{difference}"));
@@ -142,6 +174,21 @@ pub async fn start(new: &NewRollout, wait: bool, at: &ClusterOptions) -> anyhow:
             at.output.print(&rollout::get(&cluster, model).await?, String::new).map(|()| ExitCode::SUCCESS)
         }
     }
+}
+
+/// Says what will run, and what will be in its way.
+async fn announce(cluster: &Cluster, NewRollout { model, version, .. }: &NewRollout) -> anyhow::Result<()> {
+    let known = cluster.read(&["version", "deployment"]).await?;
+    let new = version::find(&known, model, version)?;
+    let old = version::find(&known, model, &version::current(&known, model).to_string()).ok();
+    for version in old.into_iter().chain([new]) {
+        version
+            .engine
+            .iter()
+            .for_each(|it| say!("{} runs: {}", version.label(), super::model::command_line(it)));
+    }
+    room::obstacles(cluster, &known, new).await.iter().for_each(|obstacle| say!("note: {obstacle}"));
+    Ok(())
 }
 
 async fn show(
@@ -196,19 +243,47 @@ impl Target {
     async fn give(self, order: &Order) -> anyhow::Result<ExitCode> {
         let (Self { model, at }, cluster) = (&self, self.at.connect().await?);
         let (plan, revision) = loop {
-            let plan = order.plan(&cluster, model, moment::now()).await?;
+            let plan = match order.plan(&cluster, model, moment::now()).await {
+                Err(
+                    error @ Error::Conflict(Conflict::RolloutEnded { state: RolloutState::Promoted, .. }),
+                ) => {
+                    say!("note: `rhumb rollout undo {model}` goes back to the version before");
+                    return Err(error.into());
+                }
+                plan => plan?,
+            };
             match change::approved(|| cluster.commit(&plan)).await {
                 // The leader has taken a step. `promote` was meant for the one before.
-                Err(Error::Rejected(faults))
-                    if *order != (Order::Promote { is_full: false })
-                        && faults.iter().all(|fault| matches!(fault.reason, Reason::Stale { .. })) => {}
+                Err(error) if *order != (Order::Promote { is_full: false }) && is_stale(&error) => {}
                 written => break (plan, written?),
             }
         };
         change::unconfirmed(&cluster, &plan, revision).await;
         let row = rollout::get(&cluster, model).await?;
         say!("{}{}", if revision.is_none() { "nothing to do: " } else { "" }, render::headline(&row));
+        if revision.is_none() && row.rollout.is_active() && matches!(order, Order::Promote { .. }) {
+            let what = printable(row.waits_for.as_deref().unwrap_or("the leader's next round"));
+            say!("all its steps have passed, but the promotion waits for {what}");
+        }
         at.output.print(&row, String::new).map(|()| ExitCode::SUCCESS)
+    }
+
+    async fn undo(self, wait: bool) -> anyhow::Result<ExitCode> {
+        let (Self { model, at }, cluster) = (&self, self.at.connect().await?);
+        let revision = loop {
+            let plan = rollout::plan_undo(&cluster, model, moment::now()).await?;
+            match change::approved(|| cluster.commit(&plan)).await {
+                // The leader has taken a step, which may have been the promotion.
+                Err(error) if is_stale(&error) => {}
+                written => break written?,
+            }
+        };
+        let row = rollout::get(&cluster, model).await?;
+        say!("{}{}", if revision.is_none() { "nothing to do: " } else { "" }, render::headline(&row));
+        match wait && row.rollout.is_active() {
+            true => show(&cluster, model, wait, at).await,
+            false => at.output.print(&row, String::new).map(|()| ExitCode::SUCCESS),
+        }
     }
 }
 
@@ -227,8 +302,13 @@ impl Options {
             tolerance_per_million: self.tolerance.unwrap_or(usual.tolerance_per_million),
             slowdown_percent: self.slowdown.unwrap_or(usual.slowdown_percent),
             golden: self.golden.as_deref().map(read_golden).transpose()?.unwrap_or_default(),
+            mix_vectors: self.mix_vectors,
         })
     }
+}
+
+fn is_stale(error: &Error) -> bool {
+    matches!(error, Error::Rejected(faults) if faults.iter().all(|it| matches!(it.reason, Reason::Stale { .. })))
 }
 
 fn read_golden(path: &Path) -> anyhow::Result<Vec<Golden>> {

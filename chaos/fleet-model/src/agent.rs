@@ -104,6 +104,7 @@ impl Agent {
                 load: process.load,
                 is_woken: process.is_woken,
                 start_ms: process.start_ms,
+                crashes: process.crashes,
                 detail: detail.to_owned(),
             }
         };

@@ -17,6 +17,7 @@ pub struct Process {
     pub load: Occupancy,
     /// An edge sets this, to start a standby.
     pub is_woken: bool,
+    pub(crate) crashes: u32,
     /// When it got its GPUs.
     pub(crate) began_ms: Option<u64>,
     /// How long its last start took.
@@ -37,8 +38,24 @@ pub struct Order {
 
 impl Process {
     pub(crate) fn new(key: NodeKey, order: Order) -> Self {
-        let (since_ms, load, is_woken, began_ms, start_ms, is_waking) = Default::default();
-        Self { key, order, phase: Phase::Stopped, since_ms, load, is_woken, began_ms, start_ms, is_waking }
+        let (since_ms, load, is_woken, crashes, began_ms, start_ms, is_waking) = Default::default();
+        Self {
+            key,
+            order,
+            phase: Phase::Stopped,
+            since_ms,
+            load,
+            is_woken,
+            crashes,
+            began_ms,
+            start_ms,
+            is_waking,
+        }
+    }
+
+    /// Ends the engine, which its agent then starts again. `is_crash` is false for a kill from outside.
+    pub fn exit(&mut self, is_crash: bool) {
+        (self.phase, self.crashes) = (Phase::Stopped, self.crashes + u32::from(is_crash));
     }
 
     /// Whether it should start, but has no GPUs yet.

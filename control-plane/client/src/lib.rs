@@ -23,6 +23,7 @@ pub mod addresses;
 mod certificates;
 pub mod dial;
 pub mod drill;
+pub mod files;
 pub mod follow;
 pub mod interest;
 pub mod join;

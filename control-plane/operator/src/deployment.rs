@@ -10,7 +10,7 @@ use crate::resources::{Resources, all, find, require};
 use crate::{Cluster, Plan, version};
 use serde::Serialize;
 use types::intent::{Deployment, Fixed, Model, Resource, ResourceId, Revision, Scaling, Stored, Version};
-use types::{ModelName, RegionName};
+use types::{ModelName, RegionName, VersionName};
 
 #[derive(Debug, Serialize)]
 pub struct Row {
@@ -18,6 +18,9 @@ pub struct Row {
     pub deployment: Deployment,
     /// The write that last changed it.
     pub revision: Revision,
+    /// Only in lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version_name: Option<VersionName>,
 }
 
 #[derive(Debug)]
@@ -38,11 +41,14 @@ pub enum Control {
 }
 
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
+    let known = cluster.read(&["deployment", "version"]).await?;
+    let name = |version| find::<Version>(&known, &ResourceId::Version(version))?.name.clone();
     let row = |(deployment, stored): (&Deployment, &Stored)| Row {
         deployment: deployment.clone(),
         revision: stored.revision,
+        version_name: deployment.version.and_then(name),
     };
-    Ok(all(&cluster.read(&["deployment"]).await?).map(row).collect())
+    Ok(all(&known).map(row).collect())
 }
 
 /// Creates or changes the deployment of a model.
@@ -87,7 +93,7 @@ impl Planned {
         let wanted =
             is_new.then_some(model).into_iter().chain(kept_price(known, &deployment)).chain([resource]);
         let plan = Plan::put(known, wanted);
-        Self { plan, row: Row { deployment, revision }, emptied }
+        Self { plan, row: Row { deployment, revision, version_name: None }, emptied }
     }
 }
 

@@ -147,6 +147,10 @@ pub enum Conflict {
     NotScaled(ModelName),
     #[error("rollout/{model}: the rollout to {to} is in progress")]
     InRollout { model: ModelName, to: String },
+    #[error(
+        "model/{0}: another version was deployed after its latest rollout; name the one to go back to with `rhumb rollout start`"
+    )]
+    DeployedSince(ModelName),
     #[error("rollout/{model}: has ended as {state}")]
     RolloutEnded { model: ModelName, state: RolloutState },
     #[error("model/{model}: {}", region.as_ref().map_or("runs nowhere".to_owned(), |it| format!("does not run in {it}")))]

@@ -1,5 +1,7 @@
 //! Starts, steers and shows rollouts. The leader does the rest.
 
+pub mod room;
+
 use crate::cluster::call;
 use crate::error::{Conflict, Error, Result};
 use crate::model::deployed;
@@ -7,9 +9,10 @@ use crate::resources::{Resources, all, find, require};
 use crate::{Cluster, Plan, version};
 use schemars::JsonSchema;
 use serde::Serialize;
+use std::collections::BTreeSet;
 use types::intent::{
-    Deployment, Freeze, Model, Node, NodeKind, OpenAiServer, Resource, ResourceId, Rollout, RolloutSettings,
-    RolloutState, Version,
+    Deployment, Evaluation, Freeze, Model, Node, NodeKind, OpenAiServer, Resource, ResourceId, Rollout,
+    RolloutSettings, RolloutState, Version,
 };
 use types::{ModelName, RegionName, UnixMs};
 
@@ -21,6 +24,8 @@ pub struct NewRollout {
     /// Empty: all in which the model runs.
     pub regions: Vec<RegionName>,
     pub settings: RolloutSettings,
+    /// Its file has to be uploaded first.
+    pub evaluation: Option<Evaluation>,
 }
 
 /// What an operator can do to an active rollout.
@@ -53,21 +58,27 @@ pub struct Row {
 impl NewRollout {
     /// Empty if the version is deployed, or this rollout is in progress.
     pub async fn plan(&self, cluster: &Cluster, now: UnixMs) -> Result<Plan> {
-        self.plan_from(
-            &cluster.read(&["model", "version", "deployment", "node", "rollout", "freeze"]).await?,
-            now,
-        )
+        self.plan_from(&cluster.read(&KINDS).await?, now)
     }
 
     /// The same without a cluster.
     pub fn plan_from(&self, known: &Resources, now: UnixMs) -> Result<Plan> {
+        self.planned(known, STARTED, now)
+    }
+
+    /// `how` begins the timeline.
+    fn planned(&self, known: &Resources, how: &str, now: UnixMs) -> Result<Plan> {
         let model = &self.model;
         require::<Model>(known, &ResourceId::Model(model.clone()))?;
         let (from, to) = (version::current(known, model), version::find(known, model, &self.version)?);
         let active = find::<Rollout>(known, &ResourceId::Rollout(model.clone())).filter(|it| it.is_active());
         if let Some(active) = active {
+            // The leader may have changed the order of the regions, and drops an evaluation that has passed.
+            let file = |evaluation: &Option<Evaluation>| evaluation.as_ref().map(|it| it.file);
             let is_same = (active.to, &active.settings) == (to.version, &self.settings)
-                && (self.regions.is_empty() || self.regions == active.regions);
+                && (self.regions.is_empty()
+                    || BTreeSet::from_iter(&self.regions) == BTreeSet::from_iter(&active.regions))
+                && (active.evaluation.is_none() || file(&active.evaluation) == file(&self.evaluation));
             let to = version::label(known, active.to);
             return if is_same {
                 Ok(Plan::default())
@@ -100,10 +111,14 @@ impl NewRollout {
             stage: 0,
             percents: Default::default(),
             settings: self.settings.clone(),
+            evaluation: self.evaluation.clone(),
             timeline: Vec::new(),
             evidence: Vec::new(),
         };
-        rollout.note(now, format!("started: from {} to {}", version::label(known, from), to.label()));
+        if how == UNDOING {
+            rollout.stage = rollout.stages();
+        }
+        rollout.note(now, format!("{how}: from {} to {}", version::label(known, from), to.label()));
         let mut wanted = vec![version::priced_like_deployed(known, to), Resource::Rollout(Box::new(rollout))];
         // Otherwise they would count as the new version once that is promoted.
         for (node, server) in servers(known, model).filter(|(_, server)| server.version.is_none()) {
@@ -169,6 +184,32 @@ impl Order {
     }
 }
 
+/// Goes back to the version before the latest rollout. One that is active is aborted. After a promotion, the way back
+/// is a rollout without steps, since that version has been in use. Empty if the model is on its way back, or there.
+pub async fn plan_undo(cluster: &Cluster, model: &ModelName, now: UnixMs) -> Result<Plan> {
+    let known = cluster.read(&KINDS).await?;
+    let (latest, _) = require::<Rollout>(&known, &ResourceId::Rollout(model.clone()))?;
+    let is_undo = latest.timeline.first().is_some_and(|first| first.text.starts_with(UNDOING));
+    let version = match (is_undo, latest.is_active()) {
+        (true, true) => return Ok(Plan::default()),
+        (false, true) => return Order::Abort { reason: "undo".to_owned() }.plan_from(&known, model, now),
+        (true, false) => latest.to,
+        (false, false) => latest.from,
+    };
+    if ![latest.from, latest.to].contains(&version::current(&known, model)) {
+        return Err(Conflict::DeployedSince(model.clone()).into());
+    }
+    let settings = RolloutSettings { golden: Vec::new(), ..latest.settings.clone() };
+    let back = NewRollout {
+        model: model.clone(),
+        version: version.to_string(),
+        regions: Vec::new(),
+        settings,
+        evaluation: None,
+    };
+    back.planned(&known, UNDOING, now)
+}
+
 /// The latest of each model.
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
     let known = cluster.read(&["rollout", "version"]).await?;
@@ -206,3 +247,7 @@ fn check_freeze(known: &Resources, now: UnixMs) -> Result<()> {
         None => Ok(()),
     }
 }
+
+const KINDS: [&str; 6] = ["model", "version", "deployment", "node", "rollout", "freeze"];
+const STARTED: &str = "started";
+const UNDOING: &str = "undoing";

@@ -1,8 +1,9 @@
 //! Finds the state of each replica of a model, and the requests at its engines.
 
+mod proof;
 mod reports;
 
-pub(crate) use reports::Reports;
+pub(crate) use reports::{Reports, unreachable, without};
 
 use crate::facts::{Facts, Model};
 use crate::memory::{Memory, ReplicaMemory, SiteMemory};
@@ -29,6 +30,8 @@ pub(crate) struct Site<'a> {
     /// The load of each replica that serves, and the sum over all.
     pub(crate) engines: Vec<Occupancy>,
     pub(crate) load: Occupancy,
+    /// The requests that an engine is believed to have although no edge reports them.
+    unconfirmed_max: u32,
 }
 
 /// Replicas that the planner does not control, and that do not serve.
@@ -55,11 +58,13 @@ pub(crate) struct Member {
     pub(crate) is_displaced: bool,
     pub(crate) is_woken: bool,
     pub(crate) has_served: bool,
-    /// No edge finds it serving. Only for one without an agent.
+    /// No edge finds it serving.
     pub(crate) is_down: bool,
     /// Its scaler says why it does not start.
     pub(crate) is_held_up: bool,
     pub(crate) is_fetching: bool,
+    /// Its agent reports, but responds to no edge.
+    pub(crate) is_unreachable: bool,
     /// How long it has been like this.
     pub(crate) age: Duration,
 }
@@ -71,6 +76,8 @@ pub(crate) enum Health {
     /// It should have started by now. It may yet, but it is no capacity.
     Stalled,
     Failed,
+    /// Its process is up, but fails requests. It is no capacity.
+    Failing,
     /// It serves, on a GPU with a fault.
     FaultyGpu,
     /// It gets no requests, because of a drain.
@@ -91,6 +98,7 @@ types::text_enum! { Health {
     Starting: "starting",
     Stalled: "stalled",
     Failed: "failed",
+    Failing: "failing",
     FaultyGpu: "faulty-gpu",
     Displaced: "displaced",
     Unknown: "unknown",
@@ -130,6 +138,8 @@ impl<'a> Site<'a> {
         }
         let site = |region: &'a RegionName| {
             let mut site = Self::new(region, model, &reports.facts);
+            // An edge that cannot report still sends requests. With this, the fleet doubles until they have room.
+            site.unconfirmed_max = 2 * memory.sizing.slots as u32;
             site.count_members(model, reports, memory.sites.entry(region.clone()).or_default());
             site.count_others(name, model, reports);
             site
@@ -178,6 +188,7 @@ impl<'a> Site<'a> {
             assumed: 0,
             engines: Vec::new(),
             load: Occupancy::default(),
+            unconfirmed_max: 0,
         }
     }
 
@@ -196,8 +207,8 @@ impl<'a> Site<'a> {
         };
         let (now, mut before) = (reports.facts.now, std::mem::take(&mut memory.replicas));
         for replica in &pool.replicas {
-            let seen = reports.replica(model, pool, replica);
             let mut past = before.remove(&replica.name).unwrap_or(ReplicaMemory::new(None, now));
+            let seen = reports.replica(model, pool, replica).map(|seen| seen.confirmed(&mut past, now));
             if past.follow(replica.state, seen.as_ref().map(|seen| seen.phase), now) {
                 // An agent knows its engine's start exactly, but not the time that its instance took before.
                 let took = match replica.external {
@@ -208,8 +219,11 @@ impl<'a> Site<'a> {
             }
             if let Some(seen) = &seen {
                 self.add_load(seen, true);
+                // One in a round at most, whatever its agent claims.
+                memory.crashes +=
+                    u32::from(past.crashes.replace(seen.crashes).is_some_and(|was| was < seen.crashes));
             }
-            self.members.push(census.member(replica, seen, &past));
+            self.members.push(census.member(replica, seen, &past, reports.is_unreachable(pool, replica)));
             memory.replicas.insert(replica.name.clone(), past);
         }
     }
@@ -238,9 +252,12 @@ impl<'a> Site<'a> {
     }
 
     fn add_load(&mut self, seen: &Sighting, is_one_engine: bool) {
-        self.load.running += seen.load.running;
-        self.load.queued += seen.load.queued;
-        if seen.phase == Phase::Serving && is_one_engine {
+        let Occupancy { running, queued } = seen.load;
+        let believed = seen.requests_max.map_or(u32::MAX, |most| most.max(self.unconfirmed_max));
+        self.load.running += running.min(believed);
+        self.load.queued += queued.min(believed.saturating_sub(running));
+        let is_confirmed = seen.requests_max.is_none_or(|most| running + queued <= most);
+        if seen.phase == Phase::Serving && is_one_engine && is_confirmed {
             self.engines.push(seen.load);
         }
     }
@@ -275,6 +292,7 @@ impl Member {
             is_down,
             is_held_up,
             is_fetching: false,
+            is_unreachable: false,
             age,
         }
     }
@@ -307,6 +325,8 @@ impl Member {
         };
         let what = match self.health {
             Health::Failed => "failed".to_owned(),
+            Health::Failing => "fails requests".to_owned(),
+            _ if self.is_unreachable => format!("has responded to no edge for {} s", self.age.as_secs()),
             Health::FaultyGpu => "has a faulty GPU".to_owned(),
             Health::Lost => format!("has not reported for {} s", self.age.as_secs()),
             _ => format!("does not serve after {} s", self.age.as_secs()),
@@ -317,9 +337,15 @@ impl Member {
 }
 
 impl Census<'_> {
-    fn member(&self, replica: &Replica, seen: Option<Sighting>, past: &ReplicaMemory) -> Member {
+    fn member(
+        &self,
+        replica: &Replica,
+        seen: Option<Sighting>,
+        past: &ReplicaMemory,
+        is_unreachable: bool,
+    ) -> Member {
         let (intent, pool) = (self.facts.intent, self.pool);
-        let mut member = Member::new(replica.clone(), Health::Unknown);
+        let mut member = Member { is_unreachable, ..Member::new(replica.clone(), Health::Unknown) };
         let mut names = replica.nodes.iter().chain([&replica.name]);
         member.is_displaced = names.any(|name| intent.is_drained(&pool.node(name)));
         // The pods of a scaler do not depend on the deployment's settings.
@@ -354,6 +380,10 @@ impl Census<'_> {
             _ if member.is_displaced => Health::Displaced,
             Phase::Asleep if rests => Health::Asleep,
             _ if rests => Health::Standby,
+            _ if seen.is_failing => {
+                member.age = self.facts.now.since(past.failing_since.unwrap_or(self.facts.now));
+                Health::Failing
+            }
             Phase::Serving if seen.has_faulty_gpu => Health::FaultyGpu,
             Phase::Serving => Health::Serving,
             // Its agent says when the files stop arriving.
@@ -388,7 +418,14 @@ impl Census<'_> {
         }
         member.age = silence;
         let is_written_off = (member.is_displaced || !self.has_placement) && replica.external.is_none();
-        if is_written_off { Health::Gone } else { Health::Lost }
+        match is_written_off {
+            true => Health::Gone,
+            // Its replacement would probably be as unreachable, and `max` does not count what is lost.
+            false if member.is_unreachable && replica.external.is_some() && !past.has_served => {
+                Health::Stalled
+            }
+            false => Health::Lost,
+        }
     }
 
     fn problem(&self, replica: &Replica) -> Option<&str> {

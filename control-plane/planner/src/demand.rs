@@ -50,6 +50,8 @@ struct Source {
     usual_queue: Mean,
     before: Option<Requests>,
     peak: Peak,
+    /// The most requests that it has had open at once, within [`OPEN_REMEMBERED`].
+    open: Peak,
 }
 
 /// What the edges of a source report.
@@ -110,7 +112,7 @@ impl Class {
         let growth = (self.forecast.growth(sizing.start) / DEAD_BAND).max(1.0);
         let (mut demand, mut need) = (0.0, 0.0);
         for (key, source) in &mut self.sources {
-            demand += source.observe(requests.get(key).copied().unwrap_or_default(), sizing, elapsed);
+            demand += source.observe(requests.get(key).copied().unwrap_or_default(), sizing, elapsed, now);
             let own = source.need(growth, sizing);
             source.peak.add(own, now, sizing.scale_down);
             need += own;
@@ -146,13 +148,16 @@ impl Class {
 
 impl Source {
     /// Returns its demand. That is below the busy slots while a queue gets shorter.
-    fn observe(&mut self, requests: Requests, sizing: Sizing, elapsed: Duration) -> f64 {
+    fn observe(&mut self, requests: Requests, sizing: Sizing, elapsed: Duration, now: Monotonic) -> f64 {
         let Requests { running, waiting, rejected, arrived_per_second } = requests;
         let (before, seconds) = (self.before.replace(requests).unwrap_or(requests), elapsed.as_secs_f64());
         // The sum of the counters jumps when an edge comes or goes.
         let rejected_per_second = ((rejected - before.rejected) / seconds).min(arrived_per_second).max(0.0);
-        let unserved_per_second = rejected_per_second + (waiting - before.waiting) / seconds;
-        let demand = running + unserved_per_second * sizing.request_seconds;
+        // A client that is rejected at once may try again and again, so only open requests show how many there are.
+        self.open.add(running + waiting, now, OPEN_REMEMBERED);
+        let rejected =
+            (rejected_per_second * sizing.request_seconds).min(REJECTED_TIMES * self.open.get().max(1.0));
+        let demand = running + rejected + (waiting - before.waiting) / seconds * sizing.request_seconds;
         self.steady.add(demand, elapsed, sizing.scale_down * 2 / 5);
         self.quick.add(demand, elapsed, sizing.scale_down / 30);
         self.waiting.add(waiting, elapsed, sizing.scale_down / 30);
@@ -225,6 +230,10 @@ const JUMP_DEVIATIONS: f64 = 4.0;
 /// A smaller fall, or a smaller rise in yesterday's curve, is mostly noise, and the margin covers it.
 const DEAD_BAND: f64 = 1.03;
 const LOOK_AHEAD: Duration = Duration::from_secs(1800);
+/// So rejections triple a fleet at most, until its new replicas show whether there are more clients.
+const REJECTED_TIMES: f64 = 2.0;
+/// Longer than it takes to replace a fleet that was lost.
+const OPEN_REMEMBERED: Duration = Duration::from_secs(3600);
 const CATCH_UP: Duration = Duration::from_secs(12);
 /// Before the time of a request is known, those that wait still tell where the first replica belongs.
 const CATCH_UP_MIN: f64 = 0.001;
@@ -283,6 +292,14 @@ mod tests {
     fn rejected_requests_need_as_much_as_those_that_run() {
         let needs = [World::new().run(1_800, 100, 0), World::new().run(1_800, 40, 6)];
         assert!(needs.iter().all(|need| (124.0..=125.0).contains(need)), "{needs:?}");
+    }
+
+    #[test]
+    fn retries_of_a_few_clients_need_no_fleet() {
+        assert!(World::new().run(60, 0, 100) <= 4.0);
+        let mut lost = World::new();
+        lost.run(1_800, 100, 0);
+        assert!(lost.run(1_800, 0, 10) >= 120.0, "these clients are known to be many");
     }
 
     #[test]

@@ -11,10 +11,12 @@ use types::admin::fleet::{ModelPlan, RegionPlan, ReplicaPlan};
 pub(crate) fn plan(round: &Reconciler<'_, '_>) -> ModelPlan {
     let (memory, drafts) = (&*round.memory, &round.drafts);
     let is_shown = |at: &usize| round.sites[*at].placement.is_some() || round.sites[*at].stored.is_some();
-    let shortfall = round.allocation.shortfall.map(|it| shortfall(round, it));
+    let is_in_use = round.model.is_deployed || round.model.scaling().is_some();
+    let shortfall = round.allocation.shortfall.filter(|_| is_in_use).map(|it| shortfall(round, it));
     ModelPlan {
         model: round.track.model.clone(),
         version: (!round.model.is_alone).then_some(round.model.version),
+        version_name: round.model.version_name.clone(),
         engine: round.model.deployment().map(|deployment| deployment.engine.kind).unwrap_or_default(),
         wanted: drafts.iter().map(|draft| draft.target).sum(),
         reason: model_reason(round),
@@ -63,7 +65,7 @@ fn replica(member: &Member) -> ReplicaPlan {
 
 fn problems(round: &Reconciler<'_, '_>, draft: &Draft<'_>) -> Vec<String> {
     let member_problems = draft.members.iter().filter_map(|member| match member.health {
-        Health::Stalled | Health::Failed | Health::Lost => Some(member.trouble()),
+        Health::Stalled | Health::Failed | Health::Failing | Health::Lost => Some(member.trouble()),
         Health::FaultyGpu => Some(format!("{}; it stays until a replacement serves", member.trouble())),
         _ => None,
     });

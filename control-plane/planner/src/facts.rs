@@ -1,5 +1,6 @@
 //! What a round is decided from.
 
+use crate::rollouts::Progress;
 use crate::tracks::{Parts, Track};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use types::fleet::{Demand, Inventory, ScalerReport};
 use types::intent::{
     Deployment, DrainScope, Kind, NodeKind, Pool, PoolKey, ReplicaSpec, Resource, Revision, Scaling, Stored,
 };
-use types::{ModelName, ModelVersion, Monotonic, NodeKey, Place, RegionName, UnixMs, ZoneName};
+use types::{ModelName, ModelVersion, Monotonic, NodeKey, Place, RegionName, UnixMs, VersionName, ZoneName};
 
 /// The maps hold only reports of the last few seconds.
 #[derive(Clone, Copy)]
@@ -44,7 +45,9 @@ pub(crate) struct Model {
     pub(crate) is_deployed: bool,
     /// The model has no other track.
     pub(crate) is_alone: bool,
-    pub(crate) is_in_rollout: bool,
+    pub(crate) version_name: Option<VersionName>,
+    /// The model's rollout, while that is active.
+    pub(crate) rollout: Option<Progress>,
     /// The cost of its stored pools, in nanos per hour.
     pub(crate) cost: u64,
     pub(crate) deployment: Option<(Deployment, Revision)>,
@@ -144,9 +147,9 @@ impl Facts<'_> {
 
 impl Model {
     pub(crate) fn new(version: ModelVersion) -> Self {
-        let (is_deployed, is_alone, is_in_rollout, cost, deployment, spec, pools, servers) =
+        let (is_deployed, is_alone, version_name, rollout, cost, deployment, spec, pools, servers) =
             Default::default();
-        Self { version, is_deployed, is_alone, is_in_rollout, cost, deployment, spec, pools, servers }
+        Self { version, is_deployed, is_alone, version_name, rollout, cost, deployment, spec, pools, servers }
     }
 
     /// Whether a report is about this track. Only the deployed version may go unnamed.

@@ -7,12 +7,13 @@
 //! |---|---|
 //! | [`facts`] | the intent, and what agents, edges and scalers report |
 //! | [`tracks`] | one for each version that runs; the following steps treat it as a model |
-//! | [`census`] | the state of each replica, and the queues at the engines |
+//! | [`census`] | the state of each replica, by its agent and by the requests of edges, and the queues at the engines |
 //! | [`arrivals`] | requests per second at the edges, by residency class |
 //! | [`memory`] | what is kept between rounds, such as the regions that had no capacity |
 //! | [`rates`] | learns how long a request and a start take, and how many requests a replica runs |
 //! | [`demand`], [`forecast`] | the replicas that each class needs by the time a new one would serve |
 //! | [`allocate`], [`regions`] | a number for each region, within the limits |
+//! | [`rollouts`] | the bounds that a rollout sets for each of its versions |
 //! | [`reconcile`] | the replicas to start, drain and put on standby; [`room`] finds their nodes |
 //! | [`explain`], [`headroom`], [`capacity`], [`supply`] | what operators and rollouts see |
 //!
@@ -35,6 +36,7 @@ mod memory;
 mod rates;
 mod reconcile;
 mod regions;
+mod rollouts;
 mod room;
 mod supply;
 mod tracks;
@@ -46,18 +48,20 @@ use arrivals::{Meter, ModelArrivals};
 use census::{Reports, Site};
 use memory::Memory;
 use reconcile::Reconciler;
+use rollouts::{Handover, Orders};
 use room::Rooms;
 use std::collections::BTreeMap;
 use tracks::Track;
-use types::NodeKey;
 use types::admin::fleet::{Headroom, ModelPlan};
 use types::admin::rollouts::Supply;
 use types::intent::{Change, Deployment, Expect, Operation, Resource, Scaling};
+use types::{ModelName, NodeKey};
 
 #[derive(Debug, Default)]
 pub struct Planner {
     meter: Meter,
     models: BTreeMap<Track, Memory>,
+    handovers: BTreeMap<ModelName, Handover>,
 }
 
 /// The result of one round.
@@ -76,19 +80,28 @@ pub struct Round {
 impl Planner {
     /// To be called every second or so.
     pub fn round(&mut self, facts: &Facts<'_>) -> Round {
+        let unreachable = census::unreachable(facts);
+        let reached = (!unreachable.is_empty()).then(|| census::without(facts, &unreachable));
+        let facts = &Facts { nodes: reached.as_ref().unwrap_or(facts.nodes), ..*facts };
         let (mut round, mut rooms) = (Round::default(), Rooms::new(facts));
         let arrivals = self.meter.read(facts);
-        let reports = Reports::new(facts, arrivals.is_complete);
+        let reports = Reports::new(facts, &unreachable, arrivals.is_complete);
         self.models.retain(|track, _| facts.intent.models.contains_key(track));
         let all = Vec::from_iter(&facts.intent.models);
+        let mut handovers = std::mem::take(&mut self.handovers);
         for tracks in all.chunk_by(|(one, _), (other, _)| one.model == other.model) {
             // The versions of a model share its budget.
             let mut spent = tracks.iter().map(|(_, model)| model.cost).fold(0, u64::saturating_add);
-            let mut changes = Vec::new();
+            let (name, mut changes) = (&tracks[0].0.model, Vec::new());
+            let mut handover =
+                rollouts::is_ending(tracks).then(|| handovers.remove(name).unwrap_or_default());
+            let is_idle = tracks.iter().all(|(track, model)| {
+                self.models.get(track).is_some_and(|it| it.has_no_clients(model, facts.now))
+            });
             for &(track, model) in tracks {
                 let memory =
                     self.models.entry(track.clone()).or_insert_with(|| Memory::new(model, facts.now));
-                let (name, samples) = (&track.model, arrivals.samples(&track.model, model));
+                let samples = arrivals.samples(name, model);
                 let sites = Site::all(name, model, &reports, memory);
                 memory.observe(
                     model,
@@ -99,20 +112,25 @@ impl Planner {
                 if model.is_deployed {
                     round.headroom.extend(headroom::rows(name, &sites, memory));
                 }
-                let mut plan = None;
+                let orders = Orders::new(model, is_idle, handover.as_mut(), facts);
+                let (mut plan, mut cramped) = (None, Vec::new());
                 if model.scaling().is_some() || !model.pools.is_empty() {
                     let elsewhere = spent.saturating_sub(model.cost);
-                    let outcome =
-                        Reconciler::new(track, model, facts, &sites, memory, &mut rooms).run(elsewhere);
+                    let outcome = Reconciler::new(track, model, facts, &sites, memory, &mut rooms)
+                        .run(elsewhere, &orders);
                     spent =
                         spent.max(elsewhere.saturating_add(outcome.plan.cost_per_hour.unwrap_or_default().0));
                     changes.extend(outcome.changes.into_iter().chain(end_of_fixed(model, facts)));
                     round.gone_hosts.extend(outcome.gone_hosts);
-                    plan = Some(outcome.plan);
+                    (plan, cramped) = (Some(outcome.plan), outcome.cramped);
                 }
-                round.supply.extend(supply::for_model(name, model, &sites, (memory, plan.as_ref()), facts));
+                let decided = supply::Decided { plan: plan.as_ref(), cramped: &cramped, orders: &orders };
+                let supply = Vec::from_iter(supply::for_model(name, model, &sites, (memory, decided), facts));
+                handover.iter_mut().for_each(|handover| handover.observe(model, &supply, facts.now));
+                round.supply.extend(supply);
                 round.plans.extend(plan);
             }
+            self.handovers.extend(handover.map(|handover| (name.clone(), handover)));
             round.changes.extend(Some(changes).filter(|changes| !changes.is_empty()));
         }
         round

@@ -139,6 +139,22 @@ impl Memory {
         });
     }
 
+    /// The time without requests after which the last replica goes.
+    pub(crate) fn idle_time(&self, scaling: &Scaling) -> Duration {
+        let configured = scaling.idle_seconds.map(|seconds| Duration::from_secs(seconds.into()));
+        configured.unwrap_or(IDLE_MIN.max(IDLE_STARTS * self.sizing.start))
+    }
+
+    /// Whether the edges have had no request for that long. Their own requests, such as golden prompts, do not count.
+    pub(crate) fn has_no_clients(&self, model: &Model, now: Monotonic) -> bool {
+        let idle =
+            self.classes.values().map(|class| class.idle).fold(now.since(self.known_since), Duration::min);
+        match model.scaling() {
+            Some(scaling) => self.is_complete && idle >= self.idle_time(&scaling),
+            None => !model.is_deployed,
+        }
+    }
+
     /// An operator who changes a deployment may have fixed what failed, and expects another try.
     fn follow(&mut self, model: &Model) {
         let revision = model.deployment.as_ref().map(|(_, revision)| *revision);
@@ -168,6 +184,9 @@ fn sizing(model: &Model, rates: &Rates, sites: &BTreeMap<RegionName, SiteMemory>
     }
 }
 
+const IDLE_MIN: Duration = Duration::from_secs(900);
+/// So at most a tenth of the time is spent on starts.
+const IDLE_STARTS: u32 = 10;
 /// Edges and agents do not count at the same moment.
 const REPORTS_DIFFER_BY: f64 = 1.2;
 const ROUND_MIN: Duration = Duration::from_millis(10);

@@ -20,11 +20,12 @@ use crate::census::{Health, Member, SILENCE_MAX, Site};
 use crate::explain;
 use crate::facts::{Facts, Model};
 use crate::memory::Memory;
+use crate::rollouts::Orders;
 use crate::room::Rooms;
 use crate::tracks::Track;
 use types::admin::fleet::ModelPlan;
 use types::intent::{Change, Scaling};
-use types::{Money, NodeKey};
+use types::{Money, NodeKey, RegionName};
 
 pub(crate) struct Reconciler<'r, 'a> {
     pub(crate) track: &'r Track,
@@ -42,12 +43,15 @@ pub(crate) struct Reconciler<'r, 'a> {
     pub(crate) need: f64,
     pub(crate) floor: Floor,
     pub(crate) allocation: Allocation,
+    is_resting: bool,
 }
 
 pub(crate) struct Outcome {
     pub(crate) changes: Vec<Change>,
     pub(crate) gone_hosts: Vec<NodeKey>,
     pub(crate) plan: ModelPlan,
+    /// The regions that lack the room for their minimum.
+    pub(crate) cramped: Vec<RegionName>,
 }
 
 /// What some replicas take of `max` and of the budget.
@@ -77,11 +81,26 @@ impl<'r, 'a> Reconciler<'r, 'a> {
         };
         let drafts = sites.iter().map(draft).collect();
         let (need, floor, allocation) = Default::default();
-        Self { track, model, facts, sites, memory, rooms, scaling, drafts, need, floor, allocation }
+        Self {
+            track,
+            model,
+            facts,
+            sites,
+            memory,
+            rooms,
+            scaling,
+            drafts,
+            need,
+            floor,
+            allocation,
+            is_resting: false,
+        }
     }
 
     /// `spent` is what the model's other versions take of its budget.
-    pub(crate) fn run(mut self, spent: u64) -> Outcome {
+    pub(crate) fn run(mut self, spent: u64, orders: &Orders) -> Outcome {
+        self.is_resting = orders.is_resting;
+        self.drafts.iter_mut().for_each(|draft| draft.follow(orders));
         // If the budget is lowered, the deployed version is the last to give way.
         let kept = if self.model.is_deployed { self.model.cost } else { 0 };
         let own = |all: Money| Money(all.0.saturating_sub(spent).max(kept.min(all.0)));
@@ -100,12 +119,15 @@ impl<'r, 'a> Reconciler<'r, 'a> {
             self.decide();
         }
         let plan = explain::plan(&self);
-        Outcome { changes: self.finish(), gone_hosts, plan }
+        let cramped = self.drafts.iter().filter(|draft| draft.lacks_room() && !self.scaling.paused);
+        let cramped = cramped.map(|draft| draft.site.region.clone()).collect();
+        Outcome { changes: self.finish(), gone_hosts, plan, cramped }
     }
 
     fn decide(&mut self) {
         for draft in &mut self.drafts {
             draft.remove_failed();
+            draft.remove_unproven();
             draft.evict_from_faulty_gpus();
             draft.hold_off();
         }
@@ -130,7 +152,7 @@ impl<'r, 'a> Reconciler<'r, 'a> {
 
     /// Whether replicas stay although the demand falls. A rollback needs all of the old ones.
     pub(crate) fn is_held(&self) -> bool {
-        self.model.is_in_rollout || self.facts.is_frozen()
+        self.model.rollout.is_some() && !self.is_resting || self.facts.is_frozen()
     }
 
     fn finish(mut self) -> Vec<Change> {

@@ -3,16 +3,25 @@
 use crate::census::{Health, Site};
 use crate::facts::{Facts, Model};
 use crate::memory::{Memory, SiteMemory};
-use types::ModelName;
+use crate::rollouts::Orders;
 use types::admin::fleet::ModelPlan;
 use types::admin::rollouts::Supply;
+use types::{ModelName, RegionName};
 
-/// `plan` is `None` unless the planner runs it.
+/// What the round has decided about a version.
+#[derive(Clone, Copy)]
+pub(crate) struct Decided<'a> {
+    /// `None` unless the planner runs it.
+    pub(crate) plan: Option<&'a ModelPlan>,
+    pub(crate) cramped: &'a [RegionName],
+    pub(crate) orders: &'a Orders,
+}
+
 pub(crate) fn for_model<'a>(
     name: &'a ModelName,
     model: &'a Model,
     sites: &'a [Site<'_>],
-    (memory, plan): (&'a Memory, Option<&'a ModelPlan>),
+    (memory, Decided { plan, cramped, orders }): (&'a Memory, Decided<'a>),
     facts: &'a Facts<'_>,
 ) -> impl Iterator<Item = Supply> {
     sites.iter().map(move |site| {
@@ -41,6 +50,10 @@ pub(crate) fn for_model<'a>(
             is_fetching: others.is_fetching || site.members.iter().any(|member| member.is_fetching),
             is_idle: is_unwanted || facts.intent.is_region_drained(site.region),
             failures: setbacks.max(others.failures),
+            crashes: memory.sites.get(site.region).map_or(0, |site| site.crashes),
+            lacks_room: cramped.contains(site.region),
+            is_resting: orders.is_resting,
+            goal: orders.min.get(site.region).copied().unwrap_or(0),
             problem: problem.or(others.detail.as_ref()).or(detail).cloned(),
         }
     })

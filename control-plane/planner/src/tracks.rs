@@ -4,6 +4,7 @@
 //! takes over the track of the previous one, whose replicas are then replaced one by one.
 
 use crate::facts::{Model, Server};
+use crate::rollouts::Progress;
 use std::collections::{BTreeMap, BTreeSet};
 use types::intent::{
     Deployment, Placement, Pool, ReplicaSpec, ReplicaState, Revision, Rollout, RolloutState, Scaling, Split,
@@ -49,7 +50,8 @@ impl Parts<'_> {
             model.pools =
                 pools.map(|(pool, at)| (pool.key.region.clone(), (Pool::clone(pool), *at))).collect();
             model.is_alone = numbers.len() == 1;
-            model.is_in_rollout = traffic.rollout.is_some_and(Rollout::is_active);
+            model.version_name = versions.get(version).and_then(|version| version.name.clone());
+            model.rollout = traffic.rollout.and_then(Progress::new);
             tracks.insert(*number, model);
         }
         // A track that is left over may have the version of one that is in use.

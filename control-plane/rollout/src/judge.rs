@@ -7,11 +7,12 @@
 //! | all requests at a replica that is slow for a while | as one event, or a fraction of one, in ten seconds |
 //!
 //! A test that has seen hours of good news needs as much bad news. So further ones start at each step and every 15
-//! minutes. They share [`ALPHA`] with those of all other regions and measures.
+//! minutes. They share their measure's part of [`ALPHA`] with those of all other regions.
 
 use crate::statistics::{Rate, Worse, is_tolerable};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
+use types::admin::rollouts::Supply;
 use types::evidence::{Arm, Count, Measure, Trial};
 use types::intent::{Finding, Rollout};
 use types::{Monotonic, NodeKey, RegionName};
@@ -31,6 +32,10 @@ pub(crate) struct Judge {
     pub(crate) worse: Option<(Measure, RegionName)>,
     /// Since when the new version could have started in the current region.
     pub(crate) starting_since: Monotonic,
+    /// Since when there has been no room for the replicas that the current stage needs.
+    pub(crate) cramped_since: Option<Monotonic>,
+    /// The cases of the evaluation that are done, and since when.
+    pub(crate) evaluated: Option<(u32, Monotonic)>,
 }
 
 #[derive(Debug, Default)]
@@ -40,6 +45,14 @@ pub(crate) struct Region {
     pub(crate) since: Monotonic,
     /// One of its edges has reported since it was last drained.
     pub(crate) has_edges: bool,
+    /// Since when it has had no attempt although it could have had one.
+    pub(crate) quiet_since: Monotonic,
+    /// When an edge last kept conversations away from the new version.
+    pub(crate) retreated_at: Option<Monotonic>,
+    /// When the new version last crashed, if it has done so more often in this step than the old one.
+    pub(crate) crashed_at: Option<Monotonic>,
+    /// What the planner had counted for each version in the last round.
+    crashes: [Option<u32>; 2],
     /// The rates in this step, for the old version and the new one.
     rates: [[Rate; 2]; MEASURES],
     /// The newest first, with the time at which each began.
@@ -85,6 +98,8 @@ impl Judge {
             window_since: now,
             worse,
             starting_since: now,
+            cramped_since: None,
+            evaluated: None,
         }
     }
 
@@ -99,6 +114,7 @@ impl Judge {
                 self.regions.entry(name.clone()).or_insert(Region { since: now, ..Region::default() });
             let golden = region.rates[Measure::Golden as usize];
             if region.percent != rollout.percent(name) {
+                region.quiet_since = now;
                 (region.percent, region.since, region.rates) =
                     (rollout.percent(name), now, Default::default());
             }
@@ -110,6 +126,9 @@ impl Judge {
 
     pub(crate) fn add(&mut self, trial: &Trial, now: Monotonic) {
         let Some(region) = self.regions.get_mut(&trial.region) else { return };
+        if trial.has_retreated {
+            (region.retreated_at, region.quiet_since) = (Some(now), now);
+        }
         for row in &trial.rows {
             let replica = (row.node.clone(), row.arm);
             if row.is_lost {
@@ -122,11 +141,16 @@ impl Judge {
                         bad: rate.bad + u64::from(bad),
                     };
                 };
-                if trial.percent == region.percent || measure == Measure::Golden {
+                if trial.percent == region.percent || matches!(measure, Measure::Golden | Measure::Vectors) {
                     add(&mut region.rates[measure as usize][row.arm as usize]);
                 }
                 if measure == Measure::Failed && attempts > 0 {
                     region.replicas.insert(replica.clone(), now);
+                    region.quiet_since = now;
+                }
+                // This is no matter of chance.
+                if measure == Measure::Vectors && bad > 0 {
+                    self.worse.get_or_insert((measure, trial.region.clone()));
                 }
                 if measure.share_under_load().is_some() && attempts > 0 {
                     add(region.window.entry((measure, replica.clone())).or_default());
@@ -146,6 +170,27 @@ impl Judge {
             })
         });
         self.held.extend(held.take(HELD_MAX.saturating_sub(self.held.len())));
+    }
+
+    /// Counts the crashes since the last round. A crash may come with the traffic or with the time, so the new version
+    /// is granted the greater of its two shares.
+    pub(crate) fn add_crashes(&mut self, name: &RegionName, supplies: [Option<&Supply>; 2], now: Monotonic) {
+        let Some(region) = self.regions.get_mut(name) else { return };
+        let crashes = supplies.map(|supply| supply.map(|it| it.crashes));
+        let before = std::mem::replace(&mut region.crashes, crashes);
+        let [old, new] =
+            [0, 1].map(|arm| crashes[arm].zip(before[arm]).map_or(0, |(all, was)| all.saturating_sub(was)));
+        if old + new == 0 {
+            return;
+        }
+        let rates = &mut region.rates[Measure::Crashed as usize];
+        (rates[0].bad, rates[1].bad) = (rates[0].bad + u64::from(old), rates[1].bad + u64::from(new));
+        region.crashed_at =
+            (new > 0).then_some(now).or(region.crashed_at).filter(|_| rates[1].bad > rates[0].bad);
+        let replicas =
+            supplies.map(|supply| f64::from(supply.map_or(0, |it| it.serving + it.starting).max(1)));
+        let share = (replicas[1] / (replicas[0] + replicas[1])).max(f64::from(region.percent) / 100.0);
+        self.test(name, Measure::Crashed, (share, new.into(), old.into()), now);
     }
 
     /// Feeds the tests with what is due.
@@ -177,7 +222,10 @@ impl Judge {
     pub(crate) fn findings(&self, rollout: &Rollout, name: &RegionName) -> Vec<Finding> {
         let Some(region) = self.regions.get(name) else { return Vec::new() };
         let finding = |measure: Measure| {
-            let [old, new] = region.rates[measure as usize];
+            let [mut old, mut new] = region.rates[measure as usize];
+            if measure == Measure::Crashed && old.bad + new.bad > 0 {
+                [old.attempts, new.attempts] = region.attempts().map(|attempts| attempts.max(1));
+            }
             let verdict = match self.worse == Some((measure, name.clone())) {
                 true => "worse",
                 false if region.has_passed(measure, rollout) => "passed",
@@ -266,7 +314,12 @@ impl Region {
             let rounds = new.attempts / settings.golden.len().max(1) as u64;
             return rounds > 0 && new.bad <= old.bad + rounds / 10 && !self.misses_all_golden(rollout);
         }
+        if measure == Measure::Vectors {
+            return new.bad == 0;
+        }
         let (new, old) = self.compared(measure);
+        // A version that mends a broken one has to do so for most requests. But clients may well set low limits.
+        let old = if measure == Measure::Limit { old } else { old.min(0.3) };
         is_tolerable(new, old, f64::from(settings.tolerance_per_million) / 1e6)
     }
 
@@ -290,8 +343,12 @@ impl Region {
         // A measure that applies to few attempts must not hold the step up. First tokens apply to all, once the old
         // version has shown what is usual; a broken one cannot.
         let is_for_all = measure == Measure::FirstToken && 2 * unbegun.iter().sum::<u64>() <= all_old;
+        // Edges leave out the repeats of a conversation's fault, and these must not count as good.
+        let is_exact = |rate: Rate| {
+            is_for_all || rate.bad > 0 && measure.share_under_load().is_none() && measure != Measure::Crashed
+        };
         let of = |rate: Rate, all: u64| Rate {
-            attempts: rate.attempts.max(if is_for_all { 0 } else { all }),
+            attempts: rate.attempts.max(if is_exact(rate) { 0 } else { all }),
             ..rate
         };
         (of(new, all_new), of(old, all_old).share().max(measure.share_under_load().unwrap_or(0.0)))
@@ -309,13 +366,13 @@ impl Recent {
     }
 }
 
-/// Errors get half, because they do most harm and are seen soonest.
+/// Errors get seven times the part of any other measure, because they do most harm and are seen soonest.
 fn alpha_of(measure: Measure) -> f64 {
-    ALPHA / 2.0 / if measure == Measure::Failed { 1.0 } else { (MEASURES - 1) as f64 }
+    ALPHA * if measure == Measure::Failed { 7.0 } else { 1.0 } / (MEASURES + 6) as f64
 }
 
 /// The chance that a version which is as good as the old one is rolled back, however long its rollout takes.
-const ALPHA: f64 = 0.001;
+const ALPHA: f64 = 0.0014;
 const MEASURES: usize = Measure::ALL.len();
 const TEST_EVERY: Duration = Duration::from_secs(900);
 /// Four hours of them.

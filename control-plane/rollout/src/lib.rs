@@ -5,18 +5,23 @@
 //! | Module | Runs at | Job |
 //! |---|---|---|
 //! | [`tally`] | edges | turns attempts into reports; [`pace`] knows what is slow |
+//! | [`retreat`] | edges | takes conversations away from a version that fails |
+//! | [`cases`], [`vectors`] | edges | compare the responses of both versions to the edge's own requests |
 //! | [`judge`] | voters | decides which bad attempts are independent of each other, and weighs those |
-//! | [`statistics`] | voters | the two tests: the new version is worse, and it is not much worse |
+//! | [`statistics`] | voters | the tests: the new version is worse, and it is not much worse |
 //! | [`steps`] | voters | what a rollout does next |
 //!
 //! Every voter judges, so the next leader has the evidence too. Only decisions are stored. If all voters restart, the
 //! current step is measured again.
 
+pub mod cases;
 mod judge;
 mod pace;
+mod retreat;
 mod statistics;
 mod steps;
 pub mod tally;
+pub mod vectors;
 
 use judge::Judge;
 use std::collections::BTreeMap;
@@ -24,7 +29,7 @@ use std::sync::Arc;
 use types::admin::rollouts::{Standing, Supply};
 use types::fleet::Demand;
 use types::intent::{Change, Deployment, Revision, Rollout, Version};
-use types::{ModelName, Monotonic, NodeKey, UnixMs};
+use types::{ModelName, ModelVersion, Monotonic, NodeKey, RegionName, UnixMs};
 
 /// What a round is decided from.
 #[derive(Clone, Copy)]
@@ -63,6 +68,13 @@ pub struct Round {
     pub standings: Vec<Standing>,
 }
 
+impl<'a> Facts<'a> {
+    fn supply_of(&self, version: ModelVersion, region: &RegionName) -> Option<&'a Supply> {
+        let all = self.supply.iter().filter(|it| it.version == version && it.region == *region);
+        all.max_by_key(|supply| supply.serving)
+    }
+}
+
 impl Rollouts {
     /// To be called every second or so.
     pub fn round(&mut self, facts: &Facts<'_>) -> Round {
@@ -76,8 +88,15 @@ impl Rollouts {
         self.read_reports(facts);
         let mut round = Round::default();
         for subject in facts.active {
-            let Rollout { model, started_unix_ms, .. } = &subject.rollout;
+            let Rollout { model, started_unix_ms, regions, from, to, .. } = &subject.rollout;
             let Some(judge) = self.judges.get_mut(&(model.clone(), *started_unix_ms)) else { continue };
+            for region in regions {
+                judge.add_crashes(
+                    region,
+                    [from, to].map(|version| facts.supply_of(*version, region)),
+                    facts.now,
+                );
+            }
             judge.weigh(facts.now);
             let (changes, standing) = steps::take(subject, judge, facts);
             round.changes.extend(Some(changes).filter(|changes| !changes.is_empty()));

@@ -1,46 +1,118 @@
-//! Knows how long the old version takes, so that both versions are measured against the same line.
+//! Knows how long the old version takes and how much it says, so that both versions are measured against the same line.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// The latest times of the old version, for requests of one kind and size.
+/// The times of the old version in one region, by their kind and the bits of their tokens.
 #[derive(Debug, Default)]
-pub(crate) struct Pace {
-    times: VecDeque<Duration>,
-    added: usize,
-    usual_max: Option<Duration>,
+pub(crate) struct Paces(BTreeMap<(Time, u32), Usual<Duration>>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Time {
+    FirstToken,
+    /// Of a response that comes as a whole. It is kept for each token, so that a version which says more is not slow.
+    Whole,
+    Gap,
+    EachToken,
 }
 
-impl Pace {
+/// The latest values of the old version.
+#[derive(Debug, Default)]
+pub(crate) struct Usual<T> {
+    values: VecDeque<T>,
+    added: usize,
+    /// The 5th percentile, the 95th, and the greatest value; `None` until enough is known.
+    marks: Option<[T; 3]>,
+}
+
+impl Paces {
     /// `None` until enough is known.
-    pub(crate) fn is_slow(&self, time: Duration, slowdown_percent: u32) -> Option<bool> {
-        self.usual_max.map(|usual| time > beyond(usual, slowdown_percent))
+    pub(crate) fn is_slow(
+        &self,
+        kind: Time,
+        tokens: u64,
+        time: Duration,
+        slowdown_percent: u32,
+    ) -> Option<bool> {
+        let high = |(key, usual): (&(Time, u32), &Usual<Duration>)| Some((key.1, usual.marks?[1]));
+        let size = kind.size(tokens);
+        let usual = match kind {
+            // A longer response spreads the time of its prompt over more tokens, and a shorter one takes less in all. So
+            // either line is generous where the old version has no response of this length.
+            Time::Whole => match self.0.range((kind, 0)..=(kind, size)).rev().find_map(high) {
+                Some((_, each)) => each.saturating_mul(count(tokens)),
+                None => {
+                    let (size, each) = self.0.range((kind, size)..=(kind, u32::MAX)).find_map(high)?;
+                    each.saturating_mul(2_u32.saturating_pow(size + 1))
+                }
+            },
+            _ => high(self.0.get_key_value(&(kind, size))?)?.1,
+        };
+        let unnoticed = if kind == Time::EachToken { UNNOTICED_EACH } else { UNNOTICED };
+        Some(time > beyond(usual, slowdown_percent) + unnoticed)
     }
 
-    pub(crate) fn beyond_all(&self, slowdown_percent: u32) -> Option<Duration> {
-        self.times.iter().max().map(|longest| beyond(*longest, slowdown_percent))
-    }
-
-    pub(crate) fn is_full(&self) -> bool {
-        self.added >= TIMES_MAX
-    }
-
-    pub(crate) fn add(&mut self, time: Duration) {
-        self.times.truncate(TIMES_MAX - 1);
-        self.times.push_front(time);
-        self.added += 1;
-        if self.added.is_multiple_of(SORTED_EVERY) {
-            let mut times = Vec::from(self.times.clone());
-            self.usual_max = Some(*times.select_nth_unstable(self.times.len() * 95 / 100).1);
+    /// With `is_idle`, the old version has too little to do to show what is usual, so it only fills gaps.
+    pub(crate) fn add(&mut self, kind: Time, tokens: u64, time: Duration, is_idle: bool) {
+        let usual = self.0.entry((kind, kind.size(tokens))).or_default();
+        if !is_idle || usual.added < VALUES_MAX {
+            usual.add(if kind == Time::Whole { time / count(tokens) } else { time });
         }
     }
 }
 
-fn beyond(time: Duration, slowdown_percent: u32) -> Duration {
-    time.saturating_mul(slowdown_percent.saturating_add(100)) / 100 + UNNOTICED
+impl Time {
+    fn size(self, tokens: u64) -> u32 {
+        match self {
+            Self::FirstToken => tokens.max(PROMPT_TOKENS_MIN).ilog2(),
+            Self::Whole => count(tokens).ilog2(),
+            Self::Gap | Self::EachToken => 0,
+        }
+    }
 }
 
-const TIMES_MAX: usize = 200;
+impl<T: Ord + Copy> Usual<T> {
+    pub(crate) fn add(&mut self, value: T) {
+        self.values.truncate(VALUES_MAX - 1);
+        self.values.push_front(value);
+        self.added += 1;
+        if self.added.is_multiple_of(SORTED_EVERY) {
+            let mut sorted = Vec::from(self.values.clone());
+            sorted.sort_unstable();
+            let at = |percent: usize| sorted[(sorted.len() * percent / 100).min(sorted.len() - 1)];
+            self.marks = Some([5, 95, 100].map(at));
+        }
+    }
+}
+
+impl Usual<Duration> {
+    pub(crate) fn beyond_all(&self, slowdown_percent: u32) -> Option<Duration> {
+        self.values.iter().max().map(|longest| beyond(*longest, slowdown_percent) + UNNOTICED)
+    }
+}
+
+impl Usual<u64> {
+    /// Whether a response of this many tokens is of another order than those of the old version.
+    pub(crate) fn is_odd(&self, tokens: u64) -> Option<bool> {
+        let [short, _, longest] = self.marks?;
+        Some(!(short / ODD_TIMES..=longest.saturating_mul(ODD_TIMES)).contains(&tokens))
+    }
+}
+
+fn beyond(time: Duration, slowdown_percent: u32) -> Duration {
+    time.saturating_mul(slowdown_percent.saturating_add(100)) / 100
+}
+
+fn count(tokens: u64) -> u32 {
+    u32::try_from(tokens).unwrap_or(u32::MAX).max(1)
+}
+
+const VALUES_MAX: usize = 200;
 const SORTED_EVERY: usize = 20;
-/// Without it, the jitter of a fast engine would count.
+/// Without these, the jitter of a fast engine would count.
 const UNNOTICED: Duration = Duration::from_millis(100);
+const UNNOTICED_EACH: Duration = Duration::from_millis(2);
+/// Shorter prompts all take about the same time.
+const PROMPT_TOKENS_MIN: u64 = 64;
+/// A version may well reason at length, or answer briefly.
+const ODD_TIMES: u64 = 10;

@@ -1,4 +1,4 @@
-//! Two sequential tests. They may be looked at after every event without a correction for that, because each is a
+//! The tests of the judge. The two sequential ones may be looked at after every event without a correction for that, because each is a
 //! likelihood ratio: while its hypothesis holds, it ever reaches 1/α with a chance of at most α (Ville's inequality).
 
 /// Tests whether bad events fall on the new version more often than its share explains. The idea is from Lindon and
@@ -43,15 +43,27 @@ impl Rate {
 /// Whether it is shown that the new rate is below one and a half times the old one, plus `tolerance`. Without that
 /// addition, two versions that never fail could not be told to be alike.
 pub(crate) fn is_tolerable(new: Rate, old: f64, tolerance: f64) -> bool {
-    // A version that mends a broken one has to do so for most requests.
-    let old = old.min(0.3);
     let limit = 1.5 * old + tolerance;
+    if limit >= 1.0 {
+        return true;
+    }
     let (bad, good) = (new.bad as f64, new.attempts.saturating_sub(new.bad) as f64);
     let logs = [0.0, 0.25, 0.5, 0.75].map(|towards_limit| {
         let rate = (old + (limit - old) * towards_limit).max(f64::EPSILON);
         bad * (rate / limit).ln() + good * ((1.0 - rate) / (1.0 - limit)).ln()
     });
     mean_of_exp(&logs) * PASSING_ALPHA >= 1.0
+}
+
+/// A sign test: whether so many of the cases on which two versions differ go against the new one that chance does not
+/// explain it.
+pub(crate) fn loses_more(losses: u32, wins: u32) -> bool {
+    let all = f64::from(losses) + f64::from(wins);
+    // The logarithm of the chance of 0 wins, of 1 win, and so on.
+    let next = |log: &mut f64, won: u32| {
+        Some(std::mem::replace(log, *log + ((all - f64::from(won)) / f64::from(won + 1)).ln()))
+    };
+    (0..=wins).scan(-all * 2_f64.ln(), next).map(f64::exp).sum::<f64>() <= EVALUATION_ALPHA
 }
 
 fn mean_of_exp(logs: &[f64]) -> f64 {
@@ -62,10 +74,20 @@ fn mean_of_exp(logs: &[f64]) -> f64 {
 const TIMES_AS_BAD: [f64; 4] = [1.5, 3.0, 10.0, 50.0];
 /// For one step. A bad version would have to pass them all.
 const PASSING_ALPHA: f64 = 0.05;
+const EVALUATION_ALPHA: f64 = 0.01;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The pairs are the critical values in tables of the one-sided test.
+    #[test]
+    fn the_sign_test_has_its_critical_values() {
+        for (losses, wins) in [(7, 0), (16, 4), (63, 37), (1_053, 947)] {
+            assert!(loses_more(losses, wins) && !loses_more(losses - 1, wins + 1), "{losses} to {wins}");
+        }
+        assert!(!loses_more(0, 0) && !loses_more(6, 0));
+    }
 
     #[test]
     fn passing_takes_attempts_and_no_excess_of_bad_ones() {

@@ -1,25 +1,33 @@
 //! Decides what a rollout does next.
 //!
 //! ```text
+//! once, before any traffic:  the evaluation passes
 //! each step of each region:  replicas serve ─▶ golden prompts pass ─▶ traffic ─▶ evidence and time ─▶ next
 //! after the last:            replicas for all traffic ─▶ promoted
 //! at any time:               proven worse, or does not start ─▶ rolled back
 //! ```
 
-use crate::judge::Judge;
+mod evaluation;
+mod store;
+
+use crate::judge::{Judge, Region};
 use crate::{Facts, Subject};
 use std::time::Duration;
 use types::admin::rollouts::{Standing, Supply};
 use types::evidence::Measure;
-use types::intent::{Change, Deployment, Expect, Finding, Operation, Resource, Rollout, RolloutState};
-use types::{ModelVersion, RegionName};
+use types::intent::{Change, Finding, Rollout, RolloutState};
+use types::{ModelVersion, NodeKey, RegionName};
 
 #[derive(Debug)]
 enum Next {
     Wait(String),
-    Open,
+    Evaluate(NodeKey),
+    Evaluated(String),
+    Open(RegionName, u8),
     Pass(String),
-    SkipRegion,
+    SkipRegion(&'static str),
+    /// No region has passed, and this one has no traffic to do so.
+    Defer,
     Promote,
     RollBack(String),
 }
@@ -35,38 +43,46 @@ struct Turn<'a> {
 pub(crate) fn take(subject: &Subject, judge: &mut Judge, facts: &Facts<'_>) -> (Vec<Change>, Standing) {
     let Subject { rollout, version, .. } = subject;
     let shown = judge.worse.as_ref().map(|(_, region)| region).or(rollout.step().map(|(region, _)| region));
-    let evidence = shown.or(rollout.regions.last()).map(|it| judge.findings(rollout, it)).unwrap_or_default();
+    let mut evidence =
+        shown.or(rollout.regions.last()).map(|it| judge.findings(rollout, it)).unwrap_or_default();
+    evidence.extend(evaluation::finding(rollout, facts));
     let (changes, waits_for) = match (Turn { rollout, label: version.label(), judge, facts }).next(&evidence)
     {
         Next::Wait(what) => (Vec::new(), what),
-        next => (carry_out(subject, next, &evidence, facts), "the leader to store its next step".to_owned()),
+        next => (
+            store::changes(subject, next, &evidence, facts.wall),
+            "the leader to store its next step".to_owned(),
+        ),
     };
     (changes, Standing { model: rollout.model.clone(), waits_for, evidence })
 }
 
-impl Turn<'_> {
+impl<'a> Turn<'a> {
     fn next(&mut self, evidence: &[Finding]) -> Next {
         let (rollout, now) = (self.rollout, self.facts.now);
         if let Some((measure, region)) = &self.judge.worse {
-            let counts = evidence.iter().find(|it| it.measure == measure.as_str()).map(|it| {
+            let is_counted = |it: &&Finding| it.measure == measure.as_str() && *measure != Measure::Vectors;
+            let counts = evidence.iter().find(is_counted).map(|it| {
                 format!(
                     ": {} of {} attempts, against {} of {}",
                     it.new_bad, it.new_attempts, it.old_bad, it.old_attempts
                 )
             });
-            return Next::RollBack(format!(
-                "{} in {region}{}",
-                complaint(*measure),
-                counts.unwrap_or_default()
-            ));
+            let counts =
+                counts.as_deref().unwrap_or(if *measure == Measure::Vectors { VECTORS_HINT } else { "" });
+            return Next::RollBack(format!("{} in {region}{counts}", complaint(*measure)));
         }
         let halt = match rollout.state {
             RolloutState::Paused => Some(format!("`rhumb rollout resume {}`", rollout.model)),
             _ => self.facts.is_frozen.then(|| "the freeze to end".to_owned()),
         };
         let lost = Vec::from_iter(rollout.regions.iter().filter_map(|region| self.loss(region)));
-        if let Some(what) = halt.or(lost.into_iter().next()) {
-            self.judge.starting_since = now;
+        let rest = self.new_supply().any(|new| new.is_resting).then(|| {
+            "traffic: the model has had no requests for its idle time, so its replicas may scale to zero"
+                .to_owned()
+        });
+        if let Some(what) = halt.or(lost.into_iter().next()).or(rest) {
+            (self.judge.starting_since, self.judge.cramped_since, self.judge.evaluated) = (now, None, None);
             return Next::Wait(what);
         }
         match rollout.step() {
@@ -76,18 +92,36 @@ impl Turn<'_> {
     }
 
     fn step(&mut self, region: &RegionName, percent: u8) -> Next {
-        let rollout = self.rollout;
-        let (place, last_step) =
-            (rollout.stage as usize / rollout.settings.steps.len(), rollout.settings.steps.last());
+        let (rollout, now) = (self.rollout, self.facts.now);
+        let place = rollout.stage as usize / rollout.settings.steps.len();
         let has_passed_elsewhere =
-            rollout.regions[..place].iter().any(|it| rollout.percents.get(it) == last_step);
+            rollout.regions[..place].iter().any(|it| rollout.percents.contains_key(it));
         let is_used_later = rollout.regions[place + 1..].iter().any(|later| !self.is_idle(later));
-        if self.is_idle(region) && (has_passed_elsewhere || is_used_later) {
-            return Next::SkipRegion;
+        let new = self.facts.supply_of(rollout.to, region);
+        // Once it is open, its requests are evidence wherever the old version serves them.
+        let is_unused =
+            self.is_idle(region) && (rollout.percent(region) == 0 || new.is_none_or(|new| new.is_idle));
+        if is_unused && (has_passed_elsewhere || is_used_later) {
+            return Next::SkipRegion("the old version is not in use there");
         }
+        let [old_serving, new_serving] =
+            [rollout.from, rollout.to].map(|version| self.serving(version, region));
+        let percent = match self.cramped_for(new.is_some_and(|new| new.lacks_room)) >= CRAMPED_MIN {
+            true if new_serving > 0 => {
+                (new_serving * 100 / old_serving.max(1)).clamp(1, percent.into()) as u8
+            }
+            true if has_passed_elsewhere => {
+                return Next::SkipRegion("it has no room for the new version yet");
+            }
+            _ => percent,
+        };
         let is_open = rollout.percent(region) >= percent;
-        let wanted = (self.serving(rollout.from, region) * u32::from(percent)).div_ceil(100);
-        if let Some(next) = self.lack(region, if is_open { 1 } else { wanted.max(1) }) {
+        let wanted = (old_serving * u32::from(percent)).div_ceil(100);
+        let lack = self.lack(region, if is_open { 1 } else { wanted.max(1) });
+        if lack.is_some() || !self.has_traffic() {
+            self.judge.region_mut(region).into_iter().for_each(|seen| seen.quiet_since = now);
+        }
+        if let Some(next) = lack {
             return next;
         }
         let Some(seen) = self.judge.region(region).filter(|it| it.has_passed(Measure::Golden, rollout))
@@ -97,43 +131,100 @@ impl Turn<'_> {
                 if is_futile { ": it misses all; if `expect` is wrong, abort and start again" } else { "" };
             return Next::Wait(format!("{} to pass the golden prompts in {region}{hint}", self.label));
         };
-        if !is_open {
-            return Next::Open;
+        match &rollout.evaluation {
+            Some(evaluation) => self.evaluate(evaluation, region),
+            None if !is_open => Next::Open(region.clone(), percent),
+            None => self.retreat().unwrap_or_else(|| self.weigh(region, seen, has_passed_elsewhere)),
         }
+    }
+
+    /// What follows from the evidence of a step that is open.
+    fn weigh(&self, region: &RegionName, seen: &Region, has_passed_elsewhere: bool) -> Next {
+        let (rollout, now) = (self.rollout, self.facts.now);
         let step = Duration::from_secs(rollout.settings.step_seconds.into());
-        let left = step.saturating_sub(self.facts.now.since(seen.since));
+        // A step with a crash begins again.
+        let left = step.saturating_sub(now.since(seen.since.max(seen.crashed_at.unwrap_or_default())));
         let open = Vec::from_iter(Measure::ALL.into_iter().filter(|it| !seen.has_passed(*it, rollout)));
+        let quiet_max = step.max(if seen.attempts() == [0, 0] { QUIET_MIN } else { QUIET_AGAIN_MIN });
+        let is_quiet = !open.is_empty() && now.since(seen.quiet_since) >= quiet_max;
         match seen.attempts() {
             [0, 0] if left.is_zero() && has_passed_elsewhere => Next::Pass("it has no traffic".to_owned()),
+            _ if is_quiet && has_passed_elsewhere => Next::SkipRegion("its traffic has ended"),
+            _ if is_quiet && rollout.regions.iter().any(|it| it != region && !self.is_idle(it)) => {
+                Next::Defer
+            }
             [0, 0] => Next::Wait(format!("evidence: not enough yet, because {region} has had no traffic")),
             [_, new] if !open.is_empty() => {
-                let worse = open.into_iter().find(|it| seen.looks_worse(*it));
-                let worse = worse.map(|it| format!("; {}, but the proof takes minutes", complaint(it)));
-                let worse = worse.unwrap_or_default();
-                Next::Wait(format!("evidence: not enough yet after {new} attempts in {region}{worse}"))
+                let why = match open.iter().find(|it| seen.looks_worse(**it)) {
+                    Some(worse) => format!("; {}, but the proof takes minutes", complaint(*worse)),
+                    None if open.contains(&Measure::Failed) => String::new(),
+                    None => format!(", for {}", Vec::from_iter(open.iter().map(|it| it.as_str())).join(", ")),
+                };
+                Next::Wait(format!("evidence: not enough yet after {new} attempts in {region}{why}"))
             }
             _ if !left.is_zero() => Next::Wait(format!("the step to last another {} s", left.as_secs() + 1)),
             [old, new] => Next::Pass(format!("{new} attempts, against {old}")),
         }
     }
 
-    /// The old replicas go right after the promotion, so the new ones must be as many in every region.
+    /// The old replicas go right after the promotion, so the new ones must be as many in every region. Without room for
+    /// both, the planner lets the old ones give way one by one, and the traffic follows the replicas.
     fn end(&mut self) -> Next {
         let (rollout, facts) = (self.rollout, self.facts);
         let old =
             facts.supply.iter().filter(|it| it.version == rollout.from && it.serving > 0 && !it.is_idle);
         let mut wanted = Vec::from_iter(old.map(|supply| (&supply.region, supply.serving)));
-        let serves = facts.supply.iter().any(|it| it.version == rollout.to && it.serving > 0);
+        for new in self.new_supply().filter(|new| new.goal > 0) {
+            let old = self.serving(rollout.from, &new.region);
+            let percent = (new.serving * 100 / (old + new.serving).max(1)).min(99) as u8;
+            if old < new.goal && percent > rollout.percent(&new.region) {
+                return Next::Open(new.region.clone(), percent);
+            }
+            wanted.push((&new.region, new.goal));
+        }
+        let serves = self.new_supply().any(|new| new.serving > 0);
         // A voter that has just started knows of no replica at all.
         if wanted.is_empty() && !serves && !rollout.regions.iter().all(|region| self.is_idle(region)) {
             wanted.extend(rollout.regions.first().map(|region| (region, 1)));
         }
-        wanted.into_iter().find_map(|(region, wanted)| self.lack(region, wanted)).unwrap_or(Next::Promote)
+        let cramped = self
+            .new_supply()
+            .find(|new| new.lacks_room)
+            .filter(|_| self.new_supply().all(|it| it.starting == 0));
+        let timeout_seconds = rollout.settings.start_seconds;
+        if self.cramped_for(cramped.is_some()) > Duration::from_secs(timeout_seconds.into()) {
+            let why = cramped.and_then(|new| new.problem.as_deref()).unwrap_or_default();
+            return Next::RollBack(format!("it does not fit in place of the old version: {why}"));
+        }
+        // A region whose old replicas give way gets its first new one only in its turn.
+        if self.new_supply().any(|new| new.lacks_room) {
+            self.judge.starting_since = facts.now;
+        }
+        let lack = wanted.into_iter().find_map(|(region, wanted)| self.lack(region, wanted));
+        lack.or_else(|| self.retreat()).unwrap_or(Next::Promote)
+    }
+
+    /// No step is taken while edges keep conversations away from the new version.
+    fn retreat(&self) -> Option<Next> {
+        let is_recent =
+            |seen: &Region| seen.retreated_at.is_some_and(|at| self.facts.now.since(at) < RETREAT_KNOWN_FOR);
+        let region = self.rollout.regions.iter().find(|it| self.judge.region(it).is_some_and(is_recent))?;
+        Some(Next::Wait(format!(
+            "{} to work again: it fails in {region}, so edges send it only trials",
+            self.label
+        )))
+    }
+
+    fn cramped_for(&mut self, lacks_room: bool) -> Duration {
+        let (since, now) = (&mut self.judge.cramped_since, self.facts.now);
+        *since = lacks_room.then(|| since.unwrap_or(now));
+        now.since(since.unwrap_or(now))
     }
 
     /// What follows if the new version has fewer replicas there.
     fn lack(&mut self, region: &RegionName, wanted: u32) -> Option<Next> {
-        let (new, now, label) = (self.supply(self.rollout.to, region).cloned(), self.facts.now, &self.label);
+        let (new, now, label) =
+            (self.facts.supply_of(self.rollout.to, region).cloned(), self.facts.now, &self.label);
         let serving = new.as_ref().map_or(0, |new| new.serving);
         if serving > 0 || new.as_ref().is_some_and(|new| new.is_fetching) {
             self.judge.starting_since = now;
@@ -156,17 +247,25 @@ impl Turn<'_> {
         }
     }
 
-    fn supply(&self, version: ModelVersion, region: &RegionName) -> Option<&Supply> {
-        let all = self.facts.supply.iter().filter(|it| it.version == version && it.region == *region);
-        all.max_by_key(|supply| supply.serving)
+    fn new_supply(&self) -> impl Iterator<Item = &'a Supply> + use<'a> {
+        let version = self.rollout.to;
+        self.facts.supply.iter().filter(move |supply| supply.version == version)
+    }
+
+    /// Whether any edge has lately had a request for the model.
+    fn has_traffic(&self) -> bool {
+        let mut flows = self.facts.edges.values().flat_map(|edge| &edge.flows);
+        flows.any(|flow| {
+            flow.model == self.rollout.model && Duration::from_millis(flow.idle_ms) < QUIET_MIN / 2
+        })
     }
 
     fn serving(&self, version: ModelVersion, region: &RegionName) -> u32 {
-        self.supply(version, region).map_or(0, |supply| supply.serving)
+        self.facts.supply_of(version, region).map_or(0, |supply| supply.serving)
     }
 
     fn is_idle(&self, region: &RegionName) -> bool {
-        self.supply(self.rollout.from, region).is_none_or(|old| old.is_idle)
+        self.facts.supply_of(self.rollout.from, region).is_none_or(|old| old.is_idle)
     }
 
     /// The others carry its traffic then, which is no time for a change.
@@ -185,47 +284,6 @@ impl Turn<'_> {
     }
 }
 
-fn carry_out(subject: &Subject, next: Next, evidence: &[Finding], facts: &Facts<'_>) -> Vec<Change> {
-    let (mut rollout, label, mut changes) = (subject.rollout.clone(), subject.version.label(), Vec::new());
-    let text = match (next, subject.rollout.step()) {
-        (Next::Open, Some((region, percent))) => {
-            rollout.percents.insert(region.clone(), percent);
-            format!("{region}: {percent} % on {label}")
-        }
-        (Next::Pass(why), Some((region, percent))) => {
-            rollout.stage += 1;
-            format!("{region}: passed at {percent} %: {why}")
-        }
-        (Next::SkipRegion, Some((region, _))) => {
-            rollout.stage = (rollout.stage + 1).next_multiple_of(rollout.settings.steps.len() as u32);
-            format!("{region}: skipped, because the old version is not in use there")
-        }
-        (Next::RollBack(why), _) => {
-            (rollout.state, rollout.evidence) = (RolloutState::RolledBack, evidence.to_vec());
-            format!("rolled back: {}", why.chars().take(REASON_CHARS_MAX).collect::<String>())
-        }
-        (Next::Promote, _) => {
-            (rollout.state, rollout.evidence) = (RolloutState::Promoted, evidence.to_vec());
-            changes.push(promotion(subject));
-            format!("promoted: {label} is the deployed version")
-        }
-        (Next::Wait(_), _) | (_, None) => return changes,
-    };
-    rollout.note(facts.wall, text);
-    let operation = Operation::Put(Resource::Rollout(Box::new(rollout)));
-    changes.push(Change { expect: Expect::Revision(subject.revision), operation });
-    changes
-}
-
-/// A model that only the servers of operators run gets a deployment without placements, which names its version.
-fn promotion(Subject { version, deployment, .. }: &Subject) -> Change {
-    let (expect, deployment) = match deployment {
-        Some((deployment, revision)) => (Expect::Revision(*revision), deployment.with_version(version)),
-        None => (Expect::Absent, Deployment::new(version.model.clone(), version.version, Vec::new())),
-    };
-    Change { expect, operation: Operation::Put(Resource::Deployment(Box::new(deployment))) }
-}
-
 fn complaint(measure: Measure) -> &'static str {
     match measure {
         Measure::Failed => "more attempts fail",
@@ -236,10 +294,22 @@ fn complaint(measure: Measure) -> &'static str {
         Measure::Gap => "more responses stall",
         Measure::NoRoom => "more requests are turned away",
         Measure::Golden => "golden prompts are missed",
+        Measure::TokenTime => "more responses are slow for each token",
+        Measure::Limit => "more responses run to the client's limit",
+        Measure::Length => "more responses are far longer or shorter",
+        Measure::Crashed => "its replicas crash more often",
+        Measure::Vectors => "its embeddings differ from those of the old version",
     }
 }
 
+const VECTORS_HINT: &str = ", and would spoil an index that has both; `--mix-vectors` accepts that";
 /// The first may have been the fault of its node.
 const FAILURES_MAX: u32 = 2;
-/// It may quote an engine.
-const REASON_CHARS_MAX: usize = 1_000;
+/// A replica that drains makes room only a moment later.
+const CRAMPED_MIN: Duration = Duration::from_secs(15);
+/// Edges report a retreat each second.
+const RETREAT_KNOWN_FOR: Duration = Duration::from_secs(5);
+/// Longer than a wake, and than most responses.
+const QUIET_MIN: Duration = Duration::from_secs(60);
+/// For a region that has had attempts in its step. Its evidence is lost if it is given up.
+const QUIET_AGAIN_MIN: Duration = Duration::from_secs(3600);

@@ -140,6 +140,11 @@ impl Breaker {
         }
     }
 
+    /// Keeps requests away for a while, because something other than their outcomes shows that the node fails.
+    pub(crate) fn hold_open(&mut self, until: Monotonic) {
+        self.enter(State::Open { until });
+    }
+
     /// Recent ejections that have not been forgiven.
     pub fn ejections(&self) -> u32 {
         self.ejections

@@ -9,15 +9,17 @@
 use crate::affinity::Affinity;
 use crate::batch::{BatchId, Yields};
 use crate::breaker::{Outcome, Permit};
+use crate::engine_queue::Place;
 use crate::index::Index;
 use crate::liveness::Observation;
 use crate::node::{NodeHealth, Pause};
+use crate::proof::{Proof, Test};
 use crate::request::Cost;
 use crate::signals::{LoadReport, Readiness};
 use crate::table::RoutingTable;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use types::{LoadFrame, ModelVersion, Monotonic, NodeKey, Priority, RegionName};
+use types::{LoadFrame, ModelVersion, Monotonic, NodeKey, Priority, RegionName, TenantName};
 
 /// The state of all nodes of the routing table.
 #[derive(Debug, Default)]
@@ -45,8 +47,11 @@ pub struct InFlight {
     permit: Option<Permit>,
     /// `None` for the higher classes.
     batch_id: Option<BatchId>,
+    /// Only at replicas of the planner.
+    place: Option<Place>,
     at: Monotonic,
     begun: bool,
+    is_complete: bool,
 }
 
 impl Health {
@@ -77,7 +82,7 @@ impl Health {
                 (node.is_planned, node.is_pending) = (entry.is_planned, entry.is_planned);
                 node.address_changed();
             }
-            node.drained = table.is_drained(key);
+            (node.drained, node.learned) = (table.is_drained(key), entry.learned);
             node.serves_only = table.served_by(key);
             (node.region, node.position) = lists.add(&key.region, slot);
         }
@@ -107,6 +112,24 @@ impl Health {
         })
     }
 
+    /// Whether the version has replicas in these regions, but none that is well or may get a trial.
+    pub fn is_failing(
+        &mut self,
+        version: ModelVersion,
+        regions: Option<&[RegionName]>,
+        now: Monotonic,
+    ) -> bool {
+        self.catch_up(version, now);
+        let pools = || {
+            let all = self.index.regions.iter().zip(self.index.pools(version));
+            all.filter(|(region, _)| regions.is_none_or(|all| all.contains(&region.name)))
+                .map(|(_, pool)| pool)
+        };
+        let nodes = || pools().flat_map(|pool| &pool.members).filter_map(|member| self.slot(member.slot));
+        let may_try = |node: &NodeHealth| !node.is_down() && node.would_admit(now).is_ok();
+        !pools().any(|pool| pool.is_well()) && nodes().next().is_some() && !nodes().any(may_try)
+    }
+
     /// Prompt tokens per second of all nodes together, from recent load reports. Work that the nodes already have is
     /// not subtracted. Replicas without a measured rate count like the others of their version.
     pub fn prefill_tokens_per_s(&self, now: Monotonic) -> u64 {
@@ -129,7 +152,7 @@ impl Health {
     /// Records that a request is being sent to a node.
     pub fn begin(&mut self, key: &NodeKey, cost: Cost, now: Monotonic) -> InFlight {
         let slot = self.slot_of(key);
-        let mut permit = None;
+        let (mut permit, mut place) = (None, None);
         let batch_id = (cost.class == Priority::Batch).then(|| self.last_batch_id.advance());
         if let Some(node) = self.nodes[slot as usize].as_mut() {
             node.in_flight += 1;
@@ -139,11 +162,12 @@ impl Health {
             node.versions.entry(cost.version).or_default().begin(cost.uncached_tokens(), now);
             node.liveness.request_sent(now);
             permit = node.breaker.admit(now).ok();
+            place = node.is_planned.then(|| node.queue.sent());
         }
         if let Some(node) = self.slot(slot) {
             self.refresh_later(slot, load_changed(node, cost.version), now);
         }
-        InFlight { cost, permit, batch_id, at: now, begun: false }
+        InFlight { cost, permit, batch_id, place, at: now, begun: false, is_complete: false }
     }
 
     /// Records whether a batch request at a server can be preempted. At first it cannot.
@@ -168,6 +192,7 @@ impl Health {
                 node.breaker.begun(permit);
             }
             node.liveness.response_begun(after);
+            held.place.into_iter().for_each(|place| node.queue.left(place));
             held.prefilled(node);
         });
     }
@@ -182,12 +207,46 @@ impl Health {
         });
     }
 
+    /// Records that a request has failed at a server, which is a reason to test that. `blamed` is its tenant, if the
+    /// failure was the server's fault.
+    pub fn doubt(&mut self, key: &NodeKey, blamed: Option<&TenantName>, now: Monotonic) {
+        self.change(key, now, |node| {
+            match blamed {
+                Some(tenant) => node.proof.failed(crate::hash::bytes(&[tenant.as_str().as_bytes()]), now),
+                None => node.proof.doubt(now),
+            }
+            Changed::Node
+        });
+    }
+
+    /// Records the result of the edge's own request to a server.
+    pub fn tested(&mut self, key: &NodeKey, test: Test, now: Monotonic) {
+        self.change(key, now, |node| {
+            node.tested(test, now);
+            Changed::Node
+        });
+    }
+
+    /// Records that the process of a server has ended. What it has shown says nothing about the next one.
+    pub fn server_ended(&mut self, key: &NodeKey, now: Monotonic) {
+        self.change(key, now, |node| {
+            if std::mem::replace(&mut node.proof, Proof::new(node.is_planned)).fails_tests() {
+                node.breaker.replaced(now);
+            }
+            Changed::Node
+        });
+    }
+
     /// Records the end of a request that [`Self::begin`] counted.
     pub fn end(&mut self, key: &NodeKey, mut held: InFlight, outcome: Outcome, now: Monotonic) {
         let version = held.cost.version;
         self.change_load(key, version, now, |node| {
             node.in_flight = node.in_flight.saturating_sub(1);
             node.classes.end(held.batch_id, now);
+            held.place.into_iter().for_each(|place| node.queue.left(place));
+            if held.is_complete {
+                node.proof.completed(now);
+            }
             held.prefilled(node);
             if let Some(signals) = node.versions.get_mut(&version) {
                 signals.end(held.at);
@@ -400,6 +459,15 @@ impl Health {
 impl InFlight {
     pub fn batch_id(&self) -> Option<BatchId> {
         self.batch_id
+    }
+
+    pub fn place(&self) -> Option<Place> {
+        self.place
+    }
+
+    /// Notes that the node has completed the response. A rejection does not show that it works.
+    pub fn complete(&mut self) {
+        self.is_complete = true;
     }
 
     fn prefilled(&mut self, node: &mut NodeHealth) {

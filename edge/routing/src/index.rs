@@ -215,6 +215,7 @@ fn membership(slot: u32, node: &NodeHealth, version: ModelVersion, now: Monotoni
         state: node.state(),
         family: node.family(version),
         is_ready: readiness == Readiness::Ready,
+        is_proven: node.proof.is_proven(),
         has_room: node.has_room_for_batch(now),
         slow_since: node.slow_since,
         rtt_us: node.rtt_us,

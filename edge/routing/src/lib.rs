@@ -13,7 +13,7 @@
 //!   the time that [`predict`] expects. [`mod@explain`] shows what a decision is based on.
 //! - [`health`]: everything that is known about the nodes; [`node`] is one node, [`signals`] the load of one model
 //!   version on it, [`breaker`] ejects nodes that keep failing, and [`ejection`] limits how many. [`liveness`] finds
-//!   servers that hang.
+//!   servers that hang, [`proof`] those that fail requests, and [`engine_queue`] the requests that wait at one.
 //! - [`index`] and [`pool`]: sums over nodes, so that a decision does not have to look at each of them.
 //! - [`shift`] and [`slow_start`]: how fast traffic moves between regions and returns to recovered nodes.
 //! - [`affinity`]: which node has which conversation cached, in tables of [`recent`] keys.
@@ -21,6 +21,7 @@
 //! - [`wake`]: which replica a request waits for while its model has none that is ready.
 //! - [`geography`]: distances between regions.
 //! - [`round`]: how many attempts a request gets, how long they may take, and when a second one starts beside a slow one.
+//! - [`fatal`]: when a request that crashes engines gets no more of them.
 //! - [`budgets`]: how much work may be done twice; [`hedge`] when a first token is late, and [`resume_queue`] in which
 //!   order broken streams continue.
 
@@ -30,7 +31,9 @@ pub mod breaker;
 pub mod budgets;
 mod capacity;
 mod ejection;
+mod engine_queue;
 pub mod explain;
+pub mod fatal;
 pub mod from_intent;
 mod geography;
 mod hash;
@@ -42,6 +45,7 @@ pub mod node;
 mod pick;
 mod pool;
 mod predict;
+mod proof;
 mod recent;
 mod region;
 pub mod request;
@@ -61,16 +65,19 @@ pub use affinity::{Cut, Prefix};
 pub use batch::{BatchId, Yields};
 pub use breaker::{Breaker, Outcome};
 pub use budgets::Budgets;
+pub use engine_queue::Place;
 pub use explain::{Candidate, Explanation, RegionSeen, explain};
 pub use health::{Health, InFlight};
 pub use liveness::Observation;
 pub use node::{NodeHealth, NodeState, Pause};
+pub use proof::{Proof, Test};
 pub use request::{Choice, Cost, Family, NoRoute, Prediction, Purpose, Reason, RouteRequest, Veto};
 pub use resume_queue::{Ticket, Turn};
 pub use route::{is_elsewhere, route};
 pub use signals::Readiness;
 pub use table::{
-    BadTable, Model, Node, Region, RoutingTable, ScaledModel, ScaledPool, ScaledReplica, Via, Waits,
+    BadTable, LearnedSlots, Model, Node, Region, RoutingTable, ScaledModel, ScaledPool, ScaledReplica, Via,
+    Waits,
 };
 pub use version::version;
 

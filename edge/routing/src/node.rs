@@ -2,10 +2,13 @@
 
 use crate::batch::{BatchId, Classes};
 use crate::breaker::{Breaker, Refused};
+use crate::engine_queue::{EngineQueue, Place};
 use crate::liveness::{Liveness, Observation};
 use crate::predict::Load;
+use crate::proof::{Proof, Test};
 use crate::request::Family;
 use crate::signals::{LOAD_AGE_MAX, LoadReport, Readiness, Signals};
+use crate::table::LearnedSlots;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::intent::NodeKind;
@@ -15,6 +18,8 @@ use types::{LoadFrame, ModelVersion, Monotonic, NodeKey};
 #[derive(Debug)]
 pub struct NodeHealth {
     pub breaker: Breaker,
+    /// Only for servers.
+    pub proof: Proof,
     /// This edge's own requests that run there. Always exact, unlike load reports.
     pub in_flight: u32,
     /// Prompt tokens of those requests whose responses have not begun.
@@ -50,6 +55,9 @@ pub struct NodeHealth {
     pub(crate) is_pending: bool,
     /// Its `slots` are those of its engine, and not a limit for each edge.
     pub(crate) is_planned: bool,
+    pub(crate) learned: Option<LearnedSlots>,
+    /// Only for replicas of the planner.
+    pub(crate) queue: EngineQueue,
     probes_missed: u32,
     /// Successful probes in a row since it was down; `None` if it is not recovering.
     probes_good: Option<u32>,
@@ -96,6 +104,7 @@ impl NodeHealth {
         let hash = crate::hash::bytes(&[key.region.as_str().as_bytes(), key.node.as_str().as_bytes()]);
         Self {
             breaker: Breaker::default(),
+            proof: Proof::new(false),
             in_flight: 0,
             in_flight_prefill_tokens: 0,
             in_flight_cached_tokens: 0,
@@ -116,6 +125,8 @@ impl NodeHealth {
             is_new: false,
             is_pending: false,
             is_planned: false,
+            learned: None,
+            queue: EngineQueue::default(),
             probes_missed: 0,
             probes_good: None,
             was_up: false,
@@ -146,9 +157,33 @@ impl NodeHealth {
         self.liveness.next_trial().is_some()
     }
 
-    /// True if it answers probes and does not hang, whatever its breaker says.
-    pub(crate) fn may_work(&self) -> bool {
-        !self.is_down() && !self.hangs()
+    /// True if it answers probes, does not hang and is not proven to fail, whatever its breaker says.
+    pub fn may_work(&self) -> bool {
+        !self.is_down() && !self.hangs() && !self.proof.is_failing()
+    }
+
+    /// Whether the request at this place is known to wait in the engine's queue.
+    pub fn has_queued(&self, place: Place) -> bool {
+        self.queue.has(place)
+    }
+
+    /// Whether a request that waits at the `full` node would begin here at once. Replicas of a version are alike.
+    pub fn has_slot_for(&self, full: &Self) -> bool {
+        let EngineLoad { others, slots, .. } = self.engine_load;
+        self.state() == NodeState::Good
+            && slots.is_none()
+            && full.engine_load.slots.is_some_and(|slots| self.in_flight.saturating_add(others) < slots)
+    }
+
+    /// Its breaker follows the edge's own requests, so that no client has to find out.
+    pub(crate) fn tested(&mut self, test: Test, now: Monotonic) {
+        let failed_before = self.proof.fails_tests();
+        self.proof.tested(test, now);
+        if self.proof.fails_tests() {
+            self.breaker.hold_open(now + FAILING_AVOIDED_FOR);
+        } else if failed_before {
+            self.breaker.replaced(now);
+        }
     }
 
     /// True if more than silence shows that it makes no progress.
@@ -184,8 +219,11 @@ impl NodeHealth {
         }
         // All versions of a server share its slots.
         let EngineLoad { others, slots, kv_free_tokens } = self.engine_load;
+        let is_on_test = |it: &LearnedSlots| it.is_pilot && !self.queue.was_seen_lately(now);
+        let head_start = self.learned.filter(is_on_test).map_or(0, |learned| learned.slots.div_ceil(2));
+        let slots = slots.or(self.learned.map(|learned| learned.slots));
         Load {
-            outstanding: u64::from(self.in_flight) + u64::from(others),
+            outstanding: (u64::from(self.in_flight) + u64::from(others)).saturating_sub(head_start.into()),
             queued_tokens: self.in_flight_prefill_tokens.saturating_sub(self.in_flight_cached_tokens),
             // Requests of others do not count against the limit for this edge.
             slots: slots.map_or(received.slots + if self.is_planned { 0 } else { others.into() }, u64::from),
@@ -197,6 +235,7 @@ impl NodeHealth {
     pub(crate) fn observe(&mut self, seen: &Observation, now: Monotonic) {
         self.liveness.observe(seen, self.in_flight, self.in_flight_prefill_tokens, now);
         self.classes.observe(seen, now);
+        self.queue.observe(seen, self.in_flight, now);
         let all = seen.running.unwrap_or(0).saturating_add(seen.waiting.unwrap_or(0));
         self.engine_load = EngineLoad {
             others: all.saturating_sub(self.in_flight),
@@ -388,6 +427,7 @@ impl NodeHealth {
         self.versions.retain(|_, signals| !signals.is_idle());
         self.load_complete_at = None;
         self.paused.clear();
+        self.proof = Proof::new(self.is_planned);
         (self.weights, self.liveness, self.engine_load, self.classes.capacity) = Default::default();
         // Time zero lies in the past, so it may be tried at once.
         self.breaker.replaced(Monotonic::default());
@@ -399,6 +439,8 @@ const PROBES_MISSED_MAX: u32 = 3;
 const PROBES_GOOD_MIN: u32 = 10;
 /// Some providers name the end of a day. One request in ten minutes shows whether they mean it.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// Longer than the pause between two of the edge's own requests.
+const FAILING_AVOIDED_FOR: Duration = Duration::from_secs(10);
 /// A response to a probe has space for about two hundred versions.
 const VERSIONS_MAX: usize = 256;
 /// Nothing on Earth is further away.

@@ -53,6 +53,8 @@ pub(crate) struct Member {
     pub(crate) family: Option<Family>,
     /// It has reported a ready replica.
     pub(crate) is_ready: bool,
+    /// It has completed a request, if it is a server.
+    pub(crate) is_proven: bool,
     /// It may get another batch request.
     pub(crate) has_room: bool,
     pub(crate) slow_since: Option<Monotonic>,
@@ -60,7 +62,7 @@ pub(crate) struct Member {
     pub(crate) load: Load,
 }
 
-/// The first four count all members, the rest only healthy ones.
+/// The first five count all members, the rest only healthy ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Sums {
     pub(crate) members: u64,
@@ -68,6 +70,7 @@ pub(crate) struct Sums {
     pub(crate) servers: u64,
     /// Members that have reported a ready replica and answer probes.
     pub(crate) ready: u64,
+    pub(crate) proven: u64,
     pub(crate) good: u64,
     pub(crate) without_room: u64,
     known: u64,
@@ -165,6 +168,10 @@ impl Pool {
         self.sums.ready > 0 || !self.full.is_empty()
     }
 
+    pub(crate) fn is_well(&self) -> bool {
+        self.sums.good > 0 || !self.full.is_empty()
+    }
+
     /// Only a pool that has served can be lost. Otherwise a starting edge or a new deployment would look like an
     /// outage until the first replica is ready.
     pub(crate) fn note_ready(&mut self) {
@@ -174,7 +181,7 @@ impl Pool {
     /// Records when the pool loses its last healthy node, and when one returns.
     pub(crate) fn note_loss(&mut self, now: Monotonic) {
         self.note_ready();
-        if self.sums.good == 0 && self.full.is_empty() {
+        if !self.is_well() {
             if self.had_ready && self.lost_at.is_none() {
                 self.lost_at = Some(now);
             }
@@ -226,7 +233,9 @@ impl Sums {
         sum(&mut self.members, 1);
         sum(&mut self.broken, u64::from(member.state == NodeState::Broken));
         sum(&mut self.servers, u64::from(member.family != Some(Family::Agents)));
-        sum(&mut self.ready, u64::from(member.is_ready && member.state != NodeState::Silent));
+        let is_ready = member.is_ready && member.state != NodeState::Silent;
+        sum(&mut self.ready, u64::from(is_ready));
+        sum(&mut self.proven, u64::from(is_ready && member.is_proven));
         if member.state != NodeState::Good {
             return;
         }

@@ -54,8 +54,8 @@ pub fn route(
     Ok(decided.choice)
 }
 
-/// Whether another healthy node than the last one tried could take the request, be it after a wait for room. For a stream
-/// that would otherwise be lost, a node with an open breaker will do, if it answers probes and does not hang.
+/// Whether another healthy node than the last one tried could take the request, be it after a wait for room. For a request
+/// that would otherwise be lost, a node with an open breaker will do, unless it is known not to work.
 pub fn is_elsewhere(
     table: &RoutingTable,
     health: &mut Health,
@@ -69,7 +69,10 @@ pub fn is_elsewhere(
     match choice {
         Ok(choice) if request.tried.last() == Some(&choice.node) => false,
         Ok(choice) if choice.reason.is_doubtful() => {
-            request.purpose == Purpose::Resume && health.node(&choice.node).is_some_and(NodeHealth::may_work)
+            let may_work = |key| health.node(key).is_some_and(NodeHealth::may_work);
+            let is_lost =
+                request.purpose == Purpose::Resume || request.tried.last().is_some_and(|it| !may_work(it));
+            is_lost && may_work(&choice.node)
         }
         Ok(_) => true,
         Err(NoRoute::Busy) if request.needs_room() => is_elsewhere(
@@ -353,9 +356,9 @@ fn readmitted(health: &Health, pool: &Pool, now: Monotonic) -> Vec<u64> {
         (member.hash, breaker)
     });
     let ejected = ejection::ejected(breakers, now);
-    // A node that fails often may still serve some requests, but one that hangs serves none.
-    let hangs = |member: &Member| health.slot(member.slot).is_some_and(NodeHealth::hangs);
-    let broken = pool.members.iter().filter(|member| member.state == NodeState::Broken && !hangs(member));
+    // A node that fails often may still serve some requests, but one that hangs or fails the edge's own serves none.
+    let may_work = |member: &Member| health.slot(member.slot).is_some_and(NodeHealth::may_work);
+    let broken = pool.members.iter().filter(|member| member.state == NodeState::Broken && may_work(member));
     broken.map(|member| member.hash).filter(|hash| !ejected.contains(hash)).collect()
 }
 
@@ -382,20 +385,8 @@ fn last_resort(
             if reason == Reason::Panic && (member.state == NodeState::Good || tries > 0) {
                 continue;
             }
-            let admits = health.slot(member.slot).is_some_and(|node| node.would_admit(now).is_ok());
-            // The node that is losing a stream looks well until that has failed.
-            let is_losing =
-                request.purpose == Purpose::Resume && member.family != Some(Family::Agents) && tries > 0;
-            let rank = match (member.state, tries) {
-                (NodeState::Recovering, 0) => 0,
-                (NodeState::Broken, 0) if admits => 1,
-                (NodeState::Good, _) if !is_losing => 2,
-                (NodeState::Broken, 0) => 3,
-                (NodeState::Good, _) => 4,
-                (_, 0) => 5,
-                _ => 6,
-            };
-            let order = (rank, tries, view.tries, place, mix(member.hash, random));
+            let Some(node) = health.slot(member.slot) else { continue };
+            let order = (rank(node, tries, request, now), tries, view.tries, place, mix(member.hash, random));
             if best.as_ref().is_none_or(|(least, ..)| order < *least) {
                 best = Some((order, view, member));
             }
@@ -406,6 +397,23 @@ fn last_resort(
     let reason = if member.state == NodeState::Good { Reason::Balanced } else { reason };
     let predicted = predict(&member.load, &view.usual, member.rtt_us, request.prompt_tokens, 0);
     decided(health, view, member, predicted, reason, false, request)
+}
+
+/// Orders the nodes of a last resort, the most promising first. `tries` are the request's attempts at the node.
+fn rank(node: &NodeHealth, tries: usize, request: RouteRequest<'_>, now: Monotonic) -> u8 {
+    // A node looks well until its failures have added up, and so does a server that is just losing the stream.
+    let is_resume_on_server = request.purpose == Purpose::Resume && request.family != Family::Agents;
+    let has_let_down = tries > usize::from(!is_resume_on_server);
+    match (node.state(), tries) {
+        (NodeState::Recovering, 0) => 0,
+        (NodeState::Broken, 0) if node.would_admit(now).is_ok() => 1,
+        (NodeState::Good, _) if !has_let_down => 2,
+        (NodeState::Broken, 0) if node.may_work() => 3,
+        (NodeState::Good, _) => 4,
+        (NodeState::Broken, 0) => 5,
+        (_, 0) => 6,
+        _ => 7,
+    }
 }
 
 /// A node that has only just come back or has failed lately, if the request would not wait too long there. That is

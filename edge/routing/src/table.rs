@@ -85,6 +85,16 @@ pub struct Node {
     pub drained: bool,
     /// A replica of the planner. It gets no request, and counts as no failure, until it has served.
     pub is_planned: bool,
+    pub learned: Option<LearnedSlots>,
+}
+
+/// How many requests a replica runs at once, if the planner has seen that they are fewer than its `slots`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LearnedSlots {
+    pub slots: u32,
+    /// One replica of each pool gets more than its share, until it lets requests wait. Otherwise a number that is too
+    /// low would buy so many replicas that none could ever show more.
+    pub is_pilot: bool,
 }
 
 /// The way to a server through its agent.
@@ -103,7 +113,7 @@ impl ScaledModel {
 
 impl Node {
     pub fn new(zone: ZoneName, kind: NodeKind) -> Self {
-        Self { zone, kind, via: None, drained: false, is_planned: false }
+        Self { zone, kind, via: None, drained: false, is_planned: false, learned: None }
     }
 }
 

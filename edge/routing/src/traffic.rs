@@ -40,7 +40,8 @@ pub enum Drawn {
     Rollout {
         region: RegionName,
         percent: u8,
-        is_new: bool,
+        /// From 0 to 99. The conversation gets the new version if this is below `percent`.
+        rank: u8,
     },
 }
 
@@ -53,8 +54,12 @@ impl Traffic {
     }
 
     pub fn draw(&self, health: &mut Health, request: Drawer<'_>, now: Monotonic) -> Drawn {
-        if let Some(drawn) = self.split.as_ref().and_then(|split| by_split(split, request)) {
-            return drawn;
+        match self.split.as_ref().and_then(|split| by_split(split, request)) {
+            Some(Drawn::Share(version)) if health.is_failing(version, request.regions, now) => {
+                return Drawn::Deployed;
+            }
+            Some(drawn) => return drawn,
+            None => {}
         }
         let Some(rollout) = &self.rollout else { return Drawn::Deployed };
         let Some(region) = home(health, rollout, request, now) else { return Drawn::Deployed };
@@ -62,8 +67,8 @@ impl Traffic {
             0 => Drawn::Deployed,
             // Each rollout begins with other conversations.
             percent => {
-                let is_new = percentile(request.conversation, rollout.started_unix_ms.0) < percent;
-                Drawn::Rollout { region, percent, is_new }
+                let rank = percentile(request.conversation, rollout.started_unix_ms.0);
+                Drawn::Rollout { region, percent, rank }
             }
         }
     }
@@ -158,7 +163,7 @@ mod tests {
         let is_new = |conversation: &u64| {
             let (conversation, regions) = (*conversation, regions.as_ref().map(|it| &it[..]));
             let request = Drawer { tenant: &tenant, conversation, regions, here: &here };
-            matches!(table.traffic["m"].draw(&mut health, request, now), Drawn::Rollout { is_new: true, .. })
+            matches!(table.traffic["m"].draw(&mut health, request, now), Drawn::Rollout { rank, percent, .. } if rank < percent)
         };
         (0..10_000).filter(is_new).collect()
     }

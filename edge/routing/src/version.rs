@@ -8,7 +8,7 @@ use crate::health::Health;
 use crate::table::{Model, RoutingTable};
 use types::{ModelVersion, Monotonic, RegionName};
 
-/// The new version as soon as at least as many nodes serve it as serve the previous one. Only nodes in regions that
+/// The new version as soon as at least as many nodes are proven to serve it as the previous one. Only nodes in regions that
 /// the tenant may use count.
 pub fn version(
     health: &mut Health,
@@ -22,10 +22,12 @@ pub fn version(
         let there = health.index.regions.iter().zip(health.index.pools(version));
         let allowed =
             there.filter(|(region, _)| regions.is_none_or(|regions| regions.contains(&region.name)));
-        allowed.map(|(_, pool)| pool.sums.ready).sum::<u64>()
+        allowed
+            .fold((0, 0), |(proven, ready), (_, pool)| (proven + pool.sums.proven, ready + pool.sums.ready))
     };
     let (old, new) = (serving(former), serving(model.version));
-    if old > new && (new == 0 || !model.is_former_kept) { former } else { model.version }
+    let stays = if new.0 == 0 { old.1 > 0 } else { old.0 > new.0 && !model.is_former_kept };
+    if stays { former } else { model.version }
 }
 
 impl RoutingTable {

@@ -16,8 +16,8 @@ use openai::ErrorObject;
 use rollout::tally::Draw;
 use routing::traffic::{Drawer, Drawn};
 use routing::{NoRoute, RoutingTable};
-use types::ModelName;
 use types::evidence::Arm;
+use types::{ModelName, ModelVersion};
 
 impl Plan {
     /// Draws the version of `admitted`, which has the deployed one so far.
@@ -38,13 +38,19 @@ impl Plan {
                 regions: regions.as_deref(),
                 here: &edge.region,
             };
-            let drawn = traffic.draw(&mut edge.health(), request, edge.clock.now());
-            (admitted.version, self.stand_in) = match (drawn, &traffic.rollout) {
+            let now = edge.clock.now();
+            let drawn = traffic.draw(&mut edge.health(), request, now);
+            let is_barred = |rollout| self.is_for_vectors && !edge.tally.lock().may_mix_vectors(rollout);
+            let rollout = traffic.rollout.as_ref().filter(|rollout| !is_barred(rollout));
+            (admitted.version, self.stand_in) = match (drawn, rollout) {
                 (Drawn::Pinned(version), _) => (version, None),
                 (Drawn::Share(version), _) if version != deployed => (version, Some(deployed)),
-                (Drawn::Rollout { region, percent, is_new }, Some(rollout)) => {
-                    let arm = if is_new { Arm::New } else { Arm::Old };
-                    self.trial = Some((rollout.clone(), Draw { region, percent, arm, conversation }));
+                (Drawn::Rollout { region, percent, rank }, Some(rollout)) => {
+                    let arm = if rank < percent { Arm::New } else { Arm::Old };
+                    let planned = Draw { region, percent, arm, conversation, is_trial: false };
+                    let draw = edge.tally.lock().draw(rollout, planned, now, fastrand::u64(..));
+                    let is_new = draw.as_ref().is_some_and(|draw| draw.arm == Arm::New);
+                    self.trial = draw.map(|draw| (rollout.clone(), draw));
                     if is_new { (rollout.to, Some(deployed)) } else { (deployed, Some(rollout.to)) }
                 }
                 _ => (deployed, None),
@@ -69,6 +75,13 @@ impl Plan {
     }
 }
 
+/// While a deployment changes its version without a rollout: the one that the request has not got, if that serves.
+pub(crate) fn other_version(edge: &Edge, table: &RoutingTable, admitted: &Admitted) -> Option<ModelVersion> {
+    let model = table.models.get(&admitted.model)?;
+    let other = [model.former?, model.version].into_iter().find(|version| *version != admitted.version)?;
+    edge.health().is_served(other, None, edge.clock.now()).then_some(other)
+}
+
 /// Turns the request to its next alternative after `stop`, or returns that.
 pub(crate) async fn change(
     edge: &Edge,
@@ -88,7 +101,8 @@ pub(crate) async fn change(
         Stop::ClientGone => return Err(stop),
     };
     let (stand_in, was_tentative) = (plan.stand_in.take(), std::mem::take(&mut plan.is_tentative));
-    if let Some(version) = stand_in.filter(|_| lacks_capacity || was_tentative) {
+    let is_fatal = matches!(stop, Stop::Refused(Refusal::CrashesEngines));
+    if let Some(version) = stand_in.filter(|_| lacks_capacity || was_tentative && !is_fatal) {
         // The new version stands in only if it can right now; the old one may just need a moment.
         (plan.trial, plan.is_tentative) = (None, !was_tentative);
         (admitted.version, admitted.price) = (version, table.prices.get(&version).copied());

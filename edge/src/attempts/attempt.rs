@@ -10,6 +10,7 @@ use crate::attempts::lease::Lease;
 use crate::attempts::resume::Interrupted;
 use crate::decision_log::{Decision, Event};
 use crate::edge::PAUSE_MAX;
+use crate::losses::Sign;
 use crate::network::upstream::{Upstream, UpstreamError, retry_after};
 use crate::outcome::NotResumable;
 use crate::response::progress::{Exactness, Origin};
@@ -83,6 +84,8 @@ pub(crate) struct NodeFailed {
     is_reported: bool,
     /// The server has answered with an error that is not about its load.
     pub(crate) is_rejected: bool,
+    /// What suggests that the engine has crashed.
+    sign: Option<Sign>,
     /// Its time was over.
     is_late: bool,
     pub(crate) replica: Option<ReplicaId>,
@@ -244,6 +247,10 @@ impl<'a> Attempt<'a> {
                     edge.health().pause_requested(&self.lease.node, pause, now);
                 }
                 let node = Some(self.lease.node.clone());
+                failed.sign.into_iter().for_each(|sign| self.lease.lost(sign, false));
+                if failed.is_rejected {
+                    self.lease.doubt(false);
+                }
                 failed.end().into_iter().for_each(|end| self.lease.judge(end));
                 self.lease.end(failed.outcome);
                 Err(Failed::node(NodeFailed { node, ..*failed }))
@@ -426,6 +433,7 @@ impl NodeFailed {
             is_gone: stage == Stage::NotReached,
             is_reported: false,
             is_rejected: false,
+            sign: None,
             is_late: false,
             replica: None,
             outcome,
@@ -440,7 +448,12 @@ impl NodeFailed {
     /// A stream that broke after its head.
     pub(crate) fn broken(error: &StreamError, replica: Option<ReplicaId>) -> Self {
         let is_reported = error.end() == Some(End::Failed);
-        Self { replica, is_reported, ..Self::new(error.to_string(), Stage::Head, error.outcome()) }
+        Self {
+            replica,
+            is_reported,
+            sign: error.sign(),
+            ..Self::new(error.to_string(), Stage::Head, error.outcome())
+        }
     }
 
     /// A node that stopped answering probes. If a replica began to answer, the node has worked on the request.
@@ -511,7 +524,12 @@ impl From<UpstreamError> for Failed {
             _ => Outcome::Failed,
         };
         let is_late = matches!(error, UpstreamError::Stalled(_));
-        Self::node(NodeFailed { is_late, ..NodeFailed::new(types::error::chain(&error), stage, outcome) })
+        let sign = Sign::from_upstream(&error);
+        Self::node(NodeFailed {
+            is_late,
+            sign,
+            ..NodeFailed::new(types::error::chain(&error), stage, outcome)
+        })
     }
 }
 

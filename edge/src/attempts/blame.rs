@@ -17,7 +17,7 @@ use routing::Node;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use types::NodeKey;
+use types::{NodeKey, TenantName};
 
 /// The errors of one request that are not settled. Attempts bound their number.
 #[derive(Default)]
@@ -28,6 +28,7 @@ pub(crate) struct Suspect {
     node: Node,
     server: Arc<Server>,
     pub(crate) error: Box<ServerError>,
+    tenant: TenantName,
     at: Instant,
 }
 
@@ -46,6 +47,7 @@ impl Suspect {
             node: lease.entry.clone(),
             server,
             error: error.clone().into(),
+            tenant: lease.admitted.tenant.clone(),
             at,
         })
     }
@@ -98,7 +100,9 @@ impl Suspect {
 
     fn blame(&self, edge: &Edge) {
         self.server.note_error(self.error.status, &self.error.body);
-        edge.health().failed_earlier(&self.key, edge.clock.now());
+        let (mut health, now) = (edge.health(), edge.clock.now());
+        health.failed_earlier(&self.key, now);
+        health.doubt(&self.key, Some(&self.tenant), now);
     }
 }
 

@@ -2,11 +2,13 @@
 //! account.
 
 use crate::Edge;
+use crate::admitted::Admitted;
 use crate::attempts::observed::Observed;
+use crate::losses::{Loss, Sign};
 use crate::network::upstream::Upstream;
 use crate::servers::Server;
 use rollout::tally::End;
-use routing::{Choice, InFlight, Node, Outcome, Yields};
+use routing::{Choice, InFlight, Node, Outcome, Place, Yields};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
@@ -15,6 +17,7 @@ use types::{LoadFrame, ModelVersion, NodeKey, Priority};
 /// Dropping it returns the lease, so that no way in which a request ends can leak one.
 pub(crate) struct Lease<'a> {
     pub(crate) edge: &'a Edge,
+    pub(super) admitted: &'a Admitted,
     pub(crate) node: NodeKey,
     /// The node when it was chosen. The routing table may have lost it since.
     pub(super) entry: Node,
@@ -36,7 +39,13 @@ pub(crate) struct Lease<'a> {
 
 impl<'a> Lease<'a> {
     /// Takes a lease on the chosen node, under the same lock as the choice, so that the next choice counts it.
-    pub(super) fn take(edge: &'a Edge, health: &mut routing::Health, choice: &Choice, entry: Node) -> Self {
+    pub(super) fn take(
+        edge: &'a Edge,
+        admitted: &'a Admitted,
+        health: &mut routing::Health,
+        choice: &Choice,
+        entry: Node,
+    ) -> Self {
         let (node, version) = (choice.node.clone(), choice.cost.version);
         let now = edge.clock.now();
         let held = health.begin(&node, choice.cost, now);
@@ -47,6 +56,7 @@ impl<'a> Lease<'a> {
         let (sent, held) = (Instant::now(), Some(held));
         Self {
             edge,
+            admitted,
             node,
             entry,
             server,
@@ -117,6 +127,48 @@ impl<'a> Lease<'a> {
         }
     }
 
+    /// Records that the node has completed a response, which shows that it works.
+    pub(crate) fn completed(&mut self, path: &str) {
+        self.held.iter_mut().for_each(InFlight::complete);
+        // A golden prompt is a chat, whatever the model is for.
+        self.server.iter().filter(|_| !self.admitted.is_own).for_each(|server| server.note_use(path));
+    }
+
+    /// Records that the attempt has failed as it would if its engine had crashed.
+    pub(crate) fn lost(&self, sign: Sign, had_begun: bool) {
+        let Some(server) = self.server.clone().filter(|_| self.entry.via.is_some() || sign == Sign::Said)
+        else {
+            return;
+        };
+        // One that was broken before says the same to every request.
+        if !self.edge.health().node(&self.node).is_some_and(|node| node.proof.is_failing()) {
+            let (key, node, sent, at) = (self.node.clone(), self.entry.clone(), self.sent, Instant::now());
+            self.admitted.losses.all().push(Loss {
+                key,
+                node,
+                server,
+                sent,
+                at,
+                had_begun,
+                sign,
+                is_crash: false,
+            });
+        }
+    }
+
+    /// Has the edge test the server, because it has failed or rejected a request.
+    pub(crate) fn doubt(&self, is_its_fault: bool) {
+        if self.server.is_some() {
+            let blamed = is_its_fault.then_some(&self.admitted.tenant);
+            self.edge.health().doubt(&self.node, blamed, self.edge.clock.now());
+        }
+    }
+
+    /// Its place in the order of the requests at a replica of the planner.
+    pub(super) fn place(&self) -> Option<Place> {
+        self.held.as_ref()?.place()
+    }
+
     /// Returns the lease after a complete response. Records the load that the node reported last, and keeps the
     /// connection for other requests.
     pub(crate) fn served(mut self, upstream: Upstream, load: Option<LoadFrame>) {
@@ -166,6 +218,9 @@ impl<'a> Lease<'a> {
             observed.report(self.edge, &self.node);
         }
         if let Some(held) = self.held.take() {
+            if outcome == Outcome::Failed {
+                self.doubt(true);
+            }
             let now = self.edge.clock.now();
             self.edge.health().end(&self.node, held, outcome, now);
             if self.server.is_some() {

@@ -3,7 +3,7 @@
 use crate::Edge;
 use crate::admitted::Admitted;
 use crate::response::progress::{Progress, data_of};
-use rollout::tally::{Attempt, Draw, End};
+use rollout::tally::{Attempt, Draw, End, Output};
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,12 +55,16 @@ impl Observed {
         if self.attempt.is_whole {
             (self.attempt.tokens, self.attempt.longest_gap) = (delivered.completion_tokens, None);
         }
+        let has_run_out = progress.has_run_out();
         // Some engines count the token that ends a response.
         let is_below_limit = delivered.completion_tokens.saturating_add(1) < limit;
+        let output =
+            Output { tokens: delivered.completion_tokens, is_at_limit: has_run_out && !is_below_limit };
+        self.attempt.output = Some(output);
         self.attempt.end = Some(match delivered.completion_tokens {
             0 | 1 if is_below_limit => End::Empty,
             2.. if !self.has_content => End::Empty,
-            _ if is_below_limit && !delivered.is_output_estimated && progress.has_run_out() => End::Cut,
+            _ if is_below_limit && !delivered.is_output_estimated && has_run_out => End::Cut,
             _ => End::Good,
         });
     }
@@ -78,7 +82,7 @@ impl Observed {
         };
         let version = if draw.arm == Arm::New { "new" } else { "old" };
         edge.metrics.rollout_attempts.with_label_values(&[rollout.model.as_str(), version, outcome]).inc();
-        edge.tally.lock().attempt(rollout, draw, tenant, node, attempt);
+        edge.tally.lock().attempt(rollout, draw, tenant, node, attempt, edge.clock.now());
     }
 }
 

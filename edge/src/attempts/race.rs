@@ -1,13 +1,29 @@
 //! Runs a second attempt beside one that is late. The first response wins, and the other attempt is dropped.
+//!
+//! An attempt that only waits in the queue of an engine has cost nothing yet, so it moves to a replica with a free slot.
 
 use super::resume::{QueuePlace, Resumed};
 use super::{Answering, Attempt, Attempts, Failed};
 use crate::alarm;
+use crate::decision_log::Event;
 use routing::round::{PaidBy, SECOND_AGAIN_AFTER};
-use routing::{Family, NodeHealth, Turn};
-use std::pin::pin;
+use routing::{Family, NodeHealth, Place, Purpose, Turn};
+use std::pin::{Pin, pin};
 use std::time::{Duration, Instant};
 use types::{NodeKey, Priority};
+
+/// An attempt that begins while another has not.
+enum Second<'a> {
+    Beside(Box<Attempt<'a>>),
+    Instead(Box<Attempt<'a>>),
+}
+
+/// The first attempt, if it is at a server.
+struct AtServer {
+    node: NodeKey,
+    /// `None` unless it may move.
+    place: Option<Place>,
+}
 
 impl<'a> Attempts<'a> {
     /// Makes an attempt, and a second one if the first is late. `resumed` is the response to continue, if there is one.
@@ -41,19 +57,39 @@ impl<'a> Attempts<'a> {
 
     async fn race(
         &mut self,
-        attempt: Box<Attempt<'a>>,
+        mut attempt: Box<Attempt<'a>>,
         late: Option<(Duration, PaidBy)>,
         resumed: Option<&Resumed>,
     ) -> Result<Box<Answering<'a>>, Failed> {
-        let server = attempt.lease.server.is_some().then(|| attempt.lease.node.clone());
-        let is_whole = attempt.is_silent_to_the_end();
-        let mut first = pin!(attempt.open(self.is_elsewhere()));
-        let second = tokio::select! {
-            biased;
-            opened = &mut first => return opened,
-            second = self.second(late, server.as_ref(), is_whole, resumed) => second,
-        };
-        let Some(second) = second else { return first.await };
+        let mut moves = 0;
+        loop {
+            let (place, number) = (attempt.lease.place().filter(|_| moves < MOVES_MAX), attempt.number);
+            let server =
+                attempt.lease.server.is_some().then(|| AtServer { node: attempt.lease.node.clone(), place });
+            let is_whole = attempt.is_silent_to_the_end();
+            let mut first = pin!(attempt.open(self.is_elsewhere()));
+            let second = tokio::select! {
+                biased;
+                opened = &mut first => return opened,
+                second = self.second(late, server.as_ref(), is_whole, resumed) => second,
+            };
+            attempt = match second {
+                None => return first.await,
+                Some(Second::Beside(second)) => return self.first_of(first, second).await,
+                Some(Second::Instead(moved)) => moved,
+            };
+            moves += 1;
+            self.round.forgive();
+            let why = "it waited in the engine's queue, and another replica has a free slot".to_owned();
+            self.decision.add(Event::Failed { attempt: number, why });
+        }
+    }
+
+    async fn first_of(
+        &mut self,
+        mut first: Pin<&mut impl Future<Output = Result<Box<Answering<'a>>, Failed>>>,
+        second: Box<Attempt<'a>>,
+    ) -> Result<Box<Answering<'a>>, Failed> {
         let hedges = &self.edge.metrics.hedges;
         let is_silent = second.is_silent_to_the_end();
         let mut second = Box::pin(second.open(self.is_elsewhere()));
@@ -85,17 +121,21 @@ impl<'a> Attempts<'a> {
     async fn second(
         &mut self,
         mut late: Option<(Duration, PaidBy)>,
-        server: Option<&NodeKey>,
+        server: Option<&AtServer>,
         is_whole: bool,
         resumed: Option<&Resumed>,
-    ) -> Option<Box<Attempt<'a>>> {
+    ) -> Option<Second<'a>> {
         let (edge, began) = (self.edge, Instant::now());
         while late.is_some() || server.is_some() {
             let until_late = late.and_then(|(after, _)| after.checked_sub(began.elapsed()));
             let pause = until_late.filter(|left| server.is_none() || *left < SECOND_AGAIN_AFTER);
             alarm::sleep(pause.unwrap_or(SECOND_AGAIN_AFTER)).await;
+            if let Some(moved) = server.and_then(|server| self.leave_queue(server, resumed)) {
+                return Some(Second::Instead(moved));
+            }
+            late.take_if(|_| self.admitted.losses.forbid_second());
             let trial_time =
-                server.and_then(|node| edge.health().node(node).and_then(NodeHealth::trial_time));
+                server.and_then(|it| edge.health().node(&it.node).and_then(NodeHealth::trial_time));
             let hung = trial_time.map(|after| (after, self.round.rescue_paid_by()));
             let Some((_, paid_by)) =
                 hung.into_iter().chain(late).find(|(after, _)| began.elapsed() >= *after)
@@ -113,12 +153,29 @@ impl<'a> Attempts<'a> {
             let tried = self.round.avoid_in_second_attempt();
             if self.is_elsewhere_than(tried.clone(), self.round.purpose(), self.round.family())() {
                 if self.pay_for_second(paid_by) {
-                    return self.choose(&tried, paid_by.purpose(), resumed).ok();
+                    // Only a retry takes a doubtful node, which is better than one that hangs.
+                    let purpose = if hung.is_some() { self.round.purpose() } else { paid_by.purpose() };
+                    let chosen = self.choose(&tried, paid_by.purpose(), resumed);
+                    return chosen
+                        .or_else(|_| self.choose(&tried, purpose, resumed))
+                        .ok()
+                        .map(Second::Beside);
                 }
                 late = None;
             }
         }
         None
+    }
+
+    /// An attempt at a replica with a free slot, if the first one still waits in its engine's queue.
+    fn leave_queue(
+        &mut self,
+        AtServer { node, place }: &AtServer,
+        resumed: Option<&Resumed>,
+    ) -> Option<Box<Attempt<'a>>> {
+        place.filter(|place| self.edge.health().node(node).is_some_and(|node| node.has_queued(*place)))?;
+        let purpose = if resumed.is_some() { Purpose::Resume } else { Purpose::Hedge };
+        self.choose_instead_of(Some(node), std::slice::from_ref(node), purpose, resumed).ok()
     }
 
     fn pay_for_second(&self, paid_by: PaidBy) -> bool {
@@ -139,3 +196,6 @@ impl<'a> Attempts<'a> {
         }
     }
 }
+
+/// Several edges may see the same free slot.
+const MOVES_MAX: u32 = 3;

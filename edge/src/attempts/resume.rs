@@ -41,6 +41,8 @@ pub(crate) enum Unsaved {
     NotResumable(NotResumable),
     #[error("the response has already been resumed {RESUMES_MAX} times")]
     TooOften,
+    #[error("the request crashes engines")]
+    Fatal,
     #[error("too many streams are being resumed")]
     Budget,
     #[error("no node can resume the response: {0}")]
@@ -127,6 +129,7 @@ impl<'a> Attempts<'a> {
         self.round.start_timer(self.edge.clock.now());
         self.last = None;
         loop {
+            self.check_crashes().await.map_err(|_| Unsaved::Fatal)?;
             let tried = self.round.tried().to_vec();
             let attempt = match self.choose_in_turn(&tried, Purpose::Resume, Some(&resumed)).await {
                 Ok(attempt) => attempt,

@@ -3,6 +3,7 @@
 //! or wakes a model.
 
 mod load;
+mod proof;
 
 use super::{Frames, INTERVAL, RESPONSE_TIMEOUT};
 use crate::Edge;
@@ -12,13 +13,14 @@ use crate::servers::{Fault, Run, Server};
 use bytes::Bytes;
 use routing::{Node, NodeHealth};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use stock::sleep::NO_LOADING;
 use stock::{Listing, SelfTest};
 use tokio::time::sleep;
 use types::error::chain;
+use types::fleet::{Exit, ExitCause};
 use types::intent::Dialect;
-use types::{BaseUrl, Condition, LoadFrame, LoadState, NodeKey};
+use types::{BaseUrl, Condition, LoadFrame, LoadState, NodeKey, header};
 
 /// Asks one server about itself.
 #[derive(Clone, Copy)]
@@ -163,6 +165,19 @@ impl ServerProbe<'_> {
     pub(crate) async fn post(self, path: &'static str, body: String) -> Option<Vec<u8>> {
         let (status, response) = self.fetch(path, Some(body), RESPONSE_TIMEOUT).await.ok()?;
         (status == 200).then(|| response.into())
+    }
+
+    /// When and why its engine has ended lately, the earliest first; `None` if its agent does not tell.
+    pub(crate) async fn exits(self) -> Option<Vec<(Instant, ExitCause)>> {
+        let (_, body) = self.fetch(header::EXITS_PATH, None, RESPONSE_TIMEOUT).await.ok()?;
+        let (exits, now) = (serde_json::from_slice::<Vec<Exit>>(&body).ok()?, Instant::now());
+        let dated = |exit: Exit| Some((now.checked_sub(Duration::from_millis(exit.age_ms))?, exit.cause));
+        Some(exits.into_iter().filter_map(dated).collect())
+    }
+
+    /// Whether it takes no more connections.
+    pub(crate) async fn is_closed(self) -> bool {
+        matches!(self.fetch("/v1/models", None, RESPONSE_TIMEOUT).await, Err(UpstreamError::Connect(_)))
     }
 
     /// Returns status and body. A body that is too long counts as empty.

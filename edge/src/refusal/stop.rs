@@ -17,8 +17,11 @@ pub(crate) enum Stop {
 impl Stop {
     /// Whether engines have rejected the request, so that more of them would not have helped.
     pub(crate) fn is_engines_error(&self) -> bool {
-        use Refusal::{NotServed, UnknownModel};
-        matches!(self, Self::Engine { .. } | Self::Refused(NotServed { .. } | UnknownModel { .. }))
+        use Refusal::{CrashesEngines, NotServed, UnknownModel};
+        matches!(
+            self,
+            Self::Engine { .. } | Self::Refused(CrashesEngines | NotServed { .. } | UnknownModel { .. })
+        )
     }
 }
 

@@ -12,7 +12,7 @@ use crate::attempts::resume::Unsaved;
 use crate::attempts::stall_timeout::StallTimeout;
 use crate::decision_log::{Decision, Event};
 use crate::outcome::NotResumable;
-use crate::refusal;
+use crate::refusal::{self, Refusal};
 use crate::response::progress::Progress;
 use crate::response::stream::StreamError;
 use openai::reply::{Cause, ServerError};
@@ -127,6 +127,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
                 self.count_gap(gap);
                 if let Some(observed) = &mut self.answering.lease.observed {
                     observed.attempt.longest_gap = observed.attempt.longest_gap.max(Some(gap));
+                    observed.attempt.gaps += gap;
                 }
                 self.take_over()
             }
@@ -137,6 +138,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
             Next::Broke(broke) => {
                 if let StreamError::Server(error) = &broke {
                     self.answering.lease.judge(End::Failed);
+                    self.answering.lease.doubt(false);
                     self.attempts.suspect(&mut self.answering.lease, error);
                 }
                 broken(self.attempts.decision, &mut self.answering.lease, &self.progress, &broke);
@@ -177,6 +179,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
     pub(crate) fn served(self) -> Progress {
         let Answering { mut lease, stream, .. } = *self.answering;
         lease.observed.iter_mut().for_each(|observed| observed.completed(&self.progress));
+        lease.completed(self.attempts.admitted.endpoint.path());
         if stream.is_done() {
             let load = stream.last_load();
             lease.served(stream.into_upstream(), load);
@@ -348,6 +351,7 @@ fn broken(decision: &Decision, lease: &mut Lease<'_>, progress: &Progress, broke
     if broke.outcome() == Outcome::Failed {
         lease.count_failure();
     }
+    broke.sign().into_iter().for_each(|sign| lease.lost(sign, true));
     broke.end().into_iter().for_each(|end| lease.judge(end));
     lease.give_back(broke.outcome());
 }
@@ -369,7 +373,7 @@ impl Lost {
         match self {
             Self::Unsaved { unsaved, .. } => match unsaved {
                 Unsaved::NotResumable(_) | Unsaved::Failed { .. } => true,
-                Unsaved::TooOften | Unsaved::Budget | Unsaved::NoRoute(_) => false,
+                Unsaved::TooOften | Unsaved::Fatal | Unsaved::Budget | Unsaved::NoRoute(_) => false,
             },
             Self::Unfit(_) => true,
             Self::Rejected(_) | Self::Stalled => false,
@@ -381,6 +385,7 @@ impl Lost {
         let mut error = cut_off();
         match self {
             Self::Rejected(rejection) => return refusal::in_band(&refusal::request_error_body(rejection)),
+            Self::Unsaved { unsaved: Unsaved::Fatal, .. } => error = Refusal::CrashesEngines.to_client().1,
             Self::Unsaved { broke: StreamError::Server(said), .. } => {
                 error.message.extend(said.reason().map(|reason| format!(": {reason}")));
             }

@@ -113,6 +113,7 @@ pub(crate) async fn relay_pass_through(
     }
     if !is_refusal {
         record.delivered(delivered(&meter), Ended::Complete);
+        lease.completed(request.path);
     }
     lease.judge(match is_refusal {
         true => End::Rejected,

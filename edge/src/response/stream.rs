@@ -2,6 +2,7 @@
 //! the response. The annotations are checked and removed here. Servers without an agent send a plain stream or a whole
 //! response.
 
+use crate::losses::Sign;
 use crate::network::upstream::{Upstream, UpstreamError};
 use crate::servers::{Pausing, Server};
 use memchr::memmem::Finder;
@@ -103,6 +104,16 @@ impl StreamError {
             Self::Reported(failure) if !failure.is_fault() => None,
             Self::Upstream(_) | Self::Reported(_) => Some(End::Lost),
             _ => Some(End::Failed),
+        }
+    }
+
+    /// What suggests that the engine has crashed.
+    pub(crate) fn sign(&self) -> Option<Sign> {
+        match self {
+            Self::Upstream(error) => Sign::from_upstream(error),
+            Self::Server(error) => Sign::from_server(error),
+            Self::Incomplete(_) => Some(Sign::Broke),
+            _ => None,
         }
     }
 

@@ -22,6 +22,12 @@ pub fn from_error(status: u16, body: &[u8]) -> Option<Condition> {
     })
 }
 
+/// Whether an error says that the engine has died. vLLM tells its clients so, some seconds before it exits.
+pub fn tells_of_death(body: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(&body[..body.len().min(READ_BYTES_MAX)]).to_lowercase();
+    ["enginecore encountered", "enginedeaderror", "engine is dead"].iter().any(|words| text.contains(words))
+}
+
 /// Whether a key is valid, and only may not make this call. OpenAI's keys can be restricted to chats.
 pub fn lacks_permission(body: &[u8]) -> bool {
     openai::ErrorObject::from_engine(body).message.contains("Missing scopes")

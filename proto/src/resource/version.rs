@@ -6,7 +6,8 @@ use crate::v1;
 use std::fmt::Display;
 use std::str::FromStr;
 use types::intent::{
-    Finding, Golden, Milestone, ModelFile, Rollout, RolloutSettings, Share, Split, Version, VersionEngine,
+    Evaluation, Finding, Golden, Milestone, ModelFile, Rollout, RolloutSettings, Share, Split, Version,
+    VersionEngine,
 };
 use types::{PerMillion, Price, UnixMs};
 
@@ -117,6 +118,7 @@ impl From<&Rollout> for v1::Rollout {
             stage,
             percents,
             settings,
+            evaluation,
             timeline,
             evidence,
         } = rollout.clone();
@@ -127,6 +129,7 @@ impl From<&Rollout> for v1::Rollout {
             tolerance_per_million,
             slowdown_percent,
             golden,
+            mix_vectors,
         } = settings;
         let milestone = |Milestone { unix_ms, text }| v1::Milestone { unix_ms: unix_ms.0, text };
         let finding = |Finding { measure, new_bad, new_attempts, old_bad, old_attempts, verdict }| {
@@ -147,6 +150,13 @@ impl From<&Rollout> for v1::Rollout {
             tolerance_per_million,
             slowdown_percent,
             golden: golden.into_iter().map(|it| v1::Alias { from: it.prompt, to: it.expect }).collect(),
+            mix_vectors,
+            evaluation: evaluation.map(|Evaluation { file, cases, edge }| v1::Evaluation {
+                digest: file.digest.to_string(),
+                bytes: file.bytes,
+                cases,
+                edge: edge.map(|edge| edge.to_string()),
+            }),
             timeline: timeline.into_iter().map(milestone).collect(),
             evidence: evidence.into_iter().map(finding).collect(),
         }
@@ -177,11 +187,20 @@ impl TryFrom<v1::Rollout> for Rollout {
                 tolerance_per_million: wire.tolerance_per_million,
                 slowdown_percent: wire.slowdown_percent,
                 golden: wire.golden.into_iter().map(|it| Golden { prompt: it.from, expect: it.to }).collect(),
+                mix_vectors: wire.mix_vectors,
             },
+            evaluation: wire.evaluation.map(evaluation).transpose()?,
             timeline: wire.timeline.into_iter().map(milestone).collect(),
             evidence: wire.evidence.into_iter().map(finding).collect(),
         })
     }
+}
+
+fn evaluation(
+    v1::Evaluation { digest, bytes, cases, edge }: v1::Evaluation,
+) -> Result<Evaluation, BadMessage> {
+    let file = ModelFile { bytes, digest: parse("digest", &digest)? };
+    Ok(Evaluation { file, cases, edge: optional("edge", edge)? })
 }
 
 fn engine(wire: v1::VersionEngine) -> Result<VersionEngine, BadMessage> {

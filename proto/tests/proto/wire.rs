@@ -248,7 +248,7 @@ fn versions_and_their_traffic_round_trip() {
     let engine = json!({"kind": "vllm", "release": "0.12", "args": ["-a"], "env": {"A": "b"}, "gpus": 3, "target": "t"});
     let settings = json!({
         "steps": [4, 5], "step_seconds": 6, "start_seconds": 7, "tolerance_per_million": 8, "slowdown_percent": 9,
-        "golden": [{"prompt": "p", "expect": "e"}],
+        "golden": [{"prompt": "p", "expect": "e"}], "mix_vectors": true,
     });
     let finding = json!({"measure": "m", "new_bad": 10, "new_attempts": 11, "old_bad": 12, "old_attempts": 13, "verdict": "v"});
     for resource in [
@@ -258,7 +258,8 @@ fn versions_and_their_traffic_round_trip() {
         }}),
         json!({"rollout": {
             "model": "m", "from": one, "to": two, "regions": ["r"], "started_unix_ms": 15, "state": "rolled-back", "stage": 16,
-            "percents": {"r": 17}, "settings": settings, "timeline": [{"unix_ms": 18, "text": "t"}], "evidence": [finding],
+            "percents": {"r": 17}, "settings": settings,
+            "evaluation": {"file": {"bytes": 15, "digest": two}, "cases": 16, "edge": "r/e"}, "timeline": [{"unix_ms": 18, "text": "t"}], "evidence": [finding],
         }}),
         json!({"split": {
             "model": "m", "shares": [{"version": one, "percent": 19}], "by_tenant": true,

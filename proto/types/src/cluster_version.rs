@@ -18,6 +18,7 @@ use std::fmt;
 /// | 8 | 48f7a08 | names, files and engines of versions; rollouts, splits and freezes; fallback models |
 /// | 9 | 9dbe3eb | public addresses of hosts, agents that dial out, hosts that move or expire, reusable tokens, endorsements of CAs |
 /// | 10 | 49cf4e8 | domains with their frontends, DNSSEC keys and certificates; the role `dns` |
+/// | 11 | XXXXXXX | evaluations and `mix_vectors` of rollouts |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -53,8 +54,10 @@ impl ClusterVersion {
     pub const RUNS_UNATTENDED: Self = Self(9);
     /// The cluster has a global name.
     pub const SERVES_DNS: Self = Self(10);
+    /// A rollout can compare the quality and the vectors of its versions.
+    pub const EVALUATES: Self = Self(11);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(10);
+    pub const NEWEST: Self = Self(11);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

@@ -21,6 +21,24 @@ pub struct Trial {
     pub percent: u8,
     pub rows: Vec<Row>,
     pub faults: Vec<Fault>,
+    /// The edge keeps conversations away from the new version, because it fails.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_retreated: bool,
+}
+
+/// How far an edge is with the [evaluation](crate::intent::Evaluation) of a rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Evaluated {
+    pub model: ModelName,
+    pub started_unix_ms: UnixMs,
+    /// The cases to which both versions have responded.
+    pub done: u32,
+    pub missed_by_both: u32,
+    pub missed_by_old: u32,
+    /// The lines of the cases that only the new version has missed.
+    pub missed_by_new: Vec<u32>,
+    /// Why it does not get on.
+    pub problem: Option<String>,
 }
 
 /// The attempts that have ended at one node.
@@ -74,6 +92,16 @@ pub enum Measure {
     NoRoom,
     /// It has missed a golden prompt that the other version has not.
     Golden,
+    /// The mean time between two tokens of a stream.
+    TokenTime,
+    /// It has ended at the client's limit.
+    Limit,
+    /// It is ten times as long or as short as the old version's responses.
+    Length,
+    /// A replica has ended by itself. Agents count these.
+    Crashed,
+    /// Its embeddings differ from those of the old version.
+    Vectors,
 }
 
 crate::text_enum! { Measure {
@@ -85,6 +113,11 @@ crate::text_enum! { Measure {
     Gap: "gap",
     NoRoom: "no-room",
     Golden: "golden",
+    TokenTime: "token-time",
+    Limit: "limit",
+    Length: "length",
+    Crashed: "crashed",
+    Vectors: "vectors",
 } }
 
 impl Measure {
@@ -92,7 +125,7 @@ impl Measure {
     /// usual one. It keeps its replicas while it loses traffic, so what it shows is too good.
     pub fn share_under_load(self) -> Option<f64> {
         match self {
-            Self::FirstToken | Self::Gap => Some(0.05),
+            Self::FirstToken | Self::Gap | Self::TokenTime => Some(0.05),
             Self::NoRoom => Some(0.25),
             _ => None,
         }

@@ -4,7 +4,7 @@
 //! The first two travel as JSON. Unknown fields are skipped and missing ones take their default, so that releases can
 //! differ.
 
-use crate::evidence::Batch;
+use crate::evidence::{Batch, Evaluated};
 use crate::{BaseUrl, Engine, ModelName, ModelVersion, NodeKey, NodeName, Priority, RegionName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -111,6 +111,9 @@ pub struct ReplicaReport {
     /// How long its last start took, unless it only woke from sleep.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_ms: Option<u32>,
+    /// How often it has lately ended by itself while it served.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub crashes: u32,
     /// Why it does not serve.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub detail: String,
@@ -160,11 +163,19 @@ pub struct Demand {
     /// Time since then.
     pub uptime_ms: u64,
     pub flows: Vec<Flow>,
-    /// Servers that no agent reports.
+    /// Servers and replicas, and the agents that have requests of this edge.
     pub servers: Vec<ServerView>,
+    /// `servers` lacks those in other regions that are well and unused, because there are too many.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
+    /// The agents that do not respond to its probes. Older edges send none, and report only servers without an agent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unreachable: Option<BTreeSet<NodeKey>>,
     /// Only during rollouts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub evidence: Vec<Batch>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub evaluations: Vec<Evaluated>,
 }
 
 /// The requests for one model that may go to the same regions. Those over a tenant's limits do not count.
@@ -188,7 +199,7 @@ pub struct Flow {
     pub idle_ms: u64,
 }
 
-/// A server without an agent, as one edge sees it.
+/// A node, as one edge sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerView {
     pub node: NodeKey,
@@ -205,6 +216,43 @@ pub struct ServerView {
     /// Why it does not serve, with what to do about it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// `None` for an agent, and from older edges.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<Verdict>,
+}
+
+/// What the requests of one edge have shown about a server. Where edges differ, the greatest counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// It has completed no request since it started.
+    Unproven,
+    /// It rejects the edge's key. That may be this edge's fault.
+    Denied,
+    /// It has completed a request, and nothing speaks against it.
+    Proven,
+    /// It fails the edge's own requests, or those of several tenants.
+    Failing,
+    /// It has completed a client's request in the last seconds.
+    Serving,
+}
+
+/// An engine's end, as its agent tells an edge that has lost a request there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exit {
+    pub age_ms: u64,
+    pub cause: ExitCause,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ExitCause {
+    Crashed,
+    /// By its agent, an operator or the kernel.
+    Killed,
+    /// vLLM exits with 0 both after a fatal error and when it is asked to.
+    #[serde(other)]
+    Unknown,
 }
 
 /// The response of an agent to an edge that wakes a replica.
@@ -245,4 +293,18 @@ pub struct Unit {
     pub url: Option<BaseUrl>,
     /// Why it does not start, such as `Insufficient nvidia.com/gpu` or `CrashLoopBackOff`.
     pub problem: Option<String>,
+}
+
+impl Verdict {
+    pub fn is_good(self) -> bool {
+        matches!(self, Self::Proven | Self::Serving)
+    }
+
+    pub fn is_bad(self) -> bool {
+        matches!(self, Self::Denied | Self::Failing)
+    }
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }

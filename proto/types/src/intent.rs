@@ -54,7 +54,7 @@ pub use resource::{Drain, Freeze, Key, Model, Policy, Region, Resource, Resume, 
 pub use resource_id::{BadResourceId, DrainScope, Kind, NodeKey, PoolKey, ResourceId};
 pub use restore::Restore;
 pub use revision::{Incarnation, Position, Revision};
-pub use rollout::{Finding, Golden, Milestone, Rollout, RolloutSettings, RolloutState};
+pub use rollout::{Evaluation, Finding, Golden, Milestone, Rollout, RolloutSettings, RolloutState};
 pub use scaler::Scaler;
 pub use scaling::{Fixed, Scaling, Weights};
 pub use split::{Share, Split, Traffic};

@@ -24,6 +24,9 @@ pub(crate) async fn pass_on(node: &Node, request: Request<Incoming>) -> Response
     let target = request.uri().path().strip_prefix(header::SERVERS_PATH).unwrap_or_default().to_owned();
     let (name, path) = target.split_at(target.find('/').unwrap_or(target.len()));
     let mut response = match node.servers.get(name) {
+        _ if path == header::EXITS_PATH => {
+            text(StatusCode::OK, &proto::json::text(&node.servers.exits.list(name)))
+        }
         _ if !is_allowed(request.method(), path) => {
             text(StatusCode::NOT_FOUND, "agents do not pass this path on")
         }

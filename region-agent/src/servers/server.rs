@@ -1,5 +1,6 @@
 //! The state of each hosted server: written by its supervisor, read by requests and by operators.
 
+use super::exits::Exits;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -11,7 +12,10 @@ use types::fleet::Occupancy;
 use types::{Condition, NodeName};
 
 #[derive(Default)]
-pub(crate) struct Servers(Mutex<BTreeMap<NodeName, Arc<Server>>>);
+pub(crate) struct Servers {
+    running: Mutex<BTreeMap<NodeName, Arc<Server>>>,
+    pub(crate) exits: Exits,
+}
 
 pub(crate) struct Server {
     pub(crate) name: NodeName,
@@ -70,16 +74,16 @@ impl Servers {
         };
         let server =
             Arc::new(Server { name: name.clone(), in_flight: TaskTracker::new(), state: Mutex::new(state) });
-        self.0.lock().insert(name.clone(), server.clone());
+        self.running.lock().insert(name.clone(), server.clone());
         server
     }
 
     pub(crate) fn remove(&self, name: &NodeName) {
-        self.0.lock().remove(name);
+        self.running.lock().remove(name);
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<Server>> {
-        self.0.lock().get(name).cloned()
+        self.running.lock().get(name).cloned()
     }
 
     pub(crate) fn pages(&self) -> Vec<ServerPage> {
@@ -88,7 +92,7 @@ impl Servers {
             state: server.state().clone(),
             running: server.in_flight.len(),
         };
-        self.0.lock().values().map(page).collect()
+        self.running.lock().values().map(page).collect()
     }
 }
 

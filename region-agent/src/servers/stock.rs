@@ -154,6 +154,9 @@ impl Kind for StockEngine {
             Change::Draining | Change::ProbeAnswered => {}
             Change::Killed(reason) => self.stopped(&self.describe(reason)),
             Change::Exited { status, has_crashed } => {
+                if matches!(self.server.state().condition, Condition::Serving | Condition::Draining) {
+                    self.host.node.servers.exits.add(&self.server.name, has_crashed.then_some(status));
+                }
                 if has_crashed {
                     self.stopped(&format!("exited with {status}"));
                 }

@@ -125,7 +125,7 @@ fn scaled(plans: &[ModelPlan]) -> Option<String> {
         let sum = |of: fn(&RegionPlan) -> u32| plan.regions.iter().map(of).sum::<u32>().to_string();
         let problem = plan.regions.iter().flat_map(|region| &region.problems).next();
         let why = printable(problem.or(plan.limit.as_ref()).unwrap_or(&plan.reason));
-        let version = plan.version.map(|version| format!(" {}", version.short())).unwrap_or_default();
+        let version = plan.label().map(|label| format!(" {label}")).unwrap_or_default();
         [
             format!("{}{version}", plan.model),
             plan.wanted.to_string(),

@@ -1,15 +1,21 @@
 //! Looks up what agents and edges say about one replica or server.
 
 use crate::facts::{Facts, Model, Server};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
-use types::fleet::{Occupancy, Phase, ReplicaReport};
+use types::fleet::{Inventory, Occupancy, Phase, ReplicaReport, Verdict};
 use types::intent::{Pool, Replica};
 use types::{ModelName, ModelVersion, NodeKey, NodeName, RegionName};
 
 pub(crate) struct Reports<'a> {
     pub(super) facts: Facts<'a>,
     are_edges_complete: bool,
+    /// Some edge reports every replica that it knows.
+    are_all_judged: bool,
+    /// The edges together report all requests that are at the engines.
+    are_all_counted: bool,
+    unreachable: &'a BTreeSet<NodeKey>,
     by_edges: BTreeMap<&'a NodeKey, EdgeViews<'a>>,
     per_node: BTreeMap<(&'a ModelName, &'a RegionName), Vec<OfVersion>>,
 }
@@ -24,14 +30,21 @@ pub(super) struct Sighting {
     pub(super) has_faulty_gpu: bool,
     pub(super) waits_for_gpus: bool,
     pub(super) is_woken: bool,
-    /// Whether a server without an agent is down, also while it drains.
+    /// It responds to no edge, also while it drains.
     pub(super) is_down: bool,
     /// Its node is drained, or its agent is stopping.
     pub(super) is_displaced: bool,
     pub(super) start: Option<Duration>,
+    pub(super) crashes: u32,
+    /// What edges have found, and why; `None` if they do not tell.
+    pub(super) verdict: Option<Verdict>,
+    pub(super) problem: Option<String>,
+    pub(super) is_failing: bool,
+    /// The most requests that can be there, by what edges have sent.
+    pub(super) requests_max: Option<u32>,
 }
 
-/// A server without an agent, as all edges together see it.
+/// A node, as all edges together see it.
 #[derive(Debug, Clone, Copy, Default)]
 struct EdgeViews<'a> {
     is_serving: bool,
@@ -41,10 +54,34 @@ struct EdgeViews<'a> {
     in_flight: u32,
     queued: u32,
     problem: Option<&'a str>,
+    verdict: Option<Verdict>,
+}
+
+/// The agents that report, but respond to no edge.
+pub(crate) fn unreachable(facts: &Facts<'_>) -> BTreeSet<NodeKey> {
+    let lists = facts.edges.values().map(|edge| edge.unreachable.as_ref());
+    let is_named_by_all =
+        |agent: &&NodeKey| lists.clone().all(|list| list.is_some_and(|it| it.contains(*agent)));
+    let candidates = lists.clone().next().flatten().into_iter().flatten();
+    candidates.filter(is_named_by_all).filter(|agent| facts.nodes.contains_key(*agent)).cloned().collect()
+}
+
+/// They are of no more use than agents that are silent, so the planner treats them alike.
+pub(crate) fn without(facts: &Facts<'_>, agents: &BTreeSet<NodeKey>) -> BTreeMap<NodeKey, Arc<Inventory>> {
+    facts
+        .nodes
+        .iter()
+        .filter(|(key, _)| !agents.contains(*key))
+        .map(|(key, it)| (key.clone(), it.clone()))
+        .collect()
 }
 
 impl<'a> Reports<'a> {
-    pub(crate) fn new(facts: &Facts<'a>, are_edges_complete: bool) -> Self {
+    pub(crate) fn new(
+        facts: &Facts<'a>,
+        unreachable: &'a BTreeSet<NodeKey>,
+        are_edges_complete: bool,
+    ) -> Self {
         let mut by_edges: BTreeMap<_, EdgeViews<'_>> = BTreeMap::new();
         for view in facts.edges.values().flat_map(|edge| &edge.servers) {
             let all = by_edges.entry(&view.node).or_default();
@@ -53,6 +90,7 @@ impl<'a> Reports<'a> {
             all.gets_requests |= !view.is_drained;
             all.in_flight = all.in_flight.saturating_add(view.in_flight).min(REQUESTS_MAX);
             all.problem = all.problem.or(view.problem.as_deref());
+            all.verdict = all.verdict.max(view.verdict);
             all.queued = all.queued.max(view.queued.unwrap_or(0));
         }
         let mut per_node: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -64,7 +102,23 @@ impl<'a> Reports<'a> {
                 per_node.entry((model, &node.region)).or_default().push((report.version, seen));
             }
         }
-        Self { facts: *facts, are_edges_complete, by_edges, per_node }
+        let are_all_judged = facts.edges.values().any(|edge| edge.unreachable.is_some() && !edge.is_partial);
+        let are_all_counted =
+            are_edges_complete && facts.edges.values().all(|edge| edge.unreachable.is_some());
+        Self {
+            facts: *facts,
+            are_edges_complete,
+            are_all_judged,
+            are_all_counted,
+            unreachable,
+            by_edges,
+            per_node,
+        }
+    }
+
+    pub(super) fn is_unreachable(&self, pool: &Pool, replica: &Replica) -> bool {
+        !self.unreachable.is_empty()
+            && replica.nodes.iter().any(|node| self.unreachable.contains(&pool.node(node)))
     }
 
     /// The replicas of `replicas_per_node`.
@@ -81,6 +135,10 @@ impl<'a> Reports<'a> {
         };
         seen.is_displaced |=
             server.agent.iter().chain([&server.key]).any(|it| self.facts.intent.is_drained(it));
+        seen = self.with_views(seen, &server.key, None);
+        if seen.phase == Phase::Serving && seen.verdict.is_some_and(Verdict::is_bad) {
+            (seen.phase, seen.detail) = (Phase::Starting, seen.problem.take().unwrap_or_default());
+        }
         Some(seen)
     }
 
@@ -88,12 +146,32 @@ impl<'a> Reports<'a> {
         let key = pool.node(&replica.name);
         let needs_gpus = pool.spec(replica).is_some_and(|spec| spec.needs.gpus > 0);
         let process = |node| self.process(&pool.node(node), &key, needs_gpus);
-        match replica.nodes.split_first() {
+        let mut seen = match replica.nodes.split_first() {
             Some((leader, workers)) => workers
                 .iter()
                 .try_fold(process(leader)?, |group, node| Some(group.with_worker(process(node)?, node))),
             None => self.external(model, &key, replica),
+        }?;
+        // Edges reach the built-in engine as its agent.
+        let is_built_in = pool.spec(replica).is_some_and(|spec| spec.engine.kind.stock().is_none());
+        let agent = replica.nodes.first().filter(|_| is_built_in).map(|node| pool.node(node));
+        if self.are_all_judged && !is_built_in {
+            // Edges have not heard of it yet.
+            (seen.verdict, seen.is_down) = (Some(Verdict::Unproven), true);
         }
+        Some(self.with_views(seen, &key, agent.as_ref()))
+    }
+
+    fn with_views(&self, mut seen: Sighting, server: &NodeKey, agent: Option<&NodeKey>) -> Sighting {
+        let views = self.by_edges.get(agent.unwrap_or(server));
+        let sent = views.map_or(0, |views| views.in_flight);
+        // Edges and agents do not count at the same moment.
+        seen.requests_max = self.are_all_counted.then_some(2 * sent + 2);
+        if let Some(views) = views.filter(|_| agent.is_none()) {
+            seen.is_down = !views.is_serving || views.hangs && seen.phase != Phase::Serving;
+            (seen.verdict, seen.problem) = (views.verdict, views.problem.map(str::to_owned));
+        }
+        seen
     }
 
     /// An agent that does not list an engine has not heard of it yet.
@@ -158,6 +236,7 @@ impl From<&ReplicaReport> for Sighting {
             load: Occupancy { running, queued },
             detail: report.detail.clone(),
             is_woken: report.is_woken,
+            crashes: report.crashes,
             start: report.start_ms.map(|ms| Duration::from_millis(ms.into())),
             ..Self::default()
         }

@@ -20,6 +20,7 @@ pub(crate) struct SiteMemory {
     /// Since when nothing is left to do for a pool without a placement.
     pub(crate) finished_at: Option<Monotonic>,
     pub(crate) setback: Option<Setback>,
+    pub(crate) crashes: u32,
     /// The size of the pool when its GPUs began to fail, and when one last did.
     evictions: Option<(u32, Monotonic)>,
     /// Nodes on which a replica has failed. Others are preferred.
@@ -44,6 +45,10 @@ pub(crate) struct ReplicaMemory {
     state: ReplicaState,
     state_since: Monotonic,
     pub(crate) has_served: bool,
+    /// Since when edges have found that it fails.
+    pub(crate) failing_since: Option<Monotonic>,
+    /// What its agent had counted in the last round.
+    pub(crate) crashes: Option<u32>,
     /// When its scaler was asked for it, if this planner has done that.
     pub(crate) asked_at: Option<Monotonic>,
 }
@@ -119,7 +124,16 @@ impl SiteMemory {
 impl ReplicaMemory {
     pub(crate) fn new(asked_at: Option<Monotonic>, now: Monotonic) -> Self {
         let state = ReplicaState::Active;
-        Self { phase: None, phase_since: now, state, state_since: now, has_served: false, asked_at }
+        Self {
+            phase: None,
+            phase_since: now,
+            state,
+            state_since: now,
+            has_served: false,
+            failing_since: None,
+            crashes: None,
+            asked_at,
+        }
     }
 
     /// Returns true if it has just finished a start.
@@ -134,6 +148,10 @@ impl ReplicaMemory {
         }
         self.has_served |= phase == Some(Phase::Serving);
         was_starting && phase == Some(Phase::Serving)
+    }
+
+    pub(crate) fn is_serving(&self) -> bool {
+        self.phase == Some(Phase::Serving)
     }
 
     pub(crate) fn unchanged_for(&self, now: Monotonic) -> Duration {

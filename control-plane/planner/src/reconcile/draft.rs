@@ -5,6 +5,7 @@ use crate::census::{Health, Member, Site};
 use crate::facts::{Facts, Model};
 use crate::memory::SiteMemory;
 use crate::rates::Rates;
+use crate::rollouts::Orders;
 use crate::tracks::{Track, price_in};
 use types::access::Digest;
 use types::intent::{
@@ -23,6 +24,8 @@ pub(crate) struct Draft<'a> {
     pub(crate) members: Vec<Member>,
     /// The price of a replica, in nanos per hour.
     pub(crate) price: u64,
+    /// The fewest replicas that operators or a rollout want here.
+    pub(super) min: u32,
     /// The most replicas that operators allow here, and that the scaler does.
     pub(crate) max: u32,
     pub(crate) scaler_max: u32,
@@ -85,6 +88,7 @@ impl<'a> Draft<'a> {
             pool,
             members,
             price: model.deployment().and_then(|it| price_in(it, site.region)).unwrap_or_default().0,
+            min: site.placement.filter(|_| max > 0).map_or(0, |placement| placement.min),
             max,
             scaler_max: u32::MAX,
             scaler_min: 0,
@@ -99,6 +103,23 @@ impl<'a> Draft<'a> {
             retired: Vec::new(),
             spec: spec.unwrap_or_default(),
         }
+    }
+
+    pub(super) fn follow(&mut self, orders: &Orders) {
+        if let Some(min) = orders.min.get(self.site.region).filter(|_| self.site.placement.is_some()) {
+            self.min = self.max.min(min.saturating_sub(self.site.unmanaged));
+        }
+        if let Some(max) = orders.max.get(self.site.region) {
+            (self.min, self.max) = (self.min.min(*max), self.max.min(*max));
+            self.barrier.get_or_insert_with(|| "it gives way to the new version".to_owned());
+        }
+    }
+
+    /// Whether only the budget or the GPUs keep it below its minimum.
+    pub(super) fn lacks_room(&self) -> bool {
+        self.capacity() < self.min
+            && self.barrier.is_none()
+            && self.count_of(&[Health::Draining, Health::Gone]) + self.starting() == 0
     }
 
     pub(crate) fn count(&self, matches: impl Fn(&Member) -> bool) -> u32 {

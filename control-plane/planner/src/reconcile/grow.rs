@@ -48,7 +48,7 @@ impl Reconciler<'_, '_> {
             self.drafts[at].obstacle = (missing > 0).then_some(Obstacle::Barrier);
             return Vec::new();
         }
-        let Found { mut places, lack } = self.find_nodes(at, missing);
+        let Found { mut places, lack } = self.find_nodes(at, missing.min(self.drafts[at].starts_max()));
         let draft = &mut self.drafts[at];
         let room = draft.below_max() as usize;
         if room < places.len() {
@@ -116,8 +116,7 @@ impl Reconciler<'_, '_> {
         let (drafts, everywhere) = (&self.drafts, RegionSet::all(self.drafts.len()));
         let lacks = |set: &RegionSet| set.sum(|at| drafts[at].up_to_date()) < set.sum(|at| drafts[at].target);
         let is_out_of_bounds = |draft: &Draft<'_>| {
-            let min = draft.site.placement.map_or(0, |placement| placement.min);
-            draft.up_to_date() < min.min(draft.target) || draft.capacity() > draft.max
+            draft.up_to_date() < draft.min.min(draft.target) || draft.capacity() > draft.max
         };
         self.allocation.sets.iter().chain([&everywhere]).any(lacks) || drafts.iter().any(is_out_of_bounds)
     }

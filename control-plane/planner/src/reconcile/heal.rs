@@ -43,6 +43,45 @@ impl Draft<'_> {
         }
     }
 
+    /// A replica that has never worked is a failed start. The last one stays, so that clients can prove the test wrong.
+    pub(super) fn remove_unproven(&mut self) {
+        for index in self.indexes(|member| member.health == Health::Failing).into_iter().rev() {
+            self.memory.failed_on(&self.members[index].replica.nodes);
+            let is_needed = self.members[index].replica.state == ReplicaState::Active
+                && self.serving() == 0
+                && self.count_of(&[Health::Failing]) == 1;
+            if !self.members[index].has_served && (!is_needed || self.members[index].is_outdated) {
+                self.give_up(index);
+            }
+        }
+    }
+
+    /// The brake: if all fail alike, the cause may be their settings or a false alarm. So replacements come one at a time
+    /// until one works.
+    pub(super) fn starts_max(&self) -> u32 {
+        let fails = self.count(|member| member.health == Health::Failing && !member.is_outdated) > 0;
+        if fails && self.working() == 0 { 1_u32.saturating_sub(self.starting()) } else { u32::MAX }
+    }
+
+    /// Without room for both, failing replicas go before their successors start: one, and then as many as have worked.
+    fn replace_failing_in_place(&mut self) {
+        let changing = self.starting() + self.count_of(&[Health::Draining, Health::Gone]);
+        let most = if self.barrier.is_some() { 0 } else { self.working().max(1).saturating_sub(changing) };
+        let is_due = |it: &Member| it.health == Health::Failing && (it.has_served || it.age >= UNPROVEN_KEPT);
+        for index in self.indexes(is_due).into_iter().rev().take(most as usize) {
+            if self.members[index].has_served {
+                self.drain(index)
+            } else {
+                self.give_up(index)
+            };
+        }
+    }
+
+    /// The replicas that show that the current settings work.
+    fn working(&self) -> u32 {
+        self.count(|member| member.is(ReplicaState::Active, Health::Serving) && !member.is_outdated)
+    }
+
     /// Whether a pod or a server is at fault itself, since it has served or others like it do.
     fn is_odd_one(&self, member: &Member) -> bool {
         member.replica.nodes.is_empty() && !member.is_held_up && (member.has_served || self.serving() > 0)
@@ -120,10 +159,14 @@ impl Reconciler<'_, '_> {
             let is_in_the_way = self.holds_up(at) && self.is_pressing();
             let draft = &mut self.drafts[at];
             draft.write_off_lost(is_met && self.memory.is_complete);
+            if is_in_the_way || draft.no_room.is_some() && self.allocation.shortfall.is_some() {
+                draft.replace_failing_in_place();
+            }
             let is_over_max = draft.staying() > draft.max;
             for index in (0..draft.members.len()).rev() {
                 let is_forced = staying.exceeds(&self.scaling).is_some();
                 let is_removed = match draft.members[index].health {
+                    Health::Failing if is_met || is_forced => draft.drain(index),
                     Health::Stalled if is_met_by_new || is_in_the_way || is_forced => draft.give_up(index),
                     Health::Displaced if is_met || is_in_the_way || is_forced => draft.drain(index),
                     Health::Displaced if draft.members[index].is_outdated => draft.drain(index),
@@ -142,6 +185,8 @@ fn is_given_up(member: &Member) -> bool {
     member.health == Health::Lost && member.age > GIVEN_UP_AFTER
 }
 
+/// Long enough for a client's request that no test resembles, such as a transcription.
+const UNPROVEN_KEPT: Duration = Duration::from_secs(60);
 /// The fault may be that of one node, so the first retry comes soon.
 const FAILED: Backoff = Backoff { first: Duration::from_secs(5), max: Duration::from_secs(600) };
 /// A cloud that has no GPUs now rarely has them a minute later.

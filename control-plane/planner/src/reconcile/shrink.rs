@@ -40,7 +40,7 @@ impl Reconciler<'_, '_> {
     /// How many replicas may go because the demand has fallen. Few do at a time, so that a wrong estimate shows before
     /// much is gone.
     fn allowance(&self, serving: u32) -> u32 {
-        if self.is_held() && (self.scaling.fixed.is_none() || self.model.is_in_rollout) {
+        if self.is_held() && (self.scaling.fixed.is_none() || self.model.rollout.is_some()) {
             return 0;
         }
         if self.scaling.fixed.is_some() || self.drafts.iter().all(|draft| draft.target == 0) {
@@ -120,7 +120,8 @@ impl Draft<'_> {
     /// Whether no replica is about to come or go, and no replacement has failed.
     fn is_settled(&self) -> bool {
         let is_leaving = !self.is_frozen && self.count_of(&[Health::Draining, Health::Gone]) > 0;
-        let has_trouble = self.memory.setback.is_some() || self.count_of(&[Health::Stalled]) > 0;
+        let has_trouble =
+            self.memory.setback.is_some() || self.count_of(&[Health::Stalled, Health::Failing]) > 0;
         self.starting() == 0 && !is_leaving && !(has_trouble && self.outdated() > 0)
     }
 

@@ -101,7 +101,7 @@ impl Reconciler<'_, '_> {
                     .extend(lack.iter().map(|why| format!("its standby could not start: {why}")));
                 lack.is_some()
             }
-            Health::Lost | Health::Displaced | Health::FaultyGpu => false,
+            Health::Lost | Health::Displaced | Health::FaultyGpu | Health::Failing => false,
             _ => true,
         }
     }

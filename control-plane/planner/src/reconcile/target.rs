@@ -142,8 +142,7 @@ impl Reconciler<'_, '_> {
     }
 
     pub(crate) fn idle_time(&self) -> Duration {
-        let configured = self.scaling.idle_seconds.map(|seconds| Duration::from_secs(seconds.into()));
-        configured.unwrap_or(IDLE_MIN.max(IDLE_STARTS * self.memory.sizing.start))
+        self.memory.idle_time(&self.scaling)
     }
 
     /// Without an origin, distance does not count.
@@ -171,7 +170,7 @@ impl Draft<'_> {
         let possible = if self.barrier.is_some() { self.capacity() } else { self.scaler_max };
         Offer {
             price: self.price,
-            min: self.site.placement.filter(|_| self.max > 0).map_or(0, |placement| placement.min),
+            min: self.min,
             max: possible.min(self.max),
             // A standby draws the next replica to its region. An edge may have woken it already.
             current: self.capacity() + self.count(|member| member.is_reserve() && is_ready_to_use(member)),
@@ -189,6 +188,3 @@ fn is_ready_to_use(reserve: &Member) -> bool {
 /// A mean of past requests never quite reaches zero.
 const OCCUPIED_MIN: f64 = 0.01;
 const WAKE_REPORTED_IN: Duration = Duration::from_secs(5);
-const IDLE_MIN: Duration = Duration::from_secs(900);
-/// So at most a tenth of the time is spent on starts.
-const IDLE_STARTS: u32 = 10;

@@ -119,9 +119,46 @@ fn a_lower_budget_takes_the_replicas_of_the_new_version_first() {
     let mut world = world(", budget_per_hour = '12'");
     roll(&mut world, "running", 4);
     world.until(60, |world| serving(world) == [6, 6]);
+    roll(&mut world, "paused", 4);
     world.edit(|it| it.scaling.as_mut().unwrap().budget_per_hour = "7".parse().ok());
     world.always(200, |world| serving(world)[0] == 6);
     assert_eq!(serving(&world), [6, 1]);
+}
+
+#[test]
+fn without_room_for_both_the_old_replicas_give_way_one_by_one_after_the_last_step() {
+    for is_budget in [true, false] {
+        let mut world = world(if is_budget { ", budget_per_hour = '7'" } else { "" });
+        // Each region then has one GPU free, or none.
+        for (region, taken) in [("us", 5), ("eu", 7)].into_iter().filter(|_| !is_budget) {
+            for agent in world.agents_in(region) {
+                let free = agent.inventory.gpus.iter_mut().filter(|gpu| gpu.user.is_none());
+                free.take(taken).for_each(|gpu| gpu.is_foreign = true);
+            }
+        }
+        roll(&mut world, "running", 3);
+        world.always(200, |world| serving(world)[0] == 6);
+        roll(&mut world, "running", 4);
+        world.always(400, |world| serving(world).iter().sum::<u32>() >= 5);
+        assert_eq!(serving(&world)[1], 6, "{}", world.explain());
+        roll(&mut world, "aborted", 4);
+        world.until(60, |world| serving(world) == [6, 0]);
+    }
+}
+
+#[test]
+fn a_rollout_without_traffic_lets_the_new_version_scale_to_zero_until_clients_return() {
+    let mut world = world(", idle_seconds = 600");
+    world.load("us", 1);
+    let from = ModelVersion::for_servers(&"chat".parse().unwrap());
+    let fields = format!("from = '{from}'\nto = '{NEW}'\nstate = 'running'\npercents.us = 5");
+    world.put("rollout", &format!("model = 'chat'\nregions = ['us']\nstarted_unix_ms = 1\n{fields}"));
+    world.run(700);
+    world.load("us", 0);
+    world.always(600, |world| serving(world) == [6, 1]);
+    world.until(400, |world| serving(world) == [6, 0] && world.round.supply.iter().all(|it| it.is_resting));
+    world.load("us", 1);
+    world.until(60, |world| serving(world) == [6, 1]);
 }
 
 #[test]

@@ -57,6 +57,15 @@ fn each_kind_of_regression_is_rolled_back_in_the_first_region() {
     until_rollback("first token 5 times as late", runs, "first tokens", |it| {
         it.versions[1].first_token_ms *= 5.0;
     });
+    until_rollback("each token 4 times as slow", runs, "for each token", |it| it.versions[1].token_ms *= 4.0);
+    until_rollback("the same without streams", runs, "first tokens", |it| {
+        (it.is_streamed, it.versions[0].tokens, it.versions[1].tokens) = (false, 300.0, 300.0);
+        it.versions[1].token_ms *= 4.0;
+    });
+    until_rollback("never stops", runs, "the client's limit", |it| {
+        (it.max_tokens, it.versions[1].tokens) = (120, 1e6)
+    });
+    until_rollback("50 times as long", runs, "far longer", |it| it.versions[1].tokens *= 50.0);
     until_rollback("10 % fail, beside a tenant that always does", runs, "fail", |it| {
         (it.versions[1].bad.0, it.hopeless) = (0.1, 0.3);
     });

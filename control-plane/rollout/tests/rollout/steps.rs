@@ -1,6 +1,8 @@
 //! What moves a rollout on, and what holds it.
 
 use crate::world::World;
+use serde_json::{from_value, json};
+use types::evidence::Evaluated;
 use types::intent::Golden;
 use types::intent::RolloutState::{Paused, Promoted, RolledBack, Running};
 
@@ -125,5 +127,100 @@ fn a_pause_a_freeze_and_a_lost_region_hold_it_but_not_its_rollback() {
             world.rollout.percents.len() > 1 || world.lost != Some("us"),
             "{what}"
         );
+    }
+}
+
+#[test]
+fn a_version_that_says_more_or_less_passes_with_and_without_streams() {
+    for (is_streamed, tokens, max_tokens) in [
+        (true, 170.0, 4_000),
+        (false, 170.0, 4_000),
+        (false, 60.0, 4_000),
+        (false, 8.0, 4_000),
+        (true, 30.0, 10),
+    ] {
+        let mut world = world();
+        (world.is_streamed, world.versions[1].tokens, world.max_tokens) = (is_streamed, tokens, max_tokens);
+        assert_eq!(world.run(600), Promoted, "{tokens}: {} {}", world.waits_for(), world.last_event());
+    }
+}
+
+#[test]
+fn traffic_leaves_a_failing_version_in_seconds_and_returns() {
+    let mut world = world();
+    (world.rollout.settings.steps, world.rollout.settings.step_seconds) = (vec![95], 600);
+    world.run(30);
+    world.versions[1].bad = (1.0, rollout::tally::End::Lost);
+    world.run(1);
+    let before = world.attempts;
+    assert_eq!(world.run(30), Running);
+    assert!(
+        world.attempts - before <= 6 && world.waits_for().contains("only trials"),
+        "{}",
+        world.waits_for()
+    );
+    world.versions[1].bad.0 = 0.0;
+    world.run(30);
+    let before = world.attempts;
+    world.run(10);
+    assert!(world.attempts - before > 400, "{}", world.waits_for());
+    world.versions[1].bad.0 = 1.0;
+    assert_eq!(world.run(400), RolledBack, "the trials are evidence");
+}
+
+#[test]
+fn a_step_does_not_pass_while_the_new_version_keeps_crashing() {
+    let mut world = world();
+    while world.run(30) == Running {
+        world.versions[1].crashes += 1;
+        assert!(world.rollout.stage == 0 && world.second < 600, "{}", world.last_event());
+    }
+    assert!(world.last_event().contains("crash more often"), "{}", world.last_event());
+}
+
+#[test]
+fn a_first_region_without_traffic_lets_the_others_go_first() {
+    let mut world = world();
+    world.load = [0, 0, 50];
+    assert_eq!(world.run(900), Promoted, "{}", world.waits_for());
+    assert_eq!(world.rollout.regions[0].as_str(), "ap");
+}
+
+#[test]
+fn a_step_gets_no_more_traffic_than_there_is_room_for() {
+    let mut world = world();
+    world.room = 3;
+    world.run(900);
+    assert_eq!((percents(&world), world.rollout.step()), (vec![30; 3], None), "{}", world.waits_for());
+    assert_eq!(world.run(1_800), RolledBack, "no old replica gives way in this world");
+}
+
+#[test]
+fn an_evaluation_decides_before_any_traffic() {
+    for (missed_by_new, missed_by_old, missed_by_both, expected) in [
+        (8, 5, 30, "evaluation: passed: of 200 cases"),
+        (16, 4, 30, "misses 16, and only the old version 4; lines 1, 2, 3"),
+        (0, 0, 200, "it misses all 200 cases"),
+    ] {
+        let mut world = world();
+        let file = json!({"bytes": 1, "digest": world.rollout.to});
+        world.rollout.evaluation = from_value(json!({"file": file, "cases": 200})).unwrap();
+        world.run(10);
+        assert_eq!(world.last_event(), "evaluation: edge us/e0 asks both versions");
+        assert!(world.attempts == 0 && world.waits_for().contains("0 of 200"), "{}", world.waits_for());
+        let (model, started_unix_ms) = (world.rollout.model.clone(), world.rollout.started_unix_ms);
+        let missed_by_new = (1..=missed_by_new).collect();
+        world.evaluated = Some(Evaluated {
+            model,
+            started_unix_ms,
+            done: 200,
+            missed_by_both,
+            missed_by_old,
+            missed_by_new,
+            problem: None,
+        });
+        let state = world.run(1);
+        assert!(world.last_event().contains(expected), "{}", world.last_event());
+        assert_eq!(state == Running, expected.contains("passed"));
     }
 }

@@ -2,7 +2,7 @@
 //! draw them.
 
 use fastrand::Rng;
-use rollout::tally::{Attempt, Draw, End, Tally};
+use rollout::tally::{Attempt, Draw, End, Output, Tally};
 use rollout::{Facts, Rollouts, Subject};
 use serde_json::{from_value, json};
 use std::collections::BTreeMap;
@@ -10,10 +10,10 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 use types::admin::rollouts::{Standing, Supply};
-use types::evidence::Arm;
-use types::fleet::Demand;
+use types::evidence::{Arm, Evaluated};
+use types::fleet::{Demand, Flow};
 use types::intent::{Deployment, Operation, Resource, Revision, Rollout, RolloutState, Version};
-use types::{ModelVersion, Monotonic, NodeKey, RegionName, TenantName, UnixMs};
+use types::{ModelVersion, Monotonic, NodeKey, Priority, RegionName, TenantName, UnixMs};
 
 pub const REGIONS: [&str; 3] = ["us", "eu", "ap"];
 
@@ -33,11 +33,17 @@ pub struct World {
     pub mishaps: f64,
     /// The chance that a connection breaks, whatever it leads to.
     pub resets: f64,
+    pub is_streamed: bool,
+    pub max_tokens: u64,
     pub lost: Option<&'static str>,
     /// A region whose edges have died.
     pub dark: Option<&'static str>,
     pub is_frozen: bool,
     pub standing: Option<Standing>,
+    /// The most replicas of the new version that fit into a region.
+    pub room: usize,
+    /// What every edge reports about the evaluation.
+    pub evaluated: Option<Evaluated>,
     /// The attempts of the new version.
     pub attempts: u64,
     voters: [Rollouts; 2],
@@ -54,6 +60,10 @@ pub struct Behaviour {
     /// The chance of this end, instead of a good one.
     pub bad: (f64, End),
     pub first_token_ms: f64,
+    pub token_ms: f64,
+    /// The mean length of a response, unless the client's limit is lower.
+    pub tokens: f64,
+    pub crashes: u32,
     pub misses_golden: bool,
     /// Failed starts; `None` if it starts.
     pub failures: Option<u32>,
@@ -69,6 +79,9 @@ impl World {
         let usual = Behaviour {
             bad: (0.001, End::Failed),
             first_token_ms: 300.0,
+            token_ms: 8.0,
+            tokens: 30.0,
+            crashes: 0,
             misses_golden: false,
             failures: None,
         };
@@ -87,6 +100,10 @@ impl World {
             poisoned: 0.0,
             mishaps: 0.0,
             resets: 0.0,
+            is_streamed: true,
+            max_tokens: 4_000,
+            room: REPLICAS,
+            evaluated: None,
             lost: None,
             dark: None,
             is_frozen: false,
@@ -137,8 +154,18 @@ impl World {
                 self.serve(at, &name);
             }
         }
+        let (now, (arrived, served, open, held, idle_ms)) = (self.now(), Default::default());
+        let (model, priority) = (self.rollout.model.clone(), Priority::Standard);
+        let flow =
+            Flow { model, version: None, regions: None, priority, arrived, served, open, held, idle_ms };
+        let usual = Demand {
+            flows: Vec::from_iter((self.load != [0; 3]).then_some(flow)),
+            unreachable: Some(Default::default()),
+            evaluations: Vec::from_iter(self.evaluated.clone()),
+            ..Demand::default()
+        };
         let report = |(key, tally): &mut (NodeKey, Tally)| {
-            (key.clone(), Arc::new(Demand { evidence: tally.report(|_, _| true), ..Demand::default() }))
+            (key.clone(), Arc::new(Demand { evidence: tally.report(|_, _| true, now), ..usual.clone() }))
         };
         let edges = self
             .edges
@@ -153,7 +180,7 @@ impl World {
             version: new,
             deployment: None,
         }];
-        let (now, wall) = (Monotonic::from_micros(self.second * 1_000_000), UnixMs(self.second * 1_000));
+        let wall = UnixMs(self.second * 1_000);
         let facts =
             Facts { active: &active, edges: &edges, supply: &supply, is_frozen: self.is_frozen, now, wall };
         let [mut round, _] = self.voters.each_mut().map(|voter| voter.round(&facts));
@@ -169,7 +196,11 @@ impl World {
 
     fn replica_count(&self, region: &RegionName, arm: Arm) -> usize {
         let percent = if arm == Arm::Old { 100 } else { self.rollout.reserve(region).into() };
-        (REPLICAS * percent).div_ceil(100)
+        (REPLICAS * percent).div_ceil(100).min(if arm == Arm::Old { REPLICAS } else { self.room })
+    }
+
+    fn now(&self) -> Monotonic {
+        Monotonic::from_micros(self.second * 1_000_000)
     }
 
     fn supply(&self, region: &RegionName, arm: Arm, is_lost: bool) -> Supply {
@@ -183,6 +214,11 @@ impl World {
             is_fetching: false,
             is_idle: false,
             failures: failures.unwrap_or(0),
+            crashes: self.versions[arm as usize].crashes,
+            lacks_room: arm == Arm::New
+                && (REPLICAS * usize::from(self.rollout.reserve(region))).div_ceil(100) > self.room,
+            is_resting: false,
+            goal: 0,
             problem: failures.map(|_| "out of memory".to_owned()),
         }
     }
@@ -207,6 +243,12 @@ impl World {
             let mut own = Rng::with_seed(conversation);
             let (arm, is_poisoned) =
                 (if own.u8(..100) < percent { Arm::New } else { Arm::Old }, own.f64() < self.poisoned);
+            let (edge, now) = (at * EDGES + self.rng.usize(..EDGES), self.now());
+            let planned = Draw { region: region.clone(), percent, arm, conversation, is_trial: false };
+            let Some(draw) = self.edges[edge].1.draw(&self.rollout, planned, now, self.rng.u64(..)) else {
+                continue;
+            };
+            let arm = draw.arm;
             let (behaviour, is_hopeless) = (self.versions[arm as usize], self.rng.f64() < self.hopeless);
             let end = match self.rng.f64() < behaviour.bad.0 {
                 _ if is_poisoned || is_hopeless => End::Failed,
@@ -215,12 +257,7 @@ impl World {
                 false => End::Good,
             };
             let replica = self.rng.usize(..self.replica_count(region, arm));
-            self.attempt(
-                (at, replica),
-                Draw { region: region.clone(), percent, arm, conversation },
-                end,
-                is_hopeless,
-            );
+            self.attempt((edge, replica), draw, end, is_hopeless);
         }
         for arm in [Arm::Old, Arm::New].into_iter().filter(|_| percent > 0) {
             for replica in 0..self.replica_count(region, arm) {
@@ -229,9 +266,16 @@ impl World {
                 }
                 // Its engine reports errors before it closes its port.
                 for request in 0..if self.rng.f64() < self.mishaps { 50 } else { 0 } {
-                    let draw = Draw { region: region.clone(), percent, arm, conversation: self.rng.u64(..) };
+                    let draw = Draw {
+                        region: region.clone(),
+                        percent,
+                        arm,
+                        conversation: self.rng.u64(..),
+                        is_trial: false,
+                    };
+                    let edge = at * EDGES + self.rng.usize(..EDGES);
                     self.attempt(
-                        (at, replica),
+                        (edge, replica),
                         draw,
                         if request < 45 { End::Failed } else { End::Lost },
                         false,
@@ -241,8 +285,8 @@ impl World {
         }
     }
 
-    fn attempt(&mut self, (at, replica): (usize, usize), draw: Draw, end: End, is_hopeless: bool) {
-        let node = self.replica(at, draw.arm, replica).clone();
+    fn attempt(&mut self, (edge, replica): (usize, usize), draw: Draw, end: End, is_hopeless: bool) {
+        let node = self.replica(edge / EDGES, draw.arm, replica).clone();
         let is_slow = self.slow_until.get(&node).is_some_and(|until| self.second < *until);
         // An idle replica is three times as fast as one under the usual load.
         let percent = if draw.arm == Arm::New { draw.percent } else { 100 - draw.percent };
@@ -253,16 +297,19 @@ impl World {
             |mean_ms: f64| Duration::from_secs_f64(-mean_ms * slowdown * (1.0 - self.rng.f64()).ln() / 1e3);
         let (first_token, gap) = (time(self.versions[draw.arm as usize].first_token_ms), time(100.0));
         let has_begun = !matches!(end, End::Failed | End::Lost | End::Rejected | End::NoRoom);
-        let attempt = Attempt {
-            end: Some(end),
-            first_token,
-            has_begun,
-            longest_gap: has_begun.then_some(gap),
-            ..Attempt::default()
+        let Behaviour { tokens, token_ms, .. } = self.versions[draw.arm as usize];
+        let tokens = ((tokens * (0.5 + self.rng.f64())) as u64).min(self.max_tokens);
+        // A full batch takes half as long again for each step as an empty one.
+        let gaps = Duration::from_secs_f64(tokens as f64 * token_ms * (0.5 + slowdown / 2.0) / 1e3);
+        let output = has_begun.then_some(Output { tokens, is_at_limit: tokens == self.max_tokens });
+        let attempt = Attempt { end: Some(end), has_begun, output, ..Attempt::default() };
+        let attempt = match self.is_streamed {
+            true => Attempt { first_token, longest_gap: has_begun.then_some(gap), gaps, ..attempt },
+            false => Attempt { first_token: first_token + gaps, is_whole: true, tokens, ..attempt },
         };
         self.attempts += u64::from(draw.arm == Arm::New);
-        let tally = &mut self.edges[at * EDGES + self.rng.usize(..EDGES)].1;
-        tally.attempt(&self.rollout, &draw, &self.tenants[usize::from(is_hopeless)], &node, &attempt);
+        let (now, tally) = (self.now(), &mut self.edges[edge].1);
+        tally.attempt(&self.rollout, &draw, &self.tenants[usize::from(is_hopeless)], &node, &attempt, now);
     }
 
     fn replica(&self, at: usize, arm: Arm, replica: usize) -> &NodeKey {

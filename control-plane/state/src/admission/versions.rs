@@ -4,8 +4,8 @@ use super::{After, scaling};
 use crate::check::{Faults, hosted};
 use std::collections::BTreeSet;
 use types::intent::{
-    Deployment, EngineKind, Launch, Model, Node, Reason, Resource, ResourceId, Rollout, RolloutState, Scaler,
-    Split, Traffic, Version, VersionEngine,
+    Deployment, EngineKind, Evaluation, Launch, Model, Node, Reason, Resource, ResourceId, Rollout,
+    RolloutState, Scaler, Split, Traffic, Version, VersionEngine,
 };
 use types::{ModelName, ModelVersion};
 
@@ -122,8 +122,10 @@ impl Check<'_> {
     fn deployment(&mut self, model: &ModelName) {
         let (after, deployed) = (self.after, self.after.deployed_version(model));
         let rollout = after.rollout(model).filter(|rollout| rollout.is_active());
-        let text = format!("cannot change during a rollout; run `rhumb rollout abort {model}` first");
-        self.reject(rollout.is_some_and(|rollout| rollout.from != deployed), "version", &text);
+        let (field, verb) =
+            if after.deployment(model).is_some() { ("version", "change") } else { ("", "be removed") };
+        let text = format!("cannot {verb} during a rollout; run `rhumb rollout abort {model}` first");
+        self.reject(rollout.is_some_and(|rollout| rollout.from != deployed), field, &text);
         let Some(deployment) = after.deployment(model) else { return };
         if let Some(version) = deployment.version.and_then(|version| after.version(version)) {
             let text = "differs from that of its version; add a version with these flags, and deploy that";
@@ -202,6 +204,10 @@ impl Check<'_> {
         for golden in &settings.golden {
             self.range("golden.prompt (bytes)", golden.prompt.len(), 1, TEXT_BYTES_MAX as u64);
             self.range("golden.expect (bytes)", golden.expect.len(), 0, TEXT_BYTES_MAX as u64);
+        }
+        if let Some(Evaluation { file, cases, .. }) = &rollout.evaluation {
+            self.range("evaluation.cases", *cases as usize, 1, Evaluation::CASES_MAX.into());
+            self.range("evaluation.file.bytes", file.bytes as usize, 1, Evaluation::BYTES_MAX);
         }
         self.other_version("to", model, *to);
         if self.after.split(model).is_some_and(|split| split.versions().any(|version| version == *from)) {

@@ -1,6 +1,6 @@
 //! Adds the planner's replicas to a routing table. Each stock engine becomes a node, as if an operator had added it.
 
-use crate::{Node, RoutingTable, ScaledModel, ScaledPool, ScaledReplica};
+use crate::{LearnedSlots, Node, RoutingTable, ScaledModel, ScaledPool, ScaledReplica};
 use std::time::Duration;
 use types::intent::{Deployment, NodeKind, Pool, ReplicaState};
 use types::{ModelVersion, NodeKey, ZoneName};
@@ -82,6 +82,7 @@ fn add_replicas(
     hosted: &mut Vec<(NodeKey, NodeKey)>,
 ) -> Vec<ScaledReplica> {
     let mut staying = Vec::new();
+    let pilot = pool.replicas.iter().find(|it| it.state == ReplicaState::Active).map(|it| &it.name);
     for replica in pool.replicas.iter().filter(|_| table.regions.contains_key(&pool.key.region)) {
         let agents: Vec<NodeKey> = replica.nodes.iter().map(|node| pool.node(node)).collect();
         if !agents.iter().all(|agent| table.nodes.contains_key(agent)) {
@@ -90,9 +91,12 @@ fn add_replicas(
         let key = pool.node(&replica.name);
         if let Some(server) = pool.server(replica).filter(|_| !table.nodes.contains_key(&key)) {
             let zone = agents.first().map_or_else(unknown_zone, |agent| table.nodes[agent].zone.clone());
-            table
-                .nodes
-                .insert(key.clone(), Node { is_planned: true, ..Node::new(zone, NodeKind::OpenAi(server)) });
+            let slots = pool.learned.slots.filter(|slots| (1..server.slots).contains(slots));
+            let learned = slots.map(|slots| LearnedSlots { slots, is_pilot: pilot == Some(&replica.name) });
+            table.nodes.insert(
+                key.clone(),
+                Node { is_planned: true, learned, ..Node::new(zone, NodeKind::OpenAi(server)) },
+            );
             hosted.extend(agents.first().map(|agent| (key.clone(), agent.clone())));
         }
         if replica.state.is_leaving() {

@@ -5,6 +5,7 @@ use crate::attempts::ask::{Asked, Question, Unanswered};
 use crate::attempts::blame::Suspect;
 use crate::attempts::resume::Interrupted;
 use crate::decision_log::Event;
+use crate::losses::Sign;
 use crate::network::upstream::UpstreamError;
 use crate::outcome::NotResumable;
 use crate::probe::server::ServerProbe;
@@ -212,6 +213,7 @@ impl Attempt<'_> {
         Failed::node(NodeFailed {
             retry_after,
             is_reported: true,
+            sign: Sign::from_server(&error),
             is_rejected: error.cause != Cause::NoRoom,
             rejection: is_unable.or(Rejection::from_status(error.status, condition)),
             said: error

@@ -1,7 +1,7 @@
 //! What the planner tells operators: `rhumb capacity`, `rhumb headroom` and `rhumb plan explain`.
 
 use crate::intent::EngineKind;
-use crate::{ModelName, ModelVersion, Money, NodeKey, NodeName, RegionName};
+use crate::{ModelName, ModelVersion, Money, NodeKey, NodeName, RegionName, VersionName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -63,6 +63,9 @@ pub struct ModelPlan {
     /// Only while the model runs more than one. Each then has a plan of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<ModelVersion>,
+    /// The name of its version, if that has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version_name: Option<VersionName>,
     pub engine: EngineKind,
     pub wanted: u32,
     /// Why that number.
@@ -105,8 +108,8 @@ pub struct RegionPlan {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicaPlan {
     pub name: NodeName,
-    /// `serving`, `starting`, `stalled`, `failed`, `faulty-gpu`, `displaced`, `unknown`, `lost`, `standby`, `asleep`
-    /// or `draining`.
+    /// `serving`, `starting`, `stalled`, `failed`, `failing`, `faulty-gpu`, `displaced`, `unknown`, `lost`, `standby`,
+    /// `asleep` or `draining`.
     pub state: String,
     /// Its nodes, or its pod.
     pub on: Vec<String>,
@@ -116,6 +119,13 @@ pub struct ReplicaPlan {
     pub detail: String,
     /// It was started with earlier settings, and is to be replaced.
     pub is_outdated: bool,
+}
+
+impl ModelPlan {
+    /// What to call its version, unless that has no name and is the only one.
+    pub fn label(&self) -> Option<String> {
+        self.version_name.as_ref().map(ToString::to_string).or(self.version.map(|version| version.short()))
+    }
 }
 
 impl Headroom {

@@ -28,6 +28,18 @@ pub struct Supply {
     pub is_idle: bool,
     /// Starts in a row that have failed.
     pub failures: u32,
+    /// Replicas that have ended by themselves, since this voter started.
+    #[serde(default)]
+    pub crashes: u32,
+    /// The budget or the GPUs do not suffice for the replicas that a rollout needs here.
+    #[serde(default)]
+    pub lacks_room: bool,
+    /// It is in a rollout, but has had no requests for so long that it may scale to zero.
+    #[serde(default)]
+    pub is_resting: bool,
+    /// After the last step of a rollout: the replicas that the new version needs here.
+    #[serde(default)]
+    pub goal: u32,
     /// Why there are no more.
     pub problem: Option<String>,
 }

@@ -1,7 +1,7 @@
 //! A staged move of a model's traffic from one version to another.
 
-use super::is_default;
-use crate::{ModelName, ModelVersion, RegionName, UnixMs};
+use super::{ModelFile, is_default};
+use crate::{ModelName, ModelVersion, NodeKey, RegionName, UnixMs};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -28,6 +28,8 @@ pub struct Rollout {
     pub percents: BTreeMap<RegionName, u8>,
     #[serde(default)]
     pub settings: RolloutSettings,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evaluation: Option<Evaluation>,
     /// What has happened so far, oldest first.
     #[serde(default)]
     pub timeline: Vec<Milestone>,
@@ -50,10 +52,25 @@ pub struct RolloutSettings {
     /// A step passes once it is shown that the new version has at most half as many bad attempts again as the old
     /// one, plus this many in a million.
     pub tolerance_per_million: u32,
-    /// A first token or a gap is slow if it exceeds the old version's 95th percentile by this much.
+    /// A first token, a gap or the time for each token is slow if it exceeds the old version's 95th percentile by this much.
     pub slowdown_percent: u32,
     #[serde(skip_serializing_if = "is_default")]
     pub golden: Vec<Golden>,
+    /// Clients may get embeddings of both versions, although their vectors differ.
+    #[serde(skip_serializing_if = "is_default")]
+    pub mix_vectors: bool,
+}
+
+/// Cases on which both versions are compared before the new one gets any traffic.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Evaluation {
+    /// An upload at the voters, with one case on each line.
+    pub file: ModelFile,
+    pub cases: u32,
+    /// The edge that asks them now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edge: Option<NodeKey>,
 }
 
 /// A prompt that edges send to both versions.
@@ -100,7 +117,7 @@ pub struct Milestone {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Finding {
-    /// `failed`, `rejected`, `empty`, `cut`, `first-token`, `gap` or `golden`.
+    /// Such as `failed`, `rejected`, `first-token`, `token-time`, `crashed` or `golden`.
     pub measure: String,
     pub new_bad: u64,
     pub new_attempts: u64,
@@ -151,6 +168,13 @@ impl Rollout {
     }
 }
 
+impl Evaluation {
+    /// A thousand cases already show a loss of five points.
+    pub const CASES_MAX: u32 = 2_000;
+    /// An edge holds the file in memory.
+    pub const BYTES_MAX: u64 = 16 << 20;
+}
+
 impl Default for RolloutSettings {
     fn default() -> Self {
         Self {
@@ -160,6 +184,7 @@ impl Default for RolloutSettings {
             tolerance_per_million: 10_000,
             slowdown_percent: 50,
             golden: Vec::new(),
+            mix_vectors: false,
         }
     }
 }

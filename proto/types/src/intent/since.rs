@@ -9,10 +9,10 @@
 use super::scaler::{Aws, Keda, Kubernetes, Webhook};
 use super::{
     Acme, AcmeState, Agent, Certificate, Challenge, Deployment, Dialect, DnsKey, DnsRecord, Domain, Drain,
-    DrainScope, EngineKind, EnginePriority, EngineSettings, External, Fault, Finding, Fixed, Freeze,
-    Frontend, Golden, Hosted, Key, Kind, Launch, Learned, Limits, Location, Milestone, Model, ModelFile,
-    NearAction, NearLimit, Needs, Node, NodeKey, NodeKind, OnStale, OpenAiServer, Operation, Placement,
-    Policy, Pool, PoolKey, PromptCache, Proof, Reason, RecordKind, Region, Replica, ReplicaSpec,
+    DrainScope, EngineKind, EnginePriority, EngineSettings, Evaluation, External, Fault, Finding, Fixed,
+    Freeze, Frontend, Golden, Hosted, Key, Kind, Launch, Learned, Limits, Location, Milestone, Model,
+    ModelFile, NearAction, NearLimit, Needs, Node, NodeKey, NodeKind, OnStale, OpenAiServer, Operation,
+    Placement, Policy, Pool, PoolKey, PromptCache, Proof, Reason, RecordKind, Region, Replica, ReplicaSpec,
     ReplicaState, Resource, ResourceId, Resume, Rollout, RolloutSettings, RolloutState, Scaler, Scaling,
     Share, Split, Supervision, Tenant, Version, VersionEngine, Weights, Zone,
 };
@@ -174,7 +174,9 @@ impl Since {
                     tolerance_per_million: _,
                     slowdown_percent: _,
                     golden,
+                    mix_vectors,
                 },
+            evaluation,
             timeline,
             evidence,
         } = rollout;
@@ -183,7 +185,11 @@ impl Since {
                 finding;
             since
         };
-        let since = golden.iter().fold(self, |since, Golden { prompt: _, expect: _ }| since);
+        let since = evaluation.iter().fold(self, |since, Evaluation { file: _, cases: _, edge: _ }| {
+            since.or(true, "evaluation", ClusterVersion::EVALUATES)
+        });
+        let since = since.or(*mix_vectors, "mix_vectors", ClusterVersion::EVALUATES);
+        let since = golden.iter().fold(since, |since, Golden { prompt: _, expect: _ }| since);
         let since = timeline.iter().fold(since, |since, Milestone { unix_ms: _, text: _ }| since);
         evidence.iter().fold(since, finding)
     }

@@ -76,7 +76,8 @@ impl Kind for Deployment {
         }
         let after = plan.applied_to(known.clone(), Default::default(), moment::now());
         let (regions, settings) = policy(value)?;
-        let start = NewRollout { model, version: target.version.to_string(), regions, settings };
+        let start =
+            NewRollout { model, version: target.version.to_string(), regions, settings, evaluation: None };
         Ok(joined(plan, start.plan_from(&after, moment::now())?))
     }
 

@@ -149,6 +149,7 @@ impl Traffic {
             is_serving: server.phase == Phase::Serving,
             is_drained: server.is_drained,
             problem: None,
+            verdict: None,
             hangs: false,
             in_flight: self
                 .in_flight(Some(&server.key))
@@ -157,11 +158,11 @@ impl Traffic {
             queued: Some(self.load(&server.key).queued),
         };
         Demand {
-            evidence: Vec::new(),
             boot: 1,
             uptime_ms: second * 1_000,
             flows: self.streams.iter().filter(|it| it.origin == *region).map(|it| it.flow.clone()).collect(),
             servers: servers.iter().filter(|server| !server.has_agent).map(view).collect(),
+            ..Demand::default()
         }
     }
 }

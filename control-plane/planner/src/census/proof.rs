@@ -1,0 +1,44 @@
+//! Holds what an agent says about a replica against what the requests of edges have experienced there.
+
+use super::SILENCE_MAX;
+use super::reports::Sighting;
+use crate::memory::ReplicaMemory;
+use std::time::Duration;
+use types::Monotonic;
+use types::fleet::{Phase, Verdict};
+
+impl Sighting {
+    /// A replica serves once it has completed a request, and until it has failed them for a while.
+    pub(super) fn confirmed(mut self, past: &mut ReplicaMemory, now: Monotonic) -> Self {
+        let was_serving = past.is_serving();
+        if self.verdict == Some(Verdict::Serving) && matches!(self.phase, Phase::Failed | Phase::Starting) {
+            (self.phase, self.detail) = (Phase::Serving, String::new());
+        }
+        let limit = match self.verdict.filter(|_| self.phase == Phase::Serving) {
+            Some(Verdict::Failing | Verdict::Denied) => Some(FAILING_MIN),
+            // Its agent says that it serves, but it responds to no edge.
+            Some(Verdict::Unproven) if was_serving && self.is_down => Some(SILENCE_MAX),
+            _ => None,
+        };
+        past.failing_since = limit.map(|_| past.failing_since.unwrap_or(now));
+        self.is_failing =
+            limit.zip(past.failing_since).is_some_and(|(limit, since)| now.since(since) >= limit);
+        if self.is_failing {
+            self.detail = self.problem.take().unwrap_or_else(|| "no edge reaches it".to_owned());
+        }
+        // An edge that has just started has tested nothing yet, so that takes no replica's place away.
+        if self.phase == Phase::Serving
+            && !was_serving
+            && self.verdict.is_some_and(|verdict| !verdict.is_good())
+        {
+            self.phase = Phase::Starting;
+            if !self.is_failing {
+                self.detail = "it has not completed a test request yet".to_owned();
+            }
+        }
+        self
+    }
+}
+
+/// An engine that dies fails requests for a moment before its agent notices, and is then started again.
+const FAILING_MIN: Duration = Duration::from_secs(3);

@@ -1,0 +1,155 @@
+//! The cases of `rollout start --eval`: one JSON object on each line.
+
+use regex::{Regex, RegexBuilder};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use types::ModelName;
+use types::intent::Evaluation;
+
+#[derive(Debug, Clone, Deserialize)]
+pub struct Case {
+    /// Counts from 1.
+    #[serde(skip)]
+    pub line: u32,
+    messages: Vec<Value>,
+    #[serde(default)]
+    tools: Vec<Value>,
+    expect: Expect,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(
+    untagged,
+    deny_unknown_fields,
+    expecting = r#"`expect` must be a text, {"pattern": …} or {"tool": …}"#
+)]
+enum Expect {
+    Text(String),
+    Pattern { pattern: String },
+    Tool { tool: String },
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum BadCases {
+    #[error("it has no cases")]
+    Empty,
+    #[error("it has more than {} cases", Evaluation::CASES_MAX)]
+    TooMany,
+    #[error("line {line}: {problem}")]
+    Line { line: u32, problem: String },
+}
+
+pub fn parse(text: &str) -> Result<Vec<Case>, BadCases> {
+    let lines = (1..).zip(text.lines()).filter(|(_, text)| !text.trim().is_empty());
+    match lines.clone().count() {
+        0 => Err(BadCases::Empty),
+        count if count > Evaluation::CASES_MAX as usize => Err(BadCases::TooMany),
+        _ => lines
+            .map(|(line, text)| Case::parse(line, text).map_err(|problem| BadCases::Line { line, problem }))
+            .collect(),
+    }
+}
+
+impl Case {
+    fn parse(line: u32, text: &str) -> Result<Self, String> {
+        let without_line = |error: serde_json::Error| error.to_string().replace("line 1 column", "column");
+        let case = Self { line, ..serde_json::from_str(text).map_err(without_line)? };
+        let has_tool = |name: &str| case.tools.iter().any(|tool| tool["function"]["name"] == name);
+        match &case.expect {
+            _ if case.messages.is_empty() => Err("`messages` is empty".to_owned()),
+            _ if !case.messages.iter().all(|it| it["role"].is_string()) => {
+                Err("a message has no `role`".to_owned())
+            }
+            Expect::Text(text) if text.is_empty() => Err("`expect` is empty".to_owned()),
+            Expect::Tool { tool } if !has_tool(tool) => Err(format!("`tools` has no function {tool:?}")),
+            Expect::Pattern { pattern } if let Err(error) = compile(pattern) => Err(error.to_string()),
+            _ => Ok(case),
+        }
+    }
+
+    /// The chat that both versions get.
+    pub fn request(&self, model: &ModelName) -> String {
+        let mut chat =
+            json!({"model": model, "messages": self.messages, "temperature": 0, "max_tokens": TOKENS_MAX});
+        if !self.tools.is_empty() {
+            chat["tools"] = json!(self.tools);
+        }
+        chat.to_string()
+    }
+
+    pub fn is_met_by(&self, response: &[u8]) -> bool {
+        let response: Value = serde_json::from_slice(response).unwrap_or_default();
+        let message = &response["choices"][0]["message"];
+        let (content, calls) =
+            (message["content"].as_str().unwrap_or_default(), message["tool_calls"].as_array());
+        match &self.expect {
+            Expect::Text(text) => content.to_lowercase().contains(&text.to_lowercase()),
+            Expect::Pattern { pattern } => compile(pattern).is_ok_and(|pattern| pattern.is_match(content)),
+            Expect::Tool { tool } => {
+                calls.into_iter().flatten().any(|call| call["function"]["name"] == **tool)
+            }
+        }
+    }
+}
+
+fn compile(pattern: &str) -> Result<Regex, regex::Error> {
+    RegexBuilder::new(pattern).size_limit(PATTERN_BYTES_MAX).build()
+}
+
+/// Leaves room for some reasoning.
+pub const TOKENS_MAX: u32 = 1_024;
+/// Of the compiled pattern.
+const PATTERN_BYTES_MAX: usize = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn line(expect: &str) -> String {
+        let tools = r#"[{"type": "function", "function": {"name": "weather"}}]"#;
+        format!(
+            r#"{{"id": 7, "messages": [{{"role": "user", "content": "?"}}], "tools": {tools}, "expect": {expect}}}"#
+        )
+    }
+
+    #[test]
+    fn a_case_expects_a_text_a_pattern_or_a_tool() {
+        let text = [r#""CANBERRA""#, r#"{"pattern": "^\\d+$"}"#, r#"{"tool": "weather"}"#]
+            .map(line)
+            .join("\r\n\r\n");
+        let cases = parse(&text).unwrap();
+        assert_eq!(Vec::from_iter(cases.iter().map(|case| case.line)), [1, 3, 5]);
+        let calls = json!({"content": null, "tool_calls": [{"function": {"name": "weather"}}]});
+        for (at, message) in
+            [json!({"content": "It is Canberra."}), json!({"content": "42"}), calls].iter().enumerate()
+        {
+            let response = json!({"choices": [{"message": message}]}).to_string();
+            assert!(
+                cases
+                    .iter()
+                    .enumerate()
+                    .all(|(own, case)| case.is_met_by(response.as_bytes()) == (own == at))
+            );
+        }
+    }
+
+    #[test]
+    fn a_bad_file_is_rejected_with_its_line() {
+        let good = line(r#""a""#) + "\n";
+        for (text, expected) in [
+            (" \n\n".to_owned(), "it has no cases"),
+            (good.repeat(2_001), "it has more than 2000 cases"),
+            (good.clone() + "[", "line 2: EOF"),
+            (good + r#"{"messages": [{"role": "user"}]}"#, "line 2: missing field `expect` at column"),
+            (line("42"), "line 1: `expect` must be a text"),
+            (line(r#"{"pattern": "a", "tool": "weather"}"#), "line 1: `expect` must be a text"),
+            (line(r#""""#), "line 1: `expect` is empty"),
+            (line(r#"{"pattern": "("}"#), "line 1: regex parse error"),
+            (line(r#"{"tool": "clock"}"#), r#"line 1: `tools` has no function "clock""#),
+            (r#"{"messages": ["hi"], "expect": "a"}"#.to_owned(), "line 1: a message has no `role`"),
+        ] {
+            let error = parse(&text).unwrap_err().to_string();
+            assert!(error.starts_with(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Stops a request that crashes engines, for example by running them out of memory. Retries would take it to all.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+use types::Monotonic;
+
+/// Whether a request has been at too many crashes. Each item tells whether its stream had begun at that engine.
+///
+/// Such a stream is usually a bystander, so it counts half. It is resumed just when the culprit is retried, often at the
+/// same engine, and goes on after that crash too.
+pub fn is_fatal(had_begun: impl Iterator<Item = bool>) -> bool {
+    had_begun.map(|had_begun| if had_begun { 1 } else { 2 }).sum::<u32>() >= 2 * CRASHES_MAX
+}
+
+/// The hashes of fatal requests, each with its tenant, so that repeats of them get no engine.
+#[derive(Debug, Default)]
+pub struct Quarantine(VecDeque<(u64, Monotonic)>);
+
+impl Quarantine {
+    pub const TIME: Duration = Duration::from_secs(300);
+
+    pub fn add(&mut self, request: u64, now: Monotonic) {
+        if self.0.len() == REQUESTS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((request, now));
+    }
+
+    pub fn is_empty(&mut self, now: Monotonic) -> bool {
+        while self.0.pop_front_if(|(_, since)| now.since(*since) >= Self::TIME).is_some() {}
+        self.0.is_empty()
+    }
+
+    pub fn contains(&mut self, request: u64, now: Monotonic) -> bool {
+        !self.is_empty(now) && self.0.iter().any(|(known, _)| *known == request)
+    }
+}
+
+/// One crash may have had any of the engine's requests as its cause.
+const CRASHES_MAX: u32 = 2;
+/// More than two engines hold.
+const REQUESTS_MAX: usize = 1_024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::at_ms;
+
+    #[test]
+    fn a_stream_that_was_running_survives_both_crashes_of_a_fatal_prompt() {
+        let is_fatal = |had_begun: &[bool]| is_fatal(had_begun.iter().copied());
+        assert!(is_fatal(&[false, false]) && is_fatal(&[true, false, false]) && is_fatal(&[true; 4]));
+        assert!(!is_fatal(&[false]) && !is_fatal(&[true, false]) && !is_fatal(&[true; 3]));
+    }
+
+    #[test]
+    fn repeats_are_kept_out_for_five_minutes() {
+        let mut quarantine = Quarantine::default();
+        (0..=REQUESTS_MAX as u64).for_each(|request| quarantine.add(request, at_ms(0)));
+        assert!(quarantine.contains(1, at_ms(299_999)) && !quarantine.contains(0, at_ms(0)));
+        assert!(!quarantine.contains(1, at_ms(300_000)));
+    }
+}

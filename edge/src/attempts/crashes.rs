@@ -1,0 +1,91 @@
+//! Finds out whether a request has crashed the engines that it has lost, before it gets another. `routing::fatal` has the
+//! rule.
+//!
+//! Only an agent knows how an engine has ended. A server without one counts if it has said that it is dead, and has then
+//! closed its port.
+
+use super::Attempts;
+use crate::Edge;
+use crate::losses::{Loss, Sign};
+use crate::probe::server::ServerProbe;
+use crate::refusal::Refusal;
+use futures_util::future::join_all;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout_at};
+use types::fleet::ExitCause;
+
+impl Attempts<'_> {
+    /// Rejects a request that has crashed engines, now or in the last minutes.
+    pub(super) async fn check_crashes(&self) -> Result<(), Refusal> {
+        let (edge, now) = (self.edge, self.edge.clock.now());
+        // Outside of the lock, because a body may be large.
+        let repeat = (self.count == 0 && !edge.quarantine.lock().is_empty(now)).then(|| self.hash());
+        let is_fatal = repeat.is_some_and(|hash| edge.quarantine.lock().contains(hash, now))
+            // Boxed, because the future is large and rarely needed.
+            || self.admitted.losses.may_be_fatal() && Box::pin(self.has_crashed_engines()).await;
+        if is_fatal { Err(Refusal::CrashesEngines) } else { Ok(()) }
+    }
+
+    async fn has_crashed_engines(&self) -> bool {
+        let (edge, admitted) = (self.edge, self.admitted);
+        let losses = std::mem::take(&mut *admitted.losses.all());
+        let confirm = async |loss: Loss| {
+            let is_crash = loss.is_crash || has_crashed(edge, &loss).await;
+            is_crash.then_some(Loss { is_crash, ..loss })
+        };
+        let crashes = join_all(losses.into_iter().map(confirm)).await;
+        admitted.losses.all().extend(crashes.into_iter().flatten());
+        let is_fatal = admitted.losses.may_be_fatal();
+        if is_fatal {
+            let (request, tenant) = (&admitted.id, &admitted.tenant);
+            tracing::warn!(request, %tenant, "engines crashed while they had this request; rejecting it and its repeats");
+            let hash = self.hash();
+            edge.quarantine.lock().add(hash, edge.clock.now());
+        }
+        is_fatal
+    }
+
+    /// The body names the model.
+    fn hash(&self) -> u64 {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(self.admitted.tenant.as_str().as_bytes()).update(b"\0").update(&self.body);
+        u64::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
+    }
+}
+
+async fn has_crashed(edge: &Edge, loss: &Loss) -> bool {
+    let probe = ServerProbe { edge, key: &loss.key, node: &loss.node, server: &loss.server };
+    let ends_by = loss.at + if loss.sign == Sign::Said { SHUTDOWN_MAX } else { EXIT_NOTICED_IN };
+    let cause = async {
+        loop {
+            let is_last = Instant::now() >= ends_by;
+            let cause = match loss.node.via {
+                Some(_) => {
+                    let exits = probe.exits().await?;
+                    exits
+                        .into_iter()
+                        .find(|(at, _)| (loss.sent..=ends_by + ASK_MAX).contains(at))
+                        .map(|it| it.1)
+                }
+                None => probe.is_closed().await.then_some(ExitCause::Unknown),
+            };
+            if cause.is_some() || is_last {
+                return cause;
+            }
+            sleep(ASK_EVERY).await;
+        }
+    };
+    match timeout_at((ends_by.max(Instant::now()) + ASK_MAX).into(), cause).await {
+        Ok(Some(ExitCause::Crashed)) => true,
+        Ok(Some(ExitCause::Unknown)) => loss.sign == Sign::Said,
+        Ok(Some(ExitCause::Killed) | None) | Err(_) => false,
+    }
+}
+
+/// vLLM looks at its engine every five seconds, and then stops its workers.
+const SHUTDOWN_MAX: Duration = Duration::from_secs(10);
+/// A process closes its sockets a moment before its parent learns of its end.
+const EXIT_NOTICED_IN: Duration = Duration::from_millis(500);
+const ASK_EVERY: Duration = Duration::from_millis(50);
+/// The node may be lost, and the client is waiting.
+const ASK_MAX: Duration = Duration::from_millis(500);

@@ -1,0 +1,70 @@
+//! Remembers how the engines of this node have ended. An edge that has lost a request cannot tell a crash, which the
+//! request may have caused, from a kill.
+
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::time::Instant;
+use types::NodeName;
+use types::fleet::{Exit, ExitCause};
+
+#[derive(Default)]
+pub(crate) struct Exits(Mutex<VecDeque<(NodeName, Instant, ExitCause)>>);
+
+impl Exits {
+    /// `status` is `None` if the agent has ended the engine itself.
+    pub(crate) fn add(&self, server: &NodeName, status: Option<&str>) {
+        let mut exits = self.0.lock();
+        if exits.len() == EXITS_MAX {
+            exits.pop_front();
+        }
+        exits.push_back((server.clone(), Instant::now(), status.map_or(ExitCause::Killed, cause)));
+    }
+
+    pub(crate) fn list(&self, server: &str) -> Vec<Exit> {
+        let exit = |(_, at, cause): &(_, Instant, _)| Exit {
+            age_ms: at.elapsed().as_millis() as u64,
+            cause: *cause,
+        };
+        self.0.lock().iter().filter(|(name, ..)| name.as_str() == server).map(exit).collect()
+    }
+
+    pub(crate) fn crashes(&self, server: &NodeName) -> u32 {
+        self.0.lock().iter().filter(|(name, _, cause)| name == server && *cause != ExitCause::Killed).count()
+            as u32
+    }
+}
+
+/// `status` is an `ExitStatus` in words. A shell exits with 128 plus the signal that has ended its child.
+fn cause(status: &str) -> ExitCause {
+    let number = |start| status.strip_prefix(start)?.split(' ').next()?.parse::<i32>().ok();
+    let code = number("exit status: ");
+    match number("signal: ").or(code.map(|code| code - 128).filter(|signal| *signal > 0)) {
+        Some(signal) if SIGNALS_OF_OTHERS.contains(&signal) => ExitCause::Killed,
+        Some(_) => ExitCause::Crashed,
+        None if code.is_some_and(|code| code != 0) => ExitCause::Crashed,
+        None => ExitCause::Unknown,
+    }
+}
+
+/// HUP, INT, QUIT, KILL and TERM. No fault of a process raises these.
+const SIGNALS_OF_OTHERS: [i32; 5] = [1, 2, 3, 9, 15];
+const EXITS_MAX: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::ExitStatus;
+
+    #[test]
+    fn a_kill_from_outside_is_no_crash() {
+        use ExitCause::{Crashed, Killed, Unknown};
+        let (code, dumped) = (|code: i32| code << 8, 0x80);
+        let statuses = [9, 15, code(137), code(143), 6 | dumped, 11, code(1), code(134), code(255), code(0)];
+        let causes = statuses.map(|raw| cause(&ExitStatus::from_raw(raw).to_string()));
+        assert_eq!(
+            causes,
+            [Killed, Killed, Killed, Killed, Crashed, Crashed, Crashed, Crashed, Crashed, Unknown]
+        );
+    }
+}
