@@ -18,7 +18,7 @@ use std::fmt;
 /// | 8 | 48f7a08 | names, files and engines of versions; rollouts, splits and freezes; fallback models |
 /// | 9 | 9dbe3eb | public addresses of hosts, agents that dial out, hosts that move or expire, reusable tokens, endorsements of CAs |
 /// | 10 | 49cf4e8 | domains with their frontends, DNSSEC keys and certificates; the role `dns` |
-/// | 11 | XXXXXXX | evaluations and `mix_vectors` of rollouts |
+/// | 11 | db84f22 | evaluations and `mix_vectors` of rollouts |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
