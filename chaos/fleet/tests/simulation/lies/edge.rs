@@ -1,0 +1,340 @@
+//! One edge: its probes and tests, and the attempts of its requests, around the real decisions of `routing` and `rollout`.
+
+use super::world::{Flaw, MODEL, SLOTS, World};
+use fleet_model::name;
+use rollout::tally::{Attempt, Draw, End, Output, Tally};
+use routing::fatal::{self, Quarantine};
+use routing::round::{Round, Stage};
+use routing::traffic::{Drawer, Drawn};
+use routing::{Budgets, Family, Health, InFlight, Outcome, Prefix, RouteRequest, Test, Waits, route};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use types::evidence::Arm;
+use types::fleet::{Demand, Flow, ServerView, Verdict};
+use types::intent::Rollout;
+use types::{LoadFrame, LoadState, ModelVersion, NodeKey, Priority, RegionName, TenantName};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Prompt {
+    Good,
+    /// Every engine responds with 400.
+    TooLong,
+    /// Every engine responds with 500, and stays well.
+    Provoking,
+    Fatal,
+}
+
+pub struct Edge {
+    pub key: NodeKey,
+    pub health: Health,
+    /// It reaches the voters, and no node.
+    pub is_cut_off: bool,
+    /// What one tenant sends ten times a second.
+    pub nuisance: Option<Prompt>,
+    tally: Tally,
+    budgets: Budgets,
+    quarantine: Quarantine,
+    flows: BTreeMap<Option<ModelVersion>, Flow>,
+    running: Vec<Running>,
+    /// The replicas that responded to its last probe.
+    up: BTreeSet<NodeKey>,
+}
+
+struct Running {
+    request: Request,
+    node: NodeKey,
+    held: InFlight,
+    flaw: Option<Flaw>,
+    ends: u64,
+}
+
+#[derive(Clone)]
+struct Request {
+    prompt: Prompt,
+    tenant: TenantName,
+    version: ModelVersion,
+    flow: Option<ModelVersion>,
+    trial: Option<(Rollout, Draw)>,
+    crashes: usize,
+}
+
+/// How the attempts at one version have ended.
+#[derive(Debug, PartialEq, Eq)]
+enum Sent {
+    Begun,
+    Rejected,
+    Fatal,
+    Failed,
+}
+
+impl Edge {
+    pub fn new(region: &RegionName) -> Self {
+        let (health, is_cut_off, nuisance, tally, budgets, quarantine, flows, running, up) =
+            Default::default();
+        let key = NodeKey { region: region.clone(), node: name("edge") };
+        Self { key, health, is_cut_off, nuisance, tally, budgets, quarantine, flows, running, up }
+    }
+
+    pub fn sent_to(&self, node: &NodeKey) -> u32 {
+        self.running.iter().filter(|it| it.node == *node).count() as u32
+    }
+
+    /// Returns its report.
+    pub fn step(&mut self, world: &mut World) -> Demand {
+        self.finish(world);
+        self.probe(world);
+        self.ask_golden(world);
+        for tenant in ["acme", "globex"] {
+            self.arrive(world, Prompt::Good, tenant);
+        }
+        for prompt in self.nuisance.into_iter().flat_map(|prompt| [prompt; 10]) {
+            self.arrive(world, prompt, "nuisance");
+        }
+        self.report(world)
+    }
+
+    fn probe(&mut self, world: &World) {
+        let (now, rtt) = (world.now(), Duration::from_millis(1));
+        let frame =
+            LoadFrame { state: LoadState::Serving, replicas: 1, slots: SLOTS, ..LoadFrame::default() };
+        let before = std::mem::take(&mut self.up);
+        for (key, node) in &world.table.nodes {
+            let agent = node.via.as_ref().map_or(Some(key), |_| {
+                world
+                    .fleet
+                    .agents
+                    .iter()
+                    .find(|(_, it)| it.processes.contains_key(&key.node))
+                    .map(|(agent, _)| agent)
+            });
+            let responds =
+                |agent: &NodeKey| !world.fleet.agents[agent].is_down && !world.unreachable.contains(agent);
+            let process = world.reach(key).filter(|_| !self.is_cut_off);
+            match agent.is_some_and(responds) && !self.is_cut_off {
+                true => self.health.probe_answered(
+                    key,
+                    &Vec::from_iter(process.map(|it| (World::version(it), frame))),
+                    rtt,
+                    now,
+                ),
+                false => self.health.probe_missed(key, now),
+            }
+            let Some(process) = process else {
+                before.contains(key).then(|| self.health.server_ended(key, now));
+                continue;
+            };
+            self.up.insert(key.clone());
+            let proof = &self.health.node(key).unwrap().proof;
+            if proof.wants_test(now) {
+                // The first test asks for one token.
+                let has_started = proof.is_proven() || proof.is_failing();
+                let fails = world
+                    .flaw(process)
+                    .is_some_and(|it| it == Flaw::Fails || it == Flaw::Stalls && has_started);
+                self.health.tested(key, if fails { Test::Failed } else { Test::Passed }, now);
+            }
+        }
+    }
+
+    /// The greeting is too short to show any flaw but the worst.
+    fn ask_golden(&mut self, world: &mut World) {
+        let Some(rollout) = world.rollout().filter(|_| !self.is_cut_off).cloned() else { return };
+        let Some((region, _)) = rollout.step() else { return };
+        if self.health.is_served(rollout.to, Some(std::slice::from_ref(region)), world.now()) {
+            let is_missed = world.flawed_versions.get(&rollout.to) == Some(&Flaw::Fails);
+            self.tally.golden(&rollout, region, &[[false, is_missed]], world.rng.u64(..));
+        }
+    }
+
+    fn arrive(&mut self, world: &mut World, prompt: Prompt, tenant: &str) {
+        let (now, table, tenant) = (world.now(), world.table.clone(), name(tenant));
+        let model = table.models[MODEL];
+        let deployed = routing::version(&mut self.health, model, None, now);
+        let conversation = if prompt == Prompt::Good { world.rng.u64(..) } else { 0 };
+        let drawer = Drawer { tenant: &tenant, conversation, regions: None, here: &self.key.region };
+        let (mut versions, mut trial) = (vec![deployed], None);
+        match table.traffic.get(MODEL).map(|it| (it.draw(&mut self.health, drawer, now), &it.rollout)) {
+            Some((Drawn::Rollout { region, percent, rank }, Some(rollout))) => {
+                let arm = if rank < percent { Arm::New } else { Arm::Old };
+                let planned = Draw { region, percent, arm, conversation, is_trial: false };
+                let draw = self.tally.draw(rollout, planned, now, world.rng.u64(..));
+                let is_new = draw.as_ref().is_some_and(|draw| draw.arm == Arm::New);
+                versions.insert(usize::from(!is_new), rollout.to);
+                trial = draw.map(|draw| ((**rollout).clone(), draw));
+                (prompt == Prompt::Good).then(|| world.drawn(&self.key, is_new));
+            }
+            _ => versions
+                .extend([model.former, Some(model.version)].into_iter().flatten().find(|it| *it != deployed)),
+        }
+        let mut request = Request { prompt, tenant, version: deployed, flow: None, trial, crashes: 0 };
+        for version in versions.iter().copied() {
+            let is_deployed = version == model.version || Some(version) == model.former;
+            (request.version, request.flow) = (version, (!is_deployed).then_some(version));
+            // The other version stands in after one attempt of a version on trial, and gets only one itself.
+            let is_tentative = versions.len() > 1 && (version != deployed);
+            let sent = self.send(world, &mut request, is_tentative);
+            let flow = self.flow(request.flow);
+            flow.arrived += u64::from(sent == Sent::Begun || sent == Sent::Failed && prompt == Prompt::Good);
+            flow.open += u32::from(sent == Sent::Begun);
+            if sent != Sent::Failed && !(sent == Sent::Rejected && is_tentative) {
+                return;
+            }
+        }
+        if prompt == Prompt::Good && !self.is_cut_off {
+            let has_room = |key: &NodeKey| self.up.contains(key) && self.sent_to(key) < SLOTS;
+            world.failed(&versions, has_room);
+        }
+    }
+
+    fn send(&mut self, world: &mut World, request: &mut Request, is_tentative: bool) -> Sent {
+        let (now, table) = (world.now(), world.table.clone());
+        let (mut round, mut suspects) = (Round::first(100, Waits::default(), now), Vec::new());
+        self.budgets.request_sent(100, now);
+        loop {
+            if fatal::is_fatal(std::iter::repeat_n(false, request.crashes)) {
+                self.quarantine.add(0, now);
+            }
+            if request.prompt == Prompt::Fatal && self.quarantine.contains(0, now) {
+                return Sent::Fatal;
+            }
+            if is_tentative && round.attempts() > 0 {
+                return Sent::Failed;
+            }
+            let asked = RouteRequest {
+                version: request.version,
+                regions: None,
+                priority: Priority::Standard,
+                prompt_tokens: 100,
+                prefix: &Prefix::default(),
+                tried: round.tried(),
+                purpose: round.purpose(),
+                family: Family::Agents,
+            };
+            let Ok(choice) = route(&table, &mut self.health, &self.key.region, asked, now, world.rng.u64(..))
+            else {
+                return Sent::Failed;
+            };
+            let (node, mut held) = (choice.node.clone(), self.health.begin(&choice.node, choice.cost, now));
+            round.sent(node.clone());
+            let flaw = world.reach(&node).filter(|_| !self.is_cut_off).map(|process| world.flaw(process));
+            let (end, stage) = match (flaw, request.prompt) {
+                (None, _) => (End::NoRoom, Stage::NotReached),
+                (Some(Some(Flaw::Fails)), _) | (_, Prompt::Provoking) => (End::Failed, Stage::NoHead),
+                (_, Prompt::TooLong) => (End::Rejected, Stage::NoHead),
+                (_, Prompt::Fatal) => (End::Lost, Stage::NoHead),
+                (Some(flaw), Prompt::Good) => {
+                    self.health.response_begun(&node, &mut held, Duration::ZERO, now);
+                    for suspect in &suspects {
+                        self.health.failed_earlier(suspect, now);
+                        self.health.doubt(suspect, Some(&request.tenant), now);
+                    }
+                    let ends = world.second + if flaw.is_some() { 6 } else { 2 };
+                    self.running.push(Running { request: request.clone(), node, held, flaw, ends });
+                    return Sent::Begun;
+                }
+            };
+            self.judge(world, request, &node, Attempt { end: Some(end), ..Attempt::default() });
+            self.health.end(
+                &node,
+                held,
+                if end == End::Rejected { Outcome::Served } else { Outcome::Unknown },
+                now,
+            );
+            match end {
+                End::Rejected => return Sent::Rejected,
+                End::Failed => {
+                    self.health.doubt(&node, None, now);
+                    suspects.push(node);
+                }
+                End::Lost => {
+                    world.crashed(&self.key, &node);
+                    request.crashes += 1;
+                }
+                _ => {}
+            }
+            if round.failed(stage, None, &mut self.budgets, now).is_err() && request.crashes < 2 {
+                return Sent::Failed;
+            }
+        }
+    }
+
+    /// Ends the responses whose time is over, or whose engine is gone. Resumes are the subject of the other simulator.
+    fn finish(&mut self, world: &mut World) {
+        let (now, second) = (world.now(), world.second);
+        let is_lost =
+            |it: &Running| world.fleet.replica(&it.node).is_none_or(|it| it.load.running == 0 || it.waits());
+        let ended = Vec::from_iter(self.running.extract_if(.., |it| it.ends <= second || is_lost(it)));
+        for Running { mut request, node, mut held, flaw, ends } in ended {
+            let is_broken = ends > second || flaw == Some(Flaw::Stalls);
+            let tokens = if flaw == Some(Flaw::NeverStops) { 300 } else { world.rng.u64(80..120) };
+            let output = (!is_broken).then_some(Output { tokens, is_at_limit: tokens == 300 });
+            let gaps = Duration::from_millis(tokens * if flaw == Some(Flaw::Slow) { 80 } else { 20 });
+            let end = Some(if is_broken { End::Lost } else { End::Good });
+            self.judge(
+                world,
+                &mut request,
+                &node,
+                Attempt { end, has_begun: true, gaps, output, ..Attempt::default() },
+            );
+            match is_broken {
+                true => self.health.doubt(&node, Some(&request.tenant), now),
+                false => held.complete(),
+            }
+            self.health.end(&node, held, if is_broken { Outcome::Failed } else { Outcome::Served }, now);
+            let flow = self.flow(request.flow);
+            (flow.served, flow.open) = (flow.served + 1, flow.open - 1);
+        }
+    }
+
+    /// Only the first attempt is evidence.
+    fn judge(&mut self, world: &mut World, request: &mut Request, node: &NodeKey, attempt: Attempt) {
+        if let Some((rollout, draw)) = request.trial.take() {
+            if draw.arm == Arm::New && matches!(attempt.end, Some(End::Failed | End::Lost)) {
+                world.new_version_failed(&self.key, rollout.to);
+            }
+            self.tally.attempt(&rollout, &draw, &request.tenant, node, &attempt, world.now());
+        }
+    }
+
+    fn flow(&mut self, version: Option<ModelVersion>) -> &mut Flow {
+        self.flows
+            .entry(version)
+            .or_insert(Flow { version, ..fleet_model::flow(name(MODEL), None, Priority::Standard) })
+    }
+
+    fn report(&mut self, world: &World) -> Demand {
+        let (now, health) = (world.now(), &self.health);
+        let view = |key: &NodeKey| {
+            let node = health.node(key).unwrap();
+            let is_serving = node.serves_any(now);
+            ServerView {
+                node: key.clone(),
+                is_serving,
+                hangs: false,
+                is_drained: world.table.is_drained(key),
+                in_flight: node.in_flight,
+                queued: None,
+                problem: None,
+                verdict: Some(if is_serving { node.proof.verdict(now) } else { Verdict::Unproven }),
+            }
+        };
+        let is_down = |agent: &&NodeKey| health.node(agent).unwrap().is_down();
+        Demand {
+            boot: 1,
+            uptime_ms: world.second * 1_000,
+            flows: self.flows.values().cloned().collect(),
+            servers: world
+                .table
+                .nodes
+                .iter()
+                .filter(|(_, node)| node.is_planned)
+                .map(|(key, _)| view(key))
+                .collect(),
+            unreachable: Some(world.fleet.agents.keys().filter(is_down).cloned().collect()),
+            evidence: self
+                .tally
+                .report(|_, started| world.rollout().is_some_and(|it| it.started_unix_ms == started), now),
+            ..Demand::default()
+        }
+    }
+}
