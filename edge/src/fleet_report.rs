@@ -7,8 +7,8 @@ use crate::golden::Schedule;
 use crate::servers::Server;
 use routing::RoutingTable;
 use std::sync::Arc;
-use types::NodeKey;
 use types::fleet::{Demand, ServerView, Verdict};
+use types::{Condition, NodeKey, ServerStatus};
 
 /// `None` without a routing table, when it would seem that there is no demand. Without reports nobody would read the
 /// responses to golden prompts and evaluations, so this also starts those that are due.
@@ -53,12 +53,17 @@ fn view(
         node: key.clone(),
         is_serving,
         hangs: node.hangs(),
-        problem: server.filter(|_| is_told).and_then(|server| server.status(key, node, now).problem()),
+        problem: server.filter(|_| is_told).and_then(|server| problem(server.status(key, node, now))),
         is_drained: table.is_drained(key),
         in_flight: node.in_flight,
         queued,
         verdict,
     })
+}
+
+/// The planner says itself that a replica fails.
+fn problem(status: ServerStatus) -> Option<String> {
+    if status.state == Condition::Failing { Some(status.detail) } else { status.problem() }
 }
 
 /// With more servers, an edge reports only those in its region, those that it uses, and those that fail.
