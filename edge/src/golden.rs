@@ -25,6 +25,8 @@ struct Due {
     at: Option<Instant>,
     /// The last round could not ask the new version, or has found a miss.
     is_urgent: bool,
+    /// The last round was to compare vectors too.
+    had_vectors: bool,
 }
 
 impl Schedule {
@@ -39,18 +41,28 @@ impl Schedule {
             let has_clients = flows.iter().any(|it| it.model == rollout.model && it.idle_ms < CLIENTS_MS);
             let is_wanted =
                 has_clients || rollout.percents.is_empty() || !table.scaled.contains_key(&rollout.model);
+            if edge.servers.has_embedded(&rollout.model) {
+                edge.tally.lock().may_mix_vectors(&rollout);
+            }
             let wants_vectors = edge.tally.lock().wants_vectors(&rollout);
             let is_due = |due: &Due| {
                 due.at.is_some_and(|at| {
-                    at <= now && (is_wanted || due.is_urgent) || due.asked != asked || wants_vectors
+                    let is_news = due.asked != asked || wants_vectors && !due.had_vectors;
+                    is_news || at <= now && (is_wanted || due.is_urgent)
                 })
             };
             if all.get(&rollout.model).is_none_or(is_due) {
-                all.insert(rollout.model.clone(), Due { asked, at: None, is_urgent: false });
+                let had_vectors = wants_vectors;
+                all.insert(rollout.model.clone(), Due { asked, at: None, is_urgent: false, had_vectors });
                 let (schedule, edge) = (self.clone(), edge.clone());
                 tokio::spawn(async move {
                     let pause = round(&edge, &rollout).await.unwrap_or_default();
-                    let due = Due { asked, at: Some(Instant::now() + pause), is_urgent: pause.is_zero() };
+                    let due = Due {
+                        asked,
+                        at: Some(Instant::now() + pause),
+                        is_urgent: pause.is_zero(),
+                        had_vectors,
+                    };
                     schedule.0.lock().insert(rollout.model.clone(), due);
                 });
             }
@@ -60,15 +72,16 @@ impl Schedule {
 
 /// Returns the pause before the next; `None` if the new version cannot be asked yet.
 async fn round(edge: &Arc<Edge>, rollout: &Rollout) -> Option<Duration> {
-    let (region, _) = rollout.step()?;
+    let step = rollout.step().map(|(region, _)| region);
     let own = &rollout.settings.golden;
     // Even without any, the new version has to complete a response before a client gets one.
     let hello = [Golden { prompt: "Hello".to_owned(), expect: String::new() }];
     let [old, new] = Target::both(edge, rollout)?;
     let wants_vectors = edge.tally.lock().wants_vectors(rollout);
     if wants_vectors && let Some(agree) = vectors_agree(&rollout.model, &old, &new).await {
-        edge.tally.lock().vectors(rollout, region, agree);
+        edge.tally.lock().vectors(rollout, step.or(rollout.regions.last())?, agree);
     }
+    let region = step?;
     let mut missed = Vec::new();
     for golden in if own.is_empty() { &hello[..] } else { own } {
         let by_new = is_missed(&new, &rollout.model, golden).await?;
@@ -99,11 +112,16 @@ async fn is_missed(
 
 /// `None` if that cannot be told now.
 async fn vectors_agree(model: &ModelName, old: &Target<'_>, new: &Target<'_>) -> Option<bool> {
-    let new = new.pass_through(vectors::PATH, vectors::request(model)).await;
+    let short = agree_on(vectors::request(model), old, new).await?;
+    Some(short && agree_on(vectors::long_request(model), old, new).await.unwrap_or(true))
+}
+
+async fn agree_on(request: String, old: &Target<'_>, new: &Target<'_>) -> Option<bool> {
+    let new = new.pass_through(vectors::PATH, request.clone()).await;
     if matches!(new, Reply::Unasked) {
         return None;
     }
-    match (old.pass_through(vectors::PATH, vectors::request(model)).await, new) {
+    match (old.pass_through(vectors::PATH, request).await, new) {
         // It has no vectors that others could be mixed with.
         (Reply::Rejected, _) => Some(true),
         (Reply::Complete(old), Reply::Complete(new)) => Some(vectors::agree(&old, &new)),

@@ -22,8 +22,13 @@ pub(crate) struct Loss {
     pub(crate) at: Instant,
     pub(crate) had_begun: bool,
     pub(crate) sign: Sign,
-    /// The engine is known to have crashed.
-    pub(crate) is_crash: bool,
+    /// Set when the engine is known to have crashed.
+    pub(crate) crash: Option<Crash>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Crash {
+    pub(crate) was_bystander: bool,
 }
 
 /// What suggests a crash.
@@ -53,9 +58,9 @@ impl Losses {
         self.0.lock()
     }
 
-    /// Whether the request is fatal if all of them were crashes.
+    /// Whether the request is fatal if all of them that are not settled were its doing.
     pub(crate) fn may_be_fatal(&self) -> bool {
-        fatal::is_fatal(self.all().iter().map(|loss| loss.had_begun))
+        fatal::is_fatal(self.all().iter().map(|loss| loss.crash.is_some_and(|crash| crash.was_bystander)))
     }
 
     /// Whether a second attempt beside its current one could take it to an engine too many.

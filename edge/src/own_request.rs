@@ -27,10 +27,11 @@ pub(crate) enum Reply {
 }
 
 impl<'a> Target<'a> {
-    /// The old version anywhere, and the new one in the region of the current step. `None` after the last step.
+    /// The old version anywhere, and the new one in the region of the current step, while there is one.
     pub(crate) fn both(edge: &'a Arc<Edge>, rollout: &'a Rollout) -> Option<[Self; 2]> {
         let everywhere = Vec::from_iter(edge.routing_table().ok()?.regions.keys().cloned());
-        let both = [(rollout.from, everywhere), (rollout.to, vec![rollout.step()?.0.clone()])];
+        let current = rollout.step().map_or_else(|| everywhere.clone(), |(region, _)| vec![region.clone()]);
+        let both = [(rollout.from, everywhere), (rollout.to, current)];
         Some(both.map(|(version, regions)| Self { edge, rollout, version, regions }))
     }
 

@@ -23,8 +23,7 @@ use types::{Condition, Engine, ModelName, ModelVersion, Monotonic, NodeKey, Serv
 #[derive(Default)]
 pub(crate) struct Servers {
     by_key: ArcSwap<BTreeMap<NodeKey, Arc<Server>>>,
-    /// When a server last completed such a request.
-    uses: Mutex<BTreeMap<(ModelName, Use), Monotonic>>,
+    pub(crate) uses: uses::Uses,
 }
 
 pub(crate) struct Server {
@@ -59,6 +58,8 @@ pub(crate) struct Facts {
     /// What the last request found, and when. Some faults do not affect the list of models.
     pub(crate) request_fault: Option<(Fault, Instant)>,
     pub(crate) last_trial: Option<Trial>,
+    /// When its engine first said that it is dead.
+    pub(crate) dead_since: Option<Instant>,
     /// Why the edge's last request of its own has failed.
     pub(crate) failed_test: Option<String>,
 }
@@ -91,6 +92,7 @@ impl Servers {
         let servers =
             table.nodes.iter().filter_map(|(key, node)| Some((key.clone(), self.get(key, &node.kind)?)));
         self.by_key.store(Arc::new(servers.collect()));
+        self.uses.follow(table);
     }
 
     pub(crate) fn all(&self) -> Arc<BTreeMap<NodeKey, Arc<Server>>> {
@@ -264,7 +266,7 @@ impl Facts {
     pub(crate) fn listed(&mut self, mut listing: Listing) -> Arc<Run> {
         // After a fault, another process may answer.
         if self.probe_fault.take().is_some() {
-            (self.run, self.request_fault, self.is_ollama) = (None, None, None);
+            (self.run, self.request_fault, self.dead_since, self.is_ollama) = Default::default();
         }
         listing.is_ollama |= self.is_ollama == Some(true);
         let run = match self.run.take() {

@@ -1,6 +1,7 @@
 """Rollouts, splits and fallback models."""
 
 import collections
+import json
 import os
 import uuid
 
@@ -89,6 +90,28 @@ def test_the_old_version_takes_over_from_one_that_hangs_or_is_full(cluster: Clus
         new.control(**fault)
         with Clients(cluster, 3, lambda: chat(stream=False)):
             eventually(f"it counts as {measure}", lambda measure=measure: bad(measure) >= 5)
+
+
+@pytest.mark.short
+def test_an_evaluation_comes_before_traffic_and_undo_goes_back(cluster: Cluster) -> None:
+    for version, city in [(None, "Canberra"), ("worse", "Sydney"), ("v2", "CANBERRA")]:
+        server(cluster, version).control(says=f"It is {city}.")
+    cases = [{"messages": [{"role": "user", "content": f"Capital of Australia, n° {n}?"}], "expect": "Canberra" if n < 8 else "It is"} for n in range(12)]
+    (file := cluster.directory / "cases.jsonl").write_bytes("".join(json.dumps(case, ensure_ascii=False) + "\r\n" for case in cases).encode("utf-16"))
+
+    with Clients(cluster, 2, chat) as clients:
+        cluster.run("rollout", "start", "m", "worse", "--eval", file, "--steps", "50", *QUICKLY)
+        until(cluster, state="rolled-back")
+    cluster.show("rollout", "status", "m")
+    assert "worse" not in versions(clients.responses) and "evaluation" in rollout(cluster)["timeline"][-1]["text"]
+    billed(cluster, len(clients.responses))
+
+    with Clients(cluster, 2, chat):
+        cluster.run("rollout", "start", "m", "v2", "--eval", file, "--steps", "50", *QUICKLY)
+        until(cluster, state="promoted")
+        cluster.run("rollout", "undo", "m")
+        until(cluster, state="promoted")
+        eventually("v2 serves no more", lambda: "v2" not in {cluster.ask(body=chat()).version for _ in range(20)})
 
 
 def test_a_stream_is_resumed_on_its_own_version_or_not_at_all(cluster: Cluster) -> None:
@@ -201,7 +224,7 @@ def test_a_rollout_outlives_its_leader_and_stands_still_without_one(cluster: Clu
 
 
 def test_llama_cpp_in_a_sandbox(new_sandbox: Sandbox) -> None:
-    """A good version and a bad one, whose context is too short for half of the prompts."""
+    """A good version, one whose context is too short for half of the prompts, and one that cannot chat."""
     new_sandbox.export({"PATH": f"{tools.llama_server().parent}:{os.environ['PATH']}"})
     cluster = new_sandbox.start("--regions", "us-east,eu-west")
     flags = ["--threads", 1, "--parallel", 2, "--metrics"]
@@ -225,6 +248,14 @@ def test_llama_cpp_in_a_sandbox(new_sandbox: Sandbox) -> None:
         cluster.show("rollout", "status", "m")
         eventually("only v2 runs", lambda: len(cluster.json("plan", "explain")) == 1)
         cluster.show("model", "show", "m")
+
+        # It lists its model, and fails every chat.
+        cluster.run("model", "add", "m", "--from", "v1", "--name", "reranker", "--engine", "llama.cpp", "--", *flags, "--reranking")
+        cluster.run("rollout", "start", "m", "reranker", "--steps", "25,50", *QUICKLY)
+        cluster.until_said("test request", "status")
+        cluster.show("status")
+        until(cluster, 300, state="rolled-back")
+        cluster.show("rollout", "status", "m")
     assert {"v1", "v2", "short"} <= set(versions(clients.responses))
 
 

@@ -59,6 +59,10 @@ class Settings:
     metrics: tuple[str, int] | None = None
     # Added to the ids that it reports.
     id_offset: int = 0
+    # It exits with an error when a prompt contains this text, after so many tokens.
+    dies_of: tuple[str, int] | None = None
+    # The text of each chat that is not streamed.
+    says: str | None = None
 
 
 def decode(ids: list[int]) -> str:
@@ -194,6 +198,9 @@ class Imitation:
     async def generate(self, request: Json, writer: asyncio.StreamWriter) -> tuple[int, object] | None:
         is_chat, settings = "messages" in request, self.settings
         prompt = json.dumps(request["messages"]) if is_chat else request["prompt"]
+        dies_after = settings.dies_of[1] if settings.dies_of and settings.dies_of[0] in prompt else None
+        if dies_after == 0:
+            os._exit(1)
         prompt = list(f"{zlib.crc32(prompt.encode()):08x}".encode()) if isinstance(prompt, str) else prompt
         if max(prompt) >= len(VOCABULARY):
             return 400, "Token id is out of vocabulary"
@@ -220,6 +227,8 @@ class Imitation:
         whole, count = "", 0
         for position, (token, text, reason) in enumerate(steps(prompt, request, limit)):
             await asyncio.sleep(settings.step)
+            if position == dies_after:
+                os._exit(1)
             while self.settings.hangs:
                 await asyncio.sleep(0.05)
             if self.stopping.is_set():
@@ -240,7 +249,7 @@ class Imitation:
             await writer.drain()
         usage = {"prompt_tokens": len(prompt), "completion_tokens": count, "total_tokens": len(prompt) + count}
         if not request.get("stream"):
-            choice = {"index": 0, "message": {"content": whole}, "finish_reason": reason}
+            choice = {"index": 0, "message": {"content": settings.says or whole}, "finish_reason": reason}
             return 200, names | last | {"choices": [choice], "usage": usage}
         if wants_usage:
             send([], usage=usage, **last)

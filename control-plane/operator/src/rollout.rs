@@ -89,7 +89,10 @@ impl NewRollout {
         if to.version == from {
             return Ok(Plan::default());
         }
-        check_freeze(known, now)?;
+        let is_undo = how == Rollout::UNDOING;
+        if !is_undo {
+            check_freeze(known, now)?;
+        }
         if deployed(known, model).and_then(|it| it.scaling).is_some_and(|scaling| scaling.paused) {
             return Err(Conflict::ScalingPaused(model.clone()).into());
         }
@@ -115,7 +118,7 @@ impl NewRollout {
             timeline: Vec::new(),
             evidence: Vec::new(),
         };
-        if how == UNDOING {
+        if is_undo {
             rollout.stage = rollout.stages();
         }
         rollout.note(now, format!("{how}: from {} to {}", version::label(known, from), to.label()));
@@ -175,7 +178,9 @@ impl Order {
                 rollout.stage =
                     if *is_full { rollout.stages() } else { rollout.stages().min(rollout.stage + 1) };
                 let what = step.filter(|_| !is_full).unwrap_or_else(|| "all steps".to_owned());
-                (Running, format!("{what}: passed by an operator"))
+                let has_skipped = rollout.evaluation.is_some() && rollout.step().is_none();
+                let skipped = if has_skipped { ", without the evaluation" } else { "" };
+                (Running, format!("{what}: passed by an operator{skipped}"))
             }
         };
         rollout.state = state;
@@ -189,8 +194,7 @@ impl Order {
 pub async fn plan_undo(cluster: &Cluster, model: &ModelName, now: UnixMs) -> Result<Plan> {
     let known = cluster.read(&KINDS).await?;
     let (latest, _) = require::<Rollout>(&known, &ResourceId::Rollout(model.clone()))?;
-    let is_undo = latest.timeline.first().is_some_and(|first| first.text.starts_with(UNDOING));
-    let version = match (is_undo, latest.is_active()) {
+    let version = match (latest.is_undo(), latest.is_active()) {
         (true, true) => return Ok(Plan::default()),
         (false, true) => return Order::Abort { reason: "undo".to_owned() }.plan_from(&known, model, now),
         (true, false) => latest.to,
@@ -207,7 +211,7 @@ pub async fn plan_undo(cluster: &Cluster, model: &ModelName, now: UnixMs) -> Res
         settings,
         evaluation: None,
     };
-    back.planned(&known, UNDOING, now)
+    back.planned(&known, Rollout::UNDOING, now)
 }
 
 /// The latest of each model.
@@ -250,4 +254,3 @@ fn check_freeze(known: &Resources, now: UnixMs) -> Result<()> {
 
 const KINDS: [&str; 6] = ["model", "version", "deployment", "node", "rollout", "freeze"];
 const STARTED: &str = "started";
-const UNDOING: &str = "undoing";

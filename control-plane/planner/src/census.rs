@@ -140,7 +140,13 @@ impl<'a> Site<'a> {
             let mut site = Self::new(region, model, &reports.facts);
             // An edge that cannot report still sends requests. With this, the fleet doubles until they have room.
             site.unconfirmed_max = 2 * memory.sizing.slots as u32;
-            site.count_members(model, reports, memory.sites.entry(region.clone()).or_default());
+            let is_first_round = memory.known_since == reports.facts.now;
+            site.count_members(
+                model,
+                reports,
+                memory.sites.entry(region.clone()).or_default(),
+                is_first_round,
+            );
             site.count_others(name, model, reports);
             site
         };
@@ -192,7 +198,13 @@ impl<'a> Site<'a> {
         }
     }
 
-    fn count_members(&mut self, model: &Model, reports: &Reports<'_>, memory: &mut SiteMemory) {
+    fn count_members(
+        &mut self,
+        model: &Model,
+        reports: &Reports<'_>,
+        memory: &mut SiteMemory,
+        is_first_round: bool,
+    ) {
         let Some(pool) = self.pool() else { return };
         memory.inherit(pool.learned);
         let units = self.report.into_iter().flatten().flat_map(|report| &report.units);
@@ -208,6 +220,7 @@ impl<'a> Site<'a> {
         let (now, mut before) = (reports.facts.now, std::mem::take(&mut memory.replicas));
         for replica in &pool.replicas {
             let mut past = before.remove(&replica.name).unwrap_or(ReplicaMemory::new(None, now));
+            past.is_inherited |= is_first_round;
             let seen = reports.replica(model, pool, replica).map(|seen| seen.confirmed(&mut past, now));
             if past.follow(replica.state, seen.as_ref().map(|seen| seen.phase), now) {
                 // An agent knows its engine's start exactly, but not the time that its instance took before.

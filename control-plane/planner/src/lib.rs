@@ -112,7 +112,7 @@ impl Planner {
                 if model.is_deployed {
                     round.headroom.extend(headroom::rows(name, &sites, memory));
                 }
-                let orders = Orders::new(model, is_idle, handover.as_mut(), facts);
+                let orders = Orders::new(name, model, is_idle, handover.as_mut(), facts);
                 let (mut plan, mut cramped) = (None, Vec::new());
                 if model.scaling().is_some() || !model.pools.is_empty() {
                     let elsewhere = spent.saturating_sub(model.cost);
@@ -126,7 +126,7 @@ impl Planner {
                 }
                 let decided = supply::Decided { plan: plan.as_ref(), cramped: &cramped, orders: &orders };
                 let supply = Vec::from_iter(supply::for_model(name, model, &sites, (memory, decided), facts));
-                handover.iter_mut().for_each(|handover| handover.observe(model, &supply, facts.now));
+                handover.iter_mut().for_each(|handover| handover.observe(model, &sites, &supply, facts.now));
                 round.supply.extend(supply);
                 round.plans.extend(plan);
             }

@@ -2,7 +2,7 @@
 
 mod site;
 
-pub(crate) use site::{ReplicaMemory, SiteMemory};
+pub(crate) use site::{Lack, ReplicaMemory, SiteMemory};
 
 use crate::arrivals::{ModelArrivals, Sample};
 use crate::census::{Health, Site};

@@ -3,13 +3,14 @@
 //! Without traffic, neither is held, so the model may scale to zero. After the last step, the new version grows to the size
 //! of the old one. If there is no room for both, one old replica gives way, and the next when that has a successor.
 
+use crate::census::{Health, Member, Site};
 use crate::facts::{Facts, Model};
 use crate::tracks::Track;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::admin::rollouts::Supply;
 use types::intent::{ReplicaState, Rollout, RolloutState};
-use types::{ModelVersion, Monotonic, RegionName};
+use types::{ModelName, ModelVersion, Monotonic, RegionName};
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Progress {
@@ -19,12 +20,15 @@ pub(crate) struct Progress {
     /// It has passed its last step.
     is_ending: bool,
     is_paused: bool,
+    is_undo: bool,
 }
 
 /// For one version in one round. The bounds replace those of its placements.
 #[derive(Debug, Default)]
 pub(crate) struct Orders {
     pub(crate) is_resting: bool,
+    /// An old replica has just gone, so a scaler may have capacity again.
+    pub(crate) has_new_room: bool,
     pub(crate) min: BTreeMap<RegionName, u32>,
     pub(crate) max: BTreeMap<RegionName, u32>,
 }
@@ -37,6 +41,12 @@ pub(crate) struct Handover {
     /// The old version and the new one in the last round.
     supply: [Vec<Supply>; 2],
     drained_at: Monotonic,
+    /// An old replica has given way.
+    has_begun: bool,
+    /// Some replicas of either version do not report, so what looks like a lack of room may be an outage.
+    has_silent: [bool; 2],
+    /// The old version's replicas in the last round, and whether they were fewer than before.
+    old_size: (usize, bool),
 }
 
 impl Progress {
@@ -46,6 +56,7 @@ impl Progress {
             needs_traffic: rollout.step().is_some() && !rollout.percents.is_empty(),
             is_ending: rollout.step().is_none(),
             is_paused: rollout.state == RolloutState::Paused,
+            is_undo: rollout.is_undo(),
         })
     }
 }
@@ -59,6 +70,7 @@ impl Model {
 impl Orders {
     /// `is_idle` says that no version of the model has had a client's request within its idle time.
     pub(crate) fn new(
+        name: &ModelName,
         model: &Model,
         is_idle: bool,
         handover: Option<&mut Handover>,
@@ -69,8 +81,10 @@ impl Orders {
             ..Self::default()
         };
         match handover {
-            Some(handover) if model.is_new() => orders.min = handover.goals.clone(),
-            Some(handover) if model.is_deployed => orders.max = handover.ceilings(model, facts),
+            Some(handover) if model.is_new() => {
+                (orders.min, orders.has_new_room) = (handover.goals.clone(), handover.old_size.1)
+            }
+            Some(handover) if model.is_deployed => orders.max = handover.ceilings(name, model, facts),
             _ if orders.is_resting && model.is_new() => {
                 orders.min = model.pools.keys().map(|it| (it.clone(), 0)).collect()
             }
@@ -81,11 +95,15 @@ impl Orders {
 }
 
 impl Handover {
-    pub(crate) fn observe(&mut self, model: &Model, supply: &[Supply], now: Monotonic) {
+    pub(crate) fn observe(&mut self, model: &Model, sites: &[Site<'_>], supply: &[Supply], now: Monotonic) {
+        let is_silent = |it: &Member| matches!(it.health, Health::Unknown | Health::Lost);
+        let has_silent = sites.iter().flat_map(|site| &site.members).any(is_silent);
         if model.is_new() {
+            self.has_silent[1] = has_silent;
             self.note_drains(model, now);
             self.supply[1] = supply.to_vec();
         } else if model.is_deployed {
+            self.has_silent[0] = has_silent;
             for old in supply {
                 let goal = self.goals.entry(old.region.clone()).or_default();
                 *goal = old.serving.max(*goal);
@@ -97,11 +115,13 @@ impl Handover {
                 *goal > 0 && placement(region).is_some() && model.pools.contains_key(region)
             });
             self.supply[0] = supply.to_vec();
+            let size = model.pools.values().map(|(pool, _)| pool.replicas.len()).sum();
+            self.old_size = (size, size < self.old_size.0);
         }
     }
 
     /// The most replicas that the old version may have, so that it does not take back the room that it has made.
-    fn ceilings(&mut self, old: &Model, facts: &Facts<'_>) -> BTreeMap<RegionName, u32> {
+    fn ceilings(&mut self, name: &ModelName, old: &Model, facts: &Facts<'_>) -> BTreeMap<RegionName, u32> {
         self.goals.retain(|region, _| !facts.intent.is_region_drained(region));
         let count =
             |region, state| old.pools[region].0.replicas.iter().filter(|it| it.state == state).count() as u32;
@@ -110,24 +130,25 @@ impl Handover {
         self.note_drains(old, facts.now);
         let new = &self.supply[1];
         let is_cramped = new.iter().any(|new| new.lacks_room);
-        if !is_cramped && self.goals.iter().all(|(region, goal)| self.serving(0, region) >= *goal) {
+        let is_halted = self.has_silent.contains(&true)
+            || old.rollout.is_some_and(|it| it.is_paused || facts.is_frozen() && !it.is_undo);
+        // The old version has to carry the traffic that edges keep away from the new one.
+        if is_halted || has_retreated(name, facts) || !is_cramped && !self.has_begun {
             return BTreeMap::new();
         }
         let surplus = |region| {
             i64::from(self.serving(0, region) + self.serving(1, region)) - i64::from(self.goals[region])
         };
-        let is_proven = new.iter().any(|new| new.serving > 0) && new.iter().all(|new| new.failures == 0);
-        let is_settled = is_proven
-            && new.iter().all(|new| new.starting == 0)
+        let is_settled = new.iter().all(|new| new.starting == 0 && (new.failures == 0 || new.lacks_room))
             && facts.now.since(self.drained_at) > ROOM_SHOWS_IN;
-        let is_halted = facts.is_frozen() || old.rollout.is_some_and(|rollout| rollout.is_paused);
-        if is_cramped && is_settled && !is_halted && self.goals.keys().map(surplus).sum::<i64>() >= 0 {
+        if is_cramped && is_settled && self.goals.keys().map(surplus).sum::<i64>() >= 0 {
             // A budget is shared, so room in one region may be of use to another.
             let rank =
                 |region| (surplus(region), new.iter().any(|new| new.lacks_room && new.region == *region));
             let has_replica = |region: &&RegionName| ceilings.get(*region).is_some_and(|count| *count > 0);
             let region = self.goals.keys().filter(has_replica).max_by_key(|region| rank(*region));
             region.and_then(|region| ceilings.get_mut(region)).into_iter().for_each(|count| *count -= 1);
+            self.has_begun = true;
         }
         ceilings
     }
@@ -142,6 +163,11 @@ impl Handover {
     fn serving(&self, version: usize, region: &RegionName) -> u32 {
         self.supply[version].iter().find(|it| it.region == *region).map_or(0, |it| it.serving)
     }
+}
+
+fn has_retreated(model: &ModelName, facts: &Facts<'_>) -> bool {
+    let mut trials = facts.edges.values().flat_map(|edge| &edge.evidence).flat_map(|batch| &batch.trials);
+    trials.any(|trial| trial.has_retreated && trial.model == *model)
 }
 
 /// Whether the planner has to hand these tracks of a model over.

@@ -52,6 +52,9 @@ pub fn parse(text: &str) -> Result<Vec<Case>, BadCases> {
 
 impl Case {
     fn parse(line: u32, text: &str) -> Result<Self, String> {
+        if !text.trim_start().starts_with('{') {
+            return Err("each line must be one JSON object, as in JSON Lines".to_owned());
+        }
         let without_line = |error: serde_json::Error| error.to_string().replace("line 1 column", "column");
         let case = Self { line, ..serde_json::from_str(text).map_err(without_line)? };
         let has_tool = |name: &str| case.tools.iter().any(|tool| tool["function"]["name"] == name);

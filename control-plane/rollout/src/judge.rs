@@ -30,8 +30,10 @@ pub(crate) struct Judge {
     window_since: Monotonic,
     /// The first measure by which the new version was proven to be worse, and where.
     pub(crate) worse: Option<(Measure, RegionName)>,
-    /// Since when the new version could have started in the current region.
+    /// Since when the new version has lacked replicas, without getting one.
     pub(crate) starting_since: Monotonic,
+    /// The most that it has had meanwhile.
+    pub(crate) serving_max: u32,
     /// Since when there has been no room for the replicas that the current stage needs.
     pub(crate) cramped_since: Option<Monotonic>,
     /// The cases of the evaluation that are done, and since when.
@@ -47,6 +49,8 @@ pub(crate) struct Region {
     pub(crate) has_edges: bool,
     /// Since when it has had no attempt although it could have had one.
     pub(crate) quiet_since: Monotonic,
+    /// It has had to go last for lack of traffic.
+    pub(crate) was_deferred: bool,
     /// When an edge last kept conversations away from the new version.
     pub(crate) retreated_at: Option<Monotonic>,
     /// When the new version last crashed, if it has done so more often in this step than the old one.
@@ -98,6 +102,7 @@ impl Judge {
             window_since: now,
             worse,
             starting_since: now,
+            serving_max: 0,
             cramped_since: None,
             evaluated: None,
         }
@@ -107,7 +112,7 @@ impl Judge {
     pub(crate) fn follow(&mut self, rollout: &Rollout, now: Monotonic) {
         let is_new_stage = std::mem::replace(&mut self.stage, rollout.stage) != rollout.stage;
         if is_new_stage {
-            self.starting_since = now;
+            self.has_enough(now);
         }
         for name in &rollout.regions {
             let region =
@@ -115,13 +120,25 @@ impl Judge {
             let golden = region.rates[Measure::Golden as usize];
             if region.percent != rollout.percent(name) {
                 region.quiet_since = now;
-                (region.percent, region.since, region.rates) =
-                    (rollout.percent(name), now, Default::default());
+                (region.percent, region.since) = (rollout.percent(name), now);
+                // The evidence of the last step stays on record.
+                if rollout.step().is_some() {
+                    region.rates = Default::default();
+                }
             }
             let is_tested_again = is_new_stage && rollout.step().is_some_and(|(current, _)| current == name);
+            // A lack of room may keep its percentage the same.
+            if is_tested_again {
+                region.since = now;
+            }
             region.rates[Measure::Golden as usize] =
                 if is_tested_again { Default::default() } else { golden };
         }
+    }
+
+    /// Starts the time for the next replica again.
+    pub(crate) fn has_enough(&mut self, now: Monotonic) {
+        (self.starting_since, self.serving_max) = (now, 0);
     }
 
     pub(crate) fn add(&mut self, trial: &Trial, now: Monotonic) {
@@ -224,7 +241,8 @@ impl Judge {
         let finding = |measure: Measure| {
             let [mut old, mut new] = region.rates[measure as usize];
             if measure == Measure::Crashed && old.bad + new.bad > 0 {
-                [old.attempts, new.attempts] = region.attempts().map(|attempts| attempts.max(1));
+                let [by_old, by_new] = region.attempts();
+                (old.attempts, new.attempts) = (by_old.max(old.bad), by_new.max(new.bad));
             }
             let verdict = match self.worse == Some((measure, name.clone())) {
                 true => "worse",
@@ -233,7 +251,9 @@ impl Judge {
                 false => "not enough yet",
             };
             let is_awaited = measure == Measure::FirstToken && region.attempts() != [0, 0];
-            (is_awaited || old.attempts + new.attempts > 0).then(|| Finding {
+            // A model that does not chat rejects the greeting in both versions.
+            let is_moot = measure == Measure::Golden && verdict == "passed" && new.bad == new.attempts;
+            (is_awaited || old.attempts + new.attempts > 0 && !is_moot).then(|| Finding {
                 measure: measure.to_string(),
                 new_bad: new.bad,
                 new_attempts: new.attempts,
@@ -318,8 +338,9 @@ impl Region {
             return new.bad == 0;
         }
         let (new, old) = self.compared(measure);
-        // A version that mends a broken one has to do so for most requests. But clients may well set low limits.
-        let old = if measure == Measure::Limit { old } else { old.min(0.3) };
+        // A version that mends a broken one has to do so for most requests. But clients may well set low limits,
+        // and a classifier responds with one token.
+        let old = if matches!(measure, Measure::Limit | Measure::Empty) { old } else { old.min(0.3) };
         is_tolerable(new, old, f64::from(settings.tolerance_per_million) / 1e6)
     }
 

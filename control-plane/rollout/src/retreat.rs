@@ -16,6 +16,8 @@ use types::evidence::Arm;
 pub(crate) struct Retreat {
     /// Bad attempts in a row, of the old version and the new one.
     bad: [u32; 2],
+    /// The old version's responses until its last empty one is forgotten.
+    empty_is_usual_for: u32,
     away: Option<Away>,
 }
 
@@ -50,6 +52,13 @@ impl Retreat {
     }
 
     pub(crate) fn record(&mut self, draw: &Draw, end: Option<End>, now: Monotonic) {
+        if draw.arm == Arm::Old {
+            let left = self.empty_is_usual_for.saturating_sub(1);
+            self.empty_is_usual_for = if end == Some(End::Empty) { EMPTY_REMEMBERED } else { left };
+        }
+        // A classifier responds with one token.
+        let end =
+            end.map(|end| if end == End::Empty && self.empty_is_usual_for > 0 { End::Good } else { end });
         // The old version takes over what the new one rejects or has no room for, so clients notice only these.
         let is_bad = matches!(end, Some(End::Failed | End::Lost | End::Empty));
         let (is_good, bad) = (end == Some(End::Good), &mut self.bad[draw.arm as usize]);
@@ -74,6 +83,7 @@ impl Retreat {
 }
 
 const IN_A_ROW: u32 = 3;
+const EMPTY_REMEMBERED: u32 = 100;
 const TRIAL_PERCENT: u8 = 4;
 const PAUSE: Duration = Duration::from_secs(10);
 /// The next trial need not wait for one that takes longer.

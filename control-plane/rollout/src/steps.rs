@@ -46,8 +46,11 @@ pub(crate) fn take(subject: &Subject, judge: &mut Judge, facts: &Facts<'_>) -> (
     let mut evidence =
         shown.or(rollout.regions.last()).map(|it| judge.findings(rollout, it)).unwrap_or_default();
     evidence.extend(evaluation::finding(rollout, facts));
-    let (changes, waits_for) = match (Turn { rollout, label: version.label(), judge, facts }).next(&evidence)
-    {
+    let next = Turn { rollout, label: version.label(), judge, facts }.next(&evidence);
+    if let (Next::Defer, Some((region, _))) = (&next, rollout.step()) {
+        judge.region_mut(region).into_iter().for_each(|seen| seen.was_deferred = true);
+    }
+    let (changes, waits_for) = match next {
         Next::Wait(what) => (Vec::new(), what),
         next => (
             store::changes(subject, next, &evidence, facts.wall),
@@ -72,9 +75,12 @@ impl<'a> Turn<'a> {
                 counts.as_deref().unwrap_or(if *measure == Measure::Vectors { VECTORS_HINT } else { "" });
             return Next::RollBack(format!("{} in {region}{counts}", complaint(*measure)));
         }
+        if let Some(next) = self.follow_replicas() {
+            return next;
+        }
         let halt = match rollout.state {
             RolloutState::Paused => Some(format!("`rhumb rollout resume {}`", rollout.model)),
-            _ => self.facts.is_frozen.then(|| "the freeze to end".to_owned()),
+            _ => (self.facts.is_frozen && !rollout.is_undo()).then(|| "the freeze to end".to_owned()),
         };
         let lost = Vec::from_iter(rollout.regions.iter().filter_map(|region| self.loss(region)));
         let rest = self.new_supply().any(|new| new.is_resting).then(|| {
@@ -84,6 +90,10 @@ impl<'a> Turn<'a> {
         if let Some(what) = halt.or(lost.into_iter().next()).or(rest) {
             (self.judge.starting_since, self.judge.cramped_since, self.judge.evaluated) = (now, None, None);
             return Next::Wait(what);
+        }
+        let serving = self.new_supply().map(|new| new.serving).sum();
+        if serving > self.judge.serving_max {
+            (self.judge.serving_max, self.judge.starting_since) = (serving, now);
         }
         match rollout.step() {
             Some((region, percent)) => self.step(region, percent),
@@ -118,12 +128,13 @@ impl<'a> Turn<'a> {
         let is_open = rollout.percent(region) >= percent;
         let wanted = (old_serving * u32::from(percent)).div_ceil(100);
         let lack = self.lack(region, if is_open { 1 } else { wanted.max(1) });
-        if lack.is_some() || !self.has_traffic() {
+        if lack.is_some() || !self.has_traffic(None) {
             self.judge.region_mut(region).into_iter().for_each(|seen| seen.quiet_since = now);
         }
         if let Some(next) = lack {
             return next;
         }
+        self.judge.has_enough(now);
         let Some(seen) = self.judge.region(region).filter(|it| it.has_passed(Measure::Golden, rollout))
         else {
             let is_futile = self.judge.region(region).is_some_and(|it| it.misses_all_golden(rollout));
@@ -147,12 +158,15 @@ impl<'a> Turn<'a> {
         let open = Vec::from_iter(Measure::ALL.into_iter().filter(|it| !seen.has_passed(*it, rollout)));
         let quiet_max = step.max(if seen.attempts() == [0, 0] { QUIET_MIN } else { QUIET_AGAIN_MIN });
         let is_quiet = !open.is_empty() && now.since(seen.quiet_since) >= quiet_max;
+        // One that has gone last before needs a sign of it, or two without any would take turns for ever.
+        let may_have_traffic = |other: &RegionName| {
+            let was_quiet = self.judge.region(other).is_some_and(|seen| seen.was_deferred);
+            other != region && !self.is_idle(other) && (!was_quiet || self.has_traffic(Some(other)))
+        };
         match seen.attempts() {
             [0, 0] if left.is_zero() && has_passed_elsewhere => Next::Pass("it has no traffic".to_owned()),
             _ if is_quiet && has_passed_elsewhere => Next::SkipRegion("its traffic has ended"),
-            _ if is_quiet && rollout.regions.iter().any(|it| it != region && !self.is_idle(it)) => {
-                Next::Defer
-            }
+            _ if is_quiet && rollout.regions.iter().any(may_have_traffic) => Next::Defer,
             [0, 0] => Next::Wait(format!("evidence: not enough yet, because {region} has had no traffic")),
             [_, new] if !open.is_empty() => {
                 let why = match open.iter().find(|it| seen.looks_worse(**it)) {
@@ -168,40 +182,33 @@ impl<'a> Turn<'a> {
     }
 
     /// The old replicas go right after the promotion, so the new ones must be as many in every region. Without room for
-    /// both, the planner lets the old ones give way one by one, and the traffic follows the replicas.
+    /// both, the planner lets the old ones give way one by one.
     fn end(&mut self) -> Next {
         let (rollout, facts) = (self.rollout, self.facts);
         let old =
             facts.supply.iter().filter(|it| it.version == rollout.from && it.serving > 0 && !it.is_idle);
         let mut wanted = Vec::from_iter(old.map(|supply| (&supply.region, supply.serving)));
-        for new in self.new_supply().filter(|new| new.goal > 0) {
-            let old = self.serving(rollout.from, &new.region);
-            let percent = (new.serving * 100 / (old + new.serving).max(1)).min(99) as u8;
-            if old < new.goal && percent > rollout.percent(&new.region) {
-                return Next::Open(new.region.clone(), percent);
-            }
-            wanted.push((&new.region, new.goal));
-        }
+        wanted.extend(self.new_supply().filter(|new| new.goal > 0).map(|new| (&new.region, new.goal)));
         let serves = self.new_supply().any(|new| new.serving > 0);
         // A voter that has just started knows of no replica at all.
         if wanted.is_empty() && !serves && !rollout.regions.iter().all(|region| self.is_idle(region)) {
             wanted.extend(rollout.regions.first().map(|region| (region, 1)));
         }
-        let cramped = self
-            .new_supply()
-            .find(|new| new.lacks_room)
-            .filter(|_| self.new_supply().all(|it| it.starting == 0));
-        let timeout_seconds = rollout.settings.start_seconds;
-        if self.cramped_for(cramped.is_some()) > Duration::from_secs(timeout_seconds.into()) {
-            let why = cramped.and_then(|new| new.problem.as_deref()).unwrap_or_default();
-            return Next::RollBack(format!("it does not fit in place of the old version: {why}"));
-        }
-        // A region whose old replicas give way gets its first new one only in its turn.
-        if self.new_supply().any(|new| new.lacks_room) {
-            self.judge.starting_since = facts.now;
-        }
         let lack = wanted.into_iter().find_map(|(region, wanted)| self.lack(region, wanted));
-        lack.or_else(|| self.retreat()).unwrap_or(Next::Promote)
+        lack.unwrap_or_else(|| {
+            self.judge.has_enough(facts.now);
+            self.retreat().unwrap_or(Next::Promote)
+        })
+    }
+
+    /// Moves the traffic of old replicas that are gone after the last step. That cannot wait for anything.
+    fn follow_replicas(&self) -> Option<Next> {
+        self.new_supply().filter(|_| self.rollout.step().is_none()).find_map(|new| {
+            let old = self.serving(self.rollout.from, &new.region);
+            let percent = (new.serving * 100 / (old + new.serving).max(1)).min(99) as u8;
+            let is_due = old < new.goal && percent > self.rollout.percent(&new.region);
+            is_due.then(|| Next::Open(new.region.clone(), percent))
+        })
     }
 
     /// No step is taken while edges keep conversations away from the new version.
@@ -226,7 +233,14 @@ impl<'a> Turn<'a> {
         let (new, now, label) =
             (self.facts.supply_of(self.rollout.to, region).cloned(), self.facts.now, &self.label);
         let serving = new.as_ref().map_or(0, |new| new.serving);
-        if serving > 0 || new.as_ref().is_some_and(|new| new.is_fetching) {
+        // An operator who has added some of the servers may take any time for the rest.
+        let is_up_to_operator = |new: &Supply| {
+            (1..wanted).contains(&serving)
+                && new.failures + new.starting == 0
+                && new.problem.is_none()
+                && !new.lacks_room
+        };
+        if new.as_ref().is_some_and(|new| new.is_fetching || is_up_to_operator(new)) {
             self.judge.starting_since = now;
         }
         let why = match &new {
@@ -236,10 +250,11 @@ impl<'a> Turn<'a> {
         let timeout_seconds = self.rollout.settings.start_seconds;
         if serving >= wanted {
             None
-        } else if serving == 0 && new.is_some_and(|new| new.failures >= FAILURES_MAX) {
+        } else if serving == 0 && new.is_some_and(|new| new.failures >= FAILURES_MAX && !new.lacks_room) {
             Some(Next::RollBack(format!("it does not start in {region}{why}")))
         } else if now.since(self.judge.starting_since) > Duration::from_secs(timeout_seconds.into()) {
-            Some(Next::RollBack(format!("it does not serve in {region} after {timeout_seconds} s{why}")))
+            let what = if serving == 0 { "does not serve" } else { "gets no further replica" };
+            Some(Next::RollBack(format!("it {what} in {region} after {timeout_seconds} s{why}")))
         } else {
             Some(Next::Wait(format!(
                 "replicas of {label} in {region}, where {serving} of {wanted} serve{why}"
@@ -252,9 +267,10 @@ impl<'a> Turn<'a> {
         self.facts.supply.iter().filter(move |supply| supply.version == version)
     }
 
-    /// Whether any edge has lately had a request for the model.
-    fn has_traffic(&self) -> bool {
-        let mut flows = self.facts.edges.values().flat_map(|edge| &edge.flows);
+    /// Whether an edge of the region, or any, has lately had a request for the model.
+    fn has_traffic(&self, region: Option<&RegionName>) -> bool {
+        let edges = self.facts.edges.iter().filter(|(key, _)| region.is_none_or(|it| key.region == *it));
+        let mut flows = edges.flat_map(|(_, edge)| &edge.flows);
         flows.any(|flow| {
             flow.model == self.rollout.model && Duration::from_millis(flow.idle_ms) < QUIET_MIN / 2
         })

@@ -201,11 +201,14 @@ impl Tally {
 
     /// Whether a request for embeddings may get the new version. If that is not known, the edge is to find out.
     pub fn may_mix_vectors(&mut self, rollout: &Rollout) -> bool {
+        if rollout.settings.mix_vectors || rollout.is_undo() {
+            return true;
+        }
         let vectors = &mut self.open(rollout).vectors;
-        if *vectors == Vectors::Unused && !rollout.settings.mix_vectors {
+        if *vectors == Vectors::Unused {
             *vectors = Vectors::Unknown;
         }
-        rollout.settings.mix_vectors || *vectors == Vectors::Agree
+        *vectors == Vectors::Agree
     }
 
     pub fn wants_vectors(&mut self, rollout: &Rollout) -> bool {

@@ -11,7 +11,13 @@ pub fn request(model: &ModelName) -> String {
     json!({"model": model, "input": TEXTS}).to_string()
 }
 
-/// Whether two responses to [`request`] have the same vectors, but for the noise of rounding.
+/// Versions may also differ in where they cut a text off. Not every model takes one of some 3,000 tokens.
+pub fn long_request(model: &ModelName) -> String {
+    let entries = (1..=250).map(|day| format!("On day {day} the wind was {} knots. ", day * 7 % 40));
+    json!({"model": model, "input": String::from_iter(entries)}).to_string()
+}
+
+/// Whether two responses to one of these have the same vectors, but for the noise of rounding.
 pub fn agree(old: &[u8], new: &[u8]) -> bool {
     let is_near = |(old, new): (&Item, &Item)| {
         let (old, new) = (&old.embedding, &new.embedding);

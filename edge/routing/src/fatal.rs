@@ -4,12 +4,13 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use types::Monotonic;
 
-/// Whether a request has been at too many crashes. Each item tells whether its stream had begun at that engine.
+/// Whether a request has been at too many crashes. Each item tells whether it was a bystander there: its stream had
+/// begun, and it was not the last to arrive.
 ///
-/// Such a stream is usually a bystander, so it counts half. It is resumed just when the culprit is retried, often at the
-/// same engine, and goes on after that crash too.
-pub fn is_fatal(had_begun: impl Iterator<Item = bool>) -> bool {
-    had_begun.map(|had_begun| if had_begun { 1 } else { 2 }).sum::<u32>() >= 2 * CRASHES_MAX
+/// That counts half. Such a stream is resumed just when the culprit is retried, often at the same engine, and goes on
+/// after that crash too.
+pub fn is_fatal(was_bystander: impl Iterator<Item = bool>) -> bool {
+    was_bystander.map(|was| if was { 1 } else { 2 }).sum::<u32>() >= 2 * CRASHES_MAX
 }
 
 /// The hashes of fatal requests, each with its tenant, so that repeats of them get no engine.
@@ -48,7 +49,7 @@ mod tests {
 
     #[test]
     fn a_stream_that_was_running_survives_both_crashes_of_a_fatal_prompt() {
-        let is_fatal = |had_begun: &[bool]| is_fatal(had_begun.iter().copied());
+        let is_fatal = |was_bystander: &[bool]| is_fatal(was_bystander.iter().copied());
         assert!(is_fatal(&[false, false]) && is_fatal(&[true, false, false]) && is_fatal(&[true; 4]));
         assert!(!is_fatal(&[false]) && !is_fatal(&[true, false]) && !is_fatal(&[true; 3]));
     }

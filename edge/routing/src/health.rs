@@ -230,7 +230,7 @@ impl Health {
     /// Records that the process of a server has ended. What it has shown says nothing about the next one.
     pub fn server_ended(&mut self, key: &NodeKey, now: Monotonic) {
         self.change(key, now, |node| {
-            if std::mem::replace(&mut node.proof, Proof::new(node.is_planned)).fails_tests() {
+            if std::mem::replace(&mut node.proof, Proof::new(node.is_planned)).is_failing() {
                 node.breaker.replaced(now);
             }
             Changed::Node

@@ -175,11 +175,11 @@ impl NodeHealth {
             && full.engine_load.slots.is_some_and(|slots| self.in_flight.saturating_add(others) < slots)
     }
 
-    /// Its breaker follows the edge's own requests, so that no client has to find out.
+    /// Its breaker follows the proof, so that no client has to find out.
     pub(crate) fn tested(&mut self, test: Test, now: Monotonic) {
-        let failed_before = self.proof.fails_tests();
+        let failed_before = self.proof.is_failing();
         self.proof.tested(test, now);
-        if self.proof.fails_tests() {
+        if self.proof.is_failing() {
             self.breaker.hold_open(now + FAILING_AVOIDED_FOR);
         } else if failed_before {
             self.breaker.replaced(now);

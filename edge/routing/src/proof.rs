@@ -28,14 +28,17 @@ pub enum Test {
     Failed,
     /// It has rejected the edge's key.
     Denied,
-    /// It was too busy, or does nothing that a small request could test.
-    Unclear,
+    /// It had no room for it.
+    Busy,
+    /// It does nothing that a small request could test.
+    Untestable,
 }
 
 /// Failures that were the server's fault, since it last completed a client's request.
 #[derive(Debug, Clone, Copy)]
 struct Streak {
     began: Monotonic,
+    last: Monotonic,
     count: u32,
     first_tenant: u64,
     has_other_tenant: bool,
@@ -65,6 +68,11 @@ impl Proof {
         self.is_proven && !self.is_failing()
     }
 
+    /// Whether it has ever completed a request.
+    pub fn has_worked(&self) -> bool {
+        self.is_proven
+    }
+
     pub fn wants_test(&self, now: Monotonic) -> bool {
         self.test_at.is_some_and(|at| at <= now)
     }
@@ -83,15 +91,17 @@ impl Proof {
     /// A client's request has failed by the server's fault. `tenant` is a hash.
     pub(crate) fn failed(&mut self, tenant: u64, now: Monotonic) {
         self.doubt(now);
+        self.forget_streak(now);
         let first = Streak {
             began: now,
+            last: now,
             count: 0,
             first_tenant: tenant,
             has_other_tenant: false,
             is_confirmed: false,
         };
         let streak = self.streak.get_or_insert(first);
-        streak.count = streak.count.saturating_add(1);
+        (streak.count, streak.last) = (streak.count.saturating_add(1), now);
         streak.has_other_tenant |= tenant != streak.first_tenant;
         streak.is_confirmed =
             streak.has_other_tenant && streak.count >= FAILURES_MIN && now.since(streak.began) >= STREAK_MIN;
@@ -102,14 +112,22 @@ impl Proof {
         match test {
             Test::Failed => (self.failed_tests, self.served_at) = (Some((failures, Verdict::Failing)), None),
             Test::Denied => (self.failed_tests, self.served_at) = (Some((failures, Verdict::Denied)), None),
-            Test::Unclear if self.fails_tests() => {}
-            Test::Passed | Test::Unclear => (self.failed_tests, self.is_proven) = (None, true),
+            Test::Busy => {}
+            Test::Untestable if self.fails_tests() => {}
+            Test::Passed | Test::Untestable => (self.failed_tests, self.is_proven) = (None, true),
         }
-        let pause = if self.fails_tests() { TEST_EVERY } else { Duration::ZERO };
-        (self.tested_at, self.test_at) = (Some(now), self.failed_tests.map(|_| now + pause));
+        self.forget_streak(now);
+        let pause = if test == Test::Busy || self.is_failing() { TEST_EVERY } else { Duration::ZERO };
+        let is_settled = self.is_proven() && self.failed_tests.is_none();
+        (self.tested_at, self.test_at) = (Some(now), (!is_settled).then_some(now + pause));
     }
 
-    pub(crate) fn fails_tests(&self) -> bool {
+    /// Routing avoids a failing server, so no client's request might ever end its streak.
+    fn forget_streak(&mut self, now: Monotonic) {
+        self.streak.take_if(|streak| now.since(streak.last) >= STREAK_FORGOTTEN);
+    }
+
+    fn fails_tests(&self) -> bool {
         self.failed_tests.is_some_and(|(count, _)| count >= FAILED_TESTS_MIN)
     }
 
@@ -127,6 +145,7 @@ const FAILED_TESTS_MIN: u32 = 2;
 const FAILURES_MIN: u32 = 5;
 /// A connection that breaks fails all its requests at once, and says nothing about the next.
 const STREAK_MIN: Duration = Duration::from_secs(10);
+const STREAK_FORGOTTEN: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
@@ -142,11 +161,12 @@ mod tests {
         for (tests, expected) in [
             (&[][..], Verdict::Unproven),
             (&[Test::Passed], Verdict::Proven),
-            (&[Test::Unclear], Verdict::Proven),
+            (&[Test::Untestable], Verdict::Proven),
+            (&[Test::Busy, Test::Busy], Verdict::Unproven),
             (&[Test::Failed], Verdict::Unproven),
             (&[Test::Failed, Test::Failed], Verdict::Failing),
             (&[Test::Denied, Test::Denied], Verdict::Denied),
-            (&[Test::Failed, Test::Failed, Test::Unclear], Verdict::Failing),
+            (&[Test::Failed, Test::Failed, Test::Untestable], Verdict::Failing),
             (&[Test::Failed, Test::Failed, Test::Passed], Verdict::Proven),
         ] {
             let mut proof = Proof::new(true);
@@ -175,6 +195,9 @@ mod tests {
         proof.failed(8, at(100));
         proof.tested(Test::Passed, at(100));
         assert_eq!(proof.verdict(at(100)), Verdict::Failing, "it completes only small requests");
+        assert!(proof.wants_test(at(160)));
+        proof.tested(Test::Passed, at(160));
+        assert_eq!(proof.verdict(at(160)), Verdict::Proven, "nobody has tried it for a minute");
     }
 
     #[test]

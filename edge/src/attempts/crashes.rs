@@ -6,7 +6,7 @@
 
 use super::Attempts;
 use crate::Edge;
-use crate::losses::{Loss, Sign};
+use crate::losses::{Crash, Loss, Sign};
 use crate::probe::server::ServerProbe;
 use crate::refusal::Refusal;
 use futures_util::future::join_all;
@@ -30,8 +30,11 @@ impl Attempts<'_> {
         let (edge, admitted) = (self.edge, self.admitted);
         let losses = std::mem::take(&mut *admitted.losses.all());
         let confirm = async |loss: Loss| {
-            let is_crash = loss.is_crash || has_crashed(edge, &loss).await;
-            is_crash.then_some(Loss { is_crash, ..loss })
+            let crash = match loss.crash {
+                Some(crash) => crash,
+                None => crash_behind(edge, &loss, &admitted.id).await?,
+            };
+            Some(Loss { crash: Some(crash), ..loss })
         };
         let crashes = join_all(losses.into_iter().map(confirm)).await;
         admitted.losses.all().extend(crashes.into_iter().flatten());
@@ -45,15 +48,18 @@ impl Attempts<'_> {
         is_fatal
     }
 
-    /// The body names the model.
+    /// The body names the model. The edge's own requests go to both versions of a rollout, of which one may survive them.
     fn hash(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(self.admitted.tenant.as_str().as_bytes()).update(b"\0").update(&self.body);
+        if self.admitted.is_own {
+            hasher.update(self.admitted.version.to_string().as_bytes());
+        }
         u64::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
     }
 }
 
-async fn has_crashed(edge: &Edge, loss: &Loss) -> bool {
+async fn crash_behind(edge: &Edge, loss: &Loss, request: &str) -> Option<Crash> {
     let probe = ServerProbe { edge, key: &loss.key, node: &loss.node, server: &loss.server };
     let ends_by = loss.at + if loss.sign == Sign::Said { SHUTDOWN_MAX } else { EXIT_NOTICED_IN };
     let cause = async {
@@ -65,9 +71,9 @@ async fn has_crashed(edge: &Edge, loss: &Loss) -> bool {
                     exits
                         .into_iter()
                         .find(|(at, _)| (loss.sent..=ends_by + ASK_MAX).contains(at))
-                        .map(|it| it.1)
+                        .map(|(_, exit)| (exit.cause, exit.last_request))
                 }
-                None => probe.is_closed().await.then_some(ExitCause::Unknown),
+                None => probe.is_closed().await.then_some((ExitCause::Unknown, None)),
             };
             if cause.is_some() || is_last {
                 return cause;
@@ -75,11 +81,10 @@ async fn has_crashed(edge: &Edge, loss: &Loss) -> bool {
             sleep(ASK_EVERY).await;
         }
     };
-    match timeout_at((ends_by.max(Instant::now()) + ASK_MAX).into(), cause).await {
-        Ok(Some(ExitCause::Crashed)) => true,
-        Ok(Some(ExitCause::Unknown)) => loss.sign == Sign::Said,
-        Ok(Some(ExitCause::Killed) | None) | Err(_) => false,
-    }
+    let (cause, last_request) =
+        timeout_at((ends_by.max(Instant::now()) + ASK_MAX).into(), cause).await.ok()??;
+    let is_crash = cause == ExitCause::Crashed || cause == ExitCause::Unknown && loss.sign == Sign::Said;
+    is_crash.then(|| Crash { was_bystander: loss.had_begun && last_request.as_deref() != Some(request) })
 }
 
 /// vLLM looks at its engine every five seconds, and then stops its workers.

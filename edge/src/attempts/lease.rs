@@ -118,7 +118,7 @@ impl<'a> Lease<'a> {
         }
         if let Some(server) = &self.server {
             let mut facts = server.facts();
-            facts.request_fault = None;
+            (facts.request_fault, facts.dead_since) = (None, None);
             facts.note_trial(self.version, self.sent, true);
         }
         if let Some(held) = &mut self.held {
@@ -140,19 +140,13 @@ impl<'a> Lease<'a> {
         else {
             return;
         };
-        // One that was broken before says the same to every request.
-        if !self.edge.health().node(&self.node).is_some_and(|node| node.proof.is_failing()) {
+        // An engine that was broken or dead before says the same to every request.
+        let was_dead =
+            sign == Sign::Said && *server.facts().dead_since.get_or_insert_with(Instant::now) < self.sent;
+        if !was_dead && !self.edge.health().node(&self.node).is_some_and(|node| node.proof.is_failing()) {
             let (key, node, sent, at) = (self.node.clone(), self.entry.clone(), self.sent, Instant::now());
-            self.admitted.losses.all().push(Loss {
-                key,
-                node,
-                server,
-                sent,
-                at,
-                had_begun,
-                sign,
-                is_crash: false,
-            });
+            let loss = Loss { key, node, server, sent, at, had_begun, sign, crash: None };
+            self.admitted.losses.all().push(loss);
         }
     }
 

@@ -18,7 +18,7 @@ use stock::sleep::NO_LOADING;
 use stock::{Listing, SelfTest};
 use tokio::time::sleep;
 use types::error::chain;
-use types::fleet::{Exit, ExitCause};
+use types::fleet::Exit;
 use types::intent::Dialect;
 use types::{BaseUrl, Condition, LoadFrame, LoadState, NodeKey, header};
 
@@ -168,10 +168,10 @@ impl ServerProbe<'_> {
     }
 
     /// When and why its engine has ended lately, the earliest first; `None` if its agent does not tell.
-    pub(crate) async fn exits(self) -> Option<Vec<(Instant, ExitCause)>> {
+    pub(crate) async fn exits(self) -> Option<Vec<(Instant, Exit)>> {
         let (_, body) = self.fetch(header::EXITS_PATH, None, RESPONSE_TIMEOUT).await.ok()?;
         let (exits, now) = (serde_json::from_slice::<Vec<Exit>>(&body).ok()?, Instant::now());
-        let dated = |exit: Exit| Some((now.checked_sub(Duration::from_millis(exit.age_ms))?, exit.cause));
+        let dated = |exit: Exit| Some((now.checked_sub(Duration::from_millis(exit.age_ms))?, exit));
         Some(exits.into_iter().filter_map(dated).collect())
     }
 
@@ -187,9 +187,20 @@ impl ServerProbe<'_> {
         body: Option<String>,
         within: Duration,
     ) -> Result<(u16, Bytes), UpstreamError> {
-        let (upstreams, method) = (&self.edge.upstreams, if body.is_some() { "POST" } else { "GET" });
+        let method = if body.is_some() { "POST" } else { "GET" };
+        self.exchange(method, path, &[], body.unwrap_or_default().into(), within).await
+    }
+
+    async fn exchange(
+        self,
+        method: &'static str,
+        path: &str,
+        headers: &[(&'static str, &str)],
+        body: Bytes,
+        within: Duration,
+    ) -> Result<(u16, Bytes), UpstreamError> {
         let mut response =
-            upstreams.send(self.node, method, path, &[], &[body.unwrap_or_default().into()], within).await?;
+            self.edge.upstreams.send(self.node, method, path, headers, &[body], within).await?;
         let (status, body) = (response.status(), response.read_all(PAGE_BYTES_MAX, within).await?);
         if body.is_some() {
             response.release();

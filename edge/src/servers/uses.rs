@@ -1,22 +1,27 @@
 //! What clients use a model for. An engine that is started with the wrong flags may embed well, and fail every chat.
 
 use super::{Server, Servers};
+use parking_lot::Mutex;
+use routing::RoutingTable;
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use types::{ModelName, Monotonic};
 
 /// The uses that a small request can test.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) enum Use {
     Chat,
     Completions,
     Embeddings,
     Rerank,
+    Transcription,
 }
 
 impl Use {
-    pub(crate) const ALL: [Self; 4] = [Self::Chat, Self::Completions, Self::Embeddings, Self::Rerank];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Chat, Self::Completions, Self::Embeddings, Self::Rerank, Self::Transcription];
 
     pub(crate) fn path(self) -> &'static str {
         match self {
@@ -24,10 +29,12 @@ impl Use {
             Self::Completions => "/v1/completions",
             Self::Embeddings => "/v1/embeddings",
             Self::Rerank => "/v1/rerank",
+            Self::Transcription => "/v1/audio/transcriptions",
         }
     }
 
-    pub(crate) fn request(self, model: &str, tokens: u32) -> String {
+    /// The content type and the body.
+    pub(crate) fn request(self, model: &str, tokens: u32) -> (&'static str, Vec<u8>) {
         let body = match self {
             Self::Chat => {
                 json!({"model": model, "messages": [{"role": "user", "content": "Hello"}], "max_tokens": tokens})
@@ -35,13 +42,39 @@ impl Use {
             Self::Completions => json!({"model": model, "prompt": "Hello", "max_tokens": tokens}),
             Self::Embeddings => json!({"model": model, "input": "Hello"}),
             Self::Rerank => json!({"model": model, "query": "Hello", "documents": ["Hello"]}),
+            Self::Transcription => return ("multipart/form-data; boundary=rhumb-test", silence(model)),
         };
-        body.to_string()
+        ("application/json", body.to_string().into())
     }
 
     fn bit(self) -> u8 {
         1 << self as u8
     }
+}
+
+/// A form with a second of silence, as a WAV file of 16 bits at 16 kHz.
+fn silence(model: &str) -> Vec<u8> {
+    const BYTES: u32 = 32_000;
+    let field = "--rhumb-test\r\nContent-Disposition: form-data; name=";
+    let head = format!(
+        "{field}\"model\"\r\n\r\n{model}\r\n{field}\"file\"; filename=\"silence.wav\"\r\nContent-Type: audio/wav\r\n\r\n"
+    );
+    // Its own size; PCM and one channel; samples and bytes a second; bytes and bits a sample.
+    let format = [16, 1 | 1 << 16, BYTES / 2, BYTES, 2 | 16 << 16].map(u32::to_le_bytes).concat();
+    let (whole, data) = ((36 + BYTES).to_le_bytes(), BYTES.to_le_bytes());
+    let samples = vec![0; BYTES as usize];
+    [
+        head.as_bytes(),
+        b"RIFF",
+        &whole,
+        b"WAVEfmt ",
+        &format,
+        b"data",
+        &data,
+        &samples,
+        b"\r\n--rhumb-test--\r\n",
+    ]
+    .concat()
 }
 
 impl Server {
@@ -56,22 +89,55 @@ impl Server {
 }
 
 impl Servers {
-    /// Adds what a server was used for since the last call to the uses of its model.
-    pub(crate) fn collect_uses(&self, server: &Server, now: Monotonic) {
-        if let ([model], bits @ 1..) = (&server.config.models[..], server.uses.swap(0, Relaxed)) {
-            let mut uses = self.uses.lock();
-            uses.retain(|_, at| now.since(*at) < REMEMBERED);
-            uses.extend(
-                Use::ALL.into_iter().filter(|it| bits & it.bit() != 0).map(|it| ((model.clone(), it), now)),
-            );
+    /// Whether a client of this edge has ever had embeddings of the model.
+    pub(crate) fn has_embedded(&self, model: &ModelName) -> bool {
+        let has = |it: &Server| {
+            it.uses.load(Relaxed) & Use::Embeddings.bit() != 0 && it.config.models == [model.clone()]
+        };
+        self.uses.known(model, Use::Embeddings).used_at.is_some() || self.all().values().any(|it| has(it))
+    }
+}
+
+/// What the replicas of each model's deployed version have shown.
+#[derive(Default)]
+pub(crate) struct Uses(Mutex<BTreeMap<ModelName, [Known; Use::ALL.len()]>>);
+
+#[derive(Default, Clone, Copy)]
+struct Known {
+    used_at: Option<Monotonic>,
+    /// One has completed the test request, so the model has nothing against it.
+    is_testable: bool,
+}
+
+impl Uses {
+    pub(super) fn follow(&self, table: &RoutingTable) {
+        self.0.lock().retain(|model, _| table.scaled.contains_key(model));
+    }
+
+    /// Adds what a replica was used for since the last call.
+    pub(crate) fn collect(&self, model: &ModelName, replica: &Server, now: Monotonic) {
+        let bits = replica.uses.swap(0, Relaxed);
+        for used in Use::ALL.into_iter().filter(|it| bits & it.bit() != 0) {
+            self.0.lock().entry(model.clone()).or_default()[used as usize].used_at = Some(now);
         }
     }
 
-    pub(crate) fn uses(&self, model: &ModelName, now: Monotonic) -> Vec<Use> {
-        let uses = self.uses.lock();
-        let is_used =
-            |it: &Use| uses.get(&(model.clone(), *it)).is_some_and(|at| now.since(*at) < REMEMBERED);
-        Use::ALL.into_iter().filter(is_used).collect()
+    pub(crate) fn note_passed_test(&self, model: &ModelName, tested: Use) {
+        self.0.lock().entry(model.clone()).or_default()[tested as usize].is_testable = true;
+    }
+
+    pub(crate) fn recent(&self, model: &ModelName, now: Monotonic) -> Vec<Use> {
+        let is_recent =
+            |it: &Use| self.known(model, *it).used_at.is_some_and(|at| now.since(at) < REMEMBERED);
+        Use::ALL.into_iter().filter(is_recent).collect()
+    }
+
+    pub(crate) fn is_testable(&self, model: &ModelName, tested: Use) -> bool {
+        self.known(model, tested).is_testable
+    }
+
+    fn known(&self, model: &ModelName, kind: Use) -> Known {
+        self.0.lock().get(model).map(|known| known[kind as usize]).unwrap_or_default()
     }
 }
 

@@ -238,10 +238,12 @@ pub enum Verdict {
 }
 
 /// An engine's end, as its agent tells an edge that has lost a request there.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
     pub age_ms: u64,
     pub cause: ExitCause,
+    /// The id of the last request that the engine got, from any edge.
+    pub last_request: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 //! Remembers how the engines of this node have ended. An edge that has lost a request cannot tell a crash, which the
 //! request may have caused, from a kill.
 
+use super::server::Server;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -8,29 +9,35 @@ use types::NodeName;
 use types::fleet::{Exit, ExitCause};
 
 #[derive(Default)]
-pub(crate) struct Exits(Mutex<VecDeque<(NodeName, Instant, ExitCause)>>);
+pub(crate) struct Exits(Mutex<VecDeque<(NodeName, Instant, Exit)>>);
 
 impl Exits {
     /// `status` is `None` if the agent has ended the engine itself.
-    pub(crate) fn add(&self, server: &NodeName, status: Option<&str>) {
+    pub(crate) fn add(&self, server: &Server, status: Option<&str>) {
+        let last_request =
+            server.last_request.lock().take().and_then(|id| Some(id.to_str().ok()?.to_owned()));
+        let exit = Exit { age_ms: 0, cause: status.map_or(ExitCause::Killed, cause), last_request };
         let mut exits = self.0.lock();
         if exits.len() == EXITS_MAX {
             exits.pop_front();
         }
-        exits.push_back((server.clone(), Instant::now(), status.map_or(ExitCause::Killed, cause)));
+        exits.push_back((server.name.clone(), Instant::now(), exit));
     }
 
     pub(crate) fn list(&self, server: &str) -> Vec<Exit> {
-        let exit = |(_, at, cause): &(_, Instant, _)| Exit {
+        let exit = |(_, at, exit): &(_, Instant, Exit)| Exit {
             age_ms: at.elapsed().as_millis() as u64,
-            cause: *cause,
+            ..exit.clone()
         };
         self.0.lock().iter().filter(|(name, ..)| name.as_str() == server).map(exit).collect()
     }
 
     pub(crate) fn crashes(&self, server: &NodeName) -> u32 {
-        self.0.lock().iter().filter(|(name, _, cause)| name == server && *cause != ExitCause::Killed).count()
-            as u32
+        self.0
+            .lock()
+            .iter()
+            .filter(|(name, _, exit)| name == server && exit.cause != ExitCause::Killed)
+            .count() as u32
     }
 }
 

@@ -76,6 +76,9 @@ async fn exchange(node: &Node, server: &Server, path: &str, request: Request<Inc
             return unavailable(Condition::Stopped, &format!("its agent cannot connect to it: {error}"));
         }
     };
+    if let Some(id) = head.headers.get("x-request-id") {
+        *server.last_request.lock() = Some(id.clone());
+    }
     let connection = AbortOnDropHandle::new(tokio::spawn(connection));
     // No condition: the engine may have worked on the request, or died of it.
     let Ok(response) = sender.send_request(forwarded).await else {

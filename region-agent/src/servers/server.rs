@@ -1,6 +1,7 @@
 //! The state of each hosted server: written by its supervisor, read by requests and by operators.
 
 use super::exits::Exits;
+use http::HeaderValue;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -21,6 +22,8 @@ pub(crate) struct Server {
     pub(crate) name: NodeName,
     /// Holds a token for each request until its response has ended. Probes have none.
     pub(crate) in_flight: TaskTracker,
+    /// The id of the last request that its engine got.
+    pub(crate) last_request: Mutex<Option<HeaderValue>>,
     state: Mutex<State>,
 }
 
@@ -72,8 +75,12 @@ impl Servers {
             is_shared: false,
             load: None,
         };
-        let server =
-            Arc::new(Server { name: name.clone(), in_flight: TaskTracker::new(), state: Mutex::new(state) });
+        let server = Arc::new(Server {
+            name: name.clone(),
+            in_flight: TaskTracker::new(),
+            last_request: Mutex::default(),
+            state: Mutex::new(state),
+        });
         self.running.lock().insert(name.clone(), server.clone());
         server
     }

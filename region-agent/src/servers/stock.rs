@@ -155,7 +155,7 @@ impl Kind for StockEngine {
             Change::Killed(reason) => self.stopped(&self.describe(reason)),
             Change::Exited { status, has_crashed } => {
                 if matches!(self.server.state().condition, Condition::Serving | Condition::Draining) {
-                    self.host.node.servers.exits.add(&self.server.name, has_crashed.then_some(status));
+                    self.host.node.servers.exits.add(&self.server, has_crashed.then_some(status));
                 }
                 if has_crashed {
                     self.stopped(&format!("exited with {status}"));

@@ -10,20 +10,22 @@ use types::fleet::{Phase, Verdict};
 impl Sighting {
     /// A replica serves once it has completed a request, and until it has failed them for a while.
     pub(super) fn confirmed(mut self, past: &mut ReplicaMemory, now: Monotonic) -> Self {
-        let was_serving = past.is_serving();
+        let (was_serving, do_all_edges_tell) = (past.is_serving(), self.requests_max.is_some());
         if self.verdict == Some(Verdict::Serving) && matches!(self.phase, Phase::Failed | Phase::Starting) {
             (self.phase, self.detail) = (Phase::Serving, String::new());
         }
         let limit = match self.verdict.filter(|_| self.phase == Phase::Serving) {
             Some(Verdict::Failing | Verdict::Denied) => Some(FAILING_MIN),
             // Its agent says that it serves, but it responds to no edge.
-            Some(Verdict::Unproven) if was_serving && self.is_down => Some(SILENCE_MAX),
+            Some(Verdict::Unproven) if was_serving && self.is_down && do_all_edges_tell => Some(SILENCE_MAX),
             _ => None,
         };
         past.failing_since = limit.map(|_| past.failing_since.unwrap_or(now));
         self.is_failing =
             limit.zip(past.failing_since).is_some_and(|(limit, since)| now.since(since) >= limit);
         if self.is_failing {
+            // If it counted as a failed start, a false alarm would remove all at once.
+            past.has_served |= past.is_inherited;
             self.detail = self.problem.take().unwrap_or_else(|| "no edge reaches it".to_owned());
         }
         // An edge that has just started has tested nothing yet, so that takes no replica's place away.

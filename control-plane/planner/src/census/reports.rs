@@ -4,7 +4,7 @@ use crate::facts::{Facts, Model, Server};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use types::fleet::{Inventory, Occupancy, Phase, ReplicaReport, Verdict};
+use types::fleet::{Inventory, Occupancy, Phase, ReplicaReport, ServerView, Verdict};
 use types::intent::{Pool, Replica};
 use types::{ModelName, ModelVersion, NodeKey, NodeName, RegionName};
 
@@ -40,7 +40,7 @@ pub(super) struct Sighting {
     pub(super) verdict: Option<Verdict>,
     pub(super) problem: Option<String>,
     pub(super) is_failing: bool,
-    /// The most requests that can be there, by what edges have sent.
+    /// The most requests that can be there, by what edges have sent; `None` unless all of them tell.
     pub(super) requests_max: Option<u32>,
 }
 
@@ -66,6 +66,12 @@ pub(crate) fn unreachable(facts: &Facts<'_>) -> BTreeSet<NodeKey> {
     candidates.filter(is_named_by_all).filter(|agent| facts.nodes.contains_key(*agent)).cloned().collect()
 }
 
+/// Whether an edge finds no server good, and condemns one that serves the clients of another.
+fn is_wrong(views: &[ServerView], in_use: &BTreeSet<&NodeKey>) -> bool {
+    !views.iter().any(|view| view.verdict.is_some_and(Verdict::is_good))
+        && views.iter().any(|view| view.verdict == Some(Verdict::Failing) && in_use.contains(&view.node))
+}
+
 /// They are of no more use than agents that are silent, so the planner treats them alike.
 pub(crate) fn without(facts: &Facts<'_>, agents: &BTreeSet<NodeKey>) -> BTreeMap<NodeKey, Arc<Inventory>> {
     facts
@@ -83,14 +89,26 @@ impl<'a> Reports<'a> {
         are_edges_complete: bool,
     ) -> Self {
         let mut by_edges: BTreeMap<_, EdgeViews<'_>> = BTreeMap::new();
-        for view in facts.edges.values().flat_map(|edge| &edge.servers) {
+        let is_in_use = |view: &&ServerView| view.verdict == Some(Verdict::Serving);
+        let in_use = BTreeSet::from_iter(
+            facts.edges.values().flat_map(|edge| &edge.servers).filter(is_in_use).map(|view| &view.node),
+        );
+        let views = facts.edges.values().flat_map(|edge| {
+            let is_wrong = is_wrong(&edge.servers, &in_use);
+            edge.servers.iter().map(move |view| (view, is_wrong))
+        });
+        for (view, is_edge_wrong) in views {
             let all = by_edges.entry(&view.node).or_default();
             all.is_serving |= view.is_serving;
             all.hangs |= view.hangs;
             all.gets_requests |= !view.is_drained;
             all.in_flight = all.in_flight.saturating_add(view.in_flight).min(REQUESTS_MAX);
             all.problem = all.problem.or(view.problem.as_deref());
-            all.verdict = all.verdict.max(view.verdict);
+            all.verdict = all.verdict.max(view.verdict.min(Some(if is_edge_wrong {
+                Verdict::Denied
+            } else {
+                Verdict::Serving
+            })));
             all.queued = all.queued.max(view.queued.unwrap_or(0));
         }
         let mut per_node: BTreeMap<_, Vec<_>> = BTreeMap::new();

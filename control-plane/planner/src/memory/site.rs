@@ -33,8 +33,17 @@ pub(crate) struct SiteMemory {
 #[derive(Debug)]
 pub(crate) struct Setback {
     pub(crate) why: String,
+    lack: Lack,
     retry_at: Monotonic,
     in_a_row: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lack {
+    /// The replica has not come up.
+    Start,
+    /// The scaler has not provided one.
+    Capacity,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -45,6 +54,8 @@ pub(crate) struct ReplicaMemory {
     state: ReplicaState,
     state_since: Monotonic,
     pub(crate) has_served: bool,
+    /// It was there before this planner.
+    pub(crate) is_inherited: bool,
     /// Since when edges have found that it fails.
     pub(crate) failing_since: Option<Monotonic>,
     /// What its agent had counted in the last round.
@@ -88,11 +99,12 @@ impl SiteMemory {
     }
 
     /// Tries no replica here for a while. Replicas that fail together count once.
-    pub(crate) fn set_back(&mut self, why: String, backoff: Backoff, now: Monotonic) {
+    pub(crate) fn set_back(&mut self, why: String, lack: Lack, now: Monotonic) {
+        let backoff = if lack == Lack::Capacity { NO_CAPACITY } else { FAILED };
         if self.retry_in(now).is_none() {
             let earlier = self.setbacks();
             self.setback =
-                Some(Setback { why, retry_at: now + backoff.delay(earlier), in_a_row: earlier + 1 });
+                Some(Setback { why, lack, retry_at: now + backoff.delay(earlier), in_a_row: earlier + 1 });
         }
     }
 
@@ -116,6 +128,10 @@ impl SiteMemory {
         size
     }
 
+    pub(crate) fn lacks_capacity(&self) -> bool {
+        self.setback.as_ref().is_some_and(|setback| setback.lack == Lack::Capacity)
+    }
+
     pub(crate) fn setbacks(&self) -> u32 {
         self.setback.as_ref().map_or(0, |setback| setback.in_a_row)
     }
@@ -130,6 +146,7 @@ impl ReplicaMemory {
             state,
             state_since: now,
             has_served: false,
+            is_inherited: false,
             failing_since: None,
             crashes: None,
             asked_at,
@@ -165,6 +182,10 @@ fn remember(known: &mut Vec<NodeName>, nodes: &[NodeName]) {
     known.drain(..known.len().saturating_sub(NODES_KEPT));
 }
 
+/// The fault may be that of one node, so the first retry comes soon.
+const FAILED: Backoff = Backoff { first: Duration::from_secs(5), max: Duration::from_secs(600) };
+/// A cloud that has no GPUs now rarely has them a minute later.
+const NO_CAPACITY: Backoff = Backoff { first: Duration::from_secs(300), max: Duration::from_secs(3600) };
 const START_SLACK: Duration = Duration::from_secs(60);
 const EVICTIONS_REMEMBERED: Duration = Duration::from_secs(600);
 const NODES_KEPT: usize = 64;

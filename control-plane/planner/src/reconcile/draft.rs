@@ -106,6 +106,9 @@ impl<'a> Draft<'a> {
     }
 
     pub(super) fn follow(&mut self, orders: &Orders) {
+        if orders.has_new_room && self.memory.lacks_capacity() {
+            self.memory.retry_now();
+        }
         if let Some(min) = orders.min.get(self.site.region).filter(|_| self.site.placement.is_some()) {
             self.min = self.max.min(min.saturating_sub(self.site.unmanaged));
         }
@@ -115,10 +118,10 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Whether only the budget or the GPUs keep it below its minimum.
+    /// Whether only the budget, the GPUs or its scaler's capacity keep it below its minimum.
     pub(super) fn lacks_room(&self) -> bool {
         self.capacity() < self.min
-            && self.barrier.is_none()
+            && (self.barrier.is_none() || self.memory.lacks_capacity())
             && self.count_of(&[Health::Draining, Health::Gone]) + self.starting() == 0
     }
 

@@ -2,9 +2,8 @@
 
 use super::{Draft, Reconciler};
 use crate::census::{Health, Member};
-use crate::memory::Memory;
+use crate::memory::{Lack, Memory};
 use std::time::Duration;
-use types::Backoff;
 use types::intent::{ReplicaState, Scaler};
 
 impl Draft<'_> {
@@ -137,7 +136,7 @@ impl Draft<'_> {
                 member.health == Health::Stalled && self.pool.scaler.is_some() && !self.is_odd_one(&member);
             self.memory.set_back(
                 member.trouble(),
-                if lacks_capacity { NO_CAPACITY } else { FAILED },
+                if lacks_capacity { Lack::Capacity } else { Lack::Start },
                 self.now,
             );
             self.memory.failed_on(&member.replica.nodes);
@@ -187,10 +186,5 @@ fn is_given_up(member: &Member) -> bool {
 
 /// Long enough for a client's request that no test resembles, such as a transcription.
 const UNPROVEN_KEPT: Duration = Duration::from_secs(60);
-/// The fault may be that of one node, so the first retry comes soon.
-const FAILED: Backoff = Backoff { first: Duration::from_secs(5), max: Duration::from_secs(600) };
-/// A cloud that has no GPUs now rarely has them a minute later.
-pub(super) const NO_CAPACITY: Backoff =
-    Backoff { first: Duration::from_secs(300), max: Duration::from_secs(3600) };
 /// A host that reboots is back sooner.
 pub(super) const GIVEN_UP_AFTER: Duration = Duration::from_secs(600);

@@ -3,8 +3,9 @@
 
 use super::Draft;
 use super::draft::replica_name;
-use super::heal::{GIVEN_UP_AFTER, NO_CAPACITY};
+use super::heal::GIVEN_UP_AFTER;
 use crate::census::{Health, Member};
+use crate::memory::Lack;
 use crate::memory::ReplicaMemory;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -152,7 +153,7 @@ impl Draft<'_> {
             }
             _ => return,
         };
-        self.memory.set_back(why, NO_CAPACITY, self.now);
+        self.memory.set_back(why, Lack::Capacity, self.now);
         self.pool.wanted = Some(has);
     }
 

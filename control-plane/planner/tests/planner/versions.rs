@@ -1,5 +1,6 @@
 //! Versions that run side by side, and a freeze.
 
+use crate::scalers::PODS;
 use crate::world::World;
 use types::ModelVersion;
 use types::intent::{EngineKind, ReplicaState};
@@ -144,6 +145,51 @@ fn without_room_for_both_the_old_replicas_give_way_one_by_one_after_the_last_ste
         roll(&mut world, "aborted", 4);
         world.until(60, |world| serving(world) == [6, 0]);
     }
+}
+
+#[test]
+fn old_pods_give_way_to_those_that_are_pending() {
+    let mut world = World::new();
+    world.cloud("us");
+    world.deploy(&format!(
+        "placements = [{{ region = 'us', min = 3, scaler = {PODS} }}]\nscaling = {{ max = 8 }}"
+    ));
+    let engine = "engine = { kind = 'vllm', args = ['org/new'] }";
+    world.put("version", &format!("version = '{NEW}'\nmodel = 'chat'\ntarget = 'green'\n{engine}"));
+    world.run(400);
+    roll(&mut world, "running", 4);
+    for _ in 0..1_200 {
+        // Both Deployments share four GPUs.
+        let taken = world.cloud("us").machines.len();
+        world.clouds.entry("us/chat~1".parse().unwrap()).or_default().capacity = Some(4 - taken);
+        world.always(1, |world| serving(world).iter().sum::<u32>() >= 2);
+    }
+    assert_eq!(serving(&world)[1], 3, "{}", world.explain());
+}
+
+#[test]
+fn a_lost_region_is_no_lack_of_room_for_which_others_give_way() {
+    let mut world = world("");
+    roll(&mut world, "running", 4);
+    world.run(3);
+    world.agents_in("eu").for_each(|agent| agent.is_down = true);
+    let old_in_us = |world: &World| {
+        world.round.supply.iter().any(|it| it.version != NEW && it.region.as_str() == "us" && it.serving >= 4)
+    };
+    world.always(900, old_in_us);
+}
+
+#[test]
+fn an_undo_needs_no_room_and_a_pause_gives_the_room_back() {
+    let mut world = world(", budget_per_hour = '6'");
+    roll(&mut world, "running", 4);
+    world.until(100, |world| serving(world) == [5, 0]);
+    roll(&mut world, "paused", 4);
+    world.always(200, |world| serving(world)[0] >= 5);
+    assert_eq!(serving(&world).iter().sum::<u32>(), 6, "{}", world.explain());
+    roll(&mut world, "running", 4);
+    world.always(400, |world| serving(world).iter().sum::<u32>() >= 5);
+    assert_eq!(serving(&world), [0, 6], "{}", world.explain());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::Next;
 use crate::Subject;
 use types::UnixMs;
-use types::intent::{Change, Deployment, Expect, Finding, Operation, Resource, RolloutState};
+use types::intent::{Change, Deployment, Expect, Finding, Operation, Resource, ResourceId, RolloutState};
 
 pub(super) fn changes(subject: &Subject, next: Next, evidence: &[Finding], wall: UnixMs) -> Vec<Change> {
     let (mut rollout, label, mut changes) = (subject.rollout.clone(), subject.version.label(), Vec::new());
@@ -61,7 +61,12 @@ fn promotion(Subject { version, deployment, .. }: &Subject) -> Change {
         Some((deployment, revision)) => (Expect::Revision(*revision), deployment.with_version(version)),
         None => (Expect::Absent, Deployment::new(version.model.clone(), version.version, Vec::new())),
     };
-    Change { expect, operation: Operation::Put(Resource::Deployment(Box::new(deployment))) }
+    // An undo to servers that stated no version leaves it nothing to name.
+    let operation = match deployment.version.is_none() && deployment.placements.is_empty() {
+        true => Operation::Delete(ResourceId::Deployment(deployment.model)),
+        false => Operation::Put(Resource::Deployment(Box::new(deployment))),
+    };
+    Change { expect, operation }
 }
 
 /// It may quote an engine.

@@ -187,10 +187,40 @@ fn a_first_region_without_traffic_lets_the_others_go_first() {
 }
 
 #[test]
+fn regions_without_traffic_do_not_take_turns_for_ever() {
+    let mut world = world();
+    world.rollout.regions.truncate(2);
+    (world.load, world.has_flows_in) = ([0, 0, 50], Some("ap"));
+    assert_eq!(world.run(3_000), Running);
+    assert_eq!(world.rollout.timeline.iter().filter(|it| it.text.contains("goes last")).count(), 1);
+}
+
+#[test]
+fn a_classifier_whose_responses_have_one_token_is_promoted() {
+    let mut world = world();
+    world.versions.iter_mut().for_each(|version| version.bad = (1.0, rollout::tally::End::Empty));
+    assert_eq!(world.run(900), Promoted, "{}", world.waits_for());
+}
+
+#[test]
+fn a_version_whose_further_replicas_never_start_is_rolled_back() {
+    let mut world = world();
+    (world.room, world.is_stuck) = (1, true);
+    assert_eq!(world.run(1_900), RolledBack, "{}", world.waits_for());
+    assert!(
+        world.second > 1_800 && world.last_event().contains("no further replica"),
+        "{}",
+        world.last_event()
+    );
+}
+
+#[test]
 fn a_step_gets_no_more_traffic_than_there_is_room_for() {
     let mut world = world();
     world.room = 3;
-    world.run(900);
+    world.run(350);
+    assert!(world.rollout.step().is_some(), "each step takes its time");
+    world.run(550);
     assert_eq!((percents(&world), world.rollout.step()), (vec![30; 3], None), "{}", world.waits_for());
     assert_eq!(world.run(1_800), RolledBack, "no old replica gives way in this world");
 }

@@ -42,6 +42,10 @@ pub struct World {
     pub standing: Option<Standing>,
     /// The most replicas of the new version that fit into a region.
     pub room: usize,
+    /// Those beyond that are started, but never serve.
+    pub is_stuck: bool,
+    /// The only region whose edges have clients.
+    pub has_flows_in: Option<&'static str>,
     /// What every edge reports about the evaluation.
     pub evaluated: Option<Evaluated>,
     /// The attempts of the new version.
@@ -103,6 +107,8 @@ impl World {
             is_streamed: true,
             max_tokens: 4_000,
             room: REPLICAS,
+            is_stuck: false,
+            has_flows_in: None,
             evaluated: None,
             lost: None,
             dark: None,
@@ -165,7 +171,9 @@ impl World {
             ..Demand::default()
         };
         let report = |(key, tally): &mut (NodeKey, Tally)| {
-            (key.clone(), Arc::new(Demand { evidence: tally.report(|_, _| true, now), ..usual.clone() }))
+            let mut demand = Demand { evidence: tally.report(|_, _| true, now), ..usual.clone() };
+            demand.flows.retain(|_| self.has_flows_in.is_none_or(|region| key.region.as_str() == region));
+            (key.clone(), Arc::new(demand))
         };
         let edges = self
             .edges
@@ -210,12 +218,13 @@ impl World {
             version: version(arm),
             region: region.clone(),
             serving: if is_lost || failures.is_some() { 0 } else { self.replica_count(region, arm) as u32 },
-            starting: 0,
+            starting: self.is_stuck.into(),
             is_fetching: false,
             is_idle: false,
             failures: failures.unwrap_or(0),
             crashes: self.versions[arm as usize].crashes,
             lacks_room: arm == Arm::New
+                && !self.is_stuck
                 && (REPLICAS * usize::from(self.rollout.reserve(region))).div_ceil(100) > self.room,
             is_resting: false,
             goal: 0,

@@ -6,16 +6,19 @@ use crate::network::upstream::UpstreamError;
 use crate::servers::{Run, Use};
 use openai::reply::{Cause, ServerError};
 use routing::Test;
+use serde_json::Value;
 use std::sync::Arc;
 use tokio::time::sleep;
+use types::ModelName;
 
 /// The result of one request.
 enum Reply {
     Completed,
     /// The model does not do that.
     Unsupported(String),
-    /// The server is busy, or dislikes the prompt.
-    Unclear,
+    /// It dislikes the request.
+    Rejected(String),
+    Busy,
     Failed(Test, String),
 }
 
@@ -29,11 +32,15 @@ impl ServerProbe<'_> {
             if std::mem::replace(&mut known, run.clone()).is_some_and(has_ended) {
                 edge.health().server_ended(key, now);
             }
-            edge.servers.collect_uses(server, now);
+            self.deployed_model().into_iter().for_each(|model| edge.servers.uses.collect(model, server, now));
             let proof = edge.health().node(key).map(|node| node.proof.clone());
             if let Some((run, proof)) = run.zip(proof).filter(|(_, proof)| proof.wants_test(now)) {
-                // A start should cost little. Later, an engine may fail only after its first token.
-                let (test, detail) = self.prove(&run, if proof.is_proven() { TOKENS } else { 1 }).await;
+                let (test, detail) = tokio::select! {
+                    biased;
+                    // A test that hangs would hold the drain up.
+                    () = self.until_leaving() => (Test::Busy, None),
+                    tested = self.prove(&run, proof.has_worked()) => tested,
+                };
                 server.facts().failed_test = detail;
                 edge.health().tested(key, test, edge.clock.now());
             }
@@ -41,40 +48,77 @@ impl ServerProbe<'_> {
         }
     }
 
-    /// It has to do all that clients use its model for. If that is not known, anything will do.
-    async fn prove(self, run: &Run, tokens: u32) -> (Test, Option<String>) {
-        let (config, is_planned) = (&self.server.config, self.node.is_planned);
+    async fn until_leaving(self) {
+        while !self.edge.routing_table().is_ok_and(|table| table.is_drained(self.key)) {
+            sleep(INTERVAL).await;
+        }
+    }
+
+    /// Its model, if it is a replica of the deployed version. Other versions and servers may be able to do more.
+    fn deployed_model(&self) -> Option<&ModelName> {
+        let ([model], true) = (&self.server.config.models[..], self.node.is_planned) else { return None };
+        let deployed = self.edge.routing_table().ok()?.models.get(model)?.version;
+        self.server.config.version.is_none_or(|version| version == deployed).then_some(model)
+    }
+
+    /// A new replica has to do all that clients use its model for. If that is not known, anything will do.
+    async fn prove(self, run: &Run, has_worked: bool) -> (Test, Option<String>) {
+        let (config, is_planned, uses) = (&self.server.config, self.node.is_planned, &self.edge.servers.uses);
         // Providers may charge for it, and it must not load a model.
         let is_free = (is_planned || run.listing.engine.is_some()) && !run.listing.is_router();
         let ([model], true) = (&config.models[..], is_free && !self.is_asleep(run).await) else {
-            return (Test::Unclear, None);
+            return (Test::Untestable, None);
         };
         // The servers that an operator has added for one model need not be alike.
-        let used = if is_planned { self.edge.servers.uses(model, self.edge.clock.now()) } else { Vec::new() };
-        let (name, mut result) = (run.listing.request_name(config.served_name(model)), (Test::Unclear, None));
+        let used = if is_planned { uses.recent(model, self.edge.clock.now()) } else { Vec::new() };
+        // A start should cost little. Later, an engine may fail only after its first token.
+        let tokens = if has_worked { TOKENS } else { 1 };
+        let name = run.listing.request_name(config.served_name(model));
+        let mut result = (Test::Untestable, None);
         for tried in if used.is_empty() { &Use::ALL[..] } else { &used } {
-            match self.try_use(*tried, name, tokens).await {
-                Reply::Completed if used.is_empty() => return (Test::Passed, None),
-                Reply::Completed => result.0 = Test::Passed,
-                Reply::Unsupported(why) if !used.is_empty() => return (Test::Failed, Some(why)),
-                Reply::Failed(test, why) if !used.is_empty() => return (test, Some(why)),
-                Reply::Failed(test, why) if result.1.is_none() => result = (test, Some(why)),
-                Reply::Failed(..) | Reply::Unsupported(_) | Reply::Unclear => {}
+            let is_testable = is_planned && uses.is_testable(model, *tried);
+            let (test, why) = match self.try_use(*tried, name, tokens).await {
+                Reply::Completed => {
+                    self.deployed_model().into_iter().for_each(|model| uses.note_passed_test(model, *tried));
+                    result = (Test::Passed, None);
+                    if used.is_empty() { break } else { continue }
+                }
+                Reply::Busy => return (Test::Busy, None),
+                Reply::Failed(test, why) => (test, why),
+                Reply::Rejected(why) if is_testable => (Test::Failed, why),
+                // Its successors may do more than it does.
+                Reply::Unsupported(why) if !has_worked && (is_testable || !used.is_empty()) => {
+                    (Test::Failed, why)
+                }
+                Reply::Rejected(_) | Reply::Unsupported(_) => continue,
+            };
+            if !used.is_empty() {
+                return (test, Some(why));
+            } else if result.1.is_none() {
+                result = (test, Some(why));
             }
         }
         result
     }
 
     async fn try_use(self, tried: Use, model: &str, tokens: u32) -> Reply {
+        let (content_type, request) = tried.request(model, tokens);
+        let headers = [("content-type", content_type)];
         let (status, mut body) =
-            match self.fetch(tried.path(), Some(tried.request(model, tokens)), TEST_MAX).await {
-                Ok((200, _)) => return Reply::Completed,
+            match self.exchange("POST", tried.path(), &headers, request.into(), TEST_MAX).await {
+                Ok((200, body)) if is_result(&body) => return Reply::Completed,
+                Ok((200, _)) => {
+                    return Reply::Failed(
+                        Test::Failed,
+                        "it responds to a test request with no result".to_owned(),
+                    );
+                }
                 Ok((status, body)) => (status, Vec::from(body)),
                 Err(UpstreamError::Stalled(_)) if self.hangs() => {
                     return Reply::Failed(Test::Failed, "it generates nothing for a test request".to_owned());
                 }
                 // It waits in the engine's queue like any request.
-                Err(UpstreamError::Stalled(_)) => return Reply::Unclear,
+                Err(UpstreamError::Stalled(_)) => return Reply::Busy,
                 Err(error) => return Reply::Failed(Test::Failed, format!("a test request failed: {error}")),
             };
         self.server.redact(&mut body);
@@ -82,13 +126,19 @@ impl ServerProbe<'_> {
         let said = error.reason().map(|reason| format!(": {reason}")).unwrap_or_default();
         let why = format!("it responds to a test request for {} with status {status}{said}", tried.path());
         match error.cause {
-            Cause::Request | Cause::NoRoom => Reply::Unclear,
+            Cause::Request => Reply::Rejected(why),
+            Cause::NoRoom => Reply::Busy,
             Cause::Unsupported | Cause::NotHere => Reply::Unsupported(why),
             Cause::Unclear if status == 501 => Reply::Unsupported(why),
             Cause::Account => Reply::Failed(Test::Denied, why),
             Cause::Unclear | Cause::Server => Reply::Failed(Test::Failed, why),
         }
     }
+}
+
+/// Some servers send their errors with status 200.
+fn is_result(body: &[u8]) -> bool {
+    serde_json::from_slice::<Value>(body).is_ok_and(|body| body["error"].is_null())
 }
 
 const TOKENS: u32 = 8;

@@ -131,8 +131,16 @@ impl Rollout {
     /// Enough for every step of eight in 16 regions. Beyond it, the oldest but the first are dropped.
     pub const MILESTONES_MAX: usize = 256;
 
+    /// The first word in the timeline of an undo.
+    pub const UNDOING: &str = "undoing";
+
     pub fn is_active(&self) -> bool {
         matches!(self.state, RolloutState::Running | RolloutState::Paused)
+    }
+
+    /// Whether it takes a promotion back. Neither a freeze nor other vectors are in the way of that.
+    pub fn is_undo(&self) -> bool {
+        self.timeline.first().is_some_and(|first| first.text.starts_with(Self::UNDOING))
     }
 
     /// The region and the percentage of the current stage; `None` after the last.

@@ -127,7 +127,7 @@ impl Edge {
             let proof = &self.health.node(key).unwrap().proof;
             if proof.wants_test(now) {
                 // The first test asks for one token.
-                let has_started = proof.is_proven() || proof.is_failing();
+                let has_started = proof.has_worked() || proof.is_failing();
                 let fails = world
                     .flaw(process)
                     .is_some_and(|it| it == Flaw::Fails || it == Flaw::Stalls && has_started);

@@ -1,0 +1,68 @@
+"""Replicas that are up and do not work, and requests that break them."""
+
+import json
+import os
+import signal
+
+import pytest
+from harness import Clients, Cluster, engines, eventually
+from harness.cluster import replicas
+
+BROKEN = (500, "CUDA error: an illegal memory access was encountered")
+
+
+def engine(**settings: object) -> dict:
+    return {"args": ["--settings", json.dumps({"step": 0.01} | settings)], "slots": 8}
+
+
+def says(text: str) -> dict:
+    return {"messages": [{"role": "user", "content": text}], "max_tokens": 8}
+
+
+@pytest.mark.short
+def test_a_replica_that_begins_to_fail_is_replaced(cluster: Cluster) -> None:
+    host = cluster.agent("n1", gpus=3)
+    cluster.deploy({"min": 2, "max": 2}, engine(), gpus=1)
+    broken, stays = replicas(cluster.until(serving=2))
+    with Clients(cluster, 2):
+        engines.control(host.servers()[broken]["addr"], request_error=BROKEN)
+        eventually("another has taken its place", lambda: len(now := replicas(cluster.region())) == 2 and broken not in now)
+    assert stays in replicas(cluster.region())
+
+
+@pytest.mark.parametrize("error", [BROKEN, (400, "This tokenizer has no chat template."), (503, "Busy")])
+def test_settings_that_fail_every_request_replace_no_replica(cluster: Cluster, error: tuple[int, str]) -> None:
+    cluster.agent("n1", gpus=4)
+    cluster.deploy({"min": 2, "max": 2}, engine(), gpus=1)
+    before = replicas(cluster.until(serving=2))
+    cluster.deploy({"min": 2, "max": 2}, engine(request_error=error), gpus=1)
+    cluster.until_said("has not completed a test request" if error[0] == 503 else error[1])
+    cluster.show("plan", "explain")
+    with Clients(cluster, 2) as clients:
+        eventually("clients are served", lambda: len(clients.responses) > 40)
+    assert before.keys() <= {one["name"] for one in cluster.region()["replicas"]}
+
+
+@pytest.mark.short
+def test_a_fatal_prompt_ends_two_engines_and_no_more(cluster: Cluster) -> None:
+    host = cluster.agent("n1", gpus=3)
+    cluster.deploy({"min": 3, "max": 3}, engine(dies_of=("kraken", 0)), gpus=1)
+    cluster.until(serving=3)
+    before = {one["pid"] for one in host.servers().values()}
+    for _ in range(3):
+        fatal = cluster.ask(body=says("kraken"))
+        assert (fatal.status, fatal.error) == (400, "request_crashes_engines"), fatal
+    assert cluster.ask(body=says("tide")).is_done
+    assert len(before & {one.get("pid") for one in host.servers().values()}) == 1
+
+
+def test_engines_that_are_killed_from_outside_condemn_no_request(cluster: Cluster) -> None:
+    host = cluster.agent("n1", gpus=3)
+    cluster.deploy({"min": 3, "max": 3}, engine(step=0.05), gpus=1)
+    cluster.until(serving=3)
+    killed = set()
+    with Clients(cluster, 1, {"max_tokens": 100, "stream": False}):
+        for _ in range(2):
+            [pid] = eventually("an engine has it", lambda: [one["pid"] for one in host.servers().values() if one["running"] and one["pid"] not in killed])
+            os.kill(pid, signal.SIGKILL)
+            killed.add(pid)
