@@ -21,8 +21,8 @@ def says(text: str) -> dict:
 
 @pytest.mark.short
 def test_a_replica_that_begins_to_fail_is_replaced(cluster: Cluster) -> None:
-    host = cluster.agent("n1", gpus=3)
-    cluster.deploy({"min": 2, "max": 2}, engine(), gpus=1)
+    host = cluster.agent("n1")
+    cluster.deploy({"min": 2, "max": 2}, engine())
     broken, stays = replicas(cluster.until(serving=2))
     with Clients(cluster, 2):
         engines.control(host.servers()[broken]["addr"], request_error=BROKEN)
@@ -32,21 +32,20 @@ def test_a_replica_that_begins_to_fail_is_replaced(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("error", [BROKEN, (400, "This tokenizer has no chat template."), (503, "Busy")])
 def test_settings_that_fail_every_request_replace_no_replica(cluster: Cluster, error: tuple[int, str]) -> None:
-    cluster.agent("n1", gpus=4)
-    cluster.deploy({"min": 2, "max": 2}, engine(), gpus=1)
+    cluster.agent("n1")
+    cluster.deploy({"min": 2, "max": 3}, engine())
     before = replicas(cluster.until(serving=2))
-    cluster.deploy({"min": 2, "max": 2}, engine(request_error=error), gpus=1)
-    cluster.until_said("has not completed a test request" if error[0] == 503 else error[1])
-    cluster.show("plan", "explain")
-    with Clients(cluster, 2) as clients:
-        eventually("clients are served", lambda: len(clients.responses) > 40)
+    with Clients(cluster, 2, {"max_tokens": 8}):
+        cluster.deploy({"min": 2, "max": 3}, engine(request_error=error))
+        cluster.until_said("has not completed a test request" if error[0] == 503 else error[1], "plan", "explain", "m")
+        cluster.show("plan", "explain", "m")
     assert before.keys() <= {one["name"] for one in cluster.region()["replicas"]}
 
 
 @pytest.mark.short
 def test_a_fatal_prompt_ends_two_engines_and_no_more(cluster: Cluster) -> None:
-    host = cluster.agent("n1", gpus=3)
-    cluster.deploy({"min": 3, "max": 3}, engine(dies_of=("kraken", 0)), gpus=1)
+    host = cluster.agent("n1")
+    cluster.deploy({"min": 3, "max": 3}, engine(dies_of=("kraken", 0)))
     cluster.until(serving=3)
     before = {one["pid"] for one in host.servers().values()}
     for _ in range(3):
@@ -57,11 +56,11 @@ def test_a_fatal_prompt_ends_two_engines_and_no_more(cluster: Cluster) -> None:
 
 
 def test_engines_that_are_killed_from_outside_condemn_no_request(cluster: Cluster) -> None:
-    host = cluster.agent("n1", gpus=3)
-    cluster.deploy({"min": 3, "max": 3}, engine(step=0.05), gpus=1)
+    host = cluster.agent("n1")
+    cluster.deploy({"min": 3, "max": 3}, engine(step=0.05))
     cluster.until(serving=3)
     killed = set()
-    with Clients(cluster, 1, {"max_tokens": 100, "stream": False}):
+    with Clients(cluster, 1, lambda: {"max_tokens": 100, "stream": False}):
         for _ in range(2):
             [pid] = eventually("an engine has it", lambda: [one["pid"] for one in host.servers().values() if one["running"] and one["pid"] not in killed])
             os.kill(pid, signal.SIGKILL)

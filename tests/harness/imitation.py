@@ -59,7 +59,7 @@ class Settings:
     metrics: tuple[str, int] | None = None
     # Added to the ids that it reports.
     id_offset: int = 0
-    # It exits with an error when a prompt contains this text, after so many tokens.
+    # It exits with an error when a prompt contains this text, after this number of tokens.
     dies_of: tuple[str, int] | None = None
     # The text of each chat that is not streamed.
     says: str | None = None
@@ -134,7 +134,8 @@ class Imitation:
         with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError, asyncio.CancelledError), contextlib.closing(writer):
             first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
             headers = {name.lower(): value for name, value in (line.split(": ", 1) for line in lines)}
-            request = json.loads(await reader.readexactly(int(headers.get("content-length", 0))) or "{}")
+            sent = await reader.readexactly(int(headers.get("content-length", 0)))
+            request = {} if "multipart" in headers.get("content-type", "") else json.loads(sent or "{}")
             if self.settings.slots and (task := asyncio.current_task()):
                 asyncio.create_task(reader.read()).add_done_callback(task.cancel)
             if answer := await self.answer(first.split()[1], headers, request, writer):

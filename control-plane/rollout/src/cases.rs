@@ -101,7 +101,7 @@ fn compile(pattern: &str) -> Result<Regex, regex::Error> {
 
 /// Leaves room for some reasoning.
 pub const TOKENS_MAX: u32 = 1_024;
-/// Of the compiled pattern.
+/// The size of a compiled pattern.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 #[cfg(test)]
@@ -142,7 +142,8 @@ mod tests {
         for (text, expected) in [
             (" \n\n".to_owned(), "it has no cases"),
             (good.repeat(2_001), "it has more than 2000 cases"),
-            (good.clone() + "[", "line 2: EOF"),
+            (good.clone() + "{", "line 2: EOF"),
+            (format!("[{good}]"), "line 1: each line must be one JSON object"),
             (good + r#"{"messages": [{"role": "user"}]}"#, "line 2: missing field `expect` at column"),
             (line("42"), "line 1: `expect` must be a text"),
             (line(r#"{"pattern": "a", "tool": "weather"}"#), "line 1: `expect` must be a text"),

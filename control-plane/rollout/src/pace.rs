@@ -10,7 +10,7 @@ pub(crate) struct Paces(BTreeMap<(Time, u32), Usual<Duration>>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Time {
     FirstToken,
-    /// Of a response that comes as a whole. It is kept for each token, so that a version which says more is not slow.
+    /// The time of a whole response. It is kept for each token, so that a version which says more is not slow.
     Whole,
     Gap,
     EachToken,

@@ -1,7 +1,7 @@
 //! Takes conversations away from a new version that fails, and gives them back when it works again.
 //!
 //! Each edge decides this alone and needs no proof: the old version has kept its replicas, so a false alarm costs only
-//! time. The rollback waits for the judge, to whom the trials are evidence like any other attempt.
+//! time. The rollback waits for the judge, for which the trials are evidence like any other attempt.
 //!
 //! ```text
 //! Following --three bad attempts in a row--> Away --three good trials in a row--> Following

@@ -55,7 +55,7 @@ pub(crate) fn is_tolerable(new: Rate, old: f64, tolerance: f64) -> bool {
     mean_of_exp(&logs) * PASSING_ALPHA >= 1.0
 }
 
-/// A sign test: whether so many of the cases on which two versions differ go against the new one that chance does not
+/// A sign test: whether the cases on which two versions differ go against the new one so often that chance does not
 /// explain it.
 pub(crate) fn loses_more(losses: u32, wins: u32) -> bool {
     let all = f64::from(losses) + f64::from(wins);

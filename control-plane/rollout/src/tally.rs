@@ -42,7 +42,7 @@ pub struct Attempt {
     pub is_whole: bool,
     /// The time that a stream has waited for its events after the first.
     pub gaps: Duration,
-    /// Of a response that was generated to its end.
+    /// Set if the response was generated to its end.
     pub output: Option<Output>,
 }
 

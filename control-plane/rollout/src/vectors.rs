@@ -42,7 +42,7 @@ struct Item {
 }
 
 const TEXTS: [&str; 3] =
-    ["The tide turns at noon.", "Wo ist der nächste Bahnhof?", "fn main() { println!(\"{}\", 6 * 7); }"];
+    ["The tide turns at noon.", "Wo ist der nächste Bahnhof?", "fn area(side: u32) -> u32 { side * side }"];
 /// Relative to a vector's length. That is a cosine of 0.995; other kernels and batch sizes stay well within it.
 const DISTANCE_MAX: f64 = 0.1;
 

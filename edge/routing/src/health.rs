@@ -209,14 +209,30 @@ impl Health {
 
     /// Records that a request has failed at a server, which is a reason to test that. `blamed` is its tenant, if the
     /// failure was the server's fault.
-    pub fn doubt(&mut self, key: &NodeKey, blamed: Option<&TenantName>, now: Monotonic) {
+    pub fn note_error(&mut self, key: &NodeKey, blamed: Option<&TenantName>, now: Monotonic) {
         self.change(key, now, |node| {
             match blamed {
                 Some(tenant) => node.proof.failed(crate::hash::bytes(&[tenant.as_str().as_bytes()]), now),
-                None => node.proof.doubt(now),
+                None => node.proof.note_error(now),
             }
             Changed::Node
         });
+    }
+
+    /// Keeps clients away from a replica that has just come up until it is tested, if its region has one that works. They
+    /// would get its rejections as their own fault.
+    pub fn await_test(&mut self, key: &NodeKey, version: ModelVersion, now: Monotonic) {
+        if !self.node(key).is_some_and(|node| node.is_pending && !node.proof.has_worked()) {
+            return;
+        }
+        self.catch_up(version, now);
+        let mut pools = self.index.regions.iter().zip(self.index.pools(version));
+        if pools.any(|(region, pool)| region.name == key.region && pool.sums.proven > 0) {
+            self.change(key, now, |node| {
+                node.await_test(now);
+                Changed::Node
+            });
+        }
     }
 
     /// Records the result of the edge's own request to a server.

@@ -53,6 +53,8 @@ pub struct NodeHealth {
     pub(crate) is_new: bool,
     /// It is a replica of the planner, and has not served yet.
     pub(crate) is_pending: bool,
+    /// It gets no client's request until it has completed one of the edge.
+    awaits_test: bool,
     /// Its `slots` are those of its engine, and not a limit for each edge.
     pub(crate) is_planned: bool,
     pub(crate) learned: Option<LearnedSlots>,
@@ -124,6 +126,7 @@ impl NodeHealth {
             slow_since: None,
             is_new: false,
             is_pending: false,
+            awaits_test: false,
             is_planned: false,
             learned: None,
             queue: EngineQueue::default(),
@@ -175,13 +178,19 @@ impl NodeHealth {
             && full.engine_load.slots.is_some_and(|slots| self.in_flight.saturating_add(others) < slots)
     }
 
+    pub(crate) fn await_test(&mut self, now: Monotonic) {
+        self.awaits_test = true;
+        self.breaker.hold_open(now + FAILING_AVOIDED_FOR);
+    }
+
     /// Its breaker follows the proof, so that no client has to find out.
     pub(crate) fn tested(&mut self, test: Test, now: Monotonic) {
-        let failed_before = self.proof.is_failing();
+        let was_avoided = self.proof.is_failing() || self.awaits_test;
         self.proof.tested(test, now);
-        if self.proof.is_failing() {
+        self.awaits_test &= !self.proof.has_worked();
+        if self.proof.is_failing() || self.awaits_test {
             self.breaker.hold_open(now + FAILING_AVOIDED_FOR);
-        } else if failed_before {
+        } else if was_avoided {
             self.breaker.replaced(now);
         }
     }

@@ -16,7 +16,7 @@ pub struct Proof {
     /// The edge's own requests that have failed in a row, and what the last one showed.
     failed_tests: Option<(u32, Verdict)>,
     streak: Option<Streak>,
-    /// When the edge should send a request of its own; `None` if there is no doubt.
+    /// When the edge should send a request of its own; `None` if nothing calls for one.
     test_at: Option<Monotonic>,
     tested_at: Option<Monotonic>,
 }
@@ -82,15 +82,15 @@ impl Proof {
         *self = Self { is_proven: true, served_at: Some(now), tested_at: self.tested_at, ..Self::default() };
     }
 
-    /// A client's request has failed, by whoever's fault.
-    pub(crate) fn doubt(&mut self, now: Monotonic) {
+    /// A client's request has failed, by its own fault or the server's.
+    pub(crate) fn note_error(&mut self, now: Monotonic) {
         self.served_at = None;
         self.test_at.get_or_insert(self.tested_at.map_or(now, |at| at + TEST_EVERY));
     }
 
     /// A client's request has failed by the server's fault. `tenant` is a hash.
     pub(crate) fn failed(&mut self, tenant: u64, now: Monotonic) {
-        self.doubt(now);
+        self.note_error(now);
         self.forget_streak(now);
         let first = Streak {
             began: now,

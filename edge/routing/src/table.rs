@@ -93,7 +93,7 @@ pub struct Node {
 pub struct LearnedSlots {
     pub slots: u32,
     /// One replica of each pool gets more than its share, until it lets requests wait. Otherwise a number that is too
-    /// low would buy so many replicas that none could ever show more.
+    /// low would keep each replica below it, so that none could ever show more.
     pub is_pilot: bool,
 }
 

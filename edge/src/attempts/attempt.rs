@@ -249,7 +249,7 @@ impl<'a> Attempt<'a> {
                 let node = Some(self.lease.node.clone());
                 failed.sign.into_iter().for_each(|sign| self.lease.lost(sign, false));
                 if failed.is_rejected {
-                    self.lease.doubt(false);
+                    self.lease.note_error(false);
                 }
                 failed.end().into_iter().for_each(|end| self.lease.judge(end));
                 self.lease.end(failed.outcome);

@@ -102,7 +102,7 @@ impl Suspect {
         self.server.note_error(self.error.status, &self.error.body);
         let (mut health, now) = (edge.health(), edge.clock.now());
         health.failed_earlier(&self.key, now);
-        health.doubt(&self.key, Some(&self.tenant), now);
+        health.note_error(&self.key, Some(&self.tenant), now);
     }
 }
 

@@ -151,10 +151,10 @@ impl<'a> Lease<'a> {
     }
 
     /// Has the edge test the server, because it has failed or rejected a request.
-    pub(crate) fn doubt(&self, is_its_fault: bool) {
+    pub(crate) fn note_error(&self, is_its_fault: bool) {
         if self.server.is_some() {
             let blamed = is_its_fault.then_some(&self.admitted.tenant);
-            self.edge.health().doubt(&self.node, blamed, self.edge.clock.now());
+            self.edge.health().note_error(&self.node, blamed, self.edge.clock.now());
         }
     }
 
@@ -213,7 +213,7 @@ impl<'a> Lease<'a> {
         }
         if let Some(held) = self.held.take() {
             if outcome == Outcome::Failed {
-                self.doubt(true);
+                self.note_error(true);
             }
             let now = self.edge.clock.now();
             self.edge.health().end(&self.node, held, outcome, now);

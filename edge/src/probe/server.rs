@@ -43,6 +43,7 @@ impl ServerProbe<'_> {
         for (name, served) in server.config.models.iter().zip(server.served_names()) {
             let is_offered = !run.listing.lacks(served) || server.may_find_adapters(&run);
             for version in table.versions_at(&server.config, name).filter(|_| is_offered) {
+                edge.health().await_test(key, version, edge.clock.now());
                 frames.push((version, frame));
                 weights.extend(run.listing.weights(served).map(|weights| (version, weights)));
             }

@@ -138,7 +138,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
             Next::Broke(broke) => {
                 if let StreamError::Server(error) = &broke {
                     self.answering.lease.judge(End::Failed);
-                    self.answering.lease.doubt(false);
+                    self.answering.lease.note_error(false);
                     self.attempts.suspect(&mut self.answering.lease, error);
                 }
                 broken(self.attempts.decision, &mut self.answering.lease, &self.progress, &broke);

@@ -154,8 +154,8 @@ fn old_pods_give_way_to_those_that_are_pending() {
     world.deploy(&format!(
         "placements = [{{ region = 'us', min = 3, scaler = {PODS} }}]\nscaling = {{ max = 8 }}"
     ));
-    let engine = "engine = { kind = 'vllm', args = ['org/new'] }";
-    world.put("version", &format!("version = '{NEW}'\nmodel = 'chat'\ntarget = 'green'\n{engine}"));
+    let engine = "engine = { kind = 'vllm', target = 'green' }";
+    world.put("version", &format!("version = '{NEW}'\nmodel = 'chat'\n{engine}"));
     world.run(400);
     roll(&mut world, "running", 4);
     for _ in 0..1_200 {

@@ -42,7 +42,7 @@ pub struct World {
     pub standing: Option<Standing>,
     /// The most replicas of the new version that fit into a region.
     pub room: usize,
-    /// Those beyond that are started, but never serve.
+    /// Further replicas are started, but never serve.
     pub is_stuck: bool,
     /// The only region whose edges have clients.
     pub has_flows_in: Option<&'static str>,

@@ -226,7 +226,7 @@ impl Edge {
                     self.health.response_begun(&node, &mut held, Duration::ZERO, now);
                     for suspect in &suspects {
                         self.health.failed_earlier(suspect, now);
-                        self.health.doubt(suspect, Some(&request.tenant), now);
+                        self.health.note_error(suspect, Some(&request.tenant), now);
                     }
                     let ends = world.second + if flaw.is_some() { 6 } else { 2 };
                     self.running.push(Running { request: request.clone(), node, held, flaw, ends });
@@ -243,7 +243,7 @@ impl Edge {
             match end {
                 End::Rejected => return Sent::Rejected,
                 End::Failed => {
-                    self.health.doubt(&node, None, now);
+                    self.health.note_error(&node, None, now);
                     suspects.push(node);
                 }
                 End::Lost => {
@@ -277,7 +277,7 @@ impl Edge {
                 Attempt { end, has_begun: true, gaps, output, ..Attempt::default() },
             );
             match is_broken {
-                true => self.health.doubt(&node, Some(&request.tenant), now),
+                true => self.health.note_error(&node, Some(&request.tenant), now),
                 false => held.complete(),
             }
             self.health.end(&node, held, if is_broken { Outcome::Failed } else { Outcome::Served }, now);

@@ -1,4 +1,4 @@
-//! What must hold whoever lies. Each check compares what Rhumb does with what is really so.
+//! What must hold whichever part lies. Each check compares what Rhumb does with what is really so.
 
 use super::world::{Flaw, MIN, World};
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ impl World {
     pub fn failed(&self, versions: &[ModelVersion], has_room: impl Fn(&NodeKey) -> bool) {
         let could_serve =
             |key: &NodeKey| has_room(key) && versions.contains(&Self::version(self.reach(key).unwrap()));
-        // A request has only so many attempts, and the edge needs a moment to learn where not to spend them.
+        // A request has only a few attempts, and the edge needs a moment to learn where not to spend them.
         let is_known = self.second > self.promises.disturbed_at + LEARNED_IN;
         self.require(
             !is_known || !self.working().iter().any(could_serve),
