@@ -82,11 +82,11 @@ impl Orders {
         };
         match handover {
             Some(handover) if model.is_new() => {
-                (orders.min, orders.has_new_room) = (handover.goals.clone(), handover.old_size.1)
+                (orders.min, orders.has_new_room) = (handover.goals.clone(), handover.old_size.1);
             }
             Some(handover) if model.is_deployed => orders.max = handover.ceilings(name, model, facts),
             _ if orders.is_resting && model.is_new() => {
-                orders.min = model.pools.keys().map(|it| (it.clone(), 0)).collect()
+                orders.min = model.pools.keys().map(|it| (it.clone(), 0)).collect();
             }
             _ => {}
         }

@@ -145,6 +145,11 @@ impl Breaker {
         self.enter(State::Open { until });
     }
 
+    /// Ends a hold that no failure had caused.
+    pub(crate) fn close(&mut self) {
+        self.enter(Self::default().state);
+    }
+
     /// Recent ejections that have not been forgiven.
     pub fn ejections(&self) -> u32 {
         self.ejections

@@ -13,6 +13,7 @@ use crate::engine_queue::Place;
 use crate::index::Index;
 use crate::liveness::Observation;
 use crate::node::{NodeHealth, Pause};
+use crate::pool::Pool;
 use crate::proof::{Proof, Test};
 use crate::request::Cost;
 use crate::signals::{LoadReport, Readiness};
@@ -127,7 +128,7 @@ impl Health {
         };
         let nodes = || pools().flat_map(|pool| &pool.members).filter_map(|member| self.slot(member.slot));
         let may_try = |node: &NodeHealth| !node.is_down() && node.would_admit(now).is_ok();
-        !pools().any(|pool| pool.is_well()) && nodes().next().is_some() && !nodes().any(may_try)
+        !pools().any(Pool::is_well) && nodes().next().is_some() && !nodes().any(may_try)
     }
 
     /// Prompt tokens per second of all nodes together, from recent load reports. Work that the nodes already have is

@@ -185,12 +185,15 @@ impl NodeHealth {
 
     /// Its breaker follows the proof, so that no client has to find out.
     pub(crate) fn tested(&mut self, test: Test, now: Monotonic) {
-        let was_avoided = self.proof.is_failing() || self.awaits_test;
+        let failed_before = self.proof.is_failing();
         self.proof.tested(test, now);
-        self.awaits_test &= !self.proof.has_worked();
+        if self.awaits_test && self.proof.has_worked() {
+            self.awaits_test = false;
+            self.breaker.close();
+        }
         if self.proof.is_failing() || self.awaits_test {
             self.breaker.hold_open(now + FAILING_AVOIDED_FOR);
-        } else if was_avoided {
+        } else if failed_before {
             self.breaker.replaced(now);
         }
     }

@@ -84,7 +84,7 @@ impl<'a> Reader<'a> {
                 Err(_) | Ok(Err(SourceError::Passing(_))) if attempts < attempts_max => attempts += 1,
                 // There is no other source, and the hub may redirect to other storage next time.
                 Ok(Err(SourceError::Lasting(_) | SourceError::Changed(_))) if may_ask_again => {
-                    may_ask_again = false
+                    may_ask_again = false;
                 }
                 chunk => return chunk?.map(Some),
             }

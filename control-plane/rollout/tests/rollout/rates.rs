@@ -63,7 +63,7 @@ fn each_kind_of_regression_is_rolled_back_in_the_first_region() {
         it.versions[1].token_ms *= 4.0;
     });
     until_rollback("never stops", runs, "the client's limit", |it| {
-        (it.max_tokens, it.versions[1].tokens) = (120, 1e6)
+        (it.max_tokens, it.versions[1].tokens) = (120, 1e6);
     });
     until_rollback("50 times as long", runs, "far longer", |it| it.versions[1].tokens *= 50.0);
     until_rollback("10 % fail, beside a tenant that always does", runs, "fail", |it| {
