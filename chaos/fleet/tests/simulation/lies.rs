@@ -79,7 +79,7 @@ type Lie = fn(&mut Inventory);
 
 const LIES: [(&str, Lie); 5] = [
     ("huge queues", |it| {
-        it.replicas.iter_mut().for_each(|it| it.load = Occupancy { running: 9_000, queued: 9_000 })
+        it.replicas.iter_mut().for_each(|it| it.load = Occupancy { running: 9_000, queued: 9_000 });
     }),
     ("one slot", |it| it.replicas.iter_mut().for_each(|it| it.load = Occupancy { running: 1, queued: 50 })),
     ("no load", |it| it.replicas.iter_mut().for_each(|it| it.load = Occupancy::default())),
