@@ -192,6 +192,9 @@ impl<'a> Attempts<'a> {
         }
         // Another model may well take it.
         let has_fallbacks = self.admitted.plan.as_ref().is_some_and(|plan| !plan.fallbacks.is_empty());
+        if !has_fallbacks {
+            self.remember_crash().await;
+        }
         match self.fault_of_request(path).await.filter(|_| !has_fallbacks) {
             Some(error) => Stop::Engine {
                 status: refusal::rejected_with(&error),

@@ -5,13 +5,17 @@ use crate::servers::Server;
 use openai::reply::ServerError;
 use parking_lot::{Mutex, MutexGuard};
 use routing::{Node, fatal};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 use types::NodeKey;
 
 /// Attempts bound their number.
 #[derive(Default)]
-pub(crate) struct Losses(Mutex<Vec<Loss>>);
+pub(crate) struct Losses {
+    own: Mutex<Vec<Loss>>,
+    /// The crashes that the same request has caused when it was sent before.
+    pub(crate) earlier: OnceLock<usize>,
+}
 
 #[derive(Clone)]
 pub(crate) struct Loss {
@@ -29,6 +33,8 @@ pub(crate) struct Loss {
 #[derive(Clone, Copy)]
 pub(crate) struct Crash {
     pub(crate) was_bystander: bool,
+    /// No other request has arrived at that engine after it.
+    pub(crate) was_last: bool,
 }
 
 /// What suggests a crash.
@@ -55,16 +61,25 @@ impl Sign {
 
 impl Losses {
     pub(crate) fn all(&self) -> MutexGuard<'_, Vec<Loss>> {
-        self.0.lock()
+        self.own.lock()
     }
 
     /// Whether the request is fatal if all of them that are not settled were its doing.
     pub(crate) fn may_be_fatal(&self) -> bool {
-        fatal::is_fatal(self.all().iter().map(|loss| loss.crash.is_some_and(|crash| crash.was_bystander)))
+        fatal::is_fatal(
+            self.all()
+                .iter()
+                .map(|loss| loss.crash.is_some_and(|crash| crash.was_bystander))
+                .chain(self.earlier()),
+        )
     }
 
     /// Whether a second attempt beside its current one could take it to an engine too many.
     pub(crate) fn forbid_second(&self) -> bool {
-        fatal::is_fatal(self.all().iter().map(|loss| loss.had_begun).chain([false]))
+        fatal::is_fatal(self.all().iter().map(|loss| loss.had_begun).chain(self.earlier()).chain([false]))
+    }
+
+    fn earlier(&self) -> impl Iterator<Item = bool> {
+        std::iter::repeat_n(false, self.earlier.get().copied().unwrap_or(0))
     }
 }

@@ -218,6 +218,8 @@ impl<'a> Site<'a> {
             stall_timeout: memory.stall_timeout(model),
         };
         let (now, mut before) = (reports.facts.now, std::mem::take(&mut memory.replicas));
+        // Otherwise each replica that a false report buys on that node would buy more.
+        let mut believed_nodes = BTreeSet::new();
         for replica in &pool.replicas {
             let mut past = before.remove(&replica.name).unwrap_or(ReplicaMemory::new(None, now));
             past.is_inherited |= is_first_round;
@@ -231,10 +233,15 @@ impl<'a> Site<'a> {
                 memory.started(took.map(|took| took.min(model.start_timeout())), &replica.nodes, now);
             }
             if let Some(seen) = &seen {
-                self.add_load(seen, true);
+                let is_first = seen.is_confirmed()
+                    || believed_nodes.insert(replica.nodes.first().unwrap_or(&replica.name));
+                self.add_load(seen, true, if is_first { self.unconfirmed_max } else { 0 });
                 // One in a round at most, whatever its agent claims.
-                memory.crashes +=
-                    u32::from(past.crashes.replace(seen.crashes).is_some_and(|was| was < seen.crashes));
+                let has_crashed = past.crashes.replace(seen.crashes).is_some_and(|was| was < seen.crashes);
+                // One that has stopped working is replaced before many requests can count against its version.
+                let has_broken =
+                    seen.is_failing && past.has_served && !std::mem::replace(&mut past.has_failed, true);
+                memory.crashes += u32::from(has_crashed || has_broken);
             }
             self.members.push(census.member(replica, seen, &past, reports.is_unreachable(pool, replica)));
             memory.replicas.insert(replica.name.clone(), past);
@@ -253,7 +260,7 @@ impl<'a> Site<'a> {
         for seen in
             servers.filter_map(|server| reports.server(server)).chain(reports.per_node(name, model, region))
         {
-            self.add_load(&seen, behind_keda.is_none_or(|replicas| replicas == 1));
+            self.add_load(&seen, behind_keda.is_none_or(|replicas| replicas == 1), self.unconfirmed_max);
             if seen.phase == Phase::Serving && !seen.is_displaced {
                 match behind_keda {
                     Some(replicas) => self.assumed = replicas,
@@ -264,13 +271,12 @@ impl<'a> Site<'a> {
         }
     }
 
-    fn add_load(&mut self, seen: &Sighting, is_one_engine: bool) {
+    fn add_load(&mut self, seen: &Sighting, is_one_engine: bool, unconfirmed_max: u32) {
         let Occupancy { running, queued } = seen.load;
-        let believed = seen.requests_max.map_or(u32::MAX, |most| most.max(self.unconfirmed_max));
+        let believed = seen.requests_max.map_or(u32::MAX, |most| most.max(unconfirmed_max));
         self.load.running += running.min(believed);
         self.load.queued += queued.min(believed.saturating_sub(running));
-        let is_confirmed = seen.requests_max.is_none_or(|most| running + queued <= most);
-        if seen.phase == Phase::Serving && is_one_engine && is_confirmed {
+        if seen.phase == Phase::Serving && is_one_engine && seen.is_confirmed() {
             self.engines.push(seen.load);
         }
     }

@@ -32,9 +32,11 @@ pub(crate) fn for_model<'a>(
                 .deployment()
                 .and_then(|it| it.placement(site.region))
                 .is_some_and(|it| it.replicas_per_node > 0);
-        // A lost region is not planned for either, but its replicas are still missed.
+        // A lost region is not planned for either, but its replicas are still missed. One that a limit keeps
+        // empty is not.
         let is_unwanted = !has_others
-            && planned.is_none_or(|it| it.wanted == 0)
+            && (planned.is_none_or(|it| it.wanted == 0)
+                || model.is_deployed && plan.is_some_and(|it| it.limit.is_some()))
             && site.members.iter().all(|member| member.is_reserve() || member.replica.state.is_leaving());
         let setbacks = memory.sites.get(site.region).map_or(0, SiteMemory::setbacks);
         let problem =

@@ -13,27 +13,40 @@ pub fn is_fatal(was_bystander: impl Iterator<Item = bool>) -> bool {
     was_bystander.map(|was| if was { 1 } else { 2 }).sum::<u32>() >= 2 * CRASHES_MAX
 }
 
-/// The hashes of fatal requests, each with its tenant, so that repeats of them get no engine.
+/// The crashes that requests have lately caused, by a hash of each request and its tenant, so that repeats do not start
+/// from nothing.
 #[derive(Debug, Default)]
-pub struct Quarantine(VecDeque<(u64, Monotonic)>);
+pub struct Quarantine(VecDeque<(u64, usize, Monotonic)>);
 
 impl Quarantine {
     pub const TIME: Duration = Duration::from_secs(300);
 
-    pub fn add(&mut self, request: u64, now: Monotonic) {
-        if self.0.len() == REQUESTS_MAX {
-            self.0.pop_front();
-        }
-        self.0.push_back((request, now));
+    /// Records a request that has been found fatal.
+    pub fn ban(&mut self, request: u64, now: Monotonic) {
+        self.add(request, CRASHES_MAX as usize, now);
+    }
+
+    /// Records a request that has failed after one crash, since no other engine could take it.
+    pub fn suspect(&mut self, request: u64, now: Monotonic) {
+        self.add(request, 1, now);
     }
 
     pub fn is_empty(&mut self, now: Monotonic) -> bool {
-        while self.0.pop_front_if(|(_, since)| now.since(*since) >= Self::TIME).is_some() {}
+        while self.0.pop_front_if(|(.., since)| now.since(*since) >= Self::TIME).is_some() {}
         self.0.is_empty()
     }
 
-    pub fn contains(&mut self, request: u64, now: Monotonic) -> bool {
-        !self.is_empty(now) && self.0.iter().any(|(known, _)| *known == request)
+    pub fn crashes(&self, request: u64, now: Monotonic) -> usize {
+        let own =
+            self.0.iter().filter(|(known, _, since)| *known == request && now.since(*since) < Self::TIME);
+        own.map(|(_, crashes, _)| crashes).sum()
+    }
+
+    fn add(&mut self, request: u64, crashes: usize, now: Monotonic) {
+        if self.0.len() == REQUESTS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((request, crashes, now));
     }
 }
 
@@ -57,8 +70,12 @@ mod tests {
     #[test]
     fn repeats_are_kept_out_for_five_minutes() {
         let mut quarantine = Quarantine::default();
-        (0..=REQUESTS_MAX as u64).for_each(|request| quarantine.add(request, at_ms(0)));
-        assert!(quarantine.contains(1, at_ms(299_999)) && !quarantine.contains(0, at_ms(0)));
-        assert!(!quarantine.contains(1, at_ms(300_000)));
+        (0..=REQUESTS_MAX as u64).for_each(|request| quarantine.ban(request, at_ms(0)));
+        quarantine.suspect(2, at_ms(1));
+        let crashes = |request, ms| quarantine.crashes(request, at_ms(ms));
+        assert_eq!(
+            [crashes(0, 1), crashes(3, 299_999), crashes(3, 300_000), crashes(2, 300_000)],
+            [0, 2, 0, 1]
+        );
     }
 }

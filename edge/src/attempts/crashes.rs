@@ -18,15 +18,41 @@ impl Attempts<'_> {
     /// Rejects a request that has crashed engines, now or in the last minutes.
     pub(super) async fn check_crashes(&self) -> Result<(), Refusal> {
         let (edge, now) = (self.edge, self.edge.clock.now());
-        // Outside of the lock, because a body may be large.
-        let repeat = (self.count == 0 && !edge.quarantine.lock().is_empty(now)).then(|| self.hash());
-        let is_fatal = repeat.is_some_and(|hash| edge.quarantine.lock().contains(hash, now))
-            // Boxed, because the future is large and rarely needed.
-            || self.admitted.losses.may_be_fatal() && Box::pin(self.has_crashed_engines()).await;
+        let losses = &self.admitted.losses;
+        if self.count == 0 && !edge.quarantine.lock().is_empty(now) {
+            // Outside of the lock, because a body may be large.
+            let hash = self.hash();
+            losses.earlier.get_or_init(|| edge.quarantine.lock().crashes(hash, now));
+        }
+        // Boxed, because the future is large and rarely needed.
+        let is_fatal = losses.may_be_fatal() && Box::pin(self.has_crashed_engines()).await;
         if is_fatal { Err(Refusal::CrashesEngines) } else { Ok(()) }
     }
 
+    /// Remembers a single crash of a request that fails, since its client will send it again. Of identical ones that
+    /// were there together, only one was the last.
+    pub(super) async fn remember_crash(&self) {
+        if self.confirm_losses().await.iter().any(|crash| crash.was_last) {
+            let hash = self.hash();
+            self.edge.quarantine.lock().suspect(hash, self.edge.clock.now());
+        }
+    }
+
     async fn has_crashed_engines(&self) -> bool {
+        let (edge, admitted) = (self.edge, self.admitted);
+        let is_repeat = self.confirm_losses().await.is_empty();
+        let is_fatal = admitted.losses.may_be_fatal();
+        if is_fatal && !is_repeat {
+            let (request, tenant) = (&admitted.id, &admitted.tenant);
+            tracing::warn!(request, %tenant, "engines crashed while they had this request; rejecting it and its repeats");
+            let hash = self.hash();
+            edge.quarantine.lock().ban(hash, edge.clock.now());
+        }
+        is_fatal
+    }
+
+    /// Drops the losses that were no crashes, and returns the rest.
+    async fn confirm_losses(&self) -> Vec<Crash> {
         let (edge, admitted) = (self.edge, self.admitted);
         let losses = std::mem::take(&mut *admitted.losses.all());
         let confirm = async |loss: Loss| {
@@ -36,16 +62,10 @@ impl Attempts<'_> {
             };
             Some(Loss { crash: Some(crash), ..loss })
         };
-        let crashes = join_all(losses.into_iter().map(confirm)).await;
-        admitted.losses.all().extend(crashes.into_iter().flatten());
-        let is_fatal = admitted.losses.may_be_fatal();
-        if is_fatal {
-            let (request, tenant) = (&admitted.id, &admitted.tenant);
-            tracing::warn!(request, %tenant, "engines crashed while they had this request; rejecting it and its repeats");
-            let hash = self.hash();
-            edge.quarantine.lock().add(hash, edge.clock.now());
-        }
-        is_fatal
+        let confirmed = join_all(losses.into_iter().map(confirm)).await;
+        let mut losses = admitted.losses.all();
+        losses.extend(confirmed.into_iter().flatten());
+        losses.iter().filter_map(|loss| loss.crash).collect()
     }
 
     /// The body names the model. The edge's own requests go to both versions of a rollout, of which one may survive them.
@@ -84,7 +104,8 @@ async fn crash_behind(edge: &Edge, loss: &Loss, request: &str) -> Option<Crash> 
     let (cause, last_request) =
         timeout_at((ends_by.max(Instant::now()) + ASK_MAX).into(), cause).await.ok()??;
     let is_crash = cause == ExitCause::Crashed || cause == ExitCause::Unknown && loss.sign == Sign::Said;
-    is_crash.then(|| Crash { was_bystander: loss.had_begun && last_request.as_deref() != Some(request) })
+    let was_last = last_request.as_deref() == Some(request);
+    is_crash.then_some(Crash { was_bystander: loss.had_begun && !was_last, was_last })
 }
 
 /// vLLM looks at its engine every five seconds, and then stops its workers.

@@ -8,10 +8,22 @@ use types::Monotonic;
 use types::fleet::{Phase, Verdict};
 
 impl Sighting {
+    /// Whether edges can have sent the requests that its agent reports.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.requests_max.is_none_or(|most| self.load.running + self.load.queued <= most)
+    }
+
     /// A replica serves once it has completed a request, and until it has failed them for a while.
     pub(super) fn confirmed(mut self, past: &mut ReplicaMemory, now: Monotonic) -> Self {
         let (was_serving, do_all_edges_tell) = (past.is_serving(), self.requests_max.is_some());
-        if self.verdict == Some(Verdict::Serving) && matches!(self.phase, Phase::Failed | Phase::Starting) {
+        // An agent passes no probe on to an engine that has really failed. But a group's leader outlives its workers.
+        let is_disproved = match self.phase {
+            Phase::Failed if !self.is_down && !self.is_group => self.verdict.is_some_and(|it| !it.is_bad()),
+            phase => {
+                matches!(phase, Phase::Failed | Phase::Starting) && self.verdict == Some(Verdict::Serving)
+            }
+        };
+        if is_disproved {
             (self.phase, self.detail) = (Phase::Serving, String::new());
         }
         let limit = match self.verdict.filter(|_| self.phase == Phase::Serving) {

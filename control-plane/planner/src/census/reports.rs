@@ -30,6 +30,7 @@ pub(super) struct Sighting {
     pub(super) has_faulty_gpu: bool,
     pub(super) waits_for_gpus: bool,
     pub(super) is_woken: bool,
+    pub(super) is_group: bool,
     /// It responds to no edge, also while it drains.
     pub(super) is_down: bool,
     /// Its node is drained, or its agent is stopping.
@@ -241,6 +242,7 @@ impl Sighting {
         self.waits_for_gpus |= worker.waits_for_gpus;
         self.is_displaced |= worker.is_displaced;
         self.is_woken |= worker.is_woken;
+        self.is_group = true;
         self
     }
 }

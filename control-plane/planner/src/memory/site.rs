@@ -54,6 +54,8 @@ pub(crate) struct ReplicaMemory {
     state: ReplicaState,
     state_since: Monotonic,
     pub(crate) has_served: bool,
+    /// It has been failing after that.
+    pub(crate) has_failed: bool,
     /// It was there before this planner.
     pub(crate) is_inherited: bool,
     /// Since when edges have found that it fails.
@@ -146,6 +148,7 @@ impl ReplicaMemory {
             state,
             state_since: now,
             has_served: false,
+            has_failed: false,
             is_inherited: false,
             failing_since: None,
             crashes: None,

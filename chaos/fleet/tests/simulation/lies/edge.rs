@@ -156,17 +156,21 @@ impl Edge {
         match table.traffic.get(MODEL).map(|it| (it.draw(&mut self.health, drawer, now), &it.rollout)) {
             Some((Drawn::Rollout { region, percent, rank }, Some(rollout))) => {
                 let arm = if rank < percent { Arm::New } else { Arm::Old };
-                let planned = Draw { region, percent, arm, conversation, is_trial: false };
+                let planned = Draw { region: region.clone(), percent, arm, conversation, is_trial: false };
                 let draw = self.tally.draw(rollout, planned, now, world.rng.u64(..));
                 let is_new = draw.as_ref().is_some_and(|draw| draw.arm == Arm::New);
                 versions.insert(usize::from(!is_new), rollout.to);
                 trial = draw.map(|draw| ((**rollout).clone(), draw));
-                (prompt == Prompt::Good).then(|| world.drawn(&self.key, is_new));
+                (prompt == Prompt::Good).then(|| world.drawn(&self.key, region, is_new));
             }
             _ => versions
                 .extend([model.former, Some(model.version)].into_iter().flatten().find(|it| *it != deployed)),
         }
-        let mut request = Request { prompt, tenant, version: deployed, flow: None, trial, crashes: 0 };
+        let earlier = if prompt == Prompt::Fatal { self.quarantine.crashes(0, now) } else { 0 };
+        if fatal::is_fatal(std::iter::repeat_n(false, earlier)) {
+            return;
+        }
+        let mut request = Request { prompt, tenant, version: deployed, flow: None, trial, crashes: earlier };
         for version in versions.iter().copied() {
             let is_deployed = version == model.version || Some(version) == model.former;
             (request.version, request.flow) = (version, (!is_deployed).then_some(version));
@@ -180,6 +184,9 @@ impl Edge {
                 return;
             }
         }
+        if request.crashes > earlier {
+            self.quarantine.suspect(0, now);
+        }
         if prompt == Prompt::Good && !self.is_cut_off {
             let has_room = |key: &NodeKey| self.up.contains(key) && self.sent_to(key) < SLOTS;
             world.failed(&versions, has_room);
@@ -192,9 +199,7 @@ impl Edge {
         self.budgets.request_sent(100, now);
         loop {
             if fatal::is_fatal(std::iter::repeat_n(false, request.crashes)) {
-                self.quarantine.add(0, now);
-            }
-            if request.prompt == Prompt::Fatal && self.quarantine.contains(0, now) {
+                self.quarantine.ban(0, now);
                 return Sent::Fatal;
             }
             if is_tentative && round.attempts() > 0 {
@@ -290,7 +295,7 @@ impl Edge {
     fn judge(&mut self, world: &mut World, request: &mut Request, node: &NodeKey, attempt: Attempt) {
         if let Some((rollout, draw)) = request.trial.take() {
             if draw.arm == Arm::New && matches!(attempt.end, Some(End::Failed | End::Lost)) {
-                world.new_version_failed(&self.key, rollout.to);
+                world.new_version_failed(&self.key, rollout.to, &draw);
             }
             self.tally.attempt(&rollout, &draw, &request.tenant, node, &attempt, world.now());
         }

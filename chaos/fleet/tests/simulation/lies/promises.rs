@@ -1,9 +1,10 @@
 //! What must hold whichever part lies. Each check compares what Rhumb does with what is really so.
 
 use super::world::{Flaw, MIN, World};
+use rollout::tally::Draw;
 use std::collections::BTreeMap;
 use types::intent::RolloutState;
-use types::{ModelVersion, NodeKey};
+use types::{ModelVersion, NodeKey, RegionName};
 
 #[derive(Default)]
 pub struct Promises {
@@ -11,15 +12,21 @@ pub struct Promises {
     /// When the fatal prompt at each edge has ended an engine.
     crashes: BTreeMap<NodeKey, Vec<u64>>,
     /// For a version that fails at an edge: since when, and the conversations that it and the old one have got after that.
-    failing: BTreeMap<(NodeKey, ModelVersion), (u64, [u32; 2])>,
+    failing: BTreeMap<Trial, (u64, [u32; 2])>,
+    failures: BTreeMap<Trial, u32>,
+    /// The replicas that worked before one was removed in a shortage, until they are as many again.
+    owed: Option<usize>,
     /// When each version was first flawed.
     flawed_at: BTreeMap<ModelVersion, u64>,
     was_rolling_out: bool,
 }
 
+/// An edge keeps the regions of a rollout apart.
+type Trial = (NodeKey, RegionName, ModelVersion);
+
 impl Promises {
     pub fn disturbed(&mut self, second: u64) {
-        self.disturbed_at = second;
+        (self.disturbed_at, self.owed) = (second, None);
     }
 }
 
@@ -45,20 +52,26 @@ impl World {
         self.require(count <= 2, "a fatal prompt ends at most two engines in five minutes");
     }
 
-    pub fn new_version_failed(&mut self, edge: &NodeKey, version: ModelVersion) {
+    /// At a small step, ten seconds may not even hold the three attempts that an edge waits for.
+    pub fn new_version_failed(&mut self, edge: &NodeKey, version: ModelVersion, draw: &Draw) {
+        let trial = (edge.clone(), draw.region.clone(), version);
         if matches!(self.flawed_versions.get(&version), Some(Flaw::Fails | Flaw::Stalls)) {
-            self.promises.failing.entry((edge.clone(), version)).or_insert((self.second, [0; 2]));
+            let failures = self.promises.failures.entry(trial.clone()).or_default();
+            *failures += 1;
+            if draw.percent >= 95 || *failures >= 3 {
+                self.promises.failing.entry(trial.clone()).or_insert((self.second, [0; 2]));
+            }
         }
     }
 
-    pub fn drawn(&mut self, edge: &NodeKey, is_new: bool) {
+    pub fn drawn(&mut self, edge: &NodeKey, region: RegionName, is_new: bool) {
         let (second, rollout) = (self.second, self.rollout().unwrap());
         let (to, from) = (rollout.to, rollout.from);
         // Without an old version that works, there is nowhere to go.
         let is_old_well =
             |it: &fleet_model::Process| Self::version(it) != from || self.working().contains(&it.key);
         let is_old_well = self.fleet.processes().all(is_old_well);
-        let Some((since, drawn)) = self.promises.failing.get_mut(&(edge.clone(), to)) else { return };
+        let Some((since, drawn)) = self.promises.failing.get_mut(&(edge.clone(), region, to)) else { return };
         match is_old_well {
             true => drawn[usize::from(is_new)] += u32::from(second >= *since + 10),
             false => (*since, *drawn) = (second + LEARNED_IN, [0; 2]),
@@ -81,10 +94,16 @@ impl World {
         let is_removed = |key: &NodeKey| {
             !working.contains(key) && !has_lost(Self::version(self.fleet.replica(key).unwrap()))
         };
-        self.require(
-            !before.iter().any(is_removed) || working.len() + 1 >= MIN,
-            "a working replica goes only for a successor that works, or one at a time",
-        );
+        let removed = before.iter().filter(|key| is_removed(key)).count();
+        self.promises.owed.take_if(|owed| before.len() >= *owed);
+        if removed > 0 && working.len() < MIN {
+            let is_alone = removed == 1 && self.promises.owed.is_none();
+            self.require(
+                working.len() + 1 >= MIN || is_alone,
+                "a working replica goes only for a successor that works, or one at a time",
+            );
+            self.promises.owed = Some(before.len().min(MIN));
+        }
         let most = self.store.pools().fold(BTreeMap::<_, usize>::new(), |mut sizes, pool| {
             let runs = |it: &&types::intent::Replica| {
                 self.reach(&pool.node(&it.name)).is_some_and(|it| self.flaw(it).is_none())
