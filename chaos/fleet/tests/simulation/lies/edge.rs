@@ -177,6 +177,7 @@ impl Edge {
             // The other version stands in after one attempt of a version on trial, and gets only one itself.
             let is_tentative = versions.len() > 1 && (version != deployed);
             let sent = self.send(world, &mut request, is_tentative);
+            request.trial = None;
             let flow = self.flow(request.flow);
             flow.arrived += u64::from(sent == Sent::Begun || sent == Sent::Failed && prompt == Prompt::Good);
             flow.open += u32::from(sent == Sent::Begun);
