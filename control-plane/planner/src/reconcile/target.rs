@@ -113,8 +113,9 @@ impl Reconciler<'_, '_> {
 
     /// The fewest replicas to keep, apart from `min`.
     fn least(&self) -> (Floor, u32) {
-        // A replica and its replacement are one.
-        let current = self.tally(Draft::up_to_date).count.max(self.tally(Draft::outdated).count);
+        // A replica and its replacement are one, also if that is in another region because its own may not keep it.
+        let kept = self.tally(|draft| draft.up_to_date().min(draft.max)).count;
+        let current = kept.max(self.tally(Draft::outdated).count);
         let is_alone = self.sites.iter().all(|site| site.unmanaged == 0);
         if !self.memory.is_complete {
             (Floor::Unknown, current.max(self.memory.last_wanted))
