@@ -224,7 +224,7 @@ def test_a_rollout_outlives_its_leader_and_stands_still_without_one(cluster: Clu
 
 
 def test_llama_cpp_in_a_sandbox(new_sandbox: Sandbox) -> None:
-    """A good version, one whose context is too short for half of the prompts, and one that cannot chat."""
+    """A good version and a bad one, whose context is too short for half of the prompts."""
     new_sandbox.export({"PATH": f"{tools.llama_server().parent}:{os.environ['PATH']}"})
     cluster = new_sandbox.start("--regions", "us-east,eu-west")
     flags = ["--threads", 1, "--parallel", 2, "--metrics"]
@@ -248,15 +248,23 @@ def test_llama_cpp_in_a_sandbox(new_sandbox: Sandbox) -> None:
         cluster.show("rollout", "status", "m")
         eventually("only v2 runs", lambda: len(cluster.json("plan", "explain")) == 1)
         cluster.show("model", "show", "m")
-
-        # It lists its model, and fails every chat.
-        cluster.run("model", "add", "m", "--from", "v1", "--name", "reranker", "--engine", "llama.cpp", "--", *flags, "--reranking")
-        cluster.run("rollout", "start", "m", "reranker", "--steps", "25,50", *QUICKLY)
-        cluster.until_said("test request", "status")
-        cluster.show("status")
-        until(cluster, 300, state="rolled-back")
-        cluster.show("rollout", "status", "m")
     assert {"v1", "v2", "short"} <= set(versions(clients.responses))
+
+
+def test_llama_cpp_that_lists_its_model_and_completes_nothing(new_sandbox: Sandbox) -> None:
+    new_sandbox.export({"PATH": f"{tools.llama_server().parent}:{os.environ['PATH']}"})
+    cluster = new_sandbox.start("--regions", "us-east")
+    cluster.run("model", "add", "m", tools.gguf(), "--name", "v1", "--engine", "llama.cpp", "--", "--threads", 1)
+    cluster.run("model", "add", "m", "--from", "v1", "--name", "locked", "--engine", "llama.cpp", "--", "--threads", 1, "--api-key", "stray")
+    cluster.run("deployment", "apply", "--model", "m", "--version", "v1", "--regions", "us-east", "--min", 1, "--max", 1)
+    eventually("v1 serves", lambda: cluster.ask(body=chat()).is_done)
+    with Clients(cluster, 1, chat) as clients:
+        cluster.run("rollout", "start", "m", "locked")
+        cluster.until_said("fails requests", "status")
+        cluster.show("status")
+        until(cluster, state="rolled-back")
+        cluster.show("rollout", "status", "m")
+    assert set(versions(clients.responses)) == {"v1"}
 
 
 def test_a_version_that_never_starts_costs_nothing(cluster: Cluster) -> None:
