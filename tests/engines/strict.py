@@ -211,13 +211,16 @@ class Strict(Server):
             self.send(exchange, 404, "404 page not found")
 
     def post(self, exchange: Exchange) -> None:
-        dialect, body = self.dialect, json.loads(exchange.body)
+        dialect, body = self.dialect, {} if "/audio/" in exchange.path else json.loads(exchange.body)
         if exchange.path == "/v1/completions" and body.get("max_tokens") == 1:
             return self.send(exchange, 200, self.head("text_completion") | {
                 "choices": [{"index": 0, "text": "!", "finish_reason": "length"}]})
         if exchange.path != "/v1/chat/completions":
             return self.send(exchange, 404, "404 page not found")
         chat, is_stream = Chat(body), body.get("stream")
+        # The edge tests a server after each error. That is no turn of a client.
+        if "x-request-id" not in exchange.headers and "max_tokens" in body and not is_stream:
+            return self.send(exchange, 200, self.whole(self.turn(chat)))
         for rule in dialect.rules:
             if found := rule.finds(chat):
                 self.rejections.append(words := rule.words.format(found, chat))
